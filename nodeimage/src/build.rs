@@ -19,9 +19,9 @@ use crate::lock::{self, PackageLock};
 use crate::{FileTree, compose, cpio, disk, sbom, uki};
 
 /// The zstd level for released images. Compression takes over a minute.
-pub const COMPRESSION_LEVEL: u32 = 12;
+pub const ZSTD_LEVEL_RELEASE: u32 = 12;
 /// The level of zstd for tests: the root file system gets a tenth larger, and takes three seconds.
-pub const COMPRESSION_LEVEL_FAST: u32 = 1;
+pub const ZSTD_LEVEL_FAST: u32 = 1;
 /// The file with the fingerprint of the inputs of an image directory.
 const FINGERPRINT_FILE: &str = "inputs";
 /// The number of leading [`Image::files`] that a machine boots from.
@@ -35,7 +35,7 @@ pub struct BuildInputs {
     /// The program `kontiki`.
     pub program: PathBuf,
     /// The program `kontiki-stage1`, PID 1 of the initramfs.
-    pub stage1: PathBuf,
+    pub initramfs_init: PathBuf,
     /// The compression level of the root file system.
     pub compression_level: u32,
     /// The cache directory of packages.
@@ -107,7 +107,7 @@ pub fn build(inputs: &BuildInputs, report: impl FnMut(&str, u128)) -> Result<Ima
 ///
 /// # Errors
 /// See [`build`].
-pub fn build_disk(inputs: &BuildInputs, report: impl FnMut(&str, u128)) -> Result<Image> {
+pub fn build_boot_files(inputs: &BuildInputs, report: impl FnMut(&str, u128)) -> Result<Image> {
     build_files(inputs, Scope::Disk, report)
 }
 
@@ -146,7 +146,7 @@ fn build_files(
     let _missing = fs::remove_file(&fingerprint_file);
     let packages = inputs.lock.fetch(&inputs.cache)?;
     step("packages");
-    let contents = compose::compose(&packages, &inputs.program, &inputs.stage1)?;
+    let contents = compose::compose(&packages, &inputs.program, &inputs.initramfs_init)?;
     step("files");
     fs::write(&image.kernel, &contents.kernel)?;
     let initrd = BufWriter::new(fs::File::create(&image.initrd)?);
@@ -205,7 +205,7 @@ fn checksums(files: &[&Path]) -> Result<String> {
 /// The checksum of everything that affects the image.
 fn fingerprint(inputs: &BuildInputs, scope: Scope) -> Result<String> {
     let builder = std::env::current_exe()?;
-    let programs = checksums(&[&builder, &inputs.stage1, &inputs.program])?;
+    let programs = checksums(&[&builder, &inputs.initramfs_init, &inputs.program])?;
     let options = format!("{scope:?} {}\n", inputs.compression_level);
     let text = format!("{programs}{options}{}", inputs.lock.text());
     Ok(lock::hex(&digest(&SHA256, text.as_bytes())))

@@ -108,7 +108,7 @@ pub(crate) fn compose(
     root.move_subtree_to(Path::new("/usr/lib/systemd/boot/efi"), &mut efi);
     bundle_certificates(&mut root)?;
     root.add_file(KONTIKI_PATH, strip_debug_info(program)?, 0o755);
-    libraries::add_needed(&mut root, &library_files)?;
+    libraries::add_needed_libraries(&mut root, &library_files)?;
     let (kernel, modules) = unpack_kernel(kernel)?;
     let initramfs = build_initramfs(&modules, stage1, &library_files)?;
     for (path, entry) in modules.entries() {
@@ -240,7 +240,7 @@ fn build_initramfs(
 ) -> Result<FileTree> {
     let mut tree = FileTree::default();
     tree.add_file("/init", strip_debug_info(stage1)?, 0o755);
-    libraries::add_needed(&mut tree, library_files)?;
+    libraries::add_needed_libraries(&mut tree, library_files)?;
     tree.add_symlink("/lib64", "usr/lib64");
     tree.add_symlink("/lib", "usr/lib");
     for directory in ["/dev", "/modules", "/proc", "/root", "/sys"] {

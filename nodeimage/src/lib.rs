@@ -19,7 +19,7 @@ mod libraries;
 mod sbom;
 mod uki;
 
-pub use build::{BuildInputs, COMPRESSION_LEVEL, COMPRESSION_LEVEL_FAST, Image, build, build_disk};
+pub use build::{BuildInputs, Image, ZSTD_LEVEL_FAST, ZSTD_LEVEL_RELEASE, build, build_boot_files};
 pub use compose::strip_debug_info;
 pub use disk::nocloud_volume;
 pub use tree::{FileEntry, FileTree};

@@ -19,7 +19,7 @@ const VERSION_PREFIXES: [&str; 3] = ["GLIBC_", "GLIBCXX_", "CXXABI_"];
 ///
 /// # Errors
 /// A library is not available, or lacks a symbol version.
-pub(crate) fn add_needed(tree: &mut FileTree, available: &FileTree) -> Result<()> {
+pub(crate) fn add_needed_libraries(tree: &mut FileTree, available: &FileTree) -> Result<()> {
     let mut pending: Vec<(String, Dependencies)> = Vec::new();
     for (path, entry) in tree.entries() {
         if let FileEntry::File { contents, .. } = entry {
@@ -165,7 +165,7 @@ mod tests {
         tree.copy_host_file(&program, Path::new("/test"))
             .expect("readable");
         // The loader has no dependencies.
-        let result = add_needed(&mut tree, &available);
+        let result = add_needed_libraries(&mut tree, &available);
         assert!(result.is_ok(), "{result:?}");
         for library in libraries {
             let at = Path::new("/usr").join(library.trim_start_matches("/"));
@@ -175,7 +175,7 @@ mod tests {
         without_libraries
             .copy_host_file(&program, Path::new("/test"))
             .expect("readable");
-        let e = add_needed(&mut without_libraries, &FileTree::default())
+        let e = add_needed_libraries(&mut without_libraries, &FileTree::default())
             .expect_err("no library is available");
         assert!(e.to_string().contains("no package in the recipe"), "{e}");
     }

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use clap::Parser;
 use kontiki_image::lock::{self, PackageLock};
-use kontiki_image::{BuildInputs, COMPRESSION_LEVEL, build, nocloud_volume, recipe};
+use kontiki_image::{BuildInputs, ZSTD_LEVEL_RELEASE, build, nocloud_volume, recipe};
 
 /// Builds the node image: a disk that boots into Kontiki and nothing else.
 #[derive(Debug, Parser)]
@@ -67,8 +67,8 @@ fn run(args: Args) -> Result<()> {
             let inputs = BuildInputs {
                 lock: PackageLock::read(Path::new(lock::FILE))?,
                 program: program.unwrap_or_else(|| this_program.with_file_name("kontiki")),
-                stage1: this_program.with_file_name("kontiki-stage1"),
-                compression_level: COMPRESSION_LEVEL,
+                initramfs_init: this_program.with_file_name("kontiki-stage1"),
+                compression_level: ZSTD_LEVEL_RELEASE,
                 out: out.unwrap_or_else(|| cache.join("image")),
                 cache: cache.join("packages"),
             };

@@ -63,7 +63,7 @@ pub(crate) fn document(lock: &PackageLock, root: &FileTree, fingerprint: &str) -
         "name": "kontiki-image",
         "documentNamespace": format!("https://kontiki.dev/spdx/{fingerprint}"),
         "creationInfo": {
-            "created": spdx_time(&lock.time)?,
+            "created": spdx_time(&lock.snapshot_time)?,
             "creators": [concat!("Tool: kontiki-image-", env!("CARGO_PKG_VERSION"))],
         },
         "packages": packages,

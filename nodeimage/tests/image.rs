@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 use kontiki_image::lock::{self, PackageLock};
-use kontiki_image::{BuildInputs, COMPRESSION_LEVEL_FAST, Image, build};
+use kontiki_image::{BuildInputs, Image, ZSTD_LEVEL_FAST, build};
 
 fn inputs(out: &Path) -> Result<BuildInputs> {
     let cache = std::env::var_os("KONTIKI_CACHE").map(PathBuf::from);
@@ -15,8 +15,8 @@ fn inputs(out: &Path) -> Result<BuildInputs> {
     Ok(BuildInputs {
         lock: PackageLock::read(Path::new(lock::FILE))?,
         program: env!("CARGO_BIN_EXE_kontiki-image").into(),
-        stage1: env!("CARGO_BIN_EXE_kontiki-stage1").into(),
-        compression_level: COMPRESSION_LEVEL_FAST,
+        initramfs_init: env!("CARGO_BIN_EXE_kontiki-stage1").into(),
+        compression_level: ZSTD_LEVEL_FAST,
         cache: cache
             .context("there is no home directory")?
             .join("packages"),

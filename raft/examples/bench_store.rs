@@ -57,10 +57,10 @@ async fn run(config: StoreConfig) -> Result<(), Box<dyn Error>> {
     writeln!(out, "resident when opened: {} MiB", resident_mib()?)?;
     for writers in [1, 16, 64] {
         let metrics = store.metrics();
-        let (entries_before, _) = count_and_sum(&metrics.batch_txns);
+        let (entries_before, _) = count_and_sum(&metrics.txns_per_entry);
         let (syncs_before, sync_seconds_before) = count_and_sum(&metrics.fsync_seconds);
         let counts = measure_writes(&store, writers).await?;
-        let (entries, _) = count_and_sum(&metrics.batch_txns);
+        let (entries, _) = count_and_sum(&metrics.txns_per_entry);
         let (syncs, sync_seconds) = count_and_sum(&metrics.fsync_seconds);
         let entries = entries - entries_before;
         let syncs = syncs - syncs_before;

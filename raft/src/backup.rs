@@ -29,7 +29,9 @@ use crate::record::Record;
 use crate::{Revision, StoreError};
 
 pub use read::{BackupReader, read_header};
-pub use restore::{REVISIONS_SKIPPED, RestoreError, Restored, check_empty, restore};
+pub use restore::{
+    REVISIONS_SKIPPED_ON_RESTORE, RestoreError, Restored, check_data_dir_is_empty, restore,
+};
 pub use save::{BackupOptions, StoppedStore};
 pub(crate) use write::BackupWriter;
 
@@ -73,7 +75,7 @@ pub(crate) struct BackupRecord {
 }
 
 impl BackupRecord {
-    fn bytes(&self) -> usize {
+    fn key_and_value_bytes(&self) -> usize {
         self.key.len() + self.record.value.len()
     }
 }

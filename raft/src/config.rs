@@ -26,7 +26,7 @@ pub enum Bootstrap {
     /// Join an existing cluster through these peers, each `HOST:PORT`.
     Join(Vec<String>),
     /// Refuse the directory.
-    Never,
+    RefuseEmptyDirectory,
 }
 
 /// How a store reaches the other masters.

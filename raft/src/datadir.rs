@@ -55,7 +55,7 @@ pub struct DirectoryOwner {
     /// The member's id.
     pub node_id: u64,
     /// Whether the member's database is complete. Until then the directory holds nothing of value.
-    pub ready: bool,
+    pub has_complete_database: bool,
 }
 
 /// Reads the owner of a data directory without locking or changing it; `None` if the directory is
@@ -69,7 +69,7 @@ pub fn directory_owner(path: &Path) -> Result<Option<DirectoryOwner>, OpenError>
         DirectoryContents::Marker(marker) => Some(DirectoryOwner {
             cluster: marker.owner.cluster,
             node_id: marker.owner.node_id,
-            ready: marker.stage == Stage::Ready,
+            has_complete_database: marker.stage == Stage::Ready,
         }),
     })
 }
@@ -113,7 +113,7 @@ pub(crate) struct DataDir {
     path: PathBuf,
     /// The name of the database's directory.
     active_database: String,
-    owner: MemberIdentity,
+    member_identity: MemberIdentity,
     ready: bool,
     /// The directory is locked as long as this file is open.
     lock: File,
@@ -134,7 +134,7 @@ impl DataDir {
         // The state contains every Secret of the cluster.
         let restrict = || private_dir::create_dir(path).map_err(|e| io_error("restrict", path, e));
         let (lock, ready, owner) = match inspect(path)? {
-            DirectoryContents::Empty if *bootstrap == Bootstrap::Never => {
+            DirectoryContents::Empty if *bootstrap == Bootstrap::RefuseEmptyDirectory => {
                 return Err(OpenError::Empty {
                     path: path.to_owned(),
                 });
@@ -186,14 +186,14 @@ impl DataDir {
         Ok(DataDir {
             path: path.to_owned(),
             active_database: active,
-            owner,
+            member_identity: owner,
             ready,
             lock,
         })
     }
 
-    pub(crate) fn owner(&self) -> &MemberIdentity {
-        &self.owner
+    pub(crate) fn member_identity(&self) -> &MemberIdentity {
+        &self.member_identity
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -206,13 +206,13 @@ impl DataDir {
     }
 
     /// Whether the database was complete when the directory was opened.
-    pub(crate) fn is_ready(&self) -> bool {
+    pub(crate) fn is_database_complete(&self) -> bool {
         self.ready
     }
 
     /// A directory that is ready has had a database, so a missing one is lost and must not be created again.
     pub(crate) fn if_database_missing(&self) -> IfMissing {
-        if self.is_ready() {
+        if self.is_database_complete() {
             IfMissing::Fail
         } else {
             IfMissing::Create
@@ -220,12 +220,12 @@ impl DataDir {
     }
 
     /// Records that the database is complete.
-    pub(crate) fn set_ready(&mut self) -> Result<(), OpenError> {
+    pub(crate) fn mark_database_complete(&mut self) -> Result<(), OpenError> {
         if self.ready {
             return Ok(());
         }
         let marker = Marker {
-            owner: self.owner.clone(),
+            owner: self.member_identity.clone(),
             stage: Stage::Ready,
         };
         self.lock = marker.write(&self.path)?;
@@ -261,7 +261,7 @@ fn read_active_database(path: &Path) -> Result<String, OpenError> {
         .map(|(name, _)| name)
         .filter(|name| name.starts_with(RECEIVED_PREFIX) && !name.contains('/'));
     name.map(str::to_owned)
-        .ok_or_else(|| OpenError::CorruptMarker {
+        .ok_or_else(|| OpenError::CorruptMarkerFile {
             path: file,
             reason: "it does not name a database".to_owned(),
         })
@@ -325,14 +325,14 @@ fn inspect(path: &Path) -> Result<DirectoryContents, OpenError> {
                     path: path.to_owned(),
                     found,
                 },
-                MarkerError::Corrupt(reason) => OpenError::CorruptMarker {
+                MarkerError::Corrupt(reason) => OpenError::CorruptMarkerFile {
                     path: marker_path,
                     reason,
                 },
             })?;
             Ok(DirectoryContents::Marker(marker))
         }
-        Ok(_) => Err(OpenError::CorruptMarker {
+        Ok(_) => Err(OpenError::CorruptMarkerFile {
             path: marker_path,
             reason: "it is not a small file".to_owned(),
         }),
@@ -340,7 +340,7 @@ fn inspect(path: &Path) -> Result<DirectoryContents, OpenError> {
             if is_empty(path).map_err(|error| io_error("list", path, error))? {
                 Ok(DirectoryContents::Empty)
             } else {
-                Err(OpenError::Foreign {
+                Err(OpenError::NotADataDirectory {
                     path: path.to_owned(),
                     marker: MARKER_FILE,
                 })
@@ -512,7 +512,7 @@ mod tests {
             let mut first = open();
             assert_eq!(first.database_path(), path.join("db"));
             database(&path, "db");
-            first.set_ready().unwrap();
+            first.mark_database_complete().unwrap();
         }
         database(&path, "db-1");
         database(&path, "outgoing-1");
@@ -545,7 +545,7 @@ mod tests {
             fs::write(path.join(ACTIVE_FILE), text).unwrap();
             let refused = DataDir::open(&path, Some("a"), &Bootstrap::NewCluster);
             assert!(
-                matches!(refused, Err(OpenError::CorruptMarker { .. })),
+                matches!(refused, Err(OpenError::CorruptMarkerFile { .. })),
                 "{text:?}"
             );
             assert!(path.join("db").exists());

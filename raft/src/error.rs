@@ -139,7 +139,7 @@ pub enum OpenError {
          data directory, or move what is in this one away",
         path.display()
     )]
-    Foreign {
+    NotADataDirectory {
         /// The data directory.
         path: PathBuf,
         /// The name of the file that marks a data directory.
@@ -151,7 +151,7 @@ pub enum OpenError {
          start an empty one",
         path.display()
     )]
-    CorruptMarker {
+    CorruptMarkerFile {
         /// The marker file.
         path: PathBuf,
         /// A description of the damage.

@@ -40,7 +40,7 @@ pub(crate) const LOG_BYTES_SINGLE_MEMBER_MAX: u64 = 16 * 1024 * 1024;
 pub(crate) const LOG_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// The log size limit while a snapshot is sent. It is higher because the receiver needs the entries
 /// after the snapshot.
-pub(crate) const LOG_BYTES_SNAPSHOT_MAX: u64 = 1024 * 1024 * 1024;
+pub(crate) const LOG_BYTES_DURING_SNAPSHOT_MAX: u64 = 1024 * 1024 * 1024;
 /// How long entries that all members have stay in the log.
 pub(crate) const LOG_RETENTION_TIME: Duration = Duration::from_secs(5 * 60);
 /// Entries that stay in the log when it is purged by age. Members that lag behind by fewer entries never need a
@@ -75,7 +75,7 @@ pub(crate) const READS_WAITING_MAX: usize = 4096;
 pub(crate) const LEADER_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long a request waits for a leader after an earlier one timed out: during a long outage
 /// requests fail fast.
-pub(crate) const LEADER_WAIT_OUTAGE_MAX: Duration = Duration::from_millis(500);
+pub(crate) const LEADER_WAIT_DURING_OUTAGE_MAX: Duration = Duration::from_millis(500);
 /// The time between two searches for the leader.
 pub(crate) const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a write may take after the queue. Afterwards its outcome is unknown.
@@ -99,11 +99,11 @@ pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The maximum number of voters. More would make every write wait for more disks without benefit.
 pub(crate) const VOTERS_MAX: usize = 5;
 /// A learner that lags behind by at most this many entries may become a voter.
-pub(crate) const PROMOTION_LAG_MAX: u64 = 256;
+pub(crate) const PROMOTION_LAG_ENTRIES_MAX: u64 = 256;
 /// The time between two checks of the members by the leader.
 pub(crate) const MEMBERS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A member is unhealthy after this time without an answer.
-pub(crate) const MEMBER_SILENCE_MAX: Duration = Duration::from_secs(2);
+pub(crate) const MEMBER_UNHEALTHY_AFTER: Duration = Duration::from_secs(2);
 /// A caught-up learner replaces a voter after this time without an answer.
 pub(crate) const VOTER_REPLACE_AFTER: Duration = Duration::from_secs(60);
 /// How long committing a membership change may take.

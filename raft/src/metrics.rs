@@ -28,7 +28,7 @@ pub struct StoreMetrics {
     /// Keys whose time to live has ended.
     pub expired_total: u64,
     /// Transactions in each Raft entry.
-    pub batch_txns: Histogram,
+    pub txns_per_entry: Histogram,
     /// The duration of each fsync of the log.
     pub fsync_seconds: Histogram,
 }
@@ -36,7 +36,7 @@ pub struct StoreMetrics {
 impl Default for StoreMetrics {
     fn default() -> StoreMetrics {
         let Counters {
-            batch_txns,
+            txns_per_entry: batch_txns,
             fsync_seconds,
             ..
         } = Counters::default();
@@ -48,7 +48,7 @@ impl Default for StoreMetrics {
             txns_total: 0,
             overloaded_total: 0,
             expired_total: 0,
-            batch_txns,
+            txns_per_entry: batch_txns,
             fsync_seconds,
         }
     }
@@ -60,7 +60,7 @@ pub(crate) struct Counters {
     pub(crate) overloaded: AtomicU64,
     pub(crate) log_bytes: AtomicU64,
     pub(crate) expired: AtomicU64,
-    pub(crate) batch_txns: Histogram,
+    pub(crate) txns_per_entry: Histogram,
     pub(crate) fsync_seconds: Histogram,
 }
 
@@ -71,7 +71,7 @@ impl Default for Counters {
             overloaded: AtomicU64::new(0),
             log_bytes: AtomicU64::new(0),
             expired: AtomicU64::new(0),
-            batch_txns: Histogram::new(exponential_buckets(1.0, 2.0, 10)),
+            txns_per_entry: Histogram::new(exponential_buckets(1.0, 2.0, 10)),
             fsync_seconds: Histogram::new(FSYNC_SECONDS_BUCKETS),
         }
     }

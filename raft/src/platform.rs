@@ -117,7 +117,7 @@ pub(crate) fn spawn_on<T: Send + 'static>(
 }
 
 /// Returns the effective byte limit: scaled down on a simulated machine, otherwise unchanged.
-pub(crate) fn scaled_byte_limit(limit: u64) -> u64 {
+pub(crate) fn byte_limit_scaled_in_simulation(limit: u64) -> u64 {
     match simulated_host() {
         Some(host) => host.byte_limit(limit),
         None => limit,

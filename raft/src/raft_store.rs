@@ -170,7 +170,7 @@ impl OpenedFiles {
         let corrupt = |error: io::Error| database_error(&path, error.to_string());
         let db = open_database(&path, data_dir.if_database_missing())
             .map_err(|error| database_error(&path, error.to_string()))?;
-        let identity = data_dir.owner().clone();
+        let identity = data_dir.member_identity().clone();
         let history_revisions_max = config.history_revisions_max;
         let (core, applied) = StoreCore::new(identity, db, data_dir.path(), history_revisions_max)
             .map_err(corrupt)?;
@@ -228,7 +228,8 @@ impl OpenedFiles {
             }
         };
         // Records that the database is complete. After a crash before this, the next start initializes the member again.
-        let ready = spawn_blocking(move || data_dir.set_ready().map(|()| data_dir)).await;
+        let ready =
+            spawn_blocking(move || data_dir.mark_database_complete().map(|()| data_dir)).await;
         let data_dir = match ready {
             Ok(data_dir) => data_dir,
             Err(error) => {
@@ -385,7 +386,7 @@ impl Store for RaftStore {
             txns_total: counters.txns.load(Ordering::Relaxed),
             overloaded_total: counters.overloaded.load(Ordering::Relaxed),
             expired_total: counters.expired.load(Ordering::Relaxed),
-            batch_txns: counters.batch_txns.clone(),
+            txns_per_entry: counters.txns_per_entry.clone(),
             fsync_seconds: counters.fsync_seconds.clone(),
         }
     }

@@ -22,7 +22,7 @@ use openraft::EntryPayload;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::vote::{RaftLeaderId, RaftVote};
 
-use crate::backup::REVISIONS_SKIPPED;
+use crate::backup::REVISIONS_SKIPPED_ON_RESTORE;
 use crate::backup::restore::{single_voter_membership, write_batch};
 use crate::backup::save::{
     StoppedStore, corrupt_database_error, last_log_id, open_database, read_applied,
@@ -113,12 +113,12 @@ impl Recovery {
 
     /// The cluster's id.
     pub fn cluster(&self) -> &str {
-        &self.dir.owner().cluster
+        &self.dir.member_identity().cluster
     }
 
     /// This member's id.
     pub fn node_id(&self) -> u64 {
-        self.dir.owner().node_id
+        self.dir.member_identity().node_id
     }
 
     /// The revision up to which the state has been applied.
@@ -150,7 +150,7 @@ impl Recovery {
     /// Queries the other members to find out whether the cluster still has a quorum.
     pub async fn query_peer_quorum(&self, peers: &PeerConfig) -> Vec<(Member, PeerQuorumStatus)> {
         let snapshots = SnapshotTransfers::new(Arc::clone(&self.db), self.path.clone());
-        let transport = GrpcTransport::new(self.dir.owner().clone(), peers, snapshots);
+        let transport = GrpcTransport::new(self.dir.member_identity().clone(), peers, snapshots);
         let transport = &transport;
         let own_id = self.node_id();
         let others = self.members().into_iter().filter(|(id, ..)| *id != own_id);
@@ -184,10 +184,10 @@ impl Recovery {
             .checkpoint(&database)
             .map_err(|error| corrupt_database_error(&database, &error))?;
         fail::fail_point!("recover-after-copy");
-        let owner = dir.owner().clone();
+        let owner = dir.member_identity().clone();
         self.append_recovery_entries(&database, owner.node_id, member)?;
         fail::fail_point!("recover-before-ready");
-        dir.set_ready()?;
+        dir.mark_database_complete()?;
         let recovered = Recovered {
             previous_cluster: self.cluster().to_owned(),
             cluster: owner.cluster.clone(),
@@ -229,7 +229,7 @@ impl Recovery {
         // `true`: the vote is committed, as after a won election.
         let vote = <Vote as RaftVote>::from_leader_id(leader, true);
         let advance = Command::Advance {
-            revisions: REVISIONS_SKIPPED,
+            revisions: REVISIONS_SKIPPED_ON_RESTORE,
         };
         let payloads = [
             EntryPayload::Membership(single_voter_membership(node_id, member)),
@@ -259,7 +259,7 @@ fn newest_membership(
 ) -> Result<openraft::Membership<u64, Member>, OpenError> {
     let mut membership = applied.membership.membership().clone();
     // Pinning keeps the database open while its rows are read. `None`: the rows have no end key.
-    let db = db.pin();
+    let db = db.pin_current_database();
     let mut rows = db.rows(ColumnFamily::Log, None);
     rows.seek(keys::log(applied.last.map_or(0, |last| last.index + 1)));
     while let Some(value) = rows.value() {

@@ -192,7 +192,7 @@ impl SimulatedMachine {
 
     /// Runs a future with the machine's clock and randomness. A crash of the machine does not abort
     /// it.
-    pub async fn run_unabortable<T>(self: &Arc<Self>, future: impl Future<Output = T>) -> T {
+    pub async fn run_surviving_crashes<T>(self: &Arc<Self>, future: impl Future<Output = T>) -> T {
         platform::run_on_host(self.host(), future).await
     }
 

@@ -84,7 +84,7 @@ impl SnapshotTransfers {
 
     /// Whether another member is receiving or installing a snapshot, and so needs the entries
     /// logged meanwhile.
-    pub(crate) fn receiver_needs_log(&self) -> bool {
+    pub(crate) fn is_log_needed_after_sent_snapshot(&self) -> bool {
         self.outgoing.lock().need_log(Instant::now())
     }
 

@@ -67,7 +67,7 @@ impl Db {
     }
 
     /// Keeps the current database open, so that several reads use the same database.
-    pub(crate) fn pin(&self) -> PinnedDb {
+    pub(crate) fn pin_current_database(&self) -> PinnedDb {
         PinnedDb(Arc::clone(&self.engine.read()))
     }
 
@@ -113,30 +113,33 @@ impl Db {
 
     /// Makes all earlier writes durable, and blocks until done. Other writers continue meanwhile.
     pub(crate) fn sync_blocking(&self) -> Result<(), DbError> {
-        self.pin().0.sync_blocking()
+        self.pin_current_database().0.sync_blocking()
     }
 
     /// Like [`Db::sync_blocking`], but on a simulated disk it takes simulated time instead of
     /// blocking.
     pub(crate) async fn sync(&self) -> Result<(), DbError> {
-        let PinnedDb(engine) = self.pin();
+        let PinnedDb(engine) = self.pin_current_database();
         engine.sync().await
     }
 
     /// Copies the whole database, as it is at some moment during the call, to a directory that does not exist yet.
     /// Files are shared (hard links) where the file system can.
     pub(crate) fn checkpoint(&self, path: &Path) -> Result<(), DbError> {
-        self.pin().0.checkpoint(path)
+        self.pin_current_database().0.checkpoint(path)
     }
 
     /// Opens a copy in another directory of the same disk, which can then [replace](Db::replace) this database.
     pub(crate) fn open_on_same_disk(&self, path: &Path) -> Result<Db, DbError> {
-        self.pin().0.open_on_same_disk(path).map(Db::new)
+        self.pin_current_database()
+            .0
+            .open_on_same_disk(path)
+            .map(Db::new)
     }
 
     /// Sets whether the database's directory is removed when its last reader is done.
     pub(crate) fn set_removed_on_close(&self, removed: bool) {
-        self.pin().0.set_removed_on_close(removed);
+        self.pin_current_database().0.set_removed_on_close(removed);
     }
 
     /// Replaces the database by another one, and removes the old one after its last reader. Nothing may be written
@@ -145,7 +148,7 @@ impl Db {
         other.set_removed_on_close(false);
         self.set_removed_on_close(true);
         let old = std::mem::replace(&mut *self.engine.write(), other.engine.into_inner());
-        self.pin().0.on_activated();
+        self.pin_current_database().0.on_activated();
         // Closing the old database takes time, so it happens outside the lock.
         drop(old);
     }
@@ -175,7 +178,7 @@ pub(crate) struct WriteBatch {
 impl WriteBatch {
     fn writes(&mut self) -> (&ActiveEngine, &mut <ActiveEngine as Engine>::Batch) {
         let (engine, writes) = self.writes.get_or_insert_with(|| {
-            let PinnedDb(engine) = self.db.pin();
+            let PinnedDb(engine) = self.db.pin_current_database();
             let writes = engine.batch();
             (engine, writes)
         });
@@ -243,7 +246,7 @@ mod tests {
             .expect("a checkpoint");
         put(&db, "a", "later");
 
-        let old = db.pin();
+        let old = db.pin_current_database();
         let view = old.view();
         let mut begun = db.batch();
         begun.put(ColumnFamily::Current, "a", "never");

@@ -9,8 +9,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use kontiki_raft::backup::{
-    BackupOptions, BackupReader, BackupSummary, REVISIONS_SKIPPED, RestoreError, StoppedStore,
-    restore,
+    BackupOptions, BackupReader, BackupSummary, REVISIONS_SKIPPED_ON_RESTORE, RestoreError,
+    StoppedStore, restore,
 };
 use kontiki_raft::conformance::read_changes;
 use kontiki_raft::recover::Recovery;
@@ -124,7 +124,7 @@ fn back_up(store: &RaftStore) -> (Vec<u8>, BackupSummary) {
 
 /// Checks that revisions from before the restore are compacted.
 async fn check_compacted(store: &RaftStore, before: Revision) {
-    let begin = Revision(before.0 + REVISIONS_SKIPPED);
+    let begin = Revision(before.0 + REVISIONS_SKIPPED_ON_RESTORE);
     assert!(store.applied_revision() >= begin);
     for old in [1, before.0, before.0 + 1000, begin.0] {
         let error = read_changes(store, &Range::all(), Revision(old)).err();
@@ -186,7 +186,7 @@ async fn a_restored_store_has_all_keys_and_skips_revisions() {
     assert_ne!(restored.node_id, store.node_id());
     drop(store);
 
-    let store = open(&new, Bootstrap::Never).await;
+    let store = open(&new, Bootstrap::RefuseEmptyDirectory).await;
     assert_eq!(store.cluster_id(), restored.cluster);
     assert!(store.applied_revision() >= restored.revision);
     assert_eq!(long_lived_kvs(&store), kvs);
@@ -197,7 +197,7 @@ async fn a_restored_store_has_all_keys_and_skips_revisions() {
     store.shutdown().await;
     drop(store);
     // The next start is an ordinary one.
-    let store = open(&new, Bootstrap::Never).await;
+    let store = open(&new, Bootstrap::RefuseEmptyDirectory).await;
     assert_eq!(all_kvs(&store), before);
     assert_eq!(store.members().await.unwrap().len(), 1);
 }
@@ -232,7 +232,7 @@ async fn backups_during_writes_are_consistent() {
             restore(reader, &copy.path().join("store"), member("b")).unwrap();
             let runtime = tokio::runtime::Runtime::new().unwrap();
             runtime.block_on(async {
-                let copy = open(&copy.path().join("store"), Bootstrap::Never).await;
+                let copy = open(&copy.path().join("store"), Bootstrap::RefuseEmptyDirectory).await;
                 let kvs = all_kvs(&copy);
                 assert_eq!(kvs[0].value, kvs[1].value);
                 assert_eq!(kvs[0].mod_revision, summary.header.revision);
@@ -267,7 +267,10 @@ async fn restore_needs_an_empty_directory() {
     std::fs::write(other.join("something"), "else").unwrap();
     let error = restore(reader(), &other, member("b")).unwrap_err();
     assert!(
-        matches!(error, RestoreError::Directory(OpenError::Foreign { .. })),
+        matches!(
+            error,
+            RestoreError::Directory(OpenError::NotADataDirectory { .. })
+        ),
         "{error}"
     );
     // A damaged backup leaves no files.
@@ -277,7 +280,7 @@ async fn restore_needs_an_empty_directory() {
     assert!(matches!(error, RestoreError::Backup(_)), "{error}");
     assert!(!new.exists() && !directory.path().join("new.restoring").exists());
 
-    let store = open(&path, Bootstrap::Never).await;
+    let store = open(&path, Bootstrap::RefuseEmptyDirectory).await;
     assert_eq!(all_kvs(&store).len(), kvs.len());
 }
 
@@ -340,7 +343,7 @@ async fn a_recovered_member_is_a_new_cluster_with_all_keys() {
     assert_ne!(recovered.cluster, cluster);
     assert_ne!(recovered.node_id, node_id);
 
-    let store = open(&path, Bootstrap::Never).await;
+    let store = open(&path, Bootstrap::RefuseEmptyDirectory).await;
     assert_eq!(store.cluster_id(), recovered.cluster);
     assert_eq!(long_lived_kvs(&store), kvs);
     check_compacted(&store, revision).await;
@@ -358,7 +361,7 @@ async fn a_recovered_member_is_a_new_cluster_with_all_keys() {
             .cluster,
         cluster
     );
-    let store = open(&recovered.old_data_dir, Bootstrap::Never).await;
+    let store = open(&recovered.old_data_dir, Bootstrap::RefuseEmptyDirectory).await;
     assert_eq!(
         (store.cluster_id(), store.node_id()),
         (cluster.as_str(), node_id)
@@ -437,8 +440,8 @@ async fn a_killed_restore_leaves_no_data_directory_or_a_complete_one() {
             let reader = BackupReader::open(bytes.as_slice()).unwrap();
             restore(reader, &path, member("b")).unwrap();
         }
-        let store = open(&path, Bootstrap::Never).await;
-        let begin = summary.header.revision.0 + REVISIONS_SKIPPED;
+        let store = open(&path, Bootstrap::RefuseEmptyDirectory).await;
+        let begin = summary.header.revision.0 + REVISIONS_SKIPPED_ON_RESTORE;
         assert!(store.applied_revision().0 >= begin, "{point}");
         assert_eq!(long_lived_kvs(&store), kvs, "{point}");
         assert!(!directory.path().join("store.restoring").exists());
@@ -465,9 +468,9 @@ async fn a_killed_recovery_leaves_the_old_member_or_the_new_one() {
         run_until_killed("recover", directory.path(), point);
         let owner = directory_owner(&path).unwrap().unwrap();
         assert_eq!(owner.cluster != cluster, done, "{point}");
-        let store = open(&path, Bootstrap::Never).await;
+        let store = open(&path, Bootstrap::RefuseEmptyDirectory).await;
         assert!(all_kvs(&store).len() >= kvs.len() - 1, "{point}");
-        let skipped = store.applied_revision().0 >= revision.0 + REVISIONS_SKIPPED;
+        let skipped = store.applied_revision().0 >= revision.0 + REVISIONS_SKIPPED_ON_RESTORE;
         assert_eq!(skipped, done, "{point}");
         store.shutdown().await;
         drop(store);
@@ -482,7 +485,7 @@ async fn a_killed_recovery_leaves_the_old_member_or_the_new_one() {
             })
             .count();
         assert_eq!(left, usize::from(complete), "{point}");
-        let store = open(&path, Bootstrap::Never).await;
+        let store = open(&path, Bootstrap::RefuseEmptyDirectory).await;
         assert!(all_kvs(&store).len() >= kvs.len() - 1, "{point}");
     }
 }

@@ -77,7 +77,10 @@ async fn directories_with_other_files_are_refused() {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("precious"), "data").unwrap();
     let error = assert_open_refused(config(directory.path())).await;
-    assert!(matches!(error, OpenError::Foreign { .. }), "{error}");
+    assert!(
+        matches!(error, OpenError::NotADataDirectory { .. }),
+        "{error}"
+    );
     assert!(error.to_string().contains("choose another"), "{error}");
 }
 
@@ -98,7 +101,7 @@ async fn a_damaged_marker_is_refused() {
         fs::write(&marker, &bad).unwrap();
         let error = assert_open_refused(config(directory.path())).await;
         assert!(
-            matches!(error, OpenError::CorruptMarker { .. }),
+            matches!(error, OpenError::CorruptMarkerFile { .. }),
             "{bad:?}: {error}"
         );
         assert!(error.to_string().contains("restore"), "{error}");
@@ -160,7 +163,7 @@ async fn a_joining_directory_cannot_create_a_cluster() {
 async fn an_empty_directory_is_refused_if_no_member_may_be_created() {
     let directory = tempfile::tempdir().unwrap();
     let mut no_bootstrap = config(directory.path());
-    no_bootstrap.bootstrap = Bootstrap::Never;
+    no_bootstrap.bootstrap = Bootstrap::RefuseEmptyDirectory;
     let error = assert_open_refused(no_bootstrap).await;
     assert!(matches!(error, OpenError::Empty { .. }), "{error}");
 }

@@ -117,6 +117,6 @@ async fn the_log_is_purged_and_the_state_is_kept() {
     let metrics = store.metrics();
     assert_eq!((metrics.applied_revision, metrics.txns_total), (121, 1));
     let (fsyncs, _) = count_and_sum(&metrics.fsync_seconds);
-    let (batches, _) = count_and_sum(&metrics.batch_txns);
+    let (batches, _) = count_and_sum(&metrics.txns_per_entry);
     assert!(fsyncs >= 1 && batches == 1, "{fsyncs} {batches}");
 }

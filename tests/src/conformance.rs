@@ -25,9 +25,9 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 pub use outcome::Outcome;
 pub use suite::{Spec, Suite};
-pub use worker_registry::{SERVE_IMAGES, serve_images};
+pub use worker_registry::{SERVE_IMAGES_SUBCOMMAND, serve_images};
 
-use worker_registry::WorkerRegistry;
+use worker_registry::WorkerImageRegistry;
 
 use crate::lab::TestLab;
 
@@ -50,7 +50,7 @@ pub struct Options {
     pub images: Option<PathBuf>,
     /// Runs the specs of optional features that match this Go regular expression, instead of the
     /// conformance specs.
-    pub features: Option<String>,
+    pub feature_specs_regex: Option<String>,
     /// Runs only the specs whose names match.
     pub only: Option<Regex>,
     /// The number of the lab's masters.
@@ -84,7 +84,7 @@ pub struct Results {
     /// From the start of the lab until the end of the last spec.
     pub duration: Duration,
     /// The specs that were run.
-    pub runs: Vec<SpecResult>,
+    pub spec_results: Vec<SpecResult>,
 }
 
 /// Runs the conformance specs on a new lab. `progress` receives each result as it arrives.
@@ -92,7 +92,7 @@ pub struct Results {
 /// # Errors
 /// The test binary, the lab or the images cannot be used. A failed spec is not an error.
 pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Results> {
-    let suite = match &options.features {
+    let suite = match &options.feature_specs_regex {
         Some(features) => Suite::read_features(&options.e2e_binary, features)?,
         None => Suite::read(&options.e2e_binary)?,
     };
@@ -110,12 +110,12 @@ pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Results>
     let cores = std::thread::available_parallelism()?.get();
     let begun = Instant::now();
     let flags = ["--workers", &workers, "--disk-size", DISK_MIB];
-    let lab = TestLab::start(options.masters, &flags)?;
+    let lab = TestLab::start_with_masters(options.masters, &flags)?;
     let mut registries = Vec::new();
     if let Some(archive) = &options.images {
         import_images(&lab, archive)?;
         for worker in WORKERS {
-            registries.push(WorkerRegistry::start(&lab, worker, archive)?);
+            registries.push(WorkerImageRegistry::start(&lab, worker, archive)?);
         }
     }
     progress(&format!(
@@ -139,7 +139,7 @@ pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Results>
         masters: options.masters,
         cores,
         duration: begun.elapsed(),
-        runs: runs.into_iter().map(|(_, run)| run).collect(),
+        spec_results: runs.into_iter().map(|(_, run)| run).collect(),
     })
 }
 
@@ -150,7 +150,7 @@ fn import_images(lab: &TestLab, archive: &Path) -> Result<()> {
     std::thread::scope(|scope| {
         let imports = WORKERS.map(|w| {
             let args = [w, "--", "kontiki", "image", "import", file];
-            scope.spawn(move || lab.run("exec", &args))
+            scope.spawn(move || lab.run_subcommand("exec", &args))
         });
         for import in imports {
             let done = import

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use kontiki_lab::{Direction, PowerState};
+use kontiki_lab::{PowerState, TrafficDirection};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
@@ -122,15 +122,15 @@ impl Fault {
             Fault::RestartLeader => cluster.restart(&target)?,
             Fault::PauseLeader => cluster.pause(&target)?,
             // An empty list cuts the target from all other nodes.
-            Fault::CutLeader => cluster.partition(&target, &[], Direction::Both)?,
+            Fault::CutLeader => cluster.partition(&target, &[], TrafficDirection::Both)?,
             Fault::CutLeaderInbound | Fault::CutFollowerInbound => {
-                cluster.partition(&target, &[], Direction::In)?;
+                cluster.partition(&target, &[], TrafficDirection::In)?;
             }
-            Fault::CutLeaderOutbound => cluster.partition(&target, &[], Direction::Out)?,
-            Fault::CutPair => cluster.partition(&target, &[other], Direction::Both)?,
+            Fault::CutLeaderOutbound => cluster.partition(&target, &[], TrafficDirection::Out)?,
+            Fault::CutPair => cluster.partition(&target, &[other], TrafficDirection::Both)?,
             Fault::CutAll => {
                 for name in &names {
-                    cluster.partition(name, &[], Direction::Both)?;
+                    cluster.partition(name, &[], TrafficDirection::Both)?;
                 }
             }
             Fault::SlowLeader | Fault::SlowFollower => cluster.slow_disk(&target, latency)?,
@@ -207,7 +207,7 @@ pub struct FaultReport {
 /// The lab cannot be used, or the cluster did not come back after a fault.
 pub fn run(plan: &FaultPlan, progress: &mut dyn FnMut(&str)) -> Result<FaultReport> {
     // The lab gets no extra command-line arguments.
-    let lab = TestLab::start(plan.masters, &[])?;
+    let lab = TestLab::start_with_masters(plan.masters, &[])?;
     progress(&format!(
         "{} masters are ready after {:?}; seed {}",
         plan.masters, lab.ready_after, plan.seed
@@ -238,7 +238,9 @@ fn run_in(lab: &TestLab, plan: &FaultPlan, progress: &mut dyn FnMut(&str)) -> Re
             .inject(lab, &mut schedule.random)
             .with_context(|| format!("{fault:?}"))?;
         if matches!(fault, Fault::FillLeader | Fault::FillFollower) {
-            runtime.block_on(workload.fill_disks(fault_duration * FULL_DISK_DURATION_FACTOR));
+            runtime.block_on(
+                workload.write_large_objects_for(fault_duration * FULL_DISK_DURATION_FACTOR),
+            );
         } else {
             std::thread::park_timeout(fault_duration);
         }

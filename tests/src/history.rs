@@ -13,7 +13,7 @@ use crate::linearizability::{Model, RecordedCall, Verdict, check};
 
 mod watches;
 
-pub use watches::{Event, Segment, WatchEventType, WatchHistory};
+pub use watches::{Event, WatchEventType, WatchHistory, WatchSegment};
 
 /// How long checking the calls of one key may take.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);

@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use crate::process::run;
 
 /// The address of every test host. They can share it, because each has its own network namespace.
-pub const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 10);
+pub const TEST_HOST_IP: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 10);
 
 static SERIAL: AtomicU32 = AtomicU32::new(0);
 
@@ -28,7 +28,7 @@ impl TestHost {
     ///
     /// # Errors
     /// The namespace cannot be created (this needs root).
-    pub fn enter() -> Result<TestHost> {
+    pub fn enter_new_network_namespace() -> Result<TestHost> {
         let original_namespace = File::open("/proc/thread-self/ns/net")
             .context("cannot open this thread's network namespace")?;
         let name = format!(
@@ -48,7 +48,13 @@ impl TestHost {
         run("ip", &["link", "add", "uplink", "type", "bridge"])?;
         run(
             "ip",
-            &["addr", "add", &format!("{ADDRESS}/24"), "dev", "uplink"],
+            &[
+                "addr",
+                "add",
+                &format!("{TEST_HOST_IP}/24"),
+                "dev",
+                "uplink",
+            ],
         )?;
         run("ip", &["link", "set", "uplink", "up"])?;
         Ok(host)

@@ -34,14 +34,14 @@ impl TestLab {
     /// # Errors
     /// The lab does not become ready; the message has the command's output and the ends of the
     /// logs.
-    pub fn start(masters: usize, extra_args: &[&str]) -> Result<TestLab> {
+    pub fn start_with_masters(masters: usize, extra_args: &[&str]) -> Result<TestLab> {
         TestLab::start_with_program(&process::kontiki_path()?, masters, extra_args)
     }
 
-    /// Like [`TestLab::start`], with a given `kontiki` binary.
+    /// Like [`TestLab::start_with_masters`], with a given `kontiki` binary.
     ///
     /// # Errors
-    /// As [`TestLab::start`].
+    /// As [`TestLab::start_with_masters`].
     pub fn start_with_program(
         program: &Path,
         masters: usize,
@@ -83,7 +83,7 @@ impl TestLab {
     ///
     /// # Errors
     /// The command fails; the message has its output.
-    pub fn run(&self, subcommand: &str, args: &[&str]) -> Result<String> {
+    pub fn run_subcommand(&self, subcommand: &str, args: &[&str]) -> Result<String> {
         let args: Vec<String> = args.iter().map(|s| (*s).to_owned()).collect();
         let out = command(&self.program, &self.path(), subcommand, &args).output()?;
         if !out.status.success() {

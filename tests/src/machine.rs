@@ -47,16 +47,16 @@ impl TestMachine {
         };
         for (flag, subdirectory) in process::DIRECTORY_OPTIONS {
             let path = machine.path(subdirectory).display().to_string();
-            machine.add_option(flag, &path);
+            machine.add_default_option(flag, &path);
         }
-        machine.add_option("--node-name", name);
-        machine.add_option("--node-ip", &address.to_string());
-        machine.add_option("--bind-address", &address.to_string());
+        machine.add_default_option("--node-name", name);
+        machine.add_default_option("--node-ip", &address.to_string());
+        machine.add_default_option("--bind-address", &address.to_string());
         Ok(machine)
     }
 
     /// Adds an option to every command that does not have it.
-    pub fn add_option(&mut self, flag: &str, value: &str) {
+    pub fn add_default_option(&mut self, flag: &str, value: &str) {
         self.options.push([flag.to_owned(), value.to_owned()]);
     }
 

@@ -42,7 +42,7 @@ impl TestMaster {
         let address = Ipv4Addr::new(192, 0, 2, 100 + n);
         let mut machine = TestMachine::new(program, &format!("m{n}"), address)?;
         // The only controller that runs signs the ConfigMap `cluster-info` with the bootstrap tokens.
-        machine.add_option("--controllers", "bootstrap-signer-controller");
+        machine.add_default_option("--controllers", "bootstrap-signer-controller");
         Ok(TestMaster(machine))
     }
 
@@ -68,7 +68,7 @@ impl TestMaster {
     ///
     /// # Errors
     /// The command fails; the message has its output.
-    pub fn kontiki(&self, args: &[&str]) -> Result<String> {
+    pub fn run_kontiki(&self, args: &[&str]) -> Result<String> {
         run_with_kubeconfig(self.program(), &self.path("config"), args)
     }
 
@@ -78,7 +78,7 @@ impl TestMaster {
     /// # Errors
     /// The command succeeds.
     pub fn kontiki_failing(&self, args: &[&str]) -> Result<String> {
-        match self.kontiki(args) {
+        match self.run_kontiki(args) {
             Ok(text) => bail!("kontiki {}: it succeeds: {text}", args.join(" ")),
             Err(e) => Ok(format!("{e:#}")),
         }
@@ -101,7 +101,7 @@ impl TestMaster {
     /// # Errors
     /// The list cannot be read.
     pub fn members(&self) -> Result<Vec<Value>> {
-        let list: Value = serde_json::from_str(&self.kontiki(&["members", "-o", "json"])?)?;
+        let list: Value = serde_json::from_str(&self.run_kontiki(&["members", "-o", "json"])?)?;
         list["members"]
             .as_array()
             .cloned()

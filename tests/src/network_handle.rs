@@ -1,4 +1,4 @@
-//! [`NetworkHandle`]: enters the network namespace of a node or a pod, so that a test can connect,
+//! [`NetworkNamespaceHandle`]: enters the network namespace of a node or a pod, so that a test can connect,
 //! listen and query DNS from there.
 
 use std::fs::File;
@@ -37,32 +37,32 @@ pub enum Protocol {
 /// A handle to another process's network namespace. It keeps the namespace alive, even after that
 /// process has exited.
 #[derive(Debug)]
-pub struct NetworkHandle {
+pub struct NetworkNamespaceHandle {
     name: String,
     network: File,
 }
 
-impl NetworkHandle {
+impl NetworkNamespaceHandle {
     /// The network namespace of a process.
     ///
     /// # Errors
     /// The process has exited.
-    pub fn for_process(name: &str, pid: u32) -> Result<NetworkHandle> {
-        NetworkHandle::open(name, Path::new(&format!("/proc/{pid}/ns/net")))
+    pub fn for_process(name: &str, pid: u32) -> Result<NetworkNamespaceHandle> {
+        NetworkNamespaceHandle::open(name, Path::new(&format!("/proc/{pid}/ns/net")))
     }
 
     /// The network of the pod with this address, on the node whose first process has this id.
     ///
     /// # Errors
     /// No process of the node has the address.
-    pub fn for_pod(name: &str, node_pid: u32, ip: Ipv4Addr) -> Result<NetworkHandle> {
+    pub fn for_pod(name: &str, node_pid: u32, ip: Ipv4Addr) -> Result<NetworkNamespaceHandle> {
         // Only processes of this node: another lab may use the same address.
         let processes = format!("/proc/{node_pid}/root/proc");
         for process in std::fs::read_dir(&processes)?.flatten() {
             // A process may end meanwhile, and not every entry of /proc is a process.
             let routes = std::fs::read_to_string(process.path().join("net/fib_trie"));
             if routes.is_ok_and(|r| has_address(&r, ip)) {
-                return NetworkHandle::open(name, &process.path().join("ns/net"));
+                return NetworkNamespaceHandle::open(name, &process.path().join("ns/net"));
             }
         }
         anyhow::bail!("no process of the node has the address {ip} of {name}")
@@ -72,10 +72,10 @@ impl NetworkHandle {
     ///
     /// # Errors
     /// The file does not exist.
-    pub fn open(name: &str, path: &Path) -> Result<NetworkHandle> {
+    pub fn open(name: &str, path: &Path) -> Result<NetworkNamespaceHandle> {
         let network = File::open(path).with_context(|| format!("{name} has no network"))?;
         let name = name.to_owned();
-        Ok(NetworkHandle { name, network })
+        Ok(NetworkNamespaceHandle { name, network })
     }
 
     /// Its name.
@@ -197,7 +197,7 @@ impl HostnameServer {
     ///
     /// # Errors
     /// The port is taken.
-    pub fn start(network: &NetworkHandle, port: u16) -> Result<HostnameServer> {
+    pub fn start(network: &NetworkNamespaceHandle, port: u16) -> Result<HostnameServer> {
         HostnameServer::start_with_family(network, IpFamily::V4, port)
     }
 
@@ -206,7 +206,7 @@ impl HostnameServer {
     /// # Errors
     /// The port is in use.
     pub fn start_with_family(
-        network: &NetworkHandle,
+        network: &NetworkNamespaceHandle,
         family: IpFamily,
         port: u16,
     ) -> Result<HostnameServer> {

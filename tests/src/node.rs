@@ -253,7 +253,7 @@ fn spawn(program: &Path, role: Role, dir: &Path) -> Result<Child> {
         .args(directories(dir))
         .args([
             "--node-ip",
-            &host::ADDRESS.to_string(),
+            &host::TEST_HOST_IP.to_string(),
             "--node-name",
             "node-1",
         ])

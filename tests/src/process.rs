@@ -74,7 +74,7 @@ pub fn cpu_time(pid: u32) -> Result<Duration> {
 ///
 /// # Errors
 /// There is no such process.
-pub fn cpu_time_exact(pid: u32) -> Result<Duration> {
+pub fn cpu_time_with_nanosecond_resolution(pid: u32) -> Result<Duration> {
     let mut total = 0;
     for task in std::fs::read_dir(format!("/proc/{pid}/task"))? {
         // A thread may end between the listing and the reading.

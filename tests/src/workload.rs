@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::history::{
-    Call, Event, History, Operation, Outcome, Segment, Version, WatchEventType, WatchHistory,
+    Call, Event, History, Operation, Outcome, Version, WatchEventType, WatchHistory, WatchSegment,
 };
 
 /// The namespace of the workload's objects.
@@ -178,7 +178,7 @@ impl Workload {
 
     /// Writes large objects through all masters for this long. A full disk still accepts writes
     /// until RocksDB's preallocated files are used up.
-    pub async fn fill_disks(&self, time: Duration) {
+    pub async fn write_large_objects_for(&self, time: Duration) {
         let end = Instant::now() + time;
         let data = "x".repeat(BALLAST_BYTES);
         let object = serde_json::json!({"metadata": {"name": BALLAST}, "data": {"ballast": data}})
@@ -461,7 +461,7 @@ impl WorkloadState {
                 _ => match self.list(master).await {
                     Ok((revision, _)) => {
                         refusals = 0;
-                        let segment = Segment {
+                        let segment = WatchSegment {
                             from: revision,
                             to: revision,
                             events: Vec::new(),
@@ -546,7 +546,7 @@ impl WorkloadState {
         false
     }
 
-    fn update_segment(&self, n: usize, update: impl FnOnce(&mut Segment)) {
+    fn update_segment(&self, n: usize, update: impl FnOnce(&mut WatchSegment)) {
         if let Some(segment) = self.watch_histories[n].lock().segments.last_mut() {
             update(segment);
         }

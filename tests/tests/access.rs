@@ -15,7 +15,7 @@ use http::Method;
 use kontiki_api::Reason;
 use kontiki_client::{Config, RestClient};
 use kontiki_containerd::pause;
-use kontiki_pki::{Identity, Profile};
+use kontiki_pki::{CertificateProfile, Identity};
 use kontiki_reconcile::CallError;
 use kontiki_tests::host::TestHost;
 use kontiki_tests::master::TestMaster;
@@ -114,7 +114,7 @@ fn create_user_kubeconfig(master: &TestMaster) -> Result<String> {
 
 #[test]
 fn a_user_has_the_permissions_of_the_role_bindings() -> Result<()> {
-    let _host = TestHost::enter()?;
+    let _host = TestHost::enter_new_network_namespace()?;
     let mut master = TestMaster::new(&process::kontiki_path()?, 1)?;
     master.start(&["server", "--controllers", "*"])?;
     master.kubectl(&["create", "namespace", "shop"])?;
@@ -225,7 +225,7 @@ fn node_objects() -> String {
 
 /// A request for the certificate of a node.
 fn signing_request(node: &str) -> Result<Value> {
-    let profile = Profile::client(&format!("system:node:{node}"), "system:nodes");
+    let profile = CertificateProfile::client(&format!("system:node:{node}"), "system:nodes");
     let request = kontiki_pki::rotation::generate_request(&profile)?.request_pem;
     Ok(json!({
         "apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest", "metadata": {"generateName": "csr-"},
@@ -311,11 +311,11 @@ fn node_metrics_require_permission(master: &TestMaster, worker: &TestWorker) -> 
 
 #[test]
 fn a_worker_reaches_its_own_objects_and_no_others() -> Result<()> {
-    let _host = TestHost::enter()?;
+    let _host = TestHost::enter_new_network_namespace()?;
     let program = process::kontiki_path()?;
     let mut master = TestMaster::new(&program, 1)?;
     master.start(&["server", "--controllers", "*"])?;
-    let line = master.kontiki(&["token", "create", "--print-join-command"])?;
+    let line = master.run_kontiki(&["token", "create", "--print-join-command"])?;
     let line: Vec<&str> = line.split_whitespace().skip(1).collect();
     let mut w = TestWorker::new(&program, 1)?;
     w.start(&line, &master)?;

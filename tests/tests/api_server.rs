@@ -19,7 +19,7 @@ use serde_json::json;
 const WATCH_DEADLINE: Duration = Duration::from_secs(10);
 
 fn start_server() -> Result<(TestHost, TestNode)> {
-    let host = TestHost::enter()?;
+    let host = TestHost::enter_new_network_namespace()?;
     let node = TestNode::start(&process::kontiki_path()?, Role::Server)?;
     Ok((host, node))
 }

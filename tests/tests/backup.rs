@@ -28,7 +28,7 @@ fn run_admin_command(master: &TestMaster, address: &str, args: &[&str]) -> Resul
         "--bind-address",
         address,
     ]);
-    master.kontiki(&all)
+    master.run_kontiki(&all)
 }
 
 fn expect_refusal(master: &TestMaster, address: &str, args: &[&str]) -> Result<String> {
@@ -150,7 +150,7 @@ fn check_endpoints(master: &TestMaster, address: &str) -> Result<()> {
 #[test]
 fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()> {
     let program = process::kontiki_path()?;
-    let _host = TestHost::enter()?;
+    let _host = TestHost::enter_new_network_namespace()?;
     let mut old = TestMaster::new(&program, 1)?;
     old.start(&["server"])?;
     // Each restart raises the Raft term, so the restored cluster starts with a lower term than the one recorded in its data.
@@ -250,7 +250,7 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
 #[test]
 fn snapshots_are_taken_on_schedule_and_old_ones_are_deleted() -> Result<()> {
     let program = process::kontiki_path()?;
-    let _host = TestHost::enter()?;
+    let _host = TestHost::enter_new_network_namespace()?;
     let mut master = TestMaster::new(&program, 1)?;
     master.start(&[
         "server",
@@ -295,7 +295,7 @@ fn snapshots_are_taken_on_schedule_and_old_ones_are_deleted() -> Result<()> {
 }
 
 fn join(first: &TestMaster, other: &mut TestMaster) -> Result<()> {
-    let line = first.kontiki(&[
+    let line = first.run_kontiki(&[
         "token",
         "create",
         "--role",
@@ -309,7 +309,7 @@ fn join(first: &TestMaster, other: &mut TestMaster) -> Result<()> {
 #[test]
 fn the_last_master_is_recovered_and_others_join_it() -> Result<()> {
     let program = process::kontiki_path()?;
-    let _host = TestHost::enter()?;
+    let _host = TestHost::enter_new_network_namespace()?;
     let mut first = TestMaster::new(&program, 1)?;
     let mut second = TestMaster::new(&program, 2)?;
     let mut third = TestMaster::new(&program, 3)?;

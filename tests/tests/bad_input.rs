@@ -8,20 +8,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use kontiki_pki::{Ca, Profile, tls};
+use kontiki_pki::{Ca, CertificateProfile, tls};
 use kontiki_tests::bench::http::ApiClientConfig;
 use kontiki_tests::host::{self, TestHost};
 use kontiki_tests::node::{Role, TestNode};
 use kontiki_tests::{process, wait};
 
 fn start_server() -> Result<(TestHost, TestNode)> {
-    let host = TestHost::enter()?;
+    let host = TestHost::enter_new_network_namespace()?;
     let node = TestNode::start(&process::kontiki_path()?, Role::Server)?;
     Ok((host, node))
 }
 
 fn address() -> SocketAddr {
-    (host::ADDRESS, 6443).into()
+    (host::TEST_HOST_IP, 6443).into()
 }
 
 /// Sends one HTTP/1.1 request over TLS, with or without a client certificate. Returns the response,
@@ -68,8 +68,10 @@ fn requests_without_a_credential_of_the_cluster_are_refused() -> Result<()> {
         answer.starts_with("HTTP/1.1 401") && answer.contains("Unauthorized"),
         "{answer}"
     );
-    let foreign =
-        Ca::create("foreign")?.issue(&Profile::client("kubernetes-admin", "system:masters"))?;
+    let foreign = Ca::create("foreign")?.issue(&CertificateProfile::client(
+        "kubernetes-admin",
+        "system:masters",
+    ))?;
     let answer = request(&node, Some(&foreign), GET_PODS)?;
     ensure!(
         answer.starts_with("HTTP/1.1 401"),
@@ -86,7 +88,7 @@ fn requests_without_a_credential_of_the_cluster_are_refused() -> Result<()> {
         &std::fs::read_to_string(node.path("config/pki/ca.crt"))?,
         &std::fs::read_to_string(node.path("config/pki/ca.key"))?,
     )?;
-    let without_roles = ca.issue(&Profile::client("no-roles", "no-roles"))?;
+    let without_roles = ca.issue(&CertificateProfile::client("no-roles", "no-roles"))?;
     let answer = request(&node, Some(&without_roles), GET_PODS)?;
     ensure!(
         answer.starts_with("HTTP/1.1 403")
@@ -243,7 +245,7 @@ fn malformed_requests_get_the_errors_of_upstream() -> Result<()> {
 
 #[test]
 fn a_foreign_data_directory_is_refused_and_not_changed() -> Result<()> {
-    let _host = TestHost::enter()?;
+    let _host = TestHost::enter_new_network_namespace()?;
     let dir = tempfile::tempdir()?;
     let store = dir.path().join("data/store");
     std::fs::create_dir_all(&store)?;

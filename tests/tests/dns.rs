@@ -87,11 +87,11 @@ impl Clients {
 
 #[test]
 fn no_look_up_fails_while_the_agent_restarts_and_without_masters() -> Result<()> {
-    let _host = TestHost::enter()?;
+    let _host = TestHost::enter_new_network_namespace()?;
     let program = process::kontiki_path()?;
     let mut master = TestMaster::new(&program, 1)?;
     master.start(&["server", "--controllers", "*"])?;
-    let line = master.kontiki(&["token", "create", "--print-join-command"])?;
+    let line = master.run_kontiki(&["token", "create", "--print-join-command"])?;
     let mut worker = TestWorker::new(&program, 1)?;
     let line: Vec<&str> = line.split_whitespace().skip(1).collect();
     worker.start(&line, &master)?;

@@ -21,9 +21,9 @@ use kontiki_kubelet::machine_info::MachineInfo;
 use kontiki_kubelet::pod::{Pod, PodLister};
 use kontiki_kubelet::server::ServerSources;
 use kontiki_kubelet::{Config, labels, logs, server};
-use kontiki_pki::{Ca, Identity, ca::Profile, tls};
+use kontiki_pki::{Ca, Identity, ca::CertificateProfile, tls};
 use kontiki_reconcile::fake::FakeApi;
-use kontiki_tests::host::{ADDRESS, TestHost};
+use kontiki_tests::host::{TEST_HOST_IP, TestHost};
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
@@ -65,7 +65,7 @@ struct KubeletServerFixture {
 impl KubeletServerFixture {
     fn start() -> Result<KubeletServerFixture> {
         // Moves this thread into a new network namespace, whose address is `ADDRESS`.
-        let host = TestHost::enter()?;
+        let host = TestHost::enter_new_network_namespace()?;
         let executor = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()?;
@@ -73,7 +73,7 @@ impl KubeletServerFixture {
         let containerd = ContainerdConfig::new(&dir.path().join("data"), &dir.path().join("run"));
         let cgroup = format!("/{}", host.name());
         let ca = Ca::create("test")?;
-        let admin = ca.issue(&Profile::client(
+        let admin = ca.issue(&CertificateProfile::client(
             "kube-apiserver-kubelet-client",
             "system:masters",
         ))?;
@@ -94,14 +94,14 @@ impl KubeletServerFixture {
         node.port = node.executor.block_on(async {
             Containerd::start(node.containerd.clone(), &node.tasks).await?;
             images::ensure_pause_image(&node.containerd).await?;
-            let identity = node.ca.issue(&Profile::server(
+            let identity = node.ca.issue(&CertificateProfile::server(
                 NODE_NAME,
                 &[NODE_NAME.into()],
-                &[ADDRESS.into()],
+                &[TEST_HOST_IP.into()],
             ))?;
             let tls = tls::server(&identity, node.ca.cert_pem(), &["http/1.1"])?;
-            let mut config = Config::new(NODE_NAME, ADDRESS.into(), Arc::new(tls));
-            config.listen = (ADDRESS, 0).into();
+            let mut config = Config::new(NODE_NAME, TEST_HOST_IP.into(), Arc::new(tls));
+            config.listen = (TEST_HOST_IP, 0).into();
             config.root_dir = node.dir.path().to_owned();
             config.pod_logs_dir = node.dir.path().join("logs");
             config.log_bytes_max = LOG_BYTES_MAX;
@@ -110,7 +110,7 @@ impl KubeletServerFixture {
                 pods: Arc::new(UnsyncedPods),
                 cgroups: Arc::new(KernelCgroups::default()),
                 host: Arc::new(KernelStats),
-                claims: Arc::default(),
+                volume_claims: Arc::default(),
                 machine: MachineInfo::detect(node.dir.path()),
                 metrics: Metrics::default(),
                 probe_metrics: Metrics::default(),
@@ -207,10 +207,10 @@ impl KubeletServerFixture {
 
     async fn connect(&self, identity: Option<&Identity>) -> Result<TlsStream<TcpStream>> {
         let config = tls::client(self.ca.cert_pem(), identity, &["http/1.1"])?;
-        let tcp = TcpStream::connect((ADDRESS, self.port)).await?;
+        let tcp = TcpStream::connect((TEST_HOST_IP, self.port)).await?;
         let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
         Ok(connector
-            .connect(std::net::IpAddr::from(ADDRESS).into(), tcp)
+            .connect(std::net::IpAddr::from(TEST_HOST_IP).into(), tcp)
             .await?)
     }
 
@@ -239,7 +239,8 @@ impl KubeletServerFixture {
         path: &str,
         protocols: &str,
     ) -> Result<WebSocketStream<TlsStream<TcpStream>>> {
-        let mut request = format!("wss://{ADDRESS}:{}{path}", self.port).into_client_request()?;
+        let mut request =
+            format!("wss://{TEST_HOST_IP}:{}{path}", self.port).into_client_request()?;
         request
             .headers_mut()
             .insert("sec-websocket-protocol", protocols.parse()?);
@@ -363,9 +364,10 @@ fn the_kubelet_server_works_with_containerd() -> Result<()> {
 }
 
 async fn only_the_api_server_has_access(node: &KubeletServerFixture) -> Result<()> {
-    let other = node
-        .ca
-        .issue(&Profile::client("system:node:node2", "system:nodes"))?;
+    let other = node.ca.issue(&CertificateProfile::client(
+        "system:node:node2",
+        "system:nodes",
+    ))?;
     let path = "/exec/default/web/c?output=1&command=x";
     let code = async |identity, path| {
         Ok::<_, anyhow::Error>(node.request(identity, path).await?.status().as_u16())

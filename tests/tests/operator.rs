@@ -252,7 +252,7 @@ fn start_masters() -> Result<Vec<TestMaster>> {
         "server",
         "--print-join-command",
     ];
-    let line = first.kontiki(&line)?;
+    let line = first.run_kontiki(&line)?;
     let line: Vec<&str> = line.split_whitespace().skip(1).collect();
     let mut all = vec![first];
     for n in [2, 3] {
@@ -270,7 +270,7 @@ fn start_masters() -> Result<Vec<TestMaster>> {
 
 #[test]
 fn an_operator_reconciles_each_change_once_while_the_leader_is_lost() -> Result<()> {
-    let _host = TestHost::enter()?;
+    let _host = TestHost::enter_new_network_namespace()?;
     let mut masters = start_masters()?;
     // A current-thread runtime, because only the calling thread is in the network namespace.
     let runtime = tokio::runtime::Builder::new_current_thread()

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_tests::bench::node::{
-    SAMPLE_MANIFEST, deploy_sample, http_get, import_image, sample_image,
+    SAMPLE_MANIFEST, deploy_sample, http_get, import_image, sample_image_archive,
 };
 use kontiki_tests::host::{self, TestHost};
 use kontiki_tests::node::{Role, TestNode};
@@ -19,8 +19,8 @@ const GET_PODS: [&str; 6] = ["get", "pods", "-l", "app=nginx", "-o", "name"];
 const ROLLOUT_STATUS: [&str; 4] = ["rollout", "status", "deployment/nginx", "--timeout=90s"];
 
 fn start_node() -> Result<(TestHost, TestNode)> {
-    let image = sample_image()?;
-    let host = TestHost::enter()?;
+    let image = sample_image_archive()?;
+    let host = TestHost::enter_new_network_namespace()?;
     let node = TestNode::start(&process::kontiki_path()?, Role::SingleNode)?;
     import_image(&node, &image)?;
     Ok((host, node))
@@ -30,7 +30,7 @@ fn start_node() -> Result<(TestHost, TestNode)> {
 fn the_sample_answers_and_everyday_commands_work() -> Result<()> {
     let (_host, node) = start_node()?;
     deploy_sample(&node)?;
-    let node_port: SocketAddr = (host::ADDRESS, 31045).into();
+    let node_port: SocketAddr = (host::TEST_HOST_IP, 31045).into();
     wait::until("an answer through the NodePort", MINUTE, || {
         let answer = http_get(node_port, "/")?;
         ensure!(answer.contains("Welcome to nginx!"), "{answer}");
@@ -196,7 +196,7 @@ fn check_logs_and_exec(node: &TestNode) -> Result<()> {
         .spawn()
         .context("cannot run kubectl logs")?;
     let lines = BufReader::new(follow.stdout.take().context("stdout is not piped")?);
-    let node_port: SocketAddr = (host::ADDRESS, 31045).into();
+    let node_port: SocketAddr = (host::TEST_HOST_IP, 31045).into();
     let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::scope(|s| {
         s.spawn(move || {
@@ -358,7 +358,7 @@ fn containers_survive_sigkill_of_kontiki_and_reset_removes_everything() -> Resul
         "jsonpath={.items[*].status.containerStatuses[*].containerID} {.items[*].status.containerStatuses[*].restartCount}",
     ];
     let before = node.wait_kubectl(&started, MINUTE, |t| t.contains("containerd://"))?;
-    let address: SocketAddr = (host::ADDRESS, 31045).into();
+    let address: SocketAddr = (host::TEST_HOST_IP, 31045).into();
 
     node.kill()?;
     ensure!(

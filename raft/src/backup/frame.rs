@@ -21,13 +21,13 @@ use crate::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 /// The first bytes of every backup.
 pub(super) const MAGIC: &[u8; 8] = b"KONTIKIS";
 /// The format that is written.
-pub(super) const FORMAT: u8 = 1;
+pub(super) const FORMAT_VERSION: u8 = 1;
 /// A frame takes no further record once it holds this many bytes.
-pub(super) const FRAME_BYTES: usize = 256 * 1024;
+pub(super) const FRAME_BYTES_TARGET: usize = 256 * 1024;
 /// The maximum size of a frame's contents: an almost full frame plus one encoded record. It bounds
 /// the allocation when a frame is read.
 pub(super) const FRAME_BYTES_MAX: usize =
-    2 * FRAME_BYTES + KEY_BYTES_MAX + VALUE_BYTES_MAX + 64 * 1024;
+    2 * FRAME_BYTES_TARGET + KEY_BYTES_MAX + VALUE_BYTES_MAX + 64 * 1024;
 /// Shorter contents are not compressed.
 const COMPRESSED_BYTES_MIN: usize = 256;
 /// The bytes of a frame's head with its CRC.
@@ -92,7 +92,7 @@ pub(super) struct Frame {
     pub(super) offset: u64,
     pub(super) contents: Vec<u8>,
     /// The SHA-256 of all bytes before the frame.
-    pub(super) sha256_before: [u8; 32],
+    pub(super) sha256_of_preceding_bytes: [u8; 32],
 }
 
 /// Writes frames.
@@ -114,7 +114,7 @@ impl<W: Write> FrameWriter<W> {
             compressed: Vec::new(),
         };
         writer.write_bytes(MAGIC)?;
-        writer.write_bytes(&[FORMAT])?;
+        writer.write_bytes(&[FORMAT_VERSION])?;
         Ok(writer)
     }
 
@@ -217,10 +217,10 @@ impl<R: Read> FrameReader<R> {
             return Err(reader.truncated_error("its first bytes"));
         }
         match start[MAGIC.len()] {
-            FORMAT => Ok(reader),
-            found if found > FORMAT => Err(BackupError::UnsupportedFormat {
+            FORMAT_VERSION => Ok(reader),
+            found if found > FORMAT_VERSION => Err(BackupError::UnsupportedFormat {
                 found,
-                supported: FORMAT,
+                supported: FORMAT_VERSION,
             }),
             found => Err(BackupError::Damaged {
                 part: "the format".to_owned(),
@@ -320,7 +320,7 @@ impl<R: Read> FrameReader<R> {
             kind,
             offset,
             contents,
-            sha256_before,
+            sha256_of_preceding_bytes: sha256_before,
         })
     }
 

@@ -149,7 +149,7 @@ impl<R: Read> BackupReader<R> {
             }
             self.last_key = Some(row.key.clone());
             self.records += 1;
-            self.data_bytes += row.bytes() as u64;
+            self.data_bytes += row.key_and_value_bytes() as u64;
         }
         Ok(rows)
     }
@@ -164,10 +164,10 @@ impl<R: Read> BackupReader<R> {
                 ),
             });
         }
-        if trailer.sha256 != frame.sha256_before {
+        if trailer.sha256 != frame.sha256_of_preceding_bytes {
             return Err(checksum_mismatch_error(
                 &trailer.sha256,
-                &frame.sha256_before,
+                &frame.sha256_of_preceding_bytes,
             ));
         }
         Ok(BackupSummary {

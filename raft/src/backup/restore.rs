@@ -4,7 +4,7 @@
 //! been verified. A crash or a damaged backup therefore leaves the target unchanged.
 //!
 //! The new cluster has a new id, so that members of the old cluster are refused. Its revision is
-//! far ahead of the backup's ([`REVISIONS_SKIPPED`]), and all earlier revisions are compacted: a
+//! far ahead of the backup's ([`REVISIONS_SKIPPED_ON_RESTORE`]), and all earlier revisions are compacted: a
 //! client that has seen a newer revision than the backup's gets an error, instead of a different
 //! change with the same revision.
 
@@ -28,7 +28,7 @@ use crate::{Bootstrap, Member, OpenError, Revision};
 
 /// The number of revisions that a store skips when it is restored from a backup, or recovered after losing its quorum. No cluster writes
 /// more between two backups: at 20,000 writes a second this is 14 hours.
-pub const REVISIONS_SKIPPED: u64 = 1_000_000_000;
+pub const REVISIONS_SKIPPED_ON_RESTORE: u64 = 1_000_000_000;
 
 /// Why a backup was not restored. No data directory was created.
 #[derive(Debug, thiserror::Error)]
@@ -73,14 +73,14 @@ pub struct Restored {
 ///
 /// # Errors
 /// Fails if the directory holds a member or cannot be used.
-pub fn check_empty(data_dir: &Path) -> Result<(), RestoreError> {
-    match DataDir::open(data_dir, None, &Bootstrap::Never) {
+pub fn check_data_dir_is_empty(data_dir: &Path) -> Result<(), RestoreError> {
+    match DataDir::open(data_dir, None, &Bootstrap::RefuseEmptyDirectory) {
         Err(OpenError::Empty { .. }) => Ok(()),
         Err(error) => Err(error.into()),
         Ok(dir) => Err(RestoreError::Occupied {
             path: data_dir.to_owned(),
-            cluster: dir.owner().cluster.clone(),
-            node_id: dir.owner().node_id,
+            cluster: dir.member_identity().cluster.clone(),
+            node_id: dir.member_identity().node_id,
         }),
     }
 }
@@ -94,7 +94,7 @@ pub fn restore<R: Read>(
     data_dir: &Path,
     member: Member,
 ) -> Result<Restored, RestoreError> {
-    check_empty(data_dir)?;
+    check_data_dir_is_empty(data_dir)?;
     let staged = staging::sibling_path(data_dir, ".restoring")?;
     remove_staging_dir(&staged)?;
     let restored = build_data_dir(backup, &staged, member);
@@ -119,7 +119,11 @@ pub fn restore<R: Read>(
 fn remove_staging_dir(staged: &Path) -> Result<(), OpenError> {
     if crate::directory_owner(staged)?.is_some() {
         // Fails while another process has locked the directory.
-        drop(DataDir::open(staged, None, &Bootstrap::Never)?);
+        drop(DataDir::open(
+            staged,
+            None,
+            &Bootstrap::RefuseEmptyDirectory,
+        )?);
     }
     staging::remove(staged)
 }
@@ -147,10 +151,10 @@ fn build_data_dir<R: Read>(
             }
         }
     };
-    let revision = Revision(summary.header.revision.0 + REVISIONS_SKIPPED);
+    let revision = Revision(summary.header.revision.0 + REVISIONS_SKIPPED_ON_RESTORE);
     put_raft_state(
         &mut batch,
-        dir.owner(),
+        dir.member_identity(),
         member,
         revision,
         summary.header.time_ms,
@@ -162,11 +166,11 @@ fn build_data_dir<R: Read>(
         .map_err(|error| corrupt_database_error(&path, &error))?;
     drop(db);
     fail::fail_point!("restore-before-ready");
-    dir.set_ready()?;
+    dir.mark_database_complete()?;
     Ok(Restored {
         summary,
-        cluster: dir.owner().cluster.clone(),
-        node_id: dir.owner().node_id,
+        cluster: dir.member_identity().cluster.clone(),
+        node_id: dir.member_identity().node_id,
         revision,
     })
 }
@@ -218,7 +222,7 @@ fn put_raft_state(
     );
     batch.put(
         ColumnFamily::Meta,
-        keys::META_GARBAGE_COLLECTED,
+        keys::META_GARBAGE_COLLECTED_REVISION,
         codec::encode(&revision),
     );
     batch.put(ColumnFamily::Meta, keys::META_PURGED, codec::encode(&first));

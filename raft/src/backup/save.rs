@@ -47,7 +47,7 @@ fn back_up<W: Write>(
     options: &BackupOptions,
     open_writer: impl FnOnce(&BackupHeader) -> W,
 ) -> Result<BackupSummary, BackupError> {
-    let db = db.pin();
+    let db = db.pin_current_database();
     let view = db.view();
     let applied = view
         .get(
@@ -68,7 +68,7 @@ fn back_up<W: Write>(
     };
     let out = open_writer(&header);
     let mut writer = BackupWriter::begin(out, header, options.section.as_deref())?;
-    let mut rows = view.scan(ColumnFamily::Current, None);
+    let mut rows = view.rows_for_bulk_read(ColumnFamily::Current, None);
     rows.seek_to_first();
     while let Some((key, value)) = rows.item() {
         let record: Record = codec::decode(value)
@@ -96,8 +96,8 @@ impl StoppedStore {
     /// # Errors
     /// Fails if the directory holds no member, is in use, or is damaged.
     pub fn open(data_dir: &Path) -> Result<StoppedStore, OpenError> {
-        let dir = DataDir::open(data_dir, None, &Bootstrap::Never)?;
-        if !dir.is_ready() {
+        let dir = DataDir::open(data_dir, None, &Bootstrap::RefuseEmptyDirectory)?;
+        if !dir.is_database_complete() {
             return Err(OpenError::Empty {
                 path: data_dir.to_owned(),
             });
@@ -115,7 +115,12 @@ impl StoppedStore {
         options: &BackupOptions,
         open_writer: impl FnOnce(&BackupHeader) -> W,
     ) -> Result<BackupSummary, BackupError> {
-        back_up(&self.db, &self.dir.owner().cluster, options, open_writer)
+        back_up(
+            &self.db,
+            &self.dir.member_identity().cluster,
+            options,
+            open_writer,
+        )
     }
 
     /// Returns the number of log entries that are not applied, because of a crash or because they
@@ -160,7 +165,7 @@ pub(crate) fn last_log_id(db: &Db, path: &Path) -> Result<Option<LogId>, OpenErr
     let purged: Option<LogId> = db
         .get_meta(keys::META_PURGED)
         .map_err(|error| corrupt_database_error(path, &error))?;
-    let db = db.pin();
+    let db = db.pin_current_database();
     let mut rows = db.rows(ColumnFamily::Log, None);
     rows.seek_to_last();
     let last: Option<Entry> = rows

@@ -27,8 +27,12 @@ pub(crate) fn sibling_path(path: &Path, suffix: &str) -> Result<PathBuf, OpenErr
 pub(crate) fn remove_or_move_aside(staged: &Path) -> Result<Option<PathBuf>, OpenError> {
     if let Some(owner) = directory_owner(staged)? {
         // Fails while another process has locked the directory.
-        drop(DataDir::open(staged, None, &Bootstrap::Never)?);
-        if owner.ready {
+        drop(DataDir::open(
+            staged,
+            None,
+            &Bootstrap::RefuseEmptyDirectory,
+        )?);
+        if owner.has_complete_database {
             let kept_path = sibling_path(staged, &format!("-{}", owner.cluster))?;
             rename(staged, &kept_path)?;
             return Ok(Some(kept_path));

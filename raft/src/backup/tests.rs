@@ -4,7 +4,7 @@
 
 use proptest::prelude::*;
 
-use super::frame::{FORMAT, FRAME_BYTES, FrameKind, FrameWriter, MAGIC};
+use super::frame::{FORMAT_VERSION, FRAME_BYTES_TARGET, FrameKind, FrameWriter, MAGIC};
 use super::read::BackupPart;
 use super::*;
 use crate::codec;
@@ -82,7 +82,7 @@ fn records_and_sections_are_read_back() {
     let many: Vec<BackupRecord> = (0..20_000)
         .map(|n| row(format!("/registry/{n:06}"), vec![b'x'; n % 97]))
         .collect();
-    let mut random = vec![0; 2 * FRAME_BYTES];
+    let mut random = vec![0; 2 * FRAME_BYTES_TARGET];
     rand::fill(&mut random[..]);
     let rows = [many, vec![row("/z", random.clone())]].concat();
     let (bytes, summary) = write_backup(&rows, Some(&random));
@@ -101,7 +101,7 @@ fn records_and_sections_are_read_back() {
 fn the_largest_record_fits_into_a_frame() {
     let mut value = vec![0; crate::limits::VALUE_BYTES_MAX];
     rand::fill(&mut value[..]);
-    let small = row("a", vec![1; FRAME_BYTES - 100]);
+    let small = row("a", vec![1; FRAME_BYTES_TARGET - 100]);
     let key = vec![b'k'; crate::limits::KEY_BYTES_MAX];
     let (bytes, summary) = write_backup(&[small, row(key, value)], None);
     assert_eq!(verify(&bytes).unwrap(), summary);
@@ -161,7 +161,7 @@ fn a_change_of_any_bit_is_detected() {
 #[test]
 fn frames_that_are_missing_repeated_or_swapped_are_detected() {
     let rows: Vec<BackupRecord> = (0..4)
-        .map(|n| row(format!("{n}"), vec![n; FRAME_BYTES]))
+        .map(|n| row(format!("{n}"), vec![n; FRAME_BYTES_TARGET]))
         .collect();
     let (bytes, _) = write_backup(&rows, None);
     let at = frame_offsets(&bytes);
@@ -288,7 +288,7 @@ fn foreign_and_newer_files_are_refused() {
     assert!(matches!(verify(b""), Err(BackupError::NotABackup)));
     assert!(matches!(verify(&[0; 100]), Err(BackupError::NotABackup)));
     let (mut bytes, _) = write_backup(&[], None);
-    bytes[MAGIC.len()] = FORMAT + 1;
+    bytes[MAGIC.len()] = FORMAT_VERSION + 1;
     assert!(matches!(
         verify(&bytes),
         Err(BackupError::UnsupportedFormat {

@@ -3,7 +3,7 @@
 
 use std::io::Write;
 
-use super::frame::{FRAME_BYTES, FrameKind, FrameWriter};
+use super::frame::{FRAME_BYTES_TARGET, FrameKind, FrameWriter};
 use super::{BackupError, BackupHeader, BackupRecord, BackupSummary, Trailer, hex};
 use crate::codec;
 
@@ -30,7 +30,7 @@ impl<W: Write> BackupWriter<W> {
         frames.write_frame(FrameKind::Header, &codec::encode(&header))?;
         if let Some(section) = section {
             // An empty section is not the same as none.
-            let mut pieces = section.chunks(FRAME_BYTES);
+            let mut pieces = section.chunks(FRAME_BYTES_TARGET);
             frames.write_frame(FrameKind::Section, pieces.next().unwrap_or_default())?;
             for piece in pieces {
                 frames.write_frame(FrameKind::Section, piece)?;
@@ -51,11 +51,11 @@ impl<W: Write> BackupWriter<W> {
     /// Adds a record. Records must be added in key order.
     pub(crate) fn put(&mut self, row: BackupRecord) -> Result<(), BackupError> {
         self.records += 1;
-        self.data_bytes += row.bytes() as u64;
-        self.rows_bytes += row.bytes();
+        self.data_bytes += row.key_and_value_bytes() as u64;
+        self.rows_bytes += row.key_and_value_bytes();
         self.rows.push(row);
         // The encoding takes space too: many small records also fill a frame.
-        if self.rows_bytes + self.rows.len() * RECORD_OVERHEAD_BYTES >= FRAME_BYTES {
+        if self.rows_bytes + self.rows.len() * RECORD_OVERHEAD_BYTES >= FRAME_BYTES_TARGET {
             self.flush()?;
         }
         Ok(())

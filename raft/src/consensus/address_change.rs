@@ -30,7 +30,9 @@ pub(super) async fn announce_address_change(
                 .call(&target, request, MEMBER_CHANGE_TIMEOUT);
             match response.await {
                 Ok(PeerResponse::Done) => break,
-                Ok(PeerResponse::NotMember) => leader.core.health.fail(REMOVED_MEMBER_MESSAGE),
+                Ok(PeerResponse::NotMember) => {
+                    leader.core.health.mark_store_failed(REMOVED_MEMBER_MESSAGE)
+                }
                 // Another member may be the leader.
                 Ok(_) | Err(_) => {}
             }

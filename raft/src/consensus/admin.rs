@@ -95,7 +95,7 @@ async fn call_leader(
             LeaderReply::Local => {
                 let raft = &node.leader_client.raft;
                 match request() {
-                    PeerRequest::Members => node.membership.report(raft),
+                    PeerRequest::Members => node.membership.list_members_with_health(raft),
                     PeerRequest::Remove(id) => node.membership.remove(raft, id).await,
                     other => {
                         return Err(unexpected_response_error(PeerResponse::Unavailable(

@@ -25,7 +25,7 @@ use tonic::transport::{
 };
 use tonic::{Code, Status, Streaming};
 
-use super::peer_handler::{PeerHandler, PeerHandlerCell};
+use super::peer_handler::{PeerHandler, PeerHandlerOnceLock};
 use super::store_core::StoreCore;
 use super::transport::{
     PeerCallError, PeerConnections, PeerConnector, PeerRequest, PeerResponse, PeerTarget,
@@ -259,7 +259,7 @@ impl PeerConnector for PeerConfig {
     async fn connect(
         self: Box<Self>,
         core: &Arc<StoreCore>,
-        handler: Arc<PeerHandlerCell>,
+        handler: Arc<PeerHandlerOnceLock>,
         stop: CancellationToken,
     ) -> Result<PeerConnections, OpenError> {
         let address = self.listen;
@@ -313,7 +313,7 @@ async fn serve(
 
 struct PeerService {
     /// Empty until this master has started; requests are refused until then.
-    handler: Arc<PeerHandlerCell>,
+    handler: Arc<PeerHandlerOnceLock>,
 }
 
 impl PeerService {

@@ -16,7 +16,7 @@ use super::transport::{
     PeerCallError, PeerRequest, PeerResponse, PeerTarget, PeerTransport, REMOVED_MEMBER_MESSAGE,
 };
 use crate::StoreError;
-use crate::limits::{LEADER_RETRY_INTERVAL, LEADER_WAIT_MAX, LEADER_WAIT_OUTAGE_MAX};
+use crate::limits::{LEADER_RETRY_INTERVAL, LEADER_WAIT_DURING_OUTAGE_MAX, LEADER_WAIT_MAX};
 use crate::type_config::LogId;
 
 /// Sends requests to the current leader.
@@ -37,7 +37,7 @@ pub(super) struct LeaderWait {
 impl LeaderWait {
     fn timeout(&self) -> Duration {
         if self.last_wait_failed.load(Ordering::Relaxed) {
-            LEADER_WAIT_OUTAGE_MAX
+            LEADER_WAIT_DURING_OUTAGE_MAX
         } else {
             LEADER_WAIT_MAX
         }
@@ -82,7 +82,7 @@ impl LeaderClient {
     }
 
     /// Records whether a request found a leader, which decides how long the next ones wait.
-    pub(super) fn record_outcome<T>(&self, result: &Result<T, StoreError>) {
+    pub(super) fn record_whether_leader_was_found<T>(&self, result: &Result<T, StoreError>) {
         self.wait.record(result);
     }
 
@@ -126,7 +126,7 @@ impl LeaderClient {
                         }
                         Ok(PeerResponse::Unavailable(reason)) => last_failure = reason,
                         Ok(PeerResponse::NotMember) => {
-                            self.core.health.fail(REMOVED_MEMBER_MESSAGE);
+                            self.core.health.mark_store_failed(REMOVED_MEMBER_MESSAGE);
                             return Err(unavailable(REMOVED_MEMBER_MESSAGE));
                         }
                         Ok(PeerResponse::Unknown(reason))
@@ -182,10 +182,10 @@ mod tests {
         let wait = LeaderWait::default();
         assert_eq!(wait.timeout(), LEADER_WAIT_MAX);
         wait.record::<()>(&Err(unavailable("there is no leader")));
-        assert_eq!(wait.timeout(), LEADER_WAIT_OUTAGE_MAX);
+        assert_eq!(wait.timeout(), LEADER_WAIT_DURING_OUTAGE_MAX);
         // This error does not say whether there was a leader.
         wait.record::<()>(&Err(StoreError::Closed));
-        assert_eq!(wait.timeout(), LEADER_WAIT_OUTAGE_MAX);
+        assert_eq!(wait.timeout(), LEADER_WAIT_DURING_OUTAGE_MAX);
         wait.record(&Ok(()));
         assert_eq!(wait.timeout(), LEADER_WAIT_MAX);
     }

@@ -172,7 +172,8 @@ impl RaftLog {
         let bytes = state.extents.bytes();
         let purge = bytes > bytes_max.max(state.purge_check_bytes);
         if purge {
-            state.purge_check_bytes = bytes + platform::scaled_byte_limit(LOG_EXTENT_BYTES);
+            state.purge_check_bytes =
+                bytes + platform::byte_limit_scaled_in_simulation(LOG_EXTENT_BYTES);
         }
         purge
     }
@@ -183,7 +184,7 @@ impl RaftLog {
         retention.applied_index = retention.applied_index.min(state.applied_index);
         let upto = state.extents.purge_point(&retention, Instant::now());
         state.purge_check_bytes =
-            state.extents.bytes() + platform::scaled_byte_limit(LOG_EXTENT_BYTES);
+            state.extents.bytes() + platform::byte_limit_scaled_in_simulation(LOG_EXTENT_BYTES);
         upto
     }
 
@@ -303,7 +304,7 @@ impl RaftLog {
         end: u64,
         bytes_max: usize,
     ) -> io::Result<(Vec<Entry>, usize)> {
-        let db = self.0.core.state.db.pin();
+        let db = self.0.core.state.db.pin_current_database();
         let mut rows = db.rows(ColumnFamily::Log, Some(keys::log(end).to_vec()));
         rows.seek(keys::log(start));
         let mut entries = Vec::new();
@@ -337,7 +338,7 @@ fn scan_entries(db: &Db, purged: Option<&LogId>) -> io::Result<Extents> {
     let mut expected = purged.map_or(0, |id| id.index + 1);
     let now = Instant::now();
     let mut extents = Extents::default();
-    let db = db.pin();
+    let db = db.pin_current_database();
     let mut rows = db.rows(ColumnFamily::Log, None);
     // Purged entries may still exist if the database has not compacted them.
     rows.seek(keys::log(expected));
@@ -356,9 +357,9 @@ fn scan_entries(db: &Db, purged: Option<&LogId>) -> io::Result<Extents> {
         entries += 1;
         bytes += value.len() as u64;
         // An extent is a run of entries that is purged as a unit. Only its last entry is decoded.
-        if bytes >= platform::scaled_byte_limit(LOG_EXTENT_BYTES) {
+        if bytes >= platform::byte_limit_scaled_in_simulation(LOG_EXTENT_BYTES) {
             let entry: Entry = codec::decode(value).map_err(invalid_data)?;
-            extents.load(entry.log_id, entries, bytes, now);
+            extents.push_existing(entry.log_id, entries, bytes, now);
             (entries, bytes) = (0, 0);
         }
         let last = last.get_or_insert_default();
@@ -369,7 +370,7 @@ fn scan_entries(db: &Db, purged: Option<&LogId>) -> io::Result<Extents> {
     rows.status().map_err(io::Error::other)?;
     if let Some(last) = last.filter(|_| entries > 0) {
         let entry: Entry = codec::decode(&last).map_err(invalid_data)?;
-        extents.load(entry.log_id, entries, bytes, now);
+        extents.push_existing(entry.log_id, entries, bytes, now);
     }
     Ok(extents)
 }

@@ -181,7 +181,7 @@ impl LogWriter {
         completion.complete(result);
         if let Some(failure) = &failure {
             let reason = format!("replacing the database: {failure}");
-            self.core.health.fail(reason);
+            self.core.health.mark_store_failed(reason);
         }
         failure.is_none()
     }
@@ -189,7 +189,9 @@ impl LogWriter {
     /// Reports the result to all completions. Returns false if it is an error.
     fn complete(&self, completions: Vec<Completion>, result: &io::Result<()>) -> bool {
         if let Err(error) = result {
-            self.core.health.fail(format!("writing the log: {error}"));
+            self.core
+                .health
+                .mark_store_failed(format!("writing the log: {error}"));
         }
         for completion in completions {
             completion.complete(match result {

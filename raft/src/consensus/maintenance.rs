@@ -22,10 +22,10 @@ use super::store_core::StoreCore;
 use super::{Raft, propose};
 use crate::command::Command;
 use crate::limits::{
-    EXPIRE_INTERVAL_MIN, EXPIRE_KEYS_MAX, GC_ROWS_MAX, LOG_BYTES_SNAPSHOT_MAX, LOG_EXTENT_AGE_MAX,
-    LOG_RETENTION_SILENCE_MAX,
+    EXPIRE_INTERVAL_MIN, EXPIRE_KEYS_MAX, GC_ROWS_MAX, LOG_BYTES_DURING_SNAPSHOT_MAX,
+    LOG_EXTENT_AGE_MAX, LOG_RETENTION_SILENCE_MAX,
 };
-use crate::platform::{now_ms, scaled_byte_limit};
+use crate::platform::{byte_limit_scaled_in_simulation, now_ms};
 use crate::type_config::LogId;
 use crate::{Revision, StoreError};
 
@@ -175,8 +175,8 @@ impl Maintenance {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let has_other_members = has_other_members(&metrics.membership_config);
-        let bytes_max = if self.core.snapshots.receiver_needs_log() {
-            scaled_byte_limit(LOG_BYTES_SNAPSHOT_MAX)
+        let bytes_max = if self.core.snapshots.is_log_needed_after_sent_snapshot() {
+            byte_limit_scaled_in_simulation(LOG_BYTES_DURING_SNAPSHOT_MAX)
         } else {
             log_bytes_max(has_other_members)
         };

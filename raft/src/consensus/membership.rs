@@ -23,7 +23,7 @@ use super::leadership::TermClock;
 use super::store_core::StoreCore;
 use super::transport::{MemberReport, PeerResponse};
 use crate::Member;
-use crate::limits::{MEMBER_CHANGE_TIMEOUT, MEMBER_SILENCE_MAX, MEMBERS_CHECK_INTERVAL};
+use crate::limits::{MEMBER_CHANGE_TIMEOUT, MEMBER_UNHEALTHY_AFTER, MEMBERS_CHECK_INTERVAL};
 use crate::type_config::TypeConfig;
 use plan::{
     JoinDecision, MembershipChange, choose_leader, decide_join, plan, voters_after_removal,
@@ -63,7 +63,7 @@ impl MembershipController {
     }
 
     /// All members with their health, which only the leader knows.
-    pub(super) fn report(&self, raft: &Raft) -> PeerResponse {
+    pub(super) fn list_members_with_health(&self, raft: &Raft) -> PeerResponse {
         if !raft.is_leader() {
             return PeerResponse::NotLeader(current_leader_id(raft));
         }
@@ -219,7 +219,9 @@ impl MembershipController {
     }
 
     fn set_sole_voter(&self, sole_voter: bool) {
-        self.core.sole_voter.store(sole_voter, Ordering::Release);
+        self.core
+            .leads_as_sole_voter
+            .store(sole_voter, Ordering::Release);
     }
 
     /// Whether this member leads as the only voter of a committed membership. Then no other member
@@ -385,7 +387,7 @@ pub(super) fn member_reports(raft: &Raft, node_id: u64) -> Vec<MemberReport> {
                 },
                 last_contact_ms: last_contact
                     .map(|contact| u64::try_from(contact.as_millis()).unwrap_or(u64::MAX)),
-                healthy: last_contact.is_some_and(|contact| contact < MEMBER_SILENCE_MAX),
+                healthy: last_contact.is_some_and(|contact| contact < MEMBER_UNHEALTHY_AFTER),
             }
         })
         .collect()

@@ -21,7 +21,7 @@ use super::leader_client::{LeaderClient, LeaderWait};
 use super::log::RaftLog;
 use super::maintenance::Maintenance;
 use super::membership::MembershipController;
-use super::peer_handler::{PeerHandler, PeerHandlerCell};
+use super::peer_handler::{PeerHandler, PeerHandlerOnceLock};
 use super::propose::{DRAIN_TIMEOUT, Proposer, QueuedTxns};
 use super::read_index::{self, ReadRequests};
 use super::state_machine::StateMachine;
@@ -130,13 +130,15 @@ impl RaftNode {
             () = leadership::pause_heartbeats_without_quorum(raft) => {}
             () = elections.run(raft, self.heartbeat) => {}
             () = address_change::announce_address_change(&self.member, &leader, &membership) => {}
-            reason = peers.closed() => health.fail(reason),
+            reason = peers.closed() => health.mark_store_failed(reason),
             () = drain_timeout => tracing::warn!("closing the store before its last writes are answered"),
         }
         if !self.stop.is_cancelled() {
-            health.fail("replication has ended");
+            health.mark_store_failed("replication has ended");
         }
-        self.core.sole_voter.store(false, Ordering::Release);
+        self.core
+            .leads_as_sole_voter
+            .store(false, Ordering::Release);
         self.write_queue.close();
         self.leadership.send_replace(Leadership::default());
         // Observers receive the applied changes; the watch cache is one.
@@ -154,7 +156,7 @@ impl RaftNode {
         elections: &Arc<ElectionGuard>,
     ) -> Result<(NodeHandle, PeerConnections), OpenError> {
         let node_id = self.core.identity.node_id;
-        let handler = Arc::new(PeerHandlerCell::default());
+        let handler = Arc::new(PeerHandlerOnceLock::default());
         let peers = connector
             .connect(&self.core, Arc::clone(&handler), self.stop.clone())
             .await?;
@@ -186,7 +188,7 @@ impl RaftNode {
                     raft.initialize(members).await.map_err(start_error)?;
                 }
                 Bootstrap::Join(_) => {}
-                Bootstrap::Never => {
+                Bootstrap::RefuseEmptyDirectory => {
                     return Err(start_error("the data directory has no member in it"));
                 }
             }

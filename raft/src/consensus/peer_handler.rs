@@ -64,7 +64,7 @@ impl PeerHandler {
             Err(Fatal::Stopped) => PeerResponse::Unavailable("this master stops".to_owned()),
             Err(fatal) => {
                 let reason = format!("replication has ended: {fatal}");
-                self.core.health.fail(reason);
+                self.core.health.mark_store_failed(reason);
                 PeerResponse::Unavailable(fatal.to_string())
             }
         }
@@ -130,7 +130,7 @@ impl PeerHandler {
             }
             PeerRequest::Propose(command) => self.propose(command).await,
             PeerRequest::ReadIndex => self.read_index().await?,
-            PeerRequest::Members => self.membership.report(&self.raft),
+            PeerRequest::Members => self.membership.list_members_with_health(&self.raft),
             PeerRequest::Admit(member) => self.membership.admit(&self.raft, from, member).await,
             // The sender's name or address has changed.
             PeerRequest::Relocate(member) => {
@@ -167,7 +167,7 @@ impl PeerHandler {
             // repeated it, its own first attempt could fail the preconditions.
             Err(RaftError::Fatal(fatal)) => {
                 let reason = format!("replication has ended: {fatal}");
-                self.core.health.fail(reason.clone());
+                self.core.health.mark_store_failed(reason.clone());
                 PeerResponse::Unknown(reason)
             }
         }
@@ -197,9 +197,9 @@ fn only_fatal_error<T>(result: Result<T, RaftError<TypeConfig>>) -> Result<T, Fa
 /// Holds the handler, which is set after the listener has started. Until then, requests are
 /// refused.
 #[derive(Default)]
-pub(crate) struct PeerHandlerCell(OnceLock<Arc<PeerHandler>>);
+pub(crate) struct PeerHandlerOnceLock(OnceLock<Arc<PeerHandler>>);
 
-impl PeerHandlerCell {
+impl PeerHandlerOnceLock {
     pub(super) fn set(&self, handler: Arc<PeerHandler>) {
         assert!(self.0.set(handler).is_ok(), "a listener has one handler");
     }

@@ -187,8 +187,8 @@ impl Batcher<'_> {
             self.waiting.push(queued);
         }
         let count = count_fitting_txns(self.waiting.iter().map(|queued| queued.bytes));
-        let sizes = &self.leader.core.counters.batch_txns;
-        sizes.observe(count as f64);
+        let txns_per_entry = &self.leader.core.counters.txns_per_entry;
+        txns_per_entry.observe(count as f64);
         let mut txns = Vec::with_capacity(count);
         let mut writers = Vec::with_capacity(count);
         for queued in self.waiting.drain(..count) {
@@ -312,7 +312,7 @@ async fn send_to_leader(
             reply.await
         }
     };
-    leader.record_outcome(&reply);
+    leader.record_whether_leader_was_found(&reply);
     match reply {
         Ok(LeaderReply::Local) => return Some(batch),
         Ok(LeaderReply::Remote(PeerResponse::Proposed { log_id, result })) => {

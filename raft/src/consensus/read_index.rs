@@ -43,7 +43,7 @@ impl ReadIndexer {
         if self.queue.is_closed() {
             return Err(StoreError::Closed);
         }
-        if !self.core.sole_voter.load(Ordering::Acquire) {
+        if !self.core.leads_as_sole_voter.load(Ordering::Acquire) {
             let (request, confirmed) = oneshot::channel();
             self.queue
                 .send(request)
@@ -77,7 +77,7 @@ pub(super) async fn serve<F: Future<Output = Result<(), StoreError>>>(
 /// [`StoreError::Unavailable`] when no quorum confirms it in time.
 pub(super) async fn confirm_leader(leader: &LeaderClient) -> Result<(), StoreError> {
     let confirmed = confirm_until(leader, leader.leader_wait_deadline()).await;
-    leader.record_outcome(&confirmed);
+    leader.record_whether_leader_was_found(&confirmed);
     confirmed
 }
 
@@ -186,10 +186,10 @@ mod tests {
     async fn a_sole_voter_reads_without_confirmation_until_the_store_fails() {
         let (_directory, core) = StoreCore::temporary();
         let (reads, requests) = ReadIndexer::new(Arc::clone(&core));
-        core.sole_voter.store(true, Ordering::Release);
+        core.leads_as_sole_voter.store(true, Ordering::Release);
         core.observers.publish(&[], Revision(3));
         assert_eq!(reads.read_index().await.unwrap(), Revision(3));
-        core.health.fail("a test");
+        core.health.mark_store_failed("a test");
         assert!(matches!(
             reads.read_index().await,
             Err(StoreError::Unavailable { .. })

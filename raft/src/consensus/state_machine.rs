@@ -163,7 +163,7 @@ impl Applier {
 
     /// Writes the pending effects, notifies the observers, and then responds to the writers.
     fn flush(&mut self) -> Result<(), StoreError> {
-        let deadline_ms = self.pending_writes.write(&self.core.state, &self.applied)?;
+        let earliest_expiry_ms = self.pending_writes.write(&self.core.state, &self.applied)?;
         let Progress {
             revision,
             compacted,
@@ -180,7 +180,7 @@ impl Applier {
             responder.send(result);
         }
         let long_log = self.report_applied();
-        self.wake_maintenance_if_needed(deadline_ms, revision, compacted, long_log);
+        self.wake_maintenance_if_needed(earliest_expiry_ms, revision, compacted, long_log);
         Ok(())
     }
 
@@ -212,13 +212,13 @@ impl Applier {
                 .catch_up_after_snapshot(&core.state, revision)?;
             core.state.earliest_expiry_ms()
         };
-        let deadline_ms = platform::spawn_blocking(notify)
+        let earliest_expiry_ms = platform::spawn_blocking(notify)
             .await
             .map_err(|error| StoreError::storage("notifying observers of a snapshot", error))??;
         let signals = &self.core.maintenance;
         signals
             .next_expiry_ms
-            .store(deadline_ms.unwrap_or(u64::MAX), Ordering::Release);
+            .store(earliest_expiry_ms.unwrap_or(u64::MAX), Ordering::Release);
         signals.wake.notify_one();
         Ok(())
     }
@@ -226,17 +226,17 @@ impl Applier {
     /// Wakes the maintenance task if a key now expires sooner, or the history or the log has become too long.
     fn wake_maintenance_if_needed(
         &self,
-        deadline_ms: Option<u64>,
+        earliest_expiry_ms: Option<u64>,
         revision: Revision,
         compacted: Revision,
         long_log: bool,
     ) {
         let signals = &self.core.maintenance;
-        let sooner = deadline_ms.is_some_and(|deadline_ms| {
-            deadline_ms
+        let sooner = earliest_expiry_ms.is_some_and(|earliest_expiry_ms| {
+            earliest_expiry_ms
                 < signals
                     .next_expiry_ms
-                    .fetch_min(deadline_ms, Ordering::AcqRel)
+                    .fetch_min(earliest_expiry_ms, Ordering::AcqRel)
         });
         let long_history = revision.0 - compacted.0 > signals.history_revisions_max;
         if sooner || long_history || long_log {
@@ -253,9 +253,9 @@ pub(super) fn has_other_members(membership: &StoredMembership) -> bool {
 /// How big the log may become.
 pub(super) fn log_bytes_max(has_other_members: bool) -> u64 {
     if has_other_members {
-        platform::scaled_byte_limit(LOG_BYTES_MAX)
+        platform::byte_limit_scaled_in_simulation(LOG_BYTES_MAX)
     } else {
-        platform::scaled_byte_limit(LOG_BYTES_SINGLE_MEMBER_MAX)
+        platform::byte_limit_scaled_in_simulation(LOG_BYTES_SINGLE_MEMBER_MAX)
     }
 }
 
@@ -275,7 +275,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let applier = self.applier.get_mut();
         applier.apply_all(entries).await.map_err(|error| {
             let reason = format!("applying the log: {error}");
-            applier.core.health.fail(reason);
+            applier.core.health.mark_store_failed(reason);
             io::Error::other(error)
         })
     }
@@ -300,7 +300,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             ));
         };
         applier.install_snapshot(*received).await.map_err(|error| {
-            applier.core.health.fail(error.to_string());
+            applier.core.health.mark_store_failed(error.to_string());
             io::Error::other(error)
         })
     }

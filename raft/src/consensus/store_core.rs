@@ -31,7 +31,7 @@ pub(crate) struct StoreCore {
     pub(crate) addresses: PeerAddresses,
     /// Whether this member leads as the only voter. Then no other member can have committed anything, a write is
     /// answered only when it is applied here, and a read needs no confirmation.
-    pub(crate) sole_voter: AtomicBool,
+    pub(crate) leads_as_sole_voter: AtomicBool,
 }
 
 impl StoreCore {
@@ -63,7 +63,7 @@ impl StoreCore {
             counters: Counters::default(),
             health: StoreHealth::default(),
             addresses: PeerAddresses::default(),
-            sole_voter: AtomicBool::new(false),
+            leads_as_sole_voter: AtomicBool::new(false),
         };
         Ok((Arc::new(core), applied))
     }
@@ -104,7 +104,7 @@ pub(crate) struct StoreHealth {
 
 impl StoreHealth {
     /// Records the first failure; later ones follow from it.
-    pub(crate) fn fail(&self, reason: impl Into<String>) {
+    pub(crate) fn mark_store_failed(&self, reason: impl Into<String>) {
         let reason = reason.into();
         if self.failure.set(reason.clone()).is_ok() {
             tracing::error!(reason, "the store has failed and accepts no more writes");

@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::peer_handler::PeerHandlerCell;
+use super::peer_handler::PeerHandlerOnceLock;
 use super::store_core::StoreCore;
 use crate::command::{Command, CommandResult};
 use crate::limits::{APPEND_TIMEOUT, PEER_RETRY_INTERVAL};
@@ -172,7 +172,7 @@ pub(crate) trait PeerConnector: Send + 'static {
     async fn connect(
         self: Box<Self>,
         core: &Arc<StoreCore>,
-        handler: Arc<PeerHandlerCell>,
+        handler: Arc<PeerHandlerOnceLock>,
         stop: CancellationToken,
     ) -> Result<PeerConnections, OpenError>;
 }
@@ -247,7 +247,7 @@ impl RaftPeer {
             Ok(Err(PeerResponse::NotMember)) => {
                 // A member that was removed while it was down learns of it when it starts an
                 // election.
-                self.core.health.fail(REMOVED_MEMBER_MESSAGE);
+                self.core.health.mark_store_failed(REMOVED_MEMBER_MESSAGE);
                 Err(Unreachable::from_string(REMOVED_MEMBER_MESSAGE).into())
             }
             Ok(Err(other)) => Err(NetworkError::from_string(format!(
@@ -399,7 +399,7 @@ impl PeerConnector for NoPeers {
     async fn connect(
         self: Box<Self>,
         _core: &Arc<StoreCore>,
-        _handler: Arc<PeerHandlerCell>,
+        _handler: Arc<PeerHandlerOnceLock>,
         _stop: CancellationToken,
     ) -> Result<PeerConnections, OpenError> {
         Ok(PeerConnections {

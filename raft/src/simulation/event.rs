@@ -68,7 +68,7 @@ pub enum StorageEvent {
         elected: bool,
     },
     /// An entry was appended.
-    Entry(LoggedEntry),
+    EntryAppended(LoggedEntry),
     /// Entries at the end of the log were removed.
     Truncated {
         /// The first removed entry.
@@ -80,7 +80,7 @@ pub enum StorageEvent {
         last: LogPosition,
     },
     /// A revision has changed a key. The next [`StorageEvent::Applied`] includes it.
-    Changed {
+    KeyChanged {
         /// The revision.
         revision: u64,
         /// The key.
@@ -103,7 +103,7 @@ pub(super) fn emit_writes(machine: &SimulatedMachine, writes: &[TableWrite]) {
                 machine.emit(changed_event(key, row, put.take()));
             }
             TableWrite::Put(ColumnFamily::Log, _, value) => {
-                machine.emit(StorageEvent::Entry(logged_entry(value)));
+                machine.emit(StorageEvent::EntryAppended(logged_entry(value)));
             }
             TableWrite::DeleteRange(ColumnFamily::Log, start, _) => {
                 // A purge also writes its position; a truncation does not.
@@ -147,7 +147,7 @@ fn changed_event(key: &[u8], row: &[u8], put: Option<&TableWrite>) -> StorageEve
             None
         }
     };
-    StorageEvent::Changed {
+    StorageEvent::KeyChanged {
         revision: keys::change_revision(key)
             .expect("it is a key of a change")
             .0,

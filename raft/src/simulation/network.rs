@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{SimulatedMachine, Simulation};
 use crate::OpenError;
-use crate::consensus::peer_handler::PeerHandlerCell;
+use crate::consensus::peer_handler::PeerHandlerOnceLock;
 use crate::consensus::store_core::StoreCore;
 use crate::consensus::transport::{
     PeerCallError, PeerConnections, PeerConnector, PeerRequest, PeerResponse, PeerTarget,
@@ -79,7 +79,7 @@ pub struct SimulatedNetwork {
 #[derive(Clone)]
 struct Listener {
     machine: Arc<SimulatedMachine>,
-    handler: Arc<PeerHandlerCell>,
+    handler: Arc<PeerHandlerOnceLock>,
 }
 
 impl SimulatedNetwork {
@@ -139,7 +139,7 @@ impl PeerConnector for Connector {
     async fn connect(
         self: Box<Self>,
         core: &Arc<StoreCore>,
-        handler: Arc<PeerHandlerCell>,
+        handler: Arc<PeerHandlerOnceLock>,
         _stop: CancellationToken,
     ) -> Result<PeerConnections, OpenError> {
         let Connector(machine) = *self;
@@ -200,7 +200,7 @@ fn may_be_duplicated(request: &PeerRequest) -> bool {
 }
 
 async fn handle(
-    handler: Arc<PeerHandlerCell>,
+    handler: Arc<PeerHandlerOnceLock>,
     sender: MemberIdentity,
     to: u64,
     payload: Payload,

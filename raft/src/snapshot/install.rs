@@ -58,7 +58,7 @@ impl ReceivedSnapshot {
         let last = applied.last.ok_or_else(|| {
             io::Error::new(io::ErrorKind::InvalidData, "a snapshot of an empty state")
         })?;
-        let collected: Option<Revision> = db.get_meta(keys::META_GARBAGE_COLLECTED)?;
+        let collected: Option<Revision> = db.get_meta(keys::META_GARBAGE_COLLECTED_REVISION)?;
         let mut batch = db.batch();
         batch.delete(ColumnFamily::Meta, keys::META_VOTE);
         batch.delete_range(ColumnFamily::Log, keys::log(0), keys::log(u64::MAX));
@@ -125,7 +125,7 @@ impl ReceivedSnapshot {
         active_db
             .get(ColumnFamily::Meta, keys::META_VOTE, copy_vote)
             .map_err(io::Error::other)?;
-        let active_db = active_db.pin();
+        let active_db = active_db.pin_current_database();
         let mut rows = active_db.rows(ColumnFamily::Log, None);
         rows.seek(keys::log(self.last.index + 1));
         while let Some((key, value)) = rows.item() {

@@ -113,8 +113,8 @@ impl TestMember {
     fn open(path: &Path) -> TestMember {
         let mut data_dir = DataDir::open(path, Some("c"), &crate::Bootstrap::NewCluster).unwrap();
         let db = Db::open(&data_dir.database_path(), data_dir.if_database_missing()).unwrap();
-        data_dir.set_ready().unwrap();
-        let identity = data_dir.owner().clone();
+        data_dir.mark_database_complete().unwrap();
+        let identity = data_dir.member_identity().clone();
         let (core, applied) = StoreCore::new(identity, db, path, 1_000_000).unwrap();
         let log = RaftLog::open(Arc::clone(&core), true).unwrap();
         TestMember {
@@ -187,7 +187,7 @@ async fn transfer_snapshot(
 ) -> io::Result<(SnapshotMeta, SnapshotData)> {
     let outgoing = OutgoingSnapshot::take(&from.core.snapshots).await?;
     assert!(outgoing.bytes() > 0);
-    assert!(from.core.snapshots.receiver_needs_log());
+    assert!(from.core.snapshots.is_log_needed_after_sent_snapshot());
     let mut parts = Box::pin(outgoing.into_stream());
     let mut incoming = IncomingSnapshot::begin(&to.core.snapshots).await?;
     while let Some(part) = parts.next().await {
@@ -195,7 +195,7 @@ async fn transfer_snapshot(
     }
     drop(parts);
     // The receiver needs the log until it has installed the snapshot.
-    assert!(from.core.snapshots.receiver_needs_log());
+    assert!(from.core.snapshots.is_log_needed_after_sent_snapshot());
     let later = Instant::now() + SNAPSHOT_INSTALL_TIME_MAX;
     assert!(!from.core.snapshots.outgoing.lock().need_log(later));
     incoming.finish(&vote(TERM)).await
@@ -378,10 +378,10 @@ async fn incomplete_and_damaged_snapshots_are_removed() {
         "the checkpoint is taken with the first chunk"
     );
     assert!(stream.next().await.is_some());
-    assert!(sender.core.snapshots.receiver_needs_log());
+    assert!(sender.core.snapshots.is_log_needed_after_sent_snapshot());
     drop(stream);
     assert!(
-        !sender.core.snapshots.receiver_needs_log(),
+        !sender.core.snapshots.is_log_needed_after_sent_snapshot(),
         "the log is not kept after the stream is dropped"
     );
     assert_eq!(sender.database_dirs(), ["db"]);

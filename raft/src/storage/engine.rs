@@ -141,13 +141,13 @@ pub(crate) trait ReadView<E: Engine> {
     fn rows(&self, family: ColumnFamily, end: Option<Vec<u8>>) -> E::Rows<'_>;
 
     /// Like `rows`, but tuned for reading all rows once.
-    fn scan(&self, family: ColumnFamily, end: Option<Vec<u8>>) -> E::Rows<'_> {
+    fn rows_for_bulk_read(&self, family: ColumnFamily, end: Option<Vec<u8>>) -> E::Rows<'_> {
         self.rows(family, end)
     }
 
     /// Keys that split a column family into parts of about the same size, for reading them in parallel. Empty if it is
     /// small.
-    fn split_keys(&self, _family: ColumnFamily) -> Result<Vec<Vec<u8>>, DbError> {
+    fn parallel_read_boundaries(&self, _family: ColumnFamily) -> Result<Vec<Vec<u8>>, DbError> {
         Ok(Vec::new())
     }
 }

@@ -17,7 +17,7 @@ impl StoredState {
             return Ok(false);
         }
         let mut batch = self.db.batch();
-        let db = self.db.pin();
+        let db = self.db.pin_current_database();
         let mut rows = db.rows(ColumnFamily::Changes, None);
         rows.seek(keys::change(collected.next(), 0));
         let mut rows_read = 0;
@@ -49,7 +49,7 @@ impl StoredState {
         );
         batch.put(
             ColumnFamily::Meta,
-            keys::META_GARBAGE_COLLECTED,
+            keys::META_GARBAGE_COLLECTED_REVISION,
             codec::encode(&upto),
         );
         fail::fail_point!("collect-before-write");

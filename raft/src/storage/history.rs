@@ -23,7 +23,7 @@ use crate::{Change, ChangePage, KeyValue, Range, RangePage, Revision, StoreError
 
 impl StoredState {
     pub(crate) fn get_at(&self, key: &[u8], at: Revision) -> Result<Option<Record>, StoreError> {
-        let db = self.db.pin();
+        let db = self.db.pin_current_database();
         let view = self.view(&db)?;
         view.check_readable(at)?;
         view.record_at(key, at)
@@ -35,7 +35,7 @@ impl StoredState {
         at: Option<Revision>,
         limit: usize,
     ) -> Result<RangePage, StoreError> {
-        let db = self.db.pin();
+        let db = self.db.pin_current_database();
         let view = self.view(&db)?;
         let revision = at.unwrap_or(view.revision);
         view.check_readable(revision)?;
@@ -274,9 +274,11 @@ fn next_kv(rows: &mut Rows<'_>) -> Result<Option<KeyValue>, StoreError> {
 
 impl History for StoredState {
     fn scan(&self, range: &Range, scan: &mut ScanCallback<'_>) -> Result<(), StoreError> {
-        let db = self.db.pin();
+        let db = self.db.pin_current_database();
         let view = self.view(&db)?;
-        let split_keys = view.snapshot.split_keys(ColumnFamily::Current);
+        let split_keys = view
+            .snapshot
+            .parallel_read_boundaries(ColumnFamily::Current);
         let mut split_keys =
             split_keys.map_err(|error| StoreError::storage("listing files", error))?;
         split_keys.retain(|key| range.contains(key));
@@ -285,7 +287,7 @@ impl History for StoredState {
         let ends = ends.chain([range.end.as_ref().map(|end| end.to_vec())]);
         let failure = Mutex::new(None);
         let parts = starts.zip(ends).map(|(start, end)| {
-            let mut rows = view.snapshot.scan(ColumnFamily::Current, end);
+            let mut rows = view.snapshot.rows_for_bulk_read(ColumnFamily::Current, end);
             rows.seek(&start);
             let failure = &failure;
             let part: StatePart<'_> = Box::new(std::iter::from_fn(move || {
@@ -310,7 +312,7 @@ impl History for StoredState {
         to: Revision,
         rows_max: usize,
     ) -> Result<ChangePage, StoreError> {
-        let db = self.db.pin();
+        let db = self.db.pin_current_database();
         let view = self.view(&db)?;
         if from <= view.compacted {
             return Err(StoreError::Compacted {

@@ -206,7 +206,7 @@ impl ReadView<RocksDb> for RocksView<'_> {
         RocksRows(self.snapshot.raw_iterator_cf_opt(family, options))
     }
 
-    fn scan(&self, family: ColumnFamily, end: Option<Vec<u8>>) -> RocksRows<'_> {
+    fn rows_for_bulk_read(&self, family: ColumnFamily, end: Option<Vec<u8>>) -> RocksRows<'_> {
         let (family, mut options) = (self.rocks.family(family), read_options(end));
         // A scan needs each block once, so it must not evict frequently read blocks from the cache.
         options.fill_cache(false);
@@ -215,7 +215,7 @@ impl ReadView<RocksDb> for RocksView<'_> {
     }
 
     /// Splits at the boundaries of SST files.
-    fn split_keys(&self, family: ColumnFamily) -> Result<Vec<Vec<u8>>, DbError> {
+    fn parallel_read_boundaries(&self, family: ColumnFamily) -> Result<Vec<Vec<u8>>, DbError> {
         let mut files = self.rocks.db.live_files()?;
         files.retain(|f| f.column_family_name == name(family));
         files.sort_by(|a, b| a.end_key.cmp(&b.end_key));

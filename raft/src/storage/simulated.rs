@@ -228,16 +228,16 @@ impl ReadView<AnyEngine> for AnyView<'_> {
         }
     }
 
-    fn scan(&self, family: ColumnFamily, end: Option<Vec<u8>>) -> AnyRows<'_> {
+    fn rows_for_bulk_read(&self, family: ColumnFamily, end: Option<Vec<u8>>) -> AnyRows<'_> {
         match self {
-            AnyView::Rocks(view) => AnyRows::Rocks(view.scan(family, end)),
+            AnyView::Rocks(view) => AnyRows::Rocks(view.rows_for_bulk_read(family, end)),
             AnyView::Simulated(tables) => AnyRows::Simulated(tables.rows(family, end)),
         }
     }
 
-    fn split_keys(&self, family: ColumnFamily) -> Result<Vec<Vec<u8>>, DbError> {
+    fn parallel_read_boundaries(&self, family: ColumnFamily) -> Result<Vec<Vec<u8>>, DbError> {
         match self {
-            AnyView::Rocks(view) => view.split_keys(family),
+            AnyView::Rocks(view) => view.parallel_read_boundaries(family),
             AnyView::Simulated(_) => Ok(Vec::new()),
         }
     }

@@ -68,8 +68,9 @@ pub(crate) struct StoredState {
 
 impl StoredState {
     pub(crate) fn new(db: Arc<Db>, compacted: Revision) -> Result<StoredState, StoreError> {
-        let collected: Option<Revision> =
-            db.get_meta(keys::META_GARBAGE_COLLECTED).map_err(|error| {
+        let collected: Option<Revision> = db
+            .get_meta(keys::META_GARBAGE_COLLECTED_REVISION)
+            .map_err(|error| {
                 StoreError::storage("reading the garbage-collected revision", error)
             })?;
         Ok(StoredState {
@@ -131,7 +132,7 @@ impl StoredState {
         keys_max: usize,
     ) -> Result<Vec<(u64, Bytes)>, StoreError> {
         // Pinning keeps this database open for the iterator, even if it is replaced meanwhile. The rows have no upper bound.
-        let db = self.db.pin();
+        let db = self.db.pin_current_database();
         let mut rows = db.rows(ColumnFamily::Ttl, None);
         rows.seek_to_first();
         let mut expired = Vec::new();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kontiki_raft::{Bootstrap, ClusterError, OpenError, Precondition, Role, Store, TxnOutcome};
 
-use support::{TestAuthority, TestCluster, config, put, wait_until};
+use support::{TestAuthority, TestCluster, numbered_member_config, put, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_member_is_a_learner_and_a_third_makes_three_voters() {
@@ -222,7 +222,7 @@ async fn a_member_of_another_cluster_is_not_admitted() {
     let mut cluster = TestCluster::new();
     cluster.start_member(Bootstrap::NewCluster).await;
     let directory = tempfile::tempdir().unwrap();
-    let mut other = config(&cluster.authority, directory.path(), 9);
+    let mut other = numbered_member_config(&cluster.authority, directory.path(), 9);
     other.cluster = Some("another".to_owned());
     other.bootstrap = Bootstrap::Join(vec![cluster.address(0)]);
     let error = kontiki_raft::RaftStore::open(other).await.err().unwrap();
@@ -236,8 +236,8 @@ async fn a_used_name_is_not_admitted() {
     let mut cluster = TestCluster::new();
     cluster.start_member(Bootstrap::NewCluster).await;
     let directory = tempfile::tempdir().unwrap();
-    let mut other = config(&cluster.authority, directory.path(), 0);
-    let free = config(&cluster.authority, directory.path(), 7);
+    let mut other = numbered_member_config(&cluster.authority, directory.path(), 0);
+    let free = numbered_member_config(&cluster.authority, directory.path(), 7);
     other.member.address = free.member.address;
     other.peers = free.peers;
     other.cluster = Some(cluster.store(0).cluster_id().to_owned());
@@ -252,7 +252,7 @@ async fn certificates_of_another_authority_are_refused() {
     cluster.start_member(Bootstrap::NewCluster).await;
     let directory = tempfile::tempdir().unwrap();
     let other_ca = TestAuthority::new();
-    let mut other = config(&other_ca, directory.path(), 9);
+    let mut other = numbered_member_config(&other_ca, directory.path(), 9);
     other.cluster = Some(cluster.store(0).cluster_id().to_owned());
     other.bootstrap = Bootstrap::Join(vec![cluster.address(0)]);
     let opening = kontiki_raft::RaftStore::open(other);

@@ -72,7 +72,11 @@ pub fn incompressible_bytes(seed: usize, bytes: usize) -> Bytes {
 }
 
 /// The configuration of a member.
-pub fn config(authority: &TestAuthority, directory: &Path, number: usize) -> StoreConfig {
+pub fn numbered_member_config(
+    authority: &TestAuthority,
+    directory: &Path,
+    number: usize,
+) -> StoreConfig {
     let listen = kontiki_base::testing::reserve_tcp_port().unwrap();
     let mut config = StoreConfig::new(directory.join("store"), "unused");
     config.cluster = None;
@@ -156,7 +160,8 @@ impl TestCluster {
         adjust: impl FnOnce(&mut StoreConfig),
     ) {
         let directory = tempfile::tempdir().unwrap();
-        let mut config = config(&self.authority, directory.path(), self.members.len());
+        let mut config =
+            numbered_member_config(&self.authority, directory.path(), self.members.len());
         if bootstrap != Bootstrap::NewCluster {
             config.cluster = Some(self.store(0).cluster_id().to_owned());
         }
@@ -220,7 +225,7 @@ impl TestCluster {
     /// Gives a stopped member another address.
     pub fn change_address(&mut self, index: usize) {
         let member = &mut self.members[index];
-        let moved = config(&self.authority, member.directory.path(), index);
+        let moved = numbered_member_config(&self.authority, member.directory.path(), index);
         (member.config.member, member.config.peers) = (moved.member, moved.peers);
     }
 

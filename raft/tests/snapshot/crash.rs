@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use kontiki_raft::{Bootstrap, KeyValue, Member, PeerConfig, RaftStore, Range, Store, StoreConfig};
 
-use super::support::{TestCluster, config, wait_until};
+use super::support::{TestCluster, numbered_member_config, wait_until};
 
 /// The environment variable with the directory of a child's settings, one file for each.
 const SETTINGS_DIR_ENV: &str = "KONTIKI_SNAPSHOT_CRASH_SETTINGS";
@@ -138,7 +138,7 @@ async fn a_member_recovers_from_a_kill_at_every_step_of_a_snapshot() {
     .enumerate()
     {
         let directory = tempfile::tempdir().unwrap();
-        let mut config = config(&cluster.authority, directory.path(), number + 1);
+        let mut config = numbered_member_config(&cluster.authority, directory.path(), number + 1);
         config.cluster = Some(store.cluster_id().to_owned());
         config.bootstrap = Bootstrap::Join(cluster.addresses());
         write_settings(directory.path(), &config);

@@ -40,7 +40,7 @@ pub struct Subresource {
     /// The verbs that it supports.
     pub verbs: Vec<&'static str>,
     /// Whether it is an upgraded or proxied connection.
-    pub connect: bool,
+    pub is_connection: bool,
 }
 
 /// One resource of the catalogue.
@@ -172,7 +172,7 @@ static CATALOGUE: LazyLock<Catalogue> = LazyLock::new(|| {
                 group: sub_group,
                 version: sub_version,
                 kind: sub_kind,
-                connect: verbs.contains(&"connect"),
+                is_connection: verbs.contains(&"connect"),
                 verbs,
             });
         }
@@ -283,7 +283,7 @@ mod tests {
         assert_eq!((pods.singular, pods.namespaced), ("pod", true));
         assert!(
             pods.subresource("exec")
-                .is_some_and(|s| s.connect && s.kind == "PodExecOptions")
+                .is_some_and(|s| s.is_connection && s.kind == "PodExecOptions")
         );
         let eviction = pods.subresource("eviction").expect("pods have evictions");
         assert_eq!(

@@ -12,7 +12,7 @@ pub const DISRUPTION_ALLOWED: &str = "DisruptionAllowed";
 pub const SYNC_FAILED: &str = "SyncFailed";
 
 /// Sets the condition according to `disruptionsAllowed`, or to the failure of counting the pods.
-pub fn set_condition(status: &mut Value, failure: Option<&str>, now: Timestamp) {
+pub fn set_disruption_allowed_condition(status: &mut Value, failure: Option<&str>, now: Timestamp) {
     let allowed = failure.is_none() && int(status, &["disruptionsAllowed"]).unwrap_or(0) > 0;
     let (value, reason) = match (failure, allowed) {
         (Some(_), _) => ("False", SYNC_FAILED),
@@ -47,7 +47,7 @@ mod tests {
     fn the_condition_follows_disruptions_allowed() {
         let at = |s| Timestamp::from_second(s).expect("in range");
         let mut status = json!({"disruptionsAllowed": 2, "observedGeneration": 3, "conditions": [{"type": "x"}]});
-        set_condition(&mut status, None, at(0));
+        set_disruption_allowed_condition(&mut status, None, at(0));
         let first = status["conditions"][1].clone();
         assert_eq!(
             (
@@ -57,16 +57,16 @@ mod tests {
             ),
             (&json!("True"), &json!("SufficientPods"), &json!(3))
         );
-        set_condition(&mut status, None, at(9));
+        set_disruption_allowed_condition(&mut status, None, at(9));
         assert_eq!(status["conditions"][1], first, "nothing changed");
         status["disruptionsAllowed"] = 0.into();
-        set_condition(&mut status, None, at(9));
+        set_disruption_allowed_condition(&mut status, None, at(9));
         assert_eq!(status["conditions"][1]["reason"], "InsufficientPods");
         assert_eq!(
             status["conditions"][1]["lastTransitionTime"],
             "1970-01-01T00:00:09Z"
         );
-        set_condition(&mut status, Some("why"), at(10));
+        set_disruption_allowed_condition(&mut status, Some("why"), at(10));
         assert_eq!(status["conditions"][1]["message"], "why");
         assert_eq!(status["conditions"].as_array().map(Vec::len), Some(2));
     }

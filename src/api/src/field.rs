@@ -196,7 +196,7 @@ impl Error {
     }
 
     /// The message without the path.
-    pub fn body(&self) -> String {
+    pub fn message_without_path(&self) -> String {
         let mut message = self.kind.text().to_owned();
         if let Some(v) = &self.value {
             message.push_str(": ");
@@ -217,7 +217,7 @@ impl fmt::Display for Error {
         } else {
             &self.field
         };
-        write!(f, "{field}: {}", self.body())
+        write!(f, "{field}: {}", self.message_without_path())
     }
 }
 

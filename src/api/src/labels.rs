@@ -305,7 +305,7 @@ impl Parser<'_> {
             self.position -= 1;
             return Err(format!("found '{}', expected: identifier", self.peek()));
         };
-        if let Some(e) = names::qualified_name(&key).first() {
+        if let Some(e) = names::qualified_name_errors(&key).first() {
             return Err(format!("key: Invalid value: {key:?}: {e}"));
         }
         let with_key = |operator, values| {
@@ -344,7 +344,7 @@ impl Parser<'_> {
             ));
         }
         for (i, v) in values.iter().enumerate() {
-            if let Some(e) = names::label_value(v).first() {
+            if let Some(e) = names::label_value_errors(v).first() {
                 return Err(format!("values[{i}][{key}]: Invalid value: {v:?}: {e}"));
             }
         }

@@ -67,7 +67,7 @@ fn has_dns1123_syntax(s: &str, allows_dots: bool) -> bool {
 }
 
 /// A DNS-1123 label: names of namespaces, containers, ports.
-pub fn dns1123_label(s: &str) -> Vec<String> {
+pub fn dns1123_label_errors(s: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if s.len() > DNS_LABEL_BYTES_MAX {
         errors.push(too_long(DNS_LABEL_BYTES_MAX));
@@ -88,7 +88,7 @@ pub fn dns1123_label(s: &str) -> Vec<String> {
 }
 
 /// A DNS-1123 subdomain: names of most objects.
-pub fn dns1123_subdomain(s: &str) -> Vec<String> {
+pub fn dns1123_subdomain_errors(s: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if s.len() > DNS_SUBDOMAIN_BYTES_MAX {
         errors.push(too_long(DNS_SUBDOMAIN_BYTES_MAX));
@@ -122,7 +122,7 @@ pub fn dns1123_subdomain_with_underscores(s: &str) -> Vec<String> {
 }
 
 /// A DNS-1035 label: names of services.
-pub fn dns1035_label(s: &str) -> Vec<String> {
+pub fn dns1035_label_errors(s: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if s.len() > DNS_LABEL_BYTES_MAX {
         errors.push(too_long(DNS_LABEL_BYTES_MAX));
@@ -139,7 +139,7 @@ pub fn dns1035_label(s: &str) -> Vec<String> {
 }
 
 /// A qualified name, `[prefix/]name`: keys of labels, annotations, finalizers.
-pub fn qualified_name(s: &str) -> Vec<String> {
+pub fn qualified_name_errors(s: &str) -> Vec<String> {
     let mut errors = Vec::new();
     let example = ["MyName", "my.name", "123-abc"];
     let message = "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an \
@@ -153,7 +153,7 @@ pub fn qualified_name(s: &str) -> Vec<String> {
                 errors.push("prefix part must be non-empty".into());
             } else {
                 errors.extend(
-                    dns1123_subdomain(prefix)
+                    dns1123_subdomain_errors(prefix)
                         .into_iter()
                         .map(|e| format!("prefix part {e}")),
                 );
@@ -183,7 +183,7 @@ pub fn qualified_name(s: &str) -> Vec<String> {
 }
 
 /// The value of a label.
-pub fn label_value(s: &str) -> Vec<String> {
+pub fn label_value_errors(s: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if s.len() > DNS_LABEL_BYTES_MAX {
         errors.push(too_long(DNS_LABEL_BYTES_MAX));
@@ -200,7 +200,7 @@ pub fn label_value(s: &str) -> Vec<String> {
 }
 
 /// A name that may be a segment of a URL path.
-pub fn path_segment(s: &str) -> Vec<String> {
+pub fn path_segment_errors(s: &str) -> Vec<String> {
     if s == "." || s == ".." {
         return vec![format!("may not be '{s}'")];
     }
@@ -251,12 +251,15 @@ mod tests {
 
     #[test]
     fn messages_are_those_of_kubernetes() {
-        assert_eq!(dns1123_label("a.b"), ["must not contain dots"]);
-        assert!(qualified_name("a/b/c")[0].ends_with("'/' (e.g. 'example.com/MyName')"));
-        assert!(qualified_name("a/b/c")[0].starts_with("a valid label key must consist of"));
-        assert_eq!(qualified_name("/x"), ["prefix part must be non-empty"]);
-        assert!(label_value("b c")[0].starts_with("a valid label must be an empty string"));
-        assert!(dns1123_subdomain(&"a".repeat(254))[0].contains("253"));
+        assert_eq!(dns1123_label_errors("a.b"), ["must not contain dots"]);
+        assert!(qualified_name_errors("a/b/c")[0].ends_with("'/' (e.g. 'example.com/MyName')"));
+        assert!(qualified_name_errors("a/b/c")[0].starts_with("a valid label key must consist of"));
+        assert_eq!(
+            qualified_name_errors("/x"),
+            ["prefix part must be non-empty"]
+        );
+        assert!(label_value_errors("b c")[0].starts_with("a valid label must be an empty string"));
+        assert!(dns1123_subdomain_errors(&"a".repeat(254))[0].contains("253"));
     }
 
     #[test]

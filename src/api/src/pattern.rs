@@ -20,7 +20,7 @@ const POSIX_CLASSES: [&str; 14] = [
 ///
 /// # Errors
 /// Go's message for an expression that is not valid.
-pub fn translate(expression: &str) -> Result<String, String> {
+pub fn translate_go_regex(expression: &str) -> Result<String, String> {
     let mut translation = Translation {
         expression,
         rest: expression,
@@ -480,7 +480,8 @@ mod tests {
             (r"^(a|b)*?\/\#\@$", "ab/#@", "ab"),
             (r"^<\<$", "<<", "<"),
         ] {
-            let translated = translate(expression).unwrap_or_else(|e| panic!("{expression}: {e}"));
+            let translated =
+                translate_go_regex(expression).unwrap_or_else(|e| panic!("{expression}: {e}"));
             let regex = Regex::new(&translated).unwrap_or_else(|e| panic!("{expression}: {e}"));
             assert!(regex.is_match(matching), "{expression} matches {matching}");
             assert!(!regex.is_match(other), "{expression} matches {other}");
@@ -504,11 +505,15 @@ mod tests {
             ("a\\", "trailing backslash at end of expression: ``"),
         ] {
             let expected = format!("error parsing regexp: {why}");
-            assert_eq!(translate(expression), Err(expected), "{expression}");
+            assert_eq!(
+                translate_go_regex(expression),
+                Err(expected),
+                "{expression}"
+            );
         }
         let deep = "(".repeat(100_000);
-        assert!(translate(&deep).is_err());
+        assert!(translate_go_regex(&deep).is_err());
         let large = "(abcdefghij){1000}".repeat(20);
-        assert!(translate(&large).is_err());
+        assert!(translate_go_regex(&large).is_err());
     }
 }

@@ -64,7 +64,7 @@ impl Quantity {
     }
 
     /// The value rounded up to a whole number.
-    pub fn units(self) -> i64 {
+    pub fn to_int_rounded_up(self) -> i64 {
         saturate(ceil_div(self.nano, NANO))
     }
 
@@ -75,7 +75,7 @@ impl Quantity {
 
     /// The quantity, rounded up to a whole number.
     #[must_use]
-    pub fn rounded_up(self) -> Quantity {
+    pub fn rounded_up_to_integer(self) -> Quantity {
         Quantity {
             nano: ceil_div(self.nano, NANO) * NANO,
             ..self
@@ -349,10 +349,16 @@ mod tests {
     #[test]
     fn huge_values_are_capped_and_tiny_ones_rounded_up() {
         assert_eq!(
-            "1e60".parse::<Quantity>().expect("capped").units(),
+            "1e60"
+                .parse::<Quantity>()
+                .expect("capped")
+                .to_int_rounded_up(),
             i64::MAX
         );
-        assert_eq!("1m".parse::<Quantity>().expect("valid").units(), 1);
+        assert_eq!(
+            "1m".parse::<Quantity>().expect("valid").to_int_rounded_up(),
+            1
+        );
         assert_eq!("1n".parse::<Quantity>().expect("valid").millis(), 1);
     }
 

@@ -11,7 +11,7 @@ use crate::{Quantity, Resource};
 
 mod extended_devices;
 
-pub use extended_devices::{ExtendedDevices, owner_of_extended_claim};
+pub use extended_devices::{ExtendedResourceUsageInputs, owner_of_extended_resource_claim};
 
 const REQUESTS_PREFIX: &str = "requests.";
 const LIMITS_PREFIX: &str = "limits.";
@@ -73,8 +73,8 @@ impl Scope {
 
     fn matches_pod(&self, pod: &Value) -> bool {
         match self.name.as_str() {
-            "Terminating" => is_terminating(pod),
-            "NotTerminating" => !is_terminating(pod),
+            "Terminating" => has_active_deadline(pod),
+            "NotTerminating" => !has_active_deadline(pod),
             "BestEffort" => text(pod, &["status", "qosClass"]) == "BestEffort",
             "NotBestEffort" => text(pod, &["status", "qosClass"]) != "BestEffort",
             "PriorityClass" => {
@@ -122,7 +122,7 @@ pub fn matches_scopes(resource: &Resource, object: &Value, scopes: &[Scope]) -> 
 }
 
 /// Whether a pod has the scope `Terminating`, because it has a deadline.
-pub fn is_terminating(pod: &Value) -> bool {
+pub fn has_active_deadline(pod: &Value) -> bool {
     int(pod, &["spec", "activeDeadlineSeconds"]).is_some_and(|s| s >= 0)
 }
 
@@ -186,12 +186,12 @@ fn is_extended(name: &str) -> bool {
         || name.contains('/') && !name.contains("kubernetes.io/")
 }
 
-/// Whether a limit of this name in a quota is about an extended resource, which pods and [`ExtendedDevices`] use.
+/// Whether a limit of this name in a quota is about an extended resource, which pods and [`ExtendedResourceUsageInputs`] use.
 pub fn is_extended_request(name: &str) -> bool {
     name.strip_prefix(REQUESTS_PREFIX).is_some_and(is_extended)
 }
 
-/// The usage of an object. A ResourceClaim also uses [`ExtendedDevices::usage`].
+/// The usage of an object. A ResourceClaim also uses [`ExtendedResourceUsageInputs::usage`].
 pub fn usage(resource: &Resource, object: &Value, now: Timestamp) -> ResourceList {
     let one = Quantity::from_units(1);
     let mut out = ResourceList::from([(format!("count/{}", resource.group_resource()), one)]);
@@ -312,7 +312,7 @@ fn pvc_usage(claim: &Value) -> ResourceList {
     let mut size = storage(&["spec", "resources", "requests"]);
     if let Some(requested) = size {
         let allocated = storage(&["status", "allocatedResources"]).unwrap_or(requested);
-        size = Some(requested.max(allocated).rounded_up());
+        size = Some(requested.max(allocated).rounded_up_to_integer());
     }
     let mut class = text(
         claim,

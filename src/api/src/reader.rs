@@ -61,7 +61,7 @@ pub trait ObjectReader: Send + Sync {
         predicate: &mut dyn FnMut(&PodReferences<'_>) -> bool,
     ) -> bool;
     /// The range of node ports for Services.
-    fn node_ports(&self) -> RangeInclusive<i64> {
+    fn node_port_range(&self) -> RangeInclusive<i64> {
         30000..=32767
     }
 }

@@ -125,7 +125,7 @@ pub struct Status {
     /// Seconds after which a client may retry; 0 for no hint.
     pub retry_after_seconds: u32,
     /// Whether `details` is written even if all of its fields are empty.
-    pub with_details: bool,
+    pub writes_empty_details: bool,
     /// The token to continue an expired list, or empty.
     pub continue_token: String,
 }
@@ -176,7 +176,7 @@ impl Status {
         if !self.continue_token.is_empty() {
             v["metadata"] = json!({"continue": self.continue_token});
         }
-        if !details.is_empty() || self.with_details {
+        if !details.is_empty() || self.writes_empty_details {
             v["details"] = Value::Object(details);
         }
         v
@@ -233,7 +233,7 @@ impl Status {
                 .and_then(Value::as_u64)
                 .and_then(|s| u32::try_from(s).ok())
                 .unwrap_or(0),
-            with_details: value.get("details").is_some(),
+            writes_empty_details: value.get("details").is_some(),
             continue_token: value
                 .pointer("/metadata/continue")
                 .and_then(Value::as_str)
@@ -269,7 +269,7 @@ impl ApiError {
             uid: String::new(),
             causes: Vec::new(),
             retry_after_seconds: 0,
-            with_details: false,
+            writes_empty_details: false,
             continue_token: String::new(),
         }))
     }
@@ -351,7 +351,7 @@ impl ApiError {
             .iter()
             .map(|x| Cause {
                 reason: x.kind.cause_reason().into(),
-                message: x.body(),
+                message: x.message_without_path(),
                 field: x.field.clone(),
             })
             .collect();

@@ -1,7 +1,7 @@
 //! The keys of annotations and labels, and the class names, that several crates use. Each is defined only here.
 
 /// The annotation of a `LoadBalancer` Service with the name of the node that announces its address.
-pub const ANNOUNCED_BY: &str = "kontiki.dev/announced-by";
+pub const ANNOUNCED_BY_ANNOTATION: &str = "kontiki.dev/announced-by";
 
 /// The `loadBalancerClass` of the built-in load balancer, which also manages Services without a class.
 pub const LOAD_BALANCER_CLASS: &str = "kontiki.dev/load-balancer";

@@ -73,7 +73,7 @@ pub fn decode_value(
 ///
 /// # Errors
 /// 422 if the object has another kind or version, has malformed metadata or, under [`Strictness::Strict`], has unknown fields.
-pub fn check_patched(
+pub fn check_patched_object(
     value: &mut Value,
     schema: &StructuralSchema,
     expected: ExpectedKind<'_>,

@@ -127,27 +127,27 @@ pub struct PrinterColumn {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ScalePaths {
     /// The desired number of replicas, in the spec.
-    pub spec_replicas: NamedPath,
+    pub spec_replicas: JsonPathWithText,
     /// The observed number of replicas, in the status.
-    pub status_replicas: NamedPath,
+    pub status_replicas: JsonPathWithText,
     /// The label selector of the pods, as a string; `None` if the resource has none.
     pub label_selector: Option<JsonPath>,
 }
 
 /// A path with its text, for messages.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct NamedPath {
+pub struct JsonPathWithText {
     /// The path as written in the CRD.
     pub text: String,
     /// The parsed path. A path that cannot be parsed selects the whole object.
-    pub path: JsonPath,
+    pub parsed: JsonPath,
 }
 
-impl NamedPath {
-    fn new(text: &str) -> NamedPath {
-        NamedPath {
+impl JsonPathWithText {
+    fn new(text: &str) -> JsonPathWithText {
+        JsonPathWithText {
             text: text.to_owned(),
-            path: JsonPath::parse(text).unwrap_or_default(),
+            parsed: JsonPath::parse(text).unwrap_or_default(),
         }
     }
 }
@@ -235,8 +235,8 @@ fn parse_version(group: &str, names: &Names, value: &Value) -> Version {
         selectable_fields: selectable.map(|f| string_field(f, "jsonPath")).collect(),
         has_status: get(value, &["subresources", "status"]).is_some(),
         scale: get(value, &["subresources", "scale"]).map(|scale| ScalePaths {
-            spec_replicas: NamedPath::new(text(scale, &["specReplicasPath"])),
-            status_replicas: NamedPath::new(text(scale, &["statusReplicasPath"])),
+            spec_replicas: JsonPathWithText::new(text(scale, &["specReplicasPath"])),
+            status_replicas: JsonPathWithText::new(text(scale, &["statusReplicasPath"])),
             label_selector: match text(scale, &["labelSelectorPath"]) {
                 "" => None,
                 path => JsonPath::parse(path).ok(),

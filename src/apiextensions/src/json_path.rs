@@ -87,7 +87,7 @@ impl JsonPath {
     }
 
     /// The first value at the path.
-    pub fn first<'a>(&self, value: &'a Value) -> Option<&'a Value> {
+    pub fn first_match<'a>(&self, value: &'a Value) -> Option<&'a Value> {
         let mut current = value;
         for (i, step) in self.0.iter().enumerate() {
             current = match step {
@@ -347,7 +347,7 @@ mod tests {
             let path = JsonPath::parse(path).expect(path);
             let found: Vec<Value> = path.find(&object).into_iter().cloned().collect();
             assert_eq!(Value::Array(found.clone()), wanted, "{path:?}");
-            assert_eq!(path.first(&object), found.first(), "{path:?}");
+            assert_eq!(path.first_match(&object), found.first(), "{path:?}");
         }
     }
 

@@ -16,10 +16,10 @@ pub mod openapi;
 mod rules;
 mod structural;
 
-pub use decode::{check_patched, decode_value};
+pub use decode::{check_patched_object, decode_value};
 pub use definition::names;
 pub use definition::{
-    Conversion, Definition, NamedPath, Names, ParseError, PrinterColumn, ScalePaths, Version,
+    Conversion, Definition, JsonPathWithText, Names, ParseError, PrinterColumn, ScalePaths, Version,
 };
 pub use json_path::JsonPath;
 pub use rules::Rules;

@@ -27,11 +27,11 @@ struct SchemaRules {
     /// The JSON type of the value, as the schema names it.
     json_type: String,
     /// The CEL type of `self`; `None` if the value has no rules of its own.
-    declaration: Option<Declaration>,
+    self_declaration: Option<Declaration>,
     rules: Vec<Rule>,
     properties: BTreeMap<String, SchemaRules>,
     /// The rules of a map's values.
-    values: Option<Box<SchemaRules>>,
+    map_values: Option<Box<SchemaRules>>,
     items: Option<Box<SchemaRules>>,
     /// The keys that match new items with old ones, for lists of type `map`.
     list_map_keys: Vec<String>,

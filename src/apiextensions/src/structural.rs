@@ -69,7 +69,7 @@ impl StructuralSchema {
 
     /// Whether the schema has CEL validation rules (`x-kubernetes-validations`), whose evaluation
     /// can take long.
-    pub fn has_rules(&self) -> bool {
+    pub fn has_cel_rules(&self) -> bool {
         self.root().has_rules
     }
 
@@ -92,7 +92,7 @@ impl StructuralSchema {
     /// Sets the fields that are missing and have a default, also below lists and maps. Nulls count as missing unless they are allowed.
     /// Returns the memory that this has added to the object, in bytes.
     pub fn apply_defaults(&self, object: &mut Value) -> usize {
-        default::default(self.root(), object)
+        default::apply_defaults(self.root(), object)
     }
 
     /// [`StructuralSchema::apply_defaults`] for an object that is only encoded afterwards: large defaults
@@ -101,7 +101,7 @@ impl StructuralSchema {
         &self,
         object: &mut Value,
     ) -> (usize, Vec<EncodedDefault<'_>>) {
-        default::default_for_encoding(self.root(), object)
+        default::apply_defaults_for_encoding(self.root(), object)
     }
 
     /// Removes unspecified fields, nulls that are not allowed, and metadata of the wrong type. Returns the paths of the removed fields,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use kontiki_apiserver::{AdmissionConfiguration, ApiServer, Config, TokenIssuer};
 use kontiki_base::{Metrics, Tasks};
 use kontiki_pki::tls::ReloadableCertificate;
-use kontiki_pki::{Pki, Profile};
+use kontiki_pki::{CertificateProfile, Pki};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -29,34 +29,37 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         "localhost",
     ]
     .map(String::from);
-    let serving = pki
-        .ca()
-        .issue(&Profile::server("kube-apiserver", &dns, &[address.ip()]))?;
+    let serving = pki.ca().issue(&CertificateProfile::server(
+        "kube-apiserver",
+        &dns,
+        &[address.ip()],
+    ))?;
     let config = Config {
         listen: vec![address],
-        advertise: address.ip(),
+        advertise_address: address.ip(),
         serving_certificate: ReloadableCertificate::new(&serving)?,
         client_ca_pem: pki.ca().cert_pem().to_owned(),
         service_account_key_pem: pki.service_account_key_pem().to_owned(),
-        service_account_keys: None,
+        rotated_service_account_keys: None,
         service_account_issuer: TokenIssuer::new("https://kubernetes.default.svc.cluster.local"),
         authentication_config: None,
-        kubelet: None,
+        kubelet_credentials: None,
         front_proxy_certificate: ReloadableCertificate::default(),
-        tunnels_only: false,
+        never_dials_tunnelled_nodes: false,
         service_cidr: "10.96.0.0/16".parse()?,
         node_ports: (30000, 32767),
         admission: AdmissionConfiguration::default(),
-        endpoints: None,
+        custom_endpoints: None,
         audit: None,
     };
     let tasks = Tasks::default();
     let store = Arc::new(kontiki_raft::memory());
     let running = ApiServer::start(config, store, &Metrics::default(), &tasks).await?;
     running.wait_ready().await;
-    let admin = pki
-        .ca()
-        .issue(&Profile::client("kubernetes-admin", "system:masters"))?;
+    let admin = pki.ca().issue(&CertificateProfile::client(
+        "kubernetes-admin",
+        "system:masters",
+    ))?;
     let server = format!("https://{}", running.local_addresses[0]);
     std::fs::write(
         kubeconfig,

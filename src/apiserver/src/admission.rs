@@ -17,7 +17,7 @@ use serde_json::Value;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
-use crate::metrics::StepMetrics;
+use crate::metrics::AdmissionStepMetrics;
 use crate::options::{DeleteOptions, WriteOptions};
 use crate::webhook_client::WebhookClient;
 pub use configuration::{AdmissionConfiguration, AdmissionConfigurationError};
@@ -146,7 +146,7 @@ impl<'a> AdmissionRequest<'a> {
     }
 
     /// The namespace of the request. For a Namespace object this is its own name, as in upstream.
-    fn namespace_for_webhooks(&self) -> &str {
+    fn namespace_or_name_of_namespace(&self) -> &str {
         if self.is_for("", "namespaces") {
             self.name
         } else {
@@ -195,7 +195,7 @@ pub(crate) struct AdmissionContext<'a> {
     /// Whether the user of the request is authorized to do something else.
     pub(crate) is_authorized: &'a (dyn Fn(&Attributes<'_>) -> bool + Sync),
     /// Converts objects for webhooks.
-    pub(crate) kind_versions: &'a dyn KindVersions,
+    pub(crate) version_converter: &'a dyn KindVersions,
     pub(crate) now: Timestamp,
     /// The deadline for webhook calls.
     pub(crate) deadline: Instant,
@@ -234,12 +234,16 @@ pub(crate) struct AdmissionEffects {
     pub(crate) is_mutated_by_admission: bool,
     /// Whether a webhook has refused the write, which is final. Other rejections may come from a stale cache, so admission is repeated after the cache
     /// has caught up with the store.
-    pub(crate) is_rejection_final: bool,
+    pub(crate) is_refused_by_webhook: bool,
 }
 
 impl AdmissionEffects {
     /// Makes the write depend on an object that a plugin has read; `resource` is its group and plural.
-    pub(crate) fn depend_on(&mut self, resource: (&'static str, &'static str), object: &Value) {
+    pub(crate) fn make_write_depend_on(
+        &mut self,
+        resource: (&'static str, &'static str),
+        object: &Value,
+    ) {
         let revision = text(object, &["metadata", "resourceVersion"]).parse();
         self.object_dependencies.push(ObjectRevision {
             resource,
@@ -297,7 +301,7 @@ pub(crate) trait AdmissionPlugin: Send + Sync {
 /// The plugins in the order in which they run.
 pub(crate) struct AdmissionChain {
     plugins: Vec<Box<dyn AdmissionPlugin>>,
-    metrics: StepMetrics,
+    metrics: AdmissionStepMetrics,
 }
 
 impl AdmissionChain {
@@ -356,7 +360,7 @@ impl AdmissionChain {
             Box::new(validating_webhooks),
             Box::new(resource_quota::ResourceQuota::default()),
         ];
-        let metrics = StepMetrics::new(&metrics, plugins.len());
+        let metrics = AdmissionStepMetrics::new(&metrics, plugins.len());
         AdmissionChain { plugins, metrics }
     }
 

@@ -31,7 +31,7 @@ mod identity;
 mod proxy;
 
 use client::ExtensionClient;
-pub(crate) use documents::openapi_user;
+pub(crate) use documents::openapi_reader_user;
 pub(crate) use proxy::DISCOVERY_TIME_MAX;
 
 /// The maximum size of the response to a request that this server makes itself.
@@ -47,7 +47,7 @@ pub(crate) struct Aggregator {
     /// Connects to pods behind Services.
     pub(crate) dialer: Arc<dyn EndpointDialer>,
     /// The front-proxy client certificate, which authenticates this server to extension servers.
-    pub(crate) certificate: ReloadableCertificate,
+    pub(crate) front_proxy_certificate: ReloadableCertificate,
     pub(crate) tasks: Tasks,
     /// The HTTPS clients, keyed by the name of the APIService.
     pub(crate) clients: Mutex<HashMap<Box<str>, Arc<ExtensionClient>>>,
@@ -79,7 +79,7 @@ impl<'a> ExtensionRequest<'a> {
 }
 
 /// The identity of this server's own requests, which has all rights.
-fn aggregator_user() -> UserInfo {
+fn privileged_aggregator_user() -> UserInfo {
     UserInfo {
         name: "system:kube-aggregator".into(),
         groups: vec![MASTERS.into(), AUTHENTICATED.into()],
@@ -126,7 +126,7 @@ impl Aggregator {
         call: ExtensionRequest<'_>,
     ) -> Result<Response<Incoming>, String> {
         let server = service
-            .server
+            .extension_server
             .as_ref()
             .ok_or("the APIService has no service reference")?;
         let client = self.client(service, server)?;

@@ -21,12 +21,12 @@ mod documents;
 mod interned_resources;
 mod metrics;
 
-pub(crate) use documents::{ExtensionDocuments, aggregated_resources};
+pub(crate) use documents::{ExtensionDocuments, to_aggregated_discovery};
 use interned_resources::InternedResources;
 pub(crate) use metrics::{METRICS_GROUP_VERSION, metrics_resources};
 
 /// The API group of APIServices, which comes first in discovery.
-pub(crate) const GROUP: &str = "apiregistration.k8s.io";
+pub(crate) const APIREGISTRATION_GROUP: &str = "apiregistration.k8s.io";
 const GROUP_PRIORITY_MAX: i64 = 20_001;
 /// The priority of custom resource groups. Built-in groups have higher ones; versions are sorted by name.
 pub(crate) const CUSTOM_GROUP_PRIORITY: i64 = 1000;
@@ -34,7 +34,7 @@ pub(crate) const CUSTOM_VERSION_PRIORITY: i64 = 100;
 
 /// Upstream's priorities of the built-in groups.
 const GROUP_PRIORITIES: [(&str, i64); 21] = [
-    (GROUP, GROUP_PRIORITY_MAX),
+    (APIREGISTRATION_GROUP, GROUP_PRIORITY_MAX),
     ("", 18000),
     ("apps", 17800),
     ("events.k8s.io", 17750),
@@ -72,7 +72,7 @@ pub(crate) struct ApiService {
     group_priority: i64,
     version_priority: i64,
     /// `None` if this server serves the group version itself.
-    pub(crate) server: Option<ServerReference>,
+    pub(crate) extension_server: Option<ServerReference>,
     /// Whether its condition `Available` is true.
     pub(crate) is_available: bool,
 }
@@ -113,27 +113,32 @@ impl ApiService {
             version,
             group_priority: int(object, &["spec", "groupPriorityMinimum"]).unwrap_or(0),
             version_priority: int(object, &["spec", "versionPriority"]).unwrap_or(0),
-            server,
+            extension_server: server,
             is_available: conditions
                 .any(|c| text(c, &["type"]) == "Available" && text(c, &["status"]) == "True"),
         }
     }
 
     /// The path of the resources, as `/apis/example.com/v1`.
-    pub(crate) fn path(&self) -> String {
+    pub(crate) fn group_version_path(&self) -> String {
         format!("/apis/{}/{}", self.group, self.version)
     }
 
     /// Whether both APIServices look the same in discovery.
     fn is_same_in_discovery(&self, other: &ApiService) -> bool {
-        let discovery_fields =
-            |s: &ApiService| (s.group_priority, s.version_priority, s.server.is_some());
+        let discovery_fields = |s: &ApiService| {
+            (
+                s.group_priority,
+                s.version_priority,
+                s.extension_server.is_some(),
+            )
+        };
         discovery_fields(self) == discovery_fields(other)
     }
 }
 
 /// A group version of an extension server, with the documents fetched from that server.
-pub(crate) struct Extension {
+pub(crate) struct ExtensionApi {
     pub(crate) service: Arc<ApiService>,
     pub(crate) documents: Arc<ExtensionDocuments>,
 }
@@ -173,16 +178,23 @@ impl ApiServices {
     }
 
     /// The APIService of a group version that an extension server serves.
-    pub(crate) fn extension(&self, group: &str, version: &str) -> Option<Arc<ApiService>> {
+    pub(crate) fn served_by_extension_server(
+        &self,
+        group: &str,
+        version: &str,
+    ) -> Option<Arc<ApiService>> {
         let inner = self.inner.read();
         inner.extensions.get(&(group, version)).cloned()
     }
 
     /// All group versions of extension servers, by name.
-    pub(crate) fn extensions(&self) -> Vec<Extension> {
+    pub(crate) fn extension_server_apis(&self) -> Vec<ExtensionApi> {
         let inner = self.inner.read();
-        let extensions = inner.by_name.values().filter(|s| s.server.is_some());
-        let extensions = extensions.map(|service| Extension {
+        let extensions = inner
+            .by_name
+            .values()
+            .filter(|s| s.extension_server.is_some());
+        let extensions = extensions.map(|service| ExtensionApi {
             service: service.clone(),
             documents: inner
                 .documents
@@ -213,7 +225,7 @@ impl ApiServices {
     pub(crate) fn extension_resources(&self) -> (Vec<&'static Resource>, Vec<String>) {
         let (mut resources, mut unknown) = (Vec::new(), Vec::new());
         let mut known = self.interned_resources.lock();
-        for Extension { service, documents } in self.extensions() {
+        for ExtensionApi { service, documents } in self.extension_server_apis() {
             let (group, version) = (service.group, service.version);
             if documents.is_stale {
                 unknown.push(format!("{group}/{version}"));
@@ -235,7 +247,7 @@ impl ApiServices {
         let mut inner = self.inner.write();
         let current = inner.by_name.get(&fetched_for.name);
         let known = inner.documents.get(&fetched_for.name);
-        if current.is_none_or(|s| s.server != fetched_for.server)
+        if current.is_none_or(|s| s.extension_server != fetched_for.extension_server)
             || known.is_some_and(|k| **k == documents)
         {
             return;
@@ -254,8 +266,8 @@ impl ApiServices {
             Some(service) => inner.by_name.insert(name.into(), service.clone()),
             None => inner.by_name.remove(name),
         };
-        let old_server = old.as_ref().and_then(|s| s.server.as_ref());
-        let new_server = new.as_ref().and_then(|s| s.server.as_ref());
+        let old_server = old.as_ref().and_then(|s| s.extension_server.as_ref());
+        let new_server = new.as_ref().and_then(|s| s.extension_server.as_ref());
         if let (Some(old), Some(_)) = (&old, old_server) {
             inner.extensions.remove(&(old.group, old.version));
         }
@@ -291,7 +303,7 @@ impl ApiServices {
             let is_affected = |s: &ServerReference| {
                 s.namespace == namespace && name.is_none_or(|name| s.name == name)
             };
-            if service.server.as_ref().is_some_and(is_affected) {
+            if service.extension_server.as_ref().is_some_and(is_affected) {
                 self.availability_queue.add(service.name.to_string());
             }
         }
@@ -305,7 +317,9 @@ impl ApiServices {
         plural: &str,
     ) -> Option<Box<dyn CacheFollower>> {
         match (group, plural) {
-            (GROUP, "apiservices") => Some(Box::new(ApiServiceFollower(self.clone()))),
+            (APIREGISTRATION_GROUP, "apiservices") => {
+                Some(Box::new(ApiServiceFollower(self.clone())))
+            }
             ("", "services") | ("discovery.k8s.io", "endpointslices") => {
                 Some(Box::new(ServiceFollower(self.clone())))
             }
@@ -381,16 +395,34 @@ mod tests {
         let set = |s: ApiService| services.set(&s.name.clone(), Some(s));
         set(api_service("example.com", 2000, &server));
         set(api_service("local.example.com", 10, &Value::Null));
-        let found = services.extension("example.com", "v1");
-        assert_eq!(found.expect("it is known").path(), "/apis/example.com/v1");
-        assert!(services.extension("example.com", "v2").is_none());
-        assert!(services.extension("local.example.com", "v1").is_none());
+        let found = services.served_by_extension_server("example.com", "v1");
+        assert_eq!(
+            found.expect("it is known").group_version_path(),
+            "/apis/example.com/v1"
+        );
+        assert!(
+            services
+                .served_by_extension_server("example.com", "v2")
+                .is_none()
+        );
+        assert!(
+            services
+                .served_by_extension_server("local.example.com", "v1")
+                .is_none()
+        );
         assert_eq!(services.group_priorities()["example.com"], 2000);
 
         set(api_service("apps", 17800, &server));
-        assert!(services.extension("apps", "v1").is_none(), "it is built in");
+        assert!(
+            services.served_by_extension_server("apps", "v1").is_none(),
+            "it is built in"
+        );
         services.set("v1.example.com", None);
-        assert!(services.extension("example.com", "v1").is_none());
+        assert!(
+            services
+                .served_by_extension_server("example.com", "v1")
+                .is_none()
+        );
     }
 
     #[test]

@@ -52,7 +52,7 @@ impl Body {
     }
 
     /// Whether the body has a known end, so that the client is expected to read it without pausing.
-    pub(crate) fn is_finite(&self) -> bool {
+    pub(crate) fn has_known_end(&self) -> bool {
         matches!(self, Body::Full(_) | Body::Large(_) | Body::List(_))
     }
 

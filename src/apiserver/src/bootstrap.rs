@@ -30,7 +30,7 @@ use crate::patches::Patch;
 use kontiki_api::user::UserInfo;
 
 /// The field manager of most objects.
-const MANAGER: &str = "kube-apiserver";
+const FIELD_MANAGER: &str = "kube-apiserver";
 /// The field manager of FlowSchemas and PriorityLevelConfigurations.
 const FLOW_CONTROL_MANAGER: &str = "api-priority-and-fairness-config-producer-v1";
 /// The field manager of the status of the ServiceCIDR.
@@ -90,8 +90,9 @@ pub(crate) async fn run(
     ensure_all(engine, objects).await?;
     extension_authentication::add_missing_keys(engine, config).await?;
     // Endpoints may not have loopback addresses.
-    if !config.advertise.is_loopback() && !config.advertise.is_unspecified() {
-        ensure_kubernetes_endpoints(engine, SocketAddr::new(config.advertise, port)).await?;
+    if !config.advertise_address.is_loopback() && !config.advertise_address.is_unspecified() {
+        ensure_kubernetes_endpoints(engine, SocketAddr::new(config.advertise_address, port))
+            .await?;
     }
     Ok(())
 }
@@ -151,7 +152,10 @@ fn kubernetes_service(config: &Config, port: u16) -> BootstrapObject {
 
 /// The ConfigMap `cluster-info` for machines that join. A controller signs it for each bootstrap token.
 fn cluster_info(config: &Config, port: u16) -> BootstrapObject {
-    let server = format!("https://{}", SocketAddr::new(config.advertise, port));
+    let server = format!(
+        "https://{}",
+        SocketAddr::new(config.advertise_address, port)
+    );
     let kubeconfig = kubeconfig::without_user(&server, &config.client_ca_pem);
     BootstrapObject {
         group: "",
@@ -214,7 +218,7 @@ fn priority_classes() -> impl Iterator<Item = BootstrapObject> {
 async fn add_secondary_service_cidr(engine: &Engine, cidrs: Vec<Value>) -> Result<(), ApiError> {
     let kind = engine
         .kinds()
-        .storage_kind("networking.k8s.io", "servicecidrs")
+        .kind_in_storage_version("networking.k8s.io", "servicecidrs")
         .expect("the resource is in the catalogue");
     let Some(mut object) = kind.cache.get("", "kubernetes").map(|e| e.decode()) else {
         return Ok(());
@@ -233,7 +237,7 @@ async fn add_secondary_service_cidr(engine: &Engine, cidrs: Vec<Value>) -> Resul
         target,
         WritablePart::Object,
         object,
-        &server_request_context(&user, MANAGER),
+        &server_request_context(&user, FIELD_MANAGER),
     ))
     .await
     {
@@ -247,7 +251,7 @@ async fn add_secondary_service_cidr(engine: &Engine, cidrs: Vec<Value>) -> Resul
 async fn set_service_cidr_ready(engine: &Engine) -> Result<(), ApiError> {
     let kind = engine
         .kinds()
-        .storage_kind("networking.k8s.io", "servicecidrs")
+        .kind_in_storage_version("networking.k8s.io", "servicecidrs")
         .expect("the resource is in the catalogue");
     let has_conditions =
         |e: &Entry| kontiki_api::object::get(&e.decode(), &["status", "conditions"]).is_some();
@@ -329,7 +333,7 @@ async fn reconcile_rbac_object(
     desired: Value,
 ) -> Result<(), ApiError> {
     let user = UserInfo::api_server();
-    let call = server_request_context(&user, MANAGER);
+    let call = server_request_context(&user, FIELD_MANAGER);
     let target = Target {
         kind,
         namespace: &existing.namespace,
@@ -363,7 +367,7 @@ async fn ensure(engine: &Engine, desired: BootstrapObject) -> Result<(), ApiErro
     } = desired;
     let kind = engine
         .kinds()
-        .storage_kind(group, plural)
+        .kind_in_storage_version(group, plural)
         .expect("the resource is in the catalogue");
     object["apiVersion"] = kind.resource.api_version().into();
     object["kind"] = kind.resource.kind.into();
@@ -378,7 +382,7 @@ async fn ensure(engine: &Engine, desired: BootstrapObject) -> Result<(), ApiErro
     let manager = if group == defaults::GROUP {
         FLOW_CONTROL_MANAGER
     } else {
-        MANAGER
+        FIELD_MANAGER
     };
     let user = UserInfo::api_server();
     let call = server_request_context(&user, manager);

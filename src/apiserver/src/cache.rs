@@ -32,11 +32,11 @@ mod watchers;
 use by_node::NodeIndex;
 pub(crate) use conversion_budget::ConversionMemoryBudget;
 pub(crate) use entry::Entry;
-pub(crate) use event::{Delivery, Event, EventKind};
+pub(crate) use event::{Event, EventKind, WatcherEvent};
 use filter::Scope;
 pub(crate) use filter::{Filter, ResourceScope};
 pub(crate) use follower::CacheFollower;
-pub(crate) use forms::{FormClaim, FormId};
+pub(crate) use forms::{ConversionClaim, FormId};
 use watchers::Watchers;
 
 use crate::keys;
@@ -60,9 +60,9 @@ pub(crate) struct Snapshot {
 /// A registered watcher.
 pub(crate) struct Subscription {
     /// The events from before the registration, in order.
-    pub(crate) backlog: Vec<Delivery>,
+    pub(crate) backlog: Vec<WatcherEvent>,
     /// The events after the registration. The queue closes when the watcher falls behind or the cache is reloaded.
-    pub(crate) queue: mpsc::Receiver<Delivery>,
+    pub(crate) queue: mpsc::Receiver<WatcherEvent>,
     /// The revision at which it was registered.
     pub(crate) revision: u64,
     /// Removes the watcher when it is dropped.
@@ -137,7 +137,7 @@ impl Cache {
         revision: u64,
     ) -> Cache {
         let mut cache = Cache::new(prefix, strategy);
-        cache.entry_format.get_mut().form = Some(FormId::STORED);
+        cache.entry_format.get_mut().form = Some(FormId::STORED_AT_UNKNOWN_REVISION);
         let inner = cache.inner.get_mut();
         (inner.revision, inner.history_starts_after) = (revision, revision);
         cache
@@ -167,14 +167,14 @@ impl Cache {
         revision: u64,
     ) -> Option<Entry> {
         let format = self.entry_format.read();
-        let form = format.form.map(|_| FormId::STORED);
+        let form = format.form.map(|_| FormId::STORED_AT_UNKNOWN_REVISION);
         Entry::new(object_key, stored, revision, &*format.strategy, form)
             .map_err(|e| tracing::error!(prefix = self.prefix, place = object_key, error = %e, "an object in the store cannot be read"))
             .ok()
     }
 
     /// The entry of a value from the store's state or history. An entry of the same revision is reused.
-    pub(crate) fn reuse_or_decode_entry(
+    pub(crate) fn cached_or_decoded_entry(
         &self,
         object_key: &str,
         kv: &KeyValue,
@@ -253,7 +253,7 @@ impl Cache {
                     EventKind::Added
                 };
                 let format = self.entry_format.read();
-                let form = format.form.map(|_| FormId::STORED);
+                let form = format.form.map(|_| FormId::STORED_AT_UNKNOWN_REVISION);
                 let format = (&*format.strategy, form);
                 Event::for_write(kind, object_key, stored, revision, old, format).ok()?
             }
@@ -360,7 +360,7 @@ impl Cache {
             WatchStart::InitialState => inner
                 .matching_entries(&filter)
                 .into_iter()
-                .map(Delivery::for_initial_state)
+                .map(WatcherEvent::for_initial_state)
                 .collect(),
             WatchStart::After(after) if after < inner.history_starts_after => {
                 let oldest = inner.history_starts_after;
@@ -373,7 +373,7 @@ impl Cache {
                 inner
                     .recent_events
                     .range(from..)
-                    .filter_map(|e| filter.delivery(e))
+                    .filter_map(|e| filter.event_for_watcher(e))
                     .collect()
             }
         };

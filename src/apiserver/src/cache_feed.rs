@@ -55,7 +55,7 @@ impl CacheFeed {
             tracing::debug!(key = %kv.key.escape_ascii(), "ignoring a stored key of an unknown resource");
             return;
         };
-        let Some(entry) = cache.reuse_or_decode_entry(object_key, kv) else {
+        let Some(entry) = cache.cached_or_decoded_entry(object_key, kv) else {
             return;
         };
         if let Some(state) = states.get_mut(cache.prefix()) {

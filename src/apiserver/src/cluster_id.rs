@@ -19,7 +19,7 @@ impl ClusterId {
     ///
     /// # Errors
     /// The request is for another cluster, or the id is not known yet. The request must not be served.
-    pub(crate) fn check(
+    pub(crate) fn check_requested_id(
         &self,
         headers: &HeaderMap,
         engine: &Engine,
@@ -51,7 +51,7 @@ impl ClusterId {
         if let Some(id) = self.0.get() {
             return Some(id.clone());
         }
-        let namespaces = engine.kinds().storage_kind("", "namespaces")?;
+        let namespaces = engine.kinds().kind_in_storage_version("", "namespaces")?;
         let system = namespaces.cache.get("", "kube-system")?;
         let id = HeaderValue::from_str(object::uid(&system.decode())).ok()?;
         Some(self.0.get_or_init(|| id).clone())

@@ -20,7 +20,7 @@ pub struct Config {
     /// The addresses to listen on. Port 0 selects a free port.
     pub listen: Vec<SocketAddr>,
     /// The address under which clients in the cluster reach it: the endpoint of the Service `default/kubernetes`.
-    pub advertise: IpAddr,
+    pub advertise_address: IpAddr,
     /// The serving certificate. It can be replaced while the server runs.
     pub serving_certificate: ReloadableCertificate,
     /// The CA whose client certificates are accepted.
@@ -28,17 +28,17 @@ pub struct Config {
     /// The key that signs the tokens of service accounts (PKCS #8; ECDSA P-256 or RSA).
     pub service_account_key_pem: String,
     /// The rotated signing keys that supersede that key; `None` if rotation is not available.
-    pub service_account_keys: Option<Arc<ServiceAccountKeys>>,
+    pub rotated_service_account_keys: Option<Arc<ServiceAccountKeys>>,
     /// The issuer of service account tokens.
     pub service_account_issuer: TokenIssuer,
     /// The file with token issuers and rules for anonymous requests (`AuthenticationConfiguration`).
     pub authentication_config: Option<PathBuf>,
     /// The credentials for kubelets. Without them logs and exec are refused.
-    pub kubelet: Option<KubeletAccess>,
+    pub kubelet_credentials: Option<KubeletAccess>,
     /// The client certificate for extension servers, with the name [`kontiki_pki::ca::FRONT_PROXY_COMMON_NAME`].
     pub front_proxy_certificate: ReloadableCertificate,
     /// Whether a node that has opened a tunnel (a reverse connection) to this server is reached only through it, and not dialled directly.
-    pub tunnels_only: bool,
+    pub never_dials_tunnelled_nodes: bool,
     /// The ranges of the cluster IPs.
     pub service_cidr: DualStack<IpNet>,
     /// The first and last node port.
@@ -46,7 +46,7 @@ pub struct Config {
     /// The configuration of the admission plugins.
     pub admission: AdmissionConfiguration,
     /// The handler for Kontiki's own endpoints under `/kontiki/v1/`; without it they return 404.
-    pub endpoints: Option<Arc<dyn Endpoints>>,
+    pub custom_endpoints: Option<Arc<dyn Endpoints>>,
     /// The audit log; `None` logs no requests.
     pub audit: Option<AuditConfig>,
 }
@@ -55,7 +55,7 @@ impl std::fmt::Debug for Config {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Config")
             .field("listen", &self.listen)
-            .field("advertise", &self.advertise)
+            .field("advertise", &self.advertise_address)
             .finish_non_exhaustive()
     }
 }

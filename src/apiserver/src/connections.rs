@@ -1,7 +1,7 @@
 //! Tracks the open client connections, enforces limits on them, and closes idle or stalled ones.
 //!
 //! Entry point: [`Connections::open`]. Limits apply per client address, so that one client cannot starve the others. At a limit,
-//! unauthenticated connections are closed first. [`Connections::close_unused`] closes idle connections, and connections whose client does
+//! unauthenticated connections are closed first. [`Connections::close_idle_or_stalled`] closes idle connections, and connections whose client does
 //! not read its response.
 
 use std::collections::HashMap;
@@ -104,7 +104,7 @@ pub(crate) struct Connection {
 
 /// Removes the connection when it is dropped.
 #[derive(Debug)]
-pub(crate) struct OpenConnection {
+pub(crate) struct ConnectionGuard {
     connection: Arc<Connection>,
     connections: Arc<Connections>,
 }
@@ -129,7 +129,7 @@ impl Connections {
         self: &Arc<Self>,
         address: IpAddr,
         server: &CancellationToken,
-    ) -> Option<OpenConnection> {
+    ) -> Option<ConnectionGuard> {
         let address = client_key(address);
         let mut by_address = self.by_address.lock();
         let Ok(connection_to_evict) = self.connection_to_evict(&by_address, address) else {
@@ -155,7 +155,7 @@ impl Connections {
             .entry(address)
             .or_default()
             .push(connection.clone());
-        Some(OpenConnection {
+        Some(ConnectionGuard {
             connection,
             connections: self.clone(),
         })
@@ -193,7 +193,7 @@ impl Connections {
     }
 
     /// Closes connections that have had no request for long, and those whose client does not finish its headers or read a response.
-    pub(crate) fn close_unused(&self) {
+    pub(crate) fn close_idle_or_stalled(&self) {
         let now = now_ms(self.started);
         let idle_before = now.saturating_sub(ms(self.limits.idle_time));
         let unread_before = now.saturating_sub(ms(self.limits.read_time));
@@ -305,7 +305,7 @@ impl Connection {
     }
 }
 
-impl OpenConnection {
+impl ConnectionGuard {
     /// The connection.
     pub(crate) fn connection(&self) -> &Arc<Connection> {
         &self.connection
@@ -317,7 +317,7 @@ impl OpenConnection {
     }
 }
 
-impl Drop for OpenConnection {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
         remove(&mut self.connections.by_address.lock(), &self.connection);
     }
@@ -364,7 +364,7 @@ impl http_body::Body for TrackedBody {
         let this = self.get_mut();
         let frame = Pin::new(&mut this.body).poll_frame(cx);
         // The next part is only requested when the client has read this one. Watches and streams may pause.
-        if this.body.is_finite() && !this.body.is_end_stream() {
+        if this.body.has_known_end() && !this.body.is_end_stream() {
             let connection = &this.request.0;
             let sent = this
                 .last_send_ms

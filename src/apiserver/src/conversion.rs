@@ -18,7 +18,7 @@ use kontiki_base::{CancellationToken, run_cpu_bound};
 use kontiki_registry::CustomResource;
 use serde_json::Value;
 
-use crate::cache::{Cache, ConversionMemoryBudget, Entry, FormClaim, FormId};
+use crate::cache::{Cache, ConversionClaim, ConversionMemoryBudget, Entry, FormId};
 use crate::kind::Kind;
 use crate::object_form::ObjectForm;
 use crate::stored;
@@ -80,11 +80,11 @@ impl Converter {
             let (mut claimed, mut in_progress) = (Vec::new(), Vec::new());
             for (i, entry) in entries.iter_mut().enumerate() {
                 match entry.claim_form(id, &token) {
-                    FormClaim::Ready(ready) => *entry = ready,
-                    FormClaim::InProgress(other) if waits_for_other_requests => {
+                    ConversionClaim::Ready(ready) => *entry = ready,
+                    ConversionClaim::InProgress(other) if waits_for_other_requests => {
                         in_progress.push(other)
                     }
-                    FormClaim::InProgress(_) | FormClaim::Granted => claimed.push(i),
+                    ConversionClaim::InProgress(_) | ConversionClaim::Granted => claimed.push(i),
                 }
             }
             let mut rest = &claimed[..];
@@ -116,7 +116,7 @@ impl Converter {
         kind: &Kind,
         entry: Arc<Entry>,
     ) -> Result<Arc<Entry>, ApiError> {
-        if kind.form.is_none() {
+        if kind.custom_resource_form.is_none() {
             return Ok(entry);
         }
         let mut converted = self.convert(kind, vec![entry]).await?;

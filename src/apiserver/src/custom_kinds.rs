@@ -304,7 +304,7 @@ impl CustomKinds {
                 options: strategy.options(),
                 strategy: SharedStrategy::Custom(strategy.clone()),
                 cache: cache.clone(),
-                form: Some(form.clone()),
+                custom_resource_form: Some(form.clone()),
             })
         });
         (kinds.collect(), form)
@@ -321,7 +321,7 @@ fn resource(definition: &Definition, version: &Version) -> &'static Resource {
         version,
         kind,
         verbs: SUBRESOURCE_VERBS.to_vec(),
-        connect: false,
+        is_connection: false,
     };
     let scale = version.scale.is_some();
     let scale = scale.then(|| subresource("scale", "autoscaling", "v1", "Scale"));

@@ -11,7 +11,9 @@ use parking_lot::RwLock;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::api_services::{Extension, METRICS_GROUP_VERSION, default_priority, metrics_resources};
+use crate::api_services::{
+    ExtensionApi, METRICS_GROUP_VERSION, default_priority, metrics_resources,
+};
 use crate::kind::Kind;
 use crate::served_kinds::ServedKinds;
 
@@ -51,7 +53,7 @@ impl Discovery {
         let serves_metrics = built_in_metrics_api.is_some();
         // An extension is a group version that an extension API server serves through an APIService.
         let extensions: Vec<_> = services
-            .extensions()
+            .extension_server_apis()
             .into_iter()
             .chain(built_in_metrics_api)
             .collect();
@@ -108,7 +110,7 @@ impl Discovery {
     }
 
     /// `/api`.
-    pub(crate) fn core_versions(&self, server: &str) -> Value {
+    pub(crate) fn core_group_versions(&self, server: &str) -> Value {
         json!({
             "kind": "APIVersions", "versions": ["v1"],
             "serverAddressByClientCIDRs": [{"clientCIDR": "0.0.0.0/0", "serverAddress": server}],
@@ -252,13 +254,14 @@ fn aggregated_group(
     group: &str,
     versions: &[&str],
     kinds: &BTreeMap<(&str, &str), Vec<&Arc<Kind>>>,
-    extensions: &[Extension],
+    extensions: &[ExtensionApi],
 ) -> Value {
     let versions: Vec<Value> = versions
         .iter()
         .map(|v| {
             let mut extensions = extensions.iter();
-            let is_extension = |e: &&Extension| (e.service.group, e.service.version) == (group, *v);
+            let is_extension =
+                |e: &&ExtensionApi| (e.service.group, e.service.version) == (group, *v);
             if let Some(extension) = extensions.find(is_extension) {
                 return extension.documents.to_aggregated_discovery(v);
             }

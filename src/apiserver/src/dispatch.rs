@@ -138,7 +138,7 @@ pub(crate) fn method_not_allowed() -> ApiError {
         Reason::MethodNotAllowed,
         "the server does not allow this method on the requested resource",
     );
-    e.0.with_details = true;
+    e.0.writes_empty_details = true;
     e
 }
 
@@ -148,19 +148,19 @@ pub(crate) fn resource_not_found() -> ApiError {
         Reason::NotFound,
         "the server could not find the requested resource",
     );
-    e.0.with_details = true;
+    e.0.writes_empty_details = true;
     e
 }
 
 impl RequestBody<'_> {
     async fn read(self) -> Result<Bytes, ApiError> {
-        let (incoming, admission) = match self {
+        let (incoming, flow_request) = match self {
             RequestBody::Full(bytes) => return Ok(bytes),
-            RequestBody::Incoming(incoming, admission) => (incoming, admission),
+            RequestBody::Incoming(incoming, flow_request) => (incoming, flow_request),
         };
-        admission.reserve_body(incoming.size_hint().exact())?;
+        flow_request.reserve_body_bytes(incoming.size_hint().exact())?;
         match Limited::new(incoming, BODY_BYTES_MAX).collect().await {
-            Ok(all) => admission.wait_for_seats().await.map(|()| all.to_bytes()),
+            Ok(all) => flow_request.wait_for_seats().await.map(|()| all.to_bytes()),
             Err(e) if e.is::<http_body_util::LengthLimitError>() => Err(ApiError::new(
                 Reason::RequestEntityTooLarge,
                 format!("Request entity too large: limit is {BODY_BYTES_MAX}"),
@@ -201,7 +201,7 @@ impl Dispatcher {
             .map_err(DispatchError::Forbidden)?;
         // Requests of this process itself are always served locally.
         let services = self.engine.kinds().api_services();
-        let service = services.extension(&path.group, &path.version);
+        let service = services.served_by_extension_server(&path.group, &path.version);
         if let Some(service) = service.filter(|_| !request.user.is_api_server()) {
             return Ok(Reply::Extension(service));
         }
@@ -217,9 +217,9 @@ impl Dispatcher {
             return Ok(Reply::Value(StatusCode::OK, value));
         }
         let kind = self.find_kind(path)?;
-        if path.is_stream() {
+        if path.is_streaming_subresource() {
             self.admit_connection(&kind, &request).await?;
-            let upstream = streams::locate(&self.engine, &kind, path, query).await?;
+            let upstream = streams::locate_upstream(&self.engine, &kind, path, query).await?;
             return Ok(Reply::Forward(upstream));
         }
         check_verb(&kind, path, request.method, verb)?;
@@ -256,7 +256,7 @@ impl Dispatcher {
 
     async fn authorize(&self, request: &ResourceRequest<'_>, verb: &str) -> Result<(), ApiError> {
         let (path, query, audit) = (request.path, request.query, request.audit);
-        let selected_name = path.selected_name(verb, query.get("fieldSelector"));
+        let selected_name = path.name_from_field_selector(verb, query.get("fieldSelector"));
         let attributes = path.attributes(verb, query, selected_name.as_deref());
         self.engine
             .authorize(request.user, &attributes, audit)
@@ -523,8 +523,12 @@ impl Operation<'_> {
                 authenticator: self.authenticator,
             };
             let (user, mut object) = (self.context.user, object);
-            self.engine
-                .set_unstored_metadata(self.kind, namespace, &mut object, &self.context)?;
+            self.engine.set_metadata_of_unstored_object(
+                self.kind,
+                namespace,
+                &mut object,
+                &self.context,
+            )?;
             let admitted = self
                 .engine
                 .admit_review(self.target(), object, &self.context);

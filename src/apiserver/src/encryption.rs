@@ -121,7 +121,7 @@ impl EncryptedStore {
     fn encrypt(&self, txn: &Txn, current: &CurrentKeys) -> Result<Option<Txn>, StoreError> {
         let mut txn = txn.clone();
         txn.preconditions.push(Precondition::ModRevision {
-            key: Bytes::from_static(keys::ENCRYPTION),
+            key: Bytes::from_static(keys::ENCRYPTION_KEYS_RECORD),
             revision: current.revision,
         });
         let Some(data_key) = &current.data_key else {
@@ -161,8 +161,8 @@ fn has_encrypted_value(change: &Change) -> bool {
 
 impl Keyring {
     /// Decrypts a stored value. A value that cannot be decrypted is returned unchanged; no reader can mistake it for an object.
-    fn decrypt_or_keep(&self, key: &[u8], value: &Bytes) -> Bytes {
-        if !value::is_encrypted(value) || !key.starts_with(keys::ROOT.as_bytes()) {
+    fn decrypt_or_return_unchanged(&self, key: &[u8], value: &Bytes) -> Bytes {
+        if !value::is_encrypted(value) || !key.starts_with(keys::OBJECTS_PREFIX.as_bytes()) {
             return value.clone();
         }
         self.decrypt(key, value).unwrap_or_else(|error| {
@@ -172,7 +172,7 @@ impl Keyring {
     }
 
     fn decrypt_kv(&self, mut kv: KeyValue) -> KeyValue {
-        kv.value = self.decrypt_or_keep(&kv.key, &kv.value);
+        kv.value = self.decrypt_or_return_unchanged(&kv.key, &kv.value);
         kv
     }
 
@@ -182,7 +182,7 @@ impl Keyring {
         }
         let mut change = Change::clone(change);
         let value = change.value.as_ref();
-        change.value = value.map(|value| self.decrypt_or_keep(&change.key, value));
+        change.value = value.map(|value| self.decrypt_or_return_unchanged(&change.key, value));
         change.previous = change.previous.map(|kv| self.decrypt_kv(kv));
         Arc::new(change)
     }

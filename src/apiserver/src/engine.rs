@@ -37,7 +37,7 @@ use kontiki_api::user::UserInfo;
 use kontiki_api::{ObjectReader, PodReferences};
 use kontiki_auth::authorizer::Authorizer;
 use kontiki_auth::authorizer::rbac::RbacAuthorizer;
-use kontiki_registry::{Context, CustomResource, unsupported_warnings};
+use kontiki_registry::{Context, CustomResource, unsupported_feature_warnings};
 
 mod admission;
 mod authorization;
@@ -61,7 +61,7 @@ mod write;
 
 pub(crate) use delete::DeleteResponseBody;
 pub(crate) use list::{List, ListOptions};
-pub(crate) use scale::SCALE;
+pub(crate) use scale::SCALE_KIND;
 pub(crate) use watch::{Watch, WatchItem, WatchOptions};
 pub(crate) use writable_part::WritablePart;
 
@@ -81,7 +81,7 @@ const READ_INDEX_TIME_MAX: Duration = Duration::from_secs(10);
 const WRITE_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The field manager of the server's own changes and of its controllers.
-pub(crate) const MANAGER: &str = "kube-apiserver";
+pub(crate) const SERVER_FIELD_MANAGER: &str = "kube-apiserver";
 
 /// Upstream's message for a conflict.
 pub(crate) const OBJECT_MODIFIED_MESSAGE: &str =
@@ -203,7 +203,11 @@ impl<'a> RequestContext<'a> {
         if self.user.is_api_server() {
             return;
         }
-        self.warn(unsupported_warnings(kind.resource, subresource, new));
+        self.warn(unsupported_feature_warnings(
+            kind.resource,
+            subresource,
+            new,
+        ));
         if subresource.is_empty() {
             self.warn(kind.strategy.warnings(new, old));
         }
@@ -269,7 +273,7 @@ impl Engine {
         let policies = Arc::new(AdmissionPolicies::default());
         let kinds = ServedKinds::new(&rbac, &webhooks, &policies);
         let cache = |group, plural| {
-            let kind = kinds.storage_kind(group, plural);
+            let kind = kinds.kind_in_storage_version(group, plural);
             kind.expect("the resource is built in").cache.clone()
         };
         let converter = Converter::new(
@@ -296,7 +300,10 @@ impl Engine {
 
     /// Serializes the writes of Services on this master, so that they rarely allocate the same address or port. The lock is not held while
     /// webhooks are called.
-    async fn lock_services(&self, kind: &Kind) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+    async fn lock_service_allocations(
+        &self,
+        kind: &Kind,
+    ) -> Option<tokio::sync::MutexGuard<'_, ()>> {
         // Unique allocations are values that only one object may hold, such as a cluster IP or a node port.
         if kind.strategy.has_unique_allocations() && !self.webhooks.has_rule_for(kind.resource) {
             Some(self.service_lock.lock().await)
@@ -361,7 +368,7 @@ impl Engine {
     }
 
     /// The object in the cache. A missing one is looked up again after the cache has applied all committed writes.
-    pub(crate) async fn get_cached_or_sync(
+    pub(crate) async fn get_cached_syncing_on_miss(
         &self,
         target: Target<'_>,
     ) -> Result<Arc<Entry>, ApiError> {
@@ -416,8 +423,8 @@ impl Engine {
 }
 
 /// Runs the validation of an object. Validation that can be slow runs so that it does not block other requests.
-fn run_validation<T>(kind: &Kind, validate: impl FnOnce() -> T) -> T {
-    let has_rules = |c: &CustomResource| c.version().schema.has_rules();
+fn validate_without_blocking_others<T>(kind: &Kind, validate: impl FnOnce() -> T) -> T {
+    let has_rules = |c: &CustomResource| c.version().schema.has_cel_rules();
     if kind.options.has_costly_validation || kind.custom_resource().is_some_and(has_rules) {
         kontiki_base::run_cpu_bound(validate)
     } else {
@@ -428,7 +435,7 @@ fn run_validation<T>(kind: &Kind, validate: impl FnOnce() -> T) -> T {
 /// Strategies, admission and authorization read other objects from this master's caches.
 impl ObjectReader for Engine {
     fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Value> {
-        let kind = self.kinds.storage_kind(group, plural)?;
+        let kind = self.kinds.kind_in_storage_version(group, plural)?;
         let entry = kind.cache.get(namespace, name)?;
         Some(self.converter.decode_without_webhook(&kind, &entry))
     }
@@ -442,7 +449,7 @@ impl ObjectReader for Engine {
     ) -> Option<Value> {
         let entry = self
             .kinds
-            .storage_kind(group, plural)?
+            .kind_in_storage_version(group, plural)?
             .cache
             .get(namespace, name)?;
         Some(entry.decode_metadata())
@@ -469,7 +476,7 @@ impl ObjectReader for Engine {
         visit: &mut dyn FnMut(&Value) -> bool,
     ) -> usize {
         let filter = crate::cache::Filter::namespaced(namespace);
-        let Some(kind) = self.kinds.storage_kind(group, plural) else {
+        let Some(kind) = self.kinds.kind_in_storage_version(group, plural) else {
             return 0;
         };
         let entries = kind.cache.snapshot(&filter).entries;
@@ -488,18 +495,18 @@ impl ObjectReader for Engine {
     ) -> bool {
         let pods = self
             .kinds
-            .storage_kind("", "pods")
+            .kind_in_storage_version("", "pods")
             .expect("pods are served");
         pods.cache.on_node(node).iter().any(|e| {
             predicate(&PodReferences {
                 namespace: &e.namespace,
                 name: &e.name,
-                reference_lines: &e.references,
+                reference_lines: &e.referenced_objects,
             })
         })
     }
 
-    fn node_ports(&self) -> std::ops::RangeInclusive<i64> {
+    fn node_port_range(&self) -> std::ops::RangeInclusive<i64> {
         i64::from(self.node_ports.0)..=i64::from(self.node_ports.1)
     }
 

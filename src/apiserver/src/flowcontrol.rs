@@ -280,7 +280,7 @@ impl FlowControlRequest {
     ///
     /// # Errors
     /// The user has too many unfinished bodies.
-    pub(crate) fn reserve_body(&self, length: Option<u64>) -> Result<(), ApiError> {
+    pub(crate) fn reserve_body_bytes(&self, length: Option<u64>) -> Result<(), ApiError> {
         let reservation = self.control.body_budget.reserve(&self.request.user, length);
         let reservation = reservation.ok_or_else(too_many_requests)?;
         // A request has one body.
@@ -313,7 +313,7 @@ impl FlowControlRequest {
     ///
     /// # Errors
     /// As [`FlowControlRequest::wait_for_seats`].
-    pub(crate) async fn wait_and_release_seats(&self) -> Result<(), ApiError> {
+    pub(crate) async fn wait_for_seats_without_holding(&self) -> Result<(), ApiError> {
         self.wait_for_seats().await?;
         if let Some(Ok(seats)) = self.outcome.get() {
             drop(seats.lock().take());

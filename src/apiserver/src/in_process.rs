@@ -63,7 +63,7 @@ impl InProcessApi {
     ) -> Option<Arc<RequestAudit>> {
         let auditor = self.dispatcher.auditor.as_ref()?;
         let verb = path.verb(method, query);
-        let selected_name = path.selected_name(verb, query.get("fieldSelector"));
+        let selected_name = path.name_from_field_selector(verb, query.get("fieldSelector"));
         let attributes = path.attributes(verb, query, selected_name.as_deref());
         auditor.begin(Some(&self.user), &attributes, || RequestMetadata {
             id: crate::uid::random(),
@@ -139,8 +139,8 @@ fn watch_event(kind: &Kind, item: WatchItem) -> WatchEvent {
         WatchItem::Error(e) => WatchEvent::Error(e),
         WatchItem::Bookmark { revision, .. } => WatchEvent::Bookmark(revision.to_string()),
         WatchItem::Event(delivery) => {
-            let object = kind.encode_served(delivery.object());
-            match delivery.kind {
+            let object = kind.encode_in_served_version(delivery.object());
+            match delivery.event_type {
                 EventKind::Added => WatchEvent::Added(object),
                 EventKind::Modified => WatchEvent::Modified(object),
                 EventKind::Deleted => WatchEvent::Deleted(object),
@@ -186,7 +186,7 @@ impl Api for InProcessApi {
             .dispatch(&method, &path, &query, content_type, request.body)
             .await?;
         match reply {
-            Reply::Object(_, kind, object) => Ok(kind.encode_served(object)),
+            Reply::Object(_, kind, object) => Ok(kind.encode_in_served_version(object)),
             Reply::Value(_, v) => Ok(v.to_string().into()),
             Reply::List(..) | Reply::Watch(..) | Reply::Forward(_) | Reply::Extension(_) => {
                 Err(call_error(method_not_allowed()))
@@ -213,7 +213,7 @@ impl Api for InProcessApi {
         let entries = list.entries.iter();
         Ok(ListPage {
             items: entries
-                .map(|e| kind.encode_served(e.bytes().clone()))
+                .map(|e| kind.encode_in_served_version(e.bytes().clone()))
                 .collect(),
             resource_version: list.revision.to_string(),
             continue_token: list.continue_token,

@@ -9,7 +9,7 @@ use http::{Request, StatusCode, Uri};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use kontiki_auth::authenticator::jwt::DocumentClient;
+use kontiki_auth::authenticator::jwt::HttpsJsonClient;
 use kontiki_base::{Tasks, error_chain};
 use rustls_pki_types::ServerName;
 use serde_json::Value;
@@ -22,19 +22,19 @@ const BYTES_MAX: usize = 1 << 20;
 const HTTPS_PORT: u16 = 443;
 
 /// Fetches documents. Each has a connection of its own, as they are rarely needed.
-pub(crate) struct HttpsDocumentClient {
+pub(crate) struct IssuerDocumentClient {
     pub(crate) tasks: Tasks,
 }
 
 #[async_trait]
-impl DocumentClient for HttpsDocumentClient {
+impl HttpsJsonClient for IssuerDocumentClient {
     async fn get(&self, url: &str, ca_pem: &str) -> Result<Value, String> {
         let document = self.fetch(url, ca_pem).await;
         document.map_err(|why| format!("GET {url}: {why}"))
     }
 }
 
-impl HttpsDocumentClient {
+impl IssuerDocumentClient {
     async fn fetch(&self, url: &str, ca_pem: &str) -> Result<Value, String> {
         let uri: Uri = url.parse().map_err(|e| format!("{e}"))?;
         let authority = uri
@@ -43,7 +43,8 @@ impl HttpsDocumentClient {
         let authority = authority.ok_or("not an https URL")?;
         let host = authority.host().trim_matches(['[', ']']);
         let port = authority.port_u16().unwrap_or(HTTPS_PORT);
-        let config = crate::tls::client(ca_pem, &["http/1.1"]).map_err(|e| error_chain(&e))?;
+        let config = crate::tls::client_with_ca_or_system_roots(ca_pem, &["http/1.1"])
+            .map_err(|e| error_chain(&e))?;
         let server_name = ServerName::try_from(host.to_owned()).map_err(|e| e.to_string())?;
         let tcp = TcpStream::connect((host, port)).await;
         let tcp = tcp.map_err(|e| e.to_string())?;

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 /// The prefix of the keys of objects.
-pub(crate) const ROOT: &str = "/registry/";
+pub(crate) const OBJECTS_PREFIX: &str = "/registry/";
 
 /// The prefix of claims: keys that reserve a unique value, such as a cluster IP, for one object.
 const CLAIMS: &str = "/claims/";
@@ -16,7 +16,7 @@ const CREATION_MARKERS: &str = "/additions/";
 pub(crate) const LEADER: &[u8] = b"/leader";
 
 /// The key of the record of the cluster's encryption keys. Its value is not an API object.
-pub(crate) const ENCRYPTION: &[u8] = b"/encryption/keys";
+pub(crate) const ENCRYPTION_KEYS_RECORD: &[u8] = b"/encryption/keys";
 
 /// The prefix under which each master registers the encryption keys that it has; its member ID follows.
 pub(crate) const ENCRYPTION_MASTERS: &str = "/encryption/masters/";
@@ -25,11 +25,11 @@ pub(crate) const ENCRYPTION_MASTERS: &str = "/encryption/masters/";
 pub(crate) const SERVICE_ACCOUNT_KEYS: &[u8] = b"/service-account/keys";
 
 /// The prefix under which each master registers that it reads the rotated signing keys; its member ID follows.
-pub(crate) const SERVICE_ACCOUNT_MASTERS: &str = "/service-account/masters/";
+pub(crate) const SERVICE_ACCOUNT_KEY_READERS_PREFIX: &str = "/service-account/masters/";
 
 /// The key of an exclusive claim of an object of this resource.
 pub(crate) fn claim(prefix: &str, claim: &str) -> Bytes {
-    let resource = prefix.strip_prefix(ROOT).unwrap_or(prefix);
+    let resource = prefix.strip_prefix(OBJECTS_PREFIX).unwrap_or(prefix);
     Bytes::from(format!("{CLAIMS}{resource}{claim}"))
 }
 
@@ -45,7 +45,7 @@ fn group_segment(group: &str) -> &str {
 
 /// The prefix of a resource's keys.
 pub(crate) fn resource_prefix(group: &str, plural: &str) -> String {
-    format!("{ROOT}{}/{plural}/", group_segment(group))
+    format!("{OBJECTS_PREFIX}{}/{plural}/", group_segment(group))
 }
 
 /// The key of an object below the prefix of its resource.
@@ -66,10 +66,10 @@ pub(crate) fn object(prefix: &str, namespace: &str, name: &str) -> Bytes {
 /// Splits a key into the prefix of the resource and the rest.
 pub(crate) fn split(key: &[u8]) -> Option<(&str, &str)> {
     let key = std::str::from_utf8(key).ok()?;
-    let rest = key.strip_prefix(ROOT)?;
+    let rest = key.strip_prefix(OBJECTS_PREFIX)?;
     let group_end = rest.find('/')? + 1;
     let plural_end = group_end + rest[group_end..].find('/')? + 1;
-    Some(key.split_at(ROOT.len() + plural_end))
+    Some(key.split_at(OBJECTS_PREFIX.len() + plural_end))
 }
 
 /// Splits the rest of a key into namespace and name.

@@ -40,7 +40,7 @@ pub(crate) struct Kind {
     /// The watch cache, which all versions of a kind share.
     pub(crate) cache: Arc<Cache>,
     /// How the objects of a custom resource are converted; `None` for built-in kinds.
-    pub(crate) form: Option<Arc<ObjectForm>>,
+    pub(crate) custom_resource_form: Option<Arc<ObjectForm>>,
 }
 
 impl Kind {
@@ -59,7 +59,10 @@ impl Kind {
 
     /// The custom resource with its `ObjectForm` (the schemas and conversion settings of its definition); `None` for built-in kinds.
     pub(crate) fn custom_resource_and_form(&self) -> Option<(&CustomResource, &ObjectForm)> {
-        Some((self.custom_resource()?, self.form.as_deref()?))
+        Some((
+            self.custom_resource()?,
+            self.custom_resource_form.as_deref()?,
+        ))
     }
 
     /// Whether the engine has the objects in another version than the one that is served. Custom resources come from the engine in the
@@ -98,7 +101,7 @@ impl Kind {
     }
 
     /// An object of the engine as JSON in the version that is served. Its bytes are shared where nothing has to be converted.
-    pub(crate) fn encode_served(&self, stored: Bytes) -> Bytes {
+    pub(crate) fn encode_in_served_version(&self, stored: Bytes) -> Bytes {
         if !self.is_converted_when_served() {
             return stored;
         }

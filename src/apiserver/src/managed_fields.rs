@@ -70,7 +70,7 @@ pub(crate) fn on_write(
         subresource: write.subresource,
         now: write.time,
         ignored_fields: ignored.as_ref(),
-        other_version_changes: versions,
+        changes_in_other_api_versions: versions,
     };
     if kind.is_converted_when_served() {
         let old = old.map(|o| kind.to_served_version(o));
@@ -106,7 +106,7 @@ pub(crate) fn apply(
         subresource: write.subresource,
         now: write.time,
         ignored_fields: ignored.as_ref(),
-        other_version_changes: versions,
+        changes_in_other_api_versions: versions,
     };
     let live = live.map(|l| kind.to_served_version(l));
     let force = on_conflict == OnFieldConflict::Force;
@@ -139,7 +139,7 @@ pub(crate) fn apply(
                 &custom.version().schema,
                 schemas::expected_gvk(kind.resource),
             );
-            kontiki_apiextensions::check_patched(
+            kontiki_apiextensions::check_patched_object(
                 &mut applied,
                 schema,
                 expected,

@@ -217,7 +217,7 @@ async fn reconcile(
             kubernetes_endpoint_slice(&addresses),
         )
         .await?;
-        cached.slices.observe_write(&response);
+        cached.slices.cache_write_response(&response);
         let address_texts: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         tracing::info!(
             masters = address_texts.join(" "),
@@ -234,7 +234,7 @@ async fn reconcile(
         let labels = json!({"endpointslice.kubernetes.io/skip-mirror": "true"});
         let body = json!({"metadata": {"name": NAME, "labels": labels}, "subsets": subsets});
         let response = create_or_update(client, known::endpoints(), existing, body).await?;
-        cached.endpoints.observe_write(&response);
+        cached.endpoints.cache_write_response(&response);
     }
     Ok(())
 }

@@ -24,7 +24,7 @@ mod pod_security;
 pub(crate) mod process;
 mod requests;
 
-pub(crate) use admission::{StepMetrics, WebhookMetrics, WebhookObservation};
+pub(crate) use admission::{AdmissionMetrics, AdmissionStepMetrics, WebhookObservation};
 pub(crate) use exposition::encode_for_accept_header;
 use histogram::{
     AtomicHistogram, Buckets, CERTIFICATE_LIFETIME_BUCKETS, REQUEST_DURATION_BUCKETS,
@@ -72,18 +72,18 @@ struct ResultLabels {
 
 /// The constructor for the histograms of a metric family.
 #[derive(Clone, Copy, Debug)]
-struct Histograms(&'static Buckets);
+struct HistogramConstructor(&'static Buckets);
 
-impl MetricConstructor<AtomicHistogram> for Histograms {
+impl MetricConstructor<AtomicHistogram> for HistogramConstructor {
     fn new_metric(&self) -> AtomicHistogram {
         AtomicHistogram::new(self.0)
     }
 }
 
-fn histograms<L: Clone + std::hash::Hash + Eq>(
+fn histogram_family<L: Clone + std::hash::Hash + Eq>(
     buckets: &'static Buckets,
-) -> Family<L, AtomicHistogram, Histograms> {
-    Family::new_with_constructor(Histograms(buckets))
+) -> Family<L, AtomicHistogram, HistogramConstructor> {
+    Family::new_with_constructor(HistogramConstructor(buckets))
 }
 
 /// The server's metrics. Clones share the same values.
@@ -95,7 +95,7 @@ pub(crate) struct ServerMetrics {
     in_flight: [Gauge; 2],
     watches: Gauge,
     watch_events: Family<VersionLabels, Counter>,
-    watch_event_sizes: Family<VersionLabels, AtomicHistogram, Histograms>,
+    watch_event_sizes: Family<VersionLabels, AtomicHistogram, HistogramConstructor>,
     connections: Gauge,
     /// Failed and successful authentications. They are gauges, because OpenMetrics would add `_total` to a counter, and upstream's name
     /// lacks it.
@@ -103,10 +103,10 @@ pub(crate) struct ServerMetrics {
     /// Denied and allowed requests.
     authorizations: [Counter; 2],
     certificates: AtomicHistogram,
-    transactions: Family<TransactionLabels, AtomicHistogram, Histograms>,
+    transactions: Family<TransactionLabels, AtomicHistogram, HistogramConstructor>,
     objects: Family<ResourceLabels, Gauge>,
     stored_objects: Family<StoredLabels, Gauge>,
-    pub(crate) webhooks: WebhookMetrics,
+    pub(crate) webhooks: AdmissionMetrics,
     pub(crate) handshakes_failed: Counter,
     pub(crate) registry: Metrics,
 }
@@ -156,7 +156,7 @@ impl ServerMetrics {
             watch_event_sizes: registry.register(
                 "apiserver_watch_events_sizes",
                 "Sizes of the events that watches have sent, in bytes",
-                histograms(&WATCH_EVENT_SIZE_BUCKETS),
+                histogram_family(&WATCH_EVENT_SIZE_BUCKETS),
             ),
             connections: registry.register(
                 "apiserver_connections",
@@ -175,7 +175,7 @@ impl ServerMetrics {
             transactions: registry.register(
                 "etcd_request_duration_seconds",
                 "Time that a transaction of the store takes",
-                histograms(&REQUEST_DURATION_BUCKETS),
+                histogram_family(&REQUEST_DURATION_BUCKETS),
             ),
             objects: registry.register(
                 "apiserver_resource_objects",
@@ -187,7 +187,7 @@ impl ServerMetrics {
                 "Number of stored objects, labeled by resource.group",
                 Family::default(),
             ),
-            webhooks: WebhookMetrics::new(registry),
+            webhooks: AdmissionMetrics::new(registry),
             handshakes_failed: registry.register(
                 "apiserver_tls_handshake_errors",
                 "TLS handshakes that failed",

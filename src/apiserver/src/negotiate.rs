@@ -67,7 +67,7 @@ impl AcceptedMediaType {
     };
 
     /// Whether stored bytes can be sent as they are.
-    pub(crate) fn is_plain_json(&self) -> bool {
+    pub(crate) fn is_untransformed_json(&self) -> bool {
         self.format == Format::Json && self.transform == Transform::None
     }
 }

@@ -62,7 +62,7 @@ impl ObjectForm {
     ///
     /// # Errors
     /// The definition has changed since the request began. The client is told to retry after one second.
-    pub(crate) fn unchanged_precondition(&self) -> Result<Precondition, ApiError> {
+    pub(crate) fn crd_unchanged_precondition(&self) -> Result<Precondition, ApiError> {
         match self.definition_revision.load(Ordering::Acquire) {
             0 => Err(ApiError::too_many_requests(
                 "the definition of the resource has just changed, please try again",

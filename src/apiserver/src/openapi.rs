@@ -75,7 +75,7 @@ impl Documents {
         ServedApi {
             resources: &self.resources,
             custom_definitions: &self.custom_definitions,
-            returns_deleted_object: |r| {
+            deletion_returns_object: |r| {
                 strategy(r.group, r.plural).options().returns_deleted_object
             },
             version: version::KUBERNETES,
@@ -145,7 +145,7 @@ impl OpenApi {
         {
             return Some(documents.clone());
         }
-        let definitions = kinds.definitions(&format!(".{group}"));
+        let definitions = kinds.crds_with_name_suffix(&format!(".{group}"));
         let etag = Some(etag_of(fingerprint));
         let documents = Arc::new(Documents::new(&served.kinds, &definitions, etag));
         by_group.insert(group, (fingerprint, documents.clone()));
@@ -172,8 +172,8 @@ impl OpenApi {
         {
             return document.clone();
         }
-        let all = Documents::new(&kinds.all(), &kinds.definitions(""), None);
-        let extensions = kinds.api_services().extensions().into_iter();
+        let all = Documents::new(&kinds.all(), &kinds.crds_with_name_suffix(""), None);
+        let extensions = kinds.api_services().extension_server_apis().into_iter();
         let extension_documents: Vec<_> = extensions
             .filter_map(|e| e.documents.openapi_v2.clone())
             .collect();
@@ -216,7 +216,7 @@ impl OpenApi {
     /// `/openapi/v3`: the index of the documents.
     pub(crate) fn v3_index(&self, kinds: &ServedKinds) -> Response<Body> {
         let built_in = self.built_in_etags.get_or_init(|| {
-            let names = self.built_in.api().v3_names().into_iter();
+            let names = self.built_in.api().v3_document_names().into_iter();
             let etag = |name: &str| Some(Document::new(self.built_in.api().v3_json(name)?).etag);
             names.filter_map(|n| etag(&n).map(|e| (n, e))).collect()
         });
@@ -231,10 +231,14 @@ impl OpenApi {
             let url = format!("/openapi/v3/{name}?hash={etag}");
             (name, json!({"serverRelativeURL": url}))
         };
-        let extensions = kinds.api_services().extensions();
+        let extensions = kinds.api_services().extension_server_apis();
         let extensions = extensions.iter().filter_map(|e| {
             let url = e.documents.openapi_v3.as_ref()?;
-            let name = e.service.path().trim_start_matches('/').to_owned();
+            let name = e
+                .service
+                .group_version_path()
+                .trim_start_matches('/')
+                .to_owned();
             Some((name, json!({"serverRelativeURL": url})))
         });
         let served = built_in.iter().cloned().chain(custom).map(path);

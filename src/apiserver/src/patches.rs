@@ -48,8 +48,12 @@ pub(crate) fn apply(
         )?),
         Some(custom) => {
             let schema = &custom.version().schema;
-            let checked =
-                kontiki_apiextensions::check_patched(&mut new, schema, expected, validation.into());
+            let checked = kontiki_apiextensions::check_patched_object(
+                &mut new,
+                schema,
+                expected,
+                validation.into(),
+            );
             warnings.extend(checked?);
         }
     }
@@ -58,7 +62,7 @@ pub(crate) fn apply(
 }
 
 /// Applies a patch to an object that is never stored, such as a Scale.
-pub(crate) fn apply_to_unstored(
+pub(crate) fn apply_to_virtual_object(
     schema: &Schema,
     expected: ExpectedKind<'_>,
     old: &Value,
@@ -145,7 +149,7 @@ fn to_api_error(e: &PatchError) -> ApiError {
                 Reason::Invalid,
                 "the server rejected our request due to an error in our request",
             );
-            error.0.with_details = true;
+            error.0.writes_empty_details = true;
             error
         }
         PatchError::Strategic(_) => ApiError::new(Reason::Unknown, e.to_string()),

@@ -8,4 +8,4 @@ mod pod;
 mod policy;
 
 pub(crate) use checks::evaluate;
-pub(crate) use policy::{Level, LevelVersion, NamespacePolicy, Version, label_key};
+pub(crate) use policy::{Level, LevelVersion, NamespacePolicy, Version, namespace_label_key};

@@ -19,7 +19,7 @@ pub(crate) struct ResourcePath {
     /// Whether the path has a namespace, or names one.
     pub(crate) has_namespace_segment: bool,
     /// Whether the path has the deprecated prefix `watch/`, which clients such as Ruby's kubeclient still use.
-    pub(crate) has_watch_prefix: bool,
+    pub(crate) has_legacy_watch_segment: bool,
 }
 
 /// The subresources of namespaces. Other names after `/namespaces/{name}` are resources in the namespace.
@@ -56,7 +56,7 @@ impl ResourcePath {
         };
         let mut name = segments.next()?;
         if let Some(watched) = name.take_if(|_| resource == "watch") {
-            out.has_watch_prefix = true;
+            out.has_legacy_watch_segment = true;
             resource = watched;
             name = segments.next()?;
         }
@@ -81,7 +81,7 @@ impl ResourcePath {
         out.resource = resource;
         out.name = name.unwrap_or_default();
         if let Some(subresource) = subresource {
-            if out.has_watch_prefix {
+            if out.has_legacy_watch_segment {
                 return Err(ApiError::bad_request("subresources cannot be watched"));
             }
             out.subresource = subresource;
@@ -106,7 +106,7 @@ impl ResourcePath {
             name,
             subresource: subresource.to_owned(),
             trailing_path: String::new(),
-            has_watch_prefix: false,
+            has_legacy_watch_segment: false,
         }
     }
 
@@ -138,7 +138,7 @@ impl ResourcePath {
     }
 
     /// Whether the path is that of a stream to a kubelet or through it.
-    pub(crate) fn is_stream(&self) -> bool {
+    pub(crate) fn is_streaming_subresource(&self) -> bool {
         matches!(
             self.subresource.as_str(),
             "exec" | "attach" | "portforward" | "proxy" | "log"
@@ -155,13 +155,17 @@ impl ResourcePath {
     }
 
     /// The name of the only object that a list or watch selects.
-    pub(crate) fn selected_name(&self, verb: &str, field_selector: &str) -> Option<String> {
+    pub(crate) fn name_from_field_selector(
+        &self,
+        verb: &str,
+        field_selector: &str,
+    ) -> Option<String> {
         if !matches!(verb, "list" | "watch") || !self.name.is_empty() || field_selector.is_empty() {
             return None;
         }
         let selector = field_selector::Selector::parse(field_selector).ok()?;
         let name = selector.required_value("metadata.name")?;
-        names::path_segment(name)
+        names::path_segment_errors(name)
             .is_empty()
             .then(|| name.to_owned())
     }
@@ -189,8 +193,8 @@ impl ResourcePath {
     pub(crate) fn verb(&self, method: &Method, query: &Query) -> &'static str {
         let named = !self.name.is_empty();
         match *method {
-            Method::GET if self.has_watch_prefix => "watch",
-            _ if self.has_watch_prefix => "",
+            Method::GET if self.has_legacy_watch_segment => "watch",
+            _ if self.has_legacy_watch_segment => "",
             Method::POST => "create",
             Method::PUT => "update",
             Method::PATCH => "patch",
@@ -406,7 +410,7 @@ mod tests {
         );
         assert_eq!(path("/api/v1/nodes/a").authorization_namespace(), "");
         let pods = path("/api/v1/namespaces/a/pods");
-        let chosen = |verb, selector| pods.selected_name(verb, selector);
+        let chosen = |verb, selector| pods.name_from_field_selector(verb, selector);
         assert_eq!(chosen("watch", "metadata.name=p").as_deref(), Some("p"));
         assert_eq!(chosen("list", "spec.nodeName=p"), None);
         assert_eq!(chosen("list", "metadata.name!=p"), None);

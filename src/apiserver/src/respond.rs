@@ -114,11 +114,11 @@ pub(crate) fn object(
     bytes: Bytes,
     format: &ResponseFormat,
 ) -> Response<Body> {
-    if format.accepted.is_plain_json() && !kind.is_converted_when_served() {
+    if format.accepted.is_untransformed_json() && !kind.is_converted_when_served() {
         return compress_if_large(with_content_type(status, "application/json", bytes), format);
     }
     let v = kind.decode_served(&bytes);
-    let v = table::transformed(&*kind.strategy, v, &format.accepted, format.now);
+    let v = table::in_requested_representation(&*kind.strategy, v, &format.accepted, format.now);
     encoded(status, &v, format)
 }
 
@@ -188,7 +188,7 @@ pub(crate) fn list(kind: &Kind, list: List, format: &ResponseFormat) -> Response
     if let Some(n) = list.remaining_item_count {
         meta["remainingItemCount"] = n.into();
     }
-    if format.accepted.is_plain_json() && !kind.is_converted_when_served() {
+    if format.accepted.is_untransformed_json() && !kind.is_converted_when_served() {
         let r = kind.resource;
         let head = format!(
             "{{\"kind\":\"{}List\",\"apiVersion\":\"{}\",\"metadata\":{meta},\"items\":[",
@@ -219,7 +219,13 @@ pub(crate) fn list(kind: &Kind, list: List, format: &ResponseFormat) -> Response
                 Err(e) => api_error(&e),
             };
         }
-        let v = table::transformed_list(kind, objects, &meta, &format.accepted, format.now);
+        let v = table::list_in_requested_representation(
+            kind,
+            objects,
+            &meta,
+            &format.accepted,
+            format.now,
+        );
         encoded(StatusCode::OK, &v, format)
     };
     // Converting a long list must not block other requests.

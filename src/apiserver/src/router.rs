@@ -132,7 +132,7 @@ impl Router {
         });
         let cluster_id = self
             .cluster_id
-            .check(req.headers(), &self.dispatcher.engine);
+            .check_requested_id(req.headers(), &self.dispatcher.engine);
         let mut response = match (&path, &cluster_id) {
             (Err(e), _) | (_, Err(e)) => respond::api_error(e),
             (Ok(path), Ok(id)) => {
@@ -230,8 +230,9 @@ impl Router {
         };
         // Upgraded streams keep the extensions of their request.
         req.extensions_mut().insert(audit.clone());
-        let is_long_running =
-            path.is_some_and(|p| p.is_stream() || p.verb(req.method(), query) == "watch");
+        let is_long_running = path.is_some_and(|p| {
+            p.is_streaming_subresource() || p.verb(req.method(), query) == "watch"
+        });
         let response = self.serve_with_flow_control(client, &user, path, query, req, Some(&*audit));
         let response = response.await;
         if is_long_running {
@@ -271,7 +272,7 @@ impl Router {
                     .await
             }
         };
-        if !path.is_some_and(ResourcePath::is_stream) {
+        if !path.is_some_and(ResourcePath::is_streaming_subresource) {
             let wait_time = flow_request.wait_time();
             // Adds the flow control headers. A body that is slow to send keeps the request's seats.
             response = flow_request.finish_response(response);
@@ -386,9 +387,9 @@ impl Router {
                 custom_endpoints::serve(e.as_ref(), user.clone(), rest, query, req, flow_request);
             return with_deadline(response).await;
         }
-        let extension = self.extension_for_document(&path);
+        let extension = self.extension_for_discovery_or_openapi(&path);
         let seats = match &extension {
-            Some(_) => flow_request.wait_and_release_seats().await,
+            Some(_) => flow_request.wait_for_seats_without_holding().await,
             None => flow_request.wait_for_seats().await,
         };
         if let Err(e) = seats {
@@ -409,7 +410,7 @@ impl Router {
         guards: RequestGuards<'_>,
     ) -> Response<Body> {
         let dispatched = |req| self.dispatch(user, path, query, req, guards);
-        if path.is_stream() {
+        if path.is_streaming_subresource() {
             return dispatched(req).await;
         }
         let is_mutating = !matches!(*req.method(), Method::GET | Method::HEAD | Method::OPTIONS);
@@ -485,7 +486,7 @@ impl Router {
                 return self.streams.forward(upstream, path, req).await;
             }
             Ok(Reply::Extension(service)) => {
-                if let Err(e) = guards.flow_request.wait_and_release_seats().await {
+                if let Err(e) = guards.flow_request.wait_for_seats_without_holding().await {
                     return respond::api_error(&e);
                 }
                 let req = Request::from_parts(head, body);

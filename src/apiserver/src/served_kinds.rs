@@ -61,7 +61,7 @@ impl ServedKinds {
                 strategy: SharedStrategy::BuiltIn(strategy_of(resource)),
                 options: strategy_of(resource).options(),
                 cache: cache.clone(),
-                form: None,
+                custom_resource_form: None,
             });
             let same_plural = by_plural.entry(resource.plural).or_default();
             same_plural.push(kind.clone());
@@ -102,8 +102,9 @@ impl ServedKinds {
     }
 
     /// The served CustomResourceDefinitions whose names end with `name_suffix`.
-    pub(crate) fn definitions(&self, name_suffix: &str) -> Vec<Value> {
-        let definitions = self.storage_kind("apiextensions.k8s.io", "customresourcedefinitions");
+    pub(crate) fn crds_with_name_suffix(&self, name_suffix: &str) -> Vec<Value> {
+        let definitions =
+            self.kind_in_storage_version("apiextensions.k8s.io", "customresourcedefinitions");
         let definitions = definitions
             .expect("CustomResourceDefinitions are built in")
             .cache
@@ -134,7 +135,7 @@ impl ServedKinds {
     }
 
     /// The resource of this name in the version in which it is stored.
-    pub(crate) fn storage_kind(&self, group: &str, plural: &str) -> Option<Arc<Kind>> {
+    pub(crate) fn kind_in_storage_version(&self, group: &str, plural: &str) -> Option<Arc<Kind>> {
         self.find(plural, |k| {
             k.resource.group == group && k.is_storage_version()
         })

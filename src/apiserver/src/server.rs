@@ -25,7 +25,7 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
 use crate::connections::{
-    CLOSE_UNUSED_INTERVAL, Connection, Connections, HEADER_TIME_MAX, OpenConnection,
+    CLOSE_UNUSED_INTERVAL, Connection, ConnectionGuard, Connections, HEADER_TIME_MAX,
 };
 use crate::metrics::ServerMetrics;
 use crate::router::{Authenticated, ClientConnection, Router};
@@ -58,11 +58,14 @@ pub(crate) struct Server {
 
 impl Server {
     /// Closes idle or stalled connections until the tasks are stopped.
-    pub(crate) async fn close_unused(connections: Arc<Connections>, token: CancellationToken) {
+    pub(crate) async fn close_idle_or_stalled(
+        connections: Arc<Connections>,
+        token: CancellationToken,
+    ) {
         loop {
             tokio::select! {
                 () = token.cancelled() => return,
-                () = tokio::time::sleep(CLOSE_UNUSED_INTERVAL) => connections.close_unused(),
+                () = tokio::time::sleep(CLOSE_UNUSED_INTERVAL) => connections.close_idle_or_stalled(),
             }
         }
     }
@@ -95,7 +98,7 @@ impl Server {
         }
     }
 
-    async fn serve_connection(&self, tcp: TcpStream, open: OpenConnection) {
+    async fn serve_connection(&self, tcp: TcpStream, open: ConnectionGuard) {
         let token = open.close_token();
         let address = match tcp.set_nodelay(true).and_then(|()| tcp.peer_addr()) {
             // A socket on `::` reports IPv4 clients with IPv6 addresses.

@@ -3,7 +3,7 @@
 //!
 //! The keys are encrypted with a key derived from the masters' peer CA. Adding a key is one transaction, which reaches all masters through
 //! the Raft log, even those that are down or join later. A new key signs only after all masters have had time to read it
-//! ([`SIGNING_DELAY`]), so every token is valid on every master.
+//! ([`NEW_KEY_SIGNING_DELAY`]), so every token is valid on every master.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use kontiki_api::{ApiError, Reason};
 use kontiki_auth::serviceaccount::{
-    KeyStatus, RotatedKey, SIGNING_DELAY, ServiceAccountTokens, SignatureAlgorithm,
+    KeyStatus, NEW_KEY_SIGNING_DELAY, RotatedKey, ServiceAccountTokens, SignatureAlgorithm,
 };
 use kontiki_base::{Backoff, Clock, Tasks};
 use kontiki_pki::EncryptionKey;
@@ -104,7 +104,7 @@ impl ServiceAccountKeys {
     }
 
     /// Passes the keys to the token signer and verifier, now and whenever they change, and registers that this master does so.
-    pub(crate) fn start_observing(
+    pub(crate) fn start_applying_key_rotations(
         self: &Arc<Self>,
         tokens: &Arc<ServiceAccountTokens>,
         tasks: &Tasks,
@@ -148,7 +148,7 @@ impl ServiceAccountKeys {
     ///
     /// # Errors
     /// The store is unavailable.
-    pub async fn status(&self) -> Result<Vec<KeyStatus>, ApiError> {
+    pub async fn key_statuses(&self) -> Result<Vec<KeyStatus>, ApiError> {
         let read_index = self.store.read_index().await;
         read_index.map_err(|e| store_api_error(&e))?;
         let observer = self.observer.get();
@@ -161,7 +161,7 @@ impl ServiceAccountKeys {
         observer.is_some_and(|(tokens, _)| tokens.has_key_with_algorithm(SignatureAlgorithm::Rs256))
     }
 
-    /// Adds the operator's key (PKCS #8 in PEM), or else a generated ECDSA key. The key signs after [`SIGNING_DELAY`]. Tokens of earlier
+    /// Adds the operator's key (PKCS #8 in PEM), or else a generated ECDSA key. The key signs after [`NEW_KEY_SIGNING_DELAY`]. Tokens of earlier
     /// keys stay valid until they expire.
     ///
     /// # Errors
@@ -265,7 +265,7 @@ impl ServiceAccountKeys {
 /// Whether another key can be added: the newest one signs, and there are not too many.
 fn check_can_add_key(record: &KeysRecord, now: Timestamp) -> Result<(), ApiError> {
     let newest = record.keys.last().map(|k| k.created);
-    let signs_from = newest.and_then(|t| t.checked_add(SIGNING_DELAY).ok());
+    let signs_from = newest.and_then(|t| t.checked_add(NEW_KEY_SIGNING_DELAY).ok());
     if let Some(time) = signs_from.filter(|t| *t > now) {
         let time = kontiki_api::object::time_text(time);
         return Err(conflict(format!(
@@ -284,7 +284,10 @@ fn conflict(why: impl Into<String>) -> ApiError {
 
 /// The storage key under which a master registers.
 fn registration_storage_key(member: u64) -> Bytes {
-    Bytes::from(format!("{}{member:016x}", keys::SERVICE_ACCOUNT_MASTERS))
+    Bytes::from(format!(
+        "{}{member:016x}",
+        keys::SERVICE_ACCOUNT_KEY_READERS_PREFIX
+    ))
 }
 
 fn parse(value: &[u8]) -> Result<KeysRecord, String> {

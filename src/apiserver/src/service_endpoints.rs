@@ -33,12 +33,12 @@ pub(crate) trait EndpointDialer: Send + Sync {
 
 /// Runs the connections of a client, and hyper's tasks for them, until they are closed or the server stops.
 #[derive(Clone)]
-pub(crate) struct ConnectionTasks {
+pub(crate) struct ConnectionExecutor {
     pub(crate) name: &'static str,
     pub(crate) tasks: Tasks,
 }
 
-impl<F: Future<Output = ()> + Send + 'static> Executor<F> for ConnectionTasks {
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for ConnectionExecutor {
     fn execute(&self, future: F) {
         let stopped = self.tasks.token().clone();
         self.tasks.spawn_transient(self.name, async move {

@@ -32,7 +32,7 @@ use crate::engine::fence::Leader;
 use crate::flowcontrol::{self, FlowControl};
 use crate::health::Health;
 use crate::in_process::{InProcessApi, call_error};
-use crate::issuer_documents::HttpsDocumentClient;
+use crate::issuer_documents::IssuerDocumentClient;
 use crate::keys;
 use crate::metrics::ServerMetrics;
 use crate::openapi::OpenApi;
@@ -179,7 +179,7 @@ impl ApiServer {
         let tunnels = Tunnels::default();
         let dialer = Arc::new(PodDialer {
             tunnels: tunnels.clone(),
-            tunnels_only: config.tunnels_only,
+            tunnels_only: config.never_dials_tunnelled_nodes,
         });
         let server_metrics = ServerMetrics::new(metrics);
         let webhook_client = WebhookClient {
@@ -205,10 +205,10 @@ impl ApiServer {
             engine.clone(),
             clock.clone(),
         )?);
-        if let Some(keys) = &config.service_account_keys {
-            keys.start_observing(&tokens, tasks)?;
+        if let Some(keys) = &config.rotated_service_account_keys {
+            keys.start_applying_key_rotations(&tokens, tasks)?;
         }
-        let documents = Arc::new(HttpsDocumentClient {
+        let documents = Arc::new(IssuerDocumentClient {
             tasks: tasks.clone(),
         });
         let jwt = Arc::new(JwtAuthenticator::new(documents, clock.clone(), tasks));
@@ -239,7 +239,7 @@ impl ApiServer {
                 file.reload_periodically(text, &metrics, stop).await;
             });
         }
-        let connectors = TlsConnectors::new(config.kubelet.as_ref())?;
+        let connectors = TlsConnectors::new(config.kubelet_credentials.as_ref())?;
         let mut listeners = Vec::new();
         for address in &config.listen {
             let refuse = |source| StartError::Listen {
@@ -253,12 +253,13 @@ impl ApiServer {
             .filter_map(|l| l.local_addr().ok())
             .collect();
         let port = local_addresses.first().map_or(0, SocketAddr::port);
-        let observation = Arc::new(store.observe(Range::prefix(keys::ROOT), engine.cache_feed())?);
+        let observation =
+            Arc::new(store.observe(Range::prefix(keys::OBJECTS_PREFIX), engine.cache_feed())?);
         let openapi = Arc::new(OpenApi::new(engine.kinds(), clock.now()));
         let aggregator = Arc::new(Aggregator {
             engine: engine.clone(),
             dialer,
-            certificate: config.front_proxy_certificate.clone(),
+            front_proxy_certificate: config.front_proxy_certificate.clone(),
             tasks: tasks.clone(),
             clients: Mutex::default(),
         });
@@ -276,7 +277,7 @@ impl ApiServer {
         let streams = Arc::new(StreamProxy {
             connectors,
             tunnels,
-            tunnels_only: config.tunnels_only,
+            tunnels_only: config.never_dials_tunnelled_nodes,
             tasks: tasks.clone(),
         });
         let resource_metrics = ResourceMetrics::new(engine.clone(), streams.clone(), tasks);
@@ -299,12 +300,12 @@ impl ApiServer {
             health: health.clone(),
             metrics: server_metrics.clone(),
             streams,
-            endpoints: config.endpoints.clone(),
+            endpoints: config.custom_endpoints.clone(),
             flow_control: flow_control.clone(),
             tasks: tasks.clone(),
             started_at: clock.now(),
             clock,
-            address: SocketAddr::new(config.advertise, port).to_string(),
+            address: SocketAddr::new(config.advertise_address, port).to_string(),
         });
         let server = Server {
             router: router.clone(),
@@ -313,7 +314,8 @@ impl ApiServer {
             client_certificates,
             connections: Connections::new(ConnectionLimits::for_this_process(), metrics),
         };
-        let closing = Server::close_unused(server.connections.clone(), tasks.token().clone());
+        let closing =
+            Server::close_idle_or_stalled(server.connections.clone(), tasks.token().clone());
         tasks.spawn("unused connections", closing);
         for listener in listeners {
             tasks.spawn("apiserver", server.clone().accept(listener, tasks.clone()));

@@ -31,7 +31,7 @@ mod locate;
 mod log_socket;
 
 pub(crate) use dial::PodDialer;
-pub(crate) use locate::{kubelet_address, locate};
+pub(crate) use locate::{kubelet_address, locate_upstream};
 
 /// Forwards requests to kubelets, pods and services.
 pub(crate) struct StreamProxy {
@@ -75,7 +75,7 @@ pub(crate) enum Backend {
     /// The kubelet of the node.
     Kubelet,
     /// Another port of the node.
-    Node,
+    OtherNodePort,
     /// A pod on the node.
     Pod,
 }

@@ -102,7 +102,7 @@ fn remove_annotation(meta: &mut Value, key: &str) {
 }
 
 /// The requested representation of an object.
-pub(crate) fn transformed(
+pub(crate) fn in_requested_representation(
     strategy: &dyn Strategy,
     value: Value,
     accepted: &AcceptedMediaType,
@@ -133,7 +133,7 @@ pub(crate) fn transformed(
 }
 
 /// The requested representation of a list.
-pub(crate) fn transformed_list(
+pub(crate) fn list_in_requested_representation(
     kind: &Kind,
     objects: impl Iterator<Item = Value>,
     meta: &Value,

@@ -28,7 +28,10 @@ pub(crate) fn server(
 ///
 /// # Errors
 /// The text has no valid certificates.
-pub(crate) fn client(ca_pem: &str, alpn: &[&str]) -> Result<ClientConfig, kontiki_pki::Error> {
+pub(crate) fn client_with_ca_or_system_roots(
+    ca_pem: &str,
+    alpn: &[&str],
+) -> Result<ClientConfig, kontiki_pki::Error> {
     if ca_pem.is_empty() {
         kontiki_pki::tls::client_with_system_roots(alpn)
     } else {

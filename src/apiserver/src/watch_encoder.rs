@@ -41,9 +41,10 @@ impl WatchEncoder {
     pub(crate) fn encode(&mut self, item: &WatchItem) -> Bytes {
         match item {
             WatchItem::Event(delivery)
-                if self.accepted.is_plain_json() && !self.kind.is_converted_when_served() =>
+                if self.accepted.is_untransformed_json()
+                    && !self.kind.is_converted_when_served() =>
             {
-                delivery.frame()
+                delivery.json_frame()
             }
             WatchItem::Event(delivery) => {
                 let is_shared = self.accepted.format == Format::Protobuf
@@ -51,10 +52,10 @@ impl WatchEncoder {
                     && !self.kind.is_converted_when_served();
                 let mut encode = || {
                     let v = self.kind.decode_served(&delivery.object());
-                    self.encode_event(delivery.kind.as_str(), v)
+                    self.encode_event(delivery.event_type.as_str(), v)
                 };
                 if is_shared {
-                    delivery.protobuf_frame(encode)
+                    delivery.shared_protobuf_frame(encode)
                 } else {
                     encode()
                 }
@@ -98,7 +99,7 @@ impl WatchEncoder {
                     columns,
                 )
             }
-            _ => table::transformed(
+            _ => table::in_requested_representation(
                 &*self.kind.strategy,
                 object,
                 &self.accepted,

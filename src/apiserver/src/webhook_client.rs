@@ -24,8 +24,8 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
-use crate::metrics::WebhookMetrics;
-use crate::service_endpoints::{self, ConnectionTasks, EndpointDialer, Stream};
+use crate::metrics::AdmissionMetrics;
+use crate::service_endpoints::{self, ConnectionExecutor, EndpointDialer, Stream};
 
 mod error_text;
 
@@ -45,7 +45,7 @@ pub(crate) struct WebhookClient {
     pub(crate) dialer: Arc<dyn EndpointDialer>,
     /// Runs the connections.
     pub(crate) tasks: Tasks,
-    pub(crate) metrics: WebhookMetrics,
+    pub(crate) metrics: AdmissionMetrics,
 }
 
 /// The server of a webhook, with its connections.
@@ -104,7 +104,7 @@ enum Connection {
 pub(crate) enum PostError {
     /// The `clientConfig` is unusable.
     #[error("{0}")]
-    NotUsable(String),
+    InvalidClientConfig(String),
     /// The call timed out or returned an error.
     #[error("{0}")]
     Failed(String),
@@ -215,7 +215,7 @@ impl Endpoint {
         objects: &dyn ObjectReader,
         post: &WebhookPost,
     ) -> Result<Bytes, PostError> {
-        let tls = self.tls().map_err(PostError::NotUsable)?;
+        let tls = self.tls().map_err(PostError::InvalidClientConfig)?;
         // The webhook gets the timeout of the request.
         let seconds = post.timeout.as_secs() + u64::from(post.timeout.subsec_nanos() > 0);
         let target = format!("{}?timeout={seconds}s", self.path);
@@ -325,7 +325,7 @@ impl Endpoint {
                 &["http/1.1"]
             };
             let ca = String::from_utf8_lossy(&self.ca_bundle);
-            let config = crate::tls::client(&ca, alpn).map_err(|e| {
+            let config = crate::tls::client_with_ca_or_system_roots(&ca, alpn).map_err(|e| {
                 let why = kontiki_base::error_chain(&e);
                 format!("could not get REST client: unable to load root certificates: {why}")
             })?;
@@ -400,8 +400,8 @@ impl WebhookClient {
         });
     }
 
-    fn connection_executor(&self) -> ConnectionTasks {
-        ConnectionTasks {
+    fn connection_executor(&self) -> ConnectionExecutor {
+        ConnectionExecutor {
             name: "webhook connection",
             tasks: self.tasks.clone(),
         }

@@ -1,5 +1,5 @@
 //! Integration tests of the API server, and the harness of the modules in `serve/`. Each test starts a server on the loopback interface
-//! with an in-memory store, and sends it HTTPS requests. A `Cluster` is one such server with its store and CA; no controllers run.
+//! with an in-memory store, and sends it HTTPS requests. A `TestApiServer` is one such server with its store and CA; no controllers run.
 
 #![allow(
     clippy::needless_pass_by_value,
@@ -69,7 +69,7 @@ use kontiki_apiserver::{
 use kontiki_base::{Metrics, Tasks};
 use kontiki_pki::ca::FRONT_PROXY_COMMON_NAME;
 use kontiki_pki::tls::ReloadableCertificate;
-use kontiki_pki::{Ca, Identity, Pki, Profile};
+use kontiki_pki::{Ca, CertificateProfile, Identity, Pki};
 use kontiki_raft::Store;
 use kontiki_reconcile::{Client, ListParams, WatchEvent, WatchParams};
 use rustls_pki_types::ServerName;
@@ -81,7 +81,7 @@ use tokio_rustls::TlsConnector;
 /// The deadline of conditions that tests wait for.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-struct Cluster {
+struct TestApiServer {
     server: RunningApiServer,
     metrics: Metrics,
     tasks: Tasks,
@@ -103,57 +103,67 @@ impl TestResponse {
     }
 }
 
-async fn start_apiserver() -> Cluster {
+async fn start_apiserver() -> TestApiServer {
     start_on_store(Arc::new(kontiki_raft::memory())).await
 }
 
-async fn start_on_store(store: Arc<dyn Store>) -> Cluster {
+async fn start_on_store(store: Arc<dyn Store>) -> TestApiServer {
     start_with_endpoints(store, None).await
 }
 
 async fn start_with_endpoints(
     store: Arc<dyn Store>,
     endpoints: Option<Arc<dyn Endpoints>>,
-) -> Cluster {
-    start_configured(store, |config| config.endpoints = endpoints).await
+) -> TestApiServer {
+    start_configured(store, |config| config.custom_endpoints = endpoints).await
 }
 
 /// Starts a server with a changed configuration.
-async fn start_configured(store: Arc<dyn Store>, change: impl FnOnce(&mut Config)) -> Cluster {
+async fn start_configured(
+    store: Arc<dyn Store>,
+    change: impl FnOnce(&mut Config),
+) -> TestApiServer {
     let dir = tempfile::tempdir().expect("a directory");
     let pki = Pki::load_or_create(dir.path()).expect("keys");
     let localhost = "127.0.0.1".parse().expect("an address");
     let serving = pki
         .ca()
-        .issue(&Profile::server("kube-apiserver", &[], &[localhost]))
+        .issue(&CertificateProfile::server(
+            "kube-apiserver",
+            &[],
+            &[localhost],
+        ))
         .expect("a certificate");
     let kubelet_client = pki
         .ca()
-        .issue(&Profile::client("kube-apiserver-kubelet-client", ""))
+        .issue(&CertificateProfile::client(
+            "kube-apiserver-kubelet-client",
+            "",
+        ))
         .expect("a certificate");
     let front_proxy = pki
         .ca()
-        .issue(&Profile::client(FRONT_PROXY_COMMON_NAME, ""));
+        .issue(&CertificateProfile::client(FRONT_PROXY_COMMON_NAME, ""));
     let front_proxy = front_proxy.expect("a certificate");
     let mut config = Config {
         listen: vec!["127.0.0.1:0".parse().expect("an address")],
-        advertise: localhost,
+        advertise_address: localhost,
         serving_certificate: ReloadableCertificate::new(&serving).expect("it is usable"),
         client_ca_pem: pki.ca().cert_pem().to_owned(),
         service_account_key_pem: pki.service_account_key_pem().to_owned(),
-        service_account_keys: None,
+        rotated_service_account_keys: None,
         service_account_issuer: TokenIssuer::new("https://kubernetes.default.svc.cluster.local"),
         authentication_config: None,
-        kubelet: Some(KubeletAccess {
+        kubelet_credentials: Some(KubeletAccess {
             certificate: ReloadableCertificate::new(&kubelet_client).expect("it is usable"),
             ca_pem: pki.ca().cert_pem().to_owned(),
         }),
         front_proxy_certificate: ReloadableCertificate::new(&front_proxy).expect("it is usable"),
-        tunnels_only: false,
+        never_dials_tunnelled_nodes: false,
         service_cidr: "10.96.0.0/16".parse().expect("a range"),
         node_ports: (30000, 32767),
         admission: AdmissionConfiguration::default(),
-        endpoints: None,
+        custom_endpoints: None,
         audit: None,
     };
     change(&mut config);
@@ -164,7 +174,7 @@ async fn start_configured(store: Arc<dyn Store>, change: impl FnOnce(&mut Config
     tokio::time::timeout(DEADLINE, running.wait_ready())
         .await
         .expect("it gets ready");
-    Cluster {
+    TestApiServer {
         server: running,
         metrics,
         tasks,
@@ -174,9 +184,9 @@ async fn start_configured(store: Arc<dyn Store>, change: impl FnOnce(&mut Config
     }
 }
 
-impl Cluster {
+impl TestApiServer {
     fn admin_identity(&self) -> Identity {
-        let profile = Profile::client("kubernetes-admin", "system:masters");
+        let profile = CertificateProfile::client("kubernetes-admin", "system:masters");
         self.pki.ca().issue(&profile).expect("a certificate")
     }
 
@@ -458,7 +468,10 @@ async fn invalid_credentials_are_refused() {
     assert_eq!(c.send(None, Method::GET, "/readyz", "").await.body, "ok");
     let foreign = Ca::create("other").expect("a CA");
     let identity = foreign
-        .issue(&Profile::client("kubernetes-admin", "system:masters"))
+        .issue(&CertificateProfile::client(
+            "kubernetes-admin",
+            "system:masters",
+        ))
         .expect("a certificate");
     // The CA of the certificate is not among the acceptable issuers; the client sends it all the same.
     let response = c.send(Some(&identity), Method::GET, CONFIGMAPS, "").await;
@@ -467,7 +480,7 @@ async fn invalid_credentials_are_refused() {
     let user = c
         .pki
         .ca()
-        .issue(&Profile::client("jane", "people"))
+        .issue(&CertificateProfile::client("jane", "people"))
         .expect("a certificate");
     let jane = c.send(Some(&user), Method::GET, CONFIGMAPS, "").await;
     assert_eq!(

@@ -126,8 +126,8 @@ impl Authorizer {
         }
         match self.rbac.authorize(user, attributes) {
             Ok(binding) => return Decision::Allowed(Some(binding)),
-            Err(missing) if missing.is_empty() => {}
-            Err(missing) => reasons.push(format!("RBAC: {missing}")),
+            Err(missing_roles) if missing_roles.is_empty() => {}
+            Err(missing_roles) => reasons.push(format!("RBAC: {missing_roles}")),
         }
         reasons.retain(|r| !r.is_empty());
         Decision::Denied(reasons.join("\n"))
@@ -165,7 +165,7 @@ pub fn forbidden(user: &UserInfo, attributes: &Attributes<'_>, reason: &str) -> 
             message += ": this token adds workers; make one for masters with `kontiki token create --role server`";
         }
         let mut e = ApiError::new(Reason::Forbidden, message);
-        e.0.with_details = true;
+        e.0.writes_empty_details = true;
         return e;
     }
     let resource = if attributes.subresource.is_empty() {

@@ -19,7 +19,7 @@ pub const USER_HEADER: &str = "impersonate-user";
 const HEADER_PREFIX: &str = "impersonate-";
 const EXTRA_PREFIX: &str = "impersonate-extra-";
 /// The API group of uids and extra fields.
-const GROUP: &str = "authentication.k8s.io";
+const AUTHENTICATION_API_GROUP: &str = "authentication.k8s.io";
 
 /// Whether a request has headers for impersonation.
 pub fn is_requested(headers: &HeaderMap) -> bool {
@@ -151,11 +151,15 @@ fn required_permissions(impersonated: &UserInfo) -> Vec<Attributes<'_>> {
     for (key, values) in &impersonated.extra {
         permissions.extend(values.iter().map(|v| Attributes {
             subresource: key,
-            ..impersonate(GROUP, "userextras", v)
+            ..impersonate(AUTHENTICATION_API_GROUP, "userextras", v)
         }));
     }
     if !impersonated.uid.is_empty() {
-        permissions.push(impersonate(GROUP, "uids", &impersonated.uid));
+        permissions.push(impersonate(
+            AUTHENTICATION_API_GROUP,
+            "uids",
+            &impersonated.uid,
+        ));
     }
     permissions
 }

@@ -7,7 +7,7 @@ use serde_json::Value;
 /// A JWT whose signature has not been verified.
 pub(crate) struct UnverifiedJwt<'a> {
     /// The signed text: header and claims.
-    pub(crate) message: &'a str,
+    pub(crate) signing_input: &'a str,
     pub(crate) header: Value,
     pub(crate) claims: Value,
     signature: &'a str,
@@ -20,7 +20,7 @@ impl UnverifiedJwt<'_> {
         let (header, claims) = message.split_once('.')?;
         let parse = |part| serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).ok()?).ok();
         Some(UnverifiedJwt {
-            message,
+            signing_input: message,
             header: parse(header)?,
             claims: parse(claims)?,
             signature,

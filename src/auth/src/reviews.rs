@@ -15,11 +15,11 @@ mod self_subject_rules_review;
 mod subject_access_review;
 mod token_review;
 
-const AUTHORIZATION: &str = "authorization.k8s.io";
+const AUTHORIZATION_GROUP: &str = "authorization.k8s.io";
 
 /// Whether the resource is a review kind.
 pub fn is_review(group: &str, plural: &str) -> bool {
-    matches!(group, "authentication.k8s.io" | AUTHORIZATION) && plural.ends_with("reviews")
+    matches!(group, "authentication.k8s.io" | AUTHORIZATION_GROUP) && plural.ends_with("reviews")
 }
 
 /// The user that these fields describe. Its name is called `username` in a `TokenReview` and `user` in a `SubjectAccessReview`.

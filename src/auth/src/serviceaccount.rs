@@ -26,12 +26,12 @@ mod verified_tokens;
 
 pub use issuer::TokenIssuer;
 use key_ring::KeyRing;
-pub use key_ring::{KeyStatus, RotatedKey, SIGNING_DELAY};
+pub use key_ring::{KeyStatus, NEW_KEY_SIGNING_DELAY, RotatedKey};
 pub use legacy::SecretPatcher;
 pub use signing_key::SignatureAlgorithm;
 use signing_key::SigningKey;
 pub use token_request::IssuedToken;
-use verified_tokens::{Dependency, Revisions, VerifiedTokens};
+use verified_tokens::{Dependency, DependencyRevisions, VerifiedTokens};
 
 /// The maximum lifetime of a token from a `TokenRequest`, and so the time for which a replaced key is needed.
 pub const TOKEN_LIFETIME_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -214,7 +214,7 @@ impl ServiceAccountTokens {
     /// The requested audiences that the token is for. Tokens without audiences are for this API.
     fn matching_audiences(&self, claims: &Value, requested: &[&str]) -> Vec<String> {
         let has_audience = |audience: &str| match claims.get("aud") {
-            None => self.issuer.accepts(audience),
+            None => self.issuer.names_this_cluster(audience),
             Some(_) => object::list(claims, &["aud"])
                 .iter()
                 .any(|a| a.as_str() == Some(audience)),
@@ -261,7 +261,7 @@ impl TokenAuthenticator for ServiceAccountAuthenticator {
             return Err(unauthorized());
         }
         let read_user = || {
-            let revisions = Revisions::read(dependencies(&claims), &*tokens.objects);
+            let revisions = DependencyRevisions::read(dependencies(&claims), &*tokens.objects);
             Some((tokens.user_of(token, &claims)?, revisions))
         };
         let mut found = read_user();

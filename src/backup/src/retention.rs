@@ -4,7 +4,12 @@ use crate::SnapshotName;
 
 /// The names to delete, oldest first: snapshots of this cluster beyond the newest `keep`. `verified` is a snapshot that has been read back
 /// and checked. It is always kept, and nothing is deleted unless it is among `names`.
-pub fn plan(names: &[String], cluster: &str, keep: usize, verified: &SnapshotName) -> Vec<String> {
+pub fn names_to_delete(
+    names: &[String],
+    cluster: &str,
+    keep: usize,
+    verified: &SnapshotName,
+) -> Vec<String> {
     let mut snapshots: Vec<(SnapshotName, &String)> = names
         .iter()
         .filter_map(|text| Some((text.parse::<SnapshotName>().ok()?, text)))
@@ -41,14 +46,17 @@ mod tests {
     #[test]
     fn the_newest_snapshots_are_kept() {
         let all = names(&[50, 10, 30, 20, 40]);
-        assert_eq!(plan(&all, "c", 3, &name("c", 50)), names(&[10, 20]));
-        assert!(plan(&all, "c", 5, &name("c", 50)).is_empty());
-        assert_eq!(plan(&all, "c", 0, &name("c", 50)).len(), 4);
+        assert_eq!(
+            names_to_delete(&all, "c", 3, &name("c", 50)),
+            names(&[10, 20])
+        );
+        assert!(names_to_delete(&all, "c", 5, &name("c", 50)).is_empty());
+        assert_eq!(names_to_delete(&all, "c", 0, &name("c", 50)).len(), 4);
     }
 
     #[test]
     fn nothing_is_deleted_before_the_new_snapshot_exists() {
-        assert!(plan(&names(&[10, 20, 30]), "c", 1, &name("c", 40)).is_empty());
+        assert!(names_to_delete(&names(&[10, 20, 30]), "c", 1, &name("c", 40)).is_empty());
     }
 
     #[test]
@@ -56,7 +64,7 @@ mod tests {
         let mut all = names(&[10, 20]);
         all.push(name("other", 5).to_string());
         all.push("kontiki-c-notes.txt".into());
-        assert_eq!(plan(&all, "c", 1, &name("c", 20)), names(&[10]));
+        assert_eq!(names_to_delete(&all, "c", 1, &name("c", 20)), names(&[10]));
     }
 
     proptest! {
@@ -68,7 +76,7 @@ mod tests {
             let verified = name("c", *verified.get(&seconds));
             let mut all = names(&seconds);
             all.push(name("d", 0).to_string());
-            let deleted = plan(&all, "c", keep, &verified);
+            let deleted = names_to_delete(&all, "c", keep, &verified);
             prop_assert!(deleted.iter().all(|d| names(&seconds).contains(d) && *d != verified.to_string()));
             prop_assert!(seconds.len() - deleted.len() >= keep.clamp(1, seconds.len()));
         }

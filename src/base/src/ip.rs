@@ -82,7 +82,7 @@ impl IpFamily {
     }
 
     /// Parses an address or range; `None` if it is invalid or of the other family.
-    pub fn parse<T: FromStr + HasIpFamily>(self, text: &str) -> Option<T> {
+    pub fn parse_in_family<T: FromStr + HasIpFamily>(self, text: &str) -> Option<T> {
         text.parse().ok().filter(|v: &T| v.family() == self)
     }
 }
@@ -192,7 +192,7 @@ impl<T: HasIpFamily + Copy> DualStack<T> {
     }
 
     /// The first value of each family; `None` without values.
-    pub fn first_of_each(values: impl IntoIterator<Item = T>) -> Option<DualStack<T>> {
+    pub fn first_of_each_family(values: impl IntoIterator<Item = T>) -> Option<DualStack<T>> {
         let mut values = values.into_iter();
         let primary = values.next()?;
         let secondary = values.find(|v| v.family() != primary.family());

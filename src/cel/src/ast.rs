@@ -25,7 +25,7 @@ pub(crate) enum ExprKind {
     Map(Vec<MapEntry>),
     /// `Name{field: value}`.
     Message(Box<Message>),
-    Fold(Box<Fold>),
+    Comprehension(Box<Comprehension>),
     Bind(Box<Bind>),
 }
 
@@ -39,7 +39,7 @@ impl ExprKind {
             ExprKind::Call(c) => c.target.iter().chain(&c.args).collect(),
             ExprKind::List(items) => items.iter().map(|item| &item.value).collect(),
             ExprKind::Map(entries) => entries.iter().flat_map(|e| [&e.key, &e.value]).collect(),
-            ExprKind::Fold(f) => vec![&f.range, &f.init, &f.condition, &f.step, &f.result],
+            ExprKind::Comprehension(f) => vec![&f.range, &f.init, &f.condition, &f.step, &f.result],
             ExprKind::Bind(b) => vec![&b.value, &b.body],
         }
     }
@@ -152,13 +152,13 @@ pub(crate) struct MessageField {
     pub(crate) optional: bool,
 }
 
-/// The name of the accumulator of a [`Fold`]. It is not a valid identifier, so source text cannot
+/// The name of the accumulator of a [`Comprehension`]. It is not a valid identifier, so source text cannot
 /// refer to it.
 pub(crate) const ACCUMULATOR: &str = "@result";
 
 /// A loop (cel-go's comprehension): `step` gives the next value of the accumulator for each item of `range`, while `condition` is not false.
 #[derive(Clone, Debug)]
-pub(crate) struct Fold {
+pub(crate) struct Comprehension {
     pub(crate) range: Expr,
     pub(crate) var: String,
     /// With two variables, `var` is the index or key, and this is the value.

@@ -29,7 +29,7 @@ pub struct AuthorizationCheck {
 }
 
 impl AuthorizationCheck {
-    pub(crate) fn text_bytes(&self) -> usize {
+    pub(crate) fn text_len(&self) -> usize {
         let account = self.service_account.as_ref();
         let texts = [
             &self.verb,

@@ -75,7 +75,7 @@ impl<'a> Budget<'a> {
     }
 
     /// Adds to the cost, and stops the evaluation above the limit.
-    pub(crate) fn charge(&mut self, cost: u64) -> Result<(), EvaluationError> {
+    pub(crate) fn charge_cost(&mut self, cost: u64) -> Result<(), EvaluationError> {
         self.cost = self.cost.saturating_add(cost);
         self.check_limit()
     }
@@ -100,28 +100,28 @@ impl<'a> Budget<'a> {
     }
 
     /// Charges for text before it is read.
-    pub(crate) fn charge_read(&mut self, bytes: usize) -> Result<(), EvaluationError> {
+    pub(crate) fn charge_bytes_read(&mut self, bytes: usize) -> Result<(), EvaluationError> {
         self.charge_work(bytes / BYTES_PER_WORK)
     }
 
     /// Charges for text or bytes before they are built.
-    pub(crate) fn charge_allocation(&mut self, bytes: usize) -> Result<(), EvaluationError> {
+    pub(crate) fn charge_byte_allocation(&mut self, bytes: usize) -> Result<(), EvaluationError> {
         self.allocated_bytes = self.allocated_bytes.saturating_add(bytes);
         if self.allocated_bytes > ALLOCATED_BYTES_MAX {
             self.cost = self.cost.max(self.cost_max.saturating_add(1));
             return Err(EvaluationError::CostLimit);
         }
-        self.charge_read(bytes)
+        self.charge_bytes_read(bytes)
     }
 
     /// Charges for the items of a list or a map before they are built.
     pub(crate) fn charge_item_allocation(&mut self, count: usize) -> Result<(), EvaluationError> {
         self.charge_work(count)?;
-        self.charge_allocation(count.saturating_mul(ITEM_BYTES))
+        self.charge_byte_allocation(count.saturating_mul(ITEM_BYTES))
     }
 
     /// Runs a visit of a nested value, one nesting level deeper.
-    pub(crate) fn nested<T>(
+    pub(crate) fn with_deeper_nesting<T>(
         &mut self,
         visit: impl FnOnce(&mut Self) -> Result<T, EvaluationError>,
     ) -> Result<T, EvaluationError> {
@@ -139,12 +139,12 @@ impl<'a> Budget<'a> {
     pub(crate) fn charge_json_read(&mut self, json: &Json) -> Result<(), EvaluationError> {
         self.charge_work(1)?;
         match json {
-            Json::String(text) => self.charge_read(text.len()),
+            Json::String(text) => self.charge_bytes_read(text.len()),
             Json::Array(items) => items
                 .iter()
                 .try_for_each(|item| self.charge_json_read(item)),
             Json::Object(entries) => entries.iter().try_for_each(|(key, value)| {
-                self.charge_read(key.len())?;
+                self.charge_bytes_read(key.len())?;
                 self.charge_json_read(value)
             }),
             _ => Ok(()),

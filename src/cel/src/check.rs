@@ -6,7 +6,8 @@ use std::collections::{BTreeSet, HashMap};
 use regex::Regex;
 
 use crate::ast::{
-    ACCUMULATOR, Call, Expr, ExprKind, Fold, ListElement, Literal, MapEntry, Message, Select,
+    ACCUMULATOR, Call, Comprehension, Expr, ExprKind, ListElement, Literal, MapEntry, Message,
+    Select,
 };
 use crate::check_literals::check_constants;
 use crate::environment::Environment;
@@ -66,7 +67,7 @@ pub(crate) fn check(
         found.patterns = check_constants(
             tree,
             &found.types,
-            environment.pattern_bytes_max,
+            environment.regex_memory_bytes_max,
             &mut errors,
         );
     }
@@ -93,7 +94,7 @@ impl Checker<'_> {
             ExprKind::Call(_) => self.check_call(expr),
             ExprKind::List(items) => self.check_list(items),
             ExprKind::Map(entries) => self.check_map(entries),
-            ExprKind::Fold(fold) => self.check_fold(fold),
+            ExprKind::Comprehension(fold) => self.check_fold(fold),
             ExprKind::Bind(bind) => {
                 let value = self.check(&mut bind.value);
                 self.scope.push((bind.name.clone(), value));
@@ -269,8 +270,8 @@ impl Checker<'_> {
         }
         let function = call.function.trim_start_matches('.').to_owned();
         call.function = function;
-        let is_declared =
-            self.environment.allows_patch_types || call.function != messages::ESCAPE_KEY;
+        let is_declared = self.environment.allows_patch_types
+            || call.function != messages::JSONPATCH_ESCAPE_KEY_FUNCTION;
         let Some(candidates) = signatures(&call.function).filter(|_| is_declared) else {
             return self.report_undeclared(position, &call.function);
         };
@@ -416,7 +417,7 @@ impl Checker<'_> {
         }
     }
 
-    fn check_fold(&mut self, fold: &mut Fold) -> Type {
+    fn check_fold(&mut self, fold: &mut Comprehension) -> Type {
         let range = self.check(&mut fold.range);
         let range = self.unifier.substitute(&range);
         let accumulator = self.check(&mut fold.init);

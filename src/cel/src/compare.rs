@@ -16,7 +16,7 @@ pub(crate) fn equal<'a>(
     a: &Value<'a>,
     b: &Value<'a>,
 ) -> Result<bool, EvaluationError> {
-    budget.nested(|budget| equal_contents(budget, a, b))
+    budget.with_deeper_nesting(|budget| equal_contents(budget, a, b))
 }
 
 fn equal_contents<'a>(
@@ -24,7 +24,7 @@ fn equal_contents<'a>(
     a: &Value<'a>,
     b: &Value<'a>,
 ) -> Result<bool, EvaluationError> {
-    budget.charge_read(a.text_bytes().min(b.text_bytes()))?;
+    budget.charge_bytes_read(a.text_len().min(b.text_len()))?;
     Ok(match (a, b) {
         (Value::Null, Value::Null) => true,
         (Value::Bool(a), Value::Bool(b)) => a == b,
@@ -195,7 +195,7 @@ fn equal_maps<'a>(
         return Ok(false);
     }
     for key in a.keys(budget)? {
-        budget.charge_read(key.text_bytes())?;
+        budget.charge_bytes_read(key.text_len())?;
         let same = match (a.get(&key), b.get(&key)) {
             (Some(a), Some(b)) => equal(budget, &a?, &b?)?,
             _ => false,

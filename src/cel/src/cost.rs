@@ -11,8 +11,8 @@ use crate::value::Value;
 pub(crate) const LIST_BASE_COST: u64 = 10;
 pub(crate) const MAP_BASE_COST: u64 = 30;
 pub(crate) const MESSAGE_BASE_COST: u64 = 40;
-pub(crate) const STRING_FACTOR: f64 = 0.1;
-pub(crate) const PATTERN_FACTOR: f64 = 0.25;
+pub(crate) const STRING_TRAVERSAL_COST_FACTOR: f64 = 0.1;
+pub(crate) const REGEX_LENGTH_COST_FACTOR: f64 = 0.25;
 
 /// The cost of an authorization check. The callers' usual cost limit of 1,000,000 allows two checks in one expression.
 pub(crate) const AUTHORIZATION_COST: u64 = 350_000;
@@ -31,7 +31,7 @@ pub(crate) fn scaled(size: u64, factor: f64) -> u64 {
 }
 
 fn traversal_cost(budget: &mut Budget<'_>, value: &Value<'_>) -> Result<u64, EvaluationError> {
-    budget.nested(|budget| {
+    budget.with_deeper_nesting(|budget| {
         let size = match value {
             Value::String(text) => text.len(),
             Value::Bytes(bytes) => bytes.len(),
@@ -46,7 +46,7 @@ fn traversal_cost(budget: &mut Budget<'_>, value: &Value<'_>) -> Result<u64, Eva
             }
             _ => return Ok(1),
         };
-        Ok((size as f64 * STRING_FACTOR) as u64)
+        Ok((size as f64 * STRING_TRAVERSAL_COST_FACTOR) as u64)
     })
 }
 
@@ -60,11 +60,11 @@ fn join_cost(
     for index in 0..list.size().unwrap_or(0) {
         if let Some(Ok(item)) = list.item(index) {
             budget.charge_work(1)?;
-            budget.charge_read(item.text_bytes())?;
+            budget.charge_bytes_read(item.text_len())?;
             length = length.saturating_add(size(&item) + separator);
         }
     }
-    Ok(scaled(length, 2.0 * STRING_FACTOR))
+    Ok(scaled(length, 2.0 * STRING_TRAVERSAL_COST_FACTOR))
 }
 
 /// The cost of comparing two values.
@@ -78,11 +78,11 @@ pub(crate) fn comparison(a: &Value<'_>, b: &Value<'_>) -> u64 {
         (Value::String(x), Value::String(y)) if y.len() / 4 > x.len() => size(a),
         _ => size(a).min(size(b)),
     };
-    scaled(smaller, STRING_FACTOR)
+    scaled(smaller, STRING_TRAVERSAL_COST_FACTOR)
 }
 
 fn regex_match_cost(text: u64, pattern: u64) -> u64 {
-    scaled(text + 1, STRING_FACTOR) * scaled(pattern, PATTERN_FACTOR)
+    scaled(text + 1, STRING_TRAVERSAL_COST_FACTOR) * scaled(pattern, REGEX_LENGTH_COST_FACTOR)
 }
 
 /// The cost of comparing all items of a list with each other.
@@ -91,7 +91,11 @@ fn pairwise_comparison_cost(list: Option<&Value<'_>>) -> u64 {
         return 1;
     };
     let is_text = matches!(list.item(0), Some(Ok(Value::String(_) | Value::Bytes(_))));
-    let factor = if is_text { 2.0 + STRING_FACTOR } else { 2.0 };
+    let factor = if is_text {
+        2.0 + STRING_TRAVERSAL_COST_FACTOR
+    } else {
+        2.0
+    };
     let pairs = size(list).saturating_mul(size(list));
     (pairs as f64 * factor) as u64 + 1 + LIST_BASE_COST
 }
@@ -132,24 +136,31 @@ fn cost_from_argument_sizes(function: &str, args: &[Value<'_>]) -> u64 {
         | "format"
         | "strings.quote"
         | "bytes"
-        | "jsonpatch.escapeKey" => scaled(arg_size(0), STRING_FACTOR),
+        | "jsonpatch.escapeKey" => scaled(arg_size(0), STRING_TRAVERSAL_COST_FACTOR),
         "string" if matches!(args.first(), Some(Value::Bytes(_))) => {
-            scaled(arg_size(0), STRING_FACTOR)
+            scaled(arg_size(0), STRING_TRAVERSAL_COST_FACTOR)
         }
         "ip" => match args.first() {
             Some(Value::Opaque(_)) => 1,
-            _ => scaled(arg_size(0), STRING_FACTOR),
+            _ => scaled(arg_size(0), STRING_TRAVERSAL_COST_FACTOR),
         },
         "check" => AUTHORIZATION_COST,
-        "replace" | "split" | "ip.isCanonical" => scaled(arg_size(0), 2.0 * STRING_FACTOR),
+        "replace" | "split" | "ip.isCanonical" => {
+            scaled(arg_size(0), 2.0 * STRING_TRAVERSAL_COST_FACTOR)
+        }
         "find" | "findAll" | "matches" => regex_match_cost(arg_size(0), arg_size(1)),
-        "contains" => scaled(arg_size(0), STRING_FACTOR) * scaled(arg_size(1), STRING_FACTOR),
+        "contains" => {
+            scaled(arg_size(0), STRING_TRAVERSAL_COST_FACTOR)
+                * scaled(arg_size(1), STRING_TRAVERSAL_COST_FACTOR)
+        }
         "containsIP" | "containsCIDR" => {
             let parse_cost = match args.get(1) {
-                Some(Value::String(text)) => scaled(text.len() as u64, STRING_FACTOR),
+                Some(Value::String(text)) => {
+                    scaled(text.len() as u64, STRING_TRAVERSAL_COST_FACTOR)
+                }
                 _ => 0,
             };
-            scaled(2 * arg_size(0), STRING_FACTOR)
+            scaled(2 * arg_size(0), STRING_TRAVERSAL_COST_FACTOR)
                 + parse_cost
                 + u64::from(function == "containsCIDR") * 2
         }

@@ -12,7 +12,7 @@ use crate::environment::Environment;
 use crate::error::EvaluationError;
 use crate::opaque::semver;
 use crate::program::{DEVICE_VARIABLE, Program};
-use crate::types::{Declaration, Decoding, Field, Object, Type};
+use crate::types::{Declaration, Field, JsonDecoding, Object, Type};
 use crate::value::Value;
 
 /// The maximum number of attributes and capacities of a device.
@@ -36,17 +36,30 @@ static DEVICE_DECLARATION: LazyLock<Arc<Declaration>> = LazyLock::new(|| {
             ..bounded(kind, ENTRIES_MAX, decoding)
         }
     };
-    let domains = |value| map(map(value, Decoding::ByType), Decoding::EmptyByDefault);
-    let attribute = bounded(Type::Dyn, ATTRIBUTE_BYTES_MAX, Decoding::DeviceAttribute);
-    let quantity = bounded(Type::Opaque("kubernetes.Quantity"), 1, Decoding::Quantity);
+    let domains = |value| {
+        map(
+            map(value, JsonDecoding::ByType),
+            JsonDecoding::EmptyMapForMissingKey,
+        )
+    };
+    let attribute = bounded(
+        Type::Dyn,
+        ATTRIBUTE_BYTES_MAX,
+        JsonDecoding::DeviceAttribute,
+    );
+    let quantity = bounded(
+        Type::Opaque("kubernetes.Quantity"),
+        1,
+        JsonDecoding::Quantity,
+    );
     let fields = [
         (
             "driver",
-            bounded(Type::String, DRIVER_BYTES_MAX, Decoding::ByType),
+            bounded(Type::String, DRIVER_BYTES_MAX, JsonDecoding::ByType),
         ),
         (
             "allowMultipleAllocations",
-            bounded(Type::Bool, 1, Decoding::ByType),
+            bounded(Type::Bool, 1, JsonDecoding::ByType),
         ),
         ("attributes", domains(attribute)),
         ("capacity", domains(quantity)),
@@ -113,7 +126,7 @@ impl DeviceSelector {
         let mut environment =
             Environment::new().with_variable(DEVICE_VARIABLE, DEVICE_DECLARATION.clone());
         environment.allows_bind_macro = true;
-        environment.pattern_bytes_max = Some(PATTERNS_BYTES_MAX);
+        environment.regex_memory_bytes_max = Some(PATTERNS_BYTES_MAX);
         let program = Program::compile(&environment, expression);
         let program = program.map_err(|e| format!("compilation failed: {e}"))?;
         match program.result_type() {

@@ -15,7 +15,7 @@ pub struct Environment {
     /// Whether expressions can use the macro `cel.bind`.
     pub(crate) allows_bind_macro: bool,
     /// The limit on the memory of all constant regular expressions of an expression, if it is not the default.
-    pub(crate) pattern_bytes_max: Option<usize>,
+    pub(crate) regex_memory_bytes_max: Option<usize>,
 }
 
 impl Environment {

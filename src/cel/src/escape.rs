@@ -36,7 +36,7 @@ pub(crate) fn is_reserved(name: &str) -> bool {
 
 /// The identifier with which an expression selects the field `key`; `None` if the key cannot be
 /// escaped.
-pub fn escape(key: &str) -> Option<String> {
+pub fn escape_field_name(key: &str) -> Option<String> {
     if key.is_empty() || key.starts_with(|c: char| c.is_ascii_digit()) {
         return None;
     }
@@ -60,7 +60,7 @@ pub fn escape(key: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::escape;
+    use super::escape_field_name;
 
     #[test]
     fn keys_that_are_no_identifiers_are_escaped() {
@@ -73,7 +73,7 @@ mod tests {
             ("1st", None),
             ("", None),
         ] {
-            assert_eq!(escape(key).as_deref(), name, "{key}");
+            assert_eq!(escape_field_name(key).as_deref(), name, "{key}");
         }
     }
 }

@@ -7,15 +7,15 @@ mod functions;
 use std::collections::HashMap;
 
 use crate::ast::{
-    ACCUMULATOR, Bind, Call, Expr, ExprKind, Fold, ListElement, Literal, MapEntry, Select,
+    ACCUMULATOR, Bind, Call, Comprehension, Expr, ExprKind, ListElement, Literal, MapEntry, Select,
 };
 use crate::check::CheckResult;
 use crate::cost;
 use crate::range::Range;
-use crate::types::{Declaration, Decoding, Type};
+use crate::types::{Declaration, JsonDecoding, Type};
 
 /// The declaration of the keys of maps. The shortest key, `""`, has 2 bytes in JSON.
-static MAP_KEY_DECLARATION: Declaration = Declaration::with_min_size(Type::String, 2);
+static MAP_KEY_DECLARATION: Declaration = Declaration::with_min_json_bytes(Type::String, 2);
 
 /// The worst-case cost of an expression. `root` declares the size bounds of all its variables; with
 /// `None` they are unbounded.
@@ -110,7 +110,9 @@ impl<'a> CostEstimator<'a> {
             (Origin::Declared(parent), PathStep::Field(name)) => match &parent.value_type {
                 Type::Object(object) => object.field(name).map(|field| &field.declaration),
                 // `map.key` has the bounds of the map's values only if they are the attributes or quantities of a device (DRA).
-                _ => parent.element().filter(|e| e.decoding != Decoding::ByType),
+                _ => parent
+                    .element()
+                    .filter(|e| e.decoding != JsonDecoding::ByType),
             },
         };
         known.map_or(Origin::Undeclared, Origin::Declared)
@@ -189,7 +191,7 @@ impl<'a> CostEstimator<'a> {
             ExprKind::Call(call) => self.call(expr, call),
             ExprKind::List(items) => self.list(expr, items),
             ExprKind::Map(entries) => self.map(expr, entries),
-            ExprKind::Fold(fold) => self.fold(expr, fold),
+            ExprKind::Comprehension(fold) => self.fold(expr, fold),
             ExprKind::Bind(bind) => self.bind(expr, bind),
         }
     }
@@ -314,7 +316,7 @@ impl<'a> CostEstimator<'a> {
         value.add(body)
     }
 
-    fn fold(&mut self, expr: &'a Expr, fold: &'a Fold) -> Range {
+    fn fold(&mut self, expr: &'a Expr, fold: &'a Comprehension) -> Range {
         let range = self.cost(&fold.range);
         let init = self.cost(&fold.init);
         let accumulator = LocalVariable {
@@ -348,7 +350,7 @@ impl<'a> CostEstimator<'a> {
         range.add(init).add(result).add(loops)
     }
 
-    fn push_loop_variables(&mut self, fold: &'a Fold) {
+    fn push_loop_variables(&mut self, fold: &'a Comprehension) {
         let contents = self.entry_sizes(&fold.range);
         let is_list = match contents {
             Some(contents) => contents.is_list,

@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 
 use crate::ast::{
-    ACCUMULATOR, Bind, Call, Expr, ExprKind, Fold, ListElement, Literal, MapEntry, Message, Select,
+    ACCUMULATOR, Bind, Call, Comprehension, Expr, ExprKind, ListElement, Literal, MapEntry,
+    Message, Select,
 };
 use crate::budget::Budget;
 use crate::compare::equal;
@@ -67,14 +68,14 @@ impl<'a, 'r> Evaluation<'a, 'r> {
             ExprKind::List(items) => self.list(items),
             ExprKind::Map(entries) => self.map(entries),
             ExprKind::Message(message) => self.message(message),
-            ExprKind::Fold(fold) => self.fold(fold),
+            ExprKind::Comprehension(fold) => self.fold(fold),
             ExprKind::Bind(bind) => self.bind(bind),
         }
     }
 
     fn read_variable(&mut self, name: &'a str) -> EvaluationResult<'a> {
         let is_type = Type::from_name(name).is_some();
-        self.budget.charge(u64::from(!is_type))?;
+        self.budget.charge_cost(u64::from(!is_type))?;
         self.look_up(name)
     }
 
@@ -97,7 +98,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     /// Charges for a bytes value, because it is decoded from base64 on each read.
     fn charge_for_decoding(&mut self, value: EvaluationResult<'a>) -> EvaluationResult<'a> {
         if let Ok(Value::Bytes(bytes)) = &value {
-            self.budget.charge_allocation(bytes.len())?;
+            self.budget.charge_byte_allocation(bytes.len())?;
         }
         value
     }
@@ -125,7 +126,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
                 _ => Err(EvaluationError::no_overload()),
             };
         }
-        self.budget.charge(1)?;
+        self.budget.charge_cost(1)?;
         match operand.get(&key) {
             Some(value) if is_optional => Ok(Value::some(self.charge_for_decoding(value)?)),
             Some(value) => self.charge_for_decoding(value),
@@ -158,7 +159,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
                 value => list.push(value),
             }
         }
-        self.budget.charge(cost::LIST_BASE_COST)?;
+        self.budget.charge_cost(cost::LIST_BASE_COST)?;
         Ok(Value::list(list))
     }
 
@@ -167,7 +168,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         let mut map = std::collections::BTreeMap::new();
         for entry in entries {
             let key = self.evaluate(&entry.key)?;
-            self.budget.charge_read(key.text_bytes())?;
+            self.budget.charge_bytes_read(key.text_len())?;
             let key = (key.as_key()).ok_or_else(|| EvaluationError::new("unsupported key type"))?;
             let value = match self.evaluate(&entry.value)? {
                 Value::Optional(None) if entry.optional => continue,
@@ -178,7 +179,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
                 return Err(EvaluationError::new("Failed with repeated key"));
             }
         }
-        self.budget.charge(cost::MAP_BASE_COST)?;
+        self.budget.charge_cost(cost::MAP_BASE_COST)?;
         Ok(Value::Map(map.into()))
     }
 
@@ -193,7 +194,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
             };
             fields.insert(field.name.as_str(), value);
         }
-        self.budget.charge(cost::MESSAGE_BASE_COST)?;
+        self.budget.charge_cost(cost::MESSAGE_BASE_COST)?;
         let name = &message.name;
         Ok(Value::Message(MessageValue { name, fields }.into()))
     }
@@ -247,19 +248,19 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     fn apply(&mut self, function: &str, args: &[Value<'a>]) -> EvaluationResult<'a> {
         if let ([a, b], "_==_" | "_!=_") = (args, function) {
             let is_equal = equal(&mut self.budget, a, b)?;
-            self.budget.charge(cost::comparison(a, b))?;
+            self.budget.charge_cost(cost::comparison(a, b))?;
             return Ok(Value::Bool(is_equal == (function == "_==_")));
         }
         for arg in args {
-            self.budget.charge_read(arg.text_bytes())?;
+            self.budget.charge_bytes_read(arg.text_len())?;
         }
         if let [a, b] = args
-            && let Some(result) = library::binary(&mut self.budget, function, a, b)
+            && let Some(result) = library::call_binary_operator(&mut self.budget, function, a, b)
         {
             return result;
         }
         let cost = cost::call_cost(&mut self.budget, function, args)?;
-        self.budget.charge(cost)?;
+        self.budget.charge_cost(cost)?;
         library::call(&mut self.budget, function, args)
     }
 
@@ -289,7 +290,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     }
 
     fn not_strictly_false(&mut self, arg: &'a Expr) -> EvaluationResult<'a> {
-        self.budget.charge(1)?;
+        self.budget.charge_cost(1)?;
         match self.evaluate(arg) {
             Err(EvaluationError::CostLimit) => Err(EvaluationError::CostLimit),
             Ok(Value::Bool(false)) => Ok(Value::Bool(false)),
@@ -312,7 +313,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         let ExprKind::Literal(Literal::String(name)) = &field.kind else {
             return Err(EvaluationError::no_overload());
         };
-        self.budget.charge(1)?;
+        self.budget.charge_cost(1)?;
         library::optional::select(&operand, &Key::String(Text::Borrowed(name)))
     }
 
@@ -328,10 +329,10 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     /// Evaluates `accumulator + other` without copying the accumulated list.
     fn append_to_accumulator(&mut self, call: &'a Call, other: &'a Expr) -> EvaluationResult<'a> {
         let other = self.evaluate(other)?;
-        self.budget.charge(1)?;
+        self.budget.charge_cost(1)?;
         match (self.take_accumulator()?, &other) {
             (Value::List(mut list), Value::List(items)) => {
-                self.budget.charge(1)?;
+                self.budget.charge_cost(1)?;
                 self.budget.charge_item_allocation(items.len())?;
                 std::rc::Rc::make_mut(&mut list).extend(items.iter().cloned());
                 Ok(Value::List(list))
@@ -346,7 +347,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         for arg in entry {
             args.push(self.evaluate(arg)?);
         }
-        self.budget.charge(2)?;
+        self.budget.charge_cost(2)?;
         let Value::Map(mut map) = self.take_accumulator()? else {
             return Err(EvaluationError::no_overload());
         };
@@ -363,7 +364,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         };
         for (key, value) in entries {
             let key = key.ok_or_else(|| EvaluationError::new("unsupported key type"))?;
-            self.budget.charge_read(key.text_bytes())?;
+            self.budget.charge_bytes_read(key.text_len())?;
             if target.insert(key, value?).is_some() {
                 return Err(EvaluationError::new("insert failed: key already exists"));
             }
@@ -371,7 +372,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         Ok(Value::Map(map))
     }
 
-    fn fold(&mut self, fold: &'a Fold) -> EvaluationResult<'a> {
+    fn fold(&mut self, fold: &'a Comprehension) -> EvaluationResult<'a> {
         let range = self.evaluate(&fold.range)?;
         let keys = if range.is_list() {
             None
@@ -402,7 +403,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     /// Runs one iteration of a loop. Returns false if the loop condition ends the loop instead.
     fn run_iteration(
         &mut self,
-        fold: &'a Fold,
+        fold: &'a Comprehension,
         range: &Value<'a>,
         keys: Option<&[Key<'a>]>,
         index: usize,

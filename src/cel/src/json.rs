@@ -26,8 +26,8 @@ impl Value<'_> {
         &self,
         budget: &mut Budget<'_>,
     ) -> Result<Option<Json>, EvaluationError> {
-        budget.charge_allocation(size_of::<Json>() + self.text_bytes())?;
-        budget.nested(|budget| self.contents_to_json(budget))
+        budget.charge_byte_allocation(size_of::<Json>() + self.text_len())?;
+        budget.with_deeper_nesting(|budget| self.contents_to_json(budget))
     }
 
     fn contents_to_json(&self, budget: &mut Budget<'_>) -> Result<Option<Json>, EvaluationError> {
@@ -38,7 +38,7 @@ impl Value<'_> {
             Value::Uint(n) => Json::from(*n),
             Value::Double(f) => Json::from(*f),
             Value::String(text) => Json::from(&**text),
-            Value::Bytes(bytes) => Json::from(time::to_base64(bytes)),
+            Value::Bytes(bytes) => Json::from(time::bytes_to_base64(bytes)),
             Value::Duration(nanos) => Json::from(time::format_duration(*nanos)),
             Value::Timestamp(at) => Json::from(at.to_string()),
             Value::List(items) => {
@@ -58,7 +58,7 @@ impl Value<'_> {
                         Key::Bool(b) => b.to_string(),
                         Key::Number(n) => n.to_string(),
                         Key::String(text) => {
-                            budget.charge_allocation(text.len())?;
+                            budget.charge_byte_allocation(text.len())?;
                             (**text).to_owned()
                         }
                     };

@@ -49,7 +49,7 @@ pub use authorization::{Authorization, AuthorizationCheck, AuthorizationDecision
 pub use device::{DeviceSelector, SelectableDevice, is_semver};
 pub use environment::Environment;
 pub use error::{CompileError, EvaluationError};
-pub use escape::escape;
+pub use escape::escape_field_name;
 pub use opaque::Opaque;
 pub use program::{Outcome, Program};
 pub use types::{Declaration, Field, Object, Type};

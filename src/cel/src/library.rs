@@ -20,7 +20,7 @@ use crate::budget::Budget;
 use crate::error::EvaluationError;
 use crate::value::{EvaluationResult, Value};
 
-pub(crate) use operators::binary;
+pub(crate) use operators::call_binary_operator;
 
 type Library = for<'a> fn(&mut Budget<'_>, &str, &[Value<'a>]) -> Option<EvaluationResult<'a>>;
 

@@ -1,7 +1,7 @@
 //! Expands CEL's macros (`has`, `all`, `exists`, `map`, `filter`, ...) into loops and presence
 //! tests during parsing.
 
-use crate::ast::{ACCUMULATOR, Bind, Expr, ExprKind, Fold, ListElement, Literal, Select};
+use crate::ast::{ACCUMULATOR, Bind, Comprehension, Expr, ExprKind, ListElement, Literal, Select};
 use crate::parser::{ParseResult, Parser};
 
 /// The parts of a loop other than its range and its variables.
@@ -105,14 +105,14 @@ impl Parser {
         Ok((first, second))
     }
 
-    fn fold(
+    fn new_comprehension(
         &mut self,
         position: u32,
         range: Expr,
         vars: (String, Option<String>),
         body: Loop,
     ) -> ParseResult<Expr> {
-        let fold = Fold {
+        let fold = Comprehension {
             range,
             var: vars.0,
             second_var: vars.1,
@@ -121,7 +121,7 @@ impl Parser {
             step: body.step,
             result: body.result,
         };
-        self.new_node(position, ExprKind::Fold(Box::new(fold)))
+        self.new_node(position, ExprKind::Comprehension(Box::new(fold)))
     }
 
     fn accumulator(&mut self, position: u32) -> ParseResult<Expr> {
@@ -178,7 +178,7 @@ impl Parser {
                 result,
             }
         };
-        self.fold(position, range, vars, body)
+        self.new_comprehension(position, range, vars, body)
     }
 
     /// Expands a macro that builds a list or map by transforming each item, after an optional filter. `result_kind` is `list`, `map` (the
@@ -212,7 +212,7 @@ impl Parser {
         };
         let init = self.new_node(position, init)?;
         let body = self.collecting_loop(position, init, filter, step)?;
-        self.fold(position, range, vars, body)
+        self.new_comprehension(position, range, vars, body)
     }
 
     fn append_step(&mut self, accumulator: Expr, value: Expr) -> ParseResult<Expr> {
@@ -255,7 +255,7 @@ impl Parser {
         let step = self.append_step(accumulator, item)?;
         let init = self.new_node(position, ExprKind::List(Vec::new()))?;
         let body = self.collecting_loop(position, init, args.pop(), step)?;
-        self.fold(position, range, vars, body)
+        self.new_comprehension(position, range, vars, body)
     }
 
     fn bind(&mut self, position: u32, name: &str, value: Expr, body: Expr) -> ParseResult<Expr> {

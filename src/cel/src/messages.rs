@@ -11,7 +11,7 @@ const OBJECT: &str = "Object";
 const JSON_PATCH: &str = "JSONPatch";
 
 /// The function that escapes keys for the paths of a JSON patch.
-pub(crate) const ESCAPE_KEY: &str = "jsonpatch.escapeKey";
+pub(crate) const JSONPATCH_ESCAPE_KEY_FUNCTION: &str = "jsonpatch.escapeKey";
 
 /// The message type of this name.
 pub(crate) fn message_type(name: &str) -> Option<Type> {

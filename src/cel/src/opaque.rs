@@ -38,7 +38,7 @@ impl Opaque {
     }
 
     /// The length of the text in the value.
-    pub(crate) fn text_bytes(&self) -> usize {
+    pub(crate) fn text_len(&self) -> usize {
         match self {
             Opaque::Url(url) => {
                 url.scheme.len() + url.host.len() + url.path.len() + url.query.len()

@@ -1,6 +1,6 @@
 //! Compiles regular expressions in Go's (RE2) syntax for CEL, with a size limit.
 
-use kontiki_api::pattern::translate;
+use kontiki_api::pattern::translate_go_regex;
 use regex::{Regex, RegexBuilder};
 
 /// The maximum memory of a compiled regular expression.
@@ -13,14 +13,14 @@ const SIZE_STEPS: [usize; 4] = [16 << 10, 64 << 10, 256 << 10, PATTERN_BYTES_MAX
 /// # Errors
 /// Go's message for a pattern that is not valid.
 pub(crate) fn compile(pattern: &str) -> Result<Regex, String> {
-    build(&translate(pattern)?, PATTERN_BYTES_MAX)
+    build(&translate_go_regex(pattern)?, PATTERN_BYTES_MAX)
         .ok_or_else(|| format!("error parsing regexp: expression is too large: `{pattern}`"))
 }
 
 /// Compiles a constant pattern of an expression, and subtracts its size from `bytes_left`. Returns `None` if the pattern is not valid or
 /// does not fit; after a pattern that does not fit, no bytes are left.
 pub(crate) fn compile_within_budget(pattern: &str, bytes_left: &mut usize) -> Option<Regex> {
-    let translated = translate(pattern).ok()?;
+    let translated = translate_go_regex(pattern).ok()?;
     let available = std::mem::take(bytes_left);
     let mut sizes = SIZE_STEPS
         .into_iter()

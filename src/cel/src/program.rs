@@ -27,7 +27,7 @@ pub struct Program {
     tree: Expr,
     result_type: Type,
     variables: BTreeSet<String>,
-    patterns: HashMap<String, Regex>,
+    constant_regexes: HashMap<String, Regex>,
     estimated_cost_max: u64,
 }
 
@@ -57,7 +57,7 @@ impl Program {
             tree,
             result_type,
             variables: checked.variables,
-            patterns: checked.patterns,
+            constant_regexes: checked.patterns,
             estimated_cost_max: cost_max,
         })
     }
@@ -112,7 +112,8 @@ impl Program {
         resolve: &dyn Fn(&str) -> Option<EvaluationResult<'a>>,
         cost_limit: u64,
     ) -> Outcome<'a> {
-        let mut evaluation = Evaluation::new(Budget::new(cost_limit, &self.patterns), resolve);
+        let mut evaluation =
+            Evaluation::new(Budget::new(cost_limit, &self.constant_regexes), resolve);
         let value = evaluation.evaluate(&self.tree);
         // The result can be a variable of further expressions, each of which could nest it deeper.
         let value = value.and_then(|v| v.check_nesting(&mut evaluation.budget).map(|()| v));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::escape::escape;
+use crate::escape::escape_field_name;
 use crate::types::{Declaration, Field, ListKind, Object, REQUEST_BYTES_MAX, Type};
 
 /// The deepest nesting of a schema. Fields below it are not declared.
@@ -40,7 +40,7 @@ fn declare(schema: &Value, subject: SchemaSubject, depth: usize) -> Option<Decla
         let elements_max = string_bytes_max(schema).unwrap_or(REQUEST_BYTES_MAX - 2);
         return Some(Declaration {
             elements_max,
-            ..Declaration::with_min_size(Type::Dyn, 1)
+            ..Declaration::with_min_json_bytes(Type::Dyn, 1)
         });
     }
     if depth > DEPTH_MAX {
@@ -56,9 +56,9 @@ fn declare(schema: &Value, subject: SchemaSubject, depth: usize) -> Option<Decla
             }
         }
         "string" => Some(declare_string(schema)),
-        "boolean" => Some(Declaration::with_min_size(Type::Bool, 4)),
-        "number" => Some(Declaration::with_min_size(Type::Double, 1)),
-        "integer" => Some(Declaration::with_min_size(Type::Int, 1)),
+        "boolean" => Some(Declaration::with_min_json_bytes(Type::Bool, 4)),
+        "number" => Some(Declaration::with_min_json_bytes(Type::Double, 1)),
+        "integer" => Some(Declaration::with_min_json_bytes(Type::Int, 1)),
         _ => None,
     }
 }
@@ -101,7 +101,7 @@ fn declare_list(schema: &Value, depth: usize) -> Option<Declaration> {
         elements_max: integer_keyword(schema, "maxItems").unwrap_or(items_per_request),
         element: Some(Arc::new(item.clone())),
         list_kind,
-        ..Declaration::with_min_size(Type::list(item.value_type), 2)
+        ..Declaration::with_min_json_bytes(Type::list(item.value_type), 2)
     })
 }
 
@@ -112,7 +112,7 @@ fn declare_map(schema: &Value, values: &Value, depth: usize) -> Option<Declarati
     Some(Declaration {
         elements_max: integer_keyword(schema, "maxProperties").unwrap_or(entries_per_request),
         element: Some(Arc::new(value.clone())),
-        ..Declaration::with_min_size(Type::map(Type::String, value.value_type), 2)
+        ..Declaration::with_min_json_bytes(Type::map(Type::String, value.value_type), 2)
     })
 }
 
@@ -134,7 +134,7 @@ fn declare_object(schema: &Value, is_resource: bool, depth: usize) -> Declaratio
         if is_required(key) && property.get("default").is_none_or(Value::is_null) {
             bytes_min += key.len() as u64 + declaration.bytes_min + 4;
         }
-        if let Some(name) = escape(key) {
+        if let Some(name) = escape_field_name(key) {
             let key = key.clone();
             fields.insert(
                 name,
@@ -159,7 +159,7 @@ fn declare_object(schema: &Value, is_resource: bool, depth: usize) -> Declaratio
         let string = || declare_string(&Value::Null);
         let names = ["name", "generateName"].map(|key| field(key, string()));
         let metadata = Object::new("object", names.into());
-        let metadata = Declaration::with_min_size(Type::Object(Arc::new(metadata)), 2);
+        let metadata = Declaration::with_min_json_bytes(Type::Object(Arc::new(metadata)), 2);
         fields.extend([
             field("apiVersion", string()),
             field("kind", string()),
@@ -167,7 +167,7 @@ fn declare_object(schema: &Value, is_resource: bool, depth: usize) -> Declaratio
         ]);
     }
     let object = Object::new("object", fields);
-    Declaration::with_min_size(Type::Object(Arc::new(object)), bytes_min)
+    Declaration::with_min_json_bytes(Type::Object(Arc::new(object)), bytes_min)
 }
 
 /// Whether a resource's schema already declares `apiVersion`, `kind` and the names in `metadata`.
@@ -187,7 +187,7 @@ fn declares_type_and_object_meta(schema: &Value) -> bool {
 fn declare_string(schema: &Value) -> Declaration {
     let bounded = |kind, bytes_min, elements_max| Declaration {
         elements_max,
-        ..Declaration::with_min_size(kind, bytes_min)
+        ..Declaration::with_min_json_bytes(kind, bytes_min)
     };
     // Two bytes are the quotes. The numbers below are upstream's minimum size in JSON and maximum size for each format.
     let longest = REQUEST_BYTES_MAX - 2;

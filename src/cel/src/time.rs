@@ -137,11 +137,11 @@ pub(crate) fn parse_date_or_time(text: &str) -> Option<Timestamp> {
     parse_timestamp(text)
 }
 
-pub(crate) fn to_base64(bytes: &[u8]) -> String {
+pub(crate) fn bytes_to_base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-pub(crate) fn from_base64(text: &str) -> Option<Vec<u8>> {
+pub(crate) fn bytes_from_base64(text: &str) -> Option<Vec<u8>> {
     STANDARD.decode(text).ok()
 }
 

@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::authorization::{AUTHORIZER, RESOURCE_CHECK};
-use crate::escape::{escape, is_keyword, is_reserved};
+use crate::escape::{escape_field_name, is_keyword, is_reserved};
 
 /// The maximum request size that upstream's cost estimates assume.
 pub(crate) const REQUEST_BYTES_MAX: u64 = 3 << 20;
@@ -159,7 +159,7 @@ impl Object {
     pub(crate) fn field(&self, name: &str) -> Option<&Field> {
         let field = self.fields.get(name);
         field.or_else(|| {
-            let field = self.fields.get(&escape(name)?)?;
+            let field = self.fields.get(&escape_field_name(name)?)?;
             let is_word = is_keyword(name) || is_reserved(name);
             (field.json_key == name && is_word).then_some(field)
         })
@@ -167,7 +167,7 @@ impl Object {
 
     /// The field with this key in JSON.
     pub(crate) fn field_by_json_key(&self, key: &str) -> Option<&Field> {
-        self.fields.get(&escape(key)?)
+        self.fields.get(&escape_field_name(key)?)
     }
 }
 
@@ -191,11 +191,11 @@ pub(crate) enum ListKind {
 
 /// How JSON is converted to a CEL value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Decoding {
+pub(crate) enum JsonDecoding {
     /// According to the declared type.
     ByType,
     /// As a map of maps that returns an empty map for a missing key.
-    EmptyByDefault,
+    EmptyMapForMissingKey,
     /// As a device attribute.
     DeviceAttribute,
     /// As a quantity, from its string form.
@@ -213,21 +213,21 @@ pub struct Declaration {
     /// The declaration of a list's items or a map's values.
     pub(crate) element: Option<Arc<Declaration>>,
     pub(crate) list_kind: ListKind,
-    pub(crate) decoding: Decoding,
+    pub(crate) decoding: JsonDecoding,
 }
 
 /// The declaration of values whose type is known only at run time.
-pub(crate) static DYNAMIC: Declaration = Declaration::with_min_size(Type::Dyn, 1);
+pub(crate) static DYNAMIC: Declaration = Declaration::with_min_json_bytes(Type::Dyn, 1);
 
 impl Declaration {
-    pub(crate) const fn with_min_size(kind: Type, bytes_min: u64) -> Declaration {
+    pub(crate) const fn with_min_json_bytes(kind: Type, bytes_min: u64) -> Declaration {
         Declaration {
             value_type: kind,
             elements_max: 0,
             bytes_min,
             element: None,
             list_kind: ListKind::Atomic,
-            decoding: Decoding::ByType,
+            decoding: JsonDecoding::ByType,
         }
     }
 
@@ -248,7 +248,7 @@ impl Declaration {
 
     /// A variable of the given type, without size bounds, as for the variables of a policy.
     pub fn of_type(kind: Type) -> Declaration {
-        Declaration::with_min_size(kind, 1)
+        Declaration::with_min_json_bytes(kind, 1)
     }
 
     /// This declaration as an optional value (`oldSelf` with `optionalOldSelf`).
@@ -266,7 +266,7 @@ impl Declaration {
     }
 
     /// The maximum number of values of this type that fit into a request.
-    pub fn cardinality_max(&self) -> u64 {
+    pub fn values_per_request_max(&self) -> u64 {
         REQUEST_BYTES_MAX / (self.bytes_min + 1)
     }
 

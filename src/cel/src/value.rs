@@ -17,7 +17,7 @@ use crate::budget::Budget;
 use crate::error::EvaluationError;
 use crate::opaque::{Opaque, semver};
 use crate::time;
-use crate::types::{DYNAMIC, Declaration, Decoding, ListKind, Object, Type};
+use crate::types::{DYNAMIC, Declaration, JsonDecoding, ListKind, Object, Type};
 
 static EMPTY_MAP: LazyLock<Json> = LazyLock::new(|| Json::Object(serde_json::Map::new()));
 
@@ -125,7 +125,7 @@ impl PartialEq for Key<'_> {
 impl Eq for Key<'_> {}
 
 impl<'a> Key<'a> {
-    pub(crate) fn text_bytes(&self) -> usize {
+    pub(crate) fn text_len(&self) -> usize {
         match self {
             Key::String(text) => text.len(),
             _ => 0,
@@ -176,15 +176,14 @@ impl<'a> Value<'a> {
     pub(crate) fn check_nesting(&self, budget: &mut Budget<'_>) -> Result<(), EvaluationError> {
         match self {
             Value::List(items) => {
-                budget.nested(|b| items.iter().try_for_each(|v| v.check_nesting(b)))
+                budget.with_deeper_nesting(|b| items.iter().try_for_each(|v| v.check_nesting(b)))
             }
-            Value::Map(entries) => {
-                budget.nested(|b| entries.values().try_for_each(|v| v.check_nesting(b)))
-            }
-            Value::Message(message) => {
-                budget.nested(|b| message.fields.values().try_for_each(|v| v.check_nesting(b)))
-            }
-            Value::Optional(Some(inner)) => budget.nested(|b| inner.check_nesting(b)),
+            Value::Map(entries) => budget
+                .with_deeper_nesting(|b| entries.values().try_for_each(|v| v.check_nesting(b))),
+            Value::Message(message) => budget.with_deeper_nesting(|b| {
+                message.fields.values().try_for_each(|v| v.check_nesting(b))
+            }),
+            Value::Optional(Some(inner)) => budget.with_deeper_nesting(|b| inner.check_nesting(b)),
             _ => budget.charge_work(1),
         }
     }
@@ -196,9 +195,9 @@ impl<'a> Value<'a> {
     /// `json` is a scalar that does not have the declared type.
     pub fn from_json(json: &'a Json, declaration: &'a Declaration) -> EvaluationResult<'a> {
         match declaration.decoding {
-            Decoding::DeviceAttribute => return device_attribute(json),
-            Decoding::Quantity => return device_capacity(json),
-            Decoding::ByType | Decoding::EmptyByDefault => {}
+            JsonDecoding::DeviceAttribute => return device_attribute(json),
+            JsonDecoding::Quantity => return device_capacity(json),
+            JsonDecoding::ByType | JsonDecoding::EmptyMapForMissingKey => {}
         }
         let value = match json {
             Json::Null => return Ok(Value::Null),
@@ -389,12 +388,12 @@ impl<'a> Value<'a> {
     }
 
     /// The length of the value's own text, not counting nested values.
-    pub(crate) fn text_bytes(&self) -> usize {
+    pub(crate) fn text_len(&self) -> usize {
         match self {
             Value::String(text) => text.len(),
             Value::Bytes(bytes) => bytes.len(),
-            Value::Opaque(opaque) => opaque.text_bytes(),
-            Value::Authorization(value) => value.check.text_bytes() + value.decision.reason.len(),
+            Value::Opaque(opaque) => opaque.text_len(),
+            Value::Authorization(value) => value.check.text_len() + value.decision.reason.len(),
             _ => 0,
         }
     }
@@ -412,7 +411,7 @@ impl<'a> Value<'a> {
                     return None;
                 };
                 let is_object = matches!(declaration.value_type, Type::Object(_));
-                let has_default = declaration.decoding == Decoding::EmptyByDefault;
+                let has_default = declaration.decoding == JsonDecoding::EmptyMapForMissingKey;
                 let (key, declaration): (&str, &'a Declaration) = match &declaration.value_type {
                     Type::Object(object) => {
                         let field = object.field(name)?;
@@ -468,7 +467,7 @@ fn element_declaration(declaration: &Declaration) -> &Declaration {
 
 fn from_text<'a>(text: &'a str, kind: &Type) -> EvaluationResult<'a> {
     let value = match kind {
-        Type::Bytes => time::from_base64(text).map(|b| Value::Bytes(b.into())),
+        Type::Bytes => time::bytes_from_base64(text).map(|b| Value::Bytes(b.into())),
         Type::Duration => time::parse_duration_field(text).map(Value::Duration),
         Type::Timestamp => time::parse_date_or_time(text).map(Value::Timestamp),
         _ => Some(Value::String(Text::Borrowed(text))),

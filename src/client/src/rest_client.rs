@@ -155,8 +155,8 @@ impl RestClient {
     }
 
     /// The header with the id of the cluster, empty if it is not known.
-    pub(crate) fn cluster_header(&self) -> HeaderValue {
-        self.state.cluster_header()
+    pub(crate) fn cluster_id_header_value(&self) -> HeaderValue {
+        self.state.cluster_id_header_value()
     }
 
     fn tls(ca_pem: &str, identity: Option<&Identity>) -> Result<rustls::ClientConfig, SetupError> {
@@ -401,7 +401,7 @@ impl RestClient {
                     continue;
                 }
                 Ok(Ok(response)) if response.status() == StatusCode::MISDIRECTED_REQUEST => {
-                    let cluster = state.cluster_header();
+                    let cluster = state.cluster_id_header_value();
                     tracing::warn!(%master, ?cluster, "this is a master of another cluster; it is not used");
                     ("it is a master of another cluster".to_owned(), true)
                 }
@@ -503,7 +503,7 @@ enum RequestEffect {
 }
 
 impl ClientState {
-    fn cluster_header(&self) -> HeaderValue {
+    fn cluster_id_header_value(&self) -> HeaderValue {
         let known = self.cluster_id.get().cloned();
         known.unwrap_or(HeaderValue::from_static(""))
     }
@@ -522,7 +522,7 @@ impl ClientState {
             .method(method)
             .uri(uri)
             .header(ACCEPT, "application/json")
-            .header(CLUSTER_HEADER, self.cluster_header())
+            .header(CLUSTER_HEADER, self.cluster_id_header_value())
             .header(USER_AGENT, concat!("kontiki/", env!("CARGO_PKG_VERSION")));
         if !body.is_empty() {
             builder = builder.header(CONTENT_TYPE, content_type);

@@ -159,7 +159,7 @@ impl RestClient {
         }
         headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(UPGRADE, HeaderValue::from_static(PROTOCOL));
-        headers.insert(CLUSTER_HEADER, self.cluster_header());
+        headers.insert(CLUSTER_HEADER, self.cluster_id_header_value());
         let response = sender.send_request(request).await?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return Err(TunnelError::Refused(response.status()));

@@ -15,7 +15,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use kontiki_api::catalogue::known;
 use kontiki_client::{Config, RestClient};
-use kontiki_pki::{Ca, Profile, tls};
+use kontiki_pki::{Ca, CertificateProfile, tls};
 use kontiki_reconcile::{Api, CallError, Client, ListParams, WatchEvent, WatchParams};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -74,7 +74,7 @@ async fn serve_with_handler(
     + 'static,
 ) -> SocketAddr {
     let identity = ca
-        .issue(&Profile::server(
+        .issue(&CertificateProfile::server(
             "master",
             &[],
             &["127.0.0.1".parse().expect("an address")],
@@ -114,7 +114,7 @@ async fn serve_with_handler(
 
 fn config(ca: &Ca, masters: Vec<String>) -> Config {
     let identity = ca
-        .issue(&Profile::client("system:node:n", "system:nodes"))
+        .issue(&CertificateProfile::client("system:node:n", "system:nodes"))
         .expect("issued");
     Config {
         masters,
@@ -199,7 +199,7 @@ async fn interrupted_writes_may_have_had_an_effect() {
         TcpListener::bind("127.0.0.1:0").await.expect("a port"),
     );
     let identity = ca
-        .issue(&Profile::server(
+        .issue(&CertificateProfile::server(
             "master",
             &[],
             &["127.0.0.1".parse().expect("an address")],

@@ -85,7 +85,7 @@ pub fn start(context: &ControllerContext) {
         volumes: context.informer(known::persistentvolumes()),
         attachments: attachments.clone(),
         drivers: context.informer(storage_resource("csidrivers")),
-        client: context.client(NAME),
+        client: context.client_with_field_manager(NAME),
         recorder: context.recorder(NAME),
         clock: context.clock.clone(),
         node_states: Mutex::default(),
@@ -340,7 +340,7 @@ impl AttachDetachController {
                 },
             });
             match self.client.create(r, "", &object).await {
-                Ok(created) => self.attachments.observe_write(&created),
+                Ok(created) => self.attachments.cache_write_response(&created),
                 Err(e) if e.is_already_exists() => {}
                 Err(e) => return Err(e),
             }

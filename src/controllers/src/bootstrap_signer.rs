@@ -67,7 +67,7 @@ pub fn start(context: &ControllerContext) {
     let controller = BootstrapSigner {
         cluster_info: info,
         tokens,
-        client: context.client("bootstrap-signer"),
+        client: context.client_with_field_manager("bootstrap-signer"),
         clock: context.clock.clone(),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));

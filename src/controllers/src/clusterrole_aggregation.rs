@@ -61,7 +61,7 @@ pub fn start(context: &ControllerContext) {
     let queue: WorkQueue<()> = WorkQueue::default();
     let q = queue.clone();
     roles.add_event_handler(move |_| q.add(()));
-    let client = context.client("clusterrole-aggregation-controller");
+    let client = context.client_with_field_manager("clusterrole-aggregation-controller");
     let controller = ClusterRoleAggregationController { roles, client };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }

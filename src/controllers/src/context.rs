@@ -59,7 +59,7 @@ impl ControllerContext {
     }
 
     /// A client with the field manager of a controller.
-    pub fn client(&self, field_manager: &'static str) -> Client {
+    pub fn client_with_field_manager(&self, field_manager: &'static str) -> Client {
         Client::new(self.api.clone(), field_manager)
     }
 
@@ -67,7 +67,7 @@ impl ControllerContext {
     pub fn recorder(&self, component: &'static str) -> EventRecorder {
         EventRecorder::start(
             &self.tasks,
-            self.client(component),
+            self.client_with_field_manager(component),
             component,
             "",
             self.clock.clone(),

@@ -16,10 +16,10 @@ mod revision_history;
 
 pub(crate) use active_pods::sort_for_deletion;
 pub(crate) use controller_ref_manager::{
-    ControllerRefManager, Owner, enqueue_owners_on_change, plan_claims,
+    ControllerRefManager, Owner, enqueue_owners_on_change, plan_ownership,
 };
 pub(crate) use expectations::DeletionExpectations;
-pub(crate) use hash::safe_hash;
+pub(crate) use hash::name_suffix_hash;
 pub(crate) use int_or_percent::{Rounding, scaled_value};
 pub(crate) use pod_control::{PodControl, pod_from_template, slow_start_batch};
 pub(crate) use pod_index::{

@@ -61,7 +61,7 @@ pub fn start(context: &ControllerContext) {
     let controller = CronJobController {
         cron_jobs,
         jobs,
-        client: context.client(NAME),
+        client: context.client_with_field_manager(NAME),
         recorder: context.recorder(NAME),
         context: context.clone(),
     };
@@ -166,7 +166,7 @@ impl CronJobController {
                 return Err(e);
             }
         };
-        self.jobs.observe_write(&job);
+        self.jobs.cache_write_response(&job);
         let owners = object::list(&job, &["metadata", "ownerReferences"]);
         let is_owned = owners.iter().any(|o| o["uid"] == *cron_job.metadata.uid);
         Ok(is_owned.then(|| ActiveJob {

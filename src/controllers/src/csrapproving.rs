@@ -101,7 +101,7 @@ pub fn start(context: &ControllerContext, reserved_names: SubjectAltNames) {
         leases: context.filtered_informer::<Lease>(known::leases(), selection),
         slices: context.informer::<EndpointSlice>(known::endpointslices()),
         queue: queue.clone(),
-        client: context.client("csrapproving"),
+        client: context.client_with_field_manager("csrapproving"),
         recorder: context.recorder("csrapproving"),
         clock: context.clock.clone(),
         reserved_names,
@@ -145,7 +145,7 @@ fn sufficient_permissions(
 ) -> Vec<ApprovalPermission> {
     let signer = Signer::from_name(&csr.spec.signer_name);
     let is_kubelet_client =
-        |s: Signer| s == Signer::ApiServerClientKubelet && s.check(csr, request).is_ok();
+        |s: Signer| s == Signer::ApiServerClientKubelet && s.validate_request(csr, request).is_ok();
     if !signer.is_some_and(is_kubelet_client) {
         return Vec::new();
     }
@@ -352,7 +352,7 @@ fn node_name(user: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_pki::Profile;
+    use kontiki_pki::CertificateProfile;
 
     use super::*;
     use crate::views::csr::tests::csr;
@@ -364,7 +364,7 @@ mod tests {
     }
 
     fn permissions_for_request(signer: &str, user: &str, group: &str) -> Vec<ApprovalPermission> {
-        let profile = Profile::client("system:node:n1", group);
+        let profile = CertificateProfile::client("system:node:n1", group);
         let csr = csr(
             signer,
             user,

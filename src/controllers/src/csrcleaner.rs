@@ -37,7 +37,7 @@ pub fn start(context: &ControllerContext) {
     requests.add_event_handler(move |e| q.add(e.object().metadata.name.clone()));
     let controller = CsrCleaner {
         requests,
-        client: context.client("csrcleaner"),
+        client: context.client_with_field_manager("csrcleaner"),
         clock: context.clock.clone(),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
@@ -100,7 +100,7 @@ impl Reconciler<String> for CsrCleaner {
 mod tests {
     use base64::Engine;
     use base64::engine::general_purpose::STANDARD;
-    use kontiki_pki::{Ca, Profile};
+    use kontiki_pki::{Ca, CertificateProfile};
     use serde_json::json;
 
     use super::*;
@@ -141,7 +141,9 @@ mod tests {
     #[test]
     fn an_approved_request_expires_with_its_certificate() {
         let ca = Ca::create("kubernetes").expect("a CA");
-        let issued = ca.issue(&Profile::client("u", "g")).expect("issued");
+        let issued = ca
+            .issue(&CertificateProfile::client("u", "g"))
+            .expect("issued");
         let validity = Validity::from_pem(&issued.cert_pem).expect("a validity");
         let want = validity
             .not_after

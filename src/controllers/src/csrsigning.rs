@@ -45,7 +45,7 @@ pub fn start(context: &ControllerContext, ca: Arc<Ca>, duration: Duration) {
     requests.add_event_handler(move |e| q.add(e.object().metadata.name.clone()));
     let controller = CsrSigningController {
         requests,
-        client: context.client("csrsigning"),
+        client: context.client_with_field_manager("csrsigning"),
         clock: context.clock.clone(),
         ca,
         duration,
@@ -73,7 +73,7 @@ fn plan(csr: &CertificateSigningRequest, duration: Duration, now: Timestamp) -> 
             "the certificate request cannot be parsed, or its signature is invalid".into(),
         ));
     };
-    if let Err(why) = signer.check(csr, &request) {
+    if let Err(why) = signer.validate_request(csr, &request) {
         return Some(Command::Fail(why));
     }
     let (not_before, not_after) = validity(
@@ -162,7 +162,7 @@ fn failed_status(csr: &CertificateSigningRequest, why: String, now: Timestamp) -
 
 #[cfg(test)]
 mod tests {
-    use kontiki_pki::{Profile, tls};
+    use kontiki_pki::{CertificateProfile, tls};
     use kontiki_reconcile::SharedInformerFactory;
     use kontiki_reconcile::fake::FakeApi;
 
@@ -172,7 +172,7 @@ mod tests {
     const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
     fn approved_csr(usages: &[&str]) -> CertificateSigningRequest {
-        let profile = Profile::client("system:node:n1", "system:nodes");
+        let profile = CertificateProfile::client("system:node:n1", "system:nodes");
         let mut csr = csr("kube-apiserver-client-kubelet", "u", &profile, usages);
         csr.status.conditions = vec![Condition {
             kind: "Approved".into(),
@@ -271,7 +271,7 @@ mod tests {
             }
         });
         let signed = signed.await.expect("it is signed in time");
-        assert!(tls::is_client_certificate_of(
+        assert!(tls::is_valid_client_certificate_for_ca(
             &signed.certificate_pem(),
             ca.cert_pem()
         ));

@@ -68,7 +68,7 @@ impl CustomResourceDefinition {
 
     /// Returns the resource in each served version; empty until the definition is established. The storage version comes first, because
     /// reading another version may need a webhook. The preferred version among the others comes second.
-    pub(crate) fn resources(&self) -> Vec<&'static Resource> {
+    pub(crate) fn served_version_resources(&self) -> Vec<&'static Resource> {
         let conditions = self.status.conditions.as_deref().unwrap_or_default();
         if conditions::find(conditions, "Established").is_none_or(|c| c.status != "True") {
             return Vec::new();
@@ -104,7 +104,7 @@ pub(crate) struct WatchedVersions(Mutex<HashMap<(&'static str, &'static str), &'
 impl WatchedVersions {
     /// Returns the resource to watch from now on; `None` if the watched version is still served. `served` begins with the preferred
     /// version.
-    pub(crate) fn switch_if_not_served(
+    pub(crate) fn choose_new_version_to_watch(
         &self,
         served: &[&'static Resource],
     ) -> Option<&'static Resource> {
@@ -156,8 +156,8 @@ mod tests {
             let object = json!({"spec": spec, "status": {"conditions": conditions}});
             serde_json::from_value(object).expect("a definition")
         };
-        assert!(definition("False").resources().is_empty());
-        let resources = definition("True").resources();
+        assert!(definition("False").served_version_resources().is_empty());
+        let resources = definition("True").served_version_resources();
         let found: Vec<String> = resources.iter().map(|r| r.api_version()).collect();
         assert_eq!(
             found,

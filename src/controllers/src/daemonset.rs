@@ -30,7 +30,7 @@ use crate::writes::{is_namespace_terminating, patch_if_unchanged};
 
 use backoff::FailedPodBackoffs;
 use placement::{assign_to_node, with_daemon_tolerations};
-use plan::REVISION_HASH;
+use plan::REVISION_HASH_LABEL;
 pub use plan::{DaemonSetPlan, ObservedDaemonSet, plan};
 
 const WORKERS: usize = 2;
@@ -82,7 +82,7 @@ pub fn start(context: &ControllerContext) {
             q.add(key_of(&set.metadata));
         }
     });
-    let client = context.client("daemon-set-controller");
+    let client = context.client_with_field_manager("daemon-set-controller");
     let recorder = context.recorder("daemonset-controller");
     let controller = DaemonSetController {
         pod_control: PodControl::new(
@@ -91,7 +91,7 @@ pub fn start(context: &ControllerContext) {
             recorder.clone(),
             expectations.clone(),
         ),
-        history: RevisionHistory::new(context, &client, REVISION_HASH),
+        history: RevisionHistory::new(context, &client, REVISION_HASH_LABEL),
         sets,
         pods,
         nodes,
@@ -140,7 +140,7 @@ impl Reconciler<Key> for DaemonSetController {
             .history
             .ensure_revision(owner, set.template(), &mut revisions, &mut collision_count)
             .await?;
-        let hash = current.metadata.labels.get(REVISION_HASH);
+        let hash = current.metadata.labels.get(REVISION_HASH_LABEL);
         let hash = hash.cloned().unwrap_or_default();
         let pods = self.claim_pods(&set).await?;
         let mut plan = {
@@ -171,15 +171,15 @@ impl Reconciler<Key> for DaemonSetController {
         }
         // If the plan reached `BURST_REPLICAS`, more pods remain, so the next reconciliation follows at once instead of after an interval.
         if plan.create.len().max(plan.delete.len()) < BURST_REPLICAS {
-            self.throttle.start_interval(key, self.nodes.len());
+            self.throttle.delay_next_reconcile(key, self.nodes.len());
         }
         let hashes: BTreeSet<&String> = pods
             .iter()
-            .filter_map(|p| p.metadata.labels.get(REVISION_HASH))
+            .filter_map(|p| p.metadata.labels.get(REVISION_HASH_LABEL))
             .collect();
         let mut live = BTreeSet::from([current.metadata.name.as_str()]);
         live.extend(revisions.iter().filter_map(|r| {
-            let hash = r.metadata.labels.get(REVISION_HASH)?;
+            let hash = r.metadata.labels.get(REVISION_HASH_LABEL)?;
             hashes.contains(hash).then_some(r.metadata.name.as_str())
         }));
         let limit = set.spec.revision_history_limit.unwrap_or(i32::MAX);
@@ -233,7 +233,7 @@ impl DaemonSetController {
         let owner = Owner::new(daemonsets(), &set.metadata);
         let mut pod = pod_from_template(owner, with_daemon_tolerations(set.template()));
         let labels = object::map_mut(&mut pod, &["metadata", "labels"]);
-        labels.insert(REVISION_HASH.into(), hash.into());
+        labels.insert(REVISION_HASH_LABEL.into(), hash.into());
         if let Some(generation) = set.metadata.annotations.get(TEMPLATE_GENERATION) {
             labels.insert(POD_TEMPLATE_GENERATION.into(), generation.as_str().into());
         }

@@ -70,7 +70,7 @@ pub fn start(context: &ControllerContext) {
         deployments,
         sets,
         pods,
-        client: context.client("deployment-controller"),
+        client: context.client_with_field_manager("deployment-controller"),
         recorder: context.recorder("deployment-controller"),
         context: context.clone(),
     };
@@ -102,7 +102,7 @@ impl Reconciler<Key> for DeploymentController {
         let plan = plan(
             &deployment,
             &sets,
-            |new| self.has_old_pods(&sets, new),
+            |new_set| self.has_old_pods(&sets, new_set),
             self.context.clock.now(),
         );
         let mut current = (*deployment).clone();
@@ -166,7 +166,7 @@ impl DeploymentController {
                 }
                 Ok(())
             }
-            Command::SyncReplicaSet { set, annotations } => {
+            Command::SetAnnotationsAndMinReadySeconds { set, annotations } => {
                 let metadata = json!({ "annotations": annotations });
                 let spec = json!({"minReadySeconds": deployment.spec.min_ready_seconds});
                 let patch = json!({"metadata": metadata, "spec": spec});
@@ -208,7 +208,7 @@ impl DeploymentController {
             .await
         {
             Ok(created) => {
-                self.sets.observe_write(&created);
+                self.sets.cache_write_response(&created);
                 if replicas > 0 {
                     self.record_scaling(deployment, object::name(&created), 0, replicas);
                 }
@@ -248,7 +248,7 @@ impl DeploymentController {
             let owner = set.metadata.controller();
             let is_owned = owner.is_some_and(|o| o.uid == deployment.metadata.uid);
             if is_owned && find_new_replica_set(deployment, &[Arc::new(set)]).is_some() {
-                self.sets.observe_write(&existing);
+                self.sets.cache_write_response(&existing);
                 return Ok(());
             }
         }

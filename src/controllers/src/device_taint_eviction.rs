@@ -85,7 +85,7 @@ pub fn start(context: &ControllerContext) {
         pods,
         claims,
         slices,
-        client: context.client("device-taint-eviction-controller"),
+        client: context.client_with_field_manager("device-taint-eviction-controller"),
         recorder: context.recorder("device-taint-eviction-controller"),
         context: context.clone(),
     };

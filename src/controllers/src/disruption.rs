@@ -91,7 +91,7 @@ pub fn start(context: &ControllerContext) {
         budgets,
         pods,
         definitions: custom_resources::crd_informer(context),
-        client: context.client("disruption-controller"),
+        client: context.client_with_field_manager("disruption-controller"),
         recorder: context.recorder("controllermanager"),
         throttle: ReconcileThrottle::default(),
         context: context.clone(),
@@ -119,7 +119,7 @@ impl Reconciler<Key> for DisruptionController {
         };
         let selector = budget.selector();
         let mut pods = self.pods.in_namespace(&key.0);
-        self.throttle.start_interval(key, pods.len());
+        self.throttle.delay_next_reconcile(key, pods.len());
         pods.retain(|p| selector.matches(&p.metadata.labels));
         let expected = if plan::needs_controller_scale(&budget) {
             self.expected_pods(&budget, &pods).await?

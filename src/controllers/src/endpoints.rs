@@ -52,7 +52,7 @@ pub fn start(context: &ControllerContext) {
         services,
         pods,
         endpoints,
-        client: context.client(MANAGER),
+        client: context.client_with_field_manager(MANAGER),
         throttle: ReconcileThrottle::default(),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
@@ -140,7 +140,7 @@ impl Reconciler<Key> for EndpointsController {
             return Ok(Action::AwaitChange);
         }
         let mut pods = self.pods.in_namespace(&key.0);
-        self.throttle.start_interval(key, pods.len());
+        self.throttle.delay_next_reconcile(key, pods.len());
         pods.retain(|p| selects(&service, p) && should_pod_be_in_endpoints(p));
         let (subsets, truncated) = subsets(&service, &pods);
         let mut labels = service.metadata.labels.clone();
@@ -158,7 +158,7 @@ impl Reconciler<Key> for EndpointsController {
                 }
                 let body = json!({"apiVersion": "v1", "kind": r.kind, "metadata": metadata, "subsets": subsets});
                 let created = self.client.create(r, &key.0, &body).await;
-                created.map(|created| self.endpoints.observe_write(&created))
+                created.map(|created| self.endpoints.cache_write_response(&created))
             }
             Some(e) => {
                 let m = &e.metadata;

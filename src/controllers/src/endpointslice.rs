@@ -24,7 +24,7 @@ use crate::managed_endpointslices::ManagedEndpointSlices;
 use crate::views::{NodeView, Pod, Service};
 use crate::writes::is_namespace_terminating;
 
-use plan::{Command, MANAGER, node_zone, slice_labels};
+use plan::{Command, MANAGED_BY_VALUE, node_zone, slice_labels};
 use topology::HintResults;
 
 const WORKERS: usize = 5;
@@ -47,13 +47,13 @@ pub fn start(context: &ControllerContext) {
     let services = context.informer::<Service>(known::services());
     let pods = context.informer::<Pod>(known::pods());
     let nodes = context.informer::<NodeView>(known::nodes());
-    let client = context.client("endpointslice-controller");
-    let slices = ManagedEndpointSlices::new(context, MANAGER, &client);
+    let client = context.client_with_field_manager("endpointslice-controller");
+    let slices = ManagedEndpointSlices::new(context, MANAGED_BY_VALUE, &client);
     let queue: WorkQueue<Key> = WorkQueue::default();
     let q = queue.clone();
     services.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
     let q = queue.clone();
-    slices.add_service_handler(move |key| q.add(key));
+    slices.add_slice_change_handler(move |key| q.add(key));
     enqueue_services_of_pods(&queue, &services, &pods);
     // The zone of an endpoint is the zone of its node.
     let (q, p, s) = (queue.clone(), pods.clone(), services.clone());
@@ -127,7 +127,7 @@ impl Reconciler<Key> for EndpointSliceController {
             return Ok(Action::AwaitChange);
         };
         let mut pods = self.pods.in_namespace(&key.0);
-        self.throttle.start_interval(key, pods.len());
+        self.throttle.delay_next_reconcile(key, pods.len());
         pods.retain(|p| selects(&service, p) && should_pod_be_in_endpoints(p));
         let zone_of = |node: &str| self.nodes.get("", node).as_deref().and_then(node_zone);
         let slices = self.slices.for_service(key);

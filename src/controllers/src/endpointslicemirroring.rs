@@ -15,9 +15,9 @@ use serde_json::json;
 use crate::context::{ControllerContext, Key, key_of};
 use crate::managed_endpointslices::ManagedEndpointSlices;
 use crate::views::{Endpoints, Service};
-use crate::writes::{is_namespace_terminating, precondition};
+use crate::writes::{is_namespace_terminating, uid_and_version_precondition};
 
-use plan::{Command, MANAGER, MirrorResult};
+use plan::{Command, MANAGED_BY_LABEL_VALUE, MirrorResult};
 
 const WORKERS: usize = 5;
 
@@ -32,15 +32,15 @@ struct EndpointSliceMirroringController {
 pub fn start(context: &ControllerContext) {
     let services = context.informer::<Service>(known::services());
     let endpoints = context.informer::<Endpoints>(known::endpoints());
-    let client = context.client("endpointslicemirroring-controller");
-    let slices = ManagedEndpointSlices::new(context, MANAGER, &client);
+    let client = context.client_with_field_manager("endpointslicemirroring-controller");
+    let slices = ManagedEndpointSlices::new(context, MANAGED_BY_LABEL_VALUE, &client);
     let queue: WorkQueue<Key> = WorkQueue::default();
     let q = queue.clone();
     services.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
     let q = queue.clone();
     endpoints.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
     let q = queue.clone();
-    slices.add_service_handler(move |key| q.add(key));
+    slices.add_slice_change_handler(move |key| q.add(key));
     let controller = EndpointSliceMirroringController {
         services,
         endpoints,
@@ -124,7 +124,7 @@ impl EndpointSliceMirroringController {
                     .as_object_mut()
                     .expect("a new slice has metadata");
                 metadata.insert("name".into(), json!(old.metadata.name));
-                let precondition = precondition(&old.metadata);
+                let precondition = uid_and_version_precondition(&old.metadata);
                 metadata.extend(precondition.as_object().cloned().unwrap_or_default());
                 self.slices.update(&old, &slice).await
             }

@@ -51,7 +51,7 @@ pub fn start(context: &ControllerContext) {
     let controller = EphemeralVolumeController {
         pods,
         claims,
-        client: context.client("ephemeral-volume-controller"),
+        client: context.client_with_field_manager("ephemeral-volume-controller"),
         recorder: context.recorder("ephemeral_volume"),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
@@ -138,7 +138,7 @@ impl Reconciler<Key> for EphemeralVolumeController {
                 .client
                 .create(known::persistentvolumeclaims(), &key.0, &new);
             match created.await {
-                Ok(created) => self.claims.observe_write(&created),
+                Ok(created) => self.claims.cache_write_response(&created),
                 Err(e) => {
                     report_failure(&format!("create PVC {name}: {e}"));
                     return Err(e);

@@ -21,10 +21,11 @@ use serde_json::{Value, json};
 use crate::context::ControllerContext;
 use crate::custom_resources::{self, WatchedVersions};
 use crate::monitored_resources::{
-    OwnershipMetadata, is_monitored, metadata_informer, monitored_resources, optional_selection,
+    OwnershipMetadata, is_monitored, metadata_informer, monitored_resources,
+    select_all_tolerating_unserved,
 };
-use crate::views::Meta;
-use crate::writes::precondition;
+use crate::views::PartialObjectMetadata;
+use crate::writes::uid_and_version_precondition;
 
 pub use graph::{Command, FOREGROUND_FINALIZER, ORPHAN_FINALIZER, ObjectNode, OwnerGraph};
 
@@ -69,9 +70,9 @@ pub fn start(context: &ControllerContext) {
         if matches!(e, Event::Deleted(_)) {
             return;
         }
-        let served = e.object().resources();
+        let served = e.object().served_version_resources();
         // The informer stays when the definition is deleted, and is empty then.
-        if let Some(r) = watched.switch_if_not_served(&served) {
+        if let Some(r) = watched.choose_new_version_to_watch(&served) {
             let informer = monitor(&cx, r, &g, &q);
             let mut monitored = monitored.lock();
             monitored.retain(|(other, _)| (other.group, other.plural) != (r.group, r.plural));
@@ -85,7 +86,7 @@ pub fn start(context: &ControllerContext) {
         informers,
         graph,
         queue: queue.clone(),
-        client: context.client("generic-garbage-collector"),
+        client: context.client_with_field_manager("generic-garbage-collector"),
         recorder: context.recorder("garbage-collector-controller"),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
@@ -110,10 +111,15 @@ fn monitor_extensions(
                 discovered.entry((r.group, r.plural)).or_default().push(r);
             }
             for (name, served) in &discovered {
-                if let Some(r) = watched.switch_if_not_served(served) {
+                if let Some(r) = watched.choose_new_version_to_watch(served) {
                     let informer = Informer::default();
                     feed_graph(&informer, r, &graph, &queue);
-                    informer.run(&context.tasks, &context.api, r, optional_selection());
+                    informer.run(
+                        &context.tasks,
+                        &context.api,
+                        r,
+                        select_all_tolerating_unserved(),
+                    );
                 }
                 if previous.get(name) != Some(served) {
                     let affected = graph.lock().set_served_versions(served);
@@ -274,7 +280,11 @@ impl GarbageCollector {
         } else {
             ""
         };
-        match self.client.get::<Meta>(r, namespace, &owner.name).await {
+        match self
+            .client
+            .get::<PartialObjectMetadata>(r, namespace, &owner.name)
+            .await
+        {
             Ok(m) => Ok(m.metadata.uid == owner.uid),
             Err(e) if e.is_not_found() => Ok(false),
             Err(e) => Err(e),
@@ -365,9 +375,9 @@ impl GarbageCollector {
 
     /// Reads the current metadata of an object from the API; `None` if the object no longer exists.
     async fn current_metadata(&self, node: &ObjectNode) -> Result<Option<ObjectMeta>, CallError> {
-        let current = self
-            .client
-            .get::<Meta>(node.resource, &node.namespace, &node.name);
+        let current =
+            self.client
+                .get::<PartialObjectMetadata>(node.resource, &node.namespace, &node.name);
         match current.await {
             Ok(m) => Ok(Some(m.metadata).filter(|m| m.uid == node.uid)),
             Err(e) if e.is_not_found() => Ok(None),
@@ -382,7 +392,7 @@ impl GarbageCollector {
         field: &str,
         value: Value,
     ) -> Result<(), CallError> {
-        let mut metadata = precondition(meta);
+        let mut metadata = uid_and_version_precondition(meta);
         metadata[field] = value;
         let object_key = (node.namespace.as_str(), node.name.as_str());
         let patch = json!({ "metadata": metadata });

@@ -29,7 +29,7 @@ use crate::context::{ControllerContext, Key, key_of};
 use crate::custom_resources::{self, CustomResourceDefinition};
 use crate::views::HorizontalPodAutoscaler;
 use crate::writes::patch_if_unchanged;
-use behavior::History;
+use behavior::ScalingHistory;
 use measurements::MetricsReader;
 use plan::{ScalingBasis, ScalingPlan, SelectorError, TargetMeasurements};
 use pods::MeasuredPod;
@@ -43,7 +43,7 @@ const SYNC_PERIOD: Duration = Duration::from_secs(15);
 struct TargetState {
     /// Selects the target's pods.
     selector: Selector,
-    history: History,
+    history: ScalingHistory,
 }
 
 struct HorizontalController {
@@ -73,7 +73,7 @@ pub fn start(context: &ControllerContext) {
         resource,
         hpas,
         definitions: custom_resources::crd_informer(context),
-        client: context.client("horizontal-pod-autoscaler"),
+        client: context.client_with_field_manager("horizontal-pod-autoscaler"),
         recorder: context.recorder("horizontal-pod-autoscaler"),
         context: context.clone(),
         targets: Mutex::default(),
@@ -122,7 +122,7 @@ impl HorizontalController {
         }
         let target = TargetState {
             selector: Selector::nothing(),
-            history: History::default(),
+            history: ScalingHistory::default(),
         };
         targets.insert(key.clone(), target);
         true
@@ -141,7 +141,7 @@ impl HorizontalController {
         let replicas = scale.replicas();
         let measured = match plan::scaling_basis(hpa, replicas.spec) {
             ScalingBasis::Metrics => self.measure(key, hpa, scale.selector()).await,
-            ScalingBasis::Disabled | ScalingBasis::OutOfBounds(..) => {
+            ScalingBasis::Disabled | ScalingBasis::ReplicasOutOfBounds(..) => {
                 Ok(TargetMeasurements::default())
             }
         };
@@ -173,7 +173,7 @@ impl HorizontalController {
     }
 
     /// Removes and returns the history of an autoscaler. Only one worker at a time evaluates an autoscaler.
-    fn take_history(&self, key: &Key) -> History {
+    fn take_history(&self, key: &Key) -> ScalingHistory {
         let mut targets = self.targets.lock();
         let target = targets.get_mut(key);
         target

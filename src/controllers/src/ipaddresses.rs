@@ -87,7 +87,7 @@ pub fn start(context: &ControllerContext) {
         resource,
         services,
         addresses,
-        client: context.client("ipallocator-repair-controller"),
+        client: context.client_with_field_manager("ipallocator-repair-controller"),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }
@@ -150,7 +150,7 @@ impl Reconciler<String> for IpAddressController {
             Some(Command::Create(body)) => {
                 match self.client.create(self.resource, "", &body).await {
                     // The informer's cache gets the new object now, before its watch event arrives.
-                    Ok(created) => self.addresses.observe_write(&created),
+                    Ok(created) => self.addresses.cache_write_response(&created),
                     // The informer will show the object soon.
                     Err(e) if e.is_already_exists() => {}
                     Err(e) => return Err(e),

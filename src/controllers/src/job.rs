@@ -59,7 +59,7 @@ pub fn start(context: &ControllerContext) {
     let jobs = context.informer::<Job>(known::jobs());
     let pods = context.informer::<Pod>(known::pods());
     add_pod_indexers(&pods);
-    let client = context.client(NAME);
+    let client = context.client_with_field_manager(NAME);
     orphans::start(context, &jobs, &pods, &client);
     let queue: WorkQueue<Key> = WorkQueue::default();
     let q = queue.clone();
@@ -131,7 +131,7 @@ impl Reconciler<Key> for JobController {
         // If the command reached the limit of pods per reconciliation, more pods remain, so the next reconciliation follows at once instead
         // of after an interval.
         if !reaches_burst_limit || namespace_terminates {
-            self.throttle.start_interval(key, pod_count);
+            self.throttle.delay_next_reconcile(key, pod_count);
         }
         Ok(plan
             .requeue_after
@@ -146,7 +146,7 @@ impl JobController {
         candidates.extend(orphan_pods(&self.pods, &job.metadata.namespace));
         let owner = Owner::new(known::jobs(), &job.metadata);
         let refs = ControllerRefManager::new(owner, &self.client, known::pods(), &self.pods)
-            .with_finalizer(TRACKING_FINALIZER);
+            .with_finalizer_on_adoption(TRACKING_FINALIZER);
         let selector = job.selector();
         let matches = |p: &Pod| selector.matches(&p.metadata.labels);
         let owned = refs.claim(candidates, matches).await?;

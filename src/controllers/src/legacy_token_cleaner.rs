@@ -45,7 +45,7 @@ pub fn start(context: &ControllerContext) {
     let controller = LegacyTokenCleaner {
         secrets: token_secret_informer(context),
         accounts: context.informer::<Account>(known::serviceaccounts()),
-        client: context.client("legacy-service-account-token-cleaner"),
+        client: context.client_with_field_manager("legacy-service-account-token-cleaner"),
         clock: context.clock.clone(),
     };
     let queue: WorkQueue<()> = WorkQueue::default();
@@ -113,7 +113,7 @@ impl Reconciler<()> for LegacyTokenCleaner {
         for secret in self.secrets.list() {
             let m = &secret.metadata;
             let account = self.accounts.get(&m.namespace, secret.account_name());
-            let account = account.filter(|a| secret.is_for(a));
+            let account = account.filter(|a| secret.accepts_uid_of(a));
             let command = plan(&secret, account.as_deref(), &cutoff_date);
             if command == Command::Keep || self.is_in_use(&m.namespace, &m.name).await? {
                 continue;

@@ -4,7 +4,7 @@
 //! without I/O that tests call with plain data, and a thin executor. Controllers of workloads build on [`controller_utils`].
 //!
 //! Invariants: a controller patches only the fields that it owns, with uid and resourceVersion as preconditions, so that it never
-//! overwrites a change that it has not seen. It reads its own writes ([`kontiki_reconcile::Informer::observe_write`]). This crate depends
+//! overwrites a change that it has not seen. It reads its own writes ([`kontiki_reconcile::Informer::cache_write_response`]). This crate depends
 //! on no transport and no store.
 
 pub mod attach_detach;
@@ -106,7 +106,7 @@ pub struct Config {
     /// tokens.
     pub token_signer: Option<serviceaccount_token::TokenSigner>,
     /// Names and addresses of the API server, which kubelets cannot get serving certificates for.
-    pub reserved_names: SubjectAltNames,
+    pub apiserver_alt_names: SubjectAltNames,
     /// The addresses of Services of type `LoadBalancer`.
     pub load_balancers: service_lb::LoadBalancerConfig,
     /// The source of the current time.
@@ -123,7 +123,7 @@ impl Default for Config {
             signing_ca: None,
             cluster_signing_duration: CLUSTER_SIGNING_DURATION,
             token_signer: None,
-            reserved_names: SubjectAltNames::default(),
+            apiserver_alt_names: SubjectAltNames::default(),
             load_balancers: service_lb::LoadBalancerConfig::default(),
             clock: Arc::new(SystemClock),
         }
@@ -166,7 +166,7 @@ const CONTROLLERS: [(&str, StartController); 46] = [
     }),
     (
         "certificatesigningrequest-approving-controller",
-        |c, config, _| csrapproving::start(c, config.reserved_names.clone()),
+        |c, config, _| csrapproving::start(c, config.apiserver_alt_names.clone()),
     ),
     ("certificatesigningrequest-cleaner-controller", |c, _, _| {
         csrcleaner::start(c);

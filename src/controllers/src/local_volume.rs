@@ -7,7 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
-use kontiki_api::local_volumes::{COPY_OF, CopyResult, VOLUME_NAME_PREFIX};
+use kontiki_api::local_volumes::{COPY_SOURCE_ANNOTATION, CopyResult, VOLUME_NAME_PREFIX};
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, NO_SUBRESOURCE, ObjectRef, Reconciler,
     WorkQueue, run,
@@ -56,7 +56,7 @@ pub fn start(context: &ControllerContext) {
     let controller = LocalVolumeController {
         volumes,
         nodes,
-        client: context.client(NAME),
+        client: context.client_with_field_manager(NAME),
         recorder: context.recorder(NAME),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
@@ -67,7 +67,7 @@ pub fn start(context: &ControllerContext) {
 enum VolumeStep<'a> {
     /// Request a copy of this directory. The second field is the error of the last attempt.
     Copy(&'a str, Option<&'a str>),
-    /// The volume has its data: remove the annotation `COPY_OF`, so that the volume can be bound.
+    /// The volume has its data: remove the annotation `COPY_SOURCE_ANNOTATION`, so that the volume can be bound.
     MarkCopied,
     RemoveDirectory,
     /// Remove the finalizer of the deleted volume.
@@ -86,15 +86,15 @@ fn plan<'reported>(
             return None;
         }
         let is_retained = volume.spec.persistent_volume_reclaim_policy == "Retain";
-        let is_done =
-            is_retained || results.is_none_or(|reported| reported.discarded.contains(&m.name));
+        let is_done = is_retained
+            || results.is_none_or(|reported| reported.removed_directories.contains(&m.name));
         return Some(if is_done {
             VolumeStep::RemoveFinalizer
         } else {
             VolumeStep::RemoveDirectory
         });
     }
-    let source = m.annotations.get(COPY_OF)?;
+    let source = m.annotations.get(COPY_SOURCE_ANNOTATION)?;
     Some(match results?.copy_results.get(&m.name) {
         Some(CopyResult::Done) => VolumeStep::MarkCopied,
         Some(CopyResult::Failed(why)) => VolumeStep::Copy(source, Some(why)),
@@ -117,10 +117,12 @@ impl Reconciler<String> for LocalVolumeController {
             let directory = volume.metadata.name.clone();
             let metadata = match plan(&volume, results.as_ref()) {
                 None => continue,
-                Some(VolumeStep::MarkCopied) => json!({"annotations": {COPY_OF: null}}),
+                Some(VolumeStep::MarkCopied) => {
+                    json!({"annotations": {COPY_SOURCE_ANNOTATION: null}})
+                }
                 Some(VolumeStep::RemoveFinalizer) => json!({"finalizers": null}),
                 Some(VolumeStep::RemoveDirectory) => {
-                    requests.discards.insert(directory);
+                    requests.directories_to_discard.insert(directory);
                     continue;
                 }
                 Some(VolumeStep::Copy(source, failure)) => {
@@ -146,7 +148,7 @@ impl Reconciler<String> for LocalVolumeController {
         }
         if let Some(node) = node {
             requests
-                .patch_node(&self.client, &self.nodes, &node, VOLUME_NAME_PREFIX)
+                .replace_on_node_for_prefix(&self.client, &self.nodes, &node, VOLUME_NAME_PREFIX)
                 .await?;
         }
         Ok(Action::AwaitChange)

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes::{
     self, COPY_REQUESTS, COPY_RESULTS, CopyRequest, CopyResult, DISCARD_REQUESTS, DISCARD_RESULTS,
-    parse_entries, parse_names,
+    parse_by_directory_name, parse_directory_names,
 };
 use kontiki_reconcile::{CallError, Client, Informer, NO_SUBRESOURCE};
 use serde_json::json;
@@ -24,12 +24,12 @@ pub(crate) const VOLUME_NODE_ANNOTATION: &str = "kontiki.dev/local-volume-node";
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct DirectoryRequests {
     pub(crate) copies: BTreeMap<String, CopyRequest>,
-    pub(crate) discards: BTreeSet<String>,
+    pub(crate) directories_to_discard: BTreeSet<String>,
 }
 
 impl DirectoryRequests {
     /// Replaces the node's requests for directories whose names have this prefix.
-    pub(crate) async fn patch_node(
+    pub(crate) async fn replace_on_node_for_prefix(
         self,
         client: &Client,
         nodes: &Informer<NodeView>,
@@ -38,16 +38,23 @@ impl DirectoryRequests {
     ) -> Result<(), CallError> {
         let annotations = &node.metadata.annotations;
         let mut copies: BTreeMap<String, CopyRequest> =
-            parse_entries(annotations.get(COPY_REQUESTS));
+            parse_by_directory_name(annotations.get(COPY_REQUESTS));
         copies.retain(|name, _| !name.starts_with(prefix));
         copies.extend(self.copies.into_iter().take(REQUESTS_MAX));
-        let others =
-            parse_names(annotations.get(DISCARD_REQUESTS)).filter(|name| !name.starts_with(prefix));
-        let requested = self.discards.iter().map(String::as_str).take(REQUESTS_MAX);
+        let others = parse_directory_names(annotations.get(DISCARD_REQUESTS))
+            .filter(|name| !name.starts_with(prefix));
+        let requested = self
+            .directories_to_discard
+            .iter()
+            .map(String::as_str)
+            .take(REQUESTS_MAX);
         let discards =
             Vec::from_iter(others.chain(requested).collect::<BTreeSet<&str>>()).join(",");
         let desired = BTreeMap::from([
-            (COPY_REQUESTS, local_volumes::encode_entries(&copies)),
+            (
+                COPY_REQUESTS,
+                local_volumes::encode_by_directory_name(&copies),
+            ),
             (
                 DISCARD_REQUESTS,
                 Some(discards).filter(|list| !list.is_empty()),
@@ -68,15 +75,15 @@ impl DirectoryRequests {
 #[derive(Debug, Default)]
 pub(crate) struct DirectoryResults {
     pub(crate) copy_results: BTreeMap<String, CopyResult>,
-    pub(crate) discarded: BTreeSet<String>,
+    pub(crate) removed_directories: BTreeSet<String>,
 }
 
 impl DirectoryResults {
     pub(crate) fn from_node(node: &NodeView) -> DirectoryResults {
         let annotations = &node.metadata.annotations;
         DirectoryResults {
-            copy_results: parse_entries(annotations.get(COPY_RESULTS)),
-            discarded: parse_names(annotations.get(DISCARD_RESULTS))
+            copy_results: parse_by_directory_name(annotations.get(COPY_RESULTS)),
+            removed_directories: parse_directory_names(annotations.get(DISCARD_RESULTS))
                 .map(str::to_owned)
                 .collect(),
         }

@@ -12,7 +12,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
-use kontiki_api::local_volumes::{CLASS_NAME, PROVISIONER, SNAPSHOT_GROUP, SNAPSHOT_PREFIX};
+use kontiki_api::local_volumes::{
+    BUILT_IN_CLASS_NAME, PROVISIONER, SNAPSHOT_DIRECTORY_PREFIX, SNAPSHOT_GROUP,
+};
 use kontiki_api::{ObjectMeta, Quantity};
 use kontiki_base::Clock;
 use kontiki_reconcile::builtin_crds::DefinitionBundle;
@@ -82,12 +84,12 @@ struct SnapshotController {
 pub fn start(context: &ControllerContext) {
     let class = json!({
         "apiVersion": format!("{SNAPSHOT_GROUP}/v1"), "kind": "VolumeSnapshotClass",
-        "metadata": {"name": CLASS_NAME, "annotations": {IS_DEFAULT_CLASS: "true"}},
+        "metadata": {"name": BUILT_IN_CLASS_NAME, "annotations": {IS_DEFAULT_CLASS: "true"}},
         "driver": PROVISIONER, "deletionPolicy": "Delete",
     });
     let (api, tasks, select_all) = (&context.api, &context.tasks, Selection::default);
     DEFINITIONS.install(
-        context.client(NAME),
+        context.client_with_field_manager(NAME),
         (VolumeSnapshotClass::resource(), class),
         tasks,
     );
@@ -105,7 +107,7 @@ pub fn start(context: &ControllerContext) {
     informers.add_event_handlers(&queue);
     let controller = SnapshotController {
         informers,
-        client: context.client(NAME),
+        client: context.client_with_field_manager(NAME),
         recorder: context.recorder(NAME),
         clock: context.clock.clone(),
     };
@@ -295,7 +297,7 @@ impl SnapshotController {
             }
             Some(SnapshotStep::CreateContent(content)) => {
                 match client.create(contents, "", &content).await {
-                    Ok(created) => caches.contents.observe_write(&created),
+                    Ok(created) => caches.contents.cache_write_response(&created),
                     Err(e) if e.is_already_exists() => {}
                     Err(e) => return Err(e),
                 }
@@ -371,7 +373,7 @@ impl SnapshotController {
                     .volumes
                     .get("", volume)?
                     .capacity()
-                    .map(Quantity::units)
+                    .map(Quantity::to_int_rounded_up)
             };
             for step in content::plan(&content, is_used, results.as_ref(), size, self.clock.now()) {
                 let (subresource, patch) = match step {
@@ -384,7 +386,7 @@ impl SnapshotController {
                         continue;
                     }
                     ContentStep::RemoveDirectory(directory) => {
-                        requests.discards.insert(directory);
+                        requests.directories_to_discard.insert(directory);
                         continue;
                     }
                 };
@@ -403,7 +405,12 @@ impl SnapshotController {
         match node {
             Some(node) => {
                 requests
-                    .patch_node(&self.client, &caches.nodes, &node, SNAPSHOT_PREFIX)
+                    .replace_on_node_for_prefix(
+                        &self.client,
+                        &caches.nodes,
+                        &node,
+                        SNAPSHOT_DIRECTORY_PREFIX,
+                    )
                     .await
             }
             None => Ok(()),

@@ -46,7 +46,7 @@ impl ManagedEndpointSlices {
     }
 
     /// Calls `handler` with the Service of each slice that changes.
-    pub(crate) fn add_service_handler(&self, handler: impl Fn(Key) + Send + Sync + 'static) {
+    pub(crate) fn add_slice_change_handler(&self, handler: impl Fn(Key) + Send + Sync + 'static) {
         self.informer.add_event_handler(move |e| {
             if let Some(key) = service_of(e.object()) {
                 handler(key);
@@ -67,7 +67,7 @@ impl ManagedEndpointSlices {
     pub(crate) async fn create(&self, namespace: &str, slice: &Value) -> Result<(), CallError> {
         let r = known::endpointslices();
         let created = self.client.create(r, namespace, slice).await?;
-        self.informer.observe_write(&created);
+        self.informer.cache_write_response(&created);
         Ok(())
     }
 
@@ -79,7 +79,7 @@ impl ManagedEndpointSlices {
             .client
             .update(r, slice_key, NO_SUBRESOURCE, new)
             .await?;
-        self.informer.observe_write(&updated);
+        self.informer.cache_write_response(&updated);
         Ok(())
     }
 

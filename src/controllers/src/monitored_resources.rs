@@ -47,11 +47,11 @@ pub(crate) fn metadata_informer(
     context: &ControllerContext,
     resource: &'static Resource,
 ) -> Informer<OwnershipMetadata> {
-    context.filtered_informer(resource, optional_selection())
+    context.filtered_informer(resource, select_all_tolerating_unserved())
 }
 
 /// Selects all objects of a resource, and tolerates that the server does not serve the resource.
-pub(crate) fn optional_selection() -> Selection {
+pub(crate) fn select_all_tolerating_unserved() -> Selection {
     Selection {
         tolerate_unserved: true,
         ..Selection::default()

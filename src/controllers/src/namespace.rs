@@ -21,7 +21,7 @@ use crate::context::ControllerContext;
 use crate::controller_utils::ReconcileThrottle;
 use crate::custom_resources::{self, CustomResourceDefinition};
 use crate::monitored_resources::builtin_resources_in_one_version;
-use crate::views::{Condition, Meta, Namespace, Pod};
+use crate::views::{Condition, Namespace, PartialObjectMetadata, Pod};
 use crate::writes::patch_if_unchanged;
 
 const WORKERS: usize = 10;
@@ -69,7 +69,7 @@ pub fn start(context: &ControllerContext) {
     let controller = NamespaceController {
         namespaces,
         definitions: custom_resources::crd_informer(context),
-        client: context.client("namespace-controller"),
+        client: context.client_with_field_manager("namespace-controller"),
         context: context.clone(),
         backoffs: Mutex::default(),
         throttle: ReconcileThrottle::default(),
@@ -224,7 +224,7 @@ impl Reconciler<String> for NamespaceController {
         self.definitions.wait_for_revision(revision).await;
         let remaining_content = self.delete_content(key).await;
         self.throttle
-            .start_interval(key, remaining_content.objects_by_resource.values().sum());
+            .delay_next_reconcile(key, remaining_content.objects_by_resource.values().sum());
         let conditions = deletion_conditions(
             &ns.status.conditions,
             &remaining_content,
@@ -294,7 +294,7 @@ impl NamespaceController {
             // A definition has a resource for each served version, and one of them reaches all objects.
             let custom = definitions
                 .iter()
-                .filter_map(|d| d.resources().first().copied());
+                .filter_map(|d| d.served_version_resources().first().copied());
             let built_in = namespaced_resources().filter(|r| !std::ptr::eq(*r, known::pods()));
             let extensions = extensions.resources.into_iter();
             let extensions = extensions.filter(|r| r.has_verb("delete") && r.has_verb("list"));
@@ -379,7 +379,11 @@ impl NamespaceController {
             namespace: namespace.to_owned(),
             ..ListParams::default()
         };
-        match self.client.list::<Meta>(resource, params).await {
+        match self
+            .client
+            .list::<PartialObjectMetadata>(resource, params)
+            .await
+        {
             Ok(all) => Ok(all.into_iter().map(|m| m.metadata).collect()),
             // The server does not serve every built-in resource.
             Err(e) if e.is_not_found() => Ok(Vec::new()),

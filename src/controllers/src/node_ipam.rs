@@ -56,7 +56,7 @@ pub fn start(context: &ControllerContext, cluster_cidr: DualStack<IpNet>) {
     });
     let controller = NodeIpamController {
         nodes,
-        client: context.client("node-ipam-controller"),
+        client: context.client_with_field_manager("node-ipam-controller"),
         recorder: context.recorder("cidrAllocator"),
         cluster_cidr,
     };
@@ -93,7 +93,7 @@ fn cidrs_without_node_range(
 ) -> impl Iterator<Item = IpNet> {
     cluster_cidr.into_iter().filter(|cluster| {
         let mut node_ranges = node.spec.pod_cidrs.iter().chain([&node.spec.pod_cidr]);
-        !node_ranges.any(|range| cluster.family().parse::<IpNet>(range).is_some())
+        !node_ranges.any(|range| cluster.family().parse_in_family::<IpNet>(range).is_some())
     })
 }
 

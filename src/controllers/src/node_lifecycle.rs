@@ -81,9 +81,9 @@ impl NodeHealth {
     fn may_evict(&mut self, node: &NodeView) -> bool {
         let has_failed = node.condition("Ready").is_some() && !node.is_ready();
         has_failed
-            && !self.zones.are_all_disrupted()
+            && !self.zones.are_all_nodes_unready()
             && (node.spec.taints.iter().any(is_eviction_taint)
-                || self.zones.admit_eviction(node, Instant::now()))
+                || self.zones.try_take_eviction_token(node, Instant::now()))
     }
 }
 
@@ -122,7 +122,7 @@ pub fn start(context: &ControllerContext) {
         nodes,
         leases,
         pods,
-        client: context.client("node-lifecycle-controller"),
+        client: context.client_with_field_manager("node-lifecycle-controller"),
         recorder,
         context: context.clone(),
         health,
@@ -238,7 +238,7 @@ impl NodeLifecycleController {
                 .patch(known::pods(), pod_key, "status", PatchKind::Merge, &patch)
                 .await
             {
-                Ok(written) => self.pods.observe_write(&written),
+                Ok(written) => self.pods.cache_write_response(&written),
                 Err(e) if e.is_not_found() => continue,
                 Err(e) => return Err(e),
             }

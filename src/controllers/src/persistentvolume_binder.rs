@@ -22,7 +22,9 @@ use kontiki_reconcile::{
 use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, Key, key_of};
-use crate::views::{Meta, NodeView, PersistentVolume, PersistentVolumeClaim, StorageClass};
+use crate::views::{
+    NodeView, PartialObjectMetadata, PersistentVolume, PersistentVolumeClaim, StorageClass,
+};
 use crate::writes::patch_if_unchanged;
 use matching::{default_class, find_volume, named_volume_refusal};
 
@@ -97,7 +99,7 @@ pub fn start(context: &ControllerContext) {
         volumes,
         classes,
         nodes: context.informer(known::nodes()),
-        client: context.client(NAME),
+        client: context.client_with_field_manager(NAME),
         recorder: context.recorder(NAME),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(binder));
@@ -251,7 +253,7 @@ impl VolumeBinder {
     }
 
     /// Completes a binding. Finished steps are skipped, so that an interrupted binding is resumed. A local volume with the annotation
-    /// `COPY_OF` is not bound yet, because its data source is still being copied into it.
+    /// `COPY_SOURCE_ANNOTATION` is not bound yet, because its data source is still being copied into it.
     async fn bind(
         &self,
         claim: &PersistentVolumeClaim,
@@ -260,7 +262,7 @@ impl VolumeBinder {
         if volume
             .metadata
             .annotations
-            .contains_key(local_volumes::COPY_OF)
+            .contains_key(local_volumes::COPY_SOURCE_ANNOTATION)
         {
             return Ok(());
         }
@@ -347,7 +349,11 @@ impl VolumeBinder {
         }
         // Reclaiming destroys data, so the deletion of the claim is confirmed with the API instead of the informer.
         let resource = known::persistentvolumeclaims();
-        match self.client.get::<Meta>(resource, namespace, name).await {
+        match self
+            .client
+            .get::<PartialObjectMetadata>(resource, namespace, name)
+            .await
+        {
             Ok(claim) if claim.metadata.uid == reference.uid => return Ok(()),
             Err(e) if !e.is_not_found() => return Err(e),
             _ => {}

@@ -47,7 +47,7 @@ pub fn start(context: &ControllerContext) {
     let expander = VolumeExpander {
         claims,
         volumes: context.informer(known::persistentvolumes()),
-        client: context.client("volume-expander"),
+        client: context.client_with_field_manager("volume-expander"),
         recorder: context.recorder("volume_expand"),
         clock: context.clock.clone(),
     };

@@ -84,7 +84,7 @@ pub fn terminating_on_out_of_service_nodes(
 pub fn start(context: &ControllerContext) {
     let pods = context.informer::<Pod>(known::pods());
     let nodes = context.informer::<NodeView>(known::nodes());
-    let client = context.client("pod-garbage-collector");
+    let client = context.client_with_field_manager("pod-garbage-collector");
     let (clock, token) = (context.clock.clone(), context.tasks.token().clone());
     context
         .tasks

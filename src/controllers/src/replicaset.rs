@@ -33,7 +33,7 @@ pub(crate) struct ReplicaKind {
     /// The resource whose objects are reconciled.
     pub(crate) resource: &'static Resource,
     /// The name of the controller in logs and metrics.
-    pub(crate) name: &'static str,
+    pub(crate) controller_name: &'static str,
     /// The field manager of the controller's writes.
     pub(crate) field_manager: &'static str,
     /// The source component of the controller's events.
@@ -55,7 +55,7 @@ struct ReplicaSetController {
 pub fn start(context: &ControllerContext) {
     let kind = ReplicaKind {
         resource: known::replicasets(),
-        name: "replicaset",
+        controller_name: "replicaset",
         field_manager: "replicaset-controller",
         event_component: "replicaset-controller",
     };
@@ -72,7 +72,7 @@ pub(crate) fn start_for_kind(context: &ControllerContext, kind: ReplicaKind) {
     let q = queue.clone();
     sets.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
     enqueue_owners_on_change(&pods, &queue, kind.resource, &sets, ReplicaSet::selector);
-    let client = context.client(kind.field_manager);
+    let client = context.client_with_field_manager(kind.field_manager);
     let recorder = context.recorder(kind.event_component);
     let controller = ReplicaSetController {
         kind,
@@ -90,7 +90,7 @@ pub(crate) fn start_for_kind(context: &ControllerContext, kind: ReplicaKind) {
 #[async_trait]
 impl Reconciler<Key> for ReplicaSetController {
     fn name(&self) -> &'static str {
-        self.kind.name
+        self.kind.controller_name
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
@@ -123,7 +123,7 @@ impl Reconciler<Key> for ReplicaSetController {
         // If a command reached the limit of pods per reconciliation, more pods remain, so the next reconciliation follows at once instead
         // of after an interval.
         if !reaches_burst_limit || namespace_terminates {
-            self.throttle.start_interval(key, owned.len());
+            self.throttle.delay_next_reconcile(key, owned.len());
         }
         Ok(plan
             .requeue_after

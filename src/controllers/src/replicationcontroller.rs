@@ -11,7 +11,7 @@ pub fn start(context: &ControllerContext) {
     let resource = catalogue::by_name("", "v1", "replicationcontrollers");
     let kind = ReplicaKind {
         resource: resource.expect("the resource is in the catalogue"),
-        name: "replicationcontroller",
+        controller_name: "replicationcontroller",
         field_manager: "replicationcontroller-controller",
         event_component: "replication-controller",
     };

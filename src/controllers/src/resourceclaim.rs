@@ -81,7 +81,7 @@ pub fn start(context: &ControllerContext) {
     add_pod_indexer(&pods, BY_TEMPLATE, |e| {
         e.resource_claim_template_name
             .as_ref()
-            .filter(|_| e.is_pending())
+            .filter(|_| e.needs_claim_creation())
     });
     claims.add_indexer(BY_OWNER, |claim| {
         claim
@@ -143,7 +143,7 @@ pub fn start(context: &ControllerContext) {
         pods,
         claims,
         templates,
-        client: context.client("resourceclaim-controller"),
+        client: context.client_with_field_manager("resourceclaim-controller"),
         recorder: context.recorder("resource_claim"),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
@@ -252,7 +252,7 @@ impl ResourceClaimController {
             .await;
         let created =
             created.inspect_err(|e| report_failure(format!("create ResourceClaim: {e}")))?;
-        self.claims.observe_write(&created);
+        self.claims.cache_write_response(&created);
         Ok(Some(kontiki_api::object::name(&created).to_owned()))
     }
 
@@ -274,7 +274,7 @@ impl ResourceClaimController {
                 && claim.can_be_reserved()
                 && entry.check_owner(m, &claim.metadata).is_ok()
             {
-                let patch = json!({"status": {"reservedFor": claim.consumers_with_pod(m)}});
+                let patch = json!({"status": {"reservedFor": claim.consumers_including_pod(m)}});
                 self.patch_claim(&claim, "status", patch).await?;
             }
         }

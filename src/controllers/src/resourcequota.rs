@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::object::get;
-use kontiki_api::quota::{self, ExtendedDevices};
+use kontiki_api::quota::{self, ExtendedResourceUsageInputs};
 use kontiki_api::resource_list::{self, ResourceList};
 use kontiki_api::{Quantity, Resource};
 use kontiki_reconcile::{
@@ -24,7 +24,7 @@ use crate::controller_utils::ReconcileThrottle;
 use crate::custom_resources::{self, CustomResourceDefinition, WatchedVersions};
 use crate::monitored_resources::{metadata_informer, monitored_resources};
 use crate::views::{Pod, ResourceQuota};
-use crate::writes::precondition;
+use crate::writes::uid_and_version_precondition;
 
 const WORKERS: usize = 5;
 /// How often a quota is recounted without an event: a terminating pod stops counting when its grace period is over.
@@ -46,7 +46,7 @@ fn counted_resources(definitions: &Informer<CustomResourceDefinition>) -> Vec<&'
     let definitions = definitions.list();
     let custom = definitions
         .iter()
-        .filter_map(|d| d.resources().first().copied());
+        .filter_map(|d| d.served_version_resources().first().copied());
     let all = monitored_resources().chain(custom);
     all.filter(|r| quota::is_supported_resource(r)).collect()
 }
@@ -96,7 +96,7 @@ pub fn start(context: &ControllerContext) {
     let (q, quota_cache, cx) = (queue.clone(), quotas.clone(), context.clone());
     let watched = WatchedVersions::default();
     definitions.add_event_handler(move |e| {
-        let resources = e.object().resources();
+        let resources = e.object().served_version_resources();
         let Some(r) = resources
             .first()
             .filter(|r| quota::is_supported_resource(r))
@@ -105,7 +105,7 @@ pub fn start(context: &ControllerContext) {
         };
         // The informer stays when the definition is deleted, and is empty then.
         // A watch starts if the custom resource has none yet, or if its watched version is no longer served.
-        if let Some(r) = watched.switch_if_not_served(&resources) {
+        if let Some(r) = watched.choose_new_version_to_watch(&resources) {
             recount_on_changes(&cx, r, &q, &quota_cache);
         }
         for quota in quota_cache
@@ -118,7 +118,7 @@ pub fn start(context: &ControllerContext) {
     });
     let controller = ResourceQuotaController {
         resource,
-        client: context.client("resourcequota-controller"),
+        client: context.client_with_field_manager("resourcequota-controller"),
         context: context.clone(),
         definitions,
         throttle: ReconcileThrottle::default(),
@@ -213,7 +213,7 @@ impl Reconciler<Key> for ResourceQuotaController {
         let (counted, objects) = self.calculate_usage(&quota, &hard).await?;
         used.extend(counted);
         // After a count of many objects, the next count of this quota is delayed in proportion to their number.
-        self.throttle.start_interval(key, objects);
+        self.throttle.delay_next_reconcile(key, objects);
         let status_hard = resource_list::from_json(get(&quota.status, &["hard"]));
         let is_new = status_hard != hard || quota.status.get("hard").is_none();
         if is_new || resource_list::from_json(get(&quota.status, &["used"])) != used {
@@ -221,7 +221,7 @@ impl Reconciler<Key> for ResourceQuotaController {
                 "hard": map_patch(&quota.status, "hard", &hard),
                 "used": map_patch(&quota.status, "used", &used),
             });
-            let patch = json!({"metadata": precondition(&quota.metadata), "status": status});
+            let patch = json!({"metadata": uid_and_version_precondition(&quota.metadata), "status": status});
             let quota_key = (key.0.as_str(), key.1.as_str());
             let written =
                 self.client
@@ -316,10 +316,10 @@ impl ResourceQuotaController {
         &self,
         namespace: &str,
         claims: &[Value],
-    ) -> Result<ExtendedDevices, CallError> {
+    ) -> Result<ExtendedResourceUsageInputs, CallError> {
         let classes = catalogue::by_name("resource.k8s.io", "v1", "deviceclasses");
         let classes = classes.expect("the resource is in the catalogue");
-        let has_pod = |c: &&Value| quota::owner_of_extended_claim(c).is_some();
+        let has_pod = |c: &&Value| quota::owner_of_extended_resource_claim(c).is_some();
         let claims: Vec<Value> = claims.iter().filter(has_pod).cloned().collect();
         let mut pods = Vec::new();
         if !claims.is_empty() {
@@ -329,7 +329,7 @@ impl ResourceQuotaController {
             };
             pods = self.list(known::pods(), params).await?;
         }
-        Ok(ExtendedDevices {
+        Ok(ExtendedResourceUsageInputs {
             classes: self.list(classes, ListParams::default()).await?,
             claims,
             pods,

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::context::ControllerContext;
 use crate::views::{ConfigMap, Namespace};
-use crate::writes::{is_namespace_terminating, precondition};
+use crate::writes::{is_namespace_terminating, uid_and_version_precondition};
 
 const WORKERS: usize = 1;
 /// The name of the ConfigMap.
@@ -45,7 +45,7 @@ pub fn start(context: &ControllerContext, ca_pem: &str) {
     namespaces.add_event_handler(move |e| q.add(e.object().metadata.name.clone()));
     let q = queue.clone();
     maps.add_event_handler(move |e| q.add(e.object().metadata.namespace.clone()));
-    let client = context.client("root-ca-cert-publisher");
+    let client = context.client_with_field_manager("root-ca-cert-publisher");
     run(
         &context.tasks,
         &queue,
@@ -115,7 +115,9 @@ impl Reconciler<String> for RootCaPublisher {
                 self.client.create(known::configmaps(), key, &body).await
             }
             Some(Command::Update(data)) => {
-                let metadata = map.map(|m| precondition(&m.metadata)).unwrap_or_default();
+                let metadata = map
+                    .map(|m| uid_and_version_precondition(&m.metadata))
+                    .unwrap_or_default();
                 let patch = json!({"metadata": metadata, "data": data});
                 self.client
                     .patch(
@@ -130,7 +132,7 @@ impl Reconciler<String> for RootCaPublisher {
         };
         match result {
             Ok(written) => {
-                self.maps.observe_write(&written);
+                self.maps.cache_write_response(&written);
                 Ok(Action::AwaitChange)
             }
             Err(e) if e.is_already_exists() || is_namespace_terminating(&e) => {

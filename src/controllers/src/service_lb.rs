@@ -11,7 +11,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use ipnet::IpNet;
 use kontiki_api::catalogue::known;
-use kontiki_api::well_known::{ANNOUNCED_BY, EXCLUDE_FROM_LOAD_BALANCERS};
+use kontiki_api::well_known::{ANNOUNCED_BY_ANNOTATION, EXCLUDE_FROM_LOAD_BALANCERS};
 use kontiki_base::{DualStack, IpFamily};
 use kontiki_reconcile::{
     Action, CallError, Client, Event, EventRecorder, Informer, NO_SUBRESOURCE, ObjectRef,
@@ -20,10 +20,10 @@ use kontiki_reconcile::{
 use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, Key, key_of};
-use crate::endpointslice::plan::MANAGER;
+use crate::endpointslice::plan::MANAGED_BY_VALUE;
 use crate::managed_endpointslices::ManagedEndpointSlices;
 use crate::views::NodeView;
-use crate::writes::precondition;
+use crate::writes::uid_and_version_precondition;
 
 pub mod plan;
 pub mod service;
@@ -56,8 +56,8 @@ struct ServiceLbController {
 pub fn start(context: &ControllerContext, config: LoadBalancerConfig) {
     let services = context.informer::<Service>(known::services());
     let nodes = context.informer::<NodeView>(known::nodes());
-    let client = context.client("service-lb-controller");
-    let slices = ManagedEndpointSlices::new(context, MANAGER, &client);
+    let client = context.client_with_field_manager("service-lb-controller");
+    let slices = ManagedEndpointSlices::new(context, MANAGED_BY_VALUE, &client);
     let queue: WorkQueue<Key> = WorkQueue::default();
     let (q, s) = (queue.clone(), services.clone());
     services.add_event_handler(move |e| {
@@ -77,9 +77,9 @@ pub fn start(context: &ControllerContext, config: LoadBalancerConfig) {
     });
     let (q, s) = (queue.clone(), services.clone());
     // Called with the key of a Service whenever one of its EndpointSlices changes.
-    slices.add_service_handler(move |key| {
+    slices.add_slice_change_handler(move |key| {
         let service = s.get(&key.0, &key.1);
-        if service.is_some_and(|s| plan::is_managed(&s)) {
+        if service.is_some_and(|s| plan::is_managed_load_balancer(&s)) {
             q.add(key);
         }
     });
@@ -98,13 +98,19 @@ pub fn start(context: &ControllerContext, config: LoadBalancerConfig) {
 fn affects_other_services(event: &Event<Service>) -> bool {
     match event {
         Event::Added(_) => false,
-        Event::Updated { old, new } => plan::is_managed(old) || plan::is_managed(new),
-        Event::Deleted(service) => plan::is_managed(service),
+        Event::Updated { old, new } => {
+            plan::is_managed_load_balancer(old) || plan::is_managed_load_balancer(new)
+        }
+        Event::Deleted(service) => plan::is_managed_load_balancer(service),
     }
 }
 
 fn enqueue_all(queue: &WorkQueue<Key>, services: &Informer<Service>) {
-    for service in services.list().iter().filter(|s| plan::is_managed(s)) {
+    for service in services
+        .list()
+        .iter()
+        .filter(|s| plan::is_managed_load_balancer(s))
+    {
         queue.add(key_of(&service.metadata));
     }
 }
@@ -122,12 +128,12 @@ fn ingress_node(node: &NodeView) -> Option<IngressNode> {
     let address = |family: IpFamily| {
         ["ExternalIP", "InternalIP"].into_iter().find_map(|kind| {
             let mut all = node.status.addresses.iter().filter(|a| a.kind == kind);
-            all.find_map(|a| family.parse(&a.address))
+            all.find_map(|a| family.parse_in_family(&a.address))
         })
     };
     Some(IngressNode {
         name: node.metadata.name.clone(),
-        addresses: DualStack::first_of_each(IpFamily::ALL.into_iter().filter_map(address))?,
+        addresses: DualStack::first_of_each_family(IpFamily::ALL.into_iter().filter_map(address))?,
     })
 }
 
@@ -147,7 +153,7 @@ impl Reconciler<Key> for ServiceLbController {
         let Some(service) = service.filter(|s| !s.metadata.is_deleting()) else {
             return Ok(Action::AwaitChange);
         };
-        let plan = if plan::is_managed(&service) {
+        let plan = if plan::is_managed_load_balancer(&service) {
             let nodes = self.nodes.list();
             let cluster = LoadBalancerCluster {
                 services: self.services.list(),
@@ -185,12 +191,12 @@ impl ServiceLbController {
         let resource = known::services();
         let service_meta = &service.metadata;
         let service_key = (service_meta.namespace.as_str(), service_meta.name.as_str());
-        let mut metadata = precondition(service_meta);
+        let mut metadata = uid_and_version_precondition(service_meta);
         // The annotation is written first, so that the node announces the address before clients see it.
-        let announced_by = service_meta.annotations.get(ANNOUNCED_BY);
+        let announced_by = service_meta.annotations.get(ANNOUNCED_BY_ANNOTATION);
         if announced_by != plan.announced_by.as_ref() {
             let mut changed = metadata.clone();
-            changed["annotations"] = json!({ANNOUNCED_BY: plan.announced_by});
+            changed["annotations"] = json!({ANNOUNCED_BY_ANNOTATION: plan.announced_by});
             let patch = json!({"metadata": changed});
             let written = self
                 .client
@@ -203,7 +209,7 @@ impl ServiceLbController {
                 )
                 .await?;
             metadata["resourceVersion"] = written["metadata"]["resourceVersion"].clone();
-            self.services.observe_write(&written);
+            self.services.cache_write_response(&written);
         }
         if plan::ingress_addresses(service) == plan.ingress {
             return Ok(());
@@ -223,7 +229,7 @@ impl ServiceLbController {
             .client
             .patch(resource, service_key, "status", PatchKind::Merge, &patch)
             .await?;
-        self.services.observe_write(&written);
+        self.services.cache_write_response(&written);
         Ok(())
     }
 }

@@ -52,7 +52,7 @@ pub fn start(context: &ControllerContext) {
     let controller = ServiceAccountsController {
         namespaces,
         accounts,
-        client: context.client("service-account-controller"),
+        client: context.client_with_field_manager("service-account-controller"),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }
@@ -85,7 +85,7 @@ impl Reconciler<String> for ServiceAccountsController {
             .await
         {
             Ok(created) => {
-                self.accounts.observe_write(&created);
+                self.accounts.cache_write_response(&created);
                 Ok(Action::AwaitChange)
             }
             Err(e) if e.is_already_exists() || is_namespace_terminating(&e) => {

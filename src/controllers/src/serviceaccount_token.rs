@@ -78,7 +78,7 @@ impl TokenSecret {
         name.map_or("", String::as_str)
     }
 
-    pub(crate) fn is_for(&self, account: &Account) -> bool {
+    pub(crate) fn accepts_uid_of(&self, account: &Account) -> bool {
         let uid = self.metadata.annotations.get(ACCOUNT_UID_ANNOTATION);
         uid.is_none_or(|u| u.is_empty() || *u == account.metadata.uid)
     }
@@ -131,7 +131,7 @@ pub fn start(context: &ControllerContext, ca_pem: &str, sign: TokenSigner) {
     let controller = TokensController {
         secrets,
         accounts,
-        client: context.client("serviceaccount-token-controller"),
+        client: context.client_with_field_manager("serviceaccount-token-controller"),
         ca_pem: ca_pem.to_owned(),
         sign,
     };
@@ -164,7 +164,7 @@ impl Reconciler<Key> for TokensController {
             Err(e) => return Err(e),
         };
         let r = known::secrets();
-        match account.filter(|a| secret.is_for(a)) {
+        match account.filter(|a| secret.accepts_uid_of(a)) {
             None => delete_if_same_uid(&self.client, r, &secret.metadata).await?,
             Some(account) => {
                 if let Some(patch) = self.missing_data(&secret, &account)? {

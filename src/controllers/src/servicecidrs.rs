@@ -108,7 +108,7 @@ pub fn start(context: &ControllerContext) {
         resource,
         cidrs,
         services,
-        client: context.client("service-cidr-controller"),
+        client: context.client_with_field_manager("service-cidr-controller"),
         clock: context.clock.clone(),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));

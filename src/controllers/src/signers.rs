@@ -39,7 +39,7 @@ impl Signer {
     ///
     /// # Errors
     /// The rule that the request breaks.
-    pub fn check(
+    pub fn validate_request(
         self,
         csr: &CertificateSigningRequest,
         request: &Pkcs10Request,
@@ -116,7 +116,7 @@ fn check_client_usages(usages: &[String]) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_pki::Profile;
+    use kontiki_pki::CertificateProfile;
 
     use super::*;
     use crate::views::csr::tests::csr;
@@ -124,36 +124,36 @@ mod tests {
     const CLIENT: &[&str] = &["digital signature", "client auth"];
     const SERVER: &[&str] = &["digital signature", "server auth"];
 
-    fn check(signer: &str, profile: &Profile, usages: &[&str]) -> Result<(), String> {
+    fn check(signer: &str, profile: &CertificateProfile, usages: &[&str]) -> Result<(), String> {
         let csr = csr(signer, "u", profile, usages);
         let signer = Signer::from_name(&csr.spec.signer_name).expect("a signer");
-        signer.check(&csr, &csr.parse_request().expect("a request"))
+        signer.validate_request(&csr, &csr.parse_request().expect("a request"))
     }
 
-    fn serving(names: &[&str]) -> Profile {
+    fn serving(names: &[&str]) -> CertificateProfile {
         let names: Vec<String> = names.iter().map(|n| (*n).to_owned()).collect();
-        Profile {
+        CertificateProfile {
             organization: Some(NODES_GROUP.into()),
-            ..Profile::server("system:node:n1", &names, &[])
+            ..CertificateProfile::server("system:node:n1", &names, &[])
         }
     }
 
     #[test]
     fn kubelets_get_client_and_serving_certificates() {
-        let node = Profile::client("system:node:n1", NODES_GROUP);
+        let node = CertificateProfile::client("system:node:n1", NODES_GROUP);
         let kubelet = "kube-apiserver-client-kubelet";
         assert_eq!(check(kubelet, &node, CLIENT), Ok(()));
         assert_eq!(check("kubelet-serving", &serving(&["n1"]), SERVER), Ok(()));
         for (signer, profile, usages, want) in [
             (
                 kubelet,
-                &Profile::client("system:node:n1", "system:masters"),
+                &CertificateProfile::client("system:node:n1", "system:masters"),
                 CLIENT,
                 "organization",
             ),
             (
                 kubelet,
-                &Profile::client("admin", NODES_GROUP),
+                &CertificateProfile::client("admin", NODES_GROUP),
                 CLIENT,
                 "common name",
             ),
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn users_get_client_certificates_only() {
-        let user = Profile::client("jane", "developers");
+        let user = CertificateProfile::client("jane", "developers");
         let signer = "kube-apiserver-client";
         assert_eq!(check(signer, &user, &["client auth"]), Ok(()));
         assert_eq!(check(signer, &user, CLIENT), Ok(()));
@@ -182,7 +182,7 @@ mod tests {
         assert_eq!(e, "invalid usage for client certificate: server auth");
         let e = check(signer, &user, &["digital signature"]).expect_err("no client usage");
         assert!(e.starts_with("missing required usage"), "{e}");
-        let proxy = Profile::client(FRONT_PROXY_COMMON_NAME, "developers");
+        let proxy = CertificateProfile::client(FRONT_PROXY_COMMON_NAME, "developers");
         assert!(
             check(signer, &proxy, CLIENT).is_err(),
             "the front proxy can impersonate any user"

@@ -24,7 +24,7 @@ use crate::controller_utils::{
     RevisionHistory, add_pod_indexers, enqueue_owners_on_change, orphan_pods, pods_controlled_by,
     slow_start_batch,
 };
-use crate::views::{ControllerRevision, Meta, Pod, StatefulSet};
+use crate::views::{ControllerRevision, PartialObjectMetadata, Pod, StatefulSet};
 use crate::writes::patch_if_unchanged;
 
 use identity::{ordinal, owns_claim, revision_of, statefulsets};
@@ -38,7 +38,7 @@ const REVISION_HASH_LABEL: &str = "controller.kubernetes.io/hash";
 struct StatefulSetController {
     sets: Informer<StatefulSet>,
     pods: Informer<Pod>,
-    claims: Informer<Meta>,
+    claims: Informer<PartialObjectMetadata>,
     history: RevisionHistory,
     client: Client,
     recorder: EventRecorder,
@@ -63,7 +63,7 @@ pub fn start(context: &ControllerContext) {
     let q = queue.clone();
     sets.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
     enqueue_owners_on_change(&pods, &queue, statefulsets(), &sets, StatefulSet::selector);
-    let claims = context.informer::<Meta>(persistentvolumeclaims());
+    let claims = context.informer::<PartialObjectMetadata>(persistentvolumeclaims());
     // A pod may wait for the deletion of an earlier claim.
     let (q, s) = (queue.clone(), sets.clone());
     claims.add_event_handler(move |e| {
@@ -78,7 +78,7 @@ pub fn start(context: &ControllerContext) {
             }
         }
     });
-    let client = context.client("statefulset-controller");
+    let client = context.client_with_field_manager("statefulset-controller");
     let recorder = context.recorder("statefulset-controller");
     let controller = StatefulSetController {
         pod_control: PodControl::new(
@@ -149,7 +149,7 @@ impl Reconciler<Key> for StatefulSetController {
             patch_if_unchanged(&self.client, &self.sets, r, &*set, "status", patch).await?;
         }
         result?;
-        self.throttle.start_interval(key, pods.len());
+        self.throttle.delay_next_reconcile(key, pods.len());
         let mut live: BTreeSet<&str> = pods.iter().map(|p| revision_of(p)).collect();
         live.extend([
             current.metadata.name.as_str(),
@@ -252,7 +252,7 @@ impl StatefulSetController {
             let (name, set) = (object::name(claim), &owner.metadata.name);
             match self.client.create(r, namespace, claim).await {
                 Ok(created) => {
-                    self.claims.observe_write(&created);
+                    self.claims.cache_write_response(&created);
                     let text =
                         format!("Create Claim {name} Pod {pod} in StatefulSet {set} success");
                     self.recorder

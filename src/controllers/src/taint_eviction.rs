@@ -80,7 +80,7 @@ pub fn start(context: &ControllerContext) {
     let controller = TaintEvictionController {
         nodes,
         pods,
-        client: context.client("taint-eviction-controller"),
+        client: context.client_with_field_manager("taint-eviction-controller"),
         recorder: context.recorder("taint-eviction-controller"),
         context: context.clone(),
         tainted_since: Mutex::default(),

@@ -35,7 +35,7 @@ pub fn start(context: &ControllerContext) {
     tokens.add_event_handler(move |e| q.add(e.object().metadata.name.clone()));
     let controller = TokenCleaner {
         tokens,
-        client: context.client("token-cleaner"),
+        client: context.client_with_field_manager("token-cleaner"),
         clock: context.clock.clone(),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));

@@ -94,7 +94,7 @@ pub fn start(context: &ControllerContext) {
     });
     let controller = TtlController {
         nodes,
-        client: context.client("ttl-controller"),
+        client: context.client_with_field_manager("ttl-controller"),
         size,
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));

@@ -34,7 +34,7 @@ pub fn start(context: &ControllerContext) {
     });
     let controller = TtlController {
         jobs,
-        client: context.client("ttl-after-finished-controller"),
+        client: context.client_with_field_manager("ttl-after-finished-controller"),
         context: context.clone(),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));

@@ -62,7 +62,7 @@ pub fn start(context: &ControllerContext) {
     let controller = PolicyStatusController {
         policies,
         definitions,
-        client: context.client("validatingadmissionpolicy-status"),
+        client: context.client_with_field_manager("validatingadmissionpolicy-status"),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }

@@ -22,9 +22,9 @@ pub use autoscaling::{
 pub use csr::{CertificateSigningRequest, CsrState};
 pub use daemonset::{DaemonSet, DaemonSetSpec, DaemonSetStatus};
 pub use job::{
-    ActiveJob, CronJob, CronJobSpec, CronJobStatus, Job, JobCondition, JobPod, JobSpec, JobStatus,
-    OnExitCodes, PodConditionStatus, PodFailurePolicy, PodFailurePolicyRule, SuccessPolicy,
-    SuccessPolicyRule, UncountedTerminatedPods,
+    ActiveJob, CronJob, CronJobSpec, CronJobStatus, Job, JobCondition, JobPodFields, JobSpec,
+    JobStatus, OnExitCodes, PodConditionStatus, PodFailurePolicy, PodFailurePolicyRule,
+    SuccessPolicy, SuccessPolicyRule, UncountedTerminatedPods,
 };
 pub use node::{AttachedVolume, Lease, NodeAddress, NodeCondition, NodeView};
 pub use pod::{Pod, PodPort};
@@ -43,7 +43,7 @@ pub use volume::{
     AttachError, AttachmentSource, CsiDriver, CsiDriverSpec, VolumeAttachment,
     VolumeAttachmentSpec, VolumeAttachmentStatus,
 };
-pub(crate) use volume_snapshot::split_handle;
+pub(crate) use volume_snapshot::node_and_directory_of_local_handle;
 pub use volume_snapshot::{
     SnapshotContentSource, SnapshotContentSpec, SnapshotContentStatus, SnapshotError,
     VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent, VolumeSnapshotSource,
@@ -61,7 +61,7 @@ use serde::Deserialize;
 /// The metadata of any object.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(from = "RawMeta")]
-pub struct Meta {
+pub struct PartialObjectMetadata {
     /// The metadata, without annotations.
     pub metadata: ObjectMeta,
 }
@@ -71,11 +71,11 @@ struct RawMeta {
     metadata: ObjectMeta,
 }
 
-impl From<RawMeta> for Meta {
-    fn from(t: RawMeta) -> Meta {
+impl From<RawMeta> for PartialObjectMetadata {
+    fn from(t: RawMeta) -> PartialObjectMetadata {
         let mut metadata = t.metadata;
         metadata.annotations.clear();
-        Meta { metadata }
+        PartialObjectMetadata { metadata }
     }
 }
 
@@ -141,7 +141,7 @@ macro_rules! views {
 
 views!(VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent);
 views!(
-    Meta,
+    PartialObjectMetadata,
     Namespace,
     ConfigMap,
     Pod,

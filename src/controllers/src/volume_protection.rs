@@ -50,7 +50,7 @@ pub fn start_for_claims(context: &ControllerContext) {
         finalizer: CLAIM_FINALIZER,
         objects: claims,
         pods,
-        client: context.client("pvc-protection-controller"),
+        client: context.client_with_field_manager("pvc-protection-controller"),
         is_used: |claim, pods| {
             let m = &claim.metadata;
             let users = pods_using_pvc(pods, &m.namespace, &m.name);
@@ -68,7 +68,7 @@ pub fn start_for_volumes(context: &ControllerContext) {
         finalizer: VOLUME_FINALIZER,
         objects: context.informer::<PersistentVolume>(known::persistentvolumes()),
         pods: context.informer::<Pod>(known::pods()),
-        client: context.client("pv-protection-controller"),
+        client: context.client_with_field_manager("pv-protection-controller"),
         is_used: |volume, _| volume.status.phase == "Bound",
     };
     controller.start(context, &WorkQueue::default());

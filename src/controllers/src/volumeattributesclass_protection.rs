@@ -13,7 +13,7 @@ use kontiki_reconcile::{
 use serde_json::json;
 
 use crate::context::ControllerContext;
-use crate::views::{Meta, PersistentVolume, PersistentVolumeClaim};
+use crate::views::{PartialObjectMetadata, PersistentVolume, PersistentVolumeClaim};
 use crate::writes::patch_if_unchanged;
 
 const WORKERS: usize = 1;
@@ -23,7 +23,7 @@ const BY_CLASS: &str = "volumeattributesclass";
 
 struct ProtectionController {
     resource: &'static Resource,
-    classes: Informer<Meta>,
+    classes: Informer<PartialObjectMetadata>,
     claims: Informer<PersistentVolumeClaim>,
     volumes: Informer<PersistentVolume>,
     client: Client,
@@ -33,7 +33,7 @@ struct ProtectionController {
 pub fn start(context: &ControllerContext) {
     let resource = by_name("storage.k8s.io", "v1", "volumeattributesclasses");
     let resource = resource.expect("the resource is in the catalogue");
-    let classes = context.informer::<Meta>(resource);
+    let classes = context.informer::<PartialObjectMetadata>(resource);
     let claims = context.informer::<PersistentVolumeClaim>(known::persistentvolumeclaims());
     let volumes = context.informer::<PersistentVolume>(known::persistentvolumes());
     claims.add_indexer(BY_CLASS, |c| classes_of_claim(c).into_iter().collect());
@@ -63,7 +63,7 @@ pub fn start(context: &ControllerContext) {
         classes,
         claims,
         volumes,
-        client: context.client("volumeattributesclass-protection-controller"),
+        client: context.client_with_field_manager("volumeattributesclass-protection-controller"),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }

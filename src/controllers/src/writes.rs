@@ -7,7 +7,7 @@ use kontiki_reconcile::{CallError, Client, DeleteOptions, Informer, PatchKind, V
 use serde_json::{Value, json};
 
 /// Metadata of a write that the API refuses if the object has changed since it was observed.
-pub(crate) fn precondition(meta: &ObjectMeta) -> Value {
+pub(crate) fn uid_and_version_precondition(meta: &ObjectMeta) -> Value {
     json!({"uid": meta.uid, "resourceVersion": meta.resource_version})
 }
 
@@ -34,7 +34,7 @@ pub(crate) async fn patch_if_unchanged<V: View>(
         .await
     {
         Ok(written) => {
-            informer.observe_write(&written);
+            informer.cache_write_response(&written);
             Ok(Some(written))
         }
         Err(e) if e.is_not_found() => Ok(None),
@@ -83,7 +83,7 @@ pub(crate) async fn merge_pod_status(
     pod: &ObjectMeta,
     status: &Value,
 ) -> Result<(), CallError> {
-    let patch = json!({"metadata": precondition(pod), "status": status});
+    let patch = json!({"metadata": uid_and_version_precondition(pod), "status": status});
     let object_key = (pod.namespace.as_str(), pod.name.as_str());
     match client
         .patch(

@@ -163,7 +163,7 @@ impl AnswerCache {
     }
 
     /// The number of cached answers.
-    pub(crate) fn counts(&self) -> CachedAnswerCounts {
+    pub(crate) fn total_and_negative_counts(&self) -> CachedAnswerCounts {
         let state = self.0.lock();
         CachedAnswerCounts {
             total: state.entries.len(),
@@ -291,7 +291,7 @@ mod tests {
         assert_eq!(cached("b."), None);
         put(&cache, "d.", 20);
         assert_eq!(
-            cache.counts(),
+            cache.total_and_negative_counts(),
             CachedAnswerCounts {
                 total: 1,
                 negative: 0

@@ -28,7 +28,7 @@ pub(crate) struct ClusterCache {
     pub(crate) slices: Informer<EndpointSliceView>,
     pub(crate) namespaces: Informer<NamespaceView>,
     /// The ConfigMap with the settings, or nothing.
-    pub(crate) config: Informer<ConfigMapView>,
+    pub(crate) settings_config_map: Informer<ConfigMapView>,
     /// The endpoints of services that were looked up, by `namespace/name`, until they change.
     hosts: Arc<Mutex<HashMap<String, Arc<[EndpointHost]>>>>,
 }
@@ -38,7 +38,7 @@ pub(crate) struct ClusterCache {
 pub(crate) struct EndpointHost {
     pub(crate) ip: IpAddr,
     /// The endpoint's DNS label below the service's name.
-    pub(crate) label: String,
+    pub(crate) dns_label: String,
     pub(crate) ports: Vec<PortView>,
 }
 
@@ -49,7 +49,7 @@ impl Default for ClusterCache {
             services: Informer::default(),
             slices: Informer::default(),
             namespaces: Informer::default(),
-            config: Informer::default(),
+            settings_config_map: Informer::default(),
             hosts: Arc::default(),
         };
         cluster.services.add_indexer(SERVICE_BY_IP, |s| {
@@ -93,7 +93,7 @@ impl ClusterCache {
             field_selector: format!("metadata.name={CONFIG_NAME}"),
             ..Selection::default()
         };
-        self.config
+        self.settings_config_map
             .run(tasks, api, known::configmaps(), settings_only);
     }
 
@@ -163,14 +163,18 @@ fn endpoint_hosts(service: &ServiceView, slices: &[Arc<EndpointSliceView>]) -> V
         for e in slice.endpoints.iter().filter(|e| is_published(service, e)) {
             if let Some(ip) = first_address(e) {
                 let (label, ports) = (endpoint_label(e, ip), slice.ports.clone());
-                hosts.push(EndpointHost { ip, label, ports });
+                hosts.push(EndpointHost {
+                    ip,
+                    dns_label: label,
+                    ports,
+                });
             }
         }
     }
-    hosts.sort_by(|a, b| (a.ip, &a.label).cmp(&(b.ip, &b.label)));
+    hosts.sort_by(|a, b| (a.ip, &a.dns_label).cmp(&(b.ip, &b.dns_label)));
     // An endpoint can be in several slices, each with some of its ports.
     hosts.dedup_by(|next, kept| {
-        let same = (next.ip, &next.label) == (kept.ip, &kept.label);
+        let same = (next.ip, &next.dns_label) == (kept.ip, &kept.dns_label);
         if same {
             kept.ports.append(&mut next.ports);
         }
@@ -192,17 +196,17 @@ fn first_address(endpoint: &EndpointView) -> Option<IpAddr> {
 fn endpoint_label(endpoint: &EndpointView, ip: IpAddr) -> String {
     match endpoint.hostname.as_deref() {
         Some(name) if !name.is_empty() => name.to_ascii_lowercase(),
-        _ => ip_label(ip),
+        _ => dashed_ip_label(ip),
     }
 }
 
 /// An address as a label: `10-244-0-5`.
-pub(crate) fn ip_label(ip: IpAddr) -> String {
+pub(crate) fn dashed_ip_label(ip: IpAddr) -> String {
     ip.to_string().replace(['.', ':'], "-")
 }
 
-/// Parses a label that [`ip_label`] produces.
-pub(crate) fn ip_from_label(label: &str) -> Option<IpAddr> {
+/// Parses a label that [`dashed_ip_label`] produces.
+pub(crate) fn ip_from_dashed_label(label: &str) -> Option<IpAddr> {
     if label.split('-').count() == 4
         && let Ok(ip) = label.replace('-', ".").parse()
     {

@@ -35,7 +35,7 @@ pub(crate) enum HostResolvers {
 }
 
 /// Computes the routes of the forwarder: which resolvers serve which domain.
-pub(crate) struct Configurator {
+pub(crate) struct ForwarderConfigurator {
     pub(crate) cluster: ClusterCache,
     pub(crate) cluster_domain: Name,
     pub(crate) forwarder: Arc<Forwarder>,
@@ -57,16 +57,16 @@ struct ActiveSettings {
     host_resolvers: Vec<SocketAddr>,
 }
 
-impl Configurator {
+impl ForwarderConfigurator {
     /// Applies the settings now and on every change.
     pub(crate) async fn run(mut self) {
         let changed = Arc::new(Notify::new());
         let notify = changed.clone();
         self.cluster
-            .config
+            .settings_config_map
             .add_event_handler(move |_| notify.notify_one());
         let mut active = ActiveSettings::default();
-        let config = self.cluster.config.clone();
+        let config = self.cluster.settings_config_map.clone();
         let mut pause = SYNC_TIMEOUT;
         loop {
             let is_synced = config.has_synced();
@@ -84,7 +84,10 @@ impl Configurator {
     }
 
     async fn apply(&mut self, active: &mut ActiveSettings) {
-        let map = self.cluster.config.get(CONFIG_NAMESPACE, CONFIG_NAME);
+        let map = self
+            .cluster
+            .settings_config_map
+            .get(CONFIG_NAMESPACE, CONFIG_NAME);
         let version = map.as_ref().map(|m| m.metadata.resource_version.clone());
         let version = version.unwrap_or_default();
         let mut settings = None;

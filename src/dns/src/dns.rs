@@ -13,7 +13,7 @@ use tokio::sync::watch;
 
 use crate::cluster_cache::ClusterCache;
 use crate::config::{DnsConfig, DnsError};
-use crate::configurator::{Configurator, HostResolvers};
+use crate::configurator::{ForwarderConfigurator, HostResolvers};
 use crate::forward::Forwarder;
 use crate::listen::ListenSockets;
 use crate::metrics::DnsMetrics;
@@ -66,7 +66,7 @@ impl Dns {
         let metrics = DnsMetrics::new(metrics);
         let forwarder = Forwarder::new(metrics.clone(), tasks.clone());
         let (configured, is_configured) = watch::channel(false);
-        let configurator = Configurator {
+        let configurator = ForwarderConfigurator {
             cluster: cluster.clone(),
             cluster_domain: domain.clone(),
             forwarder: forwarder.clone(),
@@ -170,7 +170,10 @@ fn start_caches(
     });
     if let Some(path) = state_file {
         let token = tasks.token().clone();
-        tasks.spawn("dns-state", saved_state::run(path, cluster.clone(), token));
+        tasks.spawn(
+            "dns-state",
+            saved_state::save_on_changes(path, cluster.clone(), token),
+        );
     }
     is_synced
 }

@@ -73,7 +73,8 @@ impl Forwarder {
         self.in_flight.lock().clear();
         self.cache.clear();
         // Cleared answers do not count as evictions.
-        self.metrics.record_cache_size(self.cache.counts(), 0);
+        self.metrics
+            .record_cache_size(self.cache.total_and_negative_counts(), 0);
         let previous = previous.upstreams();
         for new in self.routes().upstreams() {
             if !previous.iter().any(|b| Arc::ptr_eq(b, &new)) {
@@ -170,7 +171,8 @@ impl Forwarder {
         // The answer is not cached if the routes were replaced in the meantime.
         if Arc::ptr_eq(&routes, &self.routes()) {
             let evicted = self.cache.put(question.clone(), &message);
-            self.metrics.record_cache_size(self.cache.counts(), evicted);
+            self.metrics
+                .record_cache_size(self.cache.total_and_negative_counts(), evicted);
         }
         Ok(message)
     }

@@ -37,4 +37,4 @@ mod views;
 
 pub use config::{DnsConfig, DnsError};
 pub use dns::Dns;
-pub use resolv_conf::resolv_conf;
+pub use resolv_conf::default_resolv_conf_path;

@@ -10,7 +10,7 @@ use hickory_proto::rr::rdata::{CNAME, NS, PTR, SOA, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use ipnet::IpNet;
 
-use crate::cluster_cache::{ClusterCache, ip_from_label};
+use crate::cluster_cache::{ClusterCache, ip_from_dashed_label};
 use crate::views::ServiceView;
 
 /// The version of the Kubernetes DNS specification.
@@ -38,7 +38,7 @@ pub(crate) struct RecordQuery<'a> {
     pub(crate) name: &'a Name,
     pub(crate) record_type: RecordType,
     /// By how many places the records are rotated. Clients take the first one, so it should vary.
-    pub(crate) rotation: usize,
+    pub(crate) round_robin_offset: usize,
     /// The maximum number of records in the answer.
     pub(crate) records_max: usize,
 }
@@ -51,7 +51,7 @@ pub(crate) struct ZoneAnswer {
     pub(crate) authorities: Vec<Record>,
     pub(crate) additionals: Vec<Record>,
     /// The target of an alias, outside of the cluster and not resolved yet.
-    pub(crate) external_alias: Option<Name>,
+    pub(crate) unresolved_alias_target: Option<Name>,
 }
 
 /// The result of a lookup in the cluster's zone.
@@ -70,7 +70,7 @@ enum ZoneLookup {
     /// The name exists, and has this data of any type.
     Data(Vec<RData>),
     /// The data, and the addresses of names in it.
-    WithAddresses(Vec<RData>, Vec<(Name, IpAddr)>),
+    DataWithAdditionalAddresses(Vec<RData>, Vec<(Name, IpAddr)>),
     /// An alias.
     Alias(Name),
 }
@@ -127,7 +127,7 @@ impl Zone {
             if wants_alias || !self.domain.zone_of(&target) {
                 return ZoneAnswer {
                     answers: aliases,
-                    external_alias: (!wants_alias).then_some(target),
+                    unresolved_alias_target: (!wants_alias).then_some(target),
                     ..ZoneAnswer::default()
                 };
             }
@@ -155,10 +155,12 @@ impl Zone {
                 ZoneLookup::Data(self.server_ips.iter().map(|ip| RData::from(*ip)).collect())
             }
             [ns, "svc" | "pod"] if cluster.has_namespace(ns) => ZoneLookup::Data(Vec::new()),
-            [address, ns, "pod"] if cluster.has_namespace(ns) => match ip_from_label(address) {
-                Some(ip) => ZoneLookup::Data(vec![RData::from(ip)]),
-                None => ZoneLookup::NotFound,
-            },
+            [address, ns, "pod"] if cluster.has_namespace(ns) => {
+                match ip_from_dashed_label(address) {
+                    Some(ip) => ZoneLookup::Data(vec![RData::from(ip)]),
+                    None => ZoneLookup::NotFound,
+                }
+            }
             [below @ .., service, ns, "svc"] => match cluster.services.get(ns, service) {
                 Some(s) => self.find_service(cluster, &s, below, query),
                 None => ZoneLookup::NotFound,
@@ -171,7 +173,7 @@ impl Zone {
         let server = self.server_name();
         let addresses = self.server_ips.iter().map(|ip| (server.clone(), *ip));
         let addresses = addresses.collect();
-        ZoneLookup::WithAddresses(vec![self.soa(), RData::NS(NS(server))], addresses)
+        ZoneLookup::DataWithAdditionalAddresses(vec![self.soa(), RData::NS(NS(server))], addresses)
     }
 
     fn ptr_names(&self, cluster: &ClusterCache, ip: IpAddr) -> Vec<Name> {
@@ -229,7 +231,9 @@ impl Zone {
         let (code, data, addresses) = match found {
             ZoneLookup::NotFound => (ResponseCode::NXDomain, Vec::new(), Vec::new()),
             ZoneLookup::Data(data) => (ResponseCode::NoError, data, Vec::new()),
-            ZoneLookup::WithAddresses(data, addresses) => (ResponseCode::NoError, data, addresses),
+            ZoneLookup::DataWithAdditionalAddresses(data, addresses) => {
+                (ResponseCode::NoError, data, addresses)
+            }
             ZoneLookup::Alias(target) => {
                 let data = vec![RData::CNAME(CNAME(target))];
                 (ResponseCode::NoError, data, Vec::new())

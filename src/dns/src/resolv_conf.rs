@@ -15,7 +15,7 @@ const SYSTEMD_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
 
 /// The file with resolvers that pods can reach: `/etc/resolv.conf`, or systemd-resolved's file where the former has only loopback
 /// addresses.
-pub fn resolv_conf() -> PathBuf {
+pub fn default_resolv_conf_path() -> PathBuf {
     let resolvers = |path| parse(&std::fs::read_to_string(path).unwrap_or_default());
     choose_file(&resolvers(RESOLV_CONF), &resolvers(SYSTEMD_RESOLV_CONF)).into()
 }

@@ -29,7 +29,7 @@ pub(crate) struct ResolverReadiness {
 /// Answers requests.
 pub(crate) struct Resolver {
     zone: Zone,
-    zone_label: Arc<str>,
+    zone_metric_label: Arc<str>,
     cluster: ClusterCache,
     forwarder: Arc<Forwarder>,
     readiness: ResolverReadiness,
@@ -43,7 +43,7 @@ impl Resolver {
         readiness: ResolverReadiness,
     ) -> Resolver {
         Resolver {
-            zone_label: zone.domain.to_ascii().into(),
+            zone_metric_label: zone.domain.to_ascii().into(),
             zone,
             cluster,
             forwarder,
@@ -52,9 +52,9 @@ impl Resolver {
     }
 
     /// The zone of a name, as a label for metrics.
-    pub(crate) fn zone_label(&self, name: &Name) -> Arc<str> {
+    pub(crate) fn zone_metric_label(&self, name: &Name) -> Arc<str> {
         if self.zone.is_authoritative_for(name) {
-            self.zone_label.clone()
+            self.zone_metric_label.clone()
         } else {
             self.forwarder
                 .routes()
@@ -73,7 +73,11 @@ impl Resolver {
     }
 
     /// The answer, if it is available without waiting.
-    pub(crate) fn try_answer(&self, request: &DnsRequest, limit_bytes: u16) -> Option<Message> {
+    pub(crate) fn answer_without_waiting(
+        &self,
+        request: &DnsRequest,
+        limit_bytes: u16,
+    ) -> Option<Message> {
         let name = request.query().name();
         if upstream::is_health_check_name(name) && self.forwarder.routes().detect_loop(name) {
             return Some(message::empty_response(
@@ -88,7 +92,7 @@ impl Resolver {
             .zone
             .answer(&self.cluster, &record_query(request, limit_bytes))
         {
-            LookupResult::Authoritative(answer) if answer.external_alias.is_none() => {
+            LookupResult::Authoritative(answer) if answer.unresolved_alias_target.is_none() => {
                 Some(message::authoritative_answer(request, answer))
             }
             LookupResult::Authoritative(_) => None,
@@ -115,10 +119,12 @@ impl Resolver {
             .zone
             .answer(&self.cluster, &record_query(request, limit_bytes))
         {
-            LookupResult::Authoritative(mut answer) => match answer.external_alias.take() {
-                Some(target) => self.follow_alias(request, answer, &target).await,
-                None => message::authoritative_answer(request, answer),
-            },
+            LookupResult::Authoritative(mut answer) => {
+                match answer.unresolved_alias_target.take() {
+                    Some(target) => self.follow_alias(request, answer, &target).await,
+                    None => message::authoritative_answer(request, answer),
+                }
+            }
             LookupResult::NotInZone => match self.forward(request, name).await {
                 Ok(answer) => message::forwarded_answer(request, &answer),
                 Err(_) => message::empty_response(&request.message, ResponseCode::ServFail),
@@ -176,7 +182,7 @@ fn record_query(request: &DnsRequest, limit_bytes: u16) -> RecordQuery<'_> {
     RecordQuery {
         name: request.query().name(),
         record_type: request.query().query_type(),
-        rotation: request.rotation_offset(),
+        round_robin_offset: request.rotation_offset(),
         records_max: message::records_max(limit_bytes),
     }
 }

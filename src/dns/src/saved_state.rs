@@ -88,7 +88,7 @@ pub(crate) fn load(path: &Path, cluster: &ClusterCache) -> Result<bool, StateErr
     state
         .config
         .into_iter()
-        .for_each(|o| cluster.config.insert(o));
+        .for_each(|o| cluster.settings_config_map.insert(o));
     Ok(true)
 }
 
@@ -99,7 +99,7 @@ pub(crate) fn save(path: &Path, cluster: &ClusterCache) -> Result<(), StateError
         services: cluster.services.list(),
         slices: cluster.slices.list(),
         namespaces: cluster.namespaces.list(),
-        config: cluster.config.list(),
+        config: cluster.settings_config_map.list(),
     };
     if let Some(dir) = path.parent() {
         std::fs::create_dir_all(dir).map_err(file_error("make", dir))?;
@@ -128,7 +128,11 @@ fn file_error<'a>(
 }
 
 /// Once the caches are synced, saves them after changes, and one last time when the token is cancelled.
-pub(crate) async fn run(path: PathBuf, cluster: ClusterCache, token: CancellationToken) {
+pub(crate) async fn save_on_changes(
+    path: PathBuf,
+    cluster: ClusterCache,
+    token: CancellationToken,
+) {
     if token
         .run_until_cancelled(cluster.wait_for_sync())
         .await
@@ -145,7 +149,7 @@ pub(crate) async fn run(path: PathBuf, cluster: ClusterCache, token: Cancellatio
     cluster.services.add_event_handler(move |_| a());
     cluster.slices.add_event_handler(move |_| b());
     cluster.namespaces.add_event_handler(move |_| c());
-    cluster.config.add_event_handler(move |_| d());
+    cluster.settings_config_map.add_event_handler(move |_| d());
     // The first events come from the objects that are already in the caches.
     while token
         .run_until_cancelled(changed.notified())

@@ -58,7 +58,7 @@ impl Server {
     }
 
     /// Encodes an answer and counts it in the metrics. `request` is missing if the request was invalid.
-    fn encode_and_count(
+    fn encode_and_record_metrics(
         &self,
         incoming: &IncomingRequest,
         request: Option<&DnsRequest>,
@@ -73,7 +73,7 @@ impl Server {
             }
         };
         self.metrics.record_request(&RequestStats {
-            zone: request.map(|r| self.resolver.zone_label(r.query().name())),
+            zone: request.map(|r| self.resolver.zone_metric_label(r.query().name())),
             record_type: request.map(|r| r.query().query_type()),
             dnssec_ok: request.is_some_and(DnsRequest::dnssec_ok),
             transport: incoming.transport,

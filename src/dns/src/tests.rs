@@ -124,13 +124,13 @@ fn lookup(cluster: &ClusterCache, name: &Name, kind: RecordType) -> LookupResult
     let query = RecordQuery {
         name,
         record_type: kind,
-        rotation: 0,
+        round_robin_offset: 0,
         records_max: 100,
     };
     zone().answer(cluster, &query)
 }
 
-fn zone_answer(cluster: &ClusterCache, text: &str, kind: RecordType) -> ZoneAnswer {
+fn look_up_in_cluster_zone(cluster: &ClusterCache, text: &str, kind: RecordType) -> ZoneAnswer {
     match lookup(cluster, &name(text), kind) {
         LookupResult::Authoritative(a) => a,
         LookupResult::NotInZone => panic!("{text} is in the zone"),

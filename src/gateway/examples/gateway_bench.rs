@@ -54,7 +54,7 @@ fn main() -> Result<(), Error> {
         && command == "gateway-proxy"
     {
         return Ok(run(&ProcessOptions {
-            root: root.into(),
+            chroot_dir: root.into(),
             access_log: false,
             trusted_proxies: TrustedProxies::default(),
         })?);

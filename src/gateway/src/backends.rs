@@ -105,7 +105,7 @@ impl BackendRef {
     ///
     /// # Errors
     /// The Service or its port is missing, or the Service is of type ExternalName.
-    pub fn check_port<'a>(
+    pub fn find_service_port<'a>(
         &self,
         service: Option<&'a ServiceView>,
     ) -> Result<&'a ServicePort, Problem> {
@@ -134,7 +134,7 @@ impl BackendRef {
         slices: &[Arc<EndpointSliceView>],
         tls: Option<&BackendTls>,
     ) -> Backend {
-        let Ok(port) = self.check_port(service) else {
+        let Ok(port) = self.find_service_port(service) else {
             return Backend::default();
         };
         let app_protocol = port.app_protocol.as_deref().unwrap_or_default();

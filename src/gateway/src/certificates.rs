@@ -3,7 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use kontiki_pki::ca::{self, Profile};
+use kontiki_pki::ca::{self, CertificateProfile};
 use kontiki_pki::rotation::Validity;
 use rustls::InconsistentKeys;
 use rustls::sign::CertifiedKey;
@@ -99,7 +99,7 @@ impl NamedCertificate {
 pub fn self_signed_default() -> Result<TlsCertificate, kontiki_pki::Error> {
     let ca = ca::Ca::create("Kontiki default certificate")?;
     let names = [DEFAULT_NAME.to_owned()];
-    let identity = ca.issue(&Profile::server(DEFAULT_NAME, &names, &[]))?;
+    let identity = ca.issue(&CertificateProfile::server(DEFAULT_NAME, &names, &[]))?;
     Ok(TlsCertificate {
         chain_pem: identity.cert_pem,
         key_pem: identity.key_pem,

@@ -43,15 +43,15 @@ impl GatewayControllers {
         tasks: &Tasks,
     ) -> Result<GatewayControllers, kontiki_pki::Error> {
         definitions::start(api, tasks);
-        let is_served = true;
-        ingress_class::start(api, is_served, tasks);
+        let is_gateway_enabled = true;
+        ingress_class::start(api, is_gateway_enabled, tasks);
         gateway_class::start(api, clock, tasks);
         let nodes = Informer::<NodeView>::default();
         ingress_status::start(api, &nodes, [http_port, https_port], tasks);
         let changes: Arc<ChangeTracker<Change>> = Arc::default();
         let tracker = changes.clone();
         nodes.add_event_handler(move |e| {
-            if !matches!(e, Event::Updated { old, new } if old.gateway_addresses() == new.gateway_addresses()) {
+            if !matches!(e, Event::Updated { old, new } if old.addresses_with_served_ports() == new.addresses_with_served_ports()) {
                 tracker.add(Change::Nodes);
             }
         });
@@ -94,9 +94,9 @@ impl GatewayControllers {
 
     /// Starts the cleanup controllers for a disabled gateway: they unset its IngressClass as the default, and remove the addresses of its
     /// Ingresses.
-    pub fn start_cleanup(api: &Arc<dyn Api>, tasks: &Tasks) {
-        let is_served = false;
-        ingress_class::start(api, is_served, tasks);
+    pub fn start_cleanup_of_disabled_gateway(api: &Arc<dyn Api>, tasks: &Tasks) {
+        let is_gateway_enabled = false;
+        ingress_class::start(api, is_gateway_enabled, tasks);
         let nodes = Informer::<NodeView>::default();
         // No node serves port 0, so the Ingresses lose their addresses.
         ingress_status::start(api, &nodes, [0, 0], tasks);
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
     use crate::gateway_api::{gateway_classes, gateways};
     use crate::plan::fake::{secret, tls_secret};
-    use crate::plan_updater::{ingress_classes, ingresses};
+    use crate::plan_updater::{ingress_class_resource, ingresses};
     use crate::ports_annotation::PORTS_ANNOTATION;
 
     fn node(name: &str, ip: &str, is_ready: bool) -> Value {
@@ -222,7 +222,8 @@ mod tests {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         GatewayControllers::start((80, 443), &api.api(), &clock, &tasks).expect("they start");
         let is_created = |classes: &[Value]| classes.len() == 1;
-        api.wait_for(ingress_classes(), "created", is_created).await;
+        api.wait_for(ingress_class_resource(), "created", is_created)
+            .await;
 
         let backend = json!({"service": {"name": "none", "port": {"number": 80}}});
         for class in ["kontiki", "nginx"] {

@@ -114,7 +114,7 @@ struct NodeObserver {
 #[async_trait]
 impl PlanObserver for NodeObserver {
     async fn observe(&mut self, update: PlanUpdate<'_>) {
-        if !update.is_changed && self.is_applied && self.unbound_ports.is_empty() {
+        if !update.may_change_proxy_config && self.is_applied && self.unbound_ports.is_empty() {
             return;
         }
         let started = tokio::time::Instant::now();
@@ -133,7 +133,7 @@ impl PlanObserver for NodeObserver {
         self.is_applied = true;
     }
 
-    async fn observe_idle(&mut self) {
+    async fn observe_nothing_to_serve(&mut self) {
         // The proxy process and the annotation from before a restart of this process may remain.
         if !self.is_applied {
             self.shared.proxy.apply(GatewayConfig::default()).await;
@@ -165,7 +165,7 @@ mod tests {
     use super::*;
     use crate::config::{HostKey, TlsMode};
     use crate::plan::fake::{service_with_slice, tls_secret};
-    use crate::plan_updater::{endpoint_slices, ingress_classes, ingresses};
+    use crate::plan_updater::{endpoint_slices, ingress_class_resource, ingresses};
     use crate::ports_annotation::PORTS_ANNOTATION;
 
     /// A proxy that records the last configuration, and reports port 443 as in use.
@@ -217,7 +217,7 @@ mod tests {
         };
         api.put(known::nodes(), json!({"metadata": {"name": "n1"}}));
         let class = json!({"metadata": {"name": "kontiki"}, "spec": {"controller": GATEWAY_CONTROLLER_NAME}});
-        api.put(ingress_classes(), class);
+        api.put(ingress_class_resource(), class);
         let proxy = Arc::new(FakeProxy(configs));
         Gateway::start(&options, &api.api(), proxy, &tasks).expect("it starts");
 

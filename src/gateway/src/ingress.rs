@@ -260,7 +260,7 @@ impl Translation<'_> {
             let state = (self.secret)(&name);
             self.plan.secrets.insert(name.clone());
             let read = match &state {
-                ReferencedObjectState::Unknown => continue,
+                ReferencedObjectState::NotReadYet => continue,
                 ReferencedObjectState::Missing => Err("does not exist".to_owned()),
                 ReferencedObjectState::Found(secret) => NamedCertificate::from_secret(secret),
             };
@@ -417,5 +417,5 @@ fn covers(wildcard: &str, hostname: &str) -> bool {
 /// Whether the name is a hostname, a wildcard, or empty for all.
 fn is_hostname(name: &str) -> bool {
     let domain = name.strip_prefix("*.").unwrap_or(name);
-    name.is_empty() || kontiki_api::names::dns1123_subdomain(domain).is_empty()
+    name.is_empty() || kontiki_api::names::dns1123_subdomain_errors(domain).is_empty()
 }

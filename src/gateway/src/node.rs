@@ -66,7 +66,7 @@ impl View for NodeView {
 impl NodeView {
     /// The node's address for clients in each address family, with the ports that its gateway serves. Empty if the node is not ready or
     /// serves no ports.
-    pub(crate) fn gateway_addresses(&self) -> Vec<NodeGatewayAddress> {
+    pub(crate) fn addresses_with_served_ports(&self) -> Vec<NodeGatewayAddress> {
         let mut conditions = self.status.conditions.iter();
         let is_ready = conditions.any(|c| c.type_ == "Ready" && c.status == "True");
         let is_excluded = self
@@ -82,7 +82,7 @@ impl NodeView {
         let address = |family: IpFamily| {
             ["ExternalIP", "InternalIP"].into_iter().find_map(|type_| {
                 let mut all = self.status.addresses.iter().filter(|a| a.type_ == type_);
-                all.find_map(|a| family.parse(&a.address))
+                all.find_map(|a| family.parse_in_family(&a.address))
             })
         };
         let addresses = IpFamily::ALL.into_iter().filter_map(address);

@@ -43,7 +43,7 @@ pub enum Change {
     /// A Secret.
     Secret(ObjectName),
     /// A GatewayClass, a Gateway or a ReferenceGrant.
-    Gateways,
+    GatewaysOrGrants,
     /// A Namespace or its labels.
     Namespaces,
     /// A BackendTLSPolicy.
@@ -78,10 +78,10 @@ pub struct GatewayPlan {
     options: PlanOptions,
     classes: ServedClasses,
     ingresses: BTreeMap<ObjectName, IngressPlan>,
-    gateways: GatewayState,
+    gateway_api_state: GatewayState,
     /// The Ingresses that contribute to each hostname.
     ingresses_by_host: BTreeMap<String, BTreeSet<ObjectName>>,
-    config_maps: BTreeSet<ObjectName>,
+    referenced_config_maps: BTreeSet<ObjectName>,
     /// How many objects use each backend.
     backend_ref_counts: BTreeMap<BackendRef, usize>,
     /// The conflicts between the objects of each hostname.
@@ -96,9 +96,9 @@ impl GatewayPlan {
             options,
             classes: ServedClasses::default(),
             ingresses: BTreeMap::new(),
-            gateways: GatewayState::default(),
+            gateway_api_state: GatewayState::default(),
             ingresses_by_host: BTreeMap::new(),
-            config_maps: BTreeSet::new(),
+            referenced_config_maps: BTreeSet::new(),
             backend_ref_counts: BTreeMap::new(),
             host_problems: BTreeMap::new(),
             config: GatewayConfig::default(),
@@ -113,23 +113,23 @@ impl GatewayPlan {
     /// The Secrets that the objects refer to.
     pub fn secrets(&self) -> BTreeSet<ObjectName> {
         let all = self.ingresses.values().flat_map(|i| &i.secrets);
-        let listener_secrets = &self.gateways.listeners().secrets;
+        let listener_secrets = &self.gateway_api_state.listeners().secrets;
         all.chain(listener_secrets).cloned().collect()
     }
 
     /// The ConfigMaps that the objects refer to.
-    pub fn config_maps(&self) -> &BTreeSet<ObjectName> {
-        &self.config_maps
+    pub fn referenced_config_maps(&self) -> &BTreeSet<ObjectName> {
+        &self.referenced_config_maps
     }
 
     /// Whether there is nothing to serve.
     pub fn is_empty(&self) -> bool {
-        self.ingresses.is_empty() && self.gateways.is_empty()
+        self.ingresses.is_empty() && self.gateway_api_state.is_empty()
     }
 
     /// Gateways and their routes.
-    pub fn gateways(&self) -> &GatewayState {
-        &self.gateways
+    pub fn gateway_api_state(&self) -> &GatewayState {
+        &self.gateway_api_state
     }
 
     /// The Ingresses that are served.
@@ -145,7 +145,7 @@ impl GatewayPlan {
         let mut out = plan.problems.clone();
         for backend in &plan.backends {
             let service = objects.service(&backend.service);
-            out.extend(backend.check_port(service.as_deref()).err());
+            out.extend(backend.find_service_port(service.as_deref()).err());
         }
         let host_conflicts = plan.hosts.keys().filter_map(|h| self.host_problems.get(h));
         let conflicts = host_conflicts
@@ -188,7 +188,8 @@ impl GatewayPlan {
                     services.insert(name.clone());
                 }
                 Change::TlsPolicies | Change::ConfigMap(_) => {
-                    self.config_maps = backend_tls::config_maps(&objects.tls_policies(""));
+                    self.referenced_config_maps =
+                        backend_tls::config_maps(&objects.tls_policies(""));
                     services.extend(self.backend_ref_counts.keys().map(|b| b.service.clone()));
                 }
                 _ => {}
@@ -245,20 +246,20 @@ impl GatewayPlan {
         now: Timestamp,
         hosts: &mut BTreeSet<String>,
     ) {
-        let secrets = &self.gateways.listeners().secrets;
+        let secrets = &self.gateway_api_state.listeners().secrets;
         let affects_listeners = |change: &Change| match change {
-            Change::Gateways => true,
+            Change::GatewaysOrGrants => true,
             Change::TimeElapsed => !secrets.is_empty(),
             Change::Secret(name) => secrets.contains(name),
             _ => false,
         };
         // ReferenceGrants and Namespaces affect routes even if no listener has changed.
-        let mut are_all_routes_affected = changes.contains(&Change::Gateways)
+        let mut are_all_routes_affected = changes.contains(&Change::GatewaysOrGrants)
             || (changes.contains(&Change::Namespaces)
-                && self.gateways.listeners().uses_namespace_selector());
+                && self.gateway_api_state.listeners().uses_namespace_selector());
         if are_ports_changed || changes.iter().any(affects_listeners) {
             let listeners = Listeners::validate(objects, &self.ingress_ports(), now);
-            are_all_routes_affected |= self.gateways.set_listeners(listeners, hosts);
+            are_all_routes_affected |= self.gateway_api_state.set_listeners(listeners, hosts);
         }
         let mut affected_routes: BTreeSet<RouteId> = BTreeSet::new();
         for change in changes {
@@ -267,13 +268,13 @@ impl GatewayPlan {
                     affected_routes.insert(id.clone());
                 }
                 Change::Service(name) => {
-                    affected_routes.extend(self.gateways.routes_to_service(name))
+                    affected_routes.extend(self.gateway_api_state.routes_to_service(name))
                 }
                 _ => {}
             }
         }
         if are_all_routes_affected {
-            affected_routes.extend(self.gateways.routes().keys().cloned());
+            affected_routes.extend(self.gateway_api_state.routes().keys().cloned());
             for kind in RouteKind::ALL {
                 let all = objects.routes(kind);
                 affected_routes.extend(all.iter().map(|r| (kind, ObjectName::of(&r.metadata))));
@@ -281,9 +282,9 @@ impl GatewayPlan {
         }
         for id in affected_routes {
             let route = objects.route(id.0, &id.1);
-            let listeners = self.gateways.listeners();
+            let listeners = self.gateway_api_state.listeners();
             let new = route.map(|r| routes::attach(id.0, &r, listeners, objects));
-            let Some([old, new]) = self.gateways.set_route(&id, new, hosts) else {
+            let Some([old, new]) = self.gateway_api_state.set_route(&id, new, hosts) else {
                 continue;
             };
             new.iter()
@@ -303,7 +304,7 @@ impl GatewayPlan {
         let known = self
             .ingresses_by_host
             .keys()
-            .chain(self.gateways.hostnames());
+            .chain(self.gateway_api_state.hostnames());
         let narrower = known.filter(|host| wildcards.iter().any(|w| hostname_covers(w, host)));
         hosts.extend(narrower.cloned());
     }
@@ -440,8 +441,8 @@ impl GatewayPlan {
                 (tls, ingress_hosts.https, Vec::new()),
             );
         }
-        for port in self.gateways.ports().into_keys() {
-            if let Some(found) = self.gateways.listener_host(port, host) {
+        for port in self.gateway_api_state.ports().into_keys() {
+            if let Some(found) = self.gateway_api_state.tls_and_routes_of_host(port, host) {
                 let (tls, routes, wildcard_routes) = ports.entry(port).or_default();
                 // The certificate of a listener takes precedence over the default certificate.
                 if !has_certificate || tls.is_none() {
@@ -508,9 +509,9 @@ impl GatewayPlan {
 
     /// Recomputes the listeners and the TCP and UDP backends. Returns whether they have changed.
     fn set_listeners(&mut self) -> bool {
-        let mut listeners = self.gateways.ports();
+        let mut listeners = self.gateway_api_state.ports();
         listeners.extend(self.ingress_ports());
-        let streams = self.gateways.stream_backends();
+        let streams = self.gateway_api_state.stream_backends();
         let config = &mut self.config;
         let is_changed = (&config.listeners, &config.streams) != (&listeners, &streams);
         (config.listeners, config.streams) = (listeners, streams);

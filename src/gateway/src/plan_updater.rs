@@ -41,7 +41,7 @@ pub(crate) fn ingresses() -> &'static Resource {
 }
 
 /// The resource `ingressclasses`.
-pub(crate) fn ingress_classes() -> &'static Resource {
+pub(crate) fn ingress_class_resource() -> &'static Resource {
     let resource = catalogue::by_name("networking.k8s.io", "v1", "ingressclasses");
     resource.expect("the resource is in the catalogue")
 }
@@ -58,7 +58,7 @@ pub(crate) struct PlanUpdate<'a> {
     pub(crate) objects: &'a CachedObjects,
     pub(crate) changes: &'a BTreeSet<Change>,
     /// Whether the proxy configuration may have changed.
-    pub(crate) is_changed: bool,
+    pub(crate) may_change_proxy_config: bool,
 }
 
 /// Receives the plan after each update.
@@ -67,7 +67,7 @@ pub(crate) trait PlanObserver: Send + 'static {
     async fn observe(&mut self, update: PlanUpdate<'_>);
 
     /// Called, possibly repeatedly, while it is certain that there is nothing to serve.
-    async fn observe_idle(&mut self) {}
+    async fn observe_nothing_to_serve(&mut self) {}
 }
 
 /// The informers that determine whether there is anything to serve. They always run.
@@ -209,9 +209,11 @@ impl PlanUpdater {
             let name = ObjectName::of(&e.object().metadata);
             (!is_unchanged).then_some(Change::Ingress(name))
         });
-        track_changes(&roots.gateway_classes, changes, |_| Some(Change::Gateways));
+        track_changes(&roots.gateway_classes, changes, |_| {
+            Some(Change::GatewaysOrGrants)
+        });
         // Status-only changes count too, because the leader compares the status with the one that it computes.
-        track_changes(&roots.gateways, changes, |_| Some(Change::Gateways));
+        track_changes(&roots.gateways, changes, |_| Some(Change::GatewaysOrGrants));
         let select_all = Selection::default;
         let (api, tasks) = (&self.api, &self.tasks);
         let classes = &roots.gateway_classes;
@@ -221,7 +223,7 @@ impl PlanUpdater {
             .run(tasks, api, gateway_api::gateways(), select_all());
         roots
             .classes
-            .run(tasks, api, ingress_classes(), select_all());
+            .run(tasks, api, ingress_class_resource(), select_all());
         roots.ingresses.run(tasks, api, ingresses(), select_all());
         tokio::join!(
             roots.classes.wait_for_sync(),
@@ -239,7 +241,7 @@ impl PlanUpdater {
                     break;
                 }
                 if is_synced {
-                    observer.observe_idle().await;
+                    observer.observe_nothing_to_serve().await;
                 }
                 let synced = join(
                     roots.gateway_classes.wait_for_sync(),
@@ -304,7 +306,7 @@ impl PlanUpdater {
         });
         namespaces.run(tasks, &self.api, known::namespaces(), select_all());
         let grants = Informer::<ReferenceGrantView>::default();
-        track_changes(&grants, changes, |_| Some(Change::Gateways));
+        track_changes(&grants, changes, |_| Some(Change::GatewaysOrGrants));
         grants.run(
             tasks,
             &self.api,
@@ -375,7 +377,7 @@ impl PlanUpdater {
         // Changes from before the plan was created are already reflected in the caches that it is built from.
         let mut pending: BTreeSet<Change> = [
             Change::IngressClasses,
-            Change::Gateways,
+            Change::GatewaysOrGrants,
             Change::TlsPolicies,
         ]
         .into();
@@ -383,8 +385,16 @@ impl PlanUpdater {
         loop {
             pending.extend(changes.take().0);
             let mut is_changed = plan.update(&pending, &objects, self.clock.now());
-            let mut newly_read = objects.secrets.track_only(&plan.secrets()).await;
-            newly_read.extend(objects.config_maps.track_only(plan.config_maps()).await);
+            let mut newly_read = objects
+                .secrets
+                .set_tracked_and_read_new(&plan.secrets())
+                .await;
+            newly_read.extend(
+                objects
+                    .config_maps
+                    .set_tracked_and_read_new(plan.referenced_config_maps())
+                    .await,
+            );
             if !newly_read.is_empty() {
                 is_changed |= plan.update(&newly_read, &objects, self.clock.now());
             }
@@ -392,7 +402,7 @@ impl PlanUpdater {
                 plan: &plan,
                 objects: &objects,
                 changes: &pending,
-                is_changed,
+                may_change_proxy_config: is_changed,
             };
             observer.observe(update).await;
             if plan.is_empty() {

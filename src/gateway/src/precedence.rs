@@ -45,7 +45,7 @@ impl Precedence {
 
     /// The precedence of a route of the same rule with other conditions.
     #[must_use]
-    pub fn with_conditions(&self, matches: &RequestMatch) -> Precedence {
+    pub fn with_request_match(&self, matches: &RequestMatch) -> Precedence {
         Precedence::new(matches, &self.created_at, &self.object, self.rule_index)
     }
 }

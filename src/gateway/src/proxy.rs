@@ -75,7 +75,7 @@ pub struct Proxy {
 #[derive(Debug)]
 struct ProxyState {
     hosts: RwLock<HostTable>,
-    stream_backends: RwLock<HashMap<u16, WeightedChoice<Arc<SharedBackend>>>>,
+    tcp_udp_backends_by_port: RwLock<HashMap<u16, WeightedChoice<Arc<SharedBackend>>>>,
     backends: Backends,
     tls: ServerTls,
     trusted_proxies: TrustedProxies,
@@ -99,7 +99,7 @@ impl Proxy {
     ) -> Proxy {
         let shared = Arc::new(ProxyState {
             hosts: RwLock::default(),
-            stream_backends: RwLock::default(),
+            tcp_udp_backends_by_port: RwLock::default(),
             backends: Backends::default(),
             tls: ServerTls::new(),
             trusted_proxies,
@@ -132,7 +132,7 @@ impl Proxy {
         &self.shared.stats.metrics
     }
 
-    /// Applies a change. Host changes take effect together at the next [`Proxy::commit`]. `socket` is the socket of a new listener.
+    /// Applies a change. Host changes take effect together at the next [`Proxy::commit_host_changes`]. `socket` is the socket of a new listener.
     ///
     /// # Errors
     /// A listener has no socket, or the runtime cannot use it.
@@ -153,7 +153,7 @@ impl Proxy {
                 self.changed_hosts.lock().push((key, host));
             }
             Change::Stream { port, backends } => {
-                let mut streams = shared.stream_backends.write();
+                let mut streams = shared.tcp_udp_backends_by_port.write();
                 match backends {
                     Some(backends) => streams.insert(
                         port,
@@ -208,7 +208,7 @@ impl Proxy {
     }
 
     /// Activates the pending host changes.
-    pub fn commit(&self) {
+    pub fn commit_host_changes(&self) {
         let changed = std::mem::take(&mut *self.changed_hosts.lock());
         let mut hosts = self.shared.hosts.write();
         // The replaced hosts are dropped outside the lock.

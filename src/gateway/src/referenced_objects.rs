@@ -56,12 +56,15 @@ impl ReferencedObjects {
         match informer.get(&name.namespace, &name.name) {
             Some(secret) => ReferencedObjectState::Found(secret),
             None if informer.has_synced() => ReferencedObjectState::Missing,
-            None => ReferencedObjectState::Unknown,
+            None => ReferencedObjectState::NotReadYet,
         }
     }
 
     /// Tracks exactly these objects. Reads the newly added objects, and returns their changes.
-    pub(crate) async fn track_only(&mut self, names: &BTreeSet<ObjectName>) -> BTreeSet<Change> {
+    pub(crate) async fn set_tracked_and_read_new(
+        &mut self,
+        names: &BTreeSet<ObjectName>,
+    ) -> BTreeSet<Change> {
         let watched = std::mem::take(&mut self.watched);
         for (name, (informer, tasks)) in watched {
             if names.contains(&name) {

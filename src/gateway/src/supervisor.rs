@@ -29,7 +29,7 @@ use crate::proxy::changes::{Change, difference};
 use process::{PidFile, Predecessor, Process};
 
 /// The running executable, even if its file has been replaced.
-const THIS_PROGRAM: &str = "/proc/self/exe";
+const PROC_SELF_EXE: &str = "/proc/self/exe";
 const RESTART_DELAY_INITIAL: Duration = Duration::from_millis(50);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(10);
 /// A process that has run this long resets the delay.
@@ -51,7 +51,7 @@ pub struct GatewayProxyOptions {
 impl GatewayProxyOptions {
     /// Options that run the `gateway-proxy` subcommand of the current executable.
     pub fn new(run_dir: &Path) -> GatewayProxyOptions {
-        let mut command = [THIS_PROGRAM, "gateway-proxy", "--root"]
+        let mut command = [PROC_SELF_EXE, "gateway-proxy", "--root"]
             .map(OsString::from)
             .to_vec();
         command.push(GatewayProxyOptions::chroot_dir(run_dir).into());
@@ -240,8 +240,8 @@ impl Supervisor {
         } else if let Some(process) = &mut self.process {
             let changes = difference(&old, &self.config);
             let sent = kontiki_base::run_cpu_bound(|| {
-                process.send(changes, &[])?;
-                process.send(closed, &opened)
+                process.send_and_commit(changes, &[])?;
+                process.send_and_commit(closed, &opened)
             });
             if let Err(error) = sent {
                 tracing::warn!(
@@ -339,8 +339,8 @@ impl Supervisor {
         let changes = difference(&GatewayConfig::default(), &self.config);
         let started = kontiki_base::run_cpu_bound(|| {
             let mut process = Process::start(&self.options)?;
-            let sent = process.send(changes, &[]);
-            let sent = sent.and_then(|()| process.send(Vec::new(), &listeners));
+            let sent = process.send_and_commit(changes, &[]);
+            let sent = sent.and_then(|()| process.send_and_commit(Vec::new(), &listeners));
             if sent.is_err() {
                 process.kill();
             }

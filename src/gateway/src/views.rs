@@ -289,7 +289,7 @@ impl std::fmt::Debug for SecretOrConfigMapView {
 pub enum ReferencedObjectState {
     /// The object has not been read yet.
     #[default]
-    Unknown,
+    NotReadYet,
     /// The object does not exist.
     Missing,
     /// The object exists.

@@ -84,7 +84,7 @@ impl ProxyUnderTest {
         for change in difference(&old, &config) {
             self.proxy.apply(change, None).expect("valid");
         }
-        self.proxy.commit();
+        self.proxy.commit_host_changes();
     }
 
     fn host_key(&self, hostname: &str) -> HostKey {
@@ -95,7 +95,7 @@ impl ProxyUnderTest {
     }
 
     /// Serves routes for all hostnames, and one backend.
-    fn serve(&self, routes: Vec<HttpRoute>, backend: Backend) {
+    fn set_routes_and_web_backend(&self, routes: Vec<HttpRoute>, backend: Backend) {
         self.update(|config| {
             let host = VirtualHost { tls: None, routes };
             config.hosts.insert(self.host_key(""), host);
@@ -123,7 +123,7 @@ fn status_code(response: &str) -> &str {
 }
 
 /// The backend `web`.
-fn web_backend_refs() -> Vec<WeightedBackend> {
+fn refs_to_web_backend() -> Vec<WeightedBackend> {
     vec![WeightedBackend {
         name: "web".into(),
         weight: 1,

@@ -135,7 +135,7 @@ impl KernelCgroups {
     }
 
     /// The directories of a group: one in v2, one for each hierarchy that contains it in v1.
-    fn directories(&self, path: &str) -> Vec<PathBuf> {
+    fn directories_in_all_hierarchies(&self, path: &str) -> Vec<PathBuf> {
         let relative = path.trim_start_matches('/');
         if self.unified {
             return vec![self.root.join(relative)];
@@ -271,14 +271,14 @@ impl Cgroups for KernelCgroups {
     }
 
     fn remove(&self, path: &str) -> Result<(), CgroupError> {
-        for dir in self.directories(path) {
+        for dir in self.directories_in_all_hierarchies(path) {
             remove_tree(&dir)?;
         }
         Ok(())
     }
 
     fn remove_if_empty(&self, path: &str) {
-        for dir in self.directories(path) {
+        for dir in self.directories_in_all_hierarchies(path) {
             // The kernel refuses to remove a group that is in use.
             let _ = fs::remove_dir(dir);
         }
@@ -286,7 +286,7 @@ impl Cgroups for KernelCgroups {
 
     fn children(&self, path: &str) -> Vec<String> {
         let mut names: Vec<String> = self
-            .directories(path)
+            .directories_in_all_hierarchies(path)
             .iter()
             .filter_map(|d| fs::read_dir(d).ok())
             .flat_map(|entries| {
@@ -316,7 +316,10 @@ impl Cgroups for KernelCgroups {
         };
         MemoryController {
             is_cgroup_v2: self.unified,
-            supports_swap_limit: self.directories(path).iter().any(has_limit),
+            supports_swap_limit: self
+                .directories_in_all_hierarchies(path)
+                .iter()
+                .any(has_limit),
         }
     }
 }
@@ -498,7 +501,7 @@ mod tests {
         let parent = path.rsplit_once('/').expect("has a parent").0;
         assert_eq!(groups.children(parent), ["podx"]);
         groups.remove(parent).expect("removed");
-        assert!(groups.directories(parent).is_empty());
+        assert!(groups.directories_in_all_hierarchies(parent).is_empty());
     }
 
     #[test]

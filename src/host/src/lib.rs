@@ -1,7 +1,7 @@
 //! Access to the host for the components of a node: links, addresses and routes, sysctls, nftables, connection tracking, mounts and
 //! cgroups. Each is a trait with a fake beside the real implementation.
 //!
-//! Entry point: [`HostNetwork`], which bundles the networking traits. [`HostNetwork::system`] uses the kernel; [`HostNetwork::fake`] is in
+//! Entry point: [`HostNetwork`], which bundles the networking traits. [`HostNetwork::open_in_current_namespace`] uses the kernel; [`HostNetwork::fake`] is in
 //! memory, for tests.
 //!
 //! Invariants: this crate does not depend on Kubernetes and makes no decisions. It executes single idempotent steps, and its errors name
@@ -77,13 +77,13 @@ impl HostNetwork {
     ///
     /// # Errors
     /// A netlink socket cannot be opened.
-    pub fn system(tasks: &Tasks) -> Result<HostNetwork, LinkError> {
-        let links = Arc::new(links::RtLinks::open(tasks)?);
+    pub fn open_in_current_namespace(tasks: &Tasks) -> Result<HostNetwork, LinkError> {
+        let links = Arc::new(links::NetlinkLinks::open(tasks)?);
         Ok(HostNetwork {
             links: links.clone(),
             vxlans: links.clone(),
             wireguards: links,
-            neighbours: Arc::new(neighbours::PacketNeighbours::open()),
+            neighbours: Arc::new(neighbours::PacketSocketNeighbours::open()),
             sysctls: Arc::new(sysctl::ProcSys::default()),
             nft: Arc::new(nft::NftProgram::open()),
             conntrack: Arc::new(conntrack::ConntrackProgram),

@@ -14,8 +14,8 @@ mod vxlan;
 mod wireguard;
 
 pub use fake::FakeLinks;
-pub use netlink::RtLinks;
-pub use vxlan::{Mac, Vxlan, Vxlans, reserved_address};
+pub use netlink::NetlinkLinks;
+pub use vxlan::{Mac, Vxlan, Vxlans, vxlan_link_address};
 pub use wireguard::{
     WireGuard, WireGuardPeer, WireGuardPrivateKey, WireGuardPublicKey, WireGuards,
 };

@@ -221,7 +221,7 @@ fn mount_points(mountinfo: &[u8], dir: &Path) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> = mountinfo
         .split(|b| *b == b'\n')
         .filter_map(|line| line.split(|b| *b == b' ').nth(4))
-        .map(|field| PathBuf::from(std::ffi::OsStr::from_bytes(&unescape(field))))
+        .map(|field| PathBuf::from(std::ffi::OsStr::from_bytes(&decode_octal_escapes(field))))
         .filter(|p| p.starts_with(dir))
         .collect();
     found.reverse();
@@ -230,7 +230,7 @@ fn mount_points(mountinfo: &[u8], dir: &Path) -> Vec<PathBuf> {
 }
 
 /// Decodes the octal escapes (`\040`) of `mountinfo`.
-pub(crate) fn unescape(field: &[u8]) -> Vec<u8> {
+pub(crate) fn decode_octal_escapes(field: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(field.len());
     let mut rest = field;
     while let Some((&first, tail)) = rest.split_first() {

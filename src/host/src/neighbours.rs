@@ -103,16 +103,16 @@ fn send(socket: &OwnedFd, link: &Link, packet: &NeighbourPacket) -> io::Result<(
 
 /// The real implementation, bound to the network namespace in which it was opened.
 #[derive(Debug)]
-pub struct PacketNeighbours(Mutex<Option<OwnedFd>>);
+pub struct PacketSocketNeighbours(Mutex<Option<OwnedFd>>);
 
-impl PacketNeighbours {
+impl PacketSocketNeighbours {
     /// Opens the socket for announcements. If that fails, every announcement returns an error.
-    pub fn open() -> PacketNeighbours {
-        PacketNeighbours(Mutex::new(open().ok()))
+    pub fn open() -> PacketSocketNeighbours {
+        PacketSocketNeighbours(Mutex::new(open().ok()))
     }
 }
 
-impl Neighbours for PacketNeighbours {
+impl Neighbours for PacketSocketNeighbours {
     fn announce(&self, link: &Link, address: IpAddr) -> io::Result<()> {
         let socket = self.0.lock();
         let socket = socket.as_ref().ok_or(io::ErrorKind::PermissionDenied)?;

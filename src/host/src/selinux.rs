@@ -7,7 +7,7 @@ use std::{fs, io};
 
 use rustix::fs::{StatVfsMountFlags, XattrFlags};
 
-use crate::mounts::unescape;
+use crate::mounts::decode_octal_escapes;
 
 const SELINUXFS: &str = "/sys/fs/selinux";
 /// The label of files that all containers may use.
@@ -47,7 +47,7 @@ fn has_seclabel(mountinfo: &[u8], path: &Path) -> bool {
     let mounts = mountinfo.split(|b| *b == b'\n').filter_map(|line| {
         let mut fields = line.split(|b| *b == b' ');
         // The fifth field is the mount point, and the last one has the options of the file system.
-        let point = PathBuf::from(OsStr::from_bytes(&unescape(fields.nth(4)?)));
+        let point = PathBuf::from(OsStr::from_bytes(&decode_octal_escapes(fields.nth(4)?)));
         Some((point, fields.next_back()?))
     });
     let mount = mounts.rev().find(|(point, _)| path.starts_with(point));

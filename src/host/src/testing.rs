@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-pub use bridged_host::{BridgedHost, member_ip, member_ipv6};
+pub use bridged_host::{BridgedHost, bridge_member_ip, bridge_member_ipv6};
 
 static NEXT_NAMESPACE_NUMBER: AtomicU32 = AtomicU32::new(0);
 

@@ -8,7 +8,7 @@ async fn main() -> Result<(), ipvs_rs::Error> {
     let ipvs = Ipvs::connect().await?;
     let (major, minor, patch) = ipvs.info().await?.version;
     println!("IPVS {major}.{minor}.{patch}");
-    for (entry, destinations) in ipvs.table().await? {
+    for (entry, destinations) in ipvs.services_with_destinations().await? {
         let (service, stats) = (entry.service, entry.stats);
         println!(
             "{} {}  {} connections, {} bytes in, {} bytes out",

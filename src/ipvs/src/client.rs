@@ -16,8 +16,8 @@ use crate::socket::Socket;
 use crate::wire::ids::{FAMILY_NAME, FAMILY_VERSION, command as ids, command_attr};
 use crate::wire::{Malformed, Value, Writer, observed};
 use crate::{
-    BatchError, Command, DestinationEntry, Error, Failure, Info, Reason, ServiceEntry, ServiceKey,
-    Timeouts,
+    BatchError, Command, DestinationEntry, Error, FailedCommand, Info, Reason, ServiceEntry,
+    ServiceKey, Timeouts,
 };
 
 /// The maximum number of commands in one datagram. The kernel replies to each refused message, and all these replies must fit into a socket
@@ -103,10 +103,10 @@ impl Ipvs {
             if let Err(error) = self.run_batch(batch, offset, &mut failures).await {
                 let source = Arc::new(to_io_error(error));
                 // Failures of this batch are replaced, because the result of every one of its commands is unknown.
-                failures.retain(|f: &Failure| f.index < offset);
+                failures.retain(|f: &FailedCommand| f.index < offset);
                 failures.extend(commands.iter().enumerate().skip(offset).map(|(index, c)| {
                     let (operation, source) = (c.to_string(), source.clone());
-                    Failure {
+                    FailedCommand {
                         index,
                         error: Error::ReplyLost { operation, source },
                     }
@@ -128,7 +128,7 @@ impl Ipvs {
         &self,
         commands: &[Command],
         offset: usize,
-        failures: &mut Vec<Failure>,
+        failures: &mut Vec<FailedCommand>,
     ) -> Result<(), ExchangeError> {
         let mut connection = self.connection.lock().await;
         let requests = connection.new_batch(self.family.0, self.family.1);
@@ -145,7 +145,7 @@ impl Ipvs {
                     .is_some_and(|f| f.index == info.command_index);
                 if !is_ignored && !is_reported {
                     let command = &commands[info.command_index - offset];
-                    failures.push(Failure {
+                    failures.push(FailedCommand {
                         index: info.command_index,
                         error: to_error(ExchangeError::Refused(errno), command, Some(command)),
                     });
@@ -210,7 +210,7 @@ impl Ipvs {
     /// The kernel refused, or its answer was lost; [`Error::ConcurrentChanges`].
     pub async fn services(&self) -> Result<Vec<ServiceEntry>, Error> {
         let read = |answer: Value<'_>| {
-            observed::read_service(nested_object(answer, command_attr::SERVICE)?)
+            observed::read_service_with_stats(nested_object(answer, command_attr::SERVICE)?)
         };
         self.list(
             &"list services",
@@ -228,7 +228,7 @@ impl Ipvs {
     /// The kernel refused, or its answer was lost.
     pub async fn service(&self, service_key: &ServiceKey) -> Result<Option<ServiceEntry>, Error> {
         let read = |answer: Value<'_>| {
-            observed::read_service(nested_object(answer, command_attr::SERVICE)?)
+            observed::read_service_with_stats(nested_object(answer, command_attr::SERVICE)?)
         };
         match self
             .request(
@@ -294,7 +294,9 @@ impl Ipvs {
     ///
     /// # Errors
     /// The kernel refused, or its answer was lost; [`Error::ConcurrentChanges`].
-    pub async fn table(&self) -> Result<Vec<(ServiceEntry, Vec<DestinationEntry>)>, Error> {
+    pub async fn services_with_destinations(
+        &self,
+    ) -> Result<Vec<(ServiceEntry, Vec<DestinationEntry>)>, Error> {
         let services = self.services().await?;
         let mut table = Vec::with_capacity(services.len());
         for entry in services {

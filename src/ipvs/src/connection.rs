@@ -89,7 +89,7 @@ impl RequestBatch {
     fn push_with_flags(&mut self, command: u8, flags: u16, body: impl FnOnce(&mut Writer)) {
         let (version, sequence) = (self.version, self.first_sequence.wrapping_add(self.count));
         self.writer.frame(self.family, flags, sequence, |w| {
-            w.command(command, version);
+            w.generic_netlink_header(command, version);
             body(w);
         });
         self.count += 1;

@@ -136,7 +136,7 @@ impl fmt::Display for Reason {
 
 /// A failed command of a batch.
 #[derive(Debug)]
-pub struct Failure {
+pub struct FailedCommand {
     /// The index of the command.
     pub index: usize,
     /// The error of the command.
@@ -149,7 +149,7 @@ pub struct BatchError {
     /// The number of commands.
     pub commands: usize,
     /// The failed commands, in order. There is at least one.
-    pub failures: Vec<Failure>,
+    pub failures: Vec<FailedCommand>,
 }
 
 impl fmt::Display for BatchError {

@@ -1,6 +1,6 @@
 //! Linux's IP Virtual Server (IPVS), the kernel's layer-4 load balancer, over generic netlink.
 //!
-//! [`Ipvs`] is a connection to the kernel. [`Ipvs::services`], [`Ipvs::destinations`] and [`Ipvs::table`] read the current state;
+//! [`Ipvs`] is a connection to the kernel. [`Ipvs::services`], [`Ipvs::destinations`] and [`Ipvs::services_with_destinations`] read the current state;
 //! [`Command`]s change it, one at a time or thousands at once. [`generic`] sends requests to other generic netlink families.
 //!
 //! ```no_run
@@ -49,7 +49,7 @@ mod wire;
 pub use client::Ipvs;
 pub use command::Command;
 pub use destination::{Destination, Forwarding, Tunnel, TunnelChecksum};
-pub use error::{BatchError, Error, Failure, Reason};
+pub use error::{BatchError, Error, FailedCommand, Reason};
 pub use observed::{DestinationEntry, Info, ServiceEntry, Stats, Timeouts};
 pub use service::{
     Family, InvalidName, Persistence, Protocol, Scheduler, Service, ServiceFlags, ServiceKey,

@@ -54,7 +54,7 @@ impl Writer {
     }
 
     /// Writes the header of a generic netlink message, at the start of a frame's body.
-    pub(crate) fn command(&mut self, cmd: u8, version: u8) {
+    pub(crate) fn generic_netlink_header(&mut self, cmd: u8, version: u8) {
         let header = GenlHeader { cmd, version };
         let start = self.0.len();
         self.0.resize(start + header.buffer_len(), 0);

@@ -20,7 +20,7 @@ pub enum ApplyMode {
     /// Whenever it is missing.
     EnsureExists,
     /// Whenever it is missing; this top-level field is also reset to the value of the running version.
-    Reconcile(&'static str),
+    ReconcileField(&'static str),
 }
 
 /// An object that a cluster has from its first start.
@@ -112,7 +112,7 @@ async fn apply_one(client: &Client, object: &BootstrapObject) -> Result<(), Call
         Err(e) if e.is_already_exists() => {}
         other => return other.map(drop),
     }
-    let ApplyMode::Reconcile(field) = object.mode else {
+    let ApplyMode::ReconcileField(field) = object.mode else {
         return Ok(());
     };
     let key = (object.namespace, kontiki_api::object::name(&object.object));
@@ -150,7 +150,7 @@ mod tests {
         let objects = [
             configmap("role", ApplyMode::CreateOnce),
             configmap("dns", ApplyMode::EnsureExists),
-            configmap(MARKER, ApplyMode::Reconcile("data")),
+            configmap(MARKER, ApplyMode::ReconcileField("data")),
         ];
         let value = |name: &str| {
             let object = api.object(known::configmaps(), NAMESPACE, name);

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use kontiki_api::catalogue::known;
 use kontiki_pki::rotation::{self, PendingIdentity};
 use kontiki_pki::sign::Usage;
-use kontiki_pki::{Identity, Profile};
+use kontiki_pki::{CertificateProfile, Identity};
 use kontiki_reconcile::{CallError, Client};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -82,7 +82,7 @@ pub enum CertificateError {
 pub async fn request(
     client: &Client,
     purpose: Purpose,
-    profile: &Profile,
+    profile: &CertificateProfile,
     timeout: Option<Duration>,
 ) -> Result<Identity, CertificateError> {
     let pending = rotation::generate_request(profile)?;
@@ -218,7 +218,7 @@ mod tests {
             set_status(&api, sign)
         );
         let identity = identity.expect("a certificate");
-        assert!(kontiki_pki::tls::is_client_certificate_of(
+        assert!(kontiki_pki::tls::is_valid_client_certificate_for_ca(
             &identity.cert_pem,
             ca.cert_pem()
         ));

@@ -77,7 +77,7 @@ fn config_map(name: &str, key: &str, content: &Value) -> BootstrapObject {
             "metadata": {"name": name, "namespace": NAMESPACE},
             "data": {key: format!("{content:#}\n")},
         }),
-        mode: ApplyMode::Reconcile("data"),
+        mode: ApplyMode::ReconcileField("data"),
     }
 }
 

@@ -20,7 +20,7 @@ pub mod rotation;
 
 use std::net::IpAddr;
 
-use kontiki_pki::{MACHINE_API_DNS_NAME, Profile};
+use kontiki_pki::{CertificateProfile, MACHINE_API_DNS_NAME};
 
 const NODES_GROUP: &str = "system:nodes";
 
@@ -35,17 +35,17 @@ pub struct NodeIdentity {
 
 impl NodeIdentity {
     /// The client certificate for the API server.
-    pub fn client_profile(&self) -> Profile {
-        Profile::client(&self.user(), NODES_GROUP)
+    pub fn client_profile(&self) -> CertificateProfile {
+        CertificateProfile::client(&self.user(), NODES_GROUP)
     }
 
     /// The serving certificate of the kubelet. On the node image (Kontiki's operating system) the machine's administration API uses it as
     /// well, under the name `MACHINE_API_DNS_NAME`.
-    pub fn serving_profile(&self) -> Profile {
+    pub fn serving_profile(&self) -> CertificateProfile {
         let dns_names = &[self.name.clone(), MACHINE_API_DNS_NAME.to_owned()];
-        Profile {
+        CertificateProfile {
             organization: Some(NODES_GROUP.to_owned()),
-            ..Profile::server(&self.user(), dns_names, &[self.address])
+            ..CertificateProfile::server(&self.user(), dns_names, &[self.address])
         }
     }
 

@@ -37,7 +37,7 @@ pub fn objects() -> Vec<BootstrapObject> {
     // Such an object is created whenever it is missing, and its top-level `field` is reset to the value given here. The namespace `""` makes
     // a ClusterRole or ClusterRoleBinding.
     let reconciled = |object: BootstrapObject, field| BootstrapObject {
-        mode: ApplyMode::Reconcile(field),
+        mode: ApplyMode::ReconcileField(field),
         ..object
     };
     vec![

@@ -49,7 +49,7 @@ pub enum PreflightError {
 /// # Errors
 /// [`PreflightError`]
 pub async fn run(
-    remote: &RestClient,
+    rest_client: &RestClient,
     client: &Client,
     own_version: &str,
 ) -> Result<ClusterConfiguration, PreflightError> {
@@ -59,7 +59,7 @@ pub async fn run(
         git_version: String,
     }
     // The request has no body, so its content type is empty.
-    let version = remote.request_raw(http::Method::GET, "/version", "", Bytes::new());
+    let version = rest_client.request_raw(http::Method::GET, "/version", "", Bytes::new());
     let config_map = |name| client.get::<Value>(known::configmaps(), kubeadm::NAMESPACE, name);
     // Concurrent requests: the round trip to a remote cluster can be long.
     let (version, cluster, kubelet) = tokio::join!(

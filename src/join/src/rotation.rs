@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use kontiki_base::{Backoff, Clock, Tasks, error_chain};
 use kontiki_pki::files::ReadableBy;
 use kontiki_pki::rotation::{self, Validity};
-use kontiki_pki::{Identity, Profile, files};
+use kontiki_pki::{CertificateProfile, Identity, files};
 use kontiki_reconcile::Client;
 
 use crate::certificate::{self, CertificateError, Purpose};
@@ -20,7 +20,8 @@ const RETRY_DELAY_INITIAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(300);
 
 /// Makes new connections use a certificate.
-pub type Install = Arc<dyn Fn(&Identity) -> Result<(), Box<dyn std::error::Error>> + Send + Sync>;
+pub type InstallCertificate =
+    Arc<dyn Fn(&Identity) -> Result<(), Box<dyn std::error::Error>> + Send + Sync>;
 
 /// A certificate that is renewed before it expires.
 #[derive(Clone)]
@@ -28,11 +29,11 @@ pub struct RotatedCertificate {
     /// The use of the certificate.
     pub purpose: Purpose,
     /// The subject and names of the certificate.
-    pub profile: Profile,
+    pub profile: CertificateProfile,
     /// The PEM file with certificate and key.
     pub path: PathBuf,
     /// Called with the certificate at the start, and after each renewal.
-    pub install: Install,
+    pub install: InstallCertificate,
 }
 
 impl std::fmt::Debug for RotatedCertificate {
@@ -48,7 +49,10 @@ impl std::fmt::Debug for RotatedCertificate {
 ///
 /// # Errors
 /// The file exists but cannot be read.
-pub fn load(path: &Path, profile: &Profile) -> Result<Option<Identity>, kontiki_pki::Error> {
+pub fn load(
+    path: &Path,
+    profile: &CertificateProfile,
+) -> Result<Option<Identity>, kontiki_pki::Error> {
     let identity = files::read(path)?.and_then(|text| Identity::from_pem(&text));
     Ok(identity.filter(|i| profile.matches(&i.cert_pem)))
 }
@@ -186,7 +190,9 @@ mod tests {
     #[test]
     fn certificates_are_renewed_before_they_expire() {
         let ca = Ca::create("kubernetes").expect("a CA");
-        let identity = ca.issue(&Profile::client("u", "g")).expect("issued");
+        let identity = ca
+            .issue(&CertificateProfile::client("u", "g"))
+            .expect("issued");
         let now = Timestamp::now();
         let days = |d: i64| now + SignedDuration::from_hours(24 * d);
         assert_eq!(plan(None, now), RotationStep::Renew);
@@ -211,7 +217,7 @@ mod tests {
         let path = dir.path().join("kubelet-server.pem");
         let profile = |ip: &str| {
             let ip = ip.parse().expect("an address");
-            Profile::server("system:node:w1", &["w1".into()], &[ip])
+            CertificateProfile::server("system:node:w1", &["w1".into()], &[ip])
         };
         assert!(load(&path, &profile("192.0.2.1")).expect("none").is_none());
         let ca = Ca::create("kubernetes").expect("a CA");

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use kontiki_base::{Metrics, SystemClock, Tasks};
 use kontiki_client::{Config as RemoteConfig, RestClient};
 use kontiki_join::certificate::Purpose;
-use kontiki_join::rotation::{self, Install, RotatedCertificate};
+use kontiki_join::rotation::{self, InstallCertificate, RotatedCertificate};
 use kontiki_kubelet::Kubelet;
 use kontiki_pki::rotation::Validity;
 use kontiki_pki::tls::ReloadableCertificate;
@@ -182,8 +182,9 @@ fn start_rotation(
 ) -> Result<()> {
     let node = node_identity(config);
     let (rest_client, ca, server_cert) = (remote.clone(), ca_pem.to_owned(), serving.clone());
-    let install_client: Install = Arc::new(move |i| Ok(rest_client.replace_identity(&ca, i)?));
-    let install_server: Install = Arc::new(move |i| Ok(server_cert.replace(i)?));
+    let install_client: InstallCertificate =
+        Arc::new(move |i| Ok(rest_client.replace_identity(&ca, i)?));
+    let install_server: InstallCertificate = Arc::new(move |i| Ok(server_cert.replace(i)?));
     for (purpose, profile, path, install) in [
         (
             Purpose::Client,

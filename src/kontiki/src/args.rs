@@ -80,7 +80,7 @@ pub(crate) enum Command {
 impl Command {
     /// The name of the command, if it changes containers and network of the machine. Without root it would fail late and leave a partial
     /// state.
-    pub(crate) fn requires_root(&self) -> Option<&'static str> {
+    pub(crate) fn name_if_root_is_required(&self) -> Option<&'static str> {
         match self {
             Command::Up(_) => Some("up"),
             Command::Join(j) if !j.server || j.worker => Some("join"),
@@ -260,7 +260,7 @@ pub(crate) struct SnapshotReadArgs {
 #[derive(Debug, clap::Args)]
 pub(crate) struct SnapshotRestoreArgs {
     #[command(flatten)]
-    pub(crate) read: SnapshotReadArgs,
+    pub(crate) source: SnapshotReadArgs,
     /// The file with the key of the snapshot [default: pki/encryption.key in the configuration directory]
     #[arg(long, value_name = "FILE")]
     pub(crate) encryption_key: Option<PathBuf>,
@@ -465,7 +465,11 @@ mod tests {
 
     #[test]
     fn commands_that_change_the_machine_require_root() {
-        let requires_root = |line: &str| Args::parse_from(line.split(' ')).command.requires_root();
+        let requires_root = |line: &str| {
+            Args::parse_from(line.split(' '))
+                .command
+                .name_if_root_is_required()
+        };
         for (line, want) in [
             ("kontiki down", Some("down")),
             ("kontiki image import x.tar", Some("image")),

@@ -76,7 +76,7 @@ fn cluster_info(server: &str, ca_pem: &str) -> BootstrapObject {
             "metadata": {"name": CLUSTER_INFO_NAME, "namespace": CLUSTER_INFO_NAMESPACE},
             "data": {CLUSTER_INFO_KUBECONFIG: kubeconfig::without_user(server, ca_pem)},
         }),
-        mode: ApplyMode::Reconcile("data"),
+        mode: ApplyMode::ReconcileField("data"),
     }
 }
 
@@ -85,7 +85,7 @@ fn local_storage_class() -> Value {
     json!({
         "apiVersion": "storage.k8s.io/v1",
         "kind": "StorageClass",
-        "metadata": {"name": local_volumes::CLASS_NAME, "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
+        "metadata": {"name": local_volumes::BUILT_IN_CLASS_NAME, "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
         "provisioner": local_volumes::PROVISIONER,
         "reclaimPolicy": "Delete",
         "volumeBindingMode": "WaitForFirstConsumer",

@@ -13,7 +13,7 @@ use kontiki_join::NodeIdentity;
 use kontiki_pki::ca::{FRONT_PROXY_COMMON_NAME, SubjectAltNames};
 use kontiki_pki::files::ReadableBy;
 use kontiki_pki::tls::ReloadableCertificate;
-use kontiki_pki::{Identity, Pki, Profile, files, kubeconfig};
+use kontiki_pki::{CertificateProfile, Identity, Pki, files, kubeconfig};
 
 use crate::config::Config;
 
@@ -89,7 +89,7 @@ impl MasterCertificates {
     pub(crate) fn load_or_issue(config: &Config, pki: Pki) -> Result<MasterCertificates> {
         let peer = pki.load_or_issue_peer_identity(
             "peer",
-            &Profile::peer(&config.node_name, &[config.peer_address]),
+            &CertificateProfile::peer(&config.node_name, &[config.peer_address]),
         )?;
         let node = RestClient::new(&RemoteConfig {
             masters: vec![local_url(config)],
@@ -113,22 +113,23 @@ impl MasterCertificates {
     fn renew(&self, config: &Config) -> Result<()> {
         let (pki, ca_pem) = (&self.pki, self.pki.ca().cert_pem());
         let names = apiserver_names(config);
-        let profile = Profile::server("kube-apiserver", &names.dns_names, &names.addresses);
+        let profile =
+            CertificateProfile::server("kube-apiserver", &names.dns_names, &names.addresses);
         self.apiserver
             .replace(&pki.load_or_issue_identity("apiserver", &profile)?)?;
         // The user has no group: RBAC grants it access to nodes only, and kubelets recognize it by name.
-        let profile = Profile {
+        let profile = CertificateProfile {
             common_name: "kube-apiserver-kubelet-client".into(),
             client: true,
-            ..Profile::default()
+            ..CertificateProfile::default()
         };
         let client = pki.load_or_issue_identity("apiserver-kubelet-client", &profile)?;
         self.kubelet_client.replace(&client)?;
         // This user has no permissions of its own: extension servers accept the users that it names in request headers.
-        let profile = Profile {
+        let profile = CertificateProfile {
             common_name: FRONT_PROXY_COMMON_NAME.into(),
             client: true,
-            ..Profile::default()
+            ..CertificateProfile::default()
         };
         let front_proxy = pki.load_or_issue_identity("front-proxy-client", &profile)?;
         self.front_proxy.replace(&front_proxy)?;
@@ -139,7 +140,8 @@ impl MasterCertificates {
         self.node_client.replace_identity(ca_pem, &node)?;
 
         let user = "kubernetes-admin";
-        let admin = pki.load_or_issue_identity("admin", &Profile::client(user, MASTERS_GROUP))?;
+        let admin =
+            pki.load_or_issue_identity("admin", &CertificateProfile::client(user, MASTERS_GROUP))?;
         let write = |file: &str, url: &str| {
             let text = kubeconfig::with_identity("kontiki", url, ca_pem, user, &admin);
             let path = config.config_dir.join(file);

@@ -29,7 +29,7 @@ pub(crate) fn store_path(config: &Config) -> PathBuf {
 #[derive(Debug)]
 pub(crate) struct DiskState {
     /// The cluster member that the store's directory belongs to.
-    pub(crate) store_owner: Option<DirectoryOwner>,
+    pub(crate) stored_member: Option<DirectoryOwner>,
     /// The cluster's keys, if they are complete.
     pub(crate) pki: Option<Pki>,
     /// The file `cluster.json`, which records how far this node has joined its cluster.
@@ -55,7 +55,7 @@ impl DiskState {
             other => other?,
         };
         Ok(DiskState {
-            store_owner: store,
+            stored_member: store,
             pki,
             membership: MembershipRecord::read(&config.data_dir)?,
         })
@@ -67,9 +67,12 @@ impl DiskState {
     }
 
     /// Whether this node is a master that has finished joining.
-    pub(crate) fn is_member(&self) -> bool {
+    pub(crate) fn is_joined_master(&self) -> bool {
         let is_joining = matches!(self.stage(), Some(MembershipStage::Joining { .. }));
-        self.store_owner.as_ref().is_some_and(|s| s.ready) && !is_joining
+        self.stored_member
+            .as_ref()
+            .is_some_and(|s| s.has_complete_database)
+            && !is_joining
     }
 }
 
@@ -90,7 +93,7 @@ fn open_mode(
     pki_dir: &Path,
 ) -> Result<OpenMode> {
     let (data, pki) = (data_dir.display(), pki_dir.display());
-    let is_ready = store.is_some_and(|s| s.ready);
+    let is_ready = store.is_some_and(|s| s.has_complete_database);
     match stage {
         // The store may exist already, without the cluster having added this member.
         Some(MembershipStage::Joining { cluster, seeds }) if has_keys => Ok(OpenMode::Join {
@@ -137,7 +140,7 @@ pub(crate) async fn open(config: &Config, stop: &CancellationToken) -> Result<Op
     let disk = DiskState::read(config)?;
     let pki_dir = certificates::pki_dir(config);
     let mode = open_mode(
-        disk.store_owner.as_ref(),
+        disk.stored_member.as_ref(),
         disk.pki.is_some(),
         disk.stage(),
         &config.data_dir,
@@ -147,7 +150,7 @@ pub(crate) async fn open(config: &Config, stop: &CancellationToken) -> Result<Op
         .membership
         .as_ref()
         .and_then(MembershipRecord::immutable_settings);
-    config.check_new_ranges(settings.map(ClusterSettings::families))?;
+    config.check_cidrs_of_new_families(settings.map(ClusterSettings::families))?;
     if mode == OpenMode::NewCluster {
         let record = MembershipRecord::new(MembershipStage::New, ClusterSettings::of(config));
         record.write(&config.data_dir)?;
@@ -160,7 +163,7 @@ pub(crate) async fn open(config: &Config, stop: &CancellationToken) -> Result<Op
     let (cluster, bootstrap) = match mode {
         OpenMode::NewCluster => (None, Bootstrap::NewCluster),
         OpenMode::Join { cluster, seeds } => (Some(cluster), Bootstrap::Join(seeds)),
-        OpenMode::Existing => (None, Bootstrap::Never),
+        OpenMode::Existing => (None, Bootstrap::RefuseEmptyDirectory),
     };
     let opening = RaftStore::open(StoreConfig {
         cluster,
@@ -206,7 +209,7 @@ mod tests {
         let store = store_is_ready.map(|ready| DirectoryOwner {
             cluster: "c".into(),
             node_id: 7,
-            ready,
+            has_complete_database: ready,
         });
         let (data, pki) = (Path::new("/data"), Path::new("/pki"));
         open_mode(store.as_ref(), has_keys, stage, data, pki).map_err(|e| e.to_string())

@@ -22,7 +22,7 @@ pub(crate) struct ClusterAccess {
 
 impl ClusterAccess {
     /// The path of the kubeconfig.
-    pub(crate) fn path(&self) -> PathBuf {
+    pub(crate) fn kubeconfig_path(&self) -> PathBuf {
         kubeconfig(self.kubeconfig.as_deref(), self.config_dir.as_deref())
     }
 
@@ -31,7 +31,7 @@ impl ClusterAccess {
     /// # Errors
     /// The kubeconfig cannot be used.
     pub(crate) fn connect(&self) -> Result<RestClient> {
-        let path = self.path();
+        let path = self.kubeconfig_path();
         client(&path).with_context(|| {
             format!(
                 "cannot use {}; if no master runs on this machine, specify a kubeconfig with --kubeconfig or KUBECONFIG",

@@ -40,7 +40,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
         // The proxy drops its privileges while it has one thread, so it starts the async runtime itself.
         logging::init(LOG_LEVEL_DEFAULT, logging::Format::Text)?;
         let options = ProcessOptions {
-            root: proxy.root.clone(),
+            chroot_dir: proxy.root.clone(),
             access_log: proxy.access_log,
             trusted_proxies: TrustedProxies {
                 ranges: proxy.trusted_proxies.clone(),
@@ -75,7 +75,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
 }
 
 async fn dispatch(command: Command) -> Result<()> {
-    if let Some(name) = command.requires_root()
+    if let Some(name) = command.name_if_root_is_required()
         && !rustix::process::geteuid().is_root()
     {
         bail!(
@@ -125,7 +125,13 @@ async fn dispatch(command: Command) -> Result<()> {
             let (_, config) = config_with_cluster_defaults(std::mem::take(&mut l.node)).await?;
             leave::leave(&l, &config).await
         }
-        Command::Down(node) => down::down(&teardown_config(node).await?, KeptFiles::State).await,
+        Command::Down(node) => {
+            down::down(
+                &teardown_config(node).await?,
+                KeptFiles::StateKeysImagesAndLogs,
+            )
+            .await
+        }
         Command::Reset(node) => down::down(&teardown_config(node).await?, KeptFiles::Nothing).await,
         Command::Status(s) => status(&s).await,
         Command::Get(g) => {
@@ -186,7 +192,7 @@ async fn config_with_cluster_defaults(node: args::NodeArgs) -> Result<(Options, 
             .get_or_insert_with(|| name.to_owned());
     }
     let config = Config::resolve(with_cluster, &host)?;
-    record.check_options(&options, &config)?;
+    record.check_options_match_cluster_settings(&options, &config)?;
     Ok((options, config))
 }
 
@@ -250,7 +256,7 @@ async fn snapshots(command: args::SnapshotCommand) -> Result<()> {
         }
         args::SnapshotCommand::Restore(mut restore) => {
             let (options, config) =
-                config_with_cluster_defaults(std::mem::take(&mut restore.read.node)).await?;
+                config_with_cluster_defaults(std::mem::take(&mut restore.source.node)).await?;
             let _lock = RunDirLock::acquire(&config)?;
             snapshot::restore::restore(&restore, &options, &config).await
         }
@@ -303,7 +309,7 @@ async fn token(command: &args::TokenCommand) -> Result<()> {
             if !create.print_join_command {
                 return token::create_and_print(&client, &spec, out).await;
             }
-            let kubeconfig = Kubeconfig::read(&create.access.path())?;
+            let kubeconfig = Kubeconfig::read(&create.access.kubeconfig_path())?;
             token::create_and_print_join_command(&client, &kubeconfig.ca_pem, &spec, out).await
         }
         args::TokenCommand::List(l) => token::list(&l.access.connect()?, out).await,

@@ -131,7 +131,7 @@ pub(crate) struct Config {
 }
 
 /// The default of `--service-node-port-range`.
-pub(crate) const NODE_PORT_RANGE: &str = "30000-32767";
+pub(crate) const NODE_PORT_RANGE_DEFAULT: &str = "30000-32767";
 /// The configuration file in the configuration directory. It is optional.
 const DEFAULT_FILE: &str = "config.yaml";
 pub(crate) const DEFAULT_CONFIG_DIR: &str = "/etc/kontiki";
@@ -209,14 +209,14 @@ impl Config {
         let node_name = node_name
             .context("the hostname is not valid UTF-8; pass one with --node-name")?
             .to_lowercase();
-        if let Some(e) = names::dns1123_subdomain(&node_name).first() {
+        if let Some(e) = names::dns1123_subdomain_errors(&node_name).first() {
             bail!("--node-name {node_name:?} is not valid: {e}");
         }
         let cluster_domain = options
             .cluster_domain
             .unwrap_or_else(|| "cluster.local".into());
         let cluster_domain = cluster_domain.trim_end_matches('.').to_owned();
-        if let Some(e) = names::dns1123_subdomain(&cluster_domain).first() {
+        if let Some(e) = names::dns1123_subdomain_errors(&cluster_domain).first() {
             bail!("--cluster-domain {cluster_domain:?} is not valid: {e}");
         }
         let pod_bridge = options.pod_bridge.unwrap_or_else(|| "kontiki0".into());
@@ -301,7 +301,7 @@ impl Config {
                 options
                     .service_node_port_range
                     .as_deref()
-                    .unwrap_or(NODE_PORT_RANGE),
+                    .unwrap_or(NODE_PORT_RANGE_DEFAULT),
             )?,
             cluster_dns,
             cluster_domain,
@@ -371,7 +371,9 @@ impl Config {
                 &[service_cidr, cluster_cidr],
             )?,
             cgroup_root: options.cgroup_root.unwrap_or_else(|| "/".into()),
-            resolv_conf: options.resolv_conf.unwrap_or_else(kontiki_dns::resolv_conf),
+            resolv_conf: options
+                .resolv_conf
+                .unwrap_or_else(kontiki_dns::default_resolv_conf_path),
             snapshots,
             audit,
         };
@@ -408,7 +410,7 @@ impl Config {
     }
 
     /// TCP ports that Kontiki listens on, which load balancers must not use.
-    pub(crate) fn host_ports(&self) -> Vec<u16> {
+    pub(crate) fn listening_tcp_ports(&self) -> Vec<u16> {
         let all = [
             self.secure_port,
             self.peer_port,

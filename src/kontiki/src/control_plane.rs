@@ -89,7 +89,7 @@ impl LeaderCallbacks for ControlPlane {
                     group,
                 )?;
             } else {
-                GatewayControllers::start_cleanup(&api, group);
+                GatewayControllers::start_cleanup_of_disabled_gateway(&api, group);
             }
             let objects = loops.bootstrap_objects.clone();
             bootstrap_object::apply(objects, kubeadm::KUBEADM_CONFIG, &api, group);
@@ -102,6 +102,6 @@ impl LeaderCallbacks for ControlPlane {
     }
 
     fn stopped_leading(&self) {
-        self.informers.remove_ended_handlers();
+        self.informers.remove_cancelled_event_handlers();
     }
 }

@@ -19,7 +19,7 @@ use crate::worker;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum KeptFiles {
     /// State, keys, images and logs: the node can be started again.
-    State,
+    StateKeysImagesAndLogs,
     /// No files are kept.
     Nothing,
 }
@@ -29,7 +29,12 @@ pub(crate) enum KeptFiles {
 /// # Errors
 /// The process does not stop, or something cannot be removed; the message lists it.
 pub(crate) async fn down(config: &Config, keep: KeptFiles) -> Result<()> {
-    remove(config, keep, RunDirLock::acquire_after_stop(config).await?).await
+    clean_up_stopped_node(
+        config,
+        keep,
+        RunDirLock::stop_holder_and_acquire(config).await?,
+    )
+    .await
 }
 
 /// As [`down`], for a node whose process has stopped. It is idempotent: it can be repeated after a failure, and it cleans up after an
@@ -37,7 +42,11 @@ pub(crate) async fn down(config: &Config, keep: KeptFiles) -> Result<()> {
 ///
 /// # Errors
 /// Something cannot be removed; the message lists it.
-pub(crate) async fn remove(config: &Config, keep: KeptFiles, _lock: RunDirLock) -> Result<()> {
+pub(crate) async fn clean_up_stopped_node(
+    config: &Config,
+    keep: KeptFiles,
+    _lock: RunDirLock,
+) -> Result<()> {
     let mut failures = remove_from_kernel(config, keep).await;
     failures.extend(unmount_all(
         &KernelMounts,
@@ -110,7 +119,7 @@ async fn remove_from_kernel(config: &Config, keep: KeptFiles) -> Vec<String> {
         check("pods", stopped);
     }
     let images = match keep {
-        KeptFiles::State => ImageCleanup::Keep,
+        KeptFiles::StateKeysImagesAndLogs => ImageCleanup::Keep,
         KeptFiles::Nothing => ImageCleanup::Remove,
     };
     kontiki_containerd::teardown::remove_all(&runtime, images).await;
@@ -119,7 +128,7 @@ async fn remove_from_kernel(config: &Config, keep: KeptFiles) -> Vec<String> {
     check("the control groups of pods", removed.map_err(Into::into));
     // `host` must live until the tasks are stopped: dropping it stops its netlink task.
     let tasks = Tasks::default();
-    let host = HostNetwork::system(&tasks);
+    let host = HostNetwork::open_in_current_namespace(&tasks);
     match &host {
         Ok(host) => {
             let services = kontiki_proxy::cleanup(host, config.service_cidr).await;
@@ -179,7 +188,10 @@ mod tests {
             assert!(unmount_all(&mounts, &data_dir, &run_dir, keep).is_empty());
             mounts.mount_points_at_or_below(&root).expect("listed")
         };
-        assert_eq!(remaining_mounts(KeptFiles::State), [data_dir.join("store")]);
+        assert_eq!(
+            remaining_mounts(KeptFiles::StateKeysImagesAndLogs),
+            [data_dir.join("store")]
+        );
         assert!(remaining_mounts(KeptFiles::Nothing).is_empty());
     }
 

@@ -50,7 +50,7 @@ impl Membership for RaftStore {
 }
 
 /// Serves the endpoints.
-pub(crate) struct KontikiEndpoints {
+pub(crate) struct KontikiHttpEndpoints {
     pub(crate) membership: Arc<dyn Membership>,
     /// The keys that are sent to joining masters.
     pub(crate) keys: ClusterKeys,
@@ -63,7 +63,7 @@ pub(crate) struct KontikiEndpoints {
 }
 
 #[async_trait]
-impl Endpoints for KontikiEndpoints {
+impl Endpoints for KontikiHttpEndpoints {
     async fn handle(&self, call: EndpointRequest) -> Result<EndpointResponse, ApiError> {
         let parts: Vec<&str> = call.path.trim_end_matches('/').splitn(2, '/').collect();
         match (call.method.as_str(), parts.as_slice()) {
@@ -130,7 +130,7 @@ impl Endpoints for KontikiEndpoints {
     }
 }
 
-impl KontikiEndpoints {
+impl KontikiHttpEndpoints {
     async fn members(&self) -> Result<Vec<MemberStatus>, ApiError> {
         self.membership.members().await.map_err(|e| api_error(&e))
     }
@@ -144,7 +144,7 @@ impl KontikiEndpoints {
             features.push(Feature::EncryptedSecrets);
         }
         if let Some(keys) = &self.service_account_keys
-            && keys.status().await?.len() > 1
+            && keys.key_statuses().await?.len() > 1
         {
             features.push(Feature::ServiceAccountKeys);
         }
@@ -166,7 +166,12 @@ impl KontikiEndpoints {
             ));
         }
         let members = self.members().await?;
-        let seeds = join_request::check(&request, &members, &self.settings, VERSION)?;
+        let seeds = join_request::check_and_list_peer_addresses(
+            &request,
+            &members,
+            &self.settings,
+            VERSION,
+        )?;
         join_request::check_features(&request, &self.required_features().await?)?;
         tracing::info!(
             name = request.name,
@@ -299,7 +304,7 @@ mod tests {
     #[tokio::test]
     async fn endpoints_respond_with_json_or_a_status() {
         let membership = Arc::new(FakeMembership::default());
-        let endpoints = KontikiEndpoints {
+        let endpoints = KontikiHttpEndpoints {
             membership: membership.clone(),
             keys: ClusterKeys::create().expect("keys"),
             settings: settings(),

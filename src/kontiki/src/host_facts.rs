@@ -85,7 +85,7 @@ impl HostFacts {
 async fn link_addresses() -> Vec<(String, IpNet)> {
     let tasks = Tasks::default();
     // `host` must live until the tasks are stopped: dropping it stops its netlink task.
-    let host = HostNetwork::system(&tasks);
+    let host = HostNetwork::open_in_current_namespace(&tasks);
     let addresses = match &host {
         Ok(host) => host.links.addresses().await.unwrap_or_default(),
         Err(_) => Vec::new(),

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kontiki_base::{Backoff, Tasks, logging};
-use kontiki_host::links::RtLinks;
+use kontiki_host::links::NetlinkLinks;
 use kontiki_host::sysctl::{ProcSys, Sysctls};
 use kontiki_host::{Links, Mac};
 use kontiki_machine::config::{NetworkConfig, TimeConfig};
@@ -83,7 +83,7 @@ async fn run_worker() -> Result<()> {
         () = power_button::wait_for_press() => MachineAction::Shutdown,
         action = actions.recv() => action.unwrap_or(MachineAction::Reboot),
         // Returns only if the node is not ready in time after an upgrade. The reboot then starts the previous version.
-        () = bootloader::supervise_trial(&console) => MachineAction::Reboot,
+        () = bootloader::supervise_trial_boot(&console) => MachineAction::Reboot,
         never = run_node(&api, &console, &tasks) => match never {},
     };
     let (health, power_action) = match action {
@@ -132,7 +132,7 @@ async fn start(
     tasks: &Tasks,
     machine_tasks: &Tasks,
 ) -> Result<Infallible> {
-    let links: Arc<dyn Links> = Arc::new(RtLinks::open(tasks)?);
+    let links: Arc<dyn Links> = Arc::new(NetlinkLinks::open(tasks)?);
     console.update(|s| s.health = "loading the machine config".into());
     let config = match find_config(&links, tasks).await {
         Ok(ResolvedConfig { source, config }) => {
@@ -150,7 +150,7 @@ async fn start(
     state_disk::prepare(disk.as_deref()).await?;
     identity::set_machine_id().context("cannot set the machine ID")?;
     // A config that an administrator has applied stays in use until the config from the source changes.
-    let config = config_store::ConfigStore::default().resolve(config)?;
+    let config = config_store::ConfigStore::default().choose_and_store(config)?;
     api.set_config(&config, machine_tasks).await;
     for (name, value) in &config.kernel.sysctls {
         ProcSys::default().set(&name.replace('.', "/"), value)?;
@@ -193,7 +193,7 @@ async fn start(
     loop {
         tokio::select! {
             never = &mut health => match never {},
-            () = tokio::time::sleep(CERTIFICATE_CHECK_INTERVAL) => api.serve(machine_tasks).await,
+            () = tokio::time::sleep(CERTIFICATE_CHECK_INTERVAL) => api.ensure_server_is_current(machine_tasks).await,
             changed = changes.changed() => {
                 changed.context("the network configuration has stopped")?;
                 let addresses = addresses(&changes.borrow_and_update());

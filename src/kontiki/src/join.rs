@@ -29,7 +29,7 @@ pub(crate) struct JoinTarget {
     identity: Option<Identity>,
     trust: Trust,
     /// Whether to wait until a master answers.
-    wait: bool,
+    waits_for_master: bool,
 }
 
 impl JoinTarget {
@@ -76,7 +76,7 @@ impl JoinTarget {
             token,
             identity,
             trust,
-            wait: args.wait,
+            waits_for_master: args.wait,
         })
     }
 
@@ -226,7 +226,7 @@ mod tests {
         assert!(e.contains("there is no --token"), "{e}");
         // A kubeconfig with a certificate needs no token.
         let id = ca
-            .issue(&kontiki_pki::Profile::client("u", "g"))
+            .issue(&kontiki_pki::CertificateProfile::client("u", "g"))
             .expect("issued");
         let text =
             kontiki_pki::kubeconfig::with_identity("c", "https://h:6443", ca.cert_pem(), "u", &id);

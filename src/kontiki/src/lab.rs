@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kontiki_base::{DualStack, IpFamily, logging};
-use kontiki_lab::{Direction, Lab, LabNodeStatus, LabStatus};
+use kontiki_lab::{Lab, LabNodeStatus, LabStatus, TrafficDirection};
 
 use crate::fake_nodes::FakeNodesArgs;
 
@@ -133,7 +133,7 @@ pub(crate) struct CutArgs {
     from: Vec<String>,
     /// The packets to drop: to the node, from the node, or both
     #[arg(long, value_name = "in|out|both", default_value = "both", value_parser = direction)]
-    direction: Direction,
+    direction: TrafficDirection,
 }
 
 /// Options of `lab slow-disk`.
@@ -166,11 +166,11 @@ pub(crate) struct ExecArgs {
     command: Vec<String>,
 }
 
-fn direction(text: &str) -> Result<Direction, String> {
+fn direction(text: &str) -> Result<TrafficDirection, String> {
     match text {
-        "in" => Ok(Direction::In),
-        "out" => Ok(Direction::Out),
-        "both" => Ok(Direction::Both),
+        "in" => Ok(TrafficDirection::In),
+        "out" => Ok(TrafficDirection::Out),
+        "both" => Ok(TrafficDirection::Both),
         _ => Err("use in, out or both".to_owned()),
     }
 }
@@ -323,7 +323,9 @@ fn role(node: &LabNodeStatus) -> String {
 }
 
 fn exec(args: &ExecArgs) -> Result<()> {
-    let pid = open_lab(&args.node)?.host_pid(&args.node.node)?.to_string();
+    let pid = open_lab(&args.node)?
+        .init_pid_on_host(&args.node.node)?
+        .to_string();
     let shell = ["/bin/sh".to_owned()];
     let command = if args.command.is_empty() {
         &shell[..]

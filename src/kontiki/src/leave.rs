@@ -22,7 +22,7 @@ use crate::run_dir_lock::RunDirLock;
 pub(crate) async fn leave(args: &args::LeaveArgs, config: &Config) -> Result<()> {
     let timeout = drain_timeout(&args.timeout)?;
     let Some(joined) = JoinedWorker::read(config)? else {
-        if DiskState::read(config)?.is_member() {
+        if DiskState::read(config)?.is_joined_master() {
             bail!(
                 "this machine is a master: `kontiki members remove {}` on another master removes it from the cluster, and `kontiki reset` deletes its state",
                 config.node_name
@@ -42,7 +42,7 @@ pub(crate) async fn leave(args: &args::LeaveArgs, config: &Config) -> Result<()>
         .await
         .with_context(|| format!("node {} stays", config.node_name))?;
     // A running kubelet would register the Node again.
-    let lock = RunDirLock::acquire_after_stop(config).await?;
+    let lock = RunDirLock::stop_holder_and_acquire(config).await?;
     if let Err(e) = drain::delete_node(&client, &config.node_name).await {
         tracing::warn!(
             error = error_chain(&e),
@@ -50,7 +50,7 @@ pub(crate) async fn leave(args: &args::LeaveArgs, config: &Config) -> Result<()>
             config.node_name
         );
     }
-    down::remove(config, KeptFiles::Nothing, lock).await
+    down::clean_up_stopped_node(config, KeptFiles::Nothing, lock).await
 }
 
 /// Parses `--timeout`.

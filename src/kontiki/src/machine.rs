@@ -157,7 +157,7 @@ pub(crate) fn describe_changes(old: &MachineConfig, new: &MachineConfig) -> Resu
     for change in &changes {
         writeln!(out, "{change}")?;
     }
-    match changes.iter().map(|c| c.action).max() {
+    match changes.iter().map(|c| c.required_action).max() {
         Some(action) => writeln!(out, "In all: {action}.")?,
         None => out.push_str("The configs are equivalent.\n"),
     }

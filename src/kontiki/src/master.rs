@@ -24,10 +24,10 @@ use crate::certificates::{self, MasterCertificates, apiserver_names};
 use crate::cluster::{self, ClusterSettings};
 use crate::config::{AuditOptions, Config};
 use crate::control_plane::{ControlLoops, ControlPlane};
-use crate::endpoints::KontikiEndpoints;
+use crate::endpoints::KontikiHttpEndpoints;
 use crate::node_events::NodeEvents;
 use crate::snapshot::schedule;
-use crate::snapshot::{ClusterSection, SnapshotSource};
+use crate::snapshot::{KeysAndSettingsSection, SnapshotSource};
 use crate::{bootstrap_objects, controller_runtime, leader_election, virtual_ip};
 
 /// How long a transfer of the leadership may delay the shutdown.
@@ -128,9 +128,9 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
     let key_source = encrypted.clone();
     // The section of a snapshot that holds the cluster's keys and settings.
     let encode_cluster_section =
-        move || ClusterSection::encode(&keys, &settings, key_source.newest_key().as_ref());
+        move || KeysAndSettingsSection::encode(&keys, &settings, key_source.newest_key().as_ref());
     let snapshots = Arc::new(SnapshotSource::new(store.clone(), encode_cluster_section));
-    let endpoints = KontikiEndpoints {
+    let endpoints = KontikiHttpEndpoints {
         membership: store.clone(),
         keys: certificates.pki.keys().clone(),
         settings: ClusterSettings::of(config),
@@ -141,23 +141,23 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
     };
     let apiserver_config = kontiki_apiserver::Config {
         listen: vec![SocketAddr::new(config.bind_address, config.secure_port)],
-        advertise: config.advertise_address,
+        advertise_address: config.advertise_address,
         serving_certificate: certificates.apiserver.clone(),
         client_ca_pem: certificates.pki.ca().cert_pem().to_owned(),
         service_account_key_pem: certificates.pki.service_account_key_pem().to_owned(),
-        service_account_keys: Some(service_account_keys),
+        rotated_service_account_keys: Some(service_account_keys),
         service_account_issuer: config.token_issuer.clone(),
         authentication_config: config.authentication_config.clone(),
-        kubelet: Some(KubeletAccess {
+        kubelet_credentials: Some(KubeletAccess {
             certificate: certificates.kubelet_client.clone(),
             ca_pem: certificates.pki.ca().cert_pem().to_owned(),
         }),
         front_proxy_certificate: certificates.front_proxy.clone(),
-        tunnels_only: config.tunnels_only,
+        never_dials_tunnelled_nodes: config.tunnels_only,
         service_cidr: config.service_cidr,
         node_ports: config.node_port_range,
         admission: admission_configuration(config.admission_config_file.as_deref())?,
-        endpoints: Some(Arc::new(endpoints)),
+        custom_endpoints: Some(Arc::new(endpoints)),
         audit,
     };
     stop_on_failure(&store, tasks);
@@ -193,8 +193,8 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
         control_plane.start_informers()?;
         leader_election::run(store.leadership(), control_plane, tasks);
     }
-    let own_api_server = certificates.node_client.clone();
-    virtual_ip::start(config, &store, &api, own_api_server, metrics, tasks)?;
+    let own_apiserver_client = certificates.node_client.clone();
+    virtual_ip::start(config, &store, &api, own_apiserver_client, metrics, tasks)?;
     let port = apiserver
         .local_addresses
         .first()
@@ -272,11 +272,11 @@ fn control_loops(
             signing_ca: Some(Arc::new(Ca::from_pem(ca.cert_pem(), ca.key_pem())?)),
             cluster_signing_duration: config.signing_duration,
             token_signer: Some(token_signer),
-            reserved_names: apiserver_names(config),
+            apiserver_alt_names: apiserver_names(config),
             controllers: config.controllers.clone(),
             load_balancers: kontiki_controllers::service_lb::LoadBalancerConfig {
                 pool: config.load_balancer_pool,
-                host_ports: config.host_ports(),
+                host_ports: config.listening_tcp_ports(),
             },
             ..kontiki_controllers::Config::default()
         },

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::net::SocketAddr;
 
 use anyhow::{Context, Result, bail};
-use kontiki_pki::Profile;
+use kontiki_pki::CertificateProfile;
 use kontiki_raft::recover::{PeerQuorumStatus, Recovery};
 use kontiki_raft::{Member, PeerConfig, Role};
 
@@ -25,7 +25,7 @@ pub(crate) async fn recover(args: &args::RecoverArgs, config: &Config) -> Result
             certificates::pki_dir(config).display()
         );
     };
-    if !disk.is_member() {
+    if !disk.is_joined_master() {
         bail!(
             "{} is not the disk of a master: there is nothing to recover",
             config.data_dir.display()
@@ -37,7 +37,7 @@ pub(crate) async fn recover(args: &args::RecoverArgs, config: &Config) -> Result
     // The certificate for connections to other masters, in the files `peer.crt` and `peer.key`.
     let peer = pki.load_or_issue_peer_identity(
         "peer",
-        &Profile::peer(&config.node_name, &[config.peer_address]),
+        &CertificateProfile::peer(&config.node_name, &[config.peer_address]),
     )?;
     let answers = recovery
         .query_peer_quorum(&PeerConfig {

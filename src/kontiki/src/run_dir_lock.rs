@@ -49,7 +49,7 @@ impl RunDirLock {
     ///
     /// # Errors
     /// The process does not stop.
-    pub(crate) async fn acquire_after_stop(config: &Config) -> Result<RunDirLock> {
+    pub(crate) async fn stop_holder_and_acquire(config: &Config) -> Result<RunDirLock> {
         if let Some(lock) = RunDirLock::try_acquire(config)? {
             return Ok(lock);
         }

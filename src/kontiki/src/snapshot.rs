@@ -26,7 +26,7 @@ use tokio::sync::oneshot;
 use crate::cluster::{self, DiskState};
 use crate::config::Config;
 use crate::{args, certificates};
-pub(crate) use section::ClusterSection;
+pub(crate) use section::KeysAndSettingsSection;
 pub(crate) use source::SnapshotSource;
 
 /// The data of a snapshot.
@@ -48,7 +48,7 @@ pub(crate) async fn save(
     kubeconfig: &Path,
     config: &Config,
 ) -> Result<()> {
-    let destination = config.snapshots.open()?;
+    let destination = config.snapshots.open_destination()?;
     let started_at = Instant::now();
     let (header, chunks) = if args.offline {
         snapshot_from_disk(config).await?
@@ -101,7 +101,7 @@ async fn verify_and_read_key_id(chunks: Chunks) -> Result<(BackupSummary, Option
     let (sender, key) = oneshot::channel();
     let summary = transfer::verify(chunks, move |section| {
         // Sending cannot fail: the receiver lives until the verification has ended.
-        let _ = sender.send(section.and_then(ClusterSection::key_id));
+        let _ = sender.send(section.and_then(KeysAndSettingsSection::key_id));
         Ok(())
     })
     .await?;
@@ -142,7 +142,7 @@ async fn snapshot_from_disk(config: &Config) -> Result<(BackupHeader, Chunks)> {
             key_file.display()
         );
     }
-    let section = ClusterSection::encode(pki.keys(), &record.settings, keys.first())?;
+    let section = KeysAndSettingsSection::encode(pki.keys(), &record.settings, keys.first())?;
     let store = StoppedStore::open(&cluster::store_path(config))
         .context("a snapshot is taken from the disk only while the master does not run")?;
     let unapplied = store.unapplied_entries()?;
@@ -152,7 +152,9 @@ async fn snapshot_from_disk(config: &Config) -> Result<(BackupHeader, Chunks)> {
             "the last entries of the log are not in this snapshot, because the master had not applied them"
         );
     }
-    let snapshot = source::spawn(section, move |options, begin| store.back_up(options, begin))?;
+    let snapshot = source::spawn(section, move |options, on_header| {
+        store.back_up(options, on_header)
+    })?;
     let header = snapshot.header.await;
     Ok((
         header.context("the disk could not be read; see the log")?,
@@ -165,7 +167,7 @@ async fn snapshot_from_disk(config: &Config) -> Result<(BackupHeader, Chunks)> {
 /// # Errors
 /// The destination cannot be read.
 pub(crate) async fn list(config: &Config) -> Result<()> {
-    let destination = config.snapshots.open()?;
+    let destination = config.snapshots.open_destination()?;
     let entries = destination.list().await?;
     let mut out = crate::output::stdout();
     if entries.is_empty() {
@@ -244,7 +246,7 @@ async fn open_snapshot(snapshot: &str, config: &Config) -> Result<(String, Chunk
         let chunks = read_file(Path::new(snapshot)).await?;
         return Ok((snapshot.to_owned(), chunks));
     }
-    let destination = config.snapshots.open()?;
+    let destination = config.snapshots.open_destination()?;
     let chunks = destination.read(snapshot).await?;
     Ok((format!("{destination}/{snapshot}"), chunks))
 }

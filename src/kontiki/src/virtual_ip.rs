@@ -61,7 +61,8 @@ pub(crate) fn start(
     };
     // Not part of `tasks`, because the address is removed after those tasks are cancelled.
     let netlink = Tasks::default();
-    let host = HostNetwork::system(&netlink).context("the virtual IP cannot be managed")?;
+    let host = HostNetwork::open_in_current_namespace(&netlink)
+        .context("the virtual IP cannot be managed")?;
     let virtual_ip = VirtualIp {
         address,
         node_ip: config.node_ip,
@@ -109,7 +110,7 @@ impl VirtualIp {
                 renewed_at = started;
             }
             let next_at = async {
-                match plan::delay(leads, claim) {
+                match plan::delay_until_next_step(leads, claim) {
                     Some(delay) => tokio::time::sleep(delay).await,
                     None => std::future::pending().await,
                 }

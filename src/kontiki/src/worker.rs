@@ -13,7 +13,7 @@ use kontiki_host::HostNetwork;
 use kontiki_kubelet::config::id_pool::IdPool;
 use kontiki_kubelet::{Host, Kubelet};
 use kontiki_machine::launch;
-use kontiki_network::{FamilyAddresses, NetworkConfig, PodNetwork};
+use kontiki_network::{NetworkConfig, NodeIpAndCidrs, PodNetwork};
 use kontiki_pki::tls::{self, ReloadableCertificate};
 use kontiki_proxy::{LocalVip, Protocol, Proxy, ProxyConfig, ProxyFamily};
 use kontiki_reconcile::Api;
@@ -73,7 +73,7 @@ pub(crate) fn containerd_config(config: &Config) -> ContainerdConfig {
 
 /// The configuration of Kontiki's pod network. With `--cni none` it is used to remove the network.
 pub(crate) fn pod_network_config(config: &Config) -> NetworkConfig {
-    let families = config.by_family(|node_ip, service_cidr, cluster_cidr| FamilyAddresses {
+    let families = config.by_family(|node_ip, service_cidr, cluster_cidr| NodeIpAndCidrs {
         node_ip,
         cluster_cidr,
         service_cidr,
@@ -140,7 +140,7 @@ pub(crate) async fn start(
     tasks: &Tasks,
 ) -> Result<Worker> {
     protect_from_oom_killer();
-    let host = HostNetwork::system(tasks)?;
+    let host = HostNetwork::open_in_current_namespace(tasks)?;
     if config.pod_network.is_some() {
         kontiki_network::cni::check_plugins(&config.cni_bin_dir)?;
     }
@@ -159,7 +159,7 @@ pub(crate) async fn start(
     let proxy = ProxyConfig {
         // The cluster IP of the DNS Service, which every node serves itself.
         local_vips: vec![vip(Protocol::Udp), vip(Protocol::Tcp)],
-        host_ports: config.host_ports(),
+        node_component_ports: config.listening_tcp_ports(),
         // Whether pods may connect to the cloud's metadata service.
         allows_metadata_access: config.metadata_access,
         mode: config.proxy_mode,
@@ -224,7 +224,7 @@ pub(crate) async fn start(
         // The settings for swap space and the OOM killer.
         memory: config.resources.memory,
         sysctls: config.resources.sysctls.clone(),
-        id_pool: IdPool::detect("/etc".as_ref(), ids_per_pod, config.max_pods)
+        user_namespace_id_pool: IdPool::detect("/etc".as_ref(), ids_per_pod, config.max_pods)
             .context("the IDs for user namespaces of pods are not valid")?,
         reserved: config.resources.reserved,
         eviction: config.resources.eviction.clone(),
@@ -245,9 +245,15 @@ pub(crate) async fn start(
         network_admission: network_policies,
         ..kontiki_kubelet::Config::new(&config.node_name, config.node_ip, Arc::new(server))
     };
-    let kubelet = Kubelet::start(kubelet, api.clone(), Host::kernel(), metrics, tasks)
-        .await
-        .context("the kubelet does not start")?;
+    let kubelet = Kubelet::start(
+        kubelet,
+        api.clone(),
+        Host::with_real_kernel(),
+        metrics,
+        tasks,
+    )
+    .await
+    .context("the kubelet does not start")?;
     let (node_ips, pods) = (config.node_ips(), kubelet.clone());
     Ok(Worker {
         tunnel_destinations: Arc::new(move |ip| {

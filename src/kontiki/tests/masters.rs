@@ -15,7 +15,7 @@ use kontiki_base::{Metrics, Tasks};
 use kontiki_client::RestClient;
 use kontiki_controllers::Controllers;
 use kontiki_pki::tls::ReloadableCertificate;
-use kontiki_pki::{Ca, Pki, Profile};
+use kontiki_pki::{Ca, CertificateProfile, Pki};
 use kontiki_raft::MemoryStore;
 use kontiki_reconcile::{
     Api, CallError, Client, Informer, ListPage, ListParams, Request, Selection,
@@ -35,24 +35,24 @@ struct Master {
 
 async fn start_master(store: &Arc<MemoryStore>, pki: &Pki) -> Master {
     let localhost = "127.0.0.1".parse().expect("an address");
-    let profile = Profile::server("kube-apiserver", &[], &[localhost]);
+    let profile = CertificateProfile::server("kube-apiserver", &[], &[localhost]);
     let identity = pki.ca().issue(&profile).expect("a certificate");
     let config = Config {
         listen: vec!["127.0.0.1:0".parse().expect("an address")],
-        advertise: localhost,
+        advertise_address: localhost,
         serving_certificate: ReloadableCertificate::new(&identity).expect("it is usable"),
         client_ca_pem: pki.ca().cert_pem().to_owned(),
         service_account_key_pem: pki.service_account_key_pem().to_owned(),
-        service_account_keys: None,
+        rotated_service_account_keys: None,
         service_account_issuer: TokenIssuer::new("https://kubernetes.default.svc.cluster.local"),
         authentication_config: None,
-        kubelet: None,
+        kubelet_credentials: None,
         front_proxy_certificate: ReloadableCertificate::default(),
-        tunnels_only: false,
+        never_dials_tunnelled_nodes: false,
         service_cidr: "10.96.0.0/16".parse().expect("a range"),
         node_ports: (30000, 32767),
         admission: AdmissionConfiguration::default(),
-        endpoints: None,
+        custom_endpoints: None,
         audit: None,
     };
     let tasks = Tasks::default();
@@ -69,7 +69,7 @@ async fn start_master(store: &Arc<MemoryStore>, pki: &Pki) -> Master {
 }
 
 fn admin_client(ca: &Ca, masters: Vec<String>) -> RestClient {
-    let admin = Profile::client("kubernetes-admin", "system:masters");
+    let admin = CertificateProfile::client("kubernetes-admin", "system:masters");
     RestClient::new(&kontiki_client::Config {
         masters,
         ca_pem: ca.cert_pem().to_owned(),
@@ -347,7 +347,7 @@ async fn time_to_first_binding(
         .await
         .expect("it is bound");
     leader_tasks.stop().await;
-    informers.remove_ended_handlers();
+    informers.remove_cancelled_event_handlers();
     took
 }
 

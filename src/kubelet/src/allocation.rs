@@ -12,7 +12,7 @@ use kontiki_host::cgroups::CgroupLimits;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::pod::resources::{RESIZABLE_RESOURCES, max_limits, pod_limits};
+use crate::pod::resources::{RESIZABLE_RESOURCES, higher_of_each_limit, pod_limits};
 use crate::pod::{Container, Pod, Resources};
 use crate::runtime_status::{ContainerState, PodRuntimeStatus};
 
@@ -125,7 +125,7 @@ pub struct ResizeDiff {
     /// The runtime can change running containers in place.
     pub in_place: bool,
     /// Running containers have to be restarted.
-    pub restart: bool,
+    pub needs_container_restart: bool,
     /// The limits of the pod's cgroup have to be raised before its containers can be resized.
     pub raise_limits: bool,
     /// The limits of the pod's cgroup differ from the desired limits.
@@ -146,25 +146,25 @@ impl ResizeDiff {
             if latest.is_some_and(|s| s.state == ContainerState::Running) {
                 let resize = container_resize(pod, c, applied);
                 out.in_place |= resize == ContainerResize::InPlace;
-                out.restart |= resize == ContainerResize::Restart;
+                out.needs_container_restart |= resize == ContainerResize::Restart;
             }
         }
         if let Some(current) = limits {
             let final_limits = pod_limits(pod);
             out.limits_differ = *current != final_limits;
-            out.raise_limits = max_limits(current, &final_limits) != *current;
+            out.raise_limits = higher_of_each_limit(current, &final_limits) != *current;
         }
         out
     }
 
     /// Whether there is something to apply before containers are restarted.
     pub fn needs_in_place_update(self) -> bool {
-        self.in_place || self.raise_limits || (self.limits_differ && !self.restart)
+        self.in_place || self.raise_limits || (self.limits_differ && !self.needs_container_restart)
     }
 
     /// Whether all resources are applied.
     pub fn is_empty(self) -> bool {
-        !(self.in_place || self.restart || self.limits_differ)
+        !(self.in_place || self.needs_container_restart || self.limits_differ)
     }
 }
 
@@ -318,7 +318,7 @@ impl Allocations {
     }
 
     /// Records that the runtime has applied the resources of a container.
-    pub(crate) fn set_applied(&self, uid: &str, container: &Container) {
+    pub(crate) fn record_applied_resources(&self, uid: &str, container: &Container) {
         if let Some(a) = self.0.lock().by_uid.get_mut(uid) {
             let containers = &mut a.applied.containers;
             containers.insert(container.name.clone(), container.resources.clone());

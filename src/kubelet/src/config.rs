@@ -89,7 +89,7 @@ pub struct Config {
     /// Swap space and the OOM killer.
     pub memory: memory::MemoryConfig,
     /// The IDs for the user namespaces of pods.
-    pub id_pool: id_pool::IdPool,
+    pub user_namespace_id_pool: id_pool::IdPool,
     /// The kernel parameters that pods may set.
     pub sysctls: sysctls::SysctlAllowlist,
     /// The resources that are subtracted from the node's capacity and are not allocatable to pods.
@@ -154,7 +154,7 @@ impl Config {
             pods_max: 110,
             pod_pids_max: None,
             memory: memory::MemoryConfig::default(),
-            id_pool: id_pool::IdPool::default(),
+            user_namespace_id_pool: id_pool::IdPool::default(),
             sysctls: sysctls::SysctlAllowlist::default(),
             reserved: ReservedResources::default(),
             eviction: EvictionConfig::default(),

@@ -7,10 +7,11 @@ use sha2::{Digest, Sha256};
 
 use crate::config::Config;
 use crate::cri::v1 as cri;
-use crate::env::expand;
+use crate::env::expand_variable_references;
 use crate::labels::{
     CONTAINER_NAME_LABEL, GRACE_PERIOD_ANNOTATION, HASH_ANNOTATION, RESTART_COUNT_ANNOTATION,
-    TERMINATION_MESSAGE_PATH_ANNOTATION, TERMINATION_MESSAGE_POLICY_ANNOTATION, pod_labels,
+    TERMINATION_MESSAGE_PATH_ANNOTATION, TERMINATION_MESSAGE_POLICY_ANNOTATION,
+    pod_identity_labels,
 };
 use crate::logs;
 use crate::machine_info::MachineInfo;
@@ -58,8 +59,12 @@ pub fn config(
             .find(|(k, _)| k == n)
             .map(|(_, v)| v.clone())
     };
-    let expanded = |args: &[String]| args.iter().map(|a| expand(a, value)).collect::<Vec<_>>();
-    let mut labels = pod_labels(pod);
+    let expanded = |args: &[String]| {
+        args.iter()
+            .map(|a| expand_variable_references(a, value))
+            .collect::<Vec<_>>()
+    };
+    let mut labels = pod_identity_labels(pod);
     labels.insert(CONTAINER_NAME_LABEL.into(), container.name.clone());
     let annotations = HashMap::from([
         (HASH_ANNOTATION.to_owned(), hash(container)),
@@ -80,7 +85,7 @@ pub fn config(
             pod.grace_seconds().to_string(),
         ),
     ]);
-    let mut security_context = security::container(
+    let mut security_context = security::container_security_context(
         pod,
         container,
         &inputs.image,

@@ -56,11 +56,11 @@ impl CpuManager {
 
     /// The CPUs that can be assigned exclusively.
     pub(crate) fn allocatable(&self) -> CpuSet {
-        self.shared_pool(&self.reserved)
+        self.shared_pool_without(&self.reserved)
     }
 
     /// Returns the shared pool: all CPUs except the exclusively `assigned` CPUs.
-    pub(crate) fn shared_pool(&self, assigned: &CpuSet) -> CpuSet {
+    pub(crate) fn shared_pool_without(&self, assigned: &CpuSet) -> CpuSet {
         &self.topology.cpus() - assigned
     }
 
@@ -78,12 +78,12 @@ impl CpuPool<'_> {
     /// Returns topology hints for the sets of NUMA nodes that have `count` available CPUs.
     pub(crate) fn hints(&self, all_numa_nodes: NumaMask, count: usize) -> Vec<Hint> {
         let nodes_of = |cpus: &CpuSet| cpus.iter().map(|c| self.topology.numa_node(*c)).collect();
-        let units = ResourceNumaAffinity {
+        let cpu_affinity = ResourceNumaAffinity {
             all: nodes_of(&self.topology.cpus()),
             free: nodes_of(&self.free),
             reusable: nodes_of(&self.reusable),
         };
-        units.hints(all_numa_nodes, count)
+        cpu_affinity.hints(all_numa_nodes, count)
     }
 
     /// Assigns CPUs to a container, preferring the NUMA nodes of the hint. Later containers can reuse the CPUs of an init container.
@@ -144,6 +144,9 @@ mod tests {
         assert_eq!(assign(2, LongRunning).as_deref(), Ok("1-2"));
         let e = assign(2, LongRunning).expect_err("too few");
         assert!(e.ends_with("requested=2, available=1"), "{e}");
-        assert_eq!(format_cpuset(&manager.shared_pool(&[1, 2].into())), "0,3");
+        assert_eq!(
+            format_cpuset(&manager.shared_pool_without(&[1, 2].into())),
+            "0,3"
+        );
     }
 }

@@ -31,7 +31,7 @@ crate::generated::generated_module! {
 }
 
 /// The directory of the sockets below the kubelet's root directory.
-pub(crate) const DIR: &str = "device-plugins";
+pub(crate) const DEVICE_PLUGINS_DIR_NAME: &str = "device-plugins";
 /// How long the devices of a stopped plugin stay in the node's capacity, and how long pods wait for the plugin.
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(300);
 /// The maximum number of resources. Registrations for further resources are refused.
@@ -65,7 +65,7 @@ pub(crate) enum PluginState {
 }
 
 impl PluginState {
-    fn missing() -> PluginState {
+    fn missing_since_now() -> PluginState {
         let awaited_until = Instant::now() + STOP_GRACE_PERIOD;
         PluginState::Missing { awaited_until }
     }
@@ -85,14 +85,14 @@ pub(crate) struct DeviceResource {
 impl DeviceResource {
     fn unregistered() -> DeviceResource {
         DeviceResource {
-            plugin: PluginState::missing(),
+            plugin: PluginState::missing_since_now(),
             devices: Devices::default(),
             registration: CancellationToken::new(),
             registration_socket: None,
         }
     }
 
-    fn is_expired(&self) -> bool {
+    fn is_missing_beyond_grace_period(&self) -> bool {
         matches!(self.plugin, PluginState::Missing { awaited_until } if awaited_until <= Instant::now())
     }
 
@@ -132,7 +132,7 @@ impl DeviceManager {
             .into_iter()
             .map(|r| (r, DeviceResource::unregistered()));
         DeviceManager {
-            dir: root_dir.join(DIR),
+            dir: root_dir.join(DEVICE_PLUGINS_DIR_NAME),
             resources: Mutex::new(resources.collect()),
             changes: watch::Sender::default(),
             tasks: tasks.clone(),
@@ -152,7 +152,7 @@ impl DeviceManager {
     /// The resources whose plugins are connected or still within the grace period.
     pub(crate) fn resources(&self) -> BTreeMap<String, DeviceResource> {
         let mut all = self.resources.lock().clone();
-        all.retain(|_, r| !r.is_expired());
+        all.retain(|_, r| !r.is_missing_beyond_grace_period());
         all
     }
 
@@ -160,7 +160,11 @@ impl DeviceManager {
     /// so that other components can distinguish it from a resource that no plugin ever provided.
     pub(crate) fn counts(&self) -> BTreeMap<String, DeviceCount> {
         let count = |r: &DeviceResource| DeviceCount {
-            capacity: if r.is_expired() { 0 } else { r.devices.len() },
+            capacity: if r.is_missing_beyond_grace_period() {
+                0
+            } else {
+                r.devices.len()
+            },
             allocatable: r.healthy().count(),
         };
         let all = self.resources.lock();

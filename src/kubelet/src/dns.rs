@@ -139,7 +139,7 @@ pub fn config(pod: &Pod, node_dns: &NodeDns<'_>) -> cri::DnsConfig {
 }
 
 /// Messages for events about entries that exceed the limits and are left out.
-pub fn limit_warnings(pod: &Pod, node_dns: &NodeDns<'_>) -> Vec<String> {
+pub fn resolv_conf_limit_warnings(pod: &Pod, node_dns: &NodeDns<'_>) -> Vec<String> {
     apply_limits(&mut config_before_limits(pod, node_dns))
 }
 

@@ -15,9 +15,9 @@ pub struct DownwardContext {
     /// The node's addresses.
     pub host_ips: Vec<IpAddr>,
     /// The node's allocatable CPU, in thousandths of a core.
-    pub node_cpu_millis: i64,
+    pub node_allocatable_cpu_millis: i64,
     /// The node's allocatable memory.
-    pub node_memory_bytes: i64,
+    pub node_allocatable_memory_bytes: i64,
     /// The node's allocatable ephemeral storage.
     pub node_storage_bytes: i64,
 }
@@ -91,8 +91,8 @@ pub fn resource_value(
         .split_once('.')
         .ok_or_else(|| format!("unsupported container resource: {resource}"))?;
     let node_allocatable = match name {
-        "cpu" => Quantity::from_millis(context.node_cpu_millis),
-        "memory" => Quantity::from_bytes(context.node_memory_bytes),
+        "cpu" => Quantity::from_millis(context.node_allocatable_cpu_millis),
+        "memory" => Quantity::from_bytes(context.node_allocatable_memory_bytes),
         "ephemeral-storage" => Quantity::from_bytes(context.node_storage_bytes),
         _ => Quantity::ZERO,
     };
@@ -115,7 +115,11 @@ pub fn resource_value(
     };
     Ok(match name {
         "cpu" => ceil(value.millis(), default_to_one(divisor).millis()).to_string(),
-        _ => ceil(value.units(), default_to_one(divisor).units()).to_string(),
+        _ => ceil(
+            value.to_int_rounded_up(),
+            default_to_one(divisor).to_int_rounded_up(),
+        )
+        .to_string(),
     })
 }
 
@@ -149,8 +153,8 @@ mod tests {
         )
         .expect("a container");
         let context = DownwardContext {
-            node_cpu_millis: 4000,
-            node_memory_bytes: 1 << 30,
+            node_allocatable_cpu_millis: 4000,
+            node_allocatable_memory_bytes: 1 << 30,
             node_storage_bytes: 8 << 30,
             ..DownwardContext::default()
         };
@@ -190,8 +194,8 @@ mod tests {
             "containers": [{"name": "unlimited"}, {"name": "limited", "resources": {"limits": {"memory": "100"}}}],
         }})).expect("a pod");
         let context = DownwardContext {
-            node_cpu_millis: 4000,
-            node_memory_bytes: 900,
+            node_allocatable_cpu_millis: 4000,
+            node_allocatable_memory_bytes: 900,
             ..DownwardContext::default()
         };
         for (container, resource, expected) in [

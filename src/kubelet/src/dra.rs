@@ -59,7 +59,11 @@ impl DraManager {
                 Err(error) => tracing::warn!(error, "cannot read the DRA checkpoint of a pod"),
             }
         }
-        let drivers = DraDrivers::new(&config.node_name, client.clone(), drivers::WIPING_DELAY);
+        let drivers = DraDrivers::new(
+            &config.node_name,
+            client.clone(),
+            drivers::RESOURCE_SLICE_DELETION_DELAY,
+        );
         DraManager {
             drivers: Arc::new(drivers),
             pods_dir,
@@ -75,7 +79,7 @@ impl DraManager {
     }
 
     /// The uids of the pods that have claims.
-    pub(crate) fn pod_uids(&self) -> Vec<String> {
+    pub(crate) fn uids_of_pods_with_claims(&self) -> Vec<String> {
         self.records.lock().keys().cloned().collect()
     }
 
@@ -140,7 +144,7 @@ impl DraManager {
         entry: &PodResourceClaim,
     ) -> Result<Option<ClaimRecord>, String> {
         let metadata = &pod.metadata;
-        if entry.is_pending() {
+        if entry.needs_claim_creation() {
             return Err(format!(
                 "pod {:?}: ResourceClaim not created yet",
                 metadata.key()
@@ -184,7 +188,7 @@ impl DraManager {
             self.save(pod_uid).await?;
             let mut prepared = Vec::new();
             for (driver, name) in drivers {
-                let devices = driver.prepare(&claim.reference()).await?;
+                let devices = driver.prepare(&claim.to_grpc_claim()).await?;
                 prepared.extend(devices.into_iter().map(|d| PreparedDevice {
                     driver: name.clone(),
                     pool: d.pool_name,
@@ -241,7 +245,7 @@ impl DraManager {
             if self.begin_unprepare(pod_uid, &claim.uid) {
                 for name in claim.drivers() {
                     let driver = self.drivers.get(&name).await?;
-                    driver.unprepare(&claim.reference()).await?;
+                    driver.unprepare(&claim.to_grpc_claim()).await?;
                 }
             }
             let mut rest = self.claims_of(pod_uid);

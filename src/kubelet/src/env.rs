@@ -59,7 +59,7 @@ pub enum EnvError {
 }
 
 /// Replaces `$(NAME)` by its value, and `$$` by a dollar sign. References to unknown variables are kept.
-pub fn expand(text: &str, value: impl Fn(&str) -> Option<String>) -> String {
+pub fn expand_variable_references(text: &str, value: impl Fn(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find('$') {
@@ -216,7 +216,7 @@ pub fn container_variables(
         let value = match (&e.value, &e.value_from) {
             (Some(v), _) => {
                 let lookup = |n: &str| values.get(n).or_else(|| services.get(n)).cloned();
-                Some(expand(v, lookup))
+                Some(expand_variable_references(v, lookup))
             }
             (None, Some(source)) => match &source.file_key_ref {
                 Some(r) => file_value(r, volumes)?,
@@ -347,7 +347,7 @@ mod tests {
             ("$A $", "$A $"),
             ("", ""),
         ] {
-            assert_eq!(expand(text, value), want, "{text}");
+            assert_eq!(expand_variable_references(text, value), want, "{text}");
         }
     }
 

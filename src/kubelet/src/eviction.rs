@@ -84,7 +84,7 @@ impl EvictionManager {
                     self.wait_for_clean_up(&evicted).await;
                     // containerd frees the space of a removed container with a delay, so the next pod must not be evicted immediately.
                     let is_only_disk =
-                        self.workers.inner.health.borrow().pressure == [Pressure::Disk].into();
+                        self.workers.inner.node_health.borrow().pressure == [Pressure::Disk].into();
                     if evicted.is_empty() || is_only_disk {
                         tokio::time::sleep(INTERVAL).await;
                     }
@@ -136,7 +136,7 @@ impl EvictionManager {
         let assessment = self
             .tracker
             .observe(&config.thresholds, period, &node.observations, now);
-        self.workers.inner.health.send_if_modified(|h| {
+        self.workers.inner.node_health.send_if_modified(|h| {
             let is_changed = h.pressure != assessment.pressure;
             h.pressure.clone_from(&assessment.pressure);
             is_changed
@@ -203,7 +203,7 @@ impl EvictionManager {
         let mut usage_reader = self.usage_reader(node.has_dedicated_image_fs);
         if matches!(resource, StarvedResource::Storage | StarvedResource::Inodes) {
             usage_reader.layers =
-                WritableLayerUsage::measure(&self.workers.inner.runtime, &active).await;
+                WritableLayerUsage::measure_now(&self.workers.inner.runtime, &active).await;
         }
         let signal = threshold.signal;
         let measured = tokio::task::spawn_blocking(move || {
@@ -281,9 +281,13 @@ impl EvictionManager {
             }
             let mut usage_reader = self.usage_reader(has_dedicated_image_fs);
             if crate::pod::resources::storage_limit(&active_pod.pod).is_some() {
-                let sandbox = active_pod.observed.ready_sandbox().map(|s| s.id.clone());
+                let sandbox = active_pod
+                    .runtime_status
+                    .ready_sandbox()
+                    .map(|s| s.id.clone());
                 usage_reader.layers =
-                    WritableLayerUsage::read(&self.workers.inner.runtime, sandbox).await;
+                    WritableLayerUsage::from_runtime_stats(&self.workers.inner.runtime, sandbox)
+                        .await;
             }
             let active = active_pod.clone();
             let measured = tokio::task::spawn_blocking(move || {
@@ -338,8 +342,8 @@ impl EvictionManager {
             message,
         };
         let termination = ForcedTermination {
-            grace_seconds,
-            is_disruption,
+            grace_seconds_max: grace_seconds,
+            sets_disruption_target: is_disruption,
         };
         self.workers
             .terminate(&pod.metadata.uid, status_reason, termination);

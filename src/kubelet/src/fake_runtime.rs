@@ -85,15 +85,16 @@ fn matches(labels: &HashMap<String, String>, selector: &HashMap<String, String>)
 
 /// Returns the first address from `.2` on that no sandbox uses.
 fn free_address(
-    pods: Ipv4Addr,
+    pod_subnet: Ipv4Addr,
     sandboxes: &BTreeMap<String, (v1::PodSandbox, Ipv4Addr)>,
 ) -> Ipv4Addr {
     let used: BTreeSet<Ipv4Addr> = sandboxes.values().map(|(_, address)| *address).collect();
     let mut all = (2..=u8::MAX).map(|last| {
-        let [a, b, c, _] = pods.octets();
+        let [a, b, c, _] = pod_subnet.octets();
         Ipv4Addr::new(a, b, c, last)
     });
-    all.find(|address| !used.contains(address)).unwrap_or(pods)
+    all.find(|address| !used.contains(address))
+        .unwrap_or(pod_subnet)
 }
 
 fn or_not_found<T>(entry: Option<T>) -> Result<T, Status> {
@@ -147,7 +148,7 @@ impl FakeRuntime {
     }
 
     /// Reports the features of containerd 2 from now on. By default the runtime reports no features, like containerd 1.
-    pub fn enable_features(&self) {
+    pub fn report_containerd_2_features(&self) {
         let status = &mut self.state.lock().status;
         status.runtime_handlers = vec![v1::RuntimeHandler {
             name: String::new(),
@@ -172,7 +173,7 @@ impl FakeRuntime {
     }
 
     /// The number of snapshot views.
-    pub fn image_view_count(&self) -> usize {
+    pub fn image_volume_snapshot_count(&self) -> usize {
         self.state.lock().views.len()
     }
 
@@ -188,7 +189,7 @@ impl FakeRuntime {
         });
     }
 
-    fn send_exit(&self, id: &str) {
+    fn send_exit_event(&self, id: &str) {
         let (container_id, id) = (id.to_owned(), id.to_owned());
         self.send("/tasks/exit", &containerd::TaskExit { container_id, id });
     }
@@ -280,7 +281,7 @@ impl RuntimeService for FakeRuntime {
         request: Request<v1::StopPodSandboxRequest>,
     ) -> Result<Response<v1::StopPodSandboxResponse>, Status> {
         let id = request.into_inner().pod_sandbox_id;
-        self.send_exit(&id);
+        self.send_exit_event(&id);
         self.state.lock().stop_sandbox(&id)?;
         Ok(Response::new(v1::StopPodSandboxResponse {}))
     }
@@ -400,7 +401,7 @@ impl RuntimeService for FakeRuntime {
                 return Err(Status::unknown("the exit code is no number"));
             };
             container.pending_exit = Some((code, RELISTS_BEFORE_EXIT));
-            self.send_exit(&id);
+            self.send_exit_event(&id);
         }
         Ok(Response::new(v1::StartContainerResponse {}))
     }
@@ -410,7 +411,7 @@ impl RuntimeService for FakeRuntime {
         request: Request<v1::StopContainerRequest>,
     ) -> Result<Response<v1::StopContainerResponse>, Status> {
         let id = request.into_inner().container_id;
-        self.send_exit(&id);
+        self.send_exit_event(&id);
         let mut state = self.state.lock();
         or_not_found(state.containers.get_mut(&id))?
             .pending_exit

@@ -28,7 +28,7 @@ const CALLS_MAX: u32 = 32;
 /// The pause after a connection could not be accepted, as when file descriptors have run out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The name of the kubelet's socket in each directory.
-pub(crate) const SOCKET: &str = "kubelet.sock";
+pub(crate) const KUBELET_SOCKET_NAME: &str = "kubelet.sock";
 
 /// Creates the kubelet's socket after removing all sockets in the directory, which signals device plugins to register again.
 fn listen(dir: &Path) -> io::Result<UnixListener> {
@@ -42,10 +42,10 @@ fn listen(dir: &Path) -> io::Result<UnixListener> {
             }
         }
     }
-    UnixListener::bind(dir.join(SOCKET))
+    UnixListener::bind(dir.join(KUBELET_SOCKET_NAME))
 }
 
-/// Serves on [`SOCKET`] in a directory. A failure to create the socket is only logged, so that pods that do not need it still run.
+/// Serves on [`KUBELET_SOCKET_NAME`] in a directory. A failure to create the socket is only logged, so that pods that do not need it still run.
 pub(crate) fn serve<S>(dir: &Path, service: S, tasks: &Tasks)
 where
     S: Service<http::Request<Incoming>, Response = http::Response<Body>, Error = Infallible>
@@ -54,7 +54,7 @@ where
         + 'static,
     S::Future: Send + 'static,
 {
-    let name = dir.join(SOCKET).display().to_string();
+    let name = dir.join(KUBELET_SOCKET_NAME).display().to_string();
     let listener = match listen(dir) {
         Ok(listener) => listener,
         Err(error) => return tracing::error!(%error, socket = name, "cannot listen"),

@@ -22,7 +22,7 @@ impl std::fmt::Debug for Host {
 
 impl Host {
     /// Returns the real kernel interfaces of this machine.
-    pub fn kernel() -> Host {
+    pub fn with_real_kernel() -> Host {
         Host {
             mounts: Arc::new(KernelMounts),
             cgroups: Arc::new(KernelCgroups::default()),

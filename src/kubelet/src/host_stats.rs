@@ -144,7 +144,7 @@ impl FakeStats {
                 running: 100,
                 max: 1 << 15,
             },
-            directories: std::collections::BTreeMap::new(),
+            usage_by_directory_name: std::collections::BTreeMap::new(),
         });
         FakeStats { node }
     }
@@ -158,7 +158,7 @@ pub(crate) struct FakeNode {
     pub(crate) file_systems: std::collections::BTreeMap<std::path::PathBuf, FileSystemStats>,
     pub(crate) processes: ProcessStats,
     /// The disk usage of directories, by the last component of the path.
-    pub(crate) directories: std::collections::BTreeMap<String, DiskUsage>,
+    pub(crate) usage_by_directory_name: std::collections::BTreeMap<String, DiskUsage>,
 }
 
 impl HostStats for FakeStats {
@@ -179,7 +179,10 @@ impl HostStats for FakeStats {
     fn disk_usage(&self, dir: &Path) -> DiskUsage {
         let name = dir.file_name().unwrap_or_default().to_string_lossy();
         let node = self.node.lock();
-        node.directories.get(&*name).copied().unwrap_or_default()
+        node.usage_by_directory_name
+            .get(&*name)
+            .copied()
+            .unwrap_or_default()
     }
 }
 

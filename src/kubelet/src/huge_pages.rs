@@ -29,7 +29,7 @@ pub(crate) fn resource_name(page_bytes: i64) -> String {
 }
 
 fn page_bytes(size: &str) -> Option<i64> {
-    let bytes = size.parse::<Quantity>().ok()?.units();
+    let bytes = size.parse::<Quantity>().ok()?.to_int_rounded_up();
     (bytes > 0).then_some(bytes)
 }
 
@@ -43,7 +43,10 @@ pub(crate) fn requests(pod: &Pod) -> BTreeMap<i64, i64> {
     let names: BTreeSet<&String> = resources_of(pod).flat_map(|r| r.limits.keys()).collect();
     let requests = names.into_iter().filter_map(|name| {
         let page_bytes = page_bytes(name.strip_prefix(HUGE_PAGES_PREFIX)?)?;
-        Some((page_bytes, pod_request(pod, name, Quantity::units)))
+        Some((
+            page_bytes,
+            pod_request(pod, name, Quantity::to_int_rounded_up),
+        ))
     });
     requests.collect()
 }
@@ -127,7 +130,7 @@ impl HugePagePools {
                 name.strip_prefix(HUGE_PAGES_PREFIX).and_then(page_bytes) == Some(size)
             };
             let (_, limit) = resources.limits.iter().find(|(name, _)| has_size(name))?;
-            Some(limit.quantity().units().unsigned_abs())
+            Some(limit.quantity().to_int_rounded_up().unsigned_abs())
         };
         let limits = self.limited_sizes().map(|size| {
             let mut levels = [&container.resources]

@@ -190,7 +190,11 @@ pub fn is_pull_failure(reason: &str) -> bool {
 
 /// Returns a container's waiting reason and message for a failed pull. `error` is the runtime's own message, and `call_error` is the text
 /// of the whole gRPC error.
-pub fn pull_failure(image: &str, error: &str, call_error: &str) -> (&'static str, String) {
+pub fn pull_failure_reason_and_message(
+    image: &str,
+    error: &str,
+    call_error: &str,
+) -> (&'static str, String) {
     for (reason, explanation) in PULL_REASONS {
         if let Some(details) = error.strip_prefix(reason) {
             let message = format!("image pull failed for {image} because {explanation}{details}");
@@ -259,7 +263,7 @@ mod tests {
 
     #[test]
     fn a_runtime_can_name_the_reason_of_a_failed_pull() {
-        let failure = |error| pull_failure("web", error, "rpc error");
+        let failure = |error| pull_failure_reason_and_message("web", error, "rpc error");
         assert_eq!(
             failure("no such host"),
             (ERR_IMAGE_PULL, "rpc error".into())

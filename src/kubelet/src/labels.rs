@@ -31,7 +31,7 @@ pub const RESTART_ROUND_ANNOTATION: &str = "kontiki.dev/restart-round";
 pub const GRACE_PERIOD_ANNOTATION: &str = "io.kubernetes.pod.terminationGracePeriod";
 
 /// The labels that name the pod of a sandbox or container.
-pub fn pod_labels(pod: &Pod) -> HashMap<String, String> {
+pub fn pod_identity_labels(pod: &Pod) -> HashMap<String, String> {
     let metadata = &pod.metadata;
     [
         (POD_NAME_LABEL, &metadata.name),

@@ -137,7 +137,11 @@ pub enum Error {
 
 /// Sets the SELinux label that lets plugins in unprivileged containers create their sockets.
 fn relabel_plugin_dirs(root_dir: &std::path::Path) {
-    for name in ["plugins", "plugins_registry", device_manager::DIR] {
+    for name in [
+        "plugins",
+        "plugins_registry",
+        device_manager::DEVICE_PLUGINS_DIR_NAME,
+    ] {
         let dir = root_dir.join(name);
         let shared = std::fs::create_dir_all(&dir)
             .and_then(|()| kontiki_host::selinux::set_shared_container_label(&dir));
@@ -239,7 +243,7 @@ impl Kubelet {
             pods: lister.clone(),
             cgroups: inner.cgroups.clone(),
             host: host.clone(),
-            claims: inner.volumes.used_claims(),
+            volume_claims: inner.volumes.used_claims(),
             machine: inner.machine.clone(),
             metrics: metrics.clone(),
             probe_metrics: inner.prober.metrics.registry.clone(),
@@ -268,7 +272,7 @@ impl Kubelet {
             runtime: inner.runtime.clone(),
             recorder: inner.recorder.clone(),
             clock: inner.clock.clone(),
-            health: inner.health.clone(),
+            health: inner.node_health.clone(),
             devices: inner.resource_manager.device_manager.clone(),
         };
         node_status::start(node.clone(), address.port(), tasks);

@@ -16,8 +16,9 @@ use async_trait::async_trait;
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes::{
-    COPY_REQUESTS, COPY_RESULTS, CopyRequest, CopyResult, DIRECTORY_ANNOTATION, DISCARD_REQUESTS,
-    DISCARD_RESULTS, encode_entries, parse_entries, parse_names,
+    COPY_REQUESTS, COPY_RESULTS, CopyRequest, CopyResult, DISCARD_REQUESTS, DISCARD_RESULTS,
+    VOLUMES_ROOT_ANNOTATION, encode_by_directory_name, parse_by_directory_name,
+    parse_directory_names,
 };
 use kontiki_base::{Tasks, error_chain};
 use kontiki_host::cgroups::Cgroups;
@@ -82,7 +83,7 @@ pub(crate) fn start(
 
 fn watch_requests(config: &Config, directories: Directories, client: Client, tasks: &Tasks) {
     // Pods are still frozen if the kubelet was killed during a copy.
-    directories.thaw();
+    directories.thaw_pods();
     let node: Informer<NodeAnnotations> = Informer::default();
     let queue: WorkQueue<String> = WorkQueue::default();
     let q = queue.clone();
@@ -115,7 +116,8 @@ impl Reconciler<String> for LocalVolumeRequests {
         };
         let annotations = &node.metadata.annotations;
         // Copies are handled first, because their sources may be among the directories to delete.
-        let copies: BTreeMap<String, CopyRequest> = parse_entries(annotations.get(COPY_REQUESTS));
+        let copies: BTreeMap<String, CopyRequest> =
+            parse_by_directory_name(annotations.get(COPY_REQUESTS));
         self.failures
             .lock()
             .retain(|target, _| copies.contains_key(target));
@@ -126,7 +128,7 @@ impl Reconciler<String> for LocalVolumeRequests {
         }
         let mut is_complete = copied.values().all(|r| *r == CopyResult::Done);
         let mut removed = Vec::new();
-        for directory in parse_names(annotations.get(DISCARD_REQUESTS)) {
+        for directory in parse_directory_names(annotations.get(DISCARD_REQUESTS)) {
             match self.run_blocking(directory, Directories::remove).await {
                 Ok(()) => removed.push(directory),
                 Err(e) => {
@@ -142,14 +144,14 @@ impl Reconciler<String> for LocalVolumeRequests {
         }
         let result_annotations = BTreeMap::from([
             (
-                DIRECTORY_ANNOTATION,
+                VOLUMES_ROOT_ANNOTATION,
                 Some(self.directories.root.to_string_lossy().into_owned()),
             ),
             (
                 DISCARD_RESULTS,
                 (!removed.is_empty()).then(|| removed.join(",")),
             ),
-            (COPY_RESULTS, encode_entries(&copied)),
+            (COPY_RESULTS, encode_by_directory_name(&copied)),
         ]);
         if result_annotations
             .iter()
@@ -161,7 +163,7 @@ impl Reconciler<String> for LocalVolumeRequests {
             let written = self
                 .client
                 .patch(known::nodes(), node_key, "", PatchKind::Merge, &patch);
-            self.node.observe_write(&written.await?);
+            self.node.cache_write_response(&written.await?);
         }
         Ok(if is_complete {
             Action::AwaitChange
@@ -207,7 +209,7 @@ impl LocalVolumeRequests {
             );
         }
         let delay = match e {
-            CopyError::NoSource(_) | CopyError::Pods(_) | CopyError::PodStarted => RETRY_DELAY,
+            CopyError::NoSource(_) | CopyError::ListPods(_) | CopyError::PodStarted => RETRY_DELAY,
             _ => COPY_RETRY_DELAY,
         };
         let message = error_chain(&e);

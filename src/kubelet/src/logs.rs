@@ -19,7 +19,7 @@ mod tail;
 
 pub(crate) use format::parse;
 pub use format::{LogOptions, LogStream};
-pub use reader::{IsRunning, Reader};
+pub use reader::{IsContainerRunning, Reader};
 pub use rotation::start_rotation;
 
 /// The name of the directory of a pod's logs.

@@ -34,7 +34,7 @@ pub(crate) fn numa_bound_bytes(pod: &Pod, container: &Container) -> i64 {
     container
         .resources
         .request("memory")
-        .map_or(0, Quantity::units)
+        .map_or(0, Quantity::to_int_rounded_up)
 }
 
 /// Lists the directory entries named `<prefix><number><suffix>`, with their numbers.

@@ -40,7 +40,7 @@ pub(crate) async fn run(workers: &PodWorkers, token: &CancellationToken) {
     let node = ObjectRef::node(&inner.config.node_name);
     let message = "Shutdown manager detected shutdown event";
     inner.recorder.normal(node, "NodeShutdown", message);
-    inner.health.send_modify(|h| h.is_shutting_down = true);
+    inner.node_health.send_modify(|h| h.is_shutting_down = true);
     let pods = by_group(&groups, workers.active_pods());
     for (group, pods) in groups.iter().zip(pods) {
         let grace_seconds = i64::try_from(group.grace_period.as_secs()).unwrap_or(i64::MAX);
@@ -51,8 +51,8 @@ pub(crate) async fn run(workers: &PodWorkers, token: &CancellationToken) {
                 message: MESSAGE.into(),
             };
             let termination = ForcedTermination {
-                grace_seconds,
-                is_disruption: true,
+                grace_seconds_max: grace_seconds,
+                sets_disruption_target: true,
             };
             workers.terminate(uid, status_reason, termination);
         }
@@ -93,7 +93,7 @@ mod tests {
             pod: Arc::new(
                 serde_json::from_value(json!({"spec": {"priority": priority}})).expect("a pod"),
             ),
-            observed: PodRuntimeStatus::default(),
+            runtime_status: PodRuntimeStatus::default(),
         };
         let pods = [-5, 0, 99, 100, 2_000_000_000].map(pod).into();
         let groups = groups(&[(0, 10), (100, 10), (1000, 10)]);

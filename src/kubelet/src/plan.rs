@@ -36,7 +36,7 @@ pub enum Command {
         id: String,
     },
     /// Release the network of a sandbox that is not ready. The sandbox keeps its exited containers.
-    ReleaseSandbox {
+    ReleaseSandboxNetwork {
         /// The sandbox ID.
         id: String,
     },
@@ -96,7 +96,7 @@ impl Command {
             | Command::DeletePod => Operation::Pod,
             Command::RefreshVolumes => Operation::RefreshVolumes,
             Command::Resize => Operation::Resize,
-            Command::ReleaseSandbox { id } | Command::RemoveSandbox { id } => {
+            Command::ReleaseSandboxNetwork { id } | Command::RemoveSandbox { id } => {
                 Operation::RemoveSandbox(id.clone())
             }
             Command::RemoveContainer { id } => Operation::RemoveContainer(id.clone()),
@@ -139,19 +139,23 @@ impl PlanInput<'_> {
     }
 
     fn is_starting(&self, container: &str) -> bool {
-        let mut operations = self.state.operations.iter();
+        let mut operations = self.state.running_operations.iter();
         operations.any(|o| matches!(o, Operation::StartContainer(name) if name == container))
     }
 
     /// The shortest grace period with which a container is being stopped.
     fn stopping_grace_seconds(&self, container: &str) -> Option<i64> {
-        let stops = self.state.operations.iter().filter_map(|o| match o {
-            Operation::StopContainer {
-                name,
-                grace_seconds,
-            } if name == container => Some(*grace_seconds),
-            _ => None,
-        });
+        let stops = self
+            .state
+            .running_operations
+            .iter()
+            .filter_map(|o| match o {
+                Operation::StopContainer {
+                    name,
+                    grace_seconds,
+                } if name == container => Some(*grace_seconds),
+                _ => None,
+            });
         stops.min()
     }
 }
@@ -178,16 +182,20 @@ impl PodWorkerPlan {
     }
 
     /// Adds a command unless its operation still runs.
-    fn push_unless_running(&mut self, input: &PlanInput<'_>, command: Command) {
-        if !input.state.operations.contains(&command.operation()) {
+    fn push_unless_in_progress(&mut self, input: &PlanInput<'_>, command: Command) {
+        if !input
+            .state
+            .running_operations
+            .contains(&command.operation())
+        {
             self.commands.push(command);
         }
     }
 
     /// Adds a pod-level command, unless one is running or the retry delay of the last failure has not expired.
-    fn push_pod_command(&mut self, input: &PlanInput<'_>, command: Command) {
+    fn push_pod_command_when_due(&mut self, input: &PlanInput<'_>, command: Command) {
         match input.state.pod_operation_failure {
-            _ if input.state.operations.contains(&Operation::Pod) => {}
+            _ if input.state.running_operations.contains(&Operation::Pod) => {}
             Some(f) if f.retry_at > input.now => self.wake_no_later_than(f.retry_at),
             _ => self.commands.push(command),
         }
@@ -243,7 +251,7 @@ fn next_worker_state(input: &PlanInput<'_>) -> PodWorkerState {
     // A newly created sandbox can be missing from the runtime's lists at first, so it can appear after the pod has terminated.
     let runs = input.observed().running_containers().next().is_some()
         || input.observed().ready_sandbox().is_some();
-    if !runs && (was_terminated || input.state.operations.is_empty()) {
+    if !runs && (was_terminated || input.state.running_operations.is_empty()) {
         PodWorkerState::Terminated { since }
     } else {
         PodWorkerState::Terminating { since }
@@ -253,7 +261,7 @@ fn next_worker_state(input: &PlanInput<'_>) -> PodWorkerState {
 /// Whether the pod's containers have to stop. `state.failure` is set if the kubelet itself fails the pod, for example at its deadline.
 fn must_terminate(input: &PlanInput<'_>) -> bool {
     input.pod.metadata.is_deleting()
-        || input.state.is_deleted
+        || input.state.is_removed_from_api
         || input.state.failure.is_some()
         || input.pod.is_terminal()
         || is_completed(input)

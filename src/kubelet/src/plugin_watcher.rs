@@ -14,7 +14,7 @@ use kontiki_reconcile::{Action, CallError, Reconciler, WorkQueue, run};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
 
-use crate::root_dir::RootDir;
+use crate::root_dir::KubeletRootDir;
 
 crate::generated::generated_module! {
     /// The generated messages of the registration service.
@@ -98,7 +98,7 @@ pub(crate) async fn call_with_timeout<T>(
 }
 
 /// Formats a failed call as gRPC's Go library does.
-pub(crate) fn rpc_error(status: &Status) -> String {
+pub(crate) fn grpc_error_text(status: &Status) -> String {
     let (code, message) = (status.code(), status.message());
     format!("rpc error: code = {code:?} desc = {message}")
 }
@@ -127,7 +127,7 @@ fn collect_sockets(dir: &Path, depth: usize, found: &mut BTreeMap<PathBuf, Socke
 /// Starts to register the plugins below the kubelet's root directory.
 pub(crate) fn start(root_dir: &Path, handlers: Vec<Arc<dyn PluginHandler>>, tasks: &Tasks) {
     let queue: WorkQueue<PathBuf> = WorkQueue::default();
-    let root = RootDir::new(root_dir);
+    let root = KubeletRootDir::new(root_dir);
     let registrations = Registrations { root, handlers };
     run(tasks, &queue, WORKERS, Arc::new(registrations));
     let registry = root_dir.join(REGISTRY);
@@ -159,7 +159,7 @@ pub(crate) fn start(root_dir: &Path, handlers: Vec<Arc<dyn PluginHandler>>, task
 }
 
 struct Registrations {
-    root: RootDir,
+    root: KubeletRootDir,
     handlers: Vec<Arc<dyn PluginHandler>>,
 }
 
@@ -188,7 +188,8 @@ impl Registrations {
             reason,
             maybe_executed: false,
         };
-        let unreachable = |e: Status| retry(format!("{}: {}", socket.display(), rpc_error(&e)));
+        let unreachable =
+            |e: Status| retry(format!("{}: {}", socket.display(), grpc_error_text(&e)));
         let mut client = RegistrationClient::new(connect(socket).await.map_err(unreachable)?);
         let info = call_with_timeout(CALL_TIMEOUT, client.get_info(v1::InfoRequest {})).await;
         let info = info.map_err(unreachable)?;

@@ -124,16 +124,16 @@ pub struct ContainerFailures {
     /// Set once the container has been restarted.
     pub crash_backoff: Option<CrashBackoff>,
     /// The id of the exited container whose `BackOff` event was recorded.
-    pub backoff_recorded_for: Option<String>,
+    pub backoff_event_container_id: Option<String>,
 }
 
 /// The parameters of a termination that the node initiates: eviction, preemption or shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ForcedTermination {
     /// The maximum grace period of the containers.
-    pub grace_seconds: i64,
+    pub grace_seconds_max: i64,
     /// Whether the pod gets the condition `DisruptionTarget`, meaning that it did not cause its own termination.
-    pub is_disruption: bool,
+    pub sets_disruption_target: bool,
 }
 
 /// The state of a pod's cgroup, directories, volumes and logs on the node.
@@ -150,7 +150,7 @@ pub enum PodSetupState {
         refreshed_at: Timestamp,
     },
     /// The cgroup and volumes are removed. The logs are kept as long as the pod object exists.
-    Released,
+    RemovedExceptLogs,
     /// All resources are removed, including the logs.
     Removed,
 }
@@ -207,7 +207,7 @@ pub struct PodState {
     /// The latest version of the pod from the API server.
     pub pod: Arc<Pod>,
     /// Whether the pod object has been removed from the API server.
-    pub is_deleted: bool,
+    pub is_removed_from_api: bool,
     /// The lifecycle stage of the pod.
     pub worker_state: PodWorkerState,
     /// Whether the node has admitted or rejected the pod.
@@ -219,7 +219,7 @@ pub struct PodState {
     /// Set if the pod is evicted, or terminated because the node shuts down.
     pub forced_termination: Option<ForcedTermination>,
     /// The running operations.
-    pub operations: BTreeSet<Operation>,
+    pub running_operations: BTreeSet<Operation>,
     /// The last failure of an [`Operation::Pod`].
     pub pod_operation_failure: Option<OperationFailure>,
     /// Cancelled when the pod terminates, which aborts its image pulls.
@@ -299,9 +299,9 @@ impl PodState {
 
     /// Whether the pod is removed from both the API server and this node.
     pub(crate) fn is_finished(&self) -> bool {
-        self.is_deleted
+        self.is_removed_from_api
             && matches!(self.setup, PodSetupState::Removed)
-            && self.operations.is_empty()
+            && self.running_operations.is_empty()
             && self.runtime.observed == PodRuntimeStatus::default()
     }
 }
@@ -342,7 +342,9 @@ impl PodStates {
         all.iter().any(|state| {
             let locked_state = state.lock();
             let metadata = &locked_state.pod.metadata;
-            locked_state.is_deleted && metadata.name == *name && metadata.namespace == *namespace
+            locked_state.is_removed_from_api
+                && metadata.name == *name
+                && metadata.namespace == *namespace
         })
     }
 

@@ -105,13 +105,13 @@ pub(crate) struct PodWorkersInner {
     pub(crate) resource_manager: Arc<ResourceManager>,
     pub(crate) cgroups: Arc<dyn Cgroups>,
     /// Whether the node accepts pods.
-    pub(crate) health: SharedNodeHealth,
+    pub(crate) node_health: SharedNodeHealth,
     pub(crate) recorder: EventRecorder,
     pub(crate) prober: Arc<Prober>,
     pub(crate) clock: Arc<dyn Clock>,
     tasks: Tasks,
     pub(crate) metrics: KubeletMetrics,
-    states: PodStates,
+    pod_states: PodStates,
     allocations: Allocations,
     /// Whether the scan for directories of pods that were deleted while the kubelet was down has been done.
     orphaned_dirs_listed: AtomicBool,
@@ -161,18 +161,21 @@ impl PodWorkers {
             volumes,
             dra: Arc::new(DraManager::open(&config, client.clone())),
             config_cache: ConfigCache::new(client.clone()),
-            user_namespaces: UserNamespaces::new(config.root_dir.join("pods"), config.id_pool),
+            user_namespaces: UserNamespaces::new(
+                config.root_dir.join("pods"),
+                config.user_namespace_id_pool,
+            ),
             pulled_images: PulledImages::open(&config.root_dir),
             image_pull_permits: Semaphore::new(config.image_pulls_max as usize),
             resource_manager: assignments,
             cgroups,
-            health: SharedNodeHealth::default(),
+            node_health: SharedNodeHealth::default(),
             recorder,
             prober: Arc::new(prober),
             clock,
             tasks: tasks.clone(),
             metrics: KubeletMetrics::new(metrics),
-            states: PodStates::default(),
+            pod_states: PodStates::default(),
             allocations: Allocations::default(),
             orphaned_dirs_listed: AtomicBool::new(false),
             client,
@@ -201,14 +204,14 @@ impl PodWorkers {
             .runtime_classes
             .run(&inner.tasks, api, classes, Selection::default());
         let workers = self.clone();
-        let assigned_pods = &inner.pods.assigned;
+        let assigned_pods = &inner.pods.assigned_in_api;
         assigned_pods.add_event_handler(move |e| workers.on_assigned_pod_event(e));
         let workers = self.clone();
         let running_static_pods = &inner.pods.running_static_pods;
         running_static_pods.add_event_handler(move |e| workers.on_pod_event(e));
         assigned_pods.run(&inner.tasks, api, known::pods(), assigned);
         kontiki_reconcile::run(&inner.tasks, &inner.queue, WORKERS, Arc::new(self.clone()));
-        self.run_static_pods();
+        self.spawn_manifest_watcher();
         let workers = self.clone();
         MirrorPods { workers }.run();
         self.start_resource_manager();
@@ -220,7 +223,7 @@ impl PodWorkers {
             let inner = &workers.inner;
             inner.static_pods.wait_for_manifests().await;
             tokio::select! {
-                () = inner.pods.assigned.wait_for_sync() => {}
+                () = inner.pods.assigned_in_api.wait_for_sync() => {}
                 () = inner.static_pods.wait_for_any_pod() => {}
             }
         };
@@ -269,7 +272,7 @@ impl PodWorkers {
         let uid = &pod.metadata.uid;
         let state = self
             .inner
-            .states
+            .pod_states
             .get_or_insert(uid, || PodState::new(pod.clone()));
         {
             let mut locked_state = state.lock();
@@ -289,11 +292,11 @@ impl PodWorkers {
         let uid = &pod.metadata.uid;
         let state = self
             .inner
-            .states
+            .pod_states
             .get_or_insert(uid, || PodState::new(pod.clone()));
         {
             let mut locked_state = state.lock();
-            locked_state.is_deleted = true;
+            locked_state.is_removed_from_api = true;
             locked_state.pod = pod.clone();
             locked_state.terminating.cancel();
         }
@@ -309,7 +312,7 @@ impl PodWorkers {
             mut pods,
             mut changed,
         } = relist;
-        let is_listed = inner.pods.assigned.has_synced();
+        let is_listed = inner.pods.assigned_in_api.has_synced();
         if is_listed && !inner.orphaned_dirs_listed.swap(true, Ordering::Relaxed) {
             for uid in inner.volumes.pod_uids() {
                 let pod = ObjectMeta {
@@ -319,14 +322,18 @@ impl PodWorkers {
                 pods.entry(uid).or_insert(pod);
             }
         }
-        changed.extend(pods.keys().filter(|u| !inner.states.contains(u)).cloned());
+        changed.extend(
+            pods.keys()
+                .filter(|u| !inner.pod_states.contains(u))
+                .cloned(),
+        );
         let is_orphan = |m: &ObjectMeta| {
-            inner.static_pods.has_replacement_for(m)
+            inner.static_pods.has_other_pod_with_same_name(m)
                 || (is_listed && !inner.static_pods.has_pod(&m.uid))
         };
-        changed.retain(|u| inner.states.contains(u) || pods.get(u).is_some_and(is_orphan));
+        changed.retain(|u| inner.pod_states.contains(u) || pods.get(u).is_some_and(is_orphan));
         for uid in changed {
-            let state = inner.states.get_or_insert(&uid, || {
+            let state = inner.pod_states.get_or_insert(&uid, || {
                 let metadata = pods.get(&uid).cloned().unwrap_or_default();
                 let pod = metadata.key();
                 tracing::info!(
@@ -339,7 +346,7 @@ impl PodWorkers {
                     ..Pod::default()
                 };
                 PodState {
-                    is_deleted: true,
+                    is_removed_from_api: true,
                     ..PodState::new(Arc::new(pod))
                 }
             });
@@ -354,8 +361,8 @@ impl PodWorkers {
         DownwardContext {
             pod_ips: ips.to_vec(),
             host_ips: inner.config.node_ips(),
-            node_cpu_millis: inner.machine.allocatable_cpu_millis(&inner.config),
-            node_memory_bytes: inner.machine.allocatable_memory_bytes(&inner.config),
+            node_allocatable_cpu_millis: inner.machine.allocatable_cpu_millis(&inner.config),
+            node_allocatable_memory_bytes: inner.machine.allocatable_memory_bytes(&inner.config),
             node_storage_bytes: inner.machine.allocatable_storage_bytes(&inner.config),
         }
     }
@@ -444,13 +451,13 @@ impl PodWorkers {
 
     async fn sync(&self, uid: &str) -> Action {
         // The end of a pod's last operation triggers one more sync, after its state was removed.
-        let Some(state) = self.inner.states.get(uid) else {
+        let Some(state) = self.inner.pod_states.get(uid) else {
             return Action::AwaitChange;
         };
         let pod = state.lock().pod.clone();
         if !self.observe(&pod, &state).await
             || !self.observe_runtime_features(&pod, &state).await
-            || !self.observe_placement(&pod, &state).await
+            || !self.check_node_labels_and_taints(&pod, &state).await
         {
             return Action::RequeueAfter(RUNTIME_RETRY_DELAY);
         }
@@ -473,7 +480,7 @@ impl PodWorkers {
             self.inner.volumes.forget_pod(uid);
             self.inner.allocations.remove(uid);
             self.inner.resource_manager.release(uid);
-            self.inner.states.remove(uid);
+            self.inner.pod_states.remove(uid);
             self.update_static_pod(&key_of(&pod.metadata));
             return Action::AwaitChange;
         }
@@ -538,7 +545,7 @@ impl PodWorkers {
                 probes,
                 restart_at: &restart_at,
                 applied_resources: &applied,
-                resize: resize.as_ref(),
+                resize_in_progress: resize.as_ref(),
                 host_ips: &inner.config.node_ips(),
                 now,
             });
@@ -549,8 +556,9 @@ impl PodWorkers {
             let is_terminated =
                 matches!(locked_state.worker_state, PodWorkerState::Terminated { .. })
                     && !locked_state.has_prepared_claims;
-            let is_final =
-                pod.metadata.is_deleting() && is_terminated && locked_state.operations.is_empty();
+            let is_final = pod.metadata.is_deleting()
+                && is_terminated
+                && locked_state.running_operations.is_empty();
             drop(locked_state);
             self.write_status(state, &pod, status, is_final);
         }
@@ -562,7 +570,7 @@ impl PodWorkers {
         let uid = &pod.metadata.uid;
         let operation = command.operation();
         let name = format!("pod-{uid}-{operation:?}");
-        state.lock().operations.insert(operation.clone());
+        state.lock().running_operations.insert(operation.clone());
         let guard = OperationGuard {
             state: state.clone(),
             operation,
@@ -620,7 +628,7 @@ struct OperationGuard {
 impl Drop for OperationGuard {
     fn drop(&mut self) {
         let mut state = self.state.lock();
-        state.operations.remove(&self.operation);
+        state.running_operations.remove(&self.operation);
         if self.operation != Operation::RefreshVolumes {
             state.runtime.observed_at = None;
         }

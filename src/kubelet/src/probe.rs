@@ -68,11 +68,11 @@ pub async fn run_action(
     let result = async {
         match action {
             ProbeAction::Exec(_) => Ok(()),
-            ProbeAction::HttpGet(h) => match http_get::final_status(target, h).await? {
+            ProbeAction::HttpGet(h) => match http_get::status_after_redirects(target, h).await? {
                 200..400 => Ok(()),
                 status => Err(format!("HTTP probe failed with statuscode: {status}")),
             },
-            ProbeAction::HttpHook(h) => http_get::final_status(target, h).await.map(drop),
+            ProbeAction::HttpHook(h) => http_get::status_after_redirects(target, h).await.map(drop),
             ProbeAction::TcpSocket(s) => {
                 let port = s
                     .port

@@ -97,7 +97,7 @@ impl Prober {
             // Without results, the container is neither started nor ready until its postStart hook has ended.
             if spec.has_post_start_hook()
                 && state
-                    .operations
+                    .running_operations
                     .contains(&Operation::StartContainer(spec.name.clone()))
             {
                 continue;

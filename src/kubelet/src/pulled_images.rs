@@ -48,7 +48,7 @@ pub(crate) struct NamedImage<'a> {
     /// The reference in the spec.
     pub(crate) reference: &'a str,
     /// `REGISTRY/REPOSITORY`, without tag and digest.
-    pub(crate) name: &'a str,
+    pub(crate) registry_and_repository: &'a str,
 }
 
 /// The credentials of a pull.
@@ -111,10 +111,12 @@ impl PulledImages {
             PullCredentials::Pod(auth) => Some(hash(auth)),
             _ => None,
         };
-        names.get(image.name).is_some_and(|access| {
-            let mut hashes = credentials.iter().filter_map(pod_credentials);
-            access.everyone || hashes.any(|h| access.credentials.contains(&h))
-        })
+        names
+            .get(image.registry_and_repository)
+            .is_some_and(|access| {
+                let mut hashes = credentials.iter().filter_map(pod_credentials);
+                access.everyone || hashes.any(|h| access.credentials.contains(&h))
+            })
     }
 
     /// Records that a pull begins.
@@ -150,7 +152,9 @@ impl PulledImages {
         records.pulling.remove(image.reference);
         records.pulled.retain(|id, _| present.contains(id));
         let names = records.pulled.entry(id.to_owned()).or_default();
-        let access = names.entry(image.name.to_owned()).or_default();
+        let access = names
+            .entry(image.registry_and_repository.to_owned())
+            .or_default();
         match used {
             PullCredentials::Pod(auth) if access.credentials.len() < CREDENTIALS_MAX => {
                 access.credentials.insert(hash(auth));
@@ -212,7 +216,7 @@ mod tests {
 
     const WEB: NamedImage<'_> = NamedImage {
         reference: "r.example/web:1",
-        name: "r.example/web",
+        registry_and_repository: "r.example/web",
     };
 
     fn pod_credentials(password: &str) -> PullCredentials {
@@ -241,7 +245,7 @@ mod tests {
             !images.allows("a", WEB, &[]) && !images.allows("a", WEB, &[pod_credentials("other")])
         );
         let copy = NamedImage {
-            name: "r.example/copy",
+            registry_and_repository: "r.example/copy",
             ..WEB
         };
         assert!(!images.allows("a", copy, &[pod_credentials("secret")]));

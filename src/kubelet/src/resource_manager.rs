@@ -48,7 +48,7 @@ pub(crate) struct ResourceManager {
     /// Held while resources are selected for a pod, so that two pods do not get the same resources.
     selection_lock: tokio::sync::Mutex<()>,
     file: Arc<tokio::sync::Mutex<CheckpointFile>>,
-    changes: watch::Sender<()>,
+    assignments_changed: watch::Sender<()>,
 }
 
 /// The limit of an extended resource, unless the scheduler has satisfied it with a resource claim.
@@ -61,7 +61,7 @@ fn device_request(pod: &Pod, container: &Container, resource: &str) -> i64 {
     container
         .resources
         .limit(resource)
-        .map_or(0, Quantity::units)
+        .map_or(0, Quantity::to_int_rounded_up)
 }
 
 fn node_memory(config: &Config, machine: &MachineInfo) -> NodeMemory {
@@ -114,9 +114,9 @@ impl ResourceManager {
         });
         let memory = topology.has_static_memory_policy.then_some(memory);
         let (file, mut saved) = CheckpointFile::open(&config.root_dir);
-        let online = cpus.as_ref().map(|c| c.shared_pool(&CpuSet::new()));
+        let online_cpus = cpus.as_ref().map(|c| c.shared_pool_without(&CpuSet::new()));
         let bindable = memory.as_ref().map(|_| numa_nodes).unwrap_or_default();
-        saved.drop_stale_assignments(&machine.boot_id, &online.unwrap_or_default(), bindable);
+        saved.drop_stale_assignments(&machine.boot_id, &online_cpus.unwrap_or_default(), bindable);
         let devices = DeviceManager::new(&config.root_dir, saved.resources, tasks);
         ResourceManager {
             topology,
@@ -128,13 +128,13 @@ impl ResourceManager {
             pods: Mutex::new(saved.pods),
             selection_lock: tokio::sync::Mutex::default(),
             file: Arc::new(tokio::sync::Mutex::new(file)),
-            changes: watch::Sender::default(),
+            assignments_changed: watch::Sender::default(),
         }
     }
 
     /// Signals assignments and releases.
-    pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
-        self.changes.subscribe()
+    pub(crate) fn subscribe_to_assignments(&self) -> watch::Receiver<()> {
+        self.assignments_changed.subscribe()
     }
 
     /// Returns the number of exclusive CPUs for a container.
@@ -200,7 +200,7 @@ impl ResourceManager {
     /// Releases the resources of a pod whose containers have exited.
     pub(crate) fn release(&self, uid: &str) {
         if self.pods.lock().remove(uid).is_some() {
-            self.changes.send_replace(());
+            self.assignments_changed.send_replace(());
         }
     }
 

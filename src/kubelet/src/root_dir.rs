@@ -1,4 +1,4 @@
-//! [`RootDir`]: translates paths between the kubelet's actual root directory and `/var/lib/kubelet`, which pods use for it. No I/O.
+//! [`KubeletRootDir`]: translates paths between the kubelet's actual root directory and `/var/lib/kubelet`, which pods use for it. No I/O.
 //!
 //! CSI drivers assume `/var/lib/kubelet`: they mount parts of it as `hostPath` volumes, and are called with paths below it.
 
@@ -9,11 +9,11 @@ const UPSTREAM_ROOT_DIR: &str = "/var/lib/kubelet";
 
 /// The directory of this kubelet.
 #[derive(Clone, Debug)]
-pub(crate) struct RootDir(PathBuf);
+pub(crate) struct KubeletRootDir(PathBuf);
 
-impl RootDir {
-    pub(crate) fn new(path: &Path) -> RootDir {
-        RootDir(path.to_owned())
+impl KubeletRootDir {
+    pub(crate) fn new(path: &Path) -> KubeletRootDir {
+        KubeletRootDir(path.to_owned())
     }
 
     /// Translates a path that a pod uses to the path on the host.
@@ -25,7 +25,7 @@ impl RootDir {
     }
 
     /// Translates a path on the host to the path that pods use.
-    pub(crate) fn to_pod_path(&self, path: &Path) -> String {
+    pub(crate) fn path_as_seen_by_pods(&self, path: &Path) -> String {
         let path = match path.strip_prefix(&self.0) {
             Ok(rest) => join(Path::new(UPSTREAM_ROOT_DIR), rest),
             Err(_) => path.to_owned(),
@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn paths_are_translated_to_and_from_upstreams_directory() {
-        let root = RootDir::new(Path::new("/data/kubelet"));
+        let root = KubeletRootDir::new(Path::new("/data/kubelet"));
         let paths = [
             ("/var/lib/kubelet", "/data/kubelet"),
             ("/var/lib/kubelet/pods/u", "/data/kubelet/pods/u"),
@@ -62,7 +62,7 @@ mod tests {
         ];
         for (pod_path, host_path) in paths {
             assert_eq!(root.to_host_path(Path::new(pod_path)), Path::new(host_path));
-            assert_eq!(root.to_pod_path(Path::new(host_path)), pod_path);
+            assert_eq!(root.path_as_seen_by_pods(Path::new(host_path)), pod_path);
         }
     }
 }

@@ -100,7 +100,7 @@ pub struct ContainerStatus {
 
 impl ContainerStatus {
     /// Whether the restart of this exited container is delayed by the crash backoff.
-    pub fn has_crashed(&self) -> bool {
+    pub fn is_subject_to_crash_backoff(&self) -> bool {
         !matches!(
             self.restart_reason,
             Some(RestartReason::SpecChanged | RestartReason::AllContainers)

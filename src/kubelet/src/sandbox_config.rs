@@ -1,10 +1,10 @@
 //! Builds the CRI `PodSandboxConfig` with which the runtime creates a pod's sandbox. No I/O.
 
 use crate::config::Config;
-use crate::config::sysctls::normalized;
+use crate::config::sysctls::to_dotted_name;
 use crate::cri::v1 as cri;
 use crate::dns;
-use crate::labels::pod_labels;
+use crate::labels::pod_identity_labels;
 use crate::logs;
 use crate::pod::{Container, Pod, resources};
 use crate::security;
@@ -17,7 +17,7 @@ pub fn config(
     resolv_conf: &str,
 ) -> cri::PodSandboxConfig {
     let pod_metadata = &pod.metadata;
-    let mut labels = pod_labels(pod);
+    let mut labels = pod_identity_labels(pod);
     for (k, v) in &pod_metadata.labels {
         labels.entry(k.clone()).or_insert_with(|| v.clone());
     }
@@ -47,7 +47,7 @@ pub fn config(
             cgroup_parent: resources::pod_cgroup(&config.cgroup_root, pod),
             security_context: Some(security::sandbox(pod, &config.root_dir.join("seccomp"))),
             sysctls: sysctls
-                .map(|s| (normalized(&s.name), s.value.clone()))
+                .map(|s| (to_dotted_name(&s.name), s.value.clone()))
                 .collect(),
             overhead: Some(overhead),
             resources: Some(sandbox_resources),

@@ -184,7 +184,7 @@ pub fn sandbox(pod: &Pod, seccomp_dir: &Path) -> cri::LinuxSandboxSecurityContex
 ///
 /// # Errors
 /// The container would run as root despite `runAsNonRoot`.
-pub fn container(
+pub fn container_security_context(
     pod: &Pod,
     container: &Container,
     image: &cri::Image,
@@ -310,7 +310,7 @@ mod tests {
     ) -> Result<cri::LinuxContainerSecurityContext, SecurityError> {
         let pod = pod(spec);
         let machine = MachineInfo::default();
-        container(
+        container_security_context(
             &pod,
             &pod.spec.containers[0],
             image,

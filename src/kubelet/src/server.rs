@@ -93,7 +93,7 @@ pub struct ServerSources {
     /// The node's memory and disks.
     pub host: Arc<dyn HostStats>,
     /// The usage of the volumes of PersistentVolumeClaims.
-    pub claims: Arc<UsedClaims>,
+    pub volume_claims: Arc<UsedClaims>,
     /// Facts about the machine.
     pub machine: MachineInfo,
     /// The kubelet's metrics.
@@ -125,7 +125,7 @@ pub async fn serve(
         stats_sources: StatsSources {
             cgroups: sources.cgroups,
             host: sources.host,
-            claims: sources.claims,
+            volume_claims: sources.volume_claims,
             machine: sources.machine,
             cgroup_root: config.cgroup_root.clone(),
             root_dir: config.root_dir.clone(),
@@ -204,7 +204,7 @@ impl Server {
         let peer = Peer::from_certificates(session.peer_certificates());
         let is_http2 = session.alpn_protocol() == Some(b"h2");
         let has_access = Arc::new(AtomicBool::new(
-            peer.user_at(jiff::Timestamp::now()).is_some(),
+            peer.user_if_unexpired(jiff::Timestamp::now()).is_some(),
         ));
         let (state, access) = (self.state.clone(), has_access.clone());
         let service = service_fn(move |req: Request<Incoming>| {

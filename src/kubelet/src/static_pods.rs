@@ -53,7 +53,7 @@ impl StaticPods {
     }
 
     /// Whether a manifest defines a different pod with the same namespace and name.
-    pub(crate) fn has_replacement_for(&self, metadata: &ObjectMeta) -> bool {
+    pub(crate) fn has_other_pod_with_same_name(&self, metadata: &ObjectMeta) -> bool {
         let wanted = self.desired_pods.lock();
         wanted
             .get(&key_of(metadata))

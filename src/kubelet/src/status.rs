@@ -47,7 +47,7 @@ pub struct StatusInput<'a> {
     /// The resources that the running containers have.
     pub applied_resources: &'a PodResources,
     /// The progress of a change of resources.
-    pub resize: Option<&'a ResizeProgress>,
+    pub resize_in_progress: Option<&'a ResizeProgress>,
     /// The node's addresses.
     pub host_ips: &'a [std::net::IpAddr],
     /// The current time.

@@ -18,7 +18,7 @@ const NOSWAP_KERNEL_MIN: (u32, u32) = (6, 4);
 pub(crate) struct SwapPolicy<'a> {
     pub(crate) config: MemoryConfig,
     pub(crate) machine: &'a MachineInfo,
-    pub(crate) controller: MemoryController,
+    pub(crate) memory_controller: MemoryController,
 }
 
 impl SwapPolicy<'_> {
@@ -27,11 +27,14 @@ impl SwapPolicy<'_> {
         let request = container
             .resources
             .request("memory")
-            .map_or(0, Quantity::units);
-        let limit = container.resources.limit("memory").map(Quantity::units);
+            .map_or(0, Quantity::to_int_rounded_up);
+        let limit = container
+            .resources
+            .limit("memory")
+            .map(Quantity::to_int_rounded_up);
         let may_swap = self.config.swap_behavior == SwapBehavior::LimitedSwap
-            && self.controller.is_cgroup_v2
-            && self.controller.supports_swap_limit
+            && self.memory_controller.is_cgroup_v2
+            && self.memory_controller.supports_swap_limit
             && Qos::of(pod) == Qos::Burstable
             && !pod.is_critical()
             && limit != Some(request)
@@ -51,14 +54,14 @@ impl SwapPolicy<'_> {
         container: &Container,
         resources: &mut cri::LinuxContainerResources,
     ) {
-        if !self.controller.is_cgroup_v2 {
-            if self.controller.supports_swap_limit {
+        if !self.memory_controller.is_cgroup_v2 {
+            if self.memory_controller.supports_swap_limit {
                 // cgroup v1 limits the sum of memory and swap.
                 resources.memory_swap_limit_in_bytes = resources.memory_limit_in_bytes;
             }
             return;
         }
-        if self.controller.supports_swap_limit {
+        if self.memory_controller.supports_swap_limit {
             let limit = self.limit_bytes(pod, container).to_string();
             resources.unified.insert("memory.swap.max".into(), limit);
         }
@@ -122,7 +125,7 @@ mod tests {
                 ..MemoryConfig::default()
             },
             machine,
-            controller: MemoryController {
+            memory_controller: MemoryController {
                 is_cgroup_v2: true,
                 supports_swap_limit: true,
             },
@@ -171,7 +174,7 @@ mod tests {
     fn only_settings_that_the_kernel_supports_are_applied() {
         let (machine, pod) = (machine(), pod_requesting("1Gi"));
         let mut policy = limited_swap_policy(&machine);
-        policy.controller.supports_swap_limit = false;
+        policy.memory_controller.supports_swap_limit = false;
         let keys: Vec<String> = applied_resources(policy, &pod)
             .unified
             .into_keys()
@@ -179,7 +182,7 @@ mod tests {
         assert_eq!(keys, ["memory.oom.group"]);
         policy.config.single_process_oom_kill = true;
         assert!(applied_resources(policy, &pod).unified.is_empty());
-        policy.controller = MemoryController {
+        policy.memory_controller = MemoryController {
             is_cgroup_v2: false,
             supports_swap_limit: true,
         };

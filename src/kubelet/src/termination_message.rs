@@ -91,7 +91,7 @@ fn end_of_log(file: &[u8]) -> Vec<u8> {
     for l in &lines[lines.len().saturating_sub(LOG_LINES_MAX)..] {
         out.extend_from_slice(l.text);
         // The last line can lack its newline.
-        out.extend(l.is_full.then_some(b'\n'));
+        out.extend(l.ends_line.then_some(b'\n'));
     }
     let bytes_max = usize::try_from(LOG_BYTES_MAX).unwrap_or(usize::MAX);
     out.split_off(out.len().saturating_sub(bytes_max))

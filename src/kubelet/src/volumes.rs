@@ -23,7 +23,7 @@ use crate::cri::{Runtime, RuntimeError, v1 as cri};
 use crate::downward_api::DownwardContext;
 use crate::pod::volume::{Volume, VolumeSource};
 use crate::pod::{Container, Pod};
-use crate::root_dir::RootDir;
+use crate::root_dir::KubeletRootDir;
 
 pub mod atomic_writer;
 // Sets up and expands the volumes behind PersistentVolumeClaims.
@@ -104,7 +104,7 @@ pub enum VolumeError {
     Token(#[source] CallError),
     /// The API server did not return the claim or its volume.
     #[error("failed to fetch the claim or its volume")]
-    Claim(#[source] CallError),
+    FetchClaimOrVolume(#[source] CallError),
     /// Another object could not be read or written.
     #[error("cannot read or write {0}")]
     Api(&'static str, #[source] CallError),
@@ -158,8 +158,8 @@ impl<'a> VolumeInputs<'a> {
         VolumeContext {
             pod,
             dir,
-            objects: self.objects,
-            downward: self.downward,
+            config_maps_and_secrets: self.objects,
+            downward_api: self.downward_api,
             terminating: self.terminating,
         }
     }
@@ -172,9 +172,9 @@ pub struct VolumeContext<'a> {
     /// The volume's own directory. The plugin creates it if it needs one. Empty for CSI, iSCSI and claims, which choose their paths.
     pub dir: PathBuf,
     /// The ConfigMaps and Secrets that the pod refers to.
-    pub objects: &'a ConfigObjects,
+    pub config_maps_and_secrets: &'a ConfigObjects,
     /// Values of the downward API that the pod object does not have.
-    pub downward: &'a DownwardContext,
+    pub downward_api: &'a DownwardContext,
     /// Cancelled when the pod terminates.
     pub terminating: &'a CancellationToken,
 }
@@ -221,7 +221,7 @@ pub struct Volumes {
     csi: Arc<CsiPlugin>,
     used_claims: Arc<UsedClaims>,
     expanded_sizes: ExpandedSizes,
-    claim_relabelling: selinux::ClaimRelabelling,
+    selinux_relabel_rules: selinux::ClaimRelabelling,
 }
 
 /// The data that a pod's volumes project, and the token that cancels their set-up.
@@ -230,7 +230,7 @@ pub struct VolumeInputs<'a> {
     /// The ConfigMaps and Secrets that the pod refers to.
     pub objects: &'a ConfigObjects,
     /// Values of the downward API that the pod object does not have.
-    pub downward: &'a DownwardContext,
+    pub downward_api: &'a DownwardContext,
     /// Cancelled when the pod terminates.
     pub terminating: &'a CancellationToken,
 }
@@ -244,7 +244,7 @@ impl Volumes {
         client: Client,
         recorder: EventRecorder,
     ) -> Volumes {
-        let root = RootDir::new(&config.root_dir);
+        let root = KubeletRootDir::new(&config.root_dir);
         let node_name = config.node_name.clone();
         let tokens = Arc::new(TokenCache::new(client.clone()));
         let csi = CsiPlugin::new(
@@ -271,7 +271,7 @@ impl Volumes {
             csi: Arc::new(csi),
             used_claims: Arc::default(),
             expanded_sizes: ExpandedSizes::default(),
-            claim_relabelling: selinux::ClaimRelabelling::default(),
+            selinux_relabel_rules: selinux::ClaimRelabelling::default(),
             mounts,
             client,
             recorder,
@@ -550,7 +550,7 @@ impl Volumes {
     /// Drops the cached tokens and the SELinux relabelling rules of a finished pod.
     pub fn forget_pod(&self, uid: &str) {
         self.projected.forget_pod(uid);
-        self.claim_relabelling.forget_pod(uid);
+        self.selinux_relabel_rules.forget_pod(uid);
     }
 }
 

@@ -8,8 +8,8 @@ use kontiki_base::{DualStack, IpFamily};
 
 use crate::Error;
 use crate::programs::{IP, NFT};
-use crate::protocol::Direction;
-use crate::topology::{NodeConfig, SUPERVISOR_HOST_NUMBER, link_address, mac_address};
+use crate::protocol::TrafficDirection;
+use crate::topology::{NodeConfig, SUPERVISOR_HOST_NUMBER, address_with_prefix, mac_address};
 
 const BRIDGE: &str = "lab";
 const TABLE: &str = "bridge kontiki_lab";
@@ -22,7 +22,7 @@ pub(crate) type DroppedFrames = BTreeSet<(String, String)>;
 pub(crate) fn dropped_frames(
     node: &NodeConfig,
     others: &[&NodeConfig],
-    direction: Direction,
+    direction: TrafficDirection,
 ) -> DroppedFrames {
     let node_port = node.bridge_port();
     let mut dropped = DroppedFrames::new();
@@ -30,10 +30,10 @@ pub(crate) fn dropped_frames(
         if other == node_port {
             continue;
         }
-        if direction != Direction::Out {
+        if direction != TrafficDirection::Out {
             dropped.insert((other.clone(), node_port.clone()));
         }
-        if direction != Direction::In {
+        if direction != TrafficDirection::In {
             dropped.insert((node_port.clone(), other));
         }
     }
@@ -63,7 +63,7 @@ pub(crate) async fn create(families: DualStack<IpFamily>) -> Result<(), Error> {
     for family in families {
         links += &format!(
             "addr add {} dev {BRIDGE}\n",
-            link_address(family, SUPERVISOR_HOST_NUMBER)
+            address_with_prefix(family, SUPERVISOR_HOST_NUMBER)
         );
     }
     links += &format!("link set {BRIDGE} up\n");
@@ -84,7 +84,7 @@ pub(crate) async fn connect(node: &NodeConfig, pid: u32) -> Result<(), Error> {
     let links = format!(
         "link add {port} type veth peer name eth0 address {} netns {pid}\n\
          link set {port} master {BRIDGE} up\n",
-        mac_address(node.host_number())
+        mac_address(node.address_host_part())
     );
     IP.run(&["-batch", "-"], links.as_bytes()).await?;
     Ok(())
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
     use crate::topology::node_configs;
 
-    fn pairs(direction: Direction) -> Vec<(String, String)> {
+    fn pairs(direction: TrafficDirection) -> Vec<(String, String)> {
         // Three masters, with the host numbers 11 to 13, and no workers.
         let all = node_configs(3, 0, DualStack::default()).expect("valid");
         let others: Vec<&NodeConfig> = all.iter().collect();
@@ -123,9 +123,9 @@ mod tests {
     fn directions_are_from_the_view_of_the_node() {
         let inward = [pair("port12", "port11"), pair("port13", "port11")];
         let outward = [pair("port11", "port12"), pair("port11", "port13")];
-        assert_eq!(pairs(Direction::In), inward);
-        assert_eq!(pairs(Direction::Out), outward);
-        assert_eq!(pairs(Direction::Both).len(), 4);
+        assert_eq!(pairs(TrafficDirection::In), inward);
+        assert_eq!(pairs(TrafficDirection::Out), outward);
+        assert_eq!(pairs(TrafficDirection::Both).len(), 4);
     }
 
     #[test]

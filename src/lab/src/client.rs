@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::Error;
 use crate::lab_dir::LabDir;
 use crate::process::{Process, all_pids, children};
-use crate::protocol::{Direction, LabRequest, LabStatus, Response};
+use crate::protocol::{LabRequest, LabStatus, Response, TrafficDirection};
 
 /// A running lab.
 #[derive(Clone, Debug)]
@@ -109,7 +109,7 @@ impl Lab {
         &self,
         node: &str,
         from: &[String],
-        direction: Direction,
+        direction: TrafficDirection,
     ) -> Result<(), Error> {
         let (node, from) = (node.to_owned(), from.to_vec());
         self.execute(&LabRequest::Cut {
@@ -160,7 +160,7 @@ impl Lab {
     ///
     /// # Errors
     /// The node does not run.
-    pub fn host_pid(&self, node: &str) -> Result<u32, Error> {
+    pub fn init_pid_on_host(&self, node: &str) -> Result<u32, Error> {
         let status = self.status()?;
         let supervisor = self
             .supervisor_process()
@@ -213,7 +213,11 @@ impl Lab {
     }
 
     pub(crate) fn supervisor_process(&self) -> Option<Process> {
-        self.dir.supervisor_process().ok().flatten()?.open()
+        self.dir
+            .supervisor_process()
+            .ok()
+            .flatten()?
+            .open_if_running()
     }
 
     fn not_running(&self) -> Error {

@@ -32,7 +32,7 @@ impl ClusterCredentials {
             return Ok(None);
         }
         let admin =
-            Kubeconfig::read(&path).map_err(|e| key_error("read the admin kubeconfig", e))?;
+            Kubeconfig::read(&path).map_err(|e| pki_error("read the admin kubeconfig", e))?;
         Ok(Some(ClusterCredentials { admin }))
     }
 
@@ -42,18 +42,18 @@ impl ClusterCredentials {
             masters: vec![format!("https://{}", node.api_address())],
             ..Config::from(self.admin.clone())
         };
-        RestClient::new(&config).map_err(|e| key_error("prepare calls", e))
+        RestClient::new(&config).map_err(|e| pki_error("prepare calls", e))
     }
 
     /// The hash of the CA's public key, with which joining nodes verify the cluster.
     pub(crate) fn ca_cert_hash(&self) -> Result<String, Error> {
         kontiki_pki::ca::public_key_pin(&self.admin.ca_pem)
-            .map_err(|e| key_error("read the cluster's CA", e))
+            .map_err(|e| pki_error("read the cluster's CA", e))
     }
 }
 
 /// Wraps an error of an operation on the keys or certificates of the cluster.
-pub(crate) fn key_error(
+pub(crate) fn pki_error(
     operation: &str,
     source: impl std::error::Error + Send + Sync + 'static,
 ) -> Error {

@@ -14,8 +14,8 @@ use crate::lab_dir::{LabConfig, LabDir};
 use crate::node::LabNode;
 use crate::node_init::NodeSpec;
 use crate::probe::ReadinessProbe;
-use crate::protocol::{Direction, LabNodeStatus, LabRequest, LabStatus, PowerState};
-use crate::topology::{NodeConfig, NodeRole, hosts_file, link_address};
+use crate::protocol::{LabNodeStatus, LabRequest, LabStatus, PowerState, TrafficDirection};
+use crate::topology::{NodeConfig, NodeRole, address_with_prefix, hosts_file};
 use crate::{Error, fake_nodes, kubeconfig, network_faults, node_args};
 
 /// The nodes of a running lab and their faults.
@@ -70,7 +70,7 @@ impl LabController {
         match request {
             LabRequest::Kill { nodes } => self.kill(&nodes).await,
             LabRequest::Start { node } => self.start(&node).await,
-            LabRequest::Restart { node } => self.node(&node)?.restart(),
+            LabRequest::Restart { node } => self.node(&node)?.restart_kontiki_process(),
             LabRequest::Wipe { node } => {
                 self.kill(std::slice::from_ref(&node)).await?;
                 self.wipe(&node)
@@ -162,7 +162,7 @@ impl LabController {
             addresses: node
                 .address
                 .families()
-                .map(|family| link_address(family, node.host_number())),
+                .map(|family| address_with_prefix(family, node.address_host_part())),
             name: node.name,
             image: self.dir.node_disk(name),
             hosts: hosts_file(&self.config.nodes),
@@ -200,7 +200,7 @@ impl LabController {
             return Ok(());
         }
         for n in self.nodes.iter().filter(|n| n.is_master()) {
-            let Some(root) = n.root() else { continue };
+            let Some(root) = n.root_dir() else { continue };
             let Some(access) = ClusterCredentials::read(&root)? else {
                 continue;
             };
@@ -209,7 +209,7 @@ impl LabController {
             let masters: Vec<_> = masters.map(|n| (n.name.clone(), n.port)).collect();
             let text = kubeconfig::render(&access.admin, self.config.port, &masters);
             kontiki_pki::files::write(&self.dir.kubeconfig(), &text, ReadableBy::Owner)
-                .map_err(|e| cluster::key_error("write the kubeconfig", e))?;
+                .map_err(|e| cluster::pki_error("write the kubeconfig", e))?;
             self.credentials = Some(access);
             break;
         }
@@ -217,7 +217,10 @@ impl LabController {
     }
 
     /// The readiness probes for a node, or for all nodes.
-    pub(crate) fn probes(&mut self, node: Option<&str>) -> Result<Vec<ReadinessProbe>, Error> {
+    pub(crate) fn readiness_probes(
+        &mut self,
+        node: Option<&str>,
+    ) -> Result<Vec<ReadinessProbe>, Error> {
         if let Some(name) = node {
             self.node(name)?;
         }
@@ -314,7 +317,7 @@ impl LabController {
         &mut self,
         name: &str,
         from: &[String],
-        direction: Direction,
+        direction: TrafficDirection,
     ) -> Result<(), Error> {
         for other in from {
             self.node(other)?;
@@ -417,7 +420,7 @@ impl LabController {
                 ready: ready.contains(&config.name),
                 faults,
                 pid: n.pid(),
-                log: n.log().display().to_string(),
+                log: n.log_path().display().to_string(),
             }
         });
         LabStatus {

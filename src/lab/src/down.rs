@@ -31,10 +31,10 @@ pub fn down(path: &Path) -> Result<(), Error> {
     let lab = Lab::open(path)?;
     if let Some(supervisor) = lab.supervisor_process() {
         let stopped = lab.execute(&LabRequest::Down);
-        if stopped.is_err() || !supervisor.wait(STOP_TIMEOUT) {
+        if stopped.is_err() || !supervisor.ends_within(STOP_TIMEOUT) {
             kill(&supervisor);
         }
-        if !supervisor.wait(STOP_TIMEOUT) {
+        if !supervisor.ends_within(STOP_TIMEOUT) {
             return Err(Error::Supervisor(format!(
                 "the lab's process {} did not exit",
                 supervisor.pid
@@ -99,7 +99,7 @@ fn remove_files(dir: &LabDir, config: &LabConfig) -> Result<(), Error> {
         _ => {}
     }
     remove_dir(&dir.nodes_dir())?;
-    for path in dir.files() {
+    for path in dir.files_outside_node_dirs() {
         remove_file(&path)?;
     }
     // The directory is kept if there are other files.

@@ -145,7 +145,7 @@ impl LabDir {
     }
 
     /// The files of a lab outside of the nodes' directories. No other files are ever removed.
-    pub(crate) fn files(&self) -> [PathBuf; 5] {
+    pub(crate) fn files_outside_node_dirs(&self) -> [PathBuf; 5] {
         [
             self.supervisor_file(),
             self.socket(),

@@ -47,7 +47,7 @@ pub use error::Error;
 pub use fake_nodes::FAKE_NODE_LABEL;
 pub use lab_dir::DEFAULT_DIR;
 pub use node_init::run_node;
-pub use protocol::{Direction, LabNodeStatus, LabStatus, PowerState};
+pub use protocol::{LabNodeStatus, LabStatus, PowerState, TrafficDirection};
 pub use supervisor::supervise;
 pub use topology::NodeRole;
 pub use up::{LabOptions, up};

@@ -47,7 +47,7 @@ fn direction(inward: bool, outward: bool) -> Option<&'static str> {
 mod tests {
     use super::*;
     use crate::bridge::dropped_frames;
-    use crate::protocol::Direction;
+    use crate::protocol::TrafficDirection;
     use crate::topology::node_configs;
 
     #[test]
@@ -55,7 +55,7 @@ mod tests {
         // Three masters and no workers.
         let all = node_configs(3, 0, kontiki_base::DualStack::default()).expect("valid");
         let all: Vec<&NodeConfig> = all.iter().collect();
-        let cut_from_one = dropped_frames(all[0], &[all[1]], Direction::In);
+        let cut_from_one = dropped_frames(all[0], &[all[1]], TrafficDirection::In);
         assert_eq!(
             describe(all[0], &all, &cut_from_one),
             ["cut from master-2 (in)"]
@@ -65,7 +65,7 @@ mod tests {
             ["cut from master-1 (out)"]
         );
         assert!(describe(all[2], &all, &cut_from_one).is_empty());
-        let cut_from_all = dropped_frames(all[0], &all, Direction::Both);
+        let cut_from_all = dropped_frames(all[0], &all, TrafficDirection::Both);
         assert_eq!(describe(all[0], &all, &cut_from_all), ["cut (both)"]);
         assert_eq!(
             describe(all[2], &all, &cut_from_all),

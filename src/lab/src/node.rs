@@ -33,7 +33,7 @@ const PAUSE_ROUNDS_MAX: u32 = 20;
 pub(crate) struct LabNode {
     pub(crate) config: NodeConfig,
     pub(crate) forward_backend: Arc<Backend>,
-    log: PathBuf,
+    log_path: PathBuf,
     disk_image: PathBuf,
     running: Option<RunningNode>,
     paused: bool,
@@ -53,7 +53,7 @@ struct RunningNode {
 impl LabNode {
     pub(crate) fn new(dir: &LabDir, config: NodeConfig, backend: Arc<Backend>) -> LabNode {
         LabNode {
-            log: dir.node_log(&config.name),
+            log_path: dir.node_log(&config.name),
             disk_image: dir.node_disk(&config.name),
             config,
             forward_backend: backend,
@@ -77,12 +77,12 @@ impl LabNode {
     }
 
     /// The node's root directory, if it is running.
-    pub(crate) fn root(&self) -> Option<PathBuf> {
+    pub(crate) fn root_dir(&self) -> Option<PathBuf> {
         self.pid().map(|pid| format!("/proc/{pid}/root").into())
     }
 
-    pub(crate) fn log(&self) -> &std::path::Path {
-        &self.log
+    pub(crate) fn log_path(&self) -> &std::path::Path {
+        &self.log_path
     }
 
     /// Whether the node is running, after a check of its init process.
@@ -159,8 +159,8 @@ impl LabNode {
         let log = std::fs::File::options()
             .create(true)
             .append(true)
-            .open(&self.log)
-            .map_err(Error::file("write", &self.log))?;
+            .open(&self.log_path)
+            .map_err(Error::file("write", &self.log_path))?;
         let mut command = std::process::Command::new(current_exe());
         command
             .arg0("kontiki")
@@ -189,7 +189,7 @@ impl LabNode {
         pid: u32,
     ) -> Result<(MountedFilesystem, ChildStdin), Error> {
         let name = &self.config.name;
-        let failed = || Error::system(format!("set up {name}; see {}", self.log.display()));
+        let failed = || Error::system(format!("set up {name}; see {}", self.log_path.display()));
         let mut stdin = init.stdin.take().expect("standard input is piped");
         let stdout = init.stdout.take().expect("standard output is piped");
         let text = serde_json::to_string(spec).expect("plain data");
@@ -253,7 +253,7 @@ impl LabNode {
     }
 
     /// Sends SIGTERM to the node's `kontiki` process, which the init process then restarts.
-    pub(crate) fn restart(&mut self) -> Result<(), Error> {
+    pub(crate) fn restart_kontiki_process(&mut self) -> Result<(), Error> {
         let pid = self.running_pid()?;
         // Orphans are children of the init process, too: the shims of containers, and containerd after a restart.
         let is_program = |pid: &u32| command_name(*pid).as_deref() == Some(PROGRAM_NAME);
@@ -357,7 +357,7 @@ impl LabNode {
             node: self.config.name.clone(),
             what: unmet_condition.to_owned(),
             seconds,
-            log: self.log.clone(),
+            log: self.log_path.clone(),
         }
     }
 

@@ -27,7 +27,7 @@ impl ReadinessProbe {
     }
 
     /// Whether the node was removed from the cluster.
-    pub(crate) async fn is_removed(&self, masters: &[MasterView]) -> bool {
+    pub(crate) async fn is_removed_from_cluster(&self, masters: &[MasterView]) -> bool {
         match (&self.client, self.node.role) {
             (_, NodeRole::Master) => cluster::is_removed_master(&self.node, masters),
             (Some(client), NodeRole::Worker) => {
@@ -49,7 +49,7 @@ impl ReadinessProbe {
 }
 
 /// Lists the masters of the cluster, as reported by the first ready master that responds; empty if none does.
-pub(crate) async fn masters(probes: &[ReadinessProbe]) -> Vec<MasterView> {
+pub(crate) async fn query_masters(probes: &[ReadinessProbe]) -> Vec<MasterView> {
     let lists: FuturesUnordered<_> = probes
         .iter()
         .map(async |p| {

@@ -31,7 +31,7 @@ impl ProcessIdentity {
     }
 
     /// Opens the process, if it is still running.
-    pub(crate) fn open(&self) -> Option<Process> {
+    pub(crate) fn open_if_running(&self) -> Option<Process> {
         let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw)?;
         // The identity is compared after `pidfd_open`, so that the descriptor cannot refer to another process.
         let descriptor = pidfd_open(pid, PidfdFlags::empty()).ok()?;
@@ -57,7 +57,7 @@ impl Process {
     }
 
     /// Waits until the process has ended; false after the timeout.
-    pub(crate) fn wait(&self, timeout: Duration) -> bool {
+    pub(crate) fn ends_within(&self, timeout: Duration) -> bool {
         let start = Instant::now();
         loop {
             let ended = match ProcessStat::read(self.pid) {
@@ -168,14 +168,14 @@ mod tests {
         let identity = ProcessIdentity::of(child.id()).expect("it runs");
         let mut earlier = identity.clone();
         earlier.started_ticks -= 1;
-        assert!(earlier.open().is_none());
-        let process = identity.open().expect("the identity matches");
+        assert!(earlier.open_if_running().is_none());
+        let process = identity.open_if_running().expect("the identity matches");
         assert_eq!(children(std::process::id()), [child.id()]);
         assert_eq!(command_name(child.id()).as_deref(), Some("sleep"));
         process.signal(Signal::KILL);
-        assert!(process.wait(Duration::from_secs(5)));
-        assert!(identity.open().is_none(), "it has ended");
+        assert!(process.ends_within(Duration::from_secs(5)));
+        assert!(identity.open_if_running().is_none(), "it has ended");
         child.wait().expect("waited for");
-        assert!(identity.open().is_none());
+        assert!(identity.open_if_running().is_none());
     }
 }

@@ -8,7 +8,7 @@ use crate::topology::NodeRole;
 /// The direction of the packets that are dropped, seen from the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Direction {
+pub enum TrafficDirection {
     /// Packets to the node.
     In,
     /// Packets from the node.
@@ -47,7 +47,7 @@ pub(crate) enum LabRequest {
     Cut {
         node: String,
         from: Vec<String>,
-        direction: Direction,
+        direction: TrafficDirection,
     },
     SlowDisk {
         node: String,

@@ -6,7 +6,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::controller::LabController;
-use crate::probe::masters;
+use crate::probe::query_masters;
 use crate::{Error, cluster};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -22,7 +22,7 @@ pub(crate) async fn wait_for_master(
     let deadline = Instant::now() + Duration::from_secs(timeout_seconds);
     loop {
         // `None` selects the readiness probes of all nodes.
-        let probes = controller.lock().await.probes(None)?;
+        let probes = controller.lock().await.readiness_probes(None)?;
         for p in probes {
             if p.is_ready().await {
                 return controller.lock().await.record_joined(&[p.node.name]);
@@ -66,13 +66,19 @@ async fn find_unready(
 ) -> Result<Option<(&'static str, String)>, Error> {
     let (all_probes, selected) = {
         let mut controller = controller.lock().await;
-        (controller.probes(None)?, controller.probes(node)?)
+        (
+            controller.readiness_probes(None)?,
+            controller.readiness_probes(node)?,
+        )
     };
     for probe in selected {
         let name = probe.node.name.clone();
         if probe.is_ready().await {
             controller.lock().await.record_joined(&[name])?;
-        } else if !probe.is_removed(&masters(&all_probes).await).await {
+        } else if !probe
+            .is_removed_from_cluster(&query_masters(&all_probes).await)
+            .await
+        {
             return Ok(Some(("is not ready", name)));
         } else if node.is_some() {
             return Err(Error::Refused(format!(
@@ -84,7 +90,7 @@ async fn find_unready(
         return Ok(None);
     }
     // A learner adds no fault tolerance, so the lab is not ready before its promotion.
-    let masters = masters(&all_probes).await;
+    let masters = query_masters(&all_probes).await;
     let learner = if masters.is_empty() {
         all_probes.first().map(|probe| probe.node.name.as_str())
     } else {

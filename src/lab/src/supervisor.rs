@@ -169,14 +169,14 @@ async fn execute(
 
 async fn status(controller: &Mutex<LabController>) -> Result<LabStatus, Error> {
     // `None` selects all nodes.
-    let probes = controller.lock().await.probes(None)?;
+    let probes = controller.lock().await.readiness_probes(None)?;
     let is_ready = join_all(probes.iter().map(async |p| p.is_ready().await)).await;
-    let masters = probe::masters(&probes).await;
+    let masters = probe::query_masters(&probes).await;
     let (mut ready, mut removed) = (Vec::new(), Vec::new());
     for (p, is_ready) in probes.iter().zip(is_ready) {
         if is_ready {
             ready.push(p.node.name.clone());
-        } else if p.is_removed(&masters).await {
+        } else if p.is_removed_from_cluster(&masters).await {
             removed.push(p.node.name.clone());
         }
     }

@@ -55,7 +55,7 @@ pub(crate) struct NodeConfig {
 
 /// Returns a host's address with the prefix length. The lab uses the documentation ranges (RFC 5737, RFC 3849), which no real network uses.
 /// The IPv6 address ends in the same digits as the IPv4 address.
-pub(crate) fn link_address(family: IpFamily, host: u8) -> IpNet {
+pub(crate) fn address_with_prefix(family: IpFamily, host: u8) -> IpNet {
     let digits = u16::from_str_radix(&host.to_string(), 16).expect("at most three digits");
     match family {
         IpFamily::V4 => IpNet::new_assert([192, 0, 2, host].into(), 24),
@@ -70,20 +70,20 @@ pub(crate) fn mac_address(host: u8) -> String {
 
 impl NodeConfig {
     /// The host part of the node's address in the lab's networks.
-    pub(crate) fn host_number(&self) -> u8 {
+    pub(crate) fn address_host_part(&self) -> u8 {
         let address = self.address.primary();
         let [.., last] = ip::to_integer(address).to_be_bytes();
         if address.is_ipv4() {
             last
         } else {
-            // The hexadecimal digits are read as decimal ones, which reverses `link_address`.
+            // The hexadecimal digits are read as decimal ones, which reverses `address_with_prefix`.
             last / 16 * 10 + last % 16
         }
     }
 
     /// The name of the node's link at the bridge.
     pub(crate) fn bridge_port(&self) -> String {
-        format!("port{}", self.host_number())
+        format!("port{}", self.address_host_part())
     }
 
     /// The address of the node's API server.
@@ -122,7 +122,7 @@ pub(crate) fn node_configs(
         (1..=count).zip(first..).map(move |(n, host)| NodeConfig {
             name: format!("{role}-{n}"),
             role,
-            address: families.map(|family| link_address(family, host).addr()),
+            address: families.map(|family| address_with_prefix(family, host).addr()),
             port: 0,
             has_joined: false,
         })
@@ -166,7 +166,7 @@ mod tests {
             ("master-1", NodeRole::Master)
         );
         assert_eq!(
-            (all[0].host_number(), all[0].api_address().to_string()),
+            (all[0].address_host_part(), all[0].api_address().to_string()),
             (11, "[2001:db8::11]:6443".into())
         );
         assert_eq!(all.last().expect("some").name, "worker-20");

@@ -23,7 +23,7 @@ pub(crate) const TAINTS_PATH: &str = "node.taints";
 /// The text is not valid YAML, or has a duplicate field.
 pub(crate) fn parse_yaml(text: &str) -> Result<Value, FieldErrors> {
     let invalid =
-        |e: &dyn std::fmt::Display| FieldErrors::single("", format!("not valid YAML: {e}"));
+        |e: &dyn std::fmt::Display| FieldErrors::single_at_path("", format!("not valid YAML: {e}"));
     // `serde_yaml_ng::Value` refuses duplicate fields, `serde_json::Value` does not.
     let value: serde_yaml_ng::Value = serde_yaml_ng::from_str(text).map_err(|e| invalid(&e))?;
     serde_json::to_value(value).map_err(|e| invalid(&e))

@@ -74,7 +74,7 @@ pub struct Change {
     /// The new value without secrets; `None` if the field is removed.
     pub new: Option<String>,
     /// What the machine has to do for the change to take effect.
-    pub action: RequiredAction,
+    pub required_action: RequiredAction,
 }
 
 impl fmt::Display for Change {
@@ -84,7 +84,7 @@ impl fmt::Display for Change {
             path,
             old,
             new,
-            action,
+            required_action: action,
         } = self;
         write!(f, "{path}: {} → {} ({action})", text(old), text(new))
     }
@@ -103,7 +103,7 @@ pub fn changes(old: &MachineConfig, new: &MachineConfig) -> Vec<Change> {
                 path: path.to_owned(),
                 old: old.map(|v| redacted(path, v)),
                 new: new.map(|v| redacted(path, v)),
-                action: if adds_ip_family(path, old, new) {
+                required_action: if adds_ip_family(path, old, new) {
                     RequiredAction::Restart
                 } else {
                     required_action(path)
@@ -158,8 +158,8 @@ fn compare(path: &str, old: Option<&Value>, new: Option<&Value>, report: &mut On
 /// Whether a cluster-wide address range gains a second IP family, which is the only change that it allows.
 fn adds_ip_family(path: &str, old: Option<&Value>, new: Option<&Value>) -> bool {
     let default = match path {
-        "options.serviceClusterIpRange" => crate::options::SERVICE_RANGES[0],
-        "options.clusterCidr" => crate::options::POD_RANGES[0],
+        "options.serviceClusterIpRange" => crate::options::DEFAULT_SERVICE_RANGES[0],
+        "options.clusterCidr" => crate::options::DEFAULT_POD_RANGES[0],
         _ => return false,
     };
     let ranges = |v: Option<&Value>| {

@@ -27,7 +27,7 @@ pub struct FieldErrors(Vec<FieldError>);
 
 impl FieldErrors {
     /// A single error.
-    pub fn single(path: impl Into<String>, message: impl Into<String>) -> FieldErrors {
+    pub fn single_at_path(path: impl Into<String>, message: impl Into<String>) -> FieldErrors {
         FieldErrors(vec![FieldError {
             path: path.into(),
             message: message.into(),

@@ -17,9 +17,9 @@ use crate::secret::Secret;
 mod list;
 
 /// The default ranges of Services in IPv4 and IPv6.
-pub const SERVICE_RANGES: [&str; 2] = ["10.96.0.0/12", "fd00:10:96::/112"];
+pub const DEFAULT_SERVICE_RANGES: [&str; 2] = ["10.96.0.0/12", "fd00:10:96::/112"];
 /// The default ranges of pods in IPv4 and IPv6.
-pub const POD_RANGES: [&str; 2] = ["10.244.0.0/16", "fd00:10:244::/56"];
+pub const DEFAULT_POD_RANGES: [&str; 2] = ["10.244.0.0/16", "fd00:10:244::/56"];
 
 /// All options. Flags override the file, and the file overrides the defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::Args)]

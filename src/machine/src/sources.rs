@@ -37,7 +37,7 @@ pub const FIELD_ARGUMENTS: [(&str, &[&str]); 4] = [
 ];
 const ENDPOINTS_ARGUMENT: &str = "kontiki.endpoints";
 const CONFIG_ARGUMENT: &str = "kontiki.config";
-pub(crate) const ARGUMENT_PREFIX: &str = "kontiki.";
+pub(crate) const KONTIKI_KERNEL_ARGUMENT_PREFIX: &str = "kontiki.";
 /// The file on the EFI system partition (ESP).
 const ESP_FILE: &str = "kontiki.yaml";
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -295,11 +295,11 @@ pub fn resolve(
 fn parse_document(text: &[u8]) -> Result<Value, FieldErrors> {
     if text.len() > DOCUMENT_BYTES_MAX {
         let message = format!("longer than {DOCUMENT_BYTES_MAX} bytes");
-        return Err(FieldErrors::single("", message));
+        return Err(FieldErrors::single_at_path("", message));
     }
     let text = std::str::from_utf8(text).map_err(|_| {
         let message = "not UTF-8 text; provide the document without compression";
-        FieldErrors::single("", message)
+        FieldErrors::single_at_path("", message)
     })?;
     versions::upgrade(decode::parse_yaml(text)?)
 }
@@ -338,7 +338,7 @@ impl KernelArguments {
         let mut arguments = KernelArguments::default();
         for argument in command_line.split_whitespace() {
             let (name, value) = argument.split_once('=').unwrap_or((argument, ""));
-            if !name.starts_with(ARGUMENT_PREFIX) {
+            if !name.starts_with(KONTIKI_KERNEL_ARGUMENT_PREFIX) {
                 continue;
             }
             let value = value.trim_matches('"');
@@ -348,13 +348,13 @@ impl KernelArguments {
                 let text = BASE64.decode(text).map_err(|e| {
                     let message =
                         format!("not base64 ({e}); the kernel may have truncated the line");
-                    FieldErrors::single(CONFIG_ARGUMENT, message)
+                    FieldErrors::single_at_path(CONFIG_ARGUMENT, message)
                 })?;
                 arguments.document = Some(text);
                 continue;
             }
             let Some((_, path)) = FIELD_ARGUMENTS.iter().find(|(known, _)| *known == name) else {
-                return Err(FieldErrors::single(name, unknown_argument(name)));
+                return Err(FieldErrors::single_at_path(name, unknown_argument(name)));
             };
             let value = if name == ENDPOINTS_ARGUMENT {
                 value.split(',').map(Value::from).collect()
@@ -371,10 +371,12 @@ fn unknown_argument(name: &str) -> String {
     let known = FIELD_ARGUMENTS.iter().map(|(known, _)| *known);
     let known = known.chain([CONFIG_ARGUMENT]);
     // The common prefix would make all names similar.
-    let suffixes = known.clone().map(|k| &k[ARGUMENT_PREFIX.len()..]);
-    match closest_name(&name[ARGUMENT_PREFIX.len()..], suffixes) {
+    let suffixes = known
+        .clone()
+        .map(|k| &k[KONTIKI_KERNEL_ARGUMENT_PREFIX.len()..]);
+    match closest_name(&name[KONTIKI_KERNEL_ARGUMENT_PREFIX.len()..], suffixes) {
         Some(suggestion) => {
-            format!("unknown argument; did you mean {ARGUMENT_PREFIX}{suggestion}?")
+            format!("unknown argument; did you mean {KONTIKI_KERNEL_ARGUMENT_PREFIX}{suggestion}?")
         }
         None => format!(
             "unknown argument; known arguments are {}",

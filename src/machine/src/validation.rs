@@ -123,7 +123,7 @@ pub(crate) fn validate(config: &MachineConfig) -> Vec<FieldError> {
                 format!("kernel.arguments[{i}]"),
                 format!("{argument:?} is not a single argument; use one list item for each"),
             );
-        } else if argument.starts_with(sources::ARGUMENT_PREFIX) {
+        } else if argument.starts_with(sources::KONTIKI_KERNEL_ARGUMENT_PREFIX) {
             errors.add(
                 format!("kernel.arguments[{i}]"),
                 "arguments of Kontiki are not allowed here, because every pod can read them; use the other fields of this document",
@@ -272,12 +272,12 @@ fn validate_token(path: &str, value: &Secret, errors: &mut ErrorList) {
 
 fn validate_node(node: &NodeConfig, errors: &mut ErrorList) {
     if let Some(name) = &node.name {
-        errors.add_first_message("node.name", name, &names::dns1123_subdomain(name));
+        errors.add_first_message("node.name", name, &names::dns1123_subdomain_errors(name));
     }
     for (key, value) in &node.labels {
         let path = field_path("node.labels", key);
-        errors.add_first_message(&path, key, &names::qualified_name(key));
-        errors.add_first_message(&path, value, &names::label_value(value));
+        errors.add_first_message(&path, key, &names::qualified_name_errors(key));
+        errors.add_first_message(&path, value, &names::label_value_errors(value));
         if !node_labels::kubelet_may_set(key) {
             errors.add(
                 path,
@@ -287,11 +287,15 @@ fn validate_node(node: &NodeConfig, errors: &mut ErrorList) {
     }
     for (i, taint) in node.taints.iter().enumerate() {
         let path = |name: &str| format!("node.taints[{i}].{name}");
-        errors.add_first_message(&path("key"), &taint.key, &names::qualified_name(&taint.key));
+        errors.add_first_message(
+            &path("key"),
+            &taint.key,
+            &names::qualified_name_errors(&taint.key),
+        );
         errors.add_first_message(
             &path("value"),
             &taint.value,
-            &names::label_value(&taint.value),
+            &names::label_value_errors(&taint.value),
         );
     }
 }
@@ -310,7 +314,7 @@ fn validate_network(config: &MachineConfig, errors: &mut ErrorList) {
     }
     for (i, domain) in config.network.search_domains.iter().enumerate() {
         let path = format!("network.searchDomains[{i}]");
-        errors.add_first_message(&path, domain, &names::dns1123_subdomain(domain));
+        errors.add_first_message(&path, domain, &names::dns1123_subdomain_errors(domain));
     }
 }
 
@@ -461,7 +465,7 @@ pub(crate) fn host_of(endpoint: &str) -> Option<&str> {
 
 /// Whether the text is a DNS name or an IP address.
 fn is_host(text: &str) -> bool {
-    text.parse::<std::net::IpAddr>().is_ok() || names::dns1123_subdomain(text).is_empty()
+    text.parse::<std::net::IpAddr>().is_ok() || names::dns1123_subdomain_errors(text).is_empty()
 }
 
 fn is_mac(text: &str) -> bool {

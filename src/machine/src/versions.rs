@@ -38,7 +38,7 @@ pub(crate) fn upgrade(mut document: Value) -> Result<Value, FieldErrors> {
         newest_api_version()
     );
     let Value::Object(fields) = &mut document else {
-        return Err(FieldErrors::single(
+        return Err(FieldErrors::single_at_path(
             "",
             format!("not a machine config; {hint}"),
         ));
@@ -49,7 +49,7 @@ pub(crate) fn upgrade(mut document: Value) -> Result<Value, FieldErrors> {
             Some(kind) => format!("{kind} is not {KIND}; {hint}"),
             None => format!("required; {hint}"),
         };
-        return Err(FieldErrors::single("kind", message));
+        return Err(FieldErrors::single_at_path("kind", message));
     }
     let version = fields.remove("apiVersion");
     let name = version.as_ref().and_then(Value::as_str).unwrap_or_default();
@@ -63,7 +63,7 @@ pub(crate) fn upgrade(mut document: Value) -> Result<Value, FieldErrors> {
             ),
             None => format!("{name:?} is not a machine config version; {hint}"),
         };
-        return Err(FieldErrors::single("apiVersion", message));
+        return Err(FieldErrors::single_at_path("apiVersion", message));
     };
     for version in &VERSIONS[index..] {
         (version.upgrade)(&mut document);

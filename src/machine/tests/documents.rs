@@ -265,7 +265,7 @@ fn a_change_names_its_required_action_and_hides_secrets() {
         ]
     );
     assert_eq!(
-        all.iter().map(|c| c.action).max(),
+        all.iter().map(|c| c.required_action).max(),
         Some(RequiredAction::Reboot)
     );
 }
@@ -292,7 +292,7 @@ fn the_required_action_is_the_same_for_adding_changing_and_removing_a_field() {
     let read = |more: &str| parse(&worker_document(more)).expect("valid");
     let required = |old: &str, new: &str| {
         let all = changes(&read(old), &read(new));
-        all.iter().map(|c| c.action).max()
+        all.iter().map(|c| c.required_action).max()
     };
     for (one, other, want) in [
         (

@@ -10,7 +10,7 @@ use crate::mode::NetworkMode;
 
 /// The addresses of one IP family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FamilyAddresses {
+pub struct NodeIpAndCidrs {
     /// The node's address, for traffic between nodes.
     pub node_ip: IpAddr,
     /// The pod range of the cluster.
@@ -19,10 +19,10 @@ pub struct FamilyAddresses {
     pub service_cidr: IpNet,
 }
 
-impl FamilyAddresses {
+impl NodeIpAndCidrs {
     /// IPv4 with kubeadm's address ranges.
-    pub fn ipv4(node_ip: Ipv4Addr) -> FamilyAddresses {
-        FamilyAddresses {
+    pub fn ipv4_with_default_cidrs(node_ip: Ipv4Addr) -> NodeIpAndCidrs {
+        NodeIpAndCidrs {
             node_ip: node_ip.into(),
             cluster_cidr: IpNet::new_assert([10, 244, 0, 0].into(), 16),
             service_cidr: IpNet::new_assert([10, 96, 0, 0].into(), 12),
@@ -30,7 +30,7 @@ impl FamilyAddresses {
     }
 }
 
-impl HasIpFamily for FamilyAddresses {
+impl HasIpFamily for NodeIpAndCidrs {
     fn family(&self) -> IpFamily {
         self.cluster_cidr.family()
     }
@@ -42,7 +42,7 @@ pub struct NetworkConfig {
     /// The node's name.
     pub node_name: String,
     /// The address families of the cluster. Tunnel packets between the nodes use the primary family.
-    pub families: DualStack<FamilyAddresses>,
+    pub families: DualStack<NodeIpAndCidrs>,
     /// The directory of the CNI configuration.
     pub cni_conf_dir: PathBuf,
     /// The directory of the CNI plugins.
@@ -62,10 +62,7 @@ pub struct NetworkConfig {
 
 impl NetworkConfig {
     /// The defaults for a node: Debian's paths.
-    pub fn new(
-        node_name: impl Into<String>,
-        families: DualStack<FamilyAddresses>,
-    ) -> NetworkConfig {
+    pub fn new(node_name: impl Into<String>, families: DualStack<NodeIpAndCidrs>) -> NetworkConfig {
         NetworkConfig {
             node_name: node_name.into(),
             families,

@@ -36,7 +36,7 @@ pub enum NetworkError {
     #[error(
         "no link of this machine has the node's address {0}; pass an address of this machine with --node-ip"
     )]
-    NodeAddress(IpAddr),
+    NoLinkWithNodeAddress(IpAddr),
     /// The configured MTU is out of range.
     #[error(
         "the pod MTU cannot be {requested} bytes: over {link} it must be at least {mtu_min} and at most {mtu_max} in mode {mode}"

@@ -28,7 +28,7 @@ mod underlay;
 mod wireguard_key;
 
 pub use cni::CniError;
-pub use config::{FamilyAddresses, NetworkConfig};
+pub use config::{NetworkConfig, NodeIpAndCidrs};
 pub use error::NetworkError;
 pub use mode::{NetworkMode, UnknownNetworkMode};
 pub use pod_network::{NetworkStatus, PodNetwork, cleanup};

@@ -3,7 +3,7 @@
 use ipnet::IpNet;
 use kontiki_base::{DualStack, HasIpFamily, IpFamily};
 use kontiki_host::command::Program;
-use kontiki_host::links::reserved_address;
+use kontiki_host::links::vxlan_link_address;
 use kontiki_host::sysctl::{self, SysctlError};
 use kontiki_host::{HostNetwork, Sysctls, Vxlan, WireGuard, WireGuardPublicKey};
 
@@ -64,8 +64,8 @@ pub(crate) async fn set_up(
         }
     }
     // The source addresses of the node's own packets to remote pods. They make the replies return through the tunnel.
-    // `reserved_address` is the address of a pod range that no pod gets.
-    let sources = pod_cidr.map(|range| IpNet::from(reserved_address(range)));
+    // `vxlan_link_address` is the address of a pod range that no pod gets.
+    let sources = pod_cidr.map(|range| IpNet::from(vxlan_link_address(range)));
     if let Some(link) = tunnel_link {
         for source in sources {
             links.ensure_address(link, source).await?;

@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use kontiki_base::HasIpFamily;
 use kontiki_host::nft::{self, delete_table_commands};
 
-use crate::config::FamilyAddresses;
+use crate::config::NodeIpAndCidrs;
 use crate::routing_state::{TUNNEL_PORT, VXLAN_LINK, WIREGUARD_LINK};
 
 /// The name of the table.
@@ -19,7 +19,7 @@ pub(crate) const CHAIN: &str = "postrouting";
 
 /// The commands that replace the table. Packets to `direct_nodes`, the nodes that are reached without a tunnel, are not masqueraded.
 pub(crate) fn commands(
-    network_family: &FamilyAddresses,
+    network_family: &NodeIpAndCidrs,
     bridge: &str,
     pod_cidr: IpNet,
     direct_nodes: &BTreeSet<IpAddr>,

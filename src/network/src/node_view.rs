@@ -116,7 +116,7 @@ impl NodeView {
     }
 
     /// Whether this node and `other` are equal in all fields that the pod network uses.
-    pub(crate) fn is_equivalent(&self, other: &NodeView) -> bool {
+    pub(crate) fn has_same_network_fields(&self, other: &NodeView) -> bool {
         let (annotations, other_annotations) =
             (&self.metadata.annotations, &other.metadata.annotations);
         (&self.spec, &self.status) == (&other.spec, &other.status)
@@ -129,7 +129,7 @@ impl NodeView {
     /// The node's pod range in this address family, if it has a valid one.
     pub(crate) fn pod_range(&self, family: IpFamily) -> Option<IpNet> {
         let mut all = self.spec.pod_cidrs.iter().chain([&self.spec.pod_cidr]);
-        all.find_map(|r| family.parse::<IpNet>(r))
+        all.find_map(|r| family.parse_in_family::<IpNet>(r))
             .map(|r| r.trunc())
     }
 
@@ -139,7 +139,7 @@ impl NodeView {
             .addresses
             .iter()
             .filter(|a| a.kind == "InternalIP");
-        internal.find_map(|a| family.parse(&a.address))
+        internal.find_map(|a| family.parse_in_family(&a.address))
     }
 
     /// The node as part of the pod network of a family; `None` without a valid pod range. `tunnel_family` is the family of tunnel packets.

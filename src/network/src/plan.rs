@@ -12,8 +12,8 @@ use kontiki_host::{Mac, Route, RouteKind, RoutingRule, Vxlan, WireGuardPublicKey
 use crate::mode::{NetworkMode, Transport};
 use crate::node_view::NetworkNode;
 use crate::routing_state::{
-    NODES_ROUTE_TABLE, ROUTE_PROTOCOL, RULE_PRIORITY, RoutingState, TUNNEL_PORT, VXLAN_LINK,
-    WIREGUARD_LINK,
+    KONTIKI_ROUTE_PROTOCOL, POD_TO_NODE_ROUTE_TABLE, RULE_PRIORITY, RoutingState, TUNNEL_PORT,
+    VXLAN_LINK, WIREGUARD_LINK,
 };
 use crate::underlay::Underlay;
 
@@ -33,7 +33,7 @@ pub(crate) struct LocalNode<'a> {
     /// The source address of the node's tunnel packets, which can be of the other family.
     pub(crate) tunnel_address: IpAddr,
     /// The addresses of the masters (control plane nodes).
-    pub(crate) masters: &'a BTreeSet<IpAddr>,
+    pub(crate) master_addresses: &'a BTreeSet<IpAddr>,
     pub(crate) mode: NetworkMode,
     /// The MTU of the node's pods.
     pub(crate) mtu_bytes: u32,
@@ -46,7 +46,7 @@ pub(crate) struct NetworkPlan {
     pub(crate) vxlan: Option<Vxlan>,
     pub(crate) routing: RoutingState,
     /// Nodes that are reached without encapsulation. They have routes to the pods, so masquerading is not necessary.
-    pub(crate) direct_nodes: BTreeSet<IpAddr>,
+    pub(crate) unencapsulated_node_ips: BTreeSet<IpAddr>,
     /// The addresses of nodes that are allowed IPs of a WireGuard peer.
     encrypted_nodes: BTreeSet<IpAddr>,
     /// Nodes whose pods cannot be reached, by name.
@@ -219,7 +219,7 @@ pub(crate) fn plan(
             mtu_bytes: local.mtu_bytes,
         }),
         routing: RoutingState::default(),
-        direct_nodes: BTreeSet::new(),
+        unencapsulated_node_ips: BTreeSet::new(),
         encrypted_nodes: BTreeSet::new(),
         excluded_nodes: excluded,
     };
@@ -230,7 +230,7 @@ pub(crate) fn plan(
         network_plan.routing.rules.push(RoutingRule {
             priority: RULE_PRIORITY,
             source: local.pod_cidr,
-            table: NODES_ROUTE_TABLE,
+            table: POD_TO_NODE_ROUTE_TABLE,
         });
     }
     // A newer Node with the address of an older one has replaced it, so WireGuard has to assign that address to the newer one.
@@ -258,7 +258,7 @@ pub(crate) fn unreachable_route(cluster_cidr: IpNet) -> Route {
     Route {
         destination: cluster_cidr,
         kind: RouteKind::Unreachable,
-        protocol: ROUTE_PROTOCOL,
+        protocol: KONTIKI_ROUTE_PROTOCOL,
         ..Route::default()
     }
 }
@@ -285,11 +285,11 @@ impl NetworkPlan {
             local: local.mode,
         })?;
         // Packets to the address of a master never use the pod network, because a master that runs no pods is not part of it.
-        let is_master = local.masters.contains(&tunnel_address);
+        let is_master = local.master_addresses.contains(&tunnel_address);
         let to_pods = Route {
             destination: other.pod_cidr,
             mtu_bytes: other.mtu_bytes.filter(|mtu| *mtu < local.mtu_bytes),
-            protocol: ROUTE_PROTOCOL,
+            protocol: KONTIKI_ROUTE_PROTOCOL,
             ..Route::default()
         };
         match transport {
@@ -300,7 +300,7 @@ impl NetworkPlan {
                     ..to_pods
                 });
                 if !is_master {
-                    self.direct_nodes.insert(address);
+                    self.unencapsulated_node_ips.insert(address);
                 }
             }
             Transport::Vxlan => self.add_vxlan_peer(&to_pods, address, tunnel_address, is_master),
@@ -339,7 +339,7 @@ impl NetworkPlan {
         if let Some(destination) = node.filter(|_| !is_master) {
             self.routing.add_route(Route {
                 destination,
-                table: NODES_ROUTE_TABLE,
+                table: POD_TO_NODE_ROUTE_TABLE,
                 ..to_pods.clone()
             });
         }
@@ -350,7 +350,7 @@ impl NetworkPlan {
     fn reject_unencrypted(&mut self, local: &LocalNode<'_>, node: &NetworkNode) {
         let is_master = node
             .tunnel_address
-            .is_some_and(|ip| local.masters.contains(&ip));
+            .is_some_and(|ip| local.master_addresses.contains(&ip));
         let Some(address) = node
             .address
             .filter(|ip| !is_master && !local.cluster_cidr.contains(ip))
@@ -358,12 +358,12 @@ impl NetworkPlan {
             return;
         };
         let route = Route {
-            table: NODES_ROUTE_TABLE,
+            table: POD_TO_NODE_ROUTE_TABLE,
             ..unreachable_route(address.into())
         };
         self.routing
             .routes
-            .entry((NODES_ROUTE_TABLE, route.destination))
+            .entry((POD_TO_NODE_ROUTE_TABLE, route.destination))
             .or_insert(route);
     }
 
@@ -388,7 +388,7 @@ impl NetworkPlan {
             // Packets from pods to the node itself are encapsulated too, because the network may drop packets from pod addresses.
             self.routing.add_route(Route {
                 destination: node.into(),
-                table: NODES_ROUTE_TABLE,
+                table: POD_TO_NODE_ROUTE_TABLE,
                 ..to_pods.clone()
             });
         }

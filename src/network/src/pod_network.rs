@@ -14,14 +14,14 @@ use kontiki_reconcile::{Api, Client, Event, EventRecorder, Informer, PatchKind, 
 use tokio::sync::{Notify, watch};
 
 use crate::cni::{self, CniConfig};
-use crate::config::{FamilyAddresses, NetworkConfig};
+use crate::config::{NetworkConfig, NodeIpAndCidrs};
 use crate::error::NetworkError;
 use crate::links::Tunnel;
 use crate::node_view::{MasterEndpoints, NetworkNode, NodeView};
 use crate::plan::{self, ExclusionReason, LocalNode, NetworkPlan};
 use crate::preflight::{check_no_foreign_routes, find_underlays, load_private_key};
 use crate::routing_state::{
-    self, ROUTE_PROTOCOL, RoutingState, TUNNEL_PORT, VXLAN_LINK, WIREGUARD_LINK,
+    self, KONTIKI_ROUTE_PROTOCOL, RoutingState, TUNNEL_PORT, VXLAN_LINK, WIREGUARD_LINK,
 };
 use crate::underlay::Underlay;
 use crate::{links, masquerade, wireguard_key};
@@ -62,7 +62,7 @@ impl PodNetwork {
         for family in config.families {
             let routes = host.links.routes(family.family()).await?;
             // With existing routes of Kontiki the node may have running pods, so a later conflict is no reason to refuse the start.
-            if !routes.iter().any(|r| r.protocol == ROUTE_PROTOCOL) {
+            if !routes.iter().any(|r| r.protocol == KONTIKI_ROUTE_PROTOCOL) {
                 check_no_foreign_routes(family.cluster_cidr, &config.bridge, &routes)?;
             }
         }
@@ -71,7 +71,7 @@ impl PodNetwork {
         let (nodes, changed) = (Informer::<NodeView>::default(), Arc::new(Notify::new()));
         let notify = changed.clone();
         nodes.add_event_handler(move |e| {
-            if !matches!(e, Event::Updated { old, new } if old.is_equivalent(new)) {
+            if !matches!(e, Event::Updated { old, new } if old.has_same_network_fields(new)) {
                 notify.notify_one();
             }
         });
@@ -261,7 +261,12 @@ impl Reconciler {
             routing.add_route(plan::unreachable_route(family.cluster_cidr));
         }
         for (family, range, plan) in plans {
-            let commands = masquerade::commands(&family, &config.bridge, range, &plan.direct_nodes);
+            let commands = masquerade::commands(
+                &family,
+                &config.bridge,
+                range,
+                &plan.unencapsulated_node_ips,
+            );
             self.ensure_masquerade_table(family.family(), commands)
                 .await?;
             routing.extend(plan.routing);
@@ -288,7 +293,7 @@ impl Reconciler {
     /// Computes the plan of a family, without changes.
     async fn plan(
         &self,
-        family: FamilyAddresses,
+        family: NodeIpAndCidrs,
         pod_cidr: IpNet,
         underlay: &Underlay,
         mtu_bytes: u32,
@@ -308,7 +313,7 @@ impl Reconciler {
             cluster_cidr: family.cluster_cidr,
             underlay,
             tunnel_address,
-            masters: &masters.iter().flat_map(|m| m.addresses()).collect(),
+            master_addresses: &masters.iter().flat_map(|m| m.addresses()).collect(),
             mode: config.mode,
             mtu_bytes,
         };
@@ -362,7 +367,7 @@ impl Reconciler {
             .patch(known::nodes(), name, "", PatchKind::Merge, &patch)
             .await;
         match &response {
-            Ok(response) => self.nodes.observe_write(response),
+            Ok(response) => self.nodes.cache_write_response(response),
             Err(e) => tracing::warn!(error = error_chain(e), "the Node cannot be annotated"),
         }
         response.is_ok()

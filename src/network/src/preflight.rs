@@ -7,7 +7,7 @@ use kontiki_host::{HostNetwork, Links, Route, RouteKind, WireGuardPrivateKey};
 use crate::config::NetworkConfig;
 use crate::error::NetworkError;
 use crate::mode::NetworkMode;
-use crate::routing_state::{ROUTE_PROTOCOL, VXLAN_LINK, WIREGUARD_LINK};
+use crate::routing_state::{KONTIKI_ROUTE_PROTOCOL, VXLAN_LINK, WIREGUARD_LINK};
 use crate::underlay::Underlay;
 use crate::wireguard_key;
 
@@ -55,7 +55,7 @@ pub(crate) fn check_no_foreign_routes(
 ) -> Result<(), NetworkError> {
     let foreign = routes.iter().find(|r| {
         r.kind == RouteKind::Unicast
-            && r.protocol != ROUTE_PROTOCOL
+            && r.protocol != KONTIKI_ROUTE_PROTOCOL
             && cluster.contains(&r.destination)
             && ![bridge, VXLAN_LINK, WIREGUARD_LINK].contains(&&*r.link)
     });

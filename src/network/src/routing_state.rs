@@ -17,9 +17,9 @@ pub const WIREGUARD_LINK: &str = "kontiki-wg";
 /// The UDP port of VXLAN or WireGuard; a node never has both. Other pod networks, VPNs, Docker and hypervisors use the usual ports.
 pub const TUNNEL_PORT: u16 = 8473;
 /// The protocol number of Kontiki's routes, which `ip route` shows as `proto`.
-pub(crate) const ROUTE_PROTOCOL: u8 = 107;
+pub(crate) const KONTIKI_ROUTE_PROTOCOL: u8 = 107;
 /// The routing table for packets from pods to the addresses of nodes.
-pub(crate) const NODES_ROUTE_TABLE: u32 = 10_244;
+pub(crate) const POD_TO_NODE_ROUTE_TABLE: u32 = 10_244;
 /// The priority of the routing rule: before the main table, and after the rules of other programs.
 pub(crate) const RULE_PRIORITY: u32 = 10_244;
 
@@ -100,14 +100,14 @@ impl RoutingState {
                 .neighbours
                 .extend(host.vxlans.neighbours(VXLAN_LINK, family).await?);
             for r in host.links.routes(family).await? {
-                if r.protocol == ROUTE_PROTOCOL {
+                if r.protocol == KONTIKI_ROUTE_PROTOCOL {
                     state.add_route(r);
                 }
             }
             let rules = host.links.rules(family).await?.into_iter();
             state
                 .rules
-                .extend(rules.filter(|r| r.table == NODES_ROUTE_TABLE));
+                .extend(rules.filter(|r| r.table == POD_TO_NODE_ROUTE_TABLE));
         }
         Ok(state)
     }
@@ -201,7 +201,7 @@ pub(crate) async fn reconcile(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::tests::{cluster_nodes, first_node_routing, wireguard_routing};
+    use crate::plan::tests::{cluster_nodes, first_node_routing, first_node_wireguard_routing};
 
     /// Whether the route has its neighbour and FDB entry.
     fn is_complete(state: &RoutingState, route: &Route) -> bool {
@@ -233,7 +233,7 @@ mod tests {
             RoutingState::default(),
             first_node_routing(&cluster_nodes(4)),
             first_node_routing(&cluster_nodes(2)),
-            wireguard_routing(3),
+            first_node_wireguard_routing(3),
             first_node_routing(&{
                 let mut moved = cluster_nodes(4);
                 moved[2].address = Some([203, 0, 113, 77].into());

@@ -54,7 +54,7 @@ impl Underlay {
     pub(crate) async fn find(links: &dyn Links, node_ip: IpAddr) -> Result<Underlay, NetworkError> {
         let addresses = links.addresses().await?;
         let found = addresses.into_iter().find(|(_, net)| net.addr() == node_ip);
-        let (name, address) = found.ok_or(NetworkError::NodeAddress(node_ip))?;
+        let (name, address) = found.ok_or(NetworkError::NoLinkWithNodeAddress(node_ip))?;
         let link = links.link(&name).await?;
         let mtu = link.map_or(MTU_BYTES_ETHERNET, |l| l.mtu_bytes);
         Ok(Underlay {

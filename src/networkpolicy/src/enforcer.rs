@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::config::NetworkPolicyConfig;
 use crate::enforcer_progress::{ChangedObject, EnforcerPhase, EnforcerProgress};
 use crate::plan::{
-    HOOK_CHAIN, ObjectName, PolicyPlan, TABLE_NAME, TableOptions, unused_family_commands,
+    HOOK_CHAIN, ObjectName, PolicyPlan, TABLE_NAME, TableOptions, block_unused_family_commands,
 };
 use crate::views::{NamespaceView, NodeView, PodView, PolicyView};
 
@@ -84,7 +84,7 @@ impl Enforcer {
             let watches = self.tasks.child();
             let objects = self.start_informers(&watches).await;
             let options = TableOptions {
-                pod_range: None,
+                node_pod_cidr: None,
                 bridge: self.config.bridge.clone(),
                 log_dropped: self.config.log_dropped,
             };
@@ -240,8 +240,8 @@ impl Enforcement<'_> {
                     plan.set_node(name, node.as_deref());
                     let range = node.as_ref().and_then(|n| n.pod_range(plan.family()));
                     // A recreated Node has no range for a moment.
-                    if is_local_node && range.is_some() && range != options.pod_range {
-                        options.pod_range = range;
+                    if is_local_node && range.is_some() && range != options.node_pod_cidr {
+                        options.node_pod_cidr = range;
                         self.table_state = TableState::Unknown;
                     }
                 }
@@ -279,8 +279,10 @@ impl Enforcement<'_> {
                 .collect();
             let families = enforcer.config.families;
             if families.secondary().is_none() {
-                script +=
-                    &unused_family_commands(families.primary().other(), &enforcer.config.bridge);
+                script += &block_unused_family_commands(
+                    families.primary().other(),
+                    &enforcer.config.bridge,
+                );
             }
             nft.run(&script).await?;
             self.table_state = TableState::Current;

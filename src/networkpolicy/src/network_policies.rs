@@ -97,20 +97,20 @@ impl NetworkPolicies {
 
     async fn wait_for_pod(&self, name: &ObjectName, uid: &str, addresses: &[IpAddr]) {
         let progress = &self.0;
-        let mut activity = progress.phase.subscribe();
+        let mut phase = progress.phase.subscribe();
         let mut programmed = progress.last_programmed_change.subscribe();
         loop {
             // The senders live as long as `self`, so that waiting cannot fail.
-            let started = activity
+            let started = phase
                 .wait_for(|a| !matches!(a, EnforcerPhase::Starting))
                 .await;
-            let pods = match started.map(|a| a.clone()) {
-                Ok(EnforcerPhase::Enforcing(pods)) => pods,
+            let pod_informer = match started.map(|a| a.clone()) {
+                Ok(EnforcerPhase::Enforcing(pod_informer)) => pod_informer,
                 _ => return,
             };
             let is_current = |p: Arc<PodView>| p.metadata.uid == uid;
             let enforced = async {
-                while !pods
+                while !pod_informer
                     .get(&name.namespace, &name.name)
                     .is_some_and(is_current)
                 {
@@ -127,15 +127,15 @@ impl NetworkPolicies {
             tokio::select! {
                 () = enforced => return,
                 // The last policy was deleted, or the enforcer starts again.
-                _ = activity.changed() => {}
+                _ = phase.changed() => {}
             }
         }
     }
 
     /// Waits until the policies that were known at the time of the call are enforced.
     pub async fn wait_until_enforced(&self) {
-        let mut activity = self.0.phase.subscribe();
-        let _ = activity
+        let mut phase = self.0.phase.subscribe();
+        let _ = phase
             .wait_for(|a| !matches!(a, EnforcerPhase::Starting))
             .await;
         let change_number = self.0.changes.last_sequence_number();

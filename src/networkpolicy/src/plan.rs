@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use kontiki_base::{HasIpFamily, IpFamily};
-use kontiki_host::links::reserved_address;
+use kontiki_host::links::vxlan_link_address;
 
 use crate::policy::{Direction, MergedRules, NodeAddresses, Policy};
 use crate::views::{NodeView, PodView, PolicyView};
@@ -20,7 +20,7 @@ mod rules;
 mod table;
 
 use elements::ElementKey;
-pub(crate) use rules::unused_family_commands;
+pub(crate) use rules::block_unused_family_commands;
 use table::{ChainSpec, ClusterPods, PolicyTable};
 pub use table::{TABLE_NAME, TableChanges};
 
@@ -82,7 +82,7 @@ struct LocalPod {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TableOptions {
     /// The range of this node's pods. Traffic of addresses in it that belong to no known pod is dropped.
-    pub pod_range: Option<IpNet>,
+    pub node_pod_cidr: Option<IpNet>,
     /// The bridge of the pods.
     pub bridge: String,
     /// Whether the kernel logs dropped packets.
@@ -174,7 +174,7 @@ impl PolicyPlan {
         let addresses = node.and_then(|n| {
             Some(NodeAddresses {
                 addresses: n.addresses().filter(|a| a.family() == family).collect(),
-                pod_network_address: reserved_address(n.pod_range(family)?),
+                pod_network_address: vxlan_link_address(n.pod_range(family)?),
             })
         });
         if self.nodes.get(name) == addresses.as_ref() {
@@ -208,7 +208,7 @@ impl PolicyPlan {
                 changed.insert(ip);
             }
         }
-        if let Some(pod) = pod.filter(|p| p.has_network) {
+        if let Some(pod) = pod.filter(|p| p.has_own_addresses) {
             let all = assigned.unwrap_or(&pod.addresses).iter().copied();
             let addresses: BTreeSet<IpAddr> = all.filter(|a| a.family() == self.family()).collect();
             for ip in &addresses {
@@ -300,7 +300,7 @@ impl PolicyPlan {
                 self.table.elements.map_to_chain(&map, element, chain);
             }
             let is_restricted = !local_pod.chains.is_empty();
-            let pair = ElementKey::Pair(ip);
+            let pair = ElementKey::SameSourceAndDestination(ip);
             let pairs = rules::HAIRPIN_SET.into();
             if is_restricted {
                 self.table.elements.add_to_set(&pairs, pair);

@@ -168,7 +168,7 @@ impl Peers {
 /// would otherwise allow addresses that were meant to be excluded.
 fn ip_block_ranges(family: IpFamily, ip_block: &IpBlock) -> Ranges {
     let numbers = |text: &String| {
-        let net: IpNet = family.parse(text)?;
+        let net: IpNet = family.parse_in_family(text)?;
         Some((
             ip::to_integer(net.network()),
             ip::to_integer(net.broadcast()),

@@ -126,7 +126,7 @@ pub struct PodView {
     /// The pod's node; empty until the pod is scheduled.
     pub node_name: String,
     /// Whether the pod has its own addresses: it does not use the host network, and has not terminated.
-    pub has_network: bool,
+    pub has_own_addresses: bool,
     /// The addresses in the pod's status.
     pub addresses: Vec<IpAddr>,
     /// The named ports of the pod's containers.
@@ -142,7 +142,13 @@ impl View for PodView {
 impl PodView {
     /// Whether this pod and `other` are equal in all fields that policies use.
     pub fn is_equivalent(&self, other: &PodView) -> bool {
-        let key = |p: &PodView| (p.metadata.uid.clone(), p.node_name.clone(), p.has_network);
+        let key = |p: &PodView| {
+            (
+                p.metadata.uid.clone(),
+                p.node_name.clone(),
+                p.has_own_addresses,
+            )
+        };
         key(self) == key(other)
             && self.metadata.labels == other.metadata.labels
             && (&self.addresses, &self.ports) == (&other.addresses, &other.ports)
@@ -230,7 +236,7 @@ impl From<ApiPod> for PodView {
                 ..ObjectMeta::default()
             },
             node_name: spec.node_name,
-            has_network: !spec.host_network && !has_ended,
+            has_own_addresses: !spec.host_network && !has_ended,
             addresses: ips.filter_map(|i| i.ip.parse().ok()).collect(),
             ports: ports.collect(),
         }
@@ -288,7 +294,7 @@ impl NodeView {
     /// The node's pod range in a family, if it has one.
     pub fn pod_range(&self, family: IpFamily) -> Option<IpNet> {
         let mut all = self.spec.pod_cidrs.iter().chain([&self.spec.pod_cidr]);
-        all.find_map(|range| family.parse(range))
+        all.find_map(|range| family.parse_in_family(range))
     }
 
     /// The node's IP addresses.

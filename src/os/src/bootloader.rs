@@ -54,7 +54,7 @@ pub fn set_kernel_arguments(arguments: &[String]) -> io::Result<bool> {
 
 /// Commits a trial version once its node is ready. Returns only if that times out, in which case the machine has to reboot into its
 /// previous version. Never returns if there is no trial.
-pub async fn supervise_trial(console: &Console) {
+pub async fn supervise_trial_boot(console: &Console) {
     let entries = BootEntries::open();
     let is_trial = matches!(&entries, Ok(Some(entries)) if entries.is_trial());
     drop(entries);

@@ -51,7 +51,7 @@ impl ConfigStore {
     ///
     /// # Errors
     /// The state disk cannot be written.
-    pub fn resolve(
+    pub fn choose_and_store(
         &self,
         source_config: MachineConfig,
     ) -> Result<MachineConfig, kontiki_pki::Error> {
@@ -115,7 +115,7 @@ mod tests {
             config.node.labels.insert("rack".into(), value.into());
             config
         };
-        let resolve = |c: &MachineConfig| store.resolve(c.clone()).expect("written");
+        let resolve = |c: &MachineConfig| store.choose_and_store(c.clone()).expect("written");
         assert_eq!(store.current(), None);
         assert_eq!(resolve(&source_config), source_config);
         let (first, second) = (with_label("1"), with_label("2"));

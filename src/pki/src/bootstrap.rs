@@ -137,7 +137,7 @@ fn signing_input(header: &str, text: &str) -> String {
 }
 
 /// Whether a token may have this group in addition to [`BOOTSTRAPPERS_GROUP`].
-pub fn is_extra_group(group: &str) -> bool {
+pub fn is_valid_extra_group(group: &str) -> bool {
     let Some(suffix) = group
         .strip_prefix(BOOTSTRAPPERS_GROUP)
         .and_then(|g| g.strip_prefix(':'))
@@ -222,7 +222,7 @@ mod tests {
             "system:bootstrappers:a",
             "system:bootstrappers:worker-1",
         ] {
-            assert!(is_extra_group(good), "{good}");
+            assert!(is_valid_extra_group(good), "{good}");
         }
         for bad in [
             "",
@@ -233,7 +233,7 @@ mod tests {
             "system:bootstrappers:a:",
             "system:bootstrappersx",
         ] {
-            assert!(!is_extra_group(bad), "{bad}");
+            assert!(!is_valid_extra_group(bad), "{bad}");
         }
     }
 }

@@ -102,7 +102,7 @@ impl Lifetime {
 
 /// The subject, names and usages of a certificate.
 #[derive(Clone, Debug, Default)]
-pub struct Profile {
+pub struct CertificateProfile {
     /// The common name: the user of a client certificate.
     pub common_name: String,
     /// The organization: the group of a client certificate. rcgen supports only one.
@@ -119,37 +119,37 @@ pub struct Profile {
     pub lifetime: Lifetime,
 }
 
-impl Profile {
+impl CertificateProfile {
     /// A client certificate for this user and this group.
-    pub fn client(user: &str, group: &str) -> Profile {
+    pub fn client(user: &str, group: &str) -> CertificateProfile {
         let organization = Some(group.to_owned());
-        Profile {
+        CertificateProfile {
             common_name: user.to_owned(),
             organization,
             client: true,
-            ..Profile::default()
+            ..CertificateProfile::default()
         }
     }
 
     /// A master's certificate for connections between masters, as client and server. It is not renewed: the key of its CA is on the same
     /// disk, so that a shorter validity would not make it safer.
-    pub fn peer(node: &str, addresses: &[IpAddr]) -> Profile {
-        Profile {
+    pub fn peer(node: &str, addresses: &[IpAddr]) -> CertificateProfile {
+        CertificateProfile {
             common_name: node.to_owned(),
             dns_names: vec![PEER_DNS_NAME.to_owned(), node.to_owned()],
             addresses: addresses.to_vec(),
             server: true,
             client: true,
             lifetime: Lifetime::SameAsCa,
-            ..Profile::default()
+            ..CertificateProfile::default()
         }
     }
 
     /// The certificate of the machine API until the machine has joined a cluster. It is a part of the machine config.
-    pub fn machine_api(lifetime: Lifetime) -> Profile {
-        Profile {
+    pub fn machine_api(lifetime: Lifetime) -> CertificateProfile {
+        CertificateProfile {
             lifetime,
-            ..Profile::server(
+            ..CertificateProfile::server(
                 MACHINE_API_DNS_NAME,
                 &[MACHINE_API_DNS_NAME.to_owned()],
                 &[],
@@ -172,13 +172,17 @@ impl Profile {
     }
 
     /// A server certificate for these names and addresses.
-    pub fn server(common_name: &str, dns_names: &[String], addresses: &[IpAddr]) -> Profile {
-        Profile {
+    pub fn server(
+        common_name: &str,
+        dns_names: &[String],
+        addresses: &[IpAddr],
+    ) -> CertificateProfile {
+        CertificateProfile {
             common_name: common_name.to_owned(),
             dns_names: dns_names.to_vec(),
             addresses: addresses.to_vec(),
             server: true,
-            ..Profile::default()
+            ..CertificateProfile::default()
         }
     }
 }
@@ -251,7 +255,7 @@ impl Ca {
     ///
     /// # Errors
     /// A name is not valid, or signing failed.
-    pub fn issue(&self, profile: &Profile) -> Result<Identity, Error> {
+    pub fn issue(&self, profile: &CertificateProfile) -> Result<Identity, Error> {
         let issue = |source| Error::Issue {
             subject: profile.common_name.clone(),
             source,
@@ -317,7 +321,7 @@ pub fn public_key_pin(cert_pem: &str) -> Result<String, Error> {
 /// The text has no certificate, or a malformed block.
 pub fn first_certificate(pem: &str) -> Result<String, Error> {
     let certificates = tls::certificates(pem)?;
-    Ok(sign::pem("CERTIFICATE", &certificates[0]))
+    Ok(sign::encode_pem("CERTIFICATE", &certificates[0]))
 }
 
 /// The names and addresses of a server certificate.
@@ -421,7 +425,9 @@ mod tests {
     #[test]
     fn identities_round_trip_as_one_text() {
         let ca = Ca::create("kubernetes").expect("a new CA");
-        let id = ca.issue(&Profile::client("me", "us")).expect("issued");
+        let id = ca
+            .issue(&CertificateProfile::client("me", "us"))
+            .expect("issued");
         let text = id.to_pem();
         let read = Identity::from_pem(&text).expect("both are there");
         assert_eq!((&read.cert_pem, read.to_pem()), (&id.cert_pem, text));
@@ -434,7 +440,7 @@ mod tests {
     fn client_certificates_name_user_and_group() {
         let ca = Ca::create("kubernetes").expect("a new CA");
         let id = ca
-            .issue(&Profile::client("me", "system:masters"))
+            .issue(&CertificateProfile::client("me", "system:masters"))
             .expect("issued");
         let der = tls::certificates(&id.cert_pem).expect("PEM");
         let subject = crate::Subject::from_certificate(&der[0]).expect("a subject");

@@ -22,7 +22,7 @@ pub const KEY_FILE_NAME: &str = "encryption.key";
 /// The length of a key, in bytes.
 pub const KEY_BYTES: usize = 32;
 /// The size that encryption adds, in bytes: nonce and tag.
-pub const OVERHEAD_BYTES: usize = NONCE_LEN + 16;
+pub const NONCE_AND_TAG_BYTES: usize = NONCE_LEN + 16;
 /// The maximum number of keys in a file.
 const FILE_KEYS_MAX: usize = 1000;
 const FILE_HEADER: &str = "\
@@ -168,7 +168,7 @@ impl EncryptionKey {
     /// The content has more than 64 GiB.
     pub fn encrypt(&self, purpose: &[u8], content: &[u8]) -> Result<Vec<u8>, Error> {
         let nonce: [u8; NONCE_LEN] = random_bytes()?;
-        let mut out = Vec::with_capacity(content.len() + OVERHEAD_BYTES);
+        let mut out = Vec::with_capacity(content.len() + NONCE_AND_TAG_BYTES);
         out.extend_from_slice(&nonce);
         out.extend_from_slice(content);
         let (nonce, aad) = (Nonce::assume_unique_for_key(nonce), Aad::from(purpose));
@@ -263,7 +263,7 @@ mod tests {
     fn content_is_decrypted_with_the_same_key_and_purpose_only() {
         let key = EncryptionKey::generate().expect("a key");
         let encrypted = key.encrypt(b"p", b"content").expect("encrypted");
-        assert_eq!(encrypted.len(), 7 + OVERHEAD_BYTES);
+        assert_eq!(encrypted.len(), 7 + NONCE_AND_TAG_BYTES);
         assert_eq!(
             key.decrypt(b"p", &encrypted).as_deref(),
             Ok(&b"content"[..])

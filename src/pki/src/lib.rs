@@ -20,7 +20,7 @@ pub mod subject;
 pub mod tls;
 
 pub use bootstrap::BootstrapToken;
-pub use ca::{Ca, Identity, Lifetime, MACHINE_API_DNS_NAME, Profile};
+pub use ca::{Ca, CertificateProfile, Identity, Lifetime, MACHINE_API_DNS_NAME};
 pub use cluster_keys::ClusterKeys;
 pub use encryption::EncryptionKey;
 pub use master_pki::Pki;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::ca::{Ca, Identity, Profile, not_after_seconds};
+use crate::ca::{Ca, CertificateProfile, Identity, not_after_seconds};
 use crate::files::ReadableBy;
 use crate::{ClusterKeys, Error, files};
 
@@ -71,7 +71,11 @@ impl Pki {
     ///
     /// # Errors
     /// The files cannot be read or written.
-    pub fn load_or_issue_identity(&self, name: &str, profile: &Profile) -> Result<Identity, Error> {
+    pub fn load_or_issue_identity(
+        &self,
+        name: &str,
+        profile: &CertificateProfile,
+    ) -> Result<Identity, Error> {
         self.load_or_issue(&self.ca, name, profile)
     }
 
@@ -82,12 +86,17 @@ impl Pki {
     pub fn load_or_issue_peer_identity(
         &self,
         name: &str,
-        profile: &Profile,
+        profile: &CertificateProfile,
     ) -> Result<Identity, Error> {
         self.load_or_issue(&self.peer_ca, name, profile)
     }
 
-    fn load_or_issue(&self, ca: &Ca, name: &str, profile: &Profile) -> Result<Identity, Error> {
+    fn load_or_issue(
+        &self,
+        ca: &Ca,
+        name: &str,
+        profile: &CertificateProfile,
+    ) -> Result<Identity, Error> {
         let (cert_path, key_path, profile_path) = (
             self.dir.join(format!("{name}.crt")),
             self.dir.join(format!("{name}.key")),
@@ -123,7 +132,7 @@ mod tests {
     fn identities_are_reissued_for_new_names() {
         let dir = tempfile::tempdir().expect("a directory");
         let first = Pki::load_or_create(dir.path()).expect("made");
-        let profile = Profile::server("x", &["a".into()], &[]);
+        let profile = CertificateProfile::server("x", &["a".into()], &[]);
         let id = first
             .load_or_issue_identity("apiserver", &profile)
             .expect("issued");
@@ -140,7 +149,7 @@ mod tests {
                 .cert_pem,
             id.cert_pem
         );
-        let more = Profile::server("x", &["a".into(), "b".into()], &[]);
+        let more = CertificateProfile::server("x", &["a".into(), "b".into()], &[]);
         assert_ne!(
             again
                 .load_or_issue_identity("apiserver", &more)
@@ -154,7 +163,7 @@ mod tests {
     fn certificates_are_renewed_three_months_before_they_expire() {
         let dir = tempfile::tempdir().expect("a directory");
         let pki = Pki::load_or_create(dir.path()).expect("made");
-        let profile = Profile::client("u", "g");
+        let profile = CertificateProfile::client("u", "g");
         let issued = || {
             pki.load_or_issue_identity("admin", &profile)
                 .expect("issued")
@@ -188,7 +197,7 @@ mod tests {
             pki.ca().public_key_pin().expect("pin"),
             pki.peer_ca().public_key_pin().expect("pin")
         );
-        let at = |a: &str| Profile::peer("m1", &[a.parse().expect("an address")]);
+        let at = |a: &str| CertificateProfile::peer("m1", &[a.parse().expect("an address")]);
         let first = pki
             .load_or_issue_peer_identity("peer", &at("192.0.2.1"))
             .expect("issued");
@@ -202,17 +211,17 @@ mod tests {
         assert_ne!(first.cert_pem, moved.cert_pem);
         // Connections between masters accept the certificates of masters, but not of nodes.
         let kubelet = pki
-            .load_or_issue_identity("kubelet", &Profile::client("n", "system:nodes"))
+            .load_or_issue_identity("kubelet", &CertificateProfile::client("n", "system:nodes"))
             .expect("issued");
-        assert!(crate::tls::is_client_certificate_of(
+        assert!(crate::tls::is_valid_client_certificate_for_ca(
             &kubelet.cert_pem,
             pki.ca().cert_pem()
         ));
-        assert!(!crate::tls::is_client_certificate_of(
+        assert!(!crate::tls::is_valid_client_certificate_for_ca(
             &kubelet.cert_pem,
             pki.peer_ca().cert_pem()
         ));
-        assert!(crate::tls::is_client_certificate_of(
+        assert!(crate::tls::is_valid_client_certificate_for_ca(
             &moved.cert_pem,
             pki.peer_ca().cert_pem()
         ));

@@ -6,7 +6,7 @@ use rustls_pki_types::CertificateDer;
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
 
-use crate::{Error, Identity, Profile, ca, tls};
+use crate::{CertificateProfile, Error, Identity, ca, tls};
 
 /// The earliest renewal, in percent of the validity.
 const RENEW_PERCENT_MIN: f64 = 70.0;
@@ -118,7 +118,7 @@ impl PendingIdentity {
 ///
 /// # Errors
 /// A name is not valid, or the key cannot be generated.
-pub fn generate_request(profile: &Profile) -> Result<PendingIdentity, Error> {
+pub fn generate_request(profile: &CertificateProfile) -> Result<PendingIdentity, Error> {
     let create = || {
         let key = KeyPair::generate()?;
         let mut name = DistinguishedName::new();
@@ -169,7 +169,7 @@ mod tests {
         let ca = Ca::create("kubernetes").expect("a CA");
         let times: Vec<Timestamp> = (0..8)
             .map(|n| {
-                let issued = ca.issue(&Profile::client(&format!("u{n}"), "g"));
+                let issued = ca.issue(&CertificateProfile::client(&format!("u{n}"), "g"));
                 let cert_pem = issued.expect("issued").cert_pem;
                 let at = renew_at(&cert_pem).expect("a time");
                 assert_eq!(
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn requests_have_the_names_of_the_profile() {
-        let mut profile = Profile::server(
+        let mut profile = CertificateProfile::server(
             "system:node:n1",
             &["n1".into()],
             &["192.0.2.1".parse().expect("an address")],

@@ -108,7 +108,7 @@ impl Ca {
         let der = self
             .sign_with_subject_and_key(template.der(), info.subject.as_raw(), info.subject_pki.raw)
             .map_err(issue)?;
-        Ok(pem("CERTIFICATE", &der))
+        Ok(encode_pem("CERTIFICATE", &der))
     }
 
     /// The certificate without subject and key.
@@ -206,7 +206,7 @@ fn subject_alt_names(request: &csr::Pkcs10Request) -> Result<Vec<SanType>, rcgen
 }
 
 /// Encodes DER as one PEM block.
-pub(crate) fn pem(label: &str, der: &[u8]) -> String {
+pub(crate) fn encode_pem(label: &str, der: &[u8]) -> String {
     let text = STANDARD.encode(der);
     let mut out = format!("-----BEGIN {label}-----\n");
     for line in text.as_bytes().chunks(PEM_LINE_CHARS) {
@@ -223,7 +223,7 @@ mod tests {
 
     use super::*;
     use crate::rotation::generate_request;
-    use crate::{Profile, Subject, tls};
+    use crate::{CertificateProfile, Subject, tls};
 
     fn policy(usages: &[Usage]) -> SigningPolicy {
         let now = Timestamp::now();
@@ -237,13 +237,19 @@ mod tests {
     #[test]
     fn certificates_have_subject_and_key_of_the_request() {
         let ca = Ca::create("kubernetes").expect("a CA");
-        let pending = generate_request(&Profile::client("system:node:n1", "system:nodes"))
-            .expect("a request");
+        let pending = generate_request(&CertificateProfile::client(
+            "system:node:n1",
+            "system:nodes",
+        ))
+        .expect("a request");
         let policy = policy(&[Usage::DigitalSignature, Usage::ClientAuth]);
         let cert_pem = ca
             .sign(pending.request_pem.as_bytes(), &policy)
             .expect("signed");
-        assert!(tls::is_client_certificate_of(&cert_pem, ca.cert_pem()));
+        assert!(tls::is_valid_client_certificate_for_ca(
+            &cert_pem,
+            ca.cert_pem()
+        ));
         let subject = Subject::from_certificate(&tls::certificates(&cert_pem).expect("PEM")[0]);
         let subject = subject.expect("a subject");
         assert_eq!(subject.user, "system:node:n1");
@@ -251,8 +257,11 @@ mod tests {
         let validity = Validity::from_pem(&cert_pem).expect("a validity");
         assert_eq!(validity.not_after.as_second(), policy.not_after.as_second());
         assert!(pending.complete(&cert_pem).is_ok());
-        let other = generate_request(&Profile::client("system:node:n1", "system:nodes"))
-            .expect("a request");
+        let other = generate_request(&CertificateProfile::client(
+            "system:node:n1",
+            "system:nodes",
+        ))
+        .expect("a request");
         assert!(
             other.clone().complete(&cert_pem).is_err(),
             "it has another key"
@@ -262,7 +271,10 @@ mod tests {
         let serving = ca
             .sign(other.request_pem.as_bytes(), &serving)
             .expect("signed");
-        assert!(!tls::is_client_certificate_of(&serving, ca.cert_pem()));
+        assert!(!tls::is_valid_client_certificate_for_ca(
+            &serving,
+            ca.cert_pem()
+        ));
     }
 
     #[test]
@@ -283,13 +295,16 @@ mod tests {
         let der = tls::certificates(&cert_pem).expect("PEM");
         let subject = Subject::from_certificate(&der[0]).expect("a subject");
         assert_eq!((subject.user.as_str(), subject.groups.len()), ("jane", 2));
-        assert!(tls::is_client_certificate_of(&cert_pem, ca.cert_pem()));
+        assert!(tls::is_valid_client_certificate_for_ca(
+            &cert_pem,
+            ca.cert_pem()
+        ));
     }
 
     #[test]
     fn certificates_expire_with_their_ca() {
         let ca = Ca::create("kubernetes").expect("a CA");
-        let pending = generate_request(&Profile::client("u", "g")).expect("a request");
+        let pending = generate_request(&CertificateProfile::client("u", "g")).expect("a request");
         let mut policy = policy(&[Usage::ClientAuth]);
         policy.not_after = Timestamp::MAX;
         let cert_pem = ca

@@ -158,7 +158,7 @@ pub fn server_with_reloadable_cert(
 }
 
 /// Whether a certificate is a valid client certificate of this CA.
-pub fn is_client_certificate_of(cert_pem: &str, ca_pem: &str) -> bool {
+pub fn is_valid_client_certificate_for_ca(cert_pem: &str, ca_pem: &str) -> bool {
     let verify = || {
         let roots = Arc::new(roots(ca_pem).ok()?);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider())

@@ -39,7 +39,7 @@ struct ChangeRecorder {
 impl ChangeRecorder {
     /// `triggered_at` is the time of the pod change that caused the Service's change, if it is known.
     fn record(&self, service: ServiceName, triggered_at: Option<Timestamp>) {
-        self.health.record_queued();
+        self.health.record_pending_change();
         self.metrics.set_last_queued_time(Timestamp::now());
         self.changes.add(service, triggered_at);
     }
@@ -127,7 +127,9 @@ fn on_node_event(
             .taints
             .iter()
             .any(|t| t.key == TO_BE_DELETED_TAINT);
-    recorder.health.set_node_eligible(!is_being_removed);
+    recorder
+        .health
+        .set_eligible_for_load_balancers(!is_being_removed);
     let topology = |n: &NodeView| {
         (
             n.metadata.labels.get(ZONE_LABEL).cloned(),

@@ -79,7 +79,7 @@ pub struct ProxyConfig {
     /// Service addresses that the node itself listens on, such as the cluster DNS address.
     pub local_vips: Vec<LocalVip>,
     /// TCP ports of the node's own components, such as the kubelet. Services cannot use them on addresses of the node.
-    pub host_ports: Vec<u16>,
+    pub node_component_ports: Vec<u16>,
     /// Whether pods may connect to the cloud's metadata service.
     pub allows_metadata_access: bool,
     /// The address of `/healthz` and `/livez`, if any.
@@ -101,7 +101,7 @@ impl ProxyConfig {
             node_name: node_name.into(),
             families,
             local_vips: Vec::new(),
-            host_ports: Vec::new(),
+            node_component_ports: Vec::new(),
             allows_metadata_access: false,
             healthz_address: None,
             metrics_address: None,

@@ -18,7 +18,7 @@ use crate::service_interface::{self, ServiceRange};
 /// The state of one family.
 pub(crate) struct FamilyState {
     host: HostNetwork,
-    pub(crate) range: ServiceRange,
+    pub(crate) service_range: ServiceRange,
     /// The Service addresses that the node itself listens on.
     local_vips: BTreeSet<IpAddr>,
     pub(crate) backend: Box<dyn Backend>,
@@ -36,30 +36,30 @@ impl FamilyState {
     ) -> FamilyState {
         FamilyState {
             host: host.clone(),
-            range: ServiceRange {
+            service_range: ServiceRange {
                 cidr: family.service_cidr,
                 node_ip: family.node_ip,
-                is_local: selected.is_ipvs(),
+                has_local_route: selected.is_ipvs(),
             },
             local_vips: config
                 .local_vips_of(family.family())
                 .map(|v| v.ip)
                 .collect(),
-            backend: selected.create(config, family, host),
+            backend: selected.create_backend(config, family, host),
             plan: ProxyPlan::default(),
             load_balancer_ips: LoadBalancerIps::default(),
         }
     }
 
     pub(crate) fn family(&self) -> IpFamily {
-        self.range.cidr.family()
+        self.service_range.cidr.family()
     }
 
     /// Programs the rules that reject packets to unknown Services, and assigns the local Service addresses to the node.
-    pub(crate) async fn prepare(&mut self) -> Result<(), ProxyError> {
+    pub(crate) async fn program_rejects_and_local_vips(&mut self) -> Result<(), ProxyError> {
         self.backend.prepare().await?;
         // Other addresses on the link are kept for now: an earlier process may have assigned them for load balancers.
-        service_interface::ensure(&self.host, self.range, &self.local_vips).await
+        service_interface::ensure(&self.host, self.service_range, &self.local_vips).await
     }
 
     /// Sets up the link of the Service addresses with exactly the addresses of this node and of its load balancers. Returns false on failure.
@@ -67,9 +67,13 @@ impl FamilyState {
         let (links, announced) = (&*self.host.links, self.load_balancer_ips.desired());
         let ips: BTreeSet<IpAddr> = self.local_vips.union(&announced).copied().collect();
         let update = async {
-            service_interface::ensure(&self.host, self.range, &ips).await?;
-            service_interface::assign_ipv6_to_node_link(links, self.range.node_ip, &announced)
-                .await?;
+            service_interface::ensure(&self.host, self.service_range, &ips).await?;
+            service_interface::assign_ipv6_to_node_link(
+                links,
+                self.service_range.node_ip,
+                &announced,
+            )
+            .await?;
             let keep = |ip: IpAddr| ip.family() != self.family() || ips.contains(&ip);
             Ok::<(), ProxyError>(service_interface::retain(links, keep).await?)
         };
@@ -104,7 +108,8 @@ impl FamilyState {
         let new = ips.difference(self.load_balancer_ips.assigned());
         let new: Vec<_> = new.copied().collect();
         if !new.is_empty()
-            && let Err(e) = load_balancer_ips::announce(&self.host, self.range.node_ip, &new).await
+            && let Err(e) =
+                load_balancer_ips::announce(&self.host, self.service_range.node_ip, &new).await
         {
             tracing::warn!(
                 error = error_chain(&e),

@@ -47,7 +47,7 @@ const CONNTRACK_TIMEOUTS: [&str; 3] = [
 pub struct IpvsBackend {
     ipvs: Ipvs,
     sysctls: Arc<dyn Sysctls>,
-    /// The nftables part, configured with [`crate::nftables::NftablesConfig::with_ipvs`].
+    /// The nftables part, configured with [`crate::nftables::NftablesConfig::ipvs_balances_cluster_ips`].
     nftables: NftablesBackend,
     service_cidr: IpNet,
     /// The desired state of virtual services that still have connections to removed endpoints.
@@ -205,7 +205,7 @@ impl Backend for IpvsBackend {
         plan: &ProxyPlan,
         load_balancer_ips: &BTreeSet<IpAddr>,
     ) -> Result<(), BackendError> {
-        let virtual_services = self.ipvs.table().await;
+        let virtual_services = self.ipvs.services_with_destinations().await;
         let virtual_services = virtual_services.map_err(ipvs_error("read the services of IPVS"))?;
         let cluster_services = virtual_services
             .into_iter()
@@ -231,7 +231,7 @@ impl Backend for IpvsBackend {
         }
         self.draining_services.clear();
         let routes = plan.routes().map(|(_, route)| &**route);
-        self.nftables.add_hairpin(routes).await?;
+        self.nftables.add_hairpin_masquerading(routes).await?;
         self.apply(services.into_iter().collect(), &current).await?;
         self.nftables.replace(plan, load_balancer_ips).await
     }
@@ -250,7 +250,7 @@ impl Backend for IpvsBackend {
             .collect();
         let current = self.read(services.iter().map(|(key, _)| *key)).await?;
         let routes = changes.values().filter_map(|change| change.new.as_deref());
-        self.nftables.add_hairpin(routes).await?;
+        self.nftables.add_hairpin_masquerading(routes).await?;
         self.apply(services, &current).await?;
         self.nftables.apply_changes(changes).await
     }

@@ -163,8 +163,8 @@ impl ProxyMetrics {
         let drops = |route: &Option<Arc<ServiceRoute>>| {
             let route = route.as_ref();
             let internal =
-                route.is_some_and(|r| r.is_cluster_ip_in_range && r.target == Target::Drop);
-            let external = route.is_some_and(|r| r.external_target == Some(Target::Drop));
+                route.is_some_and(|r| r.is_cluster_ip_in_service_cidr && r.target == Target::Drop);
+            let external = route.is_some_and(|r| r.external_clients_target == Some(Target::Drop));
             [("internal", internal), ("external", external)]
         };
         for change in changes.values() {

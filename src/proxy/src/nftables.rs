@@ -48,9 +48,9 @@ pub struct NftablesConfig {
     /// TCP ports of the node's components. Services cannot use them on addresses of the node.
     pub host_ports: Vec<u16>,
     /// Whether pods may connect to the cloud's metadata service.
-    pub metadata_access: bool,
+    pub allows_cloud_metadata: bool,
     /// Whether IPVS balances connections to cluster IPs. The table then only rejects, masquerades, and balances the other frontends.
-    pub with_ipvs: bool,
+    pub ipvs_balances_cluster_ips: bool,
 }
 
 impl NftablesConfig {
@@ -65,7 +65,10 @@ impl NftablesConfig {
 
     /// The route that the table implements. With a scheduler that only IPVS supports, it forwards packets to the cluster IP.
     fn effective_route<'a>(&self, route: &'a ServiceRoute) -> Cow<'a, ServiceRoute> {
-        let Some(address) = route.cluster_address.filter(|_| self.with_ipvs) else {
+        let Some(address) = route
+            .cluster_address_for_scheduler
+            .filter(|_| self.ipvs_balances_cluster_ips)
+        else {
             return Cow::Borrowed(route);
         };
         let endpoint = Endpoint {
@@ -83,7 +86,7 @@ impl NftablesConfig {
 
     /// Whether IPVS balances the connections of this route.
     fn uses_ipvs(&self, route: &ServiceRoute) -> bool {
-        self.with_ipvs && is_balanced_by_ipvs(route)
+        self.ipvs_balances_cluster_ips && is_balanced_by_ipvs(route)
     }
 }
 
@@ -91,7 +94,9 @@ impl NftablesConfig {
 /// IPVS keeps the affinity for minutes after its timeout.
 pub(crate) fn is_balanced_by_ipvs(route: &ServiceRoute) -> bool {
     let has_affinity = route.affinity_seconds.is_some() && route.scheduler == Scheduler::Default;
-    route.is_cluster_ip_in_range && !has_affinity && matches!(route.target, Target::Endpoints(_))
+    route.is_cluster_ip_in_service_cidr
+        && !has_affinity
+        && matches!(route.target, Target::Endpoints(_))
 }
 
 /// The nftables backend.
@@ -134,7 +139,7 @@ impl NftablesBackend {
 
     /// Adds hairpin masquerading for the local endpoints of these routes. The IPVS backend calls this before it programs them, because the kernel
     /// decides about masquerading at the first packet of a connection.
-    pub(crate) async fn add_hairpin(
+    pub(crate) async fn add_hairpin_masquerading(
         &self,
         routes: impl Iterator<Item = &ServiceRoute>,
     ) -> Result<(), BackendError> {
@@ -493,7 +498,12 @@ impl Backend for NftablesBackend {
 pub async fn cleanup(nft: &dyn Nft) -> Result<(), BackendError> {
     let [v4, v6] = IpFamily::ALL.map(|family| nft::qualified_table_name(family, TABLE_NAME));
     let result = nft
-        .delete_tables(&[&v4, &v6, static_rules::ARP_TABLE, cloud_metadata::TABLE])
+        .delete_tables(&[
+            &v4,
+            &v6,
+            static_rules::ARP_SUPPRESSION_TABLE,
+            cloud_metadata::TABLE,
+        ])
         .await;
     result.map_err(|source| BackendError::Nft {
         action: "remove the table of the service proxy",

@@ -19,7 +19,7 @@ mod service;
 
 pub use conflicts::{ProxyPlan, RouteChange, RouteChanges};
 pub use scheduler::{SCHEDULER_ANNOTATION, Scheduler};
-pub use service::{HealthCheck, NodeTopology, ServicePlan, service};
+pub use service::{HealthCheck, NodeTopology, ServicePlan, plan_service};
 
 /// Whether an address stands for the node itself or for a whole network, or is an IPv4 address in the notation of IPv6.
 fn is_special_address(ip: IpAddr) -> bool {
@@ -99,14 +99,14 @@ pub struct ServiceRoute {
     /// The Service that the route belongs to.
     pub service: Arc<ServiceName>,
     /// Whether the frontend is a cluster IP of the node's Service range. Other Services cannot claim it.
-    pub is_cluster_ip_in_range: bool,
+    pub is_cluster_ip_in_service_cidr: bool,
     /// The target of the packets.
     pub target: Target,
     /// Which packets get the node's address as their source.
     pub masquerade: Masquerade,
     /// With `externalTrafficPolicy: Local` the target for clients outside of the cluster, without masquerading. Pods and the node itself use
     /// `target`.
-    pub external_target: Option<Target>,
+    pub external_clients_target: Option<Target>,
     /// The source ranges that may connect; empty for all.
     pub source_ranges: Vec<IpNet>,
     /// The timeout of session affinity; `None` without affinity.
@@ -115,7 +115,7 @@ pub struct ServiceRoute {
     pub scheduler: Scheduler,
     /// The cluster IP and port, if the Service has a scheduler annotation. A backend that supports the scheduler only for cluster IPs forwards
     /// packets there.
-    pub cluster_address: Option<SocketAddr>,
+    pub cluster_address_for_scheduler: Option<SocketAddr>,
 }
 
 impl ServiceRoute {
@@ -124,21 +124,21 @@ impl ServiceRoute {
     pub(crate) fn with_target(target: Target) -> ServiceRoute {
         ServiceRoute {
             service: Arc::new(ServiceName::default()),
-            is_cluster_ip_in_range: true,
+            is_cluster_ip_in_service_cidr: true,
             target,
             masquerade: Masquerade::NonPodClients,
-            external_target: None,
+            external_clients_target: None,
             source_ranges: Vec::new(),
             affinity_seconds: None,
             scheduler: Scheduler::Default,
-            cluster_address: None,
+            cluster_address_for_scheduler: None,
         }
     }
 
     /// All endpoints of both targets, possibly with duplicates.
     pub fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
         let external_target = self
-            .external_target
+            .external_clients_target
             .as_ref()
             .map_or(&[][..], Target::endpoints);
         self.target.endpoints().iter().chain(external_target)

@@ -120,7 +120,7 @@ impl Proxier {
             zone: zone.clone(),
             is_excluded_from_load_balancers: is_excluded,
             uses_bgp: self.config.uses_bgp(family_state.family()),
-            service_cidr: family_state.range.cidr,
+            service_cidr: family_state.service_range.cidr,
         };
         let topologies: Vec<NodeTopology> = self.families.iter().map(topology).collect();
         let mut changes = vec![RouteChanges::new(); self.families.len()];
@@ -133,7 +133,7 @@ impl Proxier {
             {
                 let planned: ServicePlan = service
                     .as_ref()
-                    .map(|s| plan::service(s, &slices, topology))
+                    .map(|s| plan::plan_service(s, &slices, topology))
                     .unwrap_or_default();
                 health_checks.extend(planned.health_check);
                 family_state
@@ -141,7 +141,7 @@ impl Proxier {
                     .set_service(name, planned.announced_ips);
                 family_state.plan.set_routes(
                     name,
-                    planned.created_seconds,
+                    planned.created_unix_seconds,
                     planned.routes,
                     changes,
                 );
@@ -297,7 +297,7 @@ impl Proxier {
 
     fn sync_failed(&self, e: &BackendError) {
         self.synced.send_replace(false);
-        self.health.record_queued();
+        self.health.record_pending_change();
         self.metrics.failures.inc();
         tracing::error!(
             error = error_chain(e),
@@ -349,7 +349,7 @@ impl Proxier {
         for f in &self.families {
             match self.host.conntrack.udp_flows(f.family()).await {
                 Ok(flows) => {
-                    let flows = stale_flows::not_in_plan(flows, &f.plan, f.range.cidr);
+                    let flows = stale_flows::not_in_plan(flows, &f.plan, f.service_range.cidr);
                     self.conntrack_cleaner.delete(flows);
                 }
                 Err(e) => tracing::warn!(

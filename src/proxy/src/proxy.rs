@@ -56,7 +56,7 @@ impl Proxy {
         let selected = SelectedBackend::select(config.mode).await?;
         for family in config.families {
             FamilyState::new(&config, family, &selected, host)
-                .prepare()
+                .program_rejects_and_local_vips()
                 .await?;
             if !selected.is_ipvs() {
                 // An earlier process may have used IPVS.
@@ -64,7 +64,7 @@ impl Proxy {
             }
         }
         let mode = selected
-            .create(&config, config.families.primary(), host)
+            .create_backend(&config, config.families.primary(), host)
             .name();
         proxy_metrics.set_backend(mode);
         tracing::info!(backend = mode, cidr = %config.families.map(|f| f.service_cidr), "service proxy starts");

@@ -61,7 +61,7 @@ impl ProxyHealth {
     }
 
     /// Records that there is a change to program.
-    pub(crate) fn record_queued(&self) {
+    pub(crate) fn record_pending_change(&self) {
         let now = self.clock.now();
         self.state.lock().pending_since.get_or_insert(now);
     }
@@ -73,7 +73,7 @@ impl ProxyHealth {
         state.last_updated = self.clock.now();
     }
 
-    pub(crate) fn set_node_eligible(&self, is_eligible: bool) {
+    pub(crate) fn set_eligible_for_load_balancers(&self, is_eligible: bool) {
         self.state.lock().is_eligible = is_eligible;
     }
 
@@ -124,15 +124,15 @@ mod tests {
     fn the_proxy_is_unhealthy_if_a_change_is_pending_too_long() {
         let clock = FakeClock::at(Timestamp::UNIX_EPOCH);
         let health = ProxyHealth::new(IpFamily::V4.into(), Arc::new(clock.clone()));
-        health.record_queued();
+        health.record_pending_change();
         clock.advance(SYNC_TIMEOUT / 2);
-        health.record_queued();
+        health.record_pending_change();
         assert!(health.is_healthy());
         clock.advance(SYNC_TIMEOUT / 2);
         assert!(!health.is_healthy(), "the first change has waited too long");
         health.record_updated();
         assert!(health.is_healthy());
-        health.set_node_eligible(false);
+        health.set_eligible_for_load_balancers(false);
         assert_eq!(
             (
                 health.report(ProxyHealthPath::Healthz).is_ok,

@@ -38,7 +38,7 @@ impl SelectedBackend {
 
     /// Creates the backend of an IP family. It does not change the kernel yet. The IPVS backend contains an nftables backend, for what IPVS
     /// cannot do, such as rejecting and masquerading packets.
-    pub(crate) fn create(
+    pub(crate) fn create_backend(
         &self,
         config: &ProxyConfig,
         family: ProxyFamily,
@@ -50,10 +50,10 @@ impl SelectedBackend {
             // Service addresses that the node itself listens on, such as the cluster DNS address.
             local_vips: config.local_vips_of(family.family()).cloned().collect(),
             // Ports of the node's own components, which Services must not capture.
-            host_ports: config.host_ports.clone(),
+            host_ports: config.node_component_ports.clone(),
             // Whether pods may connect to the cloud's metadata service (169.254.169.254). If not, nftables blocks it.
-            metadata_access: config.allows_metadata_access,
-            with_ipvs: self.is_ipvs(),
+            allows_cloud_metadata: config.allows_metadata_access,
+            ipvs_balances_cluster_ips: self.is_ipvs(),
         };
         let nftables = NftablesBackend::new(nftables, host.nft.clone());
         match self {

@@ -38,7 +38,7 @@ pub(crate) struct ServiceRange {
     /// The source address of the node's own packets.
     pub(crate) node_ip: IpAddr,
     /// Whether the range is local, for IPVS.
-    pub(crate) is_local: bool,
+    pub(crate) has_local_route: bool,
 }
 
 impl ServiceRange {
@@ -70,7 +70,7 @@ pub(crate) async fn ensure(
     );
     // The unicast route always exists, so that no packet leaves the node while the local route is changed.
     links.ensure_route(&unicast).await?;
-    if range.is_local {
+    if range.has_local_route {
         links.ensure_route(&local).await?;
     } else {
         links.remove_route(&local).await?;
@@ -150,7 +150,7 @@ mod tests {
         let range = |is_local| ServiceRange {
             cidr: "10.96.0.0/12".parse().expect("valid"),
             node_ip: [192, 0, 2, 1].into(),
-            is_local,
+            has_local_route: is_local,
         };
         ensure(&host, range(true), &only(10)).await.expect("works");
         let routes = parts.links.routes(IpFamily::V4).await.expect("works");

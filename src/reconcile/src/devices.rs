@@ -29,19 +29,21 @@ pub const CONSUMERS_MAX: usize = 256;
 
 /// A quantity that can be serialized and deserialized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Amount(pub Quantity);
+pub struct SerdeQuantity(pub Quantity);
 
-impl<'de> Deserialize<'de> for Amount {
-    fn deserialize<D: Deserializer<'de>>(d: D) -> Result<Amount, D::Error> {
+impl<'de> Deserialize<'de> for SerdeQuantity {
+    fn deserialize<D: Deserializer<'de>>(d: D) -> Result<SerdeQuantity, D::Error> {
         let text = match Value::deserialize(d)? {
             Value::String(text) => text,
             number => number.to_string(),
         };
-        text.parse().map(Amount).map_err(serde::de::Error::custom)
+        text.parse()
+            .map(SerdeQuantity)
+            .map_err(serde::de::Error::custom)
     }
 }
 
-impl Serialize for Amount {
+impl Serialize for SerdeQuantity {
     fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
         s.collect_str(&self.0)
     }
@@ -123,7 +125,7 @@ impl PodResourceClaim {
     }
 
     /// Whether the claim is still to be created.
-    pub fn is_pending(&self) -> bool {
+    pub fn needs_claim_creation(&self) -> bool {
         self.is_from_template() && !self.has_status
     }
 

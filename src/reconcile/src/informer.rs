@@ -98,7 +98,7 @@ struct Inner<V> {
 struct Progress {
     /// The cache has every change up to this revision.
     observed_revision: u64,
-    /// Revisions of own writes ([`Informer::observe_write`]) that the watch has not reached.
+    /// Revisions of own writes ([`Informer::cache_write_response`]) that the watch has not reached.
     own_writes: HashMap<(String, String), u64>,
 }
 
@@ -156,7 +156,7 @@ impl<V: View> Informer<V> {
     }
 
     /// Removes handlers whose token is cancelled.
-    pub fn remove_ended_handlers(&self) {
+    pub fn remove_cancelled_event_handlers(&self) {
         self.0.handlers.lock().retain(|h| !h.is_cancelled());
     }
 
@@ -169,7 +169,7 @@ impl<V: View> Informer<V> {
             handlers_until: self.1.clone(),
         };
         let _delivery = self.0.delivery_lock.lock();
-        self.remove_ended_handlers();
+        self.remove_cancelled_event_handlers();
         if new.is_cancelled() {
             return;
         }
@@ -280,7 +280,7 @@ impl<V: View> Informer<V> {
 
     /// Applies the response of a write to the cache, so that the writer can read it without waiting for the watch. A response that is older
     /// than the cache, or is a `Status`, is ignored.
-    pub fn observe_write(&self, response: &serde_json::Value) {
+    pub fn cache_write_response(&self, response: &serde_json::Value) {
         let Ok(view) = V::deserialize(response) else {
             return;
         };
@@ -309,7 +309,7 @@ impl<V: View> Informer<V> {
         self.insert_locked(view);
     }
 
-    /// Whether [`Informer::observe_write`] has stored a newer state of this object than this revision of the watch.
+    /// Whether [`Informer::cache_write_response`] has stored a newer state of this object than this revision of the watch.
     fn is_outdated(&self, key: &(String, String), revision: u64) -> bool {
         let mut progress = self.0.progress.lock();
         progress.observed_revision = progress.observed_revision.max(revision);

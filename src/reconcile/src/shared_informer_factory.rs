@@ -21,7 +21,7 @@ use crate::informer::{Informer, Selection, View};
 trait AnyInformer: Send + Sync {
     fn as_any(&self) -> &dyn Any;
     async fn wait_for_revision(&self, revision: u64);
-    fn remove_ended_handlers(&self);
+    fn remove_cancelled_event_handlers(&self);
 }
 
 #[async_trait]
@@ -34,8 +34,8 @@ impl<V: View> AnyInformer for Informer<V> {
         Informer::wait_for_revision(self, revision).await;
     }
 
-    fn remove_ended_handlers(&self) {
-        Informer::remove_ended_handlers(self);
+    fn remove_cancelled_event_handlers(&self) {
+        Informer::remove_cancelled_event_handlers(self);
     }
 }
 
@@ -118,11 +118,11 @@ impl SharedInformerFactory {
     }
 
     /// Removes the handlers of task groups that have stopped.
-    pub fn remove_ended_handlers(&self) {
+    pub fn remove_cancelled_event_handlers(&self) {
         self.informers
             .lock()
             .values()
-            .for_each(|c| c.remove_ended_handlers());
+            .for_each(|c| c.remove_cancelled_event_handlers());
     }
 }
 
@@ -192,7 +192,7 @@ mod tests {
                 "only the handler of this run is called"
             );
             group.stop().await;
-            informers.remove_ended_handlers();
+            informers.remove_cancelled_event_handlers();
             assert_eq!(
                 Arc::strong_count(&captured_by_handler),
                 1,

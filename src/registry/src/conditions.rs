@@ -7,7 +7,7 @@ use kontiki_api::names;
 use kontiki_api::object::{int, text};
 use serde_json::Value;
 
-use crate::validation::{Errors, add_invalid, not_supported_unsorted};
+use crate::validation::{Errors, add_invalid_per_message, not_supported_in_given_order};
 
 const STATUSES: [&str; 3] = ["False", "True", "Unknown"];
 const REASON_BYTES_MAX: usize = 1024;
@@ -22,10 +22,10 @@ pub(crate) fn validate_conditions(errors: &mut Errors, at: &Path, conditions: &[
         if !seen.insert(kind) {
             errors.push(Error::duplicate(&kind_at, kind));
         }
-        add_invalid(errors, &kind_at, kind, names::qualified_name(kind));
+        add_invalid_per_message(errors, &kind_at, kind, names::qualified_name_errors(kind));
         let status = text(condition, &["status"]);
         if !STATUSES.contains(&status) {
-            errors.push(not_supported_unsorted(
+            errors.push(not_supported_in_given_order(
                 &at.child("status"),
                 status,
                 &STATUSES,
@@ -49,7 +49,7 @@ pub(crate) fn validate_conditions(errors: &mut Errors, at: &Path, conditions: &[
         if reason.is_empty() {
             errors.push(Error::required(&reason_at, "must be set"));
         } else {
-            add_invalid(errors, &reason_at, reason, reason_errors(reason));
+            add_invalid_per_message(errors, &reason_at, reason, reason_errors(reason));
             if reason.len() > REASON_BYTES_MAX {
                 errors.push(Error::too_long(&reason_at, REASON_BYTES_MAX));
             }

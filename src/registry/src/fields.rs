@@ -4,12 +4,12 @@ use kontiki_api::object::map_mut;
 use serde_json::Value;
 
 /// The field, unless it is missing or null.
-pub(crate) fn get_field<'a>(v: &'a Value, key: &str) -> Option<&'a Value> {
+pub(crate) fn get_non_null<'a>(v: &'a Value, key: &str) -> Option<&'a Value> {
     v.get(key).filter(|x| !x.is_null())
 }
 
 /// The field, if it is an object.
-pub(crate) fn object_mut<'a>(v: &'a mut Value, key: &str) -> Option<&'a mut Value> {
+pub(crate) fn existing_object_mut<'a>(v: &'a mut Value, key: &str) -> Option<&'a mut Value> {
     v.get_mut(key).filter(|x| x.is_object())
 }
 
@@ -21,7 +21,7 @@ pub(crate) fn items_mut<'a>(v: &'a mut Value, key: &str) -> &'a mut [Value] {
 }
 
 /// Sets the field if it is missing or null.
-pub(crate) fn default_value(v: &mut Value, key: &str, value: impl Into<Value>) {
+pub(crate) fn set_default_value(v: &mut Value, key: &str, value: impl Into<Value>) {
     if let Some(m) = v.as_object_mut()
         && m.get(key).is_none_or(Value::is_null)
     {
@@ -30,7 +30,7 @@ pub(crate) fn default_value(v: &mut Value, key: &str, value: impl Into<Value>) {
 }
 
 /// Sets the field if it is missing, null or empty.
-pub(crate) fn default_text(v: &mut Value, key: &str, value: &str) {
+pub(crate) fn default_if_empty(v: &mut Value, key: &str, value: &str) {
     if let Some(m) = v.as_object_mut()
         && m.get(key)
             .is_none_or(|x| x.is_null() || x.as_str() == Some(""))
@@ -40,7 +40,7 @@ pub(crate) fn default_text(v: &mut Value, key: &str, value: &str) {
 }
 
 /// Sets the field if it is missing, null or 0.
-pub(crate) fn default_int(v: &mut Value, key: &str, value: i64) {
+pub(crate) fn default_if_unset_or_zero(v: &mut Value, key: &str, value: i64) {
     if let Some(m) = v.as_object_mut()
         && m.get(key)
             .is_none_or(|x| x.is_null() || x.as_i64() == Some(0))
@@ -50,7 +50,7 @@ pub(crate) fn default_int(v: &mut Value, key: &str, value: i64) {
 }
 
 /// Gives the field the value that it has in `old`, or removes it.
-pub(crate) fn restore_field(new: &mut Value, old: &Value, key: &str) {
+pub(crate) fn copy_field_from_old(new: &mut Value, old: &Value, key: &str) {
     let Some(m) = new.as_object_mut() else { return };
     match old.get(key) {
         Some(v) => {
@@ -100,10 +100,10 @@ mod tests {
     #[test]
     fn defaults_keep_existing_values() {
         let mut v = json!({"a": "", "b": 0, "c": null, "d": false});
-        default_text(&mut v, "a", "x");
-        default_int(&mut v, "b", 7);
-        default_value(&mut v, "c", true);
-        default_value(&mut v, "d", true);
+        default_if_empty(&mut v, "a", "x");
+        default_if_unset_or_zero(&mut v, "b", 7);
+        set_default_value(&mut v, "c", true);
+        set_default_value(&mut v, "d", true);
         assert_eq!(v, json!({"a": "x", "b": 7, "c": true, "d": false}));
     }
 }

@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::validation::Errors;
 
 /// Validates that a mandatory FlowSchema or priority level has its predefined spec.
-pub(crate) fn validate_mandatory(errors: &mut Errors, plural: &str, object: &Value) {
+pub(crate) fn validate_spec_of_mandatory_object(errors: &mut Errors, plural: &str, object: &Value) {
     let Some(predefined) = defaults::mandatory_object(plural, name(object)) else {
         return;
     };

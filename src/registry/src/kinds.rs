@@ -147,7 +147,11 @@ pub fn strategy(group: &str, plural: &str) -> &'static dyn Strategy {
 }
 
 /// The warnings for fields and kinds that have no effect yet, for a write of this object through this subresource.
-pub fn unsupported_warnings(r: &Resource, subresource: &str, object: &Value) -> Vec<String> {
+pub fn unsupported_feature_warnings(
+    r: &Resource,
+    subresource: &str,
+    object: &Value,
+) -> Vec<String> {
     if !subresource.is_empty() {
         return Vec::new();
     }
@@ -247,7 +251,7 @@ mod tests {
         let seed = rand::random();
         eprintln!("seed {seed}");
         let mut rng = StdRng::seed_from_u64(seed);
-        let cx = crate::testing::cx();
+        let cx = crate::testing::empty_cluster_context();
         for r in catalogue::all() {
             let s = strategy(r.group, r.plural);
             for _ in 0..ROUNDS {

@@ -58,7 +58,7 @@ pub use apiextensions::customresource::{CustomResource, STANDARD_FINALIZERS};
 pub use autoscaling::scale::Scale;
 pub use certificates::certificatesigningrequest::parse_request as read_certificate_request;
 pub use conversion::{convert, storage_resource};
-pub use kinds::{SharedStrategy, strategy, unsupported_warnings};
+pub use kinds::{SharedStrategy, strategy, unsupported_feature_warnings};
 pub use kontiki_cel::{AuthorizationCheck, AuthorizationDecision};
 pub use printers::Column;
 pub use scheduling::priorityclass::SYSTEM as SYSTEM_PRIORITY_CLASSES;

@@ -213,7 +213,7 @@ pub(crate) fn integer_cell(object: &Value, path: &[&str]) -> Value {
 }
 
 /// The text, or `<none>` if it is empty.
-pub(crate) fn text_or_none(text: &str) -> Value {
+pub(crate) fn text_or_none_cell(text: &str) -> Value {
     if text.is_empty() {
         "<none>".into()
     } else {
@@ -239,7 +239,7 @@ pub(crate) fn selector_cell(selector: Option<&Value>) -> Value {
     let parsed = selector.and_then(|s| LabelSelector::deserialize(s).ok());
     match parsed.map(|s| s.to_selector()) {
         None => "<none>".into(),
-        Some(Ok(s)) => text_or_none(&s.to_string()),
+        Some(Ok(s)) => text_or_none_cell(&s.to_string()),
         Some(Err(_)) => "<error>".into(),
     }
 }
@@ -253,7 +253,7 @@ pub(crate) fn format_labels(map: Option<&Value>) -> Value {
         .iter()
         .map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default()))
         .collect();
-    text_or_none(&pairs.join(","))
+    text_or_none_cell(&pairs.join(","))
 }
 
 #[cfg(test)]

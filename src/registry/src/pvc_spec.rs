@@ -7,8 +7,8 @@ use kontiki_api::object::{get, list, text};
 use kontiki_api::{Quantity, names};
 use serde_json::Value;
 
-use crate::fields::get_field;
-use crate::validation::{Errors, add_invalid, validate_label_selector};
+use crate::fields::get_non_null;
+use crate::validation::{Errors, add_invalid_per_message, validate_label_selector};
 
 pub(crate) const ACCESS_MODES: [&str; 4] = [
     "ReadOnlyMany",
@@ -21,7 +21,7 @@ pub(crate) const VOLUME_MODES: [&str; 2] = ["Block", "Filesystem"];
 /// Validates the spec of a claim, or of a claim template.
 pub(crate) fn validate_claim_spec(errors: &mut Errors, at: &Path, spec: &Value) {
     validate_access_modes(errors, at, spec);
-    if let Some(s) = get_field(spec, "selector") {
+    if let Some(s) = get_non_null(spec, "selector") {
         validate_label_selector(errors, &at.child("selector"), s);
     }
     let path = at.child("resources").key("storage");
@@ -37,11 +37,11 @@ pub(crate) fn validate_claim_spec(errors: &mut Errors, at: &Path, spec: &Value) 
     }
     let class = text(spec, &["storageClassName"]);
     if !class.is_empty() {
-        add_invalid(
+        add_invalid_per_message(
             errors,
             &at.child("storageClassName"),
             class,
-            names::dns1123_subdomain(class),
+            names::dns1123_subdomain_errors(class),
         );
     }
     validate_volume_mode(errors, at, spec);
@@ -68,7 +68,7 @@ fn validate_access_modes(errors: &mut Errors, at: &Path, spec: &Value) {
 }
 
 pub(crate) fn validate_volume_mode(errors: &mut Errors, at: &Path, spec: &Value) {
-    if let Some(mode) = get_field(spec, "volumeMode").and_then(Value::as_str)
+    if let Some(mode) = get_non_null(spec, "volumeMode").and_then(Value::as_str)
         && !VOLUME_MODES.contains(&mode)
     {
         errors.push(Error::not_supported(

@@ -116,7 +116,7 @@ pub trait Strategy: Send + Sync + 'static {
         } else {
             name
         };
-        kontiki_api::names::dns1123_subdomain(name)
+        kontiki_api::names::dns1123_subdomain_errors(name)
     }
 
     /// The group and version in which objects are stored, for a resource that is served as `served`.
@@ -261,5 +261,5 @@ pub trait Strategy: Send + Sync + 'static {
 }
 
 /// The metadata that clients write. Most kinds let an update of the status change it.
-pub(crate) const CLIENT_WRITABLE_METADATA: &[&str] =
+pub(crate) const CLIENT_WRITABLE_METADATA_FIELDS: &[&str] =
     &["labels", "annotations", "finalizers", "ownerReferences"];

@@ -12,11 +12,11 @@ use crate::strategy::{Context, Strategy};
 static NO_OBJECTS: FakeObjectReader = FakeObjectReader(Vec::new());
 
 /// The context of a request in an empty cluster.
-pub(crate) fn cx() -> Context<'static> {
+pub(crate) fn empty_cluster_context() -> Context<'static> {
     cx_with_objects(&NO_OBJECTS)
 }
 
-/// The time of [`cx`].
+/// The time of [`empty_cluster_context`].
 pub(crate) const NOW: &str = "2026-01-01T00:00:00Z";
 
 static TEST_USER: LazyLock<UserInfo> = LazyLock::new(|| UserInfo {

@@ -96,7 +96,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::kinds::{strategy, unsupported_warnings as warnings};
+    use crate::kinds::{strategy, unsupported_feature_warnings as warnings};
 
     /// The table that `docs/kubernetes.md` must contain.
     fn table() -> String {

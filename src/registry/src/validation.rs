@@ -13,7 +13,7 @@ use crate::fields::semantically_equal;
 pub(crate) type Errors = Vec<Error>;
 
 /// A `NotSupported` error that keeps the order of the supported values; `field::Error::not_supported` sorts them.
-pub(crate) fn not_supported_unsorted(
+pub(crate) fn not_supported_in_given_order(
     path: &Path,
     value: impl Into<Value>,
     supported: &[&str],
@@ -42,7 +42,12 @@ pub(crate) fn invalid_with_go_value(
 }
 
 /// Adds an `Invalid` error for each message.
-pub(crate) fn add_invalid(errors: &mut Errors, path: &Path, value: &str, messages: Vec<String>) {
+pub(crate) fn add_invalid_per_message(
+    errors: &mut Errors,
+    path: &Path,
+    value: &str,
+    messages: Vec<String>,
+) {
     errors.extend(messages.into_iter().map(|c| Error::invalid(path, value, c)));
 }
 
@@ -199,9 +204,9 @@ pub(crate) fn validate_labels(errors: &mut Errors, path: &Path, labels: Option<&
         return;
     };
     for (key, value) in map {
-        add_invalid(errors, path, key, names::qualified_name(key));
+        add_invalid_per_message(errors, path, key, names::qualified_name_errors(key));
         let value = value.as_str().unwrap_or_default();
-        add_invalid(errors, path, value, names::label_value(value));
+        add_invalid_per_message(errors, path, value, names::label_value_errors(value));
     }
 }
 
@@ -212,11 +217,11 @@ pub(crate) fn validate_template_metadata(errors: &mut Errors, path: &Path, meta:
         return;
     };
     for key in annotations.keys() {
-        add_invalid(
+        add_invalid_per_message(
             errors,
             &path.child("annotations"),
             key,
-            names::qualified_name(&key.to_lowercase()),
+            names::qualified_name_errors(&key.to_lowercase()),
         );
     }
 }
@@ -253,13 +258,18 @@ pub(crate) fn validate_label_selector(errors: &mut Errors, path: &Path, selector
             )),
         }
         let key = text(expression, &["key"]);
-        add_invalid(errors, &at.child("key"), key, names::qualified_name(key));
+        add_invalid_per_message(
+            errors,
+            &at.child("key"),
+            key,
+            names::qualified_name_errors(key),
+        );
         for (j, v) in values.iter().filter_map(Value::as_str).enumerate() {
-            add_invalid(
+            add_invalid_per_message(
                 errors,
                 &at.child("values").index(j),
                 v,
-                names::label_value(v),
+                names::label_value_errors(v),
             );
         }
     }

@@ -6,7 +6,7 @@ use kontiki_api::object::{get, int};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::fields::get_field;
+use crate::fields::get_non_null;
 use crate::pod_spec::{PodTemplateRules, validate_pod_template};
 use crate::validation::{
     Errors, invalid_with_go_value, selector_is_empty, validate_immutable, validate_label_selector,
@@ -23,7 +23,7 @@ pub(crate) struct KindNamesInErrors {
 }
 
 /// Deployments, ReplicaSets and ReplicationControllers share their messages.
-pub(crate) const REPLICASET_ERROR_WORDING: KindNamesInErrors = KindNamesInErrors {
+pub(crate) const REPLICATED_WORKLOAD_ERROR_WORDING: KindNamesInErrors = KindNamesInErrors {
     selector: "deployment",
     template: "ReplicaSet",
 };
@@ -48,7 +48,7 @@ pub(crate) fn validate_selector(
     names: KindNamesInErrors,
 ) -> Option<kontiki_api::labels::Selector> {
     let path = at.child("selector");
-    let Some(selector) = get_field(spec, "selector") else {
+    let Some(selector) = get_non_null(spec, "selector") else {
         errors.push(Error::required(&path, ""));
         return Some(kontiki_api::labels::Selector::nothing());
     };
@@ -82,7 +82,7 @@ pub(crate) fn validate_workload_template(
     names: KindNamesInErrors,
 ) {
     let at = at.child("template");
-    let Some(template) = get_field(spec, "template") else {
+    let Some(template) = get_non_null(spec, "template") else {
         return errors.push(Error::required(&at, ""));
     };
     validate_template_labels(errors, &at, template, selector);

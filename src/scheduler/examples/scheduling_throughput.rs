@@ -13,7 +13,7 @@ use std::time::Instant;
 use kontiki_scheduler::cache::SchedulerCache;
 use kontiki_scheduler::plugins::Profile;
 use kontiki_scheduler::pod::Pod;
-use kontiki_scheduler::select_node::{NodeSearch, schedule_pod};
+use kontiki_scheduler::select_node::{NodeSearchCursor, schedule_pod};
 use serde_json::{Value, json};
 
 const NODES: usize = 5000;
@@ -85,7 +85,7 @@ fn main() {
             let pods: Vec<Arc<Pod>> = (0..PODS_MEASURED)
                 .map(|i| Arc::new(pod(&format!("measured-{i}"), "measured", spec)))
                 .collect();
-            let (profile, mut search) = (Profile::default(), NodeSearch::default());
+            let (profile, mut search) = (Profile::default(), NodeSearchCursor::default());
             let started = Instant::now();
             for p in pods {
                 let node = schedule_pod(&p, &cache, &profile, &mut search).expect("a node is free");

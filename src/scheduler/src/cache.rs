@@ -15,7 +15,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-pub use affinity_terms::{ExistingTerm, TermKind};
+pub use affinity_terms::{AssignedPodTerm, TermKind};
 pub use node_criteria::NodeCriteria;
 pub use pod_counts::{NodeCounts, PodFilter};
 pub use selectors::{Namespaces, PodSelector};
@@ -127,7 +127,7 @@ pub struct SchedulerCache {
     terms: affinity_terms::AffinityTerms,
     pod_counts: RefCell<pod_counts::PodCounts>,
     /// The existing nodes, alternating between zones. Computed on demand, and dropped when nodes change.
-    node_order: RefCell<Option<Arc<[usize]>>>,
+    node_indices_in_search_order: RefCell<Option<Arc<[usize]>>>,
     /// Domains by topology key. Computed on demand, and dropped when nodes change.
     topology_domains: RefCell<HashMap<String, Arc<TopologyDomains>>>,
     /// The nodes that fulfil the node selector, node affinity and tolerations of recent pods.
@@ -137,7 +137,7 @@ pub struct SchedulerCache {
 impl SchedulerCache {
     /// The existing nodes, alternating between zones.
     pub fn nodes(&self) -> impl Iterator<Item = (&SchedulerNode, &NodeInfo)> {
-        let order = self.node_order();
+        let order = self.node_indices_in_search_order();
         (0..order.len()).filter_map(move |i| {
             let info = &self.nodes[order[i]];
             Some((&**info.node.as_ref()?, info))
@@ -145,8 +145,8 @@ impl SchedulerCache {
     }
 
     /// The indices of the existing nodes, alternating between zones.
-    pub fn node_order(&self) -> Arc<[usize]> {
-        let mut order = self.node_order.borrow_mut();
+    pub fn node_indices_in_search_order(&self) -> Arc<[usize]> {
+        let mut order = self.node_indices_in_search_order.borrow_mut();
         order.get_or_insert_with(|| self.alternate_zones()).clone()
     }
 
@@ -200,7 +200,7 @@ impl SchedulerCache {
     }
 
     fn invalidate_node_caches(&mut self) {
-        *self.node_order.get_mut() = None;
+        *self.node_indices_in_search_order.get_mut() = None;
         self.topology_domains.get_mut().clear();
         self.matching_nodes.get_mut().clear();
     }
@@ -287,7 +287,7 @@ impl SchedulerCache {
     pub fn affinity_terms_selecting<'a>(
         &'a self,
         pod: &'a Pod,
-    ) -> impl Iterator<Item = (&'a ExistingTerm, &'a NodeCounts)> + 'a {
+    ) -> impl Iterator<Item = (&'a AssignedPodTerm, &'a NodeCounts)> + 'a {
         let namespace = self.namespace_labels(&pod.metadata.namespace);
         self.terms.matching(pod, namespace)
     }
@@ -352,8 +352,8 @@ impl SchedulerCache {
         }
         self.unassign(&pod.metadata.uid);
         let index = self.get_or_insert_index(node);
-        self.pod_counts.get_mut().add(&pod, index, 1);
-        self.terms.add(&pod, index, 1);
+        self.pod_counts.get_mut().adjust_counts(&pod, index, 1);
+        self.terms.adjust_counts(&pod, index, 1);
         for claim in claim_keys(&pod) {
             *self.used_claims.entry(claim).or_default() += 1;
         }
@@ -383,8 +383,8 @@ impl SchedulerCache {
     pub fn unassign(&mut self, uid: &str) -> Option<Arc<Pod>> {
         let index = self.node_index_by_pod.remove(uid)?;
         let pod = self.nodes[index].remove(uid)?;
-        self.pod_counts.get_mut().add(&pod, index, -1);
-        self.terms.add(&pod, index, -1);
+        self.pod_counts.get_mut().adjust_counts(&pod, index, -1);
+        self.terms.adjust_counts(&pod, index, -1);
         for claim in claim_keys(&pod) {
             if let Some(n) = self.used_claims.get_mut(&claim) {
                 *n -= 1;

@@ -39,7 +39,7 @@ pub enum ClusterEvent {
 
 impl ClusterEvent {
     /// Whether `accepts` holds for the node that was added or changed, and did not hold before.
-    pub fn is_node_newly_accepted(&self, accepts: impl Fn(&SchedulerNode) -> bool) -> bool {
+    pub fn node_newly_satisfies(&self, accepts: impl Fn(&SchedulerNode) -> bool) -> bool {
         match self {
             ClusterEvent::NodeChanged { old, new } => {
                 accepts(new) && !old.as_ref().is_some_and(|o| accepts(o))

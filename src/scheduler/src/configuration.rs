@@ -301,7 +301,7 @@ fn change_plugins(
         }
         if is_score {
             profile
-                .scores
+                .weighted_score_plugins
                 .retain(|(p, _)| !is_wildcard && p.name() != name);
         }
         if changes_preemption && (is_wildcard || name == DEFAULT_PREEMPTION) {
@@ -323,7 +323,10 @@ fn change_plugins(
         if is_filter && defaults.filters.contains(&plugin) && !profile.filters.contains(&plugin) {
             profile.filters.push(plugin);
         }
-        let default_weight = defaults.scores.iter().find(|(p, _)| *p == plugin);
+        let default_weight = defaults
+            .weighted_score_plugins
+            .iter()
+            .find(|(p, _)| *p == plugin);
         if let Some((_, default_weight)) = default_weight.filter(|_| is_score) {
             let weight = raw.weight.filter(|w| *w != 0).unwrap_or(*default_weight);
             if !(1..=WEIGHT_MAX).contains(&weight) {
@@ -333,8 +336,8 @@ fn change_plugins(
                     format!("the weight of {} must be from 1 to 100", raw.name),
                 ));
             }
-            profile.scores.retain(|(p, _)| *p != plugin);
-            profile.scores.push((plugin, weight));
+            profile.weighted_score_plugins.retain(|(p, _)| *p != plugin);
+            profile.weighted_score_plugins.push((plugin, weight));
         }
     }
     Ok(())
@@ -521,10 +524,14 @@ profiles:
         assert!(first.added_affinity.required.is_some() && first.has_preemption);
         assert_eq!(first.percentage_of_nodes_to_score, 40);
         assert_eq!(packed.filters, [Plugin::NodeResourcesFit]);
-        assert!(packed.scores.contains(&(Plugin::NodeResourcesFit, 5)));
+        assert!(
+            packed
+                .weighted_score_plugins
+                .contains(&(Plugin::NodeResourcesFit, 5))
+        );
         assert!(
             !packed
-                .scores
+                .weighted_score_plugins
                 .iter()
                 .any(|(p, _)| *p == Plugin::ImageLocality)
         );

@@ -82,7 +82,7 @@ pub struct PodAffinityTerm {
 
 impl PodAffinityTerm {
     /// The label selector with the requirements of `matchLabelKeys` and `mismatchLabelKeys`, for a pod with these labels.
-    pub fn merged_selector(&self, labels: &BTreeMap<String, String>) -> Selector {
+    pub fn selector_with_label_keys(&self, labels: &BTreeMap<String, String>) -> Selector {
         let keys = [
             (Operator::In, &*self.match_label_keys),
             (Operator::NotIn, &*self.mismatch_label_keys),
@@ -119,7 +119,7 @@ pub struct TopologySpreadConstraint {
 
 impl TopologySpreadConstraint {
     /// The label selector with the requirements of `matchLabelKeys`, for a pod with these labels.
-    pub fn merged_selector(&self, labels: &BTreeMap<String, String>) -> Selector {
+    pub fn selector_with_label_keys(&self, labels: &BTreeMap<String, String>) -> Selector {
         let keys = [(Operator::In, &*self.match_label_keys)];
         with_label_keys(&self.label_selector.0, &keys, labels)
     }

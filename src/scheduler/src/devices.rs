@@ -31,7 +31,7 @@ pub struct AssumedAllocation {
     pub result: AllocationResult,
     /// The uid of the pod whose binding writes the allocation. `None` if a write got no response: it can still take effect until the claim
     /// changes, and the next binding repeats it.
-    pub binding_pod_uid: Option<String>,
+    pub uid_of_pod_being_bound: Option<String>,
 }
 
 /// The objects that the scheduling of pods with ResourceClaims depends on.
@@ -82,7 +82,7 @@ impl DeviceObjects {
         let is_obsolete = |a: &AssumedAllocation| {
             is_gone
                 || claim.status.allocation.is_some()
-                || a.binding_pod_uid.is_none() && is_changed
+                || a.uid_of_pod_being_bound.is_none() && is_changed
         };
         if self.assumed_allocation(&old).is_some_and(is_obsolete)
             && let Some(assumed) = self.forget_assumed(&old.metadata.uid)
@@ -143,7 +143,7 @@ impl DeviceObjects {
             .into_iter()
             .filter_map(|id| self.pools.get_key_value(id));
         let mut pools: Vec<_> = pools.filter(|(_, p)| p.is_available_on(node)).collect();
-        pools.sort_by_key(|(_, p)| p.content().has_binding_conditions);
+        pools.sort_by_key(|(_, p)| p.newest_generation().has_binding_conditions);
         pools
     }
 
@@ -172,7 +172,7 @@ impl DeviceObjects {
         self.planned_extended_claims.remove(pod_uid);
         let released = self
             .assumed_allocation
-            .extract_if(|_, a| a.binding_pod_uid.as_deref() == Some(pod_uid));
+            .extract_if(|_, a| a.uid_of_pod_being_bound.as_deref() == Some(pod_uid));
         for (_, assumed) in released {
             self.usage.remove(&assumed.result.devices.results);
         }

@@ -50,11 +50,11 @@ impl ExtendedRequest {
         format!("container-{container}-request-{resource}")
     }
 
-    pub(crate) fn request_mapping(&self, request: &ExtendedRequest) -> RequestMapping {
+    pub(crate) fn container_mapping_to(&self, provider: &ExtendedRequest) -> RequestMapping {
         RequestMapping {
             container_name: self.container.clone(),
             resource_name: self.resource.clone(),
-            request_name: request.request_name(),
+            request_name: provider.request_name(),
         }
     }
 }

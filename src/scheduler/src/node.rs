@@ -114,7 +114,7 @@ impl From<RawNode> for SchedulerNode {
             unschedulable: raw.spec.unschedulable,
             taints: raw.spec.taints,
             allocatable: Resources::from_list(&raw.status.allocatable),
-            pods_max: pods.map_or(0, kontiki_api::Quantity::units),
+            pods_max: pods.map_or(0, kontiki_api::Quantity::to_int_rounded_up),
         }
     }
 }

@@ -172,7 +172,7 @@ impl Rejection {
     }
 
     /// The rejection of all nodes because of the pod itself (upstream's plugins reject it in `PreFilter`).
-    pub fn unresolvable_with_message(plugin: Plugin, reason: String) -> Rejection {
+    pub fn unresolvable_on_all_nodes(plugin: Plugin, reason: String) -> Rejection {
         Rejection {
             plugin,
             reasons: Reasons::Many(vec![reason.into()]),
@@ -267,7 +267,9 @@ impl<'a> CycleState<'a> {
                     || !node_affinity::matches_all_nodes(self.pod)
             }
             Plugin::NodePorts => !spec.host_ports.is_empty(),
-            Plugin::VolumeRestrictions => !spec.disks.is_empty() || !spec.pvcs.is_empty(),
+            Plugin::VolumeRestrictions => {
+                !spec.inline_network_disks.is_empty() || !spec.pvcs.is_empty()
+            }
             Plugin::NodeVolumeLimits | Plugin::VolumeBinding | Plugin::VolumeZone => {
                 !spec.pvcs.is_empty()
             }
@@ -280,8 +282,8 @@ impl<'a> CycleState<'a> {
 
     /// Whether the topology domains of a node allow the pod. This only reads a few counters, so it is much cheaper than
     /// [`CycleState::filter`], which includes it.
-    pub fn fits_topology(&self, node: usize) -> bool {
-        self.spread.filter(node).is_ok() && self.affinity.filter(node).is_ok()
+    pub fn passes_spread_and_pod_affinity(&self, node_index: usize) -> bool {
+        self.spread.filter(node_index).is_ok() && self.affinity.filter(node_index).is_ok()
     }
 
     /// Runs the filters in upstream's order, up to the first rejection. The node is `info.node`.
@@ -351,17 +353,17 @@ impl<'a> CycleState<'a> {
     }
 
     /// Adds or removes another pod on a node in this state, without changing the cache.
-    pub fn adjust_for_pod(&mut self, other: &Pod, node: usize, delta: PodDelta) {
+    pub fn adjust_for_pod(&mut self, other: &Pod, node_index: usize, delta: PodDelta) {
         self.volume_restrictions.count_pod(self.pod, other, delta);
-        self.spread.count_pod(other, node, delta);
+        self.spread.count_pod(other, node_index, delta);
         self.affinity
-            .count_pod(self.pod, other, node, delta, self.cache);
+            .count_pod(self.pod, other, node_index, delta, self.cache);
     }
 
     /// The scores of feasible nodes: the weighted sums of the plugins' scores.
     pub fn score(&self, nodes: &[&NodeInfo]) -> Vec<i64> {
         let (pod, mut total) = (self.pod, vec![0; nodes.len()]);
-        for (plugin, weight) in &self.profile.scores {
+        for (plugin, weight) in &self.profile.weighted_score_plugins {
             let scores = match plugin {
                 Plugin::NodeResourcesFit => {
                     score_each(nodes, |n, i| self.profile.scoring_strategy.score(pod, n, i))

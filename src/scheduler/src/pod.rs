@@ -39,13 +39,13 @@ pub struct Pod {
     /// When the kubelet has started the pod.
     pub start_time: Option<String>,
     /// Whether the pod is terminating as a victim of preemption.
-    pub is_preempted: bool,
+    pub is_terminating_by_preemption: bool,
     /// The hashes of the images of containers, init containers and image volumes. Empty once the pod is bound.
     pub image_hashes: Vec<u64>,
     /// The number of containers and init containers.
     pub container_count: usize,
     /// The containers' requests for extended resources. Empty once the pod is bound.
-    pub extended_requests: Vec<ExtendedRequest>,
+    pub container_extended_requests: Vec<ExtendedRequest>,
 }
 
 /// The part of a pod's spec that decides which nodes fit.
@@ -78,7 +78,7 @@ pub struct PodSpec {
     /// The PersistentVolumeClaims that the pod's volumes use.
     pub pvcs: Vec<PodPvc>,
     /// The network disks that the pod's volumes use without a claim.
-    pub disks: Vec<Disk>,
+    pub inline_network_disks: Vec<Disk>,
     /// The pod's ResourceClaims.
     pub resource_claims: Vec<PodResourceClaim>,
 }
@@ -86,13 +86,13 @@ pub struct PodSpec {
 impl Pod {
     /// Whether the pod has ResourceClaims, or extended resources for which it may get a claim.
     pub fn may_have_devices(&self) -> bool {
-        !self.spec.resource_claims.is_empty() || !self.extended_requests.is_empty()
+        !self.spec.resource_claims.is_empty() || !self.container_extended_requests.is_empty()
     }
 
     /// Whether the pod must not be scheduled yet: it has scheduling gates, or claims that are still to be created from templates.
     pub fn is_gated(&self) -> bool {
         let mut claims = self.spec.resource_claims.iter();
-        !self.spec.scheduling_gates.is_empty() || claims.any(PodResourceClaim::is_pending)
+        !self.spec.scheduling_gates.is_empty() || claims.any(PodResourceClaim::needs_claim_creation)
     }
 
     /// Whether one of the pod's volumes uses this claim.
@@ -331,13 +331,13 @@ fn total_request(
         total.milli_cpu = q.millis().saturating_add(overhead.milli_cpu);
     }
     if let Some(q) = amount("memory") {
-        total.memory_bytes = q.units().saturating_add(overhead.memory_bytes);
+        total.memory_bytes = q.to_int_rounded_up().saturating_add(overhead.memory_bytes);
     }
     for name in pod_level
         .keys()
         .filter(|name| name.starts_with("hugepages-"))
     {
-        let bytes = amount(name).map_or(0, Quantity::units);
+        let bytes = amount(name).map_or(0, Quantity::to_int_rounded_up);
         let overhead_bytes = overhead.extended.get(name).copied().unwrap_or(0);
         total
             .extended
@@ -366,7 +366,7 @@ impl From<RawPod> for Pod {
             };
             r
         })
-        .capped();
+        .capped_against_overflow();
         let or_default = |text: &str, fallback: &str| {
             if text.is_empty() {
                 fallback.to_owned()
@@ -395,7 +395,7 @@ impl From<RawPod> for Pod {
             priority: s.priority.unwrap_or(0),
             can_preempt: s.preemption_policy.as_deref() != Some("Never"),
             scheduling_gates: s.scheduling_gates.iter().map(|g| g.name.clone()).collect(),
-            request: total_request(&s, &raw.status, Resources::from_list).capped(),
+            request: total_request(&s, &raw.status, Resources::from_list).capped_against_overflow(),
             non_zero_milli_cpu: scored.milli_cpu,
             non_zero_memory_bytes: scored.memory_bytes,
             host_ports,
@@ -406,9 +406,9 @@ impl From<RawPod> for Pod {
             topology_spread_constraints: s.topology_spread_constraints,
             pvcs: volumes
                 .clone()
-                .filter_map(|v| v.claim(&metadata.name))
+                .filter_map(|v| v.pvc_for_pod(&metadata.name))
                 .collect(),
-            disks: volumes.clone().filter_map(RawVolume::disk).collect(),
+            inline_network_disks: volumes.clone().filter_map(RawVolume::disk).collect(),
             resource_claims: PodResourceClaim::with_statuses(
                 &s.resource_claims,
                 &raw.status.resource_claim_statuses,
@@ -442,10 +442,10 @@ impl From<RawPod> for Pod {
             },
             nominated_node_name: raw.status.nominated_node_name,
             start_time: raw.status.start_time,
-            is_preempted,
+            is_terminating_by_preemption: is_preempted,
             image_hashes: images,
             container_count: containers,
-            extended_requests,
+            container_extended_requests: extended_requests,
         }
     }
 }

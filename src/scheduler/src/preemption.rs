@@ -104,14 +104,14 @@ pub struct PreemptionFailure {
     /// Upstream's message; empty if there are no nodes.
     pub message: String,
     /// Whether victims are terminating on the nominated node already.
-    pub is_in_progress: bool,
+    pub has_terminating_victims: bool,
 }
 
 impl PreemptionFailure {
     fn new(message: impl Into<String>) -> PreemptionFailure {
         PreemptionFailure {
             message: message.into(),
-            is_in_progress: false,
+            has_terminating_victims: false,
         }
     }
 }
@@ -163,7 +163,7 @@ pub fn preempt(
     if has_terminating_victims(pod, fit_error, cache) {
         let message = "not eligible due to a terminating pod on the nominated node.";
         return Err(PreemptionFailure {
-            is_in_progress: true,
+            has_terminating_victims: true,
             ..PreemptionFailure::new(message)
         });
     }
@@ -205,7 +205,7 @@ fn has_terminating_victims(pod: &Pod, fit_error: &FitError, cache: &SchedulerCac
         && info
             .pods
             .iter()
-            .any(|p| p.is_preempted && p.spec.priority < pod.spec.priority)
+            .any(|p| p.is_terminating_by_preemption && p.spec.priority < pod.spec.priority)
 }
 
 /// Orders pods by their importance: first the priority, then the age.
@@ -288,10 +288,10 @@ mod tests {
 
     use super::*;
     use crate::plugins::testing::{cache_with, node, pod};
-    use crate::select_node::NodeSearch;
+    use crate::select_node::NodeSearchCursor;
 
     fn schedule_pod(pod: &Pod, cache: &SchedulerCache) -> Result<String, FitError> {
-        let (profile, mut search) = (Profile::default(), NodeSearch::default());
+        let (profile, mut search) = (Profile::default(), NodeSearchCursor::default());
         crate::select_node::schedule_pod(pod, cache, &profile, &mut search)
     }
 
@@ -374,7 +374,7 @@ mod tests {
     #[test]
     fn a_nominated_node_is_reserved_and_gets_no_further_victims() {
         let mut victim = requesting("v", "4", 0);
-        victim.is_preempted = true;
+        victim.is_terminating_by_preemption = true;
         let mut c = cache_with(nodes(&["a"]), vec![(victim, "a")]);
         let mut p = requesting("p", "3", 9);
         p.nominated_node_name = "a".into();

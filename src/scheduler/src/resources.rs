@@ -33,11 +33,11 @@ impl Resources {
             let q: Quantity = text.parse().unwrap_or(Quantity::ZERO);
             match name.as_str() {
                 "cpu" => out.milli_cpu = q.millis(),
-                "memory" => out.memory_bytes = q.units(),
-                "ephemeral-storage" => out.ephemeral_storage_bytes = q.units(),
+                "memory" => out.memory_bytes = q.to_int_rounded_up(),
+                "ephemeral-storage" => out.ephemeral_storage_bytes = q.to_int_rounded_up(),
                 "pods" => {}
                 _ => {
-                    out.extended.insert(name.clone(), q.units());
+                    out.extended.insert(name.clone(), q.to_int_rounded_up());
                 }
             }
         }
@@ -99,7 +99,7 @@ impl Resources {
 
     /// Caps each amount at 2^50, which is more than any node has, so that the sums for a node cannot overflow.
     #[must_use]
-    pub fn capped(mut self) -> Resources {
+    pub fn capped_against_overflow(mut self) -> Resources {
         let standard = [
             &mut self.milli_cpu,
             &mut self.memory_bytes,
@@ -170,7 +170,7 @@ mod tests {
     fn the_largest_request_can_be_added_to_a_node_and_subtracted_again() {
         let (small, huge) = (
             cpu(100, false).requests,
-            cpu(i64::MAX, false).requests.capped(),
+            cpu(i64::MAX, false).requests.capped_against_overflow(),
         );
         let mut requested = small.clone();
         requested.add(&huge);

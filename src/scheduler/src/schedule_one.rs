@@ -35,7 +35,7 @@ use crate::plugins::{Plugin, Profile};
 use crate::pod::Pod;
 use crate::preemption::{Candidate, PodDisruptionBudget, PreemptionFailure, preempt};
 use crate::scheduling_queue::SchedulingQueue;
-use crate::select_node::{FitError, NodeSearch, schedule_pod};
+use crate::select_node::{FitError, NodeSearchCursor, schedule_pod};
 
 /// The maximum number of concurrent bindings. The store batches them into few log entries. At the limit no further pod is scheduled.
 const BINDINGS_MAX: usize = 256;
@@ -78,7 +78,7 @@ struct Preemption {
 struct SchedulerState {
     cache: SchedulerCache,
     queue: SchedulingQueue,
-    search: NodeSearch,
+    search: NodeSearchCursor,
     /// Counts the scheduling attempts, so that each preemption starts its search at another node.
     cycle: usize,
 }
@@ -98,7 +98,7 @@ pub(crate) struct SchedulingLoop {
     clock: Arc<dyn Clock>,
     binding_permits: Arc<Semaphore>,
     /// Notifies pods that wait until their claims are bound, or their devices are ready.
-    storage_changed: watch::Sender<()>,
+    volumes_or_devices_changed: watch::Sender<()>,
 }
 
 impl SchedulingLoop {
@@ -122,7 +122,7 @@ impl SchedulingLoop {
             metrics,
             clock,
             binding_permits: Arc::new(Semaphore::new(BINDINGS_MAX)),
-            storage_changed: watch::Sender::default(),
+            volumes_or_devices_changed: watch::Sender::default(),
         })
     }
 
@@ -219,7 +219,7 @@ impl SchedulingLoop {
         let nominated_node_name = match &found {
             // The node is reserved for the pod while the victims terminate.
             Ok(candidate) => candidate.node.clone(),
-            Err(e) if e.is_in_progress => pod.nominated_node_name.clone(),
+            Err(e) if e.has_terminating_victims => pod.nominated_node_name.clone(),
             Err(_) => String::new(),
         };
         state.cache.nominate(&Arc::new(Pod {
@@ -340,18 +340,18 @@ impl SchedulingLoop {
             preemption,
             unavailable_claim,
         } = failure;
-        let deallocation = self
+        let deallocation_message = self
             .post_filter_devices(pod, unavailable_claim.as_deref())
             .await;
         let preemption_message = preemption.as_ref().err().map_or("", |e| e.message.as_str());
-        let message = fit_error.message_with_deallocation(deallocation, preemption_message);
+        let message = fit_error.message_with_deallocation(deallocation_message, preemption_message);
         tracing::debug!(pod = pod.metadata.key(), message, "the pod fits on no node");
         self.recorder.record_with_action(
             ObjectRef::new(known::pods(), &pod.metadata),
             EventType::Warning,
             "FailedScheduling",
             "Scheduling",
-            truncated(&message),
+            truncated_for_event(&message),
         );
         let nominated = match preemption {
             Ok(p) => {
@@ -363,7 +363,7 @@ impl SchedulingLoop {
                 }
                 p.candidate.node.as_str()
             }
-            Err(e) if e.is_in_progress => &pod.nominated_node_name,
+            Err(e) if e.has_terminating_victims => &pod.nominated_node_name,
             Err(_) => "",
         };
         let mut plugins = fit_error.plugins();
@@ -385,16 +385,17 @@ impl SchedulingLoop {
         }
     }
 
-    fn requeue(&self, pod: &Pod, plugins: BTreeSet<Plugin>) {
+    fn requeue(&self, pod: &Pod, rejecting_plugins: BTreeSet<Plugin>) {
         let mut s = self.state.lock();
-        s.queue.requeue(&pod.metadata.uid, plugins, Instant::now());
+        s.queue
+            .requeue(&pod.metadata.uid, rejecting_plugins, Instant::now());
         drop(s);
         self.queue_changed.notify_one();
     }
 }
 
 /// Truncates a message to fit into an Event.
-fn truncated(message: &str) -> String {
+fn truncated_for_event(message: &str) -> String {
     const SUFFIX: &str = " ...";
     if message.len() <= EVENT_MESSAGE_BYTES_MAX {
         return message.to_owned();

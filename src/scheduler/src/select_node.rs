@@ -94,7 +94,7 @@ pub fn count_reasons<'a>(nodes: usize, reasons: impl Iterator<Item = &'a str>) -
 
 /// The start of the next search for a node. Each search continues where the previous search stopped, so that all nodes get pods.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct NodeSearch {
+pub struct NodeSearchCursor {
     /// The position of the next node to filter.
     next_start_index: usize,
     /// Rotates between nodes with the same score.
@@ -109,9 +109,9 @@ pub fn schedule_pod(
     pod: &Pod,
     cache: &SchedulerCache,
     profile: &Profile,
-    search: &mut NodeSearch,
+    search: &mut NodeSearchCursor,
 ) -> Result<String, FitError> {
-    let order = cache.node_order();
+    let order = cache.node_indices_in_search_order();
     let mut error = FitError {
         node_count: order.len(),
         pod_rejection: None,
@@ -147,7 +147,7 @@ pub fn schedule_pod(
     // The reasons for rejecting these nodes are only computed if no node fits.
     let mut skipped = Vec::new();
     for index in from_start.iter().chain(before_start) {
-        if !state.fits_topology(*index) {
+        if !state.passes_spread_and_pod_affinity(*index) {
             skipped.push(*index);
             continue;
         }
@@ -208,7 +208,7 @@ mod tests {
     fn schedule(
         pod: &Pod,
         cache: &SchedulerCache,
-        search: &mut NodeSearch,
+        search: &mut NodeSearchCursor,
     ) -> Result<String, FitError> {
         schedule_pod(pod, cache, &Profile::default(), search)
     }
@@ -226,7 +226,10 @@ mod tests {
         let tainted = json!({"taints": [{"key": "k", "effect": "NoSchedule"}]});
         let nodes = [("a", &tainted), ("b", &tainted), ("c", &json!({}))];
         let nodes = nodes.map(|(n, spec)| node(n, &json!({}), spec));
-        let (c, mut search) = (cache_with(nodes.into(), vec![]), NodeSearch::default());
+        let (c, mut search) = (
+            cache_with(nodes.into(), vec![]),
+            NodeSearchCursor::default(),
+        );
         let e =
             schedule(&requesting("p", "100"), &c, &mut search).expect_err("the pod is too large");
         assert_eq!(
@@ -265,7 +268,7 @@ mod tests {
                 &json!({"affinity": affinity, "containers": [container]}),
             )
         };
-        let mut search = NodeSearch::default();
+        let mut search = NodeSearchCursor::default();
         assert_eq!(schedule(&on("c", "1"), &c, &mut search), Ok("c".into()));
         let e = schedule(&on("b", "1"), &c, &mut search).expect_err("b is full");
         assert_eq!(
@@ -286,7 +289,7 @@ mod tests {
             nodes(),
             vec![(requesting("x", "2"), "a"), (requesting("y", "1"), "b")],
         );
-        let mut search = NodeSearch::default();
+        let mut search = NodeSearchCursor::default();
         for _ in 0..5 {
             assert_eq!(
                 schedule(&requesting("p", "1"), &c, &mut search),

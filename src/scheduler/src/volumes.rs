@@ -96,7 +96,7 @@ struct RbdSource {
 
 impl RawVolume {
     /// The claim of the volume. The claim of an ephemeral volume is named after the pod.
-    pub(crate) fn claim(&self, pod: &str) -> Option<PodPvc> {
+    pub(crate) fn pvc_for_pod(&self, pod: &str) -> Option<PodPvc> {
         let (name, is_ephemeral) = match (&self.persistent_volume_claim, &self.ephemeral) {
             (Some(claim), _) => (claim.claim_name.clone(), false),
             (None, Some(_)) => (format!("{pod}-{}", self.name), true),

@@ -24,11 +24,11 @@ fn start_scheduler(fake: &FakeApi) -> Tasks {
     tasks
 }
 
-fn node(name: &str, cpu: &str) -> Value {
+fn node_with_cpu(name: &str, cpu: &str) -> Value {
     json!({"metadata": {"name": name}, "status": {"allocatable": {"cpu": cpu, "memory": "8Gi", "pods": "110"}}})
 }
 
-fn pod(name: &str, cpu: &str) -> Value {
+fn pod_requesting_cpu(name: &str, cpu: &str) -> Value {
     let container = json!({"name": "c", "resources": {"requests": {"cpu": cpu}}});
     let spec = json!({"schedulerName": "default-scheduler", "containers": [container]});
     json!({"metadata": {"namespace": "ns", "name": name}, "spec": spec, "status": {"phase": "Pending"}})
@@ -44,10 +44,10 @@ fn assigned_nodes(pods: &[Value]) -> Vec<&str> {
 async fn pods_are_bound_without_exceeding_the_resources_of_nodes() {
     let fake = FakeApi::default();
     let tasks = start_scheduler(&fake);
-    fake.put(known::nodes(), node("a", "2"));
-    fake.put(known::nodes(), node("b", "2"));
+    fake.put(known::nodes(), node_with_cpu("a", "2"));
+    fake.put(known::nodes(), node_with_cpu("b", "2"));
     for i in 0..5 {
-        fake.put(known::pods(), pod(&format!("p{i}"), "1"));
+        fake.put(known::pods(), pod_requesting_cpu(&format!("p{i}"), "1"));
     }
     let condition = |p: &Value| {
         p["status"]["conditions"]
@@ -86,14 +86,14 @@ async fn pods_are_bound_without_exceeding_the_resources_of_nodes() {
 async fn gated_pods_and_pods_of_other_schedulers_are_not_bound() {
     let fake = FakeApi::default();
     let tasks = start_scheduler(&fake);
-    fake.put(known::nodes(), node("a", "2"));
-    let mut gated = pod("gated", "1");
+    fake.put(known::nodes(), node_with_cpu("a", "2"));
+    let mut gated = pod_requesting_cpu("gated", "1");
     gated["spec"]["schedulingGates"] = json!([{"name": "g"}]);
     fake.put(known::pods(), gated.clone());
-    let mut foreign = pod("foreign", "1");
+    let mut foreign = pod_requesting_cpu("foreign", "1");
     foreign["spec"]["schedulerName"] = "mine".into();
     fake.put(known::pods(), foreign);
-    fake.put(known::pods(), pod("plain", "1"));
+    fake.put(known::pods(), pod_requesting_cpu("plain", "1"));
     fake.wait_for(known::pods(), "bind one", |p| !assigned_nodes(p).is_empty())
         .await;
     gated["spec"]["schedulingGates"] = json!([]);
@@ -120,8 +120,8 @@ async fn a_failed_binding_releases_the_resources() {
         })
     });
     let tasks = start_scheduler(&fake);
-    fake.put(known::nodes(), node("a", "1"));
-    fake.put(known::pods(), pod("p", "1"));
+    fake.put(known::nodes(), node_with_cpu("a", "1"));
+    fake.put(known::pods(), pod_requesting_cpu("p", "1"));
     let started = std::time::Instant::now();
     fake.wait_for(known::pods(), "bound", |p| assigned_nodes(p) == ["a"])
         .await;
@@ -135,9 +135,9 @@ async fn a_failed_binding_releases_the_resources() {
 #[tokio::test]
 async fn a_pod_preempts_pods_of_lower_priority() {
     let fake = FakeApi::default();
-    fake.put(known::nodes(), node("a", "2"));
+    fake.put(known::nodes(), node_with_cpu("a", "2"));
     let with_priority = |name: &str, priority: i32| {
-        let mut p = pod(name, "1");
+        let mut p = pod_requesting_cpu(name, "1");
         p["spec"]["priority"] = priority.into();
         p
     };
@@ -181,7 +181,7 @@ async fn each_volume_is_reserved_for_one_claim() {
     fake.put(known::storageclasses(), class);
     // Both pods would prefer the larger node.
     for (name, cpu) in [("a", "64"), ("b", "2")] {
-        fake.put(known::nodes(), node(name, cpu));
+        fake.put(known::nodes(), node_with_cpu(name, cpu));
         let field = json!({"key": "metadata.name", "operator": "In", "values": [name]});
         let affinity = json!({"required": {"nodeSelectorTerms": [{"matchFields": [field]}]}});
         let volume = json!({"metadata": {"name": name}, "status": {"phase": "Available"},
@@ -193,7 +193,7 @@ async fn each_volume_is_reserved_for_one_claim() {
         let claim = json!({"metadata": {"namespace": "ns", "name": name}, "status": {"phase": "Pending"},
             "spec": {"storageClassName": "c", "resources": request}});
         fake.put(known::persistentvolumeclaims(), claim);
-        let mut pod = pod(name, "1");
+        let mut pod = pod_requesting_cpu(name, "1");
         pod["spec"]["volumes"] =
             json!([{"name": "data", "persistentVolumeClaim": {"claimName": name}}]);
         fake.put(known::pods(), pod);
@@ -226,14 +226,14 @@ async fn each_volume_is_reserved_for_one_claim() {
 #[tokio::test]
 async fn two_schedulers_bind_each_pod_once_and_account_for_its_resources() {
     let fake = FakeApi::default();
-    fake.put(known::nodes(), node("a", "4"));
+    fake.put(known::nodes(), node_with_cpu("a", "4"));
     let tasks = [start_scheduler(&fake), start_scheduler(&fake)];
     for i in 0..4 {
-        fake.put(known::pods(), pod(&format!("p{i}"), "1"));
+        fake.put(known::pods(), pod_requesting_cpu(&format!("p{i}"), "1"));
     }
     fake.wait_for(known::pods(), "bind all", |p| assigned_nodes(p).len() == 4)
         .await;
-    fake.put(known::pods(), pod("late", "1"));
+    fake.put(known::pods(), pod_requesting_cpu("late", "1"));
     let is_unschedulable = |p: &Value| {
         let conditions = p["status"]["conditions"].as_array();
         conditions.is_some_and(|c| c.iter().any(|c| c["reason"] == "Unschedulable"))

@@ -99,7 +99,7 @@ fn correct_required(name: &str, definition: &mut Value, facts: &Facts) {
         .unwrap_or_default();
     let mut required: Vec<String> = properties
         .keys()
-        .filter(|p| match facts.go_facts(name, p).required.as_str() {
+        .filter(|p| match facts.go_field_facts(name, p).required.as_str() {
             "yes" => true,
             "no" => false,
             _ => generated.contains(p) && *p != "metadata",

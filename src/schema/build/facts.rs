@@ -34,7 +34,7 @@ pub(crate) struct BuiltinKind {
 
 pub(crate) struct Facts {
     pub(crate) lists: HashMap<(String, String), ListFact>,
-    pub(crate) go_facts: HashMap<(String, String), GoFact>,
+    pub(crate) go_field_facts: HashMap<(String, String), GoFact>,
     pub(crate) unions: HashMap<String, String>,
     pub(crate) kinds: Vec<BuiltinKind>,
     /// The index of a field in its Go struct, by message and lower-case field name.
@@ -87,7 +87,7 @@ impl Facts {
             .map(|(i, r)| ((r[0].clone(), r[1].to_lowercase()), i));
         Facts {
             lists: lists.collect(),
-            go_facts: go.collect(),
+            go_field_facts: go.collect(),
             unions: unions.collect(),
             kinds: kinds.collect(),
             field_order: order.collect(),
@@ -95,9 +95,9 @@ impl Facts {
     }
 
     /// The `go-fields.tsv` row of a property. Older API versions without a row use the row of `v1`.
-    pub(crate) fn go_facts(&self, definition: &str, property: &str) -> GoFact {
+    pub(crate) fn go_field_facts(&self, definition: &str, property: &str) -> GoFact {
         let get = |d: &str| {
-            self.go_facts
+            self.go_field_facts
                 .get(&(d.to_owned(), property.to_owned()))
                 .cloned()
         };

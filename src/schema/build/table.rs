@@ -96,7 +96,7 @@ impl Writer<'_> {
         out: &mut String,
     ) {
         let (go, list) = (
-            self.facts.go_facts(name, property_name),
+            self.facts.go_field_facts(name, property_name),
             self.facts.list_fact(name, property_name),
         );
         let shape = self.shape(schema);

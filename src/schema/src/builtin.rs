@@ -171,9 +171,9 @@ fn property(line: &'static str) -> Property {
     Property {
         name,
         schema,
-        required_index: required,
+        index_in_required_list: required,
         omit,
-        empty_value: empty,
+        json_when_empty: empty,
         default,
         enum_values: values,
         map_type,

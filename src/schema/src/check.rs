@@ -102,14 +102,14 @@ pub fn check(
     value: &mut Value,
     strictness: Strictness,
 ) -> Result<Checked, DecodeError> {
-    let checked = check_request_body(schema, value, strictness)?;
+    let checked = check_keeping_empty_lists(schema, value, strictness)?;
     drop_empty_lists(schema, value);
     Ok(checked)
 }
 
 /// [`check`] for a client's request body. Empty lists are kept until managed fields are updated
 /// ([`drop_empty_lists`]).
-pub(crate) fn check_request_body(
+pub(crate) fn check_keeping_empty_lists(
     schema: &Schema,
     value: &mut Value,
     strictness: Strictness,
@@ -155,7 +155,7 @@ fn add_never_omitted_fields(schema: &Schema, map: &mut Map<String, Value>) {
 }
 
 fn empty_value(property: &Property) -> Value {
-    match &property.empty_value {
+    match &property.json_when_empty {
         Some(Value::Object(_)) => zero_value(&property.schema),
         Some(v) => v.clone(),
         None => Value::Null,

@@ -124,7 +124,7 @@ impl<'a> SchemaCursor<'a> {
                     schema: &p.schema,
                     property: Some(p),
                 },
-                p.empty_value.as_ref().unwrap_or(&Value::Null),
+                p.json_when_empty.as_ref().unwrap_or(&Value::Null),
             )
         })
     }
@@ -192,13 +192,13 @@ pub(crate) mod tests {
         Property {
             name: name.to_owned().into(),
             schema: schema(doc).into(),
-            required_index: None,
+            index_in_required_list: None,
             omit: if always.is_some() {
                 Omit::Never
             } else {
                 Omit::IfZero
             },
-            empty_value: always.cloned(),
+            json_when_empty: always.cloned(),
             default: doc.get("default").cloned(),
             enum_values: Vec::new(),
             map_type: MapType::Unset,

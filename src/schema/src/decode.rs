@@ -5,7 +5,7 @@ use kontiki_api::ApiError;
 use serde_json::Value;
 
 use crate::builtin::Schemas;
-use crate::check::{Strictness, check_request_body};
+use crate::check::{Strictness, check_keeping_empty_lists};
 use crate::json;
 use crate::schema::Schema;
 
@@ -115,7 +115,8 @@ pub fn decode_value(
         });
     }
     let refuse = |why: &dyn std::fmt::Display| refuse(expected.kind, expected.version, why);
-    let checked = check_request_body(schema, &mut value, strictness).map_err(|e| refuse(&e))?;
+    let checked =
+        check_keeping_empty_lists(schema, &mut value, strictness).map_err(|e| refuse(&e))?;
     let mut warnings = Vec::new();
     if strictness != Strictness::Ignore {
         warnings.extend(

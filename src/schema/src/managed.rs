@@ -59,7 +59,7 @@ pub struct WriteContext<'a> {
     /// Fields that the write leaves unchanged, such as `status` for the object itself; they get no owner.
     pub ignored_fields: Option<&'a FieldSet>,
     /// The changes of the write in other API versions whose fields have different names.
-    pub other_version_changes: &'a [VersionChanges],
+    pub changes_in_other_api_versions: &'a [VersionChanges],
 }
 
 /// The changes of a write in one API version of an object.
@@ -123,7 +123,7 @@ impl WriteContext<'_> {
         owner: &Manager,
         written: &'s VersionChanges,
     ) -> &'s VersionChanges {
-        let mut versions = self.other_version_changes.iter();
+        let mut versions = self.changes_in_other_api_versions.iter();
         let in_owner_version = versions.find(|v| v.api_version == owner.api_version);
         in_owner_version.unwrap_or(written)
     }

@@ -53,7 +53,7 @@ pub struct ServedApi<'a> {
     /// The OpenAPI v3 definitions of custom resources, by name.
     pub custom_definitions: &'a BTreeMap<String, Value>,
     /// Whether a deletion returns the object, and not a `Status`.
-    pub returns_deleted_object: fn(&Resource) -> bool,
+    pub deletion_returns_object: fn(&Resource) -> bool,
     /// The version of the server, as in `v1.36.2`.
     pub version: &'a str,
 }
@@ -79,7 +79,7 @@ impl ServedApi<'_> {
     }
 
     /// The names of the OpenAPI v3 documents, as in `api/v1` and `apis/apps/v1`, for the index.
-    pub fn v3_names(&self) -> Vec<String> {
+    pub fn v3_document_names(&self) -> Vec<String> {
         let mut names: BTreeSet<String> = [
             ".well-known/openid-configuration",
             "api",

@@ -57,7 +57,7 @@ pub(crate) fn parse(body: &[u8]) -> Result<Value, String> {
 }
 
 /// A value as Go prints it with `%v`, for error messages.
-pub(crate) fn go_value(value: &Value) -> String {
+pub(crate) fn format_like_go(value: &Value) -> String {
     match value {
         Value::Null => "<nil>".into(),
         Value::String(s) => s.clone(),
@@ -68,7 +68,7 @@ pub(crate) fn go_value(value: &Value) -> String {
         Value::Object(map) => {
             let fields: Vec<String> = map
                 .iter()
-                .map(|(k, v)| format!("{k}:{}", go_value(v)))
+                .map(|(k, v)| format!("{k}:{}", format_like_go(v)))
                 .collect();
             format!("map[{}]", fields.join(" "))
         }
@@ -102,6 +102,9 @@ mod tests {
     #[test]
     fn values_print_like_go_maps() {
         let v = json!({"name": "q", "emptyDir": {}, "n": [1, null, true]});
-        assert_eq!(go_value(&v), "map[emptyDir:map[] n:[1 <nil> true] name:q]");
+        assert_eq!(
+            format_like_go(&v),
+            "map[emptyDir:map[] n:[1 <nil> true] name:q]"
+        );
     }
 }

@@ -96,7 +96,7 @@ pub enum Omit {
     IfNull,
     /// Omitted if it is the zero value of its type (`omitempty`).
     IfZero,
-    /// Never omitted; [`Property::empty_value`] is its empty value.
+    /// Never omitted; [`Property::json_when_empty`] is its empty value.
     Never,
 }
 
@@ -240,11 +240,11 @@ pub struct Property {
     /// Its schema.
     pub schema: SchemaRef,
     /// The index among the required properties, if it is required.
-    pub required_index: Option<u16>,
+    pub index_in_required_list: Option<u16>,
     /// How Go encodes the property when it is empty.
     pub omit: Omit,
     /// The empty value, if it is never omitted.
-    pub empty_value: Option<Value>,
+    pub json_when_empty: Option<Value>,
     /// Its default.
     pub default: Option<Value>,
     /// The enum values (of the items of a list, of the values of a map).

@@ -177,13 +177,15 @@ impl Client {
     ) -> bool {
         let txn = Txn { preconditions, ops };
         let revision_min = self.history.newest_revision();
-        let answer = match await_response(master, master.store.txn(txn.clone())).await {
-            Some(Ok(outcome)) => WriteResponse::Outcome(outcome),
-            Some(Err(error)) if error.write_certainty() == WriteCertainty::NotWritten => {
-                WriteResponse::NotWritten
-            }
-            Some(Err(_)) | None => WriteResponse::Unknown,
-        };
+        let answer =
+            match response_unless_stopped_or_timed_out(master, master.store.txn(txn.clone())).await
+            {
+                Some(Ok(outcome)) => WriteResponse::Outcome(outcome),
+                Some(Err(error)) if error.write_certainty() == WriteCertainty::NotWritten => {
+                    WriteResponse::NotWritten
+                }
+                Some(Err(_)) | None => WriteResponse::Unknown,
+            };
         let response_revision = match &answer {
             WriteResponse::Outcome(
                 TxnOutcome::Committed { revision }
@@ -194,7 +196,7 @@ impl Client {
         self.update_revisions(&txn, &answer);
         match &answer {
             WriteResponse::Outcome(_) => increment(&self.cluster.counts.writes),
-            WriteResponse::Unknown => increment(&self.cluster.counts.writes_unknown),
+            WriteResponse::Unknown => increment(&self.cluster.counts.writes_with_unknown_outcome),
             WriteResponse::NotWritten => {}
         }
         self.cluster
@@ -235,7 +237,9 @@ impl Client {
     pub(crate) async fn read(&mut self, master: &RunningMaster, key: usize) -> bool {
         let revision_min = self.history.newest_revision();
         let name = key_name(key);
-        let Some(Ok(revision)) = await_response(master, master.store.read_index()).await else {
+        let Some(Ok(revision)) =
+            response_unless_stopped_or_timed_out(master, master.store.read_index()).await
+        else {
             return false;
         };
         let current = match master.store.get(&name, Some(revision)) {
@@ -265,7 +269,9 @@ impl Client {
 
     pub(crate) async fn list(&mut self, master: &RunningMaster) -> bool {
         let revision_min = self.history.newest_revision();
-        let Some(Ok(revision)) = await_response(master, master.store.read_index()).await else {
+        let Some(Ok(revision)) =
+            response_unless_stopped_or_timed_out(master, master.store.read_index()).await
+        else {
             return false;
         };
         let page = match master.store.range(Range::all(), None, 0) {
@@ -309,13 +315,13 @@ impl Client {
 }
 
 /// Waits for an answer until a timeout, or until the machine stops.
-pub(crate) async fn await_response<T>(
+pub(crate) async fn response_unless_stopped_or_timed_out<T>(
     master: &RunningMaster,
     request: impl Future<Output = T>,
 ) -> Option<T> {
     let answered = master
         .stopped
-        .run_until_cancelled(master.machine.run_unabortable(request));
+        .run_until_cancelled(master.machine.run_surviving_crashes(request));
     tokio::time::timeout(REQUEST_TIMEOUT, answered)
         .await
         .ok()

@@ -24,7 +24,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The state of a run.
 pub(crate) struct SimulatedCluster {
     pub(crate) simulation: Arc<Simulation>,
-    pub(crate) recorder: Arc<Trace>,
+    pub(crate) event_trace: Arc<Trace>,
     pub(crate) invariants: Arc<InvariantChecker>,
     pub(crate) counts: Counts,
     masters: Mutex<Vec<Arc<SimulatedMaster>>>,
@@ -42,7 +42,7 @@ pub(crate) struct Counts {
     pub(crate) replaced: AtomicU64,
     pub(crate) compactions: AtomicU64,
     pub(crate) writes: AtomicU64,
-    pub(crate) writes_unknown: AtomicU64,
+    pub(crate) writes_with_unknown_outcome: AtomicU64,
     pub(crate) reads: AtomicU64,
     pub(crate) watched_changes: AtomicU64,
     pub(crate) restarted_watches: AtomicU64,
@@ -133,7 +133,7 @@ impl SimulatedCluster {
     ) -> Arc<SimulatedCluster> {
         Arc::new(SimulatedCluster {
             simulation,
-            recorder,
+            event_trace: recorder,
             invariants: checks,
             counts: Counts::default(),
             masters: Mutex::default(),
@@ -142,7 +142,7 @@ impl SimulatedCluster {
     }
 
     pub(crate) fn trace(&self, subject: &str, event: &(impl std::hash::Hash + std::fmt::Debug)) {
-        self.recorder
+        self.event_trace
             .record(self.simulation.elapsed(), subject, event);
     }
 
@@ -152,7 +152,7 @@ impl SimulatedCluster {
     }
 
     /// All masters that were not removed from the cluster.
-    pub(crate) fn members(&self) -> Vec<Arc<SimulatedMaster>> {
+    pub(crate) fn unremoved_masters(&self) -> Vec<Arc<SimulatedMaster>> {
         let mut masters = self.masters();
         masters.retain(|master| !master.is_removed());
         masters
@@ -160,7 +160,7 @@ impl SimulatedCluster {
 
     /// Chooses a master with an open store.
     pub(crate) fn choose(&self, target: Target) -> Option<Arc<SimulatedMaster>> {
-        let mut running = self.members();
+        let mut running = self.unremoved_masters();
         running.retain(|master| master.running().is_some());
         match target {
             Target::Leader => running.iter().find(|master| master.is_leader()).cloned(),
@@ -176,7 +176,7 @@ impl SimulatedCluster {
     }
 
     /// Reserves the right to remove a member.
-    pub(crate) fn begin_membership_change(&self) -> bool {
+    pub(crate) fn try_begin_membership_change(&self) -> bool {
         !self.is_changing_membership.swap(true, Ordering::Relaxed)
     }
 
@@ -252,9 +252,9 @@ impl SimulatedCluster {
                 Ok(Ok(store)) => return Some(Arc::new(store)),
                 Ok(Err(
                     error @ (OpenError::CorruptDatabase { .. }
-                    | OpenError::CorruptMarker { .. }
+                    | OpenError::CorruptMarkerFile { .. }
                     | OpenError::InvalidConfig { .. }
-                    | OpenError::Foreign { .. }
+                    | OpenError::NotADataDirectory { .. }
                     | OpenError::Io { .. }),
                 )) => {
                     self.invariants
@@ -301,7 +301,7 @@ impl SimulatedCluster {
         }) = master.running()
         {
             self.trace(master.name(), &"shuts down");
-            let ending = machine.run_unabortable(async {
+            let ending = machine.run_surviving_crashes(async {
                 store.transfer_leadership().await;
                 store.shutdown().await;
             });

@@ -9,7 +9,7 @@ use kontiki_raft::simulation::{Crash, DiskBehavior, NetworkBehavior};
 use kontiki_raft::{ClusterError, Revision, Role, Store};
 use tokio::task::JoinSet;
 
-use crate::clients::await_response;
+use crate::clients::response_unless_stopped_or_timed_out;
 use crate::cluster::{FirstStart, SimulatedCluster, SimulatedMaster, increment};
 use crate::scenario::{Fault, Target};
 
@@ -38,7 +38,7 @@ pub(crate) fn inject(cluster: &Arc<SimulatedCluster>, fault: &Fault, pending: &m
             crash(cluster, *target, Crash::PowerLoss, *downtime, pending)
         }
         Fault::PowerLossOfAll(downtime) => {
-            for (master, times) in cluster.members().into_iter().zip(1..) {
+            for (master, times) in cluster.unremoved_masters().into_iter().zip(1..) {
                 cluster.crash(&master, Crash::PowerLoss);
                 spawn_after(cluster, pending, *downtime * times / 2, move |cluster| {
                     cluster.start(&master, FirstStart::Join);
@@ -69,7 +69,7 @@ pub(crate) fn inject(cluster: &Arc<SimulatedCluster>, fault: &Fault, pending: &m
             for_each_peer_of_target(cluster, *target, |one, other| network.cut(one, other));
         }
         Fault::CutOneWay(one, other) => {
-            let members = cluster.members();
+            let members = cluster.unremoved_masters();
             let (one, other) = (
                 &members[one % members.len()],
                 &members[other % members.len()],
@@ -175,14 +175,14 @@ async fn crash_voter(cluster: &Arc<SimulatedCluster>, after: Duration, downtime:
     cluster.crash(&leader, Crash::ProcessKill);
     let named = |id: u64| {
         cluster
-            .members()
+            .unremoved_masters()
             .into_iter()
             .find(|master| master.id() == Some(id))
     };
     let granted = async {
         while let Some(vote) = votes.recv().await {
             let voter = cluster
-                .members()
+                .unremoved_masters()
                 .into_iter()
                 .find(|master| master.name() == vote.voter);
             if let (Some(voter), Some(candidate)) = (voter, named(vote.candidate))
@@ -230,7 +230,7 @@ fn for_each_peer_of_target(cluster: &SimulatedCluster, target: Target, cut: impl
 
 /// Calls `cut` with a master and each other member.
 fn for_each_peer(cluster: &SimulatedCluster, one: &SimulatedMaster, cut: impl Fn(&str, &str)) {
-    for other in cluster.members() {
+    for other in cluster.unremoved_masters() {
         if other.name() != one.name() {
             cut(one.name(), other.name());
         }
@@ -238,7 +238,7 @@ fn for_each_peer(cluster: &SimulatedCluster, one: &SimulatedMaster, cut: impl Fn
 }
 
 fn partition(cluster: &SimulatedCluster, sides: u64) {
-    let members = cluster.members();
+    let members = cluster.unremoved_masters();
     let side = |number: usize| sides >> number & 1;
     for (number, one) in members.iter().enumerate() {
         for (other_number, other) in members.iter().enumerate() {
@@ -254,7 +254,7 @@ async fn remove(cluster: &Arc<SimulatedCluster>, master: &Arc<SimulatedMaster>) 
     let Some(id) = master.id() else {
         return;
     };
-    if cluster.members().len() < 2 || !cluster.begin_membership_change() {
+    if cluster.unremoved_masters().len() < 2 || !cluster.try_begin_membership_change() {
         return;
     }
     match remove_member(cluster, id, master.name(), OnRefusal::GiveUp).await {
@@ -282,7 +282,9 @@ async fn replace(cluster: &Arc<SimulatedCluster>, master: &Arc<SimulatedMaster>)
     let (Some(id), Some(running)) = (master.id(), master.running()) else {
         return;
     };
-    let Some(Ok(members)) = await_response(&running, running.store.members()).await else {
+    let Some(Ok(members)) =
+        response_unless_stopped_or_timed_out(&running, running.store.members()).await
+    else {
         return;
     };
     let voters = members.iter().filter(|member| member.role == Role::Voter);
@@ -290,7 +292,7 @@ async fn replace(cluster: &Arc<SimulatedCluster>, master: &Arc<SimulatedMaster>)
     if replacing || voters.count() < 3 || members.iter().any(|member| !member.healthy) {
         return;
     }
-    if !cluster.begin_membership_change() {
+    if !cluster.try_begin_membership_change() {
         return;
     }
     increment(&cluster.counts.replaced);
@@ -337,7 +339,9 @@ async fn remove_member(
         if let Some(running) = cluster.choose_running(Target::Any(number))
             && running.name() != name
         {
-            match await_response(&running, running.store.remove_member(id)).await {
+            match response_unless_stopped_or_timed_out(&running, running.store.remove_member(id))
+                .await
+            {
                 Some(Ok(()) | Err(ClusterError::NotFound { .. })) => {
                     return RemovalOutcome::Removed;
                 }
@@ -370,7 +374,10 @@ fn compact(cluster: &Arc<SimulatedCluster>, revisions_kept: u64, pending: &mut D
         .saturating_sub(revisions_kept);
     let cluster = Arc::clone(cluster);
     pending.spawn(async move {
-        if let Some(Ok(())) = await_response(&running, running.store.compact(Revision(to))).await {
+        if let Some(Ok(())) =
+            response_unless_stopped_or_timed_out(&running, running.store.compact(Revision(to)))
+                .await
+        {
             increment(&cluster.counts.compactions);
         }
     });

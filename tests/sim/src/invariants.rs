@@ -64,7 +64,7 @@ impl MachineLog {
                 self.last_purged = *purged;
                 self.applied_index = applied.map(|applied| applied.index);
             }
-            StorageEvent::Entry(entry) => {
+            StorageEvent::EntryAppended(entry) => {
                 self.entries.insert(entry.index, *entry);
             }
             StorageEvent::Truncated { from } => drop(self.entries.split_off(from)),
@@ -73,7 +73,7 @@ impl MachineLog {
                 self.last_purged = Some(*last);
             }
             StorageEvent::Applied(applied) => self.applied_index = Some(applied.index),
-            StorageEvent::Vote { .. } | StorageEvent::Changed { .. } => {}
+            StorageEvent::Vote { .. } | StorageEvent::KeyChanged { .. } => {}
         }
     }
 }
@@ -131,7 +131,7 @@ impl InvariantChecker {
             .check(machine, event)
             .and_then(|()| logs_match.check(machine, log, event))
             .and_then(|()| committed.check(machine, log, applied_before, event))
-            .and_then(|()| states.check(machine, event));
+            .and_then(|()| states.record_and_check(machine, event));
         drop(inner);
         if let Err(violation) = result {
             self.fail(violation);
@@ -173,7 +173,7 @@ impl InvariantChecker {
     }
 
     /// Calls a function with the applied states.
-    pub(crate) fn with_states<T>(&self, read: impl FnOnce(&AppliedStates) -> T) -> T {
+    pub(crate) fn with_applied_states<T>(&self, read: impl FnOnce(&AppliedStates) -> T) -> T {
         read(&self.inner.lock().states)
     }
 

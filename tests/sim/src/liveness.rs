@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kontiki_raft::{Op, Range, Role, Store};
 use parking_lot::Mutex;
 
-use crate::clients::{Client, ClientHistory, await_response};
+use crate::clients::{Client, ClientHistory, response_unless_stopped_or_timed_out};
 use crate::cluster::{RunningMaster, SimulatedCluster};
 use crate::invariants::Violation;
 use crate::invariants::states_are_equal::AppliedStates;
@@ -69,7 +69,7 @@ async fn check_once(
     probed: &mut BTreeSet<String>,
     positions: &[Arc<Mutex<WatchPosition>>],
 ) -> Result<(), String> {
-    let masters = cluster.members();
+    let masters = cluster.unremoved_masters();
     let mut running: Vec<RunningMaster> = Vec::new();
     for master in &masters {
         running.push(
@@ -100,7 +100,7 @@ async fn check_once(
     check_states(cluster, &running)?;
     let newest = cluster
         .invariants
-        .with_states(AppliedStates::newest_revision);
+        .with_applied_states(AppliedStates::newest_revision);
     match positions
         .iter()
         .position(|position| position.lock().revision() < newest)
@@ -115,7 +115,9 @@ async fn check_members(
     running: &[RunningMaster],
 ) -> Result<(), String> {
     let queried = &running[0];
-    let Some(Ok(members)) = await_response(queried, queried.store.members()).await else {
+    let Some(Ok(members)) =
+        response_unless_stopped_or_timed_out(queried, queried.store.members()).await
+    else {
         return Err(format!(
             "{} does not list the members",
             queried.machine.name()
@@ -138,7 +140,7 @@ async fn check_members(
         return Err(format!("{voters} of {} members vote", members.len()));
     }
     let leaders = cluster
-        .members()
+        .unremoved_masters()
         .iter()
         .filter(|master| master.is_leader())
         .count();
@@ -149,7 +151,7 @@ async fn check_members(
 }
 
 fn check_states(cluster: &SimulatedCluster, running: &[RunningMaster]) -> Result<(), String> {
-    cluster.invariants.with_states(|applied| {
+    cluster.invariants.with_applied_states(|applied| {
         let newest = applied.newest_revision();
         let expected: Vec<_> = applied.key_values_at(newest).collect();
         for RunningMaster { machine, store, .. } in running {

@@ -76,7 +76,7 @@ fn parse_seed_range(text: &str) -> anyhow::Result<(u64, u64)> {
 
 fn main() -> anyhow::Result<ExitCode> {
     let args = Args::parse(std::env::args().skip(1))?;
-    run::record_panics();
+    run::record_panics_as_violations();
     let mut out = std::io::stdout();
     if args.trace {
         trace::log_with_simulated_time();
@@ -95,7 +95,7 @@ fn main() -> anyhow::Result<ExitCode> {
                     }
                     let report = run_seed(seed, &args);
                     let mut totals = totals.lock();
-                    for (what, count) in &report.counts {
+                    for (what, count) in &report.statistics {
                         *totals.entry(what).or_default() += count;
                     }
                     if let Err(violation) = report.verdict {
@@ -136,7 +136,7 @@ fn run_seed(seed: u64, args: &Args) -> Report {
         return report;
     }
     let again = run::run(seed, false);
-    if again.digest != report.digest {
+    if again.history_hash != report.history_hash {
         return Report {
             verdict: Err("the second run differs".to_owned()),
             ..report
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn fixed_seeds_have_no_violation_and_are_deterministic() {
-        run::record_panics();
+        run::record_panics_as_violations();
         let seeds = Mutex::new(FIXED_SEEDS.chain(REGRESSION_SEEDS));
         std::thread::scope(|scope| {
             for _ in 0..2 {
@@ -172,7 +172,10 @@ mod tests {
                         assert_eq!(report.verdict, Ok(()), "seed {seed}");
                         if REPEATED_SEEDS.contains(&seed) {
                             let again = run::run(seed, false);
-                            assert_eq!(again.digest, report.digest, "seed {seed} replays");
+                            assert_eq!(
+                                again.history_hash, report.history_hash,
+                                "seed {seed} replays"
+                            );
                         }
                     }
                 });

@@ -44,12 +44,12 @@ thread_local! {
 pub(crate) struct Report {
     pub(crate) verdict: Result<(), Violation>,
     /// A hash of all events and operations.
-    pub(crate) digest: u64,
-    pub(crate) counts: BTreeMap<&'static str, u64>,
+    pub(crate) history_hash: u64,
+    pub(crate) statistics: BTreeMap<&'static str, u64>,
 }
 
 /// Records panics during a run as violations. The runtime would otherwise hide them.
-pub(crate) fn record_panics() {
+pub(crate) fn record_panics_as_violations() {
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         if RUNNING.get() {
@@ -61,7 +61,7 @@ pub(crate) fn record_panics() {
 }
 
 /// A directory for the disks, and a runtime with simulated time.
-fn new_environment() -> (TempDir, Runtime) {
+fn new_directory_and_runtime() -> (TempDir, Runtime) {
     let directory = if Path::new(TMPFS).is_dir() {
         tempfile::tempdir_in(TMPFS)
     } else {
@@ -79,7 +79,7 @@ fn new_environment() -> (TempDir, Runtime) {
 
 /// Runs a seed.
 pub(crate) fn run(seed: u64, print: bool) -> Report {
-    let (directory, runtime) = new_environment();
+    let (directory, runtime) = new_directory_and_runtime();
     RUNNING.set(true);
     let done = std::panic::catch_unwind(AssertUnwindSafe(|| {
         runtime.block_on(simulate(seed, directory.path(), print))
@@ -90,8 +90,8 @@ pub(crate) fn run(seed: u64, print: bool) -> Report {
     let panic = PANIC.take();
     let mut report = done.unwrap_or_else(|_| Report {
         verdict: Ok(()),
-        digest: 0,
-        counts: BTreeMap::new(),
+        history_hash: 0,
+        statistics: BTreeMap::new(),
     });
     if let Some(panic) = panic {
         report.verdict = report.verdict.and(Err(format!("a panic: {panic}")));
@@ -130,12 +130,12 @@ async fn simulate(seed: u64, directory: &Path, print: bool) -> Report {
         cluster.crash(&master, Crash::ProcessKill);
     }
     let mut hasher = DefaultHasher::new();
-    cluster.recorder.digest().hash(&mut hasher);
+    cluster.event_trace.digest().hash(&mut hasher);
     format!("{:?}", history.operations()).hash(&mut hasher);
     Report {
         verdict: checks.verdict(),
-        digest: hasher.finish(),
-        counts: counts(&cluster.counts, &checks, cluster.simulation.elapsed()),
+        history_hash: hasher.finish(),
+        statistics: counts(&cluster.counts, &checks, cluster.simulation.elapsed()),
     }
 }
 
@@ -156,7 +156,10 @@ fn counts(
         ("compactions", read(&counts.compactions)),
         ("databases opened", checks.opened_database_count()),
         ("writes answered", read(&counts.writes)),
-        ("writes with unknown outcome", read(&counts.writes_unknown)),
+        (
+            "writes with unknown outcome",
+            read(&counts.writes_with_unknown_outcome),
+        ),
         ("linearizable reads", read(&counts.reads)),
         ("changes watched", read(&counts.watched_changes)),
         ("watches restarted", read(&counts.restarted_watches)),
@@ -199,7 +202,7 @@ async fn run_phases(
     stop_watchers.cancel();
     cluster
         .invariants
-        .with_states(|applied| linearizable::check(&history.operations(), applied))
+        .with_applied_states(|applied| linearizable::check(&history.operations(), applied))
 }
 
 /// Starts the masters. The first one creates the cluster, and the others join it.
@@ -255,7 +258,7 @@ async fn heal(cluster: &Arc<SimulatedCluster>, mut pending: DelayedTasks) -> Res
         ));
     }
     clear_faults();
-    for master in cluster.members() {
+    for master in cluster.unremoved_masters() {
         cluster.start(&master, FirstStart::Join);
     }
     Ok(())

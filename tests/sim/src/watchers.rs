@@ -120,7 +120,7 @@ impl Watcher {
             let mut position = self.position.lock();
             self.cluster
                 .invariants
-                .with_states(|states| position.advance(change, states))?;
+                .with_applied_states(|states| position.advance(change, states))?;
         }
         Ok(())
     }

@@ -34,7 +34,7 @@ pub fn run(parent_dir: &Path, megabytes: u64, print: &mut dyn FnMut(&str)) -> Re
     print(&format!("  {}", disk::describe_fsync_latency(parent_dir)?));
     let mut members = Members::start(parent_dir, MEMBERS)?;
     let begun = Instant::now();
-    members.fill_with_keys(0, keys, VALUE_BYTES)?;
+    members.fill_with_keys_via(0, keys, VALUE_BYTES)?;
     members.wait_for_voters(MEMBERS)?;
     print(&format!(
         "  filled at {:.0} MB/s, replicated",
@@ -49,7 +49,7 @@ fn measure_catch_up(
     megabytes: u64,
     print: &mut dyn FnMut(&str),
 ) -> Result<()> {
-    let leader = members.leader(0)?;
+    let leader = members.leader_seen_by(0)?;
     let wiped = (leader + 1) % MEMBERS;
     load::start(members.child(leader), LoadOperation::Put, WRITERS)?;
     load::sleep(WARM_UP);
@@ -59,7 +59,7 @@ fn measure_catch_up(
     members.wipe(wiped)?;
     load::sleep(MEMBER_LOST_AFTER);
     let (begun, written) = (Instant::now(), load::sample(members.child(leader))?);
-    members.restart(wiped)?;
+    members.restart_and_wait(wiped)?;
     let took = begun.elapsed();
     let sample = load::sample(members.child(leader))?;
     let during = sample.rate_since(&written, took);
@@ -85,13 +85,13 @@ fn measure_restarts(members: &mut Members, print: &mut dyn FnMut(&str)) -> Resul
     let mut after_shutdown = Vec::new();
     let mut after_sigkill_of_all = Vec::new();
     for round in 0..RESTARTS {
-        let follower = (members.leader(0)? + 1 + round % 2) % MEMBERS;
+        let follower = (members.leader_seen_by(0)? + 1 + round % 2) % MEMBERS;
         let other = (follower + 1) % MEMBERS;
         members.kill(follower)?;
-        after_sigkill.push(members.restart(follower)?);
+        after_sigkill.push(members.restart_and_wait(follower)?);
         members.wait_for_voters_via(other, MEMBERS)?;
         members.shut_down(follower)?;
-        after_shutdown.push(members.restart(follower)?);
+        after_shutdown.push(members.restart_and_wait(follower)?);
         members.wait_for_voters_via(other, MEMBERS)?;
         for n in 0..MEMBERS {
             members.kill(n)?;

@@ -31,7 +31,7 @@ const CLASS_IN: u16 = 1;
 /// # Errors
 /// The server does not start, or does not answer.
 pub fn run(span: Duration, print: &mut dyn FnMut(&str)) -> Result<()> {
-    let host = TestHost::enter()?;
+    let host = TestHost::enter_new_network_namespace()?;
     let upstream = FixedResolver::start()?;
     let mut child = Child::start(dns_server::KIND, "the DNS server")?;
     let start = ChildRequest::Specific(DnsServerRequest::Start {
@@ -48,9 +48,9 @@ pub fn run(span: Duration, print: &mut dyn FnMut(&str)) -> Result<()> {
         let questions = (0..SERVICES).map(|i| a_record_query(&format!("svc-{i}.{domain}")));
         let mut load = DnsClient::new(server, questions.collect())?;
         load.measure_throughput(WARM_UP)?;
-        let cpu = process::cpu_time_exact(child.pid())?;
+        let cpu = process::cpu_time_with_nanosecond_resolution(child.pid())?;
         let rate = load.measure_throughput(span)?;
-        let used = process::cpu_time_exact(child.pid())? - cpu;
+        let used = process::cpu_time_with_nanosecond_resolution(child.pid())? - cpu;
         let mut took = load.measure_latencies(RATE, span)?;
         took.sort_unstable();
         let permille_ms =

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tonic::transport::{Channel, Endpoint};
 
 use super::child::{ChildRequest, ServeRequests};
-use super::load::{KEYS, LoadOperation, VALUE_BYTES, Workers, incompressible_value};
+use super::load::{LoadOperation, VALUE_BYTES, WRITTEN_KEY_COUNT, Workers, incompressible_value};
 use proto::kv_client::KvClient;
 use proto::maintenance_client::MaintenanceClient;
 
@@ -94,7 +94,7 @@ impl ServeRequests for EtcdClient {
             }
             ChildRequest::Load(load) => {
                 let channels = &self.channels;
-                Workers::serve(&mut self.workers, load, |work, count| {
+                Workers::handle_load_request(&mut self.workers, load, |work, count| {
                     start_workers(channels, work, count)
                 })
                 .await
@@ -134,7 +134,7 @@ fn start_workers(channels: &[Channel], work: LoadOperation, count: usize) -> Res
         );
         move || {
             let (channel, value) = (channel.clone(), value.clone());
-            let n = next.fetch_add(1, Ordering::Relaxed) % KEYS;
+            let n = next.fetch_add(1, Ordering::Relaxed) % WRITTEN_KEY_COUNT;
             async move {
                 match work {
                     LoadOperation::Put => put(channel, n, value).await,

@@ -58,16 +58,18 @@ struct FailoverTimes {
 /// # Errors
 /// Masters do not start or do not recover, or a trial is lost.
 pub fn run(kontiki: &Path, parent_dir: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
-    let host = TestHost::enter()?;
+    let host = TestHost::enter_new_network_namespace()?;
     let mut masters = Masters::start(kontiki, parent_dir)?;
     masters.grow_to(MASTERS)?;
-    let accesses = (0..MASTERS)
+    let client_configs = (0..MASTERS)
         .map(|n| masters.client_config(n))
         .collect::<Result<Vec<_>>>()?;
-    masters.runtime().block_on(create_node(&accesses[0]))?;
+    masters
+        .runtime()
+        .block_on(create_node(&client_configs[0]))?;
     let accepted_writes: AcceptedWrites = Arc::default();
     let mut writers = JoinSet::new();
-    for (master, access) in accesses.iter().enumerate() {
+    for (master, access) in client_configs.iter().enumerate() {
         for n in 0..WRITERS_PER_MASTER {
             let (access, accepted_writes) = (access.clone(), Arc::clone(&accepted_writes));
             let name = format!("writer-{master}-{n}");
@@ -79,7 +81,7 @@ pub fn run(kontiki: &Path, parent_dir: &Path, print: &mut dyn FnMut(&str)) -> Re
     }
     let mut cluster = LoadedCluster {
         masters,
-        accesses,
+        client_configs,
         accepted_writes,
         trials: 0,
     };
@@ -141,7 +143,7 @@ fn report(what: &str, goals: &str, rounds: &[FailoverTimes], print: &mut dyn FnM
 /// The running cluster under load.
 struct LoadedCluster {
     masters: Masters,
-    accesses: Vec<ApiClientConfig>,
+    client_configs: Vec<ApiClientConfig>,
     accepted_writes: AcceptedWrites,
     trials: usize,
 }
@@ -166,7 +168,7 @@ impl LoadedCluster {
     }
 
     fn measure_failover(&mut self, signal: Signal) -> Result<FailoverTimes> {
-        let leader = self.masters.leader(0)?;
+        let leader = self.masters.leader_seen_by(0)?;
         let survivor = (leader + 1) % MASTERS;
         self.sleep(UNDISTURBED_TIME);
         self.accepted_writes.lock().clear();
@@ -185,7 +187,7 @@ impl LoadedCluster {
         self.masters.restart(leader)?;
         self.masters.wait_ready(leader)?;
         self.masters
-            .wait_members(survivor, "all vote again", |members| {
+            .wait_for_members_seen_by(survivor, "all vote again", |members| {
                 members.len() == MASTERS && members.iter().all(MemberStatus::is_caught_up_voter)
             })?;
         Ok(FailoverTimes {
@@ -218,7 +220,7 @@ impl LoadedCluster {
     fn time_to_bind_pod(&mut self, master: usize) -> Result<Duration> {
         self.trials += 1;
         let name = format!("trial-{}", self.trials);
-        let access = &self.accesses[master];
+        let access = &self.client_configs[master];
         self.masters.runtime().block_on(async {
             tokio::time::timeout(DEADLINE, create_deployment(access, &name))
                 .await

@@ -16,7 +16,7 @@ use kontiki_kubelet::cri::Runtime;
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::node::sample_image;
+use super::node::sample_image_archive;
 use crate::host::TestHost;
 use crate::master::TestMaster;
 use crate::process;
@@ -40,12 +40,12 @@ const IDLE_SPAN: Duration = Duration::from_secs(60);
 /// # Errors
 /// The worker does not join, or a pod does not become ready.
 pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
-    let image = sample_image()?;
-    let _host = TestHost::enter()?;
+    let image = sample_image_archive()?;
+    let _host = TestHost::enter_new_network_namespace()?;
     // The number of a master or worker is the end of its name and address.
     let mut master = TestMaster::new(kontiki, 1)?;
     master.start(&["server", "--controllers", "*"])?;
-    let line = master.kontiki(&["token", "create", "--print-join-command"])?;
+    let line = master.run_kontiki(&["token", "create", "--print-join-command"])?;
     let mut worker = TestWorker::new(kontiki, 1)?;
     worker.start(
         &line.split_whitespace().skip(1).collect::<Vec<_>>(),

@@ -16,7 +16,7 @@ use crate::process;
 /// Bytes of a value, as in etcd's published benchmarks.
 pub const VALUE_BYTES: usize = 256;
 /// Number of keys that the writers cycle through.
-pub const KEYS: u64 = 100_000;
+pub const WRITTEN_KEY_COUNT: u64 = 100_000;
 /// Delay before a failed operation is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// Warm-up before a measurement.
@@ -192,7 +192,7 @@ impl Workers {
     ///
     /// # Errors
     /// Workers are already running for a start, or none are running for another request.
-    pub async fn serve(
+    pub async fn handle_load_request(
         running: &mut Option<Workers>,
         request: LoadRequest,
         start: impl FnOnce(LoadOperation, usize) -> Result<Workers>,

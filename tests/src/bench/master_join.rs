@@ -16,21 +16,21 @@ const CLUSTERS: usize = 5;
 /// # Errors
 /// Masters do not start, or do not form a cluster.
 pub fn run(kontiki: &Path, parent_dir: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
-    let host = TestHost::enter()?;
+    let host = TestHost::enter_new_network_namespace()?;
     let (mut learner, mut voter, mut ready) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..CLUSTERS {
         let mut masters = Masters::start(kontiki, parent_dir)?;
         let token = masters.create_join_token()?;
         let begun = Instant::now();
         masters.join(&token)?;
-        masters.wait_members(0, "the second master has caught up", |members| {
+        masters.wait_for_members_seen_by(0, "the second master has caught up", |members| {
             members.len() == 2 && members.iter().all(MemberStatus::is_caught_up)
         })?;
         learner.push(begun.elapsed());
         masters.wait_ready(1)?;
         let begun = Instant::now();
         masters.join(&token)?;
-        masters.wait_members(0, "three masters vote", |members| {
+        masters.wait_for_members_seen_by(0, "three masters vote", |members| {
             members.len() == 3 && members.iter().all(MemberStatus::is_caught_up_voter)
         })?;
         voter.push(begun.elapsed());

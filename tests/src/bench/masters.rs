@@ -182,7 +182,7 @@ impl Masters {
             let n = self.join(&self.create_join_token()?)?;
             self.wait_ready(n)?;
         }
-        self.wait_members(0, "all vote", |seen| {
+        self.wait_for_members_seen_by(0, "all vote", |seen| {
             seen.len() == count && seen.iter().all(MemberStatus::is_caught_up_voter)
         })
     }
@@ -216,7 +216,7 @@ impl Masters {
     ///
     /// # Errors
     /// That master knows no leader.
-    pub fn leader(&self, queried: usize) -> Result<usize> {
+    pub fn leader_seen_by(&self, queried: usize) -> Result<usize> {
         let seen = self
             .runtime
             .block_on(members(&self.client_config(queried)?))?;
@@ -232,7 +232,7 @@ impl Masters {
     ///
     /// # Errors
     /// The deadline passes.
-    pub fn wait_members(
+    pub fn wait_for_members_seen_by(
         &mut self,
         queried: usize,
         what: &str,
@@ -319,7 +319,7 @@ fn name(n: usize) -> String {
 /// The address of master `n`: the test host's address for the first, and consecutive addresses for
 /// the others.
 fn address(n: usize) -> Ipv4Addr {
-    let first = u32::from(host::ADDRESS);
+    let first = u32::from(host::TEST_HOST_IP);
     Ipv4Addr::from(first + u32::try_from(n).unwrap_or(0))
 }
 

@@ -10,7 +10,7 @@ use kontiki_api::catalogue::{self, known};
 use kontiki_base::Tasks;
 use kontiki_host::Nft;
 use kontiki_host::nft::NftProgram;
-use kontiki_host::testing::{BridgedHost, NetworkNamespace, member_ip};
+use kontiki_host::testing::{BridgedHost, NetworkNamespace, bridge_member_ip};
 use kontiki_networkpolicy::{NetworkPolicies, NetworkPolicyConfig};
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
@@ -68,7 +68,7 @@ fn fake_api_with_policies() -> FakeApi {
         put_policy(&api, &format!("p{i}"), &(i % 10).to_string(), &[port]);
     }
     for (i, name) in ["client", "server"].into_iter().enumerate() {
-        put_pod(&api, name, name, "n1", &member_ip(i).to_string());
+        put_pod(&api, name, name, "n1", &bridge_member_ip(i).to_string());
     }
     put_policy(&api, "server", "client", &[ALLOWED_PORT]);
     api
@@ -77,7 +77,7 @@ fn fake_api_with_policies() -> FakeApi {
 /// Whether a packet of a new flow from the client arrives at this port of the server within its read timeout.
 fn packet_arrives(client: &NetworkNamespace, server: &UdpSocket) -> Result<bool> {
     let socket = client.run_inside(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)))?;
-    socket.send_to(b"x", (member_ip(1), server.local_addr()?.port()))?;
+    socket.send_to(b"x", (bridge_member_ip(1), server.local_addr()?.port()))?;
     Ok(server.recv(&mut [0]).is_ok())
 }
 

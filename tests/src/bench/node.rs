@@ -31,8 +31,8 @@ const WEB_IMAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/web-image"
 /// # Errors
 /// The node does not start, or the sample does not answer.
 pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
-    let image = sample_image()?;
-    let host = TestHost::enter()?;
+    let image = sample_image_archive()?;
+    let host = TestHost::enter_new_network_namespace()?;
     let node = TestNode::start(kontiki, Role::SingleNode)?;
     print(&format!(
         "start to node Ready, containerd included: {} ms (goal 3,000 ms)",
@@ -45,11 +45,14 @@ pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
         took.as_millis()
     ));
     std::thread::park_timeout(DELAY_BEFORE_IDLE);
-    let (cpu, start) = (process::cpu_time_exact(node.pid())?, Instant::now());
+    let (cpu, start) = (
+        process::cpu_time_with_nanosecond_resolution(node.pid())?,
+        Instant::now(),
+    );
     while let Some(left) = IDLE_SPAN.checked_sub(start.elapsed()) {
         std::thread::park_timeout(left);
     }
-    let used = process::cpu_time_exact(node.pid())?.saturating_sub(cpu);
+    let used = process::cpu_time_with_nanosecond_resolution(node.pid())?.saturating_sub(cpu);
     print(&format!(
         "idle with one node and one pod: RSS {:.0} MiB (goal 100; upstream's four processes 489), {:.2} % of a core (goal 1; upstream 3.7)",
         f64::from(u32::try_from(process::rss_kib(node.pid())?)?) / 1024.0,
@@ -65,7 +68,7 @@ pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
 ///
 /// # Errors
 /// The packages cannot be downloaded.
-pub fn sample_image() -> Result<String> {
+pub fn sample_image_archive() -> Result<String> {
     Ok(process::run(WEB_IMAGE, &[])?.trim().to_owned())
 }
 

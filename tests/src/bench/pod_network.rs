@@ -165,13 +165,14 @@ fn connect_node(
         mode,
         ..NetworkConfig::new(
             format!("n{number}"),
-            kontiki_network::FamilyAddresses::ipv4([192, 0, 2, number].into()).into(),
+            kontiki_network::NodeIpAndCidrs::ipv4_with_default_cidrs([192, 0, 2, number].into())
+                .into(),
         )
     };
     let other = format!("10.244.{}.0/24 via ", 3 - number);
     node.block_on(|| async {
         let tasks = Tasks::default();
-        let host = HostNetwork::system(&tasks)?;
+        let host = HostNetwork::open_in_current_namespace(&tasks)?;
         PodNetwork::start(config, &api.api(), &host, &tasks).await?;
         let deadline = Instant::now() + ROUTE_DEADLINE;
         while !node.ip("route").contains(&other) {

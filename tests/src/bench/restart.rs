@@ -35,7 +35,7 @@ pub fn run(
     print: &mut dyn FnMut(&str),
 ) -> Result<()> {
     let objects = usize::try_from(megabytes)? * 1_000_000 / VALUE_BYTES;
-    let host = TestHost::enter()?;
+    let host = TestHost::enter_new_network_namespace()?;
     let mut masters = Masters::start(kontiki, parent_dir)?;
     let access = masters.client_config(0)?;
     let begun = Instant::now();

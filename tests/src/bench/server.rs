@@ -48,7 +48,7 @@ enum Operations {
 /// # Errors
 /// A server does not start, or refuses a request.
 pub fn run(kontiki: &Path, reference: Option<&Path>, print: Print<'_>) -> Result<()> {
-    let _host = TestHost::enter()?;
+    let _host = TestHost::enter_new_network_namespace()?;
     let starts = (0..STARTS).map(|_| Ok(TestNode::start(kontiki, Role::Server)?.ready_after));
     let start = median(starts.collect::<Result<_>>()?);
     print(&format!(

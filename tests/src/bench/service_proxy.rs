@@ -101,7 +101,7 @@ impl ServiceProxy {
         let api: Arc<dyn Api> = Arc::new(GeneratedApi {
             changes: Mutex::new(Some(watched)),
         });
-        let host = HostNetwork::system(&self.tasks)?;
+        let host = HostNetwork::open_in_current_namespace(&self.tasks)?;
         let config = ProxyConfig {
             mode: mode.parse()?,
             ..ProxyConfig::new(node_name(0), ProxyFamily::ipv4(node_ip).into())

@@ -87,7 +87,7 @@ pub fn run(parent_dir: &Path, span: Duration, print: &mut dyn FnMut(&str)) -> Re
     let mut kontiki_results = Vec::new();
     {
         let mut members = Members::start(parent_dir, MEMBERS)?;
-        members.fill_with_keys(0, 0, 0)?;
+        members.fill_with_keys_via(0, 0, 0)?;
         for case in Case::all() {
             kontiki_results.push(measure_kontiki(&mut members, case, span)?);
         }
@@ -110,7 +110,7 @@ pub fn run(parent_dir: &Path, span: Duration, print: &mut dyn FnMut(&str)) -> Re
 }
 
 fn measure_kontiki(members: &mut Members, case: Case, span: Duration) -> Result<Measurement> {
-    let spread = case.workers_per_member(members.leader(0)?);
+    let spread = case.workers_per_member(members.leader_seen_by(0)?);
     let pids = members.pids();
     let idle = pids
         .iter()

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::child::{ChildRequest, ServeRequests};
-use super::load::{KEYS, LoadOperation, VALUE_BYTES, Workers, incompressible_value};
+use super::load::{LoadOperation, VALUE_BYTES, WRITTEN_KEY_COUNT, Workers, incompressible_value};
 
 /// The name with which the parent starts this kind of child process.
 pub const KIND: &str = "member";
@@ -141,7 +141,7 @@ impl ServeRequests for StoreChild {
             }
             ChildRequest::Load(load) => {
                 let store = Arc::clone(self.store()?);
-                Workers::serve(&mut self.workers, load, |work, count| {
+                Workers::handle_load_request(&mut self.workers, load, |work, count| {
                     Ok(start_workers(&store, work, count))
                 })
                 .await
@@ -218,7 +218,7 @@ fn start_workers(store: &Arc<RaftStore>, work: LoadOperation, count: usize) -> W
         let value = incompressible_value(worker as u64, VALUE_BYTES);
         move || {
             let (store, value) = (Arc::clone(&store), value.clone());
-            let n = next.fetch_add(1, Ordering::Relaxed) % KEYS;
+            let n = next.fetch_add(1, Ordering::Relaxed) % WRITTEN_KEY_COUNT;
             async move {
                 match work {
                     LoadOperation::Put => put(&store, vec![(key(n).to_vec(), value)]).await,

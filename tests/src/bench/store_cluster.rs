@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use kontiki_pki::{Ca, Profile};
+use kontiki_pki::{Ca, CertificateProfile};
 
 use super::child::{Child, ChildRequest};
 use super::store_child::{self, MemberRequest, MemberStatus, OpenedStore, StoreSettings};
@@ -61,7 +61,7 @@ impl Members {
     fn settings(&self, ca: &Ca, n: usize) -> Result<StoreSettings> {
         let name = format!("m{n}");
         let loopback = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        let identity = ca.issue(&Profile::peer(&name, &[loopback]))?;
+        let identity = ca.issue(&CertificateProfile::peer(&name, &[loopback]))?;
         Ok(StoreSettings {
             data_dir: self.data_dir(n),
             name,
@@ -114,7 +114,7 @@ impl Members {
     ///
     /// # Errors
     /// There is no leader.
-    pub fn leader(&mut self, queried: usize) -> Result<usize> {
+    pub fn leader_seen_by(&mut self, queried: usize) -> Result<usize> {
         let seen = self.list_members(queried)?;
         let leader = seen
             .iter()
@@ -156,7 +156,7 @@ impl Members {
     ///
     /// # Errors
     /// The member refuses the writes.
-    pub fn fill_with_keys(&mut self, at: usize, keys: u64, value_bytes: usize) -> Result<()> {
+    pub fn fill_with_keys_via(&mut self, at: usize, keys: u64, value_bytes: usize) -> Result<()> {
         self.child(at)
             .request(&ChildRequest::Specific(MemberRequest::Fill {
                 keys,
@@ -196,7 +196,7 @@ impl Members {
     ///
     /// # Errors
     /// The member does not start.
-    pub fn restart(&mut self, n: usize) -> Result<Duration> {
+    pub fn restart_and_wait(&mut self, n: usize) -> Result<Duration> {
         let begun = Instant::now();
         self.start_process(n)?;
         let _: OpenedStore = self.child(n).receive()?;

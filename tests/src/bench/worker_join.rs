@@ -27,7 +27,7 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 /// # Errors
 /// A worker does not join, or runs no pod.
 pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
-    let host = TestHost::enter()?;
+    let host = TestHost::enter_new_network_namespace()?;
     let mut master = TestMaster::new(kontiki, 1)?;
     master.start(&["server", "--controllers", "*"])?;
     let cluster = JoinedCluster {
@@ -36,7 +36,7 @@ pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
     };
     let (mut ready, mut first_pod) = (Vec::new(), Vec::new());
     for n in 1..=JOINS {
-        let line = master.kontiki(&["token", "create", "--print-join-command"])?;
+        let line = master.run_kontiki(&["token", "create", "--print-join-command"])?;
         let line: Vec<&str> = line.split_whitespace().skip(1).collect();
         let mut worker = TestWorker::new(kontiki, n)?;
         let (node, pod) = (worker.name().to_owned(), format!("{PODS}/waits-{n}"));

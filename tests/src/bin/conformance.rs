@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use kontiki_tests::conformance::{Options, SERVE_IMAGES, run, serve_images};
+use kontiki_tests::conformance::{Options, SERVE_IMAGES_SUBCOMMAND, run, serve_images};
 
 const USAGE: &str = "conformance --e2e FILE [--images ARCHIVE] [--features REGEX] [--only REGEX] [--masters N] [--jobs N] [--minutes N] [--logs DIR] [--document FILE]";
 /// With three masters, the specs also cover replication and the requests that a follower serves.
@@ -29,7 +29,7 @@ fn args() -> Result<Args> {
     let mut options = Options {
         e2e_binary: PathBuf::new(),
         images: None,
-        features: None,
+        feature_specs_regex: None,
         only: None,
         masters: MASTERS,
         jobs: cores * JOBS_PER_CORE,
@@ -46,7 +46,7 @@ fn args() -> Result<Args> {
                 options.e2e_binary = std::path::absolute(&value)?;
             }
             "--images" => options.images = Some(std::path::absolute(&value)?),
-            "--features" => options.features = Some(value),
+            "--features" => options.feature_specs_regex = Some(value),
             "--only" => options.only = Some(value.parse().context("--only")?),
             "--masters" => options.masters = value.parse().context("--masters")?,
             "--jobs" => options.jobs = value.parse().context("--jobs")?,
@@ -72,7 +72,7 @@ fn args() -> Result<Args> {
 
 fn main() -> Result<()> {
     let mut words = std::env::args().skip(1);
-    if words.next().as_deref() == Some(SERVE_IMAGES) {
+    if words.next().as_deref() == Some(SERVE_IMAGES_SUBCOMMAND) {
         let archive = words.next().context("serve-images requires an archive")?;
         return serve_images(archive.as_ref(), |address| println!("{address}"));
     }
@@ -83,7 +83,7 @@ fn main() -> Result<()> {
         "the output of each spec is in {}",
         a.options.log_dir.display()
     );
-    let is_conformance = a.options.only.is_none() && a.options.features.is_none();
+    let is_conformance = a.options.only.is_none() && a.options.feature_specs_regex.is_none();
     if let Some(document) = a.document.filter(|_| is_conformance) {
         std::fs::write(&document, results.to_markdown())
             .with_context(|| format!("cannot write {}", document.display()))?;

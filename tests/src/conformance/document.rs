@@ -19,7 +19,7 @@ struct Group<'a> {
 fn groups(runs: &[SpecResult]) -> BTreeMap<&str, Group<'_>> {
     let mut groups = BTreeMap::new();
     for run in runs {
-        let group = groups.entry(run.spec.group()).or_insert(Group {
+        let group = groups.entry(run.spec.sig()).or_insert(Group {
             passed: 0,
             failed: Vec::new(),
         });
@@ -32,7 +32,7 @@ fn groups(runs: &[SpecResult]) -> BTreeMap<&str, Group<'_>> {
 }
 
 pub(super) fn render(results: &Results) -> String {
-    let groups = groups(&results.runs);
+    let groups = groups(&results.spec_results);
     let mut page = HEAD.to_owned();
     let mut line = |l: &str| {
         let _infallible = writeln!(page, "{l}");
@@ -92,14 +92,14 @@ fn display_name(spec: &str) -> String {
 }
 
 pub(super) fn summary(results: &Results) -> String {
-    let groups = groups(&results.runs);
+    let groups = groups(&results.spec_results);
     let mut text = String::new();
     for (name, group) in &groups {
         let all = group.passed + group.failed.len();
         let _infallible = writeln!(text, "{name:<16} {:>3} of {all:>3} pass", group.passed);
     }
     let passed: usize = groups.values().map(|g| g.passed).sum();
-    let all = results.runs.len();
+    let all = results.spec_results.len();
     let _infallible = writeln!(text, "{:<16} {passed:>3} of {all:>3} pass", "all");
     let _infallible = write!(text, "{:<16} {}", "time", minutes(results));
     text
@@ -125,7 +125,7 @@ mod tests {
             masters: 3,
             cores: 1,
             duration: std::time::Duration::from_secs(61),
-            runs: vec![
+            spec_results: vec![
                 run("[sig-node] Pods should run [Conformance]", Outcome::Passed),
                 run("[sig-node] Pods [Serial] should end [Conformance]", failed),
                 run("[sig-auth] A should b [Conformance]", Outcome::Passed),

@@ -102,7 +102,7 @@ fn run_e2e(e2e: &Path, flags: &[&str]) -> Result<String> {
 
 impl Spec {
     /// The special interest group that it belongs to, as in `node`.
-    pub fn group(&self) -> &str {
+    pub fn sig(&self) -> &str {
         let tag = self.name.strip_prefix("[sig-");
         tag.and_then(|t| t.split_once(']'))
             .map_or("other", |(group, _)| group)
@@ -145,7 +145,7 @@ mod tests {
     fn specs_are_read_from_upstreams_list() {
         let list = "- testname: A\n  codename: '[sig-node] Pods should run\n    [Serial] [Conformance]'\n  release: v1.9\n";
         let specs: Vec<Spec> = serde_yaml_ng::from_str(list).unwrap();
-        assert_eq!(specs[0].group(), "node");
+        assert_eq!(specs[0].sig(), "node");
         assert!(specs[0].is_serial());
         assert_eq!(
             specs[0].focus_regex(),

@@ -12,31 +12,35 @@ use crate::lab::TestLab;
 use crate::registry::{Images, Registry};
 
 /// The first argument of a process that is such a registry.
-pub const SERVE_IMAGES: &str = "serve-images";
+pub const SERVE_IMAGES_SUBCOMMAND: &str = "serve-images";
 const ADDRESS: &str = "127.0.0.1:5000";
 /// containerd's default registry configuration.
 const CONFIG_DIR: &str = "/etc/kontiki/registries/_default";
 
 /// The registry process of a worker. It is killed on drop.
 #[derive(Debug)]
-pub(super) struct WorkerRegistry(Child);
+pub(super) struct WorkerImageRegistry(Child);
 
-impl WorkerRegistry {
+impl WorkerImageRegistry {
     /// Starts a registry with the images of an archive, and makes it the mirror of all registries.
-    pub(super) fn start(lab: &TestLab, worker: &str, archive: &Path) -> Result<WorkerRegistry> {
+    pub(super) fn start(
+        lab: &TestLab,
+        worker: &str,
+        archive: &Path,
+    ) -> Result<WorkerImageRegistry> {
         let config = format!("[host.\"http://{ADDRESS}\"]\ncapabilities = [\"pull\", \"resolve\"]");
         let write =
             format!("mkdir -p {CONFIG_DIR} && printf '%s\\n' '{config}' > {CONFIG_DIR}/hosts.toml");
-        lab.run("exec", &[worker, "--", "sh", "-c", &write])?;
+        lab.run_subcommand("exec", &[worker, "--", "sh", "-c", &write])?;
         let mut command = lab.exec_command(worker);
         command
             .arg(std::env::current_exe()?)
-            .arg(SERVE_IMAGES)
+            .arg(SERVE_IMAGES_SUBCOMMAND)
             .arg(archive)
             .stdin(Stdio::null())
             .stdout(Stdio::piped());
         let child = command.spawn().context("cannot start a registry")?;
-        let mut registry = WorkerRegistry(child);
+        let mut registry = WorkerImageRegistry(child);
         let output = registry
             .0
             .stdout
@@ -49,7 +53,7 @@ impl WorkerRegistry {
     }
 }
 
-impl Drop for WorkerRegistry {
+impl Drop for WorkerImageRegistry {
     fn drop(&mut self) {
         // The process may have exited already.
         let _ = self.0.kill();

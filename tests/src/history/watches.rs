@@ -34,7 +34,7 @@ pub struct Event {
 /// An uninterrupted sequence of events after one list, across all masters at which the watch was
 /// resumed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Segment {
+pub struct WatchSegment {
     /// The revision of the list.
     pub from: u64,
     /// The newest revision of an event or bookmark.
@@ -49,7 +49,7 @@ pub struct WatchHistory {
     /// The watcher's name.
     pub name: String,
     /// A new segment begins only where no master could continue the watch.
-    pub segments: Vec<Segment>,
+    pub segments: Vec<WatchSegment>,
     /// How often the watch was continued at another master.
     pub resumed: u64,
     /// How often a master refused to resume the watch because the revision had expired.
@@ -117,7 +117,7 @@ fn merge_events(history: &History, report: &mut dyn FnMut(String)) -> BTreeMap<u
 }
 
 /// Checks that revisions rise.
-fn check_order(watcher: &WatchHistory, segment: &Segment, report: &mut dyn FnMut(String)) {
+fn check_order(watcher: &WatchHistory, segment: &WatchSegment, report: &mut dyn FnMut(String)) {
     let mut last = segment.from;
     for e in &segment.events {
         if e.revision <= last {
@@ -133,7 +133,7 @@ fn check_order(watcher: &WatchHistory, segment: &Segment, report: &mut dyn FnMut
 /// Checks that no event is missing between the ends of the segment.
 fn check_complete(
     watcher: &WatchHistory,
-    segment: &Segment,
+    segment: &WatchSegment,
     merged: &BTreeMap<u64, Event>,
     report: &mut dyn FnMut(String),
 ) {
@@ -234,7 +234,7 @@ mod tests {
         ];
         let watched = |name: &str, from: u64| WatchHistory {
             name: name.to_owned(),
-            segments: vec![Segment {
+            segments: vec![WatchSegment {
                 from,
                 to: 20,
                 events: events

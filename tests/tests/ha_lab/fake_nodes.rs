@@ -26,7 +26,7 @@ fn thread_time_ns(pid: u32, name: &str) -> Result<u64> {
 
 #[test]
 fn fake_nodes_run_workloads_with_the_identities_of_nodes() -> Result<()> {
-    let lab = TestLab::start(1, &["--fake-nodes", "5"])?;
+    let lab = TestLab::start_with_masters(1, &["--fake-nodes", "5"])?;
     let kubectl = |line: &str| lab.kubectl(&line.split(' ').collect::<Vec<_>>());
     kubectl("create deployment web --image=example.com/web --replicas=20")?;
     kubectl("create job batch --image=example.com/batch -- exit 0")?;
@@ -53,7 +53,7 @@ fn fake_nodes_run_workloads_with_the_identities_of_nodes() -> Result<()> {
     );
 
     // Controllers on the API server's threads would delay its requests.
-    let init = lab.lab().host_pid("master-1")?;
+    let init = lab.lab().init_pid_on_host("master-1")?;
     let master = process::find(|parent, _| parent == init).context("the master is not running")?;
     let used = Duration::from_nanos(thread_time_ns(master, "controllers")?);
     ensure!(

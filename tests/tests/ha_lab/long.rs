@@ -7,7 +7,7 @@ mod databases;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use kontiki_tests::bench::node::sample_image;
+use kontiki_tests::bench::node::sample_image_archive;
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::wait;
 
@@ -51,16 +51,16 @@ fn wait_for_values(lab: &TestLab, objects: &str, path: &str, expected: &[&str]) 
 
 /// Imports the workloads' image with `kontiki lab exec`, and sets the node label `pool`, by which the workloads select their nodes.
 fn prepare_worker(lab: &TestLab, worker: &str, pool: &str) -> Result<()> {
-    let image = sample_image()?;
+    let image = sample_image_archive()?;
     let import = [worker, "--", "kontiki", "image", "import", &image];
-    lab.run("exec", &import)?;
+    lab.run_subcommand("exec", &import)?;
     kubectl(lab, &format!("label node {worker} pool={pool}")).map(drop)
 }
 
 /// Kills the leader, and returns its name when another master leads.
 fn kill_leader(lab: &TestLab) -> Result<String> {
     let leader = lab.leader()?;
-    lab.run("kill", &[&leader])?;
+    lab.run_subcommand("kill", &[&leader])?;
     wait_for_new_leader(lab, &leader)?;
     Ok(leader)
 }
@@ -103,7 +103,7 @@ fn check_drain_and_new_node(lab: &TestLab) -> Result<()> {
 
     let killed = kill_leader(lab)?;
     wait_for_values(lab, "pods -l app=agent", nodes, &["worker-1", "worker-2"])?;
-    lab.run("start", &["worker-3"])?;
+    lab.run_subcommand("start", &["worker-3"])?;
     prepare_worker(lab, "worker-3", "drained")?;
     wait_for_values(lab, "daemonset agent", ".status.numberReady", &["3"])?;
     let workers = ["worker-1", "worker-2", "worker-3"];
@@ -111,7 +111,7 @@ fn check_drain_and_new_node(lab: &TestLab) -> Result<()> {
     kubectl(lab, &format!("{drain}=120s"))?;
     wait_for_values(lab, guarded, nodes, &["worker-3"; 2])?;
     wait_for_values(lab, "deployment guarded", ".status.readyReplicas", &["2"])?;
-    lab.run("start", &[&killed]).map(drop)
+    lab.run_subcommand("start", &[&killed]).map(drop)
 }
 
 fn check_metrics_and_autoscaler(lab: &TestLab) -> Result<()> {
@@ -124,9 +124,9 @@ fn check_metrics_and_autoscaler(lab: &TestLab) -> Result<()> {
 
 #[test]
 fn workloads_of_every_kind_survive_two_leader_kills() -> Result<()> {
-    let lab = TestLab::start(3, &["--workers", "3"])?;
+    let lab = TestLab::start_with_masters(3, &["--workers", "3"])?;
     // This worker joins again later, as a new node.
-    lab.run("wipe", &["worker-3"])?;
+    lab.run_subcommand("wipe", &["worker-3"])?;
     kubectl(&lab, "delete node worker-3")?;
     prepare_worker(&lab, "worker-1", "drained")?;
     prepare_worker(&lab, "worker-2", "kept")?;
@@ -136,7 +136,7 @@ fn workloads_of_every_kind_survive_two_leader_kills() -> Result<()> {
     let killed = kill_leader(&lab)?;
     check_statefulset(&lab)?;
     check_job(&lab)?;
-    lab.run("start", &[&killed])?;
+    lab.run_subcommand("start", &[&killed])?;
 
     check_drain_and_new_node(&lab)?;
     check_metrics_and_autoscaler(&lab)?;

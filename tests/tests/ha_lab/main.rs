@@ -53,7 +53,7 @@ fn wait_for_new_leader(lab: &TestLab, old_leader: &str) -> Result<String> {
 
 #[test]
 fn three_masters_start_survive_every_kind_of_kill_and_are_removed() -> Result<()> {
-    let lab = TestLab::start(3, &[])?;
+    let lab = TestLab::start_with_masters(3, &[])?;
     let at = lab.path();
     let while_running = leftovers(&at)?;
     ensure!(while_running.contains("disk.img"), "{while_running}");
@@ -67,31 +67,31 @@ fn three_masters_start_survive_every_kind_of_kill_and_are_removed() -> Result<()
     // After a kill another master leads. When the killed master is back it has all writes,
     // including those it missed.
     let leader = lab.leader()?;
-    lab.run("kill", &[&leader])?;
+    lab.run_subcommand("kill", &[&leader])?;
     ensure!(lab.node(&leader)?.power == PowerState::Off);
     let next = wait_for_new_leader(&lab, &leader)?;
     create_config_map(&lab, &next, "b")?;
-    lab.run("start", &[&leader])?;
+    lab.run_subcommand("start", &[&leader])?;
     ensure!(lab.node(&leader)?.power == PowerState::On);
     lab.kubectl_in_context(&leader, &["get", "configmap", "a", "b"])?;
     let twice = lab
-        .run("start", &[&leader])
+        .run_subcommand("start", &[&leader])
         .expect_err("the node is running");
     ensure!(twice.to_string().contains("runs already"), "{twice}");
 
     // After all masters are killed at once, acknowledged writes are still on the disks.
-    lab.run("kill", &["master-1", "master-2", "master-3"])?;
-    lab.run("heal", &[])?;
+    lab.run_subcommand("kill", &["master-1", "master-2", "master-3"])?;
+    lab.run_subcommand("heal", &[])?;
     lab.kubectl(&["get", "configmap", "a", "b"])?;
 
     // A graceful restart.
     let leader = lab.leader()?;
-    lab.run("restart", &[&leader])?;
+    lab.run_subcommand("restart", &[&leader])?;
     wait_for_new_leader(&lab, &leader)?;
     lab.wait_ready()?;
 
     let unknown = lab
-        .run("kill", &["master-9"])
+        .run_subcommand("kill", &["master-9"])
         .expect_err("there is no master-9");
     ensure!(
         unknown
@@ -100,25 +100,25 @@ fn three_masters_start_survive_every_kind_of_kill_and_are_removed() -> Result<()
         "{unknown}"
     );
 
-    lab.run("down", &[])?;
+    lab.run_subcommand("down", &[])?;
     ensure!(!at.exists(), "{} is left", at.display());
     let left = leftovers(&at)?;
     ensure!(left.is_empty(), "{left}");
-    lab.run("down", &[])?;
+    lab.run_subcommand("down", &[])?;
     Ok(())
 }
 
 #[test]
 fn pauses_and_partitions_last_until_they_are_healed() -> Result<()> {
-    let lab = TestLab::start(3, &[])?;
+    let lab = TestLab::start_with_masters(3, &[])?;
     // The others elect a new leader when the old one is paused.
     let leader = lab.leader()?;
-    lab.run("pause", &[&leader])?;
+    lab.run_subcommand("pause", &[&leader])?;
     ensure!(lab.node(&leader)?.power == PowerState::Paused);
     let next = wait_for_new_leader(&lab, &leader)?;
     create_config_map(&lab, &next, "a")?;
     create_config_map(&lab, ANY_MASTER_CONTEXT, "b")?;
-    lab.run("resume", &[&leader])?;
+    lab.run_subcommand("resume", &[&leader])?;
     lab.wait_ready()?;
     lab.kubectl_in_context(&leader, &["get", "configmap", "a", "b"])?;
 
@@ -129,7 +129,7 @@ fn pauses_and_partitions_last_until_they_are_healed() -> Result<()> {
         ("out", "cut (out)"),
     ] {
         let leader = lab.leader()?;
-        lab.run("cut", &[&leader, "--direction", direction])?;
+        lab.run_subcommand("cut", &[&leader, "--direction", direction])?;
         ensure!(
             lab.node(&leader)?.faults == [word],
             "{:?}",
@@ -150,17 +150,17 @@ fn pauses_and_partitions_last_until_they_are_healed() -> Result<()> {
             "{direction}: {:?}",
             start.elapsed()
         );
-        lab.run("heal", &[&leader])?;
+        lab.run_subcommand("heal", &[&leader])?;
         ensure!(lab.node(&leader)?.faults.is_empty());
         lab.kubectl_in_context(&leader, &["get", "configmap", &name])?;
     }
 
     // Only one link is cut.
-    lab.run("cut", &["master-1", "--from", "master-2"])?;
+    lab.run_subcommand("cut", &["master-1", "--from", "master-2"])?;
     ensure!(lab.node("master-1")?.faults == ["cut from master-2 (both)"]);
     ensure!(lab.node("master-2")?.faults == ["cut from master-1 (both)"]);
     ensure!(lab.node("master-3")?.faults.is_empty());
-    lab.run("heal", &[])?;
+    lab.run_subcommand("heal", &[])?;
     lab.wait_ready()
 }
 
@@ -171,7 +171,7 @@ fn masters_with_address(lab: &TestLab, address: &str) -> Result<Vec<String>> {
         if node.power == PowerState::Off {
             continue;
         }
-        let links = lab.run("exec", &[&node.name, "--", "ip", "-br", "address"])?;
+        let links = lab.run_subcommand("exec", &[&node.name, "--", "ip", "-br", "address"])?;
         if links.contains(&format!(" {address}/")) {
             holders.push(node.name);
         }
@@ -182,7 +182,7 @@ fn masters_with_address(lab: &TestLab, address: &str) -> Result<Vec<String>> {
 #[test]
 fn the_virtual_ip_moves_to_a_healthy_master() -> Result<()> {
     const ADDRESS: &str = "192.0.2.100";
-    let lab = TestLab::start(3, &["--api-virtual-ip", ADDRESS])?;
+    let lab = TestLab::start_with_masters(3, &["--api-virtual-ip", ADDRESS])?;
     let held_by_the_leader = || -> Result<String> {
         let (leader, holders) = (lab.leader()?, masters_with_address(&lab, ADDRESS)?);
         ensure!(holders == [leader.as_str()], "{leader}, not {holders:?}");
@@ -200,32 +200,32 @@ fn the_virtual_ip_moves_to_a_healthy_master() -> Result<()> {
     // A paused master cannot remove the address itself; a killed master loses it.
     for fault in ["pause", "kill"] {
         let failed = leader;
-        lab.run(fault, &[&failed])?;
+        lab.run_subcommand(fault, &[&failed])?;
         leader = wait_until_leader_has_address()?;
         ensure!(leader != failed, "{failed} still leads");
         let masters = ["master-1", "master-2", "master-3"];
         let client = masters.into_iter().find(|m| *m != leader && *m != failed);
         let client = client.context("there is no third master")?;
         let get = "kubectl --kubeconfig /etc/kontiki/admin.kubeconfig --request-timeout=5s -v=6 get configmap a 2>&1";
-        let answer = lab.run("exec", &[client, "--", "sh", "-c", get])?;
+        let answer = lab.run_subcommand("exec", &[client, "--", "sh", "-c", get])?;
         ensure!(
             answer.contains(&format!("https://{ADDRESS}:6443/")),
             "{answer}"
         );
-        lab.run("heal", &[&failed])?;
+        lab.run_subcommand("heal", &[&failed])?;
     }
     Ok(())
 }
 
 #[test]
 fn slow_and_full_disks_affect_writes_until_they_are_healed() -> Result<()> {
-    let lab = TestLab::start(1, &["--disk-size", "512"])?;
+    let lab = TestLab::start_with_masters(1, &["--disk-size", "512"])?;
     let write = |name: &str| {
         let start = Instant::now();
         create_config_map(&lab, "master-1", name).map(|_| start.elapsed())
     };
     write("first")?;
-    lab.run("slow-disk", &["master-1", "--latency", "1s"])?;
+    lab.run_subcommand("slow-disk", &["master-1", "--latency", "1s"])?;
     ensure!(lab.node("master-1")?.faults == ["slow disk (1000 ms)"]);
     // A write can start at any point of the second for which the disk is blocked, so the slowest of
     // five is used.
@@ -234,23 +234,25 @@ fn slow_and_full_disks_affect_writes_until_they_are_healed() -> Result<()> {
         slowest = slowest.max(write(&format!("slow-{n}"))?);
     }
     ensure!(slowest > Duration::from_millis(500), "{slowest:?}");
-    lab.run("heal", &["master-1"])?;
+    lab.run_subcommand("heal", &["master-1"])?;
 
-    lab.run("fill-disk", &["master-1"])?;
+    lab.run_subcommand("fill-disk", &["master-1"])?;
     ensure!(lab.node("master-1")?.faults == ["full disk"]);
     let probe = "head -c 100000 /dev/zero > /var/lib/kontiki/probe";
     let store = ["master-1", "--", "sh", "-c", probe];
-    let full = lab.run("exec", &store).expect_err("there is no space");
+    let full = lab
+        .run_subcommand("exec", &store)
+        .expect_err("there is no space");
     ensure!(full.to_string().contains("No space left"), "{full}");
-    lab.run("heal", &[])?;
+    lab.run_subcommand("heal", &[])?;
     write("last")?;
-    lab.run("exec", &store)?;
+    lab.run_subcommand("exec", &store)?;
     Ok(())
 }
 
 #[test]
 fn five_masters_survive_the_loss_of_two() -> Result<()> {
-    let lab = TestLab::start(5, &[])?;
+    let lab = TestLab::start_with_masters(5, &[])?;
     let nodes = lab.lab().status()?.nodes;
     ensure!(nodes.iter().all(|n| n.vote == "voter"), "{nodes:?}");
     let leader = lab.leader()?;
@@ -259,17 +261,17 @@ fn five_masters_survive_the_loss_of_two() -> Result<()> {
     } else {
         "master-1"
     };
-    lab.run("kill", &[&leader, other])?;
+    lab.run_subcommand("kill", &[&leader, other])?;
     let next = wait_for_new_leader(&lab, &leader)?;
     create_config_map(&lab, &next, "a")?;
-    lab.run("heal", &[])?;
+    lab.run_subcommand("heal", &[])?;
     lab.kubectl_in_context(&leader, &["get", "configmap", "a"])?;
     Ok(())
 }
 
 #[test]
 fn a_lab_whose_supervisor_was_killed_starts_again_from_its_files() -> Result<()> {
-    let lab = TestLab::start(1, &[])?;
+    let lab = TestLab::start_with_masters(1, &[])?;
     create_config_map(&lab, ANY_MASTER_CONTEXT, "a")?;
     let program = process::kontiki_path()?;
     let args = ["lab", "up", "--masters", "1", "--dir"];
@@ -287,8 +289,8 @@ fn a_lab_whose_supervisor_was_killed_starts_again_from_its_files() -> Result<()>
     );
 
     // `lab down` also removes a node that is blocked on a slow disk, which the lab simulates by freezing the file system.
-    lab.run("slow-disk", &["master-1", "--latency", "60s"])?;
-    lab.run("down", &[])?;
+    lab.run_subcommand("slow-disk", &["master-1", "--latency", "60s"])?;
+    lab.run_subcommand("down", &[])?;
     ensure!(
         leftovers(&lab.path())?.is_empty(),
         "{}",
@@ -310,7 +312,9 @@ fn a_lab_whose_supervisor_was_killed_starts_again_from_its_files() -> Result<()>
             Ok(())
         },
     )?;
-    let refused = lab.run("status", &[]).expect_err("the lab is not running");
+    let refused = lab
+        .run_subcommand("status", &[])
+        .expect_err("the lab is not running");
     ensure!(refused.to_string().contains("is not running"), "{refused}");
     up()?;
     lab.kubectl(&["get", "configmap", "b"])?;
@@ -319,30 +323,30 @@ fn a_lab_whose_supervisor_was_killed_starts_again_from_its_files() -> Result<()>
 
 #[test]
 fn heal_does_not_wait_for_a_removed_master_and_it_can_join_again() -> Result<()> {
-    let lab = TestLab::start(3, &[])?;
+    let lab = TestLab::start_with_masters(3, &[])?;
     let leader = lab.leader()?;
     let removed = if leader == "master-3" {
         "master-2"
     } else {
         "master-3"
     };
-    lab.run(
+    lab.run_subcommand(
         "exec",
         &[&leader, "--", "kontiki", "members", "remove", removed],
     )?;
-    lab.run("heal", &[])?;
+    lab.run_subcommand("heal", &[])?;
     let node = lab.node(removed)?;
     ensure!(node.vote == "removed" && !node.ready, "{node:?}");
     let refused = lab
-        .run("heal", &[removed])
+        .run_subcommand("heal", &[removed])
         .expect_err("the node is no longer a master");
     ensure!(
         refused.to_string().contains("kontiki lab wipe"),
         "{refused}"
     );
 
-    lab.run("wipe", &[removed])?;
-    lab.run("start", &[removed])?;
+    lab.run_subcommand("wipe", &[removed])?;
+    lab.run_subcommand("start", &[removed])?;
     lab.wait_ready()?;
     ensure!(lab.node(removed)?.vote == "voter");
     Ok(())

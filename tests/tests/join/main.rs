@@ -23,7 +23,7 @@ fn start_master(n: u8, extra_args: &[&str]) -> Result<TestMaster> {
 /// The arguments of the join command that a master prints for this role: `server` (a master) or `worker`.
 fn join_args(master: &TestMaster, role: &str) -> Result<Vec<String>> {
     let create = ["token", "create", "--role", role, "--print-join-command"];
-    let line = master.kontiki(&create)?;
+    let line = master.run_kontiki(&create)?;
     let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
     ensure!(words[..2] == ["kontiki", "join"], "{line}");
     Ok(words[1..].to_vec())

@@ -16,7 +16,7 @@ const DEADLINE: Duration = Duration::from_secs(30);
 #[test]
 fn a_master_of_another_version_or_cluster_is_refused() -> Result<()> {
     let program = process::kontiki_path()?;
-    let _host = TestHost::enter()?;
+    let _host = TestHost::enter_new_network_namespace()?;
     let first = start_master(1, &[])?;
     let line = join_args(&first, "server")?;
     // The cluster checks the version too, and does not rely on the joining master's own check.
@@ -48,7 +48,7 @@ fn a_master_of_another_version_or_cluster_is_refused() -> Result<()> {
 #[test]
 fn masters_are_added_replaced_and_removed() -> Result<()> {
     let program = process::kontiki_path()?;
-    let _host = TestHost::enter()?;
+    let _host = TestHost::enter_new_network_namespace()?;
     let mut m1 = TestMaster::new(&program, 1)?;
     m1.start(&["server", "--cluster-domain", "example.test"])?;
     let text = m1.kontiki_failing(&["members", "remove", "m1"])?;
@@ -89,7 +89,7 @@ fn masters_are_added_replaced_and_removed() -> Result<()> {
         m1.kubectl(&["get", "configmap", "after"])?
             .contains("after")
     );
-    let table = m3.kontiki(&["members"])?;
+    let table = m3.run_kontiki(&["members"])?;
     assert_eq!(table.lines().count(), 4, "{table}");
     assert_eq!(table.matches("leader").count(), 1, "{table}");
 
@@ -113,7 +113,7 @@ fn masters_are_added_replaced_and_removed() -> Result<()> {
         .split_once('.')
         .context("a token")?
         .0;
-    m1.kontiki(&["token", "delete", id])?;
+    m1.run_kontiki(&["token", "delete", id])?;
     m2.stop()?;
     m2.start(&as_strs(&line))?;
     m1.wait_members(&["m1 voter", "m2 voter", "m3 voter"])?;
@@ -147,7 +147,7 @@ fn masters_are_added_replaced_and_removed() -> Result<()> {
     let at = all.iter().position(|m| m.name() == leader);
     all.rotate_left(at.context("the leader is not one of the masters")?);
     let [mut removed, a, b] = all;
-    b.kontiki(&["members", "remove", removed.name()])?;
+    b.run_kontiki(&["members", "remove", removed.name()])?;
     a.wait_roles(&["learner", "voter"])?;
     removed.kill()?;
     let text = a.kontiki_failing(&["members", "remove", removed.name()])?;
@@ -163,7 +163,7 @@ fn masters_are_added_replaced_and_removed() -> Result<()> {
     } else {
         (&a, &b)
     };
-    learner.kontiki(&["members", "remove", id])?;
+    learner.run_kontiki(&["members", "remove", id])?;
     voter.wait_roles(&["voter"])?;
     voter.kubectl(&["create", "configmap", "alone", "--from-literal=a=b"])?;
     Ok(())
@@ -172,7 +172,7 @@ fn masters_are_added_replaced_and_removed() -> Result<()> {
 #[test]
 fn a_master_without_its_store_or_its_keys_gets_an_explanation() -> Result<()> {
     let program = process::kontiki_path()?;
-    let _host = TestHost::enter()?;
+    let _host = TestHost::enter_new_network_namespace()?;
     let mut master = TestMaster::new(&program, 1)?;
     master.start(&["server"])?;
     master.stop()?;
@@ -200,7 +200,7 @@ fn a_master_without_its_store_or_its_keys_gets_an_explanation() -> Result<()> {
 #[test]
 fn without_a_ca_hash_the_token_authenticates_the_cluster() -> Result<()> {
     let program = process::kontiki_path()?;
-    let _host = TestHost::enter()?;
+    let _host = TestHost::enter_new_network_namespace()?;
     let mut first = TestMaster::new(&program, 1)?;
     first.start(&["server"])?;
     let (endpoint, line) = (first.endpoint(), join_args(&first, "server")?);
@@ -233,7 +233,7 @@ fn leader(m: &TestMaster) -> Result<String> {
 #[test]
 fn a_master_reaches_the_pods_of_another_master_through_a_tunnel() -> Result<()> {
     let program = process::kontiki_path()?;
-    let _host = TestHost::enter()?;
+    let _host = TestHost::enter_new_network_namespace()?;
     // Dropping the worker removes everything that its pods have created.
     let mut first = TestWorker::new(&program, 1)?;
     first.spawn(&["up"])?;

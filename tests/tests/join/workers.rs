@@ -58,7 +58,7 @@ fn run_static_pod(master: &TestMaster, worker: &TestWorker) -> Result<()> {
 
 #[test]
 fn a_worker_joins_restarts_without_its_token_and_leaves() -> Result<()> {
-    let _host = TestHost::enter()?;
+    let _host = TestHost::enter_new_network_namespace()?;
     let server = start_master(1, &["--cluster-domain", "example.test"])?;
     let before = links_and_nft_tables()?;
     let line = join_args(&server, "worker")?;
@@ -77,7 +77,7 @@ fn a_worker_joins_restarts_without_its_token_and_leaves() -> Result<()> {
     // A joined worker restarts with the same command even after the token is deleted, or with
     // `agent`.
     let id = line[3].split_once('.').context("a token")?.0;
-    server.kontiki(&["token", "delete", id])?;
+    server.run_kontiki(&["token", "delete", id])?;
     worker.kill()?;
     worker.start(&as_strs(&line), &server)?;
     worker.stop()?;
@@ -116,7 +116,7 @@ fn a_worker_joins_restarts_without_its_token_and_leaves() -> Result<()> {
 
 #[test]
 fn a_foreign_data_directory_is_not_changed_by_a_join() -> Result<()> {
-    let _host = TestHost::enter()?;
+    let _host = TestHost::enter_new_network_namespace()?;
     let server = start_master(1, &[])?;
     let line = join_args(&server, "worker")?;
     let mut worker = TestWorker::new(&process::kontiki_path()?, 1)?;
@@ -139,7 +139,7 @@ fn a_foreign_data_directory_is_not_changed_by_a_join() -> Result<()> {
 
 #[test]
 fn an_interrupted_join_starts_over_and_a_discovery_file_replaces_the_ca_hash() -> Result<()> {
-    let _host = TestHost::enter()?;
+    let _host = TestHost::enter_new_network_namespace()?;
     let server = start_master(1, &[])?;
     let line = join_args(&server, "worker")?;
     let info = ["get", "configmap", "-n", "kube-public", "cluster-info"];
@@ -167,7 +167,7 @@ fn an_interrupted_join_starts_over_and_a_discovery_file_replaces_the_ca_hash() -
 
 #[test]
 fn certificates_are_renewed_while_everything_runs() -> Result<()> {
-    let _host = TestHost::enter()?;
+    let _host = TestHost::enter_new_network_namespace()?;
     let server = start_master(1, &["--cluster-signing-duration", "20s"])?;
     let mut worker = TestWorker::new(&process::kontiki_path()?, 1)?;
     worker.start(&as_strs(&join_args(&server, "worker")?), &server)?;
@@ -200,7 +200,7 @@ fn certificates_are_renewed_while_everything_runs() -> Result<()> {
 
 #[test]
 fn a_worker_uses_the_other_masters_after_its_first_master_is_lost() -> Result<()> {
-    let _host = TestHost::enter()?;
+    let _host = TestHost::enter_new_network_namespace()?;
     let mut m1 = start_master(1, &[])?;
     let line = join_args(&m1, "worker")?;
     let mut worker = TestWorker::new(&process::kontiki_path()?, 1)?;

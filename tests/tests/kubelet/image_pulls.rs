@@ -38,7 +38,7 @@ fn wait_for_pull_failure(node: &KubeletFixture, image: &str, name: &str) -> Resu
     let pod = node.wait_for_pod(name, "had no image", |p| {
         waiting(p)["reason"] == "ImagePullBackOff"
     })?;
-    node.delete_pod(name, 0)?;
+    node.delete_pod_with_grace_seconds(name, 0)?;
     node.wait_for_pod_removal(name)?;
     let message = waiting(&pod)["message"].as_str().map(str::to_owned);
     let message = message.context("the waiting state has no message")?;
@@ -55,7 +55,7 @@ pub(super) fn images_are_pulled(node: &KubeletFixture) -> Result<()> {
     std::fs::write(dir.join("image/root/pulled"), "from the registry")?;
     let images = Images::open(&build_busybox_image(&dir)?)?;
     let serve = Registry::serve(images, (Ipv4Addr::LOCALHOST, 0).into());
-    let registry = node.executor.block_on(serve)?;
+    let registry = node.tokio_runtime.block_on(serve)?;
     // containerd uses plain HTTP for registries on loopback.
     let address = registry.address().to_string();
     let image = IMAGE.replace("localhost", &address);
@@ -82,7 +82,7 @@ pub(super) fn images_are_pulled(node: &KubeletFixture) -> Result<()> {
     put_pod_with_image(node, &image, "second", "IfNotPresent", Some("registry"));
     node.wait_for_pod("second", "became ready", is_ready)?;
     for name in ["allowed", "second"] {
-        node.delete_pod(name, 1)?;
+        node.delete_pod_with_grace_seconds(name, 1)?;
         node.wait_for_pod_removal(name)?;
     }
     Ok(())
@@ -100,7 +100,7 @@ pub(super) fn images_are_verified_and_pulled_from_mirrors(node: &KubeletFixture)
         .context("the archive lacks the tag")?
         .to_owned();
     let serve = Registry::serve(images, (Ipv4Addr::LOCALHOST, 0).into());
-    let mirror = node.executor.block_on(serve)?;
+    let mirror = node.tokio_runtime.block_on(serve)?;
     let settings = node
         .containerd_config
         .registries_dir
@@ -132,7 +132,7 @@ pub(super) fn images_are_verified_and_pulled_from_mirrors(node: &KubeletFixture)
             pod["status"]["containerStatuses"][0]["imageID"] == by_digest,
             "{pod:#}"
         );
-        node.delete_pod(name, 0)?;
+        node.delete_pod_with_grace_seconds(name, 0)?;
         node.wait_for_pod_removal(name)?;
     }
     Ok(())

@@ -57,10 +57,10 @@ fn wait_for_jsonpath(lab: &TestLab, object: &str, fields: &str, expected: &str) 
 #[test]
 fn a_node_whose_disk_fills_evicts_the_right_pod_and_recovers() -> Result<()> {
     // One master and one worker, with disks of 256 MiB.
-    let lab = TestLab::start(1, &["--workers", "1", "--disk-size", "256"])?;
+    let lab = TestLab::start_with_masters(1, &["--workers", "1", "--disk-size", "256"])?;
     let setting = "evictionPressureTransitionPeriod: 1s";
     run_in_worker(&lab, &format!("echo {setting} > /etc/kontiki/config.yaml"))?;
-    lab.run("restart", &["worker-1"])?;
+    lab.run_subcommand("restart", &["worker-1"])?;
     lab.wait_ready()?;
     import_image(&lab)?;
     let state = "{.status.phase} {.status.containerStatuses[0].restartCount}";

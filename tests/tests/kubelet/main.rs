@@ -18,9 +18,9 @@ use kontiki_base::{Metrics, Tasks};
 use kontiki_containerd::{Containerd, ContainerdConfig, images, teardown};
 use kontiki_host::cgroups::{Cgroups, KernelCgroups};
 use kontiki_kubelet::{Config, Kubelet};
-use kontiki_pki::{Ca, ca::Profile, tls};
+use kontiki_pki::{Ca, ca::CertificateProfile, tls};
 use kontiki_reconcile::fake::FakeApi;
-use kontiki_tests::host::{ADDRESS, TestHost};
+use kontiki_tests::host::{TEST_HOST_IP, TestHost};
 use kontiki_tests::wait::until;
 use serde_json::{Value, json};
 
@@ -33,14 +33,14 @@ struct KubeletFixture {
     containerd_config: ContainerdConfig,
     cgroup: String,
     api: FakeApi,
-    executor: tokio::runtime::Runtime,
+    tokio_runtime: tokio::runtime::Runtime,
     containerd_tasks: Tasks,
     _host: TestHost,
 }
 
 impl KubeletFixture {
     fn start() -> Result<KubeletFixture> {
-        let host = TestHost::enter()?;
+        let host = TestHost::enter_new_network_namespace()?;
         // The runtime's threads are created here, so they are in the test host's network namespace.
         let executor = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
@@ -56,11 +56,11 @@ impl KubeletFixture {
             containerd_config: runtime,
             cgroup,
             api: FakeApi::default(),
-            executor,
+            tokio_runtime: executor,
             containerd_tasks,
             _host: host,
         };
-        node.executor.block_on(async {
+        node.tokio_runtime.block_on(async {
             Containerd::start(node.containerd_config.clone(), &node.containerd_tasks).await?;
             images::ensure_pause_image(&node.containerd_config).await?;
             let archive = build_busybox_image(node.dir.path())?;
@@ -73,30 +73,30 @@ impl KubeletFixture {
     /// Starts a kubelet that runs until its tasks are stopped.
     fn start_kubelet(&self) -> Result<Tasks> {
         let ca = Ca::create("test")?;
-        let identity = ca.issue(&Profile::server(
+        let identity = ca.issue(&CertificateProfile::server(
             "node1",
             &["node1".into()],
-            &[ADDRESS.into()],
+            &[TEST_HOST_IP.into()],
         ))?;
         let mut config = Config::new(
             "node1",
-            ADDRESS.into(),
+            TEST_HOST_IP.into(),
             Arc::new(tls::server(&identity, ca.cert_pem(), &[])?),
         );
         config.root_dir = self.dir.path().join("kubelet");
         config.pod_logs_dir = self.dir.path().join("logs");
         config.cri_socket.clone_from(&self.containerd_config.socket);
         config.cgroup_root.clone_from(&self.cgroup);
-        config.listen = (ADDRESS, 0).into();
+        config.listen = (TEST_HOST_IP, 0).into();
         // Disables eviction, because the test machine's disk may be nearly full.
         config.eviction.thresholds.clear();
         config.pod_pids_max = Some(200);
         config.image_gc.high_threshold_percent = 100;
         let tasks = Tasks::default();
-        self.executor.block_on(Kubelet::start(
+        self.tokio_runtime.block_on(Kubelet::start(
             config,
             self.api.api(),
-            kontiki_kubelet::Host::kernel(),
+            kontiki_kubelet::Host::with_real_kernel(),
             &Metrics::default(),
             &tasks,
         ))?;
@@ -152,14 +152,14 @@ impl KubeletFixture {
             .map(drop)
     }
 
-    fn delete_pod(&self, name: &str, grace_seconds: i64) -> Result<()> {
+    fn delete_pod_with_grace_seconds(&self, name: &str, grace_seconds: i64) -> Result<()> {
         let client = kontiki_reconcile::Client::new(self.api.api(), "test");
         let options = kontiki_reconcile::client::DeleteOptions {
             grace_period_seconds: Some(grace_seconds),
             ..kontiki_reconcile::client::DeleteOptions::default()
         };
         Ok(self
-            .executor
+            .tokio_runtime
             .block_on(client.delete(known::pods(), "default", name, &options))?)
     }
 
@@ -176,7 +176,7 @@ impl KubeletFixture {
 
 impl Drop for KubeletFixture {
     fn drop(&mut self) {
-        self.executor.block_on(async {
+        self.tokio_runtime.block_on(async {
             self.containerd_tasks.stop().await;
             teardown::remove_all(&self.containerd_config, teardown::ImageCleanup::Remove).await;
         });
@@ -311,7 +311,7 @@ fn pods_run_with_containerd() -> Result<()> {
     user_namespaces::root_of_a_pod_is_not_root_of_the_node(&node)?;
     let kubelet = pods_survive_a_restart_of_the_kubelet(&node, &kubelet)?;
     deleted_pods_leave_nothing(&node)?;
-    node.executor.block_on(kubelet.stop());
+    node.tokio_runtime.block_on(kubelet.stop());
     Ok(())
 }
 
@@ -379,7 +379,7 @@ fn exits_are_noticed_by_events(node: &KubeletFixture) -> Result<()> {
     node.wait_for_pod("steps", "succeeded", |p| {
         p["status"]["phase"] == "Succeeded"
     })?;
-    node.delete_pod("steps", 1)?;
+    node.delete_pod_with_grace_seconds("steps", 1)?;
     node.wait_for_pod_removal("steps")
 }
 
@@ -395,7 +395,7 @@ fn kernel_settings_are_read_only(node: &KubeletFixture) -> Result<()> {
     node.wait_for_pod("writer", "was refused", |p| {
         p["status"]["phase"] == "Succeeded"
     })?;
-    node.delete_pod("writer", 1)?;
+    node.delete_pod_with_grace_seconds("writer", 1)?;
     node.wait_for_pod_removal("writer")
 }
 
@@ -426,7 +426,7 @@ fn failed_containers_are_restarted(node: &KubeletFixture) -> Result<()> {
         status(p)["state"]["waiting"]["reason"] == "CreateContainerConfigError"
     })?;
     for name in ["crash", "unhealthy", "missing"] {
-        node.delete_pod(name, 1)?;
+        node.delete_pod_with_grace_seconds(name, 1)?;
     }
     for name in ["crash", "unhealthy", "missing"] {
         node.wait_for_pod_removal(name)?;
@@ -469,7 +469,7 @@ fn a_running_pod_is_resized_and_has_an_image_volume(node: &KubeletFixture) -> Re
     })?;
     ensure!(memory_limit(node, &pod)? == (96 << 20).to_string());
     ensure!(pod["status"]["containerStatuses"][0]["restartCount"] == 0);
-    node.delete_pod("resized", 1)?;
+    node.delete_pod_with_grace_seconds("resized", 1)?;
     node.wait_for_pod_removal("resized")?;
     let snapshots = node.ctr(&["snapshots", "ls"])?;
     ensure!(!snapshots.contains("kubelet-"), "{snapshots}");
@@ -479,7 +479,7 @@ fn a_running_pod_is_resized_and_has_an_image_volume(node: &KubeletFixture) -> Re
 fn pods_survive_a_restart_of_the_kubelet(node: &KubeletFixture, kubelet: &Tasks) -> Result<Tasks> {
     let id = |p: &Value| p["status"]["containerStatuses"][0]["containerID"].clone();
     let before = id(&node.pod("web"));
-    node.executor.block_on(kubelet.stop());
+    node.tokio_runtime.block_on(kubelet.stop());
     let address = node.pod("web")["status"]["podIP"]
         .as_str()
         .context("it has an address")?
@@ -492,7 +492,7 @@ fn pods_survive_a_restart_of_the_kubelet(node: &KubeletFixture, kubelet: &Tasks)
     node.put_pod("orphan", &json!({"terminationGracePeriodSeconds": 1, "containers": [{"name": "c", "command": ["sleep", "1000"]}]}));
     let kubelet = node.start_kubelet()?;
     node.wait_for_pod("orphan", "became ready", is_ready)?;
-    node.executor.block_on(kubelet.stop());
+    node.tokio_runtime.block_on(kubelet.stop());
     node.api.remove(known::pods(), "default", "orphan");
     let kubelet = node.start_kubelet()?;
     node.put_pod("later", &json!({"restartPolicy": "Never", "containers": [{"name": "c", "command": ["sh", "-c", "exit 0"]}]}));
@@ -509,7 +509,7 @@ fn pods_survive_a_restart_of_the_kubelet(node: &KubeletFixture, kubelet: &Tasks)
 
 fn deleted_pods_leave_nothing(node: &KubeletFixture) -> Result<()> {
     for name in ["web", "bad", "good", "later"] {
-        node.delete_pod(name, 1)?;
+        node.delete_pod_with_grace_seconds(name, 1)?;
     }
     for name in ["web", "bad", "good", "later"] {
         node.wait_for_pod_removal(name)?;

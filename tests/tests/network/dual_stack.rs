@@ -9,7 +9,7 @@ use hickory_proto::rr::{Name, RecordType};
 use kontiki_base::IpFamily;
 use kontiki_containerd::pause;
 use kontiki_tests::lab::TestLab;
-use kontiki_tests::network_handle::{HostnameServer, NetworkHandle, Protocol};
+use kontiki_tests::network_handle::{HostnameServer, NetworkNamespaceHandle, Protocol};
 use kontiki_tests::wait;
 use serde_json::json;
 
@@ -32,12 +32,12 @@ fn wait_for_pod_network(
     lab: &TestLab,
     name: &str,
     node: &str,
-) -> Result<(NetworkHandle, [IpAddr; 2])> {
-    let pid = lab.lab().host_pid(node)?;
+) -> Result<(NetworkNamespaceHandle, [IpAddr; 2])> {
+    let pid = lab.lab().init_pid_on_host(node)?;
     wait::until("the pod has a network", DEADLINE, || {
         let ips = addresses(lab, &format!("pod/{name}"), ".status.podIPs[*].ip")?;
         Ok((
-            NetworkHandle::for_pod(name, pid, ips[1].to_string().parse()?)?,
+            NetworkNamespaceHandle::for_pod(name, pid, ips[1].to_string().parse()?)?,
             ips,
         ))
     })
@@ -45,7 +45,7 @@ fn wait_for_pod_network(
 
 #[test]
 fn pods_services_and_dns_work_with_both_ip_families() -> Result<()> {
-    let lab = TestLab::start(1, &["--workers", "2", "--ip-families", "IPv6,IPv4"])?;
+    let lab = TestLab::start_with_masters(1, &["--workers", "2", "--ip-families", "IPv6,IPv4"])?;
     let pod = |name: &str, node: &str| {
         json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"app": name}},
             "spec": {"nodeName": node, "containers": [{"name": "c", "image": pause::IMAGE, "imagePullPolicy": "Never",
@@ -76,8 +76,10 @@ fn pods_services_and_dns_work_with_both_ip_families() -> Result<()> {
         "node/worker-1",
         r#".status.addresses[?(@.type=="InternalIP")].address"#,
     )?;
-    let worker = NetworkHandle::for_process("worker-1", lab.lab().host_pid("worker-1")?)?;
-    let outside = NetworkHandle::for_process("master-1", lab.lab().host_pid("master-1")?)?;
+    let worker =
+        NetworkNamespaceHandle::for_process("worker-1", lab.lab().init_pid_on_host("worker-1")?)?;
+    let outside =
+        NetworkNamespaceHandle::for_process("master-1", lab.lab().init_pid_on_host("master-1")?)?;
     let (both, tcp) = (&[Protocol::Tcp, Protocol::Udp][..], &[Protocol::Tcp][..]);
     for (from, ips, port, protocols) in [
         (&client, pod_ips, PORT, both),

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use kontiki_pki::ca::{Ca, Profile};
+use kontiki_pki::ca::{Ca, CertificateProfile};
 use kontiki_tests::bench::node::SAMPLE_MANIFEST;
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::{process, wait};
@@ -16,7 +16,11 @@ const GATEWAY_API: &str = "gateway.networking.k8s.io/v1";
 
 /// An Ingress that rewrites `/app/PATH` to `/PATH`, and a Gateway with a certificate of this CA and a route.
 fn routes(ca: &Ca) -> Result<Value> {
-    let identity = ca.issue(&Profile::server(HOSTNAME, &[HOSTNAME.to_owned()], &[]))?;
+    let identity = ca.issue(&CertificateProfile::server(
+        HOSTNAME,
+        &[HOSTNAME.to_owned()],
+        &[],
+    ))?;
     let path = json!({"path": "/app/(.*)", "pathType": "ImplementationSpecific", "backend": {"service": {"name": "nginx", "port": {"number": 80}}}});
     let listener = json!({"name": "https", "protocol": "HTTPS", "port": 443, "hostname": HOSTNAME, "tls": {"certificateRefs": [{"name": "web"}]}});
     Ok(json!({"apiVersion": "v1", "kind": "List", "items": [
@@ -38,8 +42,8 @@ fn the_sample_answers_through_an_ingress_and_a_gateway() -> Result<()> {
         concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/web-image"),
         &[],
     )?;
-    let lab = TestLab::start(1, &["--workers", "1", "--ip-families", "IPv6,IPv4"])?;
-    lab.run(
+    let lab = TestLab::start_with_masters(1, &["--workers", "1", "--ip-families", "IPv6,IPv4"])?;
+    lab.run_subcommand(
         "exec",
         &["worker-1", "--", "kontiki", "image", "import", image.trim()],
     )?;
@@ -72,7 +76,7 @@ fn the_sample_answers_through_an_ingress_and_a_gateway() -> Result<()> {
                 url,
             ];
             wait::until("the sample answers", DEADLINE, || {
-                let page = lab.run("exec", &curl)?;
+                let page = lab.run_subcommand("exec", &curl)?;
                 ensure!(
                     page.contains("Welcome to nginx"),
                     "{url} at {worker}: {page}"

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use kontiki_tests::bench::node::sample_image;
+use kontiki_tests::bench::node::sample_image_archive;
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::wait;
 
@@ -39,10 +39,10 @@ fn check_page(lab: &TestLab, from: &str, ip: &str) -> Result<()> {
 
 #[test]
 fn pods_reach_each_other_across_workers_and_masters_reach_them_through_tunnels() -> Result<()> {
-    let image = sample_image()?;
-    let lab = TestLab::start(1, &["--workers", "2"])?;
+    let image = sample_image_archive()?;
+    let lab = TestLab::start_with_masters(1, &["--workers", "2"])?;
     for worker in WORKERS {
-        lab.run(
+        lab.run_subcommand(
             "exec",
             &[worker, "--", "kontiki", "image", "import", &image],
         )?;
@@ -68,7 +68,7 @@ fn pods_reach_each_other_across_workers_and_masters_reach_them_through_tunnels()
         ensure!(log.contains(&ips[from]), "{log}");
     }
 
-    lab.run("exec", &["worker-1", "--", "nft", FIREWALL])?;
+    lab.run_subcommand("exec", &["worker-1", "--", "nft", FIREWALL])?;
     wait::until("a command goes through the tunnel", DEADLINE, || {
         check_page(&lab, WORKERS[0], &ips[1])
     })?;

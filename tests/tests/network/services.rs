@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 use kontiki_containerd::pause;
 use kontiki_host::testing::NetworkNamespace;
 use kontiki_tests::lab::TestLab;
-use kontiki_tests::network_handle::{HostnameServer, NetworkHandle, Protocol};
+use kontiki_tests::network_handle::{HostnameServer, NetworkNamespaceHandle, Protocol};
 use kontiki_tests::{process, wait};
 
 const SERVICES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/manifests/services.yaml");
@@ -35,8 +35,8 @@ const CALLS_MAX: usize = 30;
 /// A worker, and its pod.
 struct LabWorker {
     address: Ipv4Addr,
-    node: NetworkHandle,
-    pod: NetworkHandle,
+    node: NetworkNamespaceHandle,
+    pod: NetworkNamespaceHandle,
     _server: HostnameServer,
 }
 
@@ -44,14 +44,14 @@ impl LabWorker {
     /// The worker with this number, as soon as its pod runs.
     fn find(lab: &TestLab, number: u8) -> Result<LabWorker> {
         let (name, pod) = (format!("worker-{number}"), format!("web-{number}"));
-        let pid = lab.lab().host_pid(&name)?;
+        let pid = lab.lab().init_pid_on_host(&name)?;
         let pod = wait::until("the pod has a network", DEADLINE, || {
             let ip = ["get", "pod", &pod, "-o", "jsonpath={.status.podIP}"];
-            NetworkHandle::for_pod(&pod, pid, lab.kubectl(&ip)?.parse()?)
+            NetworkNamespaceHandle::for_pod(&pod, pid, lab.kubectl(&ip)?.parse()?)
         })?;
         Ok(LabWorker {
             address: lab.node(&name)?.address.parse()?,
-            node: NetworkHandle::for_process(&name, pid)?,
+            node: NetworkNamespaceHandle::for_process(&name, pid)?,
             _server: HostnameServer::start(&pod, PORT)?,
             pod,
         })
@@ -61,7 +61,7 @@ impl LabWorker {
 /// A machine on the nodes' link that is not a node.
 struct OutsideMachine {
     machine: NetworkNamespace,
-    network: NetworkHandle,
+    network: NetworkNamespaceHandle,
     _server: HostnameServer,
 }
 
@@ -86,7 +86,7 @@ impl OutsideMachine {
         process::run("nsenter", &[&[&*lab_network], &attach[..]].concat())?;
         machine.ip("addr add 192.0.2.9/24 dev eth0");
         machine.ip("link set eth0 up");
-        let network = NetworkHandle::open("neighbour", Path::new(&machine.path()))?;
+        let network = NetworkNamespaceHandle::open("neighbour", Path::new(&machine.path()))?;
         Ok(OutsideMachine {
             machine,
             _server: HostnameServer::start(&network, PORT)?,
@@ -97,7 +97,7 @@ impl OutsideMachine {
 
 /// Connects until all of these servers have answered. No other server may answer, and no connection may fail.
 fn check_servers(
-    from: &NetworkHandle,
+    from: &NetworkNamespaceHandle,
     ip: Ipv4Addr,
     port: u16,
     expected_servers: &BTreeSet<&str>,
@@ -136,7 +136,7 @@ fn check_services(lab: &TestLab, workers: &[&LabWorker], outside: &OutsideMachin
     let balancers: BTreeSet<Ipv4Addr> = balancers.collect::<Result<_, _>>()?;
     ensure!(balancers == nodes, "the load balancer is {balancers:?}");
 
-    let check_node_ports = |from: &NetworkHandle| {
+    let check_node_ports = |from: &NetworkNamespaceHandle| {
         for node in &nodes {
             check_servers(from, *node, NODE_PORT, &pods)?;
             check_servers(from, *node, LOAD_BALANCER_PORT, &pods)?;
@@ -168,7 +168,7 @@ fn check_services(lab: &TestLab, workers: &[&LabWorker], outside: &OutsideMachin
 
 #[test]
 fn services_answer_on_all_nodes_also_after_the_loss_of_a_master_and_a_worker() -> Result<()> {
-    let lab = TestLab::start(3, &["--workers", "2"])?;
+    let lab = TestLab::start_with_masters(3, &["--workers", "2"])?;
     let outside = OutsideMachine::connect(&lab)?;
     lab.kubectl(&["apply", "-f", SERVICES])?;
     for n in 1..=2 {
@@ -184,13 +184,13 @@ fn services_answer_on_all_nodes_also_after_the_loss_of_a_master_and_a_worker() -
     })?;
 
     let leader = lab.leader()?;
-    lab.run("kill", &[&leader, "worker-2"])?;
+    lab.run_subcommand("kill", &[&leader, "worker-2"])?;
     drop(second);
     wait::until("the other worker answers alone", NODE_LOSS_DEADLINE, || {
         check_services(&lab, &[&first], &outside)
     })?;
 
-    lab.run("heal", &[])?;
+    lab.run_subcommand("heal", &[])?;
     let second = LabWorker::find(&lab, 2).context("the worker has not come back")?;
     wait::until("everything answers again", DEADLINE, || {
         check_services(&lab, &[&first, &second], &outside)

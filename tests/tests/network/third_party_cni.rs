@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use kontiki_containerd::pause;
 use kontiki_tests::lab::TestLab;
-use kontiki_tests::network_handle::{HostnameServer, NetworkHandle, Protocol};
+use kontiki_tests::network_handle::{HostnameServer, NetworkNamespaceHandle, Protocol};
 use kontiki_tests::wait;
 use serde_json::json;
 
@@ -18,7 +18,7 @@ const BRIDGE: &str = "foreign0";
 
 /// Runs a line of shell in the node.
 fn shell(lab: &TestLab, line: &str) -> Result<String> {
-    lab.run("exec", &[NODE, "--", "sh", "-c", line])
+    lab.run_subcommand("exec", &[NODE, "--", "sh", "-c", line])
 }
 
 /// The Ready condition of the node.
@@ -30,14 +30,14 @@ fn ready_condition(lab: &TestLab) -> Result<String> {
 
 #[test]
 fn a_node_without_the_built_in_pod_network_uses_the_installed_cni_plugin() -> Result<()> {
-    let lab = TestLab::start(1, &["--workers", "1"])?;
+    let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
     // Debian installs CNI plugins here; other installers use /opt/cni/bin.
     let options = "{cni: none, cniBinDir: /usr/lib/cni}";
     shell(
         &lab,
         &format!("echo '{options}' > /etc/kontiki/config.yaml"),
     )?;
-    lab.run("restart", &[NODE])?;
+    lab.run_subcommand("restart", &[NODE])?;
     wait::until(
         "the node reports the missing network plugin",
         DEADLINE,
@@ -71,14 +71,14 @@ fn a_node_without_the_built_in_pod_network_uses_the_installed_cni_plugin() -> Re
 
     let image = format!("--image={}", pause::IMAGE);
     lab.kubectl(&["run", "web", &image, "--image-pull-policy=Never"])?;
-    let node = lab.lab().host_pid(NODE)?;
+    let node = lab.lab().init_pid_on_host(NODE)?;
     let pod = wait::until("the pod has a network", DEADLINE, || {
         let ip = ["get", "pod", "web", "-o", "jsonpath={.status.podIP}"];
         let ip = lab.kubectl(&ip)?.parse()?;
-        Ok((NetworkHandle::for_pod("web", node, ip)?, ip))
+        Ok((NetworkNamespaceHandle::for_pod("web", node, ip)?, ip))
     })?;
     let _server = HostnameServer::start(&pod.0, PORT)?;
-    let server = NetworkHandle::for_process(NODE, node)?
+    let server = NetworkNamespaceHandle::for_process(NODE, node)?
         .request_hostname(Protocol::Tcp, (pod.1, PORT).into())?;
     ensure!(server == "web", "{server}");
     let ports = shell(&lab, &format!("ip -brief link show master {BRIDGE}"))?;

@@ -52,7 +52,7 @@ pub fn find_test_binary(source: &str) -> Result<PathBuf> {
 ///
 /// # Errors
 /// The program does not exist, or is older than its sources.
-pub fn find_program(name: &str) -> Result<PathBuf> {
+pub fn find_workspace_program(name: &str) -> Result<PathBuf> {
     let hint = "build it with `cargo build --workspace --bins`";
     let current = std::env::current_exe()?;
     // Test binaries are one directory below programs.

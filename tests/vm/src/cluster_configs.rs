@@ -77,7 +77,7 @@ impl ClusterConfigs {
     ///
     /// # Errors
     /// The command fails.
-    pub fn run(&self, kubeconfig: &str, arguments: &[&str]) -> Result<String> {
+    pub fn run_kontiki(&self, kubeconfig: &str, arguments: &[&str]) -> Result<String> {
         let mut kontiki = Command::new(&self.kontiki);
         command::run(kontiki.args(arguments).args(["--kubeconfig", kubeconfig]))
     }

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-pub use binaries::{find_program, find_test_binary};
+pub use binaries::{find_test_binary, find_workspace_program};
 pub use cluster_configs::ClusterConfigs;
 use kontiki_image::{FileTree, cpio, strip_debug_info};
 pub use qemu::{Accelerator, QemuConfig, QemuProcess};
@@ -138,8 +138,10 @@ impl Vm {
         let scratch = tempfile::tempdir()?;
         let initrd = scratch.path().join("initrd");
         write_initramfs(&self.initrd(&kernel, programs)?, &initrd)?;
-        let (image, cache) = (kernel.join("vmlinuz"), kernel.parent().unwrap_or(&kernel));
-        let accelerator = accelerator::detect(&image, &find_host_program("busybox")?, cache)?;
+        let (image, detection_cache_dir) =
+            (kernel.join("vmlinuz"), kernel.parent().unwrap_or(&kernel));
+        let accelerator =
+            accelerator::detect(&image, &find_host_program("busybox")?, detection_cache_dir)?;
         let mut machine = QemuConfig::new(&image, &initrd, accelerator).start(self.timeout)?;
         while let Some(line) = machine.next_line()? {
             if let Some(code) = line.strip_prefix(EXIT_MARKER) {

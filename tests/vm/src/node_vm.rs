@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use kontiki_host::testing::NetworkNamespace;
 use kontiki_image::command;
 use kontiki_image::lock::{self, PackageLock};
-use kontiki_image::{BuildInputs, COMPRESSION_LEVEL, COMPRESSION_LEVEL_FAST, Image};
+use kontiki_image::{BuildInputs, Image, ZSTD_LEVEL_FAST, ZSTD_LEVEL_RELEASE};
 
 use crate::accelerator;
 use crate::qemu::{Accelerator, QemuConfig, QemuProcess};
@@ -37,8 +37,8 @@ const FIRMWARE: [&str; 2] = [
 /// # Errors
 /// The image cannot be built.
 pub fn build_test_image(program: &Path) -> Result<Image> {
-    let inputs = inputs(program, COMPRESSION_LEVEL_FAST, "vm/image")?;
-    kontiki_image::build_disk(&inputs, print_step)
+    let inputs = inputs(program, ZSTD_LEVEL_FAST, "vm/image")?;
+    kontiki_image::build_boot_files(&inputs, print_step)
 }
 
 /// Builds the image of a release with this program, unless it is up to date.
@@ -47,7 +47,7 @@ pub fn build_test_image(program: &Path) -> Result<Image> {
 /// The image cannot be built.
 pub fn build_release_image(program: &Path) -> Result<Image> {
     kontiki_image::build(
-        &inputs(program, COMPRESSION_LEVEL, "vm/release")?,
+        &inputs(program, ZSTD_LEVEL_RELEASE, "vm/release")?,
         print_step,
     )
 }
@@ -58,7 +58,7 @@ fn inputs(program: &Path, compression_level: u32, out: &str) -> Result<BuildInpu
     Ok(BuildInputs {
         lock: PackageLock::read(Path::new(lock::FILE))?,
         program: program.into(),
-        stage1: target.join("kontiki-stage1"),
+        initramfs_init: target.join("kontiki-stage1"),
         compression_level,
         cache: cache.join("packages"),
         out: cache.join(out),

@@ -26,7 +26,7 @@ struct Extent {
 impl Extent {
     fn is_full(&self, now: Instant) -> bool {
         // The limit is scaled down only on a simulated machine.
-        self.bytes >= platform::scaled_byte_limit(LOG_EXTENT_BYTES)
+        self.bytes >= platform::byte_limit_scaled_in_simulation(LOG_EXTENT_BYTES)
             || now - self.first_appended >= LOG_EXTENT_AGE_MAX
     }
 }
@@ -62,7 +62,7 @@ impl Extents {
     }
 
     /// Adds entries that the log had when it was opened.
-    pub(super) fn load(&mut self, last: LogId, entries: u64, bytes: u64, now: Instant) {
+    pub(super) fn push_existing(&mut self, last: LogId, entries: u64, bytes: u64, now: Instant) {
         self.bytes += bytes;
         self.list.push_back(Extent {
             last,

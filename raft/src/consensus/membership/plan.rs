@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use crate::Member;
 use crate::consensus::transport::MemberReport;
-use crate::limits::{MEMBER_SILENCE_MAX, PROMOTION_LAG_MAX, VOTER_REPLACE_AFTER, VOTERS_MAX};
+use crate::limits::{
+    MEMBER_UNHEALTHY_AFTER, PROMOTION_LAG_ENTRIES_MAX, VOTER_REPLACE_AFTER, VOTERS_MAX,
+};
 
 /// A change of the membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,7 +38,7 @@ pub(super) fn plan(members: &[MemberReport]) -> Option<MembershipChange> {
     }
     let replaced = members.iter().find(|member| {
         !member.voter
-            && has_been_silent_for(member, MEMBER_SILENCE_MAX)
+            && has_been_silent_for(member, MEMBER_UNHEALTHY_AFTER)
             && members
                 .iter()
                 .any(|other| other.voter && other.healthy && is_same_node(other, &member.member))
@@ -63,10 +65,13 @@ fn choose_voters(
     remains: impl Fn(&MemberReport) -> bool,
 ) -> BTreeSet<u64> {
     let ready = |member: &MemberReport| {
-        member.healthy && member.lag.is_some_and(|lag| lag <= PROMOTION_LAG_MAX)
+        member.healthy
+            && member
+                .lag
+                .is_some_and(|lag| lag <= PROMOTION_LAG_ENTRIES_MAX)
     };
     let replaced = |old: &MemberReport| {
-        has_been_silent_for(old, MEMBER_SILENCE_MAX)
+        has_been_silent_for(old, MEMBER_UNHEALTHY_AFTER)
             && members.iter().any(|new| {
                 new.id != old.id && !new.voter && ready(new) && is_same_node(new, &old.member)
             })
@@ -146,7 +151,7 @@ pub(super) fn decide_join(members: &[MemberReport], id: u64, member: &Member) ->
                 other.id, other.id
             ));
         }
-        if !has_been_silent_for(other, MEMBER_SILENCE_MAX) {
+        if !has_been_silent_for(other, MEMBER_UNHEALTHY_AFTER) {
             return JoinDecision::RetryLater(format!(
                 "the leader was just elected, and has not heard from master {:016x} with the same name or address yet",
                 other.id
@@ -240,7 +245,7 @@ mod tests {
     #[test]
     fn a_learner_that_has_not_caught_up_does_not_vote() {
         let mut behind = member(3, false);
-        behind.lag = Some(PROMOTION_LAG_MAX + 1);
+        behind.lag = Some(PROMOTION_LAG_ENTRIES_MAX + 1);
         assert_eq!(
             plan(&[member(1, true), member(2, false), behind.clone()]),
             None
@@ -342,7 +347,7 @@ mod tests {
             decide_join(&members, 7, &same),
             JoinDecision::RetryLater(_)
         ));
-        let members = [member(1, true), third(MEMBER_SILENCE_MAX)];
+        let members = [member(1, true), third(MEMBER_UNHEALTHY_AFTER)];
         let replaces = BTreeSet::from([3]);
         assert_eq!(
             decide_join(&members, 7, &same),

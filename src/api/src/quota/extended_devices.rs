@@ -12,7 +12,7 @@ use crate::resource_list::ResourceList;
 use crate::well_known::{DEVICE_CLASS_RESOURCE_PREFIX, EXTENDED_RESOURCE_CLAIM_ANNOTATION};
 
 /// The owner reference to the pod for whose extended resources a claim was created, if the claim says so.
-pub fn owner_of_extended_claim(claim: &Value) -> Option<&Value> {
+pub fn owner_of_extended_resource_claim(claim: &Value) -> Option<&Value> {
     if text(
         claim,
         &[
@@ -31,16 +31,16 @@ pub fn owner_of_extended_claim(claim: &Value) -> Option<&Value> {
 
 /// The objects that the usage of extended resources by the claims of a namespace depends on.
 #[derive(Debug, Default)]
-pub struct ExtendedDevices {
+pub struct ExtendedResourceUsageInputs {
     /// All DeviceClasses.
     pub classes: Vec<Value>,
-    /// The claims of the namespace that have an [`owner_of_extended_claim`].
+    /// The claims of the namespace that have an [`owner_of_extended_resource_claim`].
     pub claims: Vec<Value>,
     /// The pods that own these claims.
     pub pods: Vec<Value>,
 }
 
-impl ExtendedDevices {
+impl ExtendedResourceUsageInputs {
     /// The extended resources that a claim uses, without those that its pod is charged for already.
     pub fn usage(&self, claim: &Value, now: Timestamp) -> ResourceList {
         let pod = self.charged_pod(claim);
@@ -69,7 +69,7 @@ impl ExtendedDevices {
 
     /// The pod whose requests cover the claim. They cover one claim only: the one in its status, or else its oldest.
     fn charged_pod(&self, claim: &Value) -> Option<&Value> {
-        let owner = text(owner_of_extended_claim(claim)?, &["uid"]);
+        let owner = text(owner_of_extended_resource_claim(claim)?, &["uid"]);
         let pod = self.pods.iter().find(|p| uid(p) == owner)?;
         let named = text(
             pod,
@@ -77,7 +77,7 @@ impl ExtendedDevices {
         );
         let is_covered = if named.is_empty() {
             let is_sibling =
-                |c: &&Value| owner_of_extended_claim(c).is_some_and(|o| o["uid"] == owner);
+                |c: &&Value| owner_of_extended_resource_claim(c).is_some_and(|o| o["uid"] == owner);
             let mut siblings = self.claims.iter().filter(is_sibling);
             siblings.all(|c| creation_order(c) >= creation_order(claim))
         } else {
@@ -111,18 +111,18 @@ mod tests {
     #[test]
     fn devices_count_as_extended_resources_unless_their_pod_is_charged() {
         let container = json!({"name": "c", "resources": {"requests": {"x.io/gpu": "2"}}});
-        let mut objects = ExtendedDevices {
+        let mut objects = ExtendedResourceUsageInputs {
             classes: vec![
                 json!({"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "x.io/gpu"}}),
             ],
             claims: vec![claim("a", Some("u")), claim("b", Some("u"))],
             pods: vec![json!({"metadata": {"uid": "u"}, "spec": {"containers": [container]}})],
         };
-        let charged = |objects: &ExtendedDevices, name: &str, pod_uid: Option<&str>| {
+        let charged = |objects: &ExtendedResourceUsageInputs, name: &str, pod_uid: Option<&str>| {
             let usage = objects.usage(&claim(name, pod_uid), Timestamp::UNIX_EPOCH);
             let implicit = usage["requests.deviceclass.resource.kubernetes.io/gpu"];
-            assert_eq!(implicit.units(), 3);
-            usage["requests.x.io/gpu"].units()
+            assert_eq!(implicit.to_int_rounded_up(), 3);
+            usage["requests.x.io/gpu"].to_int_rounded_up()
         };
         assert_eq!(charged(&objects, "plain", None), 3);
         assert_eq!(charged(&objects, "a", Some("another")), 3);

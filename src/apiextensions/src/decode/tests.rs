@@ -90,7 +90,7 @@ fn strictness_determines_how_unknown_and_duplicate_fields_are_reported() {
 fn patched_objects_are_checked_as_a_whole() {
     let patched = |v: Value, strictness| {
         let mut v = v;
-        let warnings = check_patched(&mut v, &schema(), WIDGET, strictness);
+        let warnings = check_patched_object(&mut v, &schema(), WIDGET, strictness);
         (v, warnings.map_err(|e| e.to_string()))
     };
     let object = json!({

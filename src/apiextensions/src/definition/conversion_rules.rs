@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kontiki_api::field::Error;
-use kontiki_api::names::{dns1035_label, dns1123_subdomain};
+use kontiki_api::names::{dns1035_label_errors, dns1123_subdomain_errors};
 use serde_json::Value;
 
 use super::ca_bundle;
@@ -28,8 +28,8 @@ pub(super) fn validate(
         "None" | "Webhook" => {}
         other => errors.not_supported(&at.child("strategy"), other, &["None", "Webhook"]),
     }
-    let webhook = conversion.schema("webhook");
-    let client = webhook.and_then(|w| w.schema("clientConfig"));
+    let webhook = conversion.object_field("webhook");
+    let client = webhook.and_then(|w| w.object_field("clientConfig"));
     let versions = webhook.map_or(&[][..], |w| w.list("conversionReviewVersions"));
     // Upstream's errors use the field names of `v1beta1`.
     let (client_at, versions_at) = (
@@ -73,7 +73,7 @@ fn validate_review_versions(errors: &mut Errors, at: &FieldPath<'_>, versions: &
             errors.invalid(&at.index(i), version, "duplicate version");
             continue;
         }
-        for why in dns1035_label(version) {
+        for why in dns1035_label_errors(version) {
             errors.invalid(&at.index(i), version, why);
         }
     }
@@ -87,7 +87,7 @@ fn validate_review_versions(errors: &mut Errors, at: &FieldPath<'_>, versions: &
 }
 
 fn validate_client(errors: &mut Errors, at: &FieldPath<'_>, client: SchemaNode<'_>) {
-    match (client.get("url"), client.schema("service")) {
+    match (client.get("url"), client.object_field("service")) {
         (Some(_), None) => validate_url(errors, &at.child("url"), client.text("url")),
         (None, Some(service)) => validate_service(errors, &at.child("service"), service),
         _ => errors.required(at, "exactly one of url or service is required"),
@@ -152,7 +152,7 @@ fn validate_service(errors: &mut Errors, at: &FieldPath<'_>, service: SchemaNode
             }
             continue;
         }
-        for why in dns1123_subdomain(segment) {
+        for why in dns1123_subdomain_errors(segment) {
             errors.invalid(&at, path, format!("segment[{i}]: {why}"));
         }
     }

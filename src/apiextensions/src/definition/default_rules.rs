@@ -14,7 +14,7 @@ pub(super) fn validate(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNo
     if let Some(value) = schema.get("default") {
         validate_default(errors, &at.child("default"), schema, value);
     }
-    if let Some(items) = schema.schema("items") {
+    if let Some(items) = schema.object_field("items") {
         validate(errors, &at.child("items"), items);
     }
     let at = at.child("properties");

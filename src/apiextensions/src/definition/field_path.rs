@@ -53,10 +53,10 @@ pub(super) fn resolve<'a>(
 
 /// The schema of a property, or else the schema of a map's values.
 fn child_schema<'a>(schema: SchemaNode<'a>, name: &str) -> Option<SchemaNode<'a>> {
-    if schema.is_set("properties") {
+    if schema.has_non_default("properties") {
         schema.property(name)
     } else {
-        schema.schema("additionalProperties")
+        schema.object_field("additionalProperties")
     }
 }
 

@@ -20,7 +20,7 @@ pub(super) fn validate(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNo
         }
     }
     let list_type = schema.get(LIST_TYPE).map(|_| schema.text(LIST_TYPE));
-    let items = schema.schema("items");
+    let items = schema.object_field("items");
     if let Some(list_type) = list_type {
         if schema.text("type") != "array" {
             validate_type(errors, at, schema, "array", LIST_TYPE);
@@ -32,7 +32,7 @@ pub(super) fn validate(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNo
             errors.not_supported(&at.child(LIST_TYPE), list_type, &supported);
         }
     }
-    if schema.is_set(LIST_MAP_KEYS) && list_type != Some("map") {
+    if schema.has_non_default(LIST_MAP_KEYS) && list_type != Some("map") {
         let why = "must be map if x-kubernetes-list-map-keys is non-empty";
         match list_type {
             None => errors.required(&at.child(LIST_TYPE), why),
@@ -88,12 +88,12 @@ fn validate_set_items(errors: &mut Errors, at: &FieldPath<'_>, items: SchemaNode
 /// Validates the keys of a list of the type `map`.
 fn validate_keys(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
     let keys_at = at.child(LIST_MAP_KEYS);
-    if !schema.is_set(LIST_MAP_KEYS) {
+    if !schema.has_non_default(LIST_MAP_KEYS) {
         let why = "must not be empty if x-kubernetes-list-type is map";
         errors.required(&keys_at, why);
     }
     let at = at.child("items");
-    let Some(items) = schema.schema("items") else {
+    let Some(items) = schema.object_field("items") else {
         match schema.get("items") {
             None => errors.required(&at, "must have a schema if x-kubernetes-list-type is map"),
             Some(items) => {
@@ -146,7 +146,7 @@ fn validate_key_fields(
             continue;
         };
         let at = properties.key(key);
-        if !required.contains(key) && !property.is_set("default") {
+        if !required.contains(key) && !property.has_non_default("default") {
             let why = "this property is in x-kubernetes-list-map-keys, so it must have a default or be a required property";
             errors.required(&at.child("default"), why);
         }

@@ -35,7 +35,7 @@ const OMITTED_IF_EMPTY: [&str; 22] = [
 ];
 
 /// The logical junctors: fields that hold lists of schemas for the same value.
-pub(super) const JUNCTORS: [&str; 3] = ["allOf", "anyOf", "oneOf"];
+pub(super) const ALL_ANY_ONE_OF: [&str; 3] = ["allOf", "anyOf", "oneOf"];
 
 impl<'a> SchemaNode<'a> {
     pub(super) fn get(self, key: &str) -> Option<&'a Value> {
@@ -43,7 +43,7 @@ impl<'a> SchemaNode<'a> {
     }
 
     /// Whether the field has a value other than its default.
-    pub(super) fn is_set(self, key: &str) -> bool {
+    pub(super) fn has_non_default(self, key: &str) -> bool {
         self.get(key).is_some_and(|v| {
             let empty = match v {
                 Value::Bool(b) => !b,
@@ -86,7 +86,7 @@ impl<'a> SchemaNode<'a> {
     }
 
     /// The schema in a field that may also hold a boolean or a list.
-    pub(super) fn schema(self, key: &str) -> Option<SchemaNode<'a>> {
+    pub(super) fn object_field(self, key: &str) -> Option<SchemaNode<'a>> {
         self.0.get(key).filter(|v| v.is_object()).map(SchemaNode)
     }
 
@@ -95,7 +95,7 @@ impl<'a> SchemaNode<'a> {
         let has_only_type = |v: &Value, wanted: &str| {
             let node = SchemaNode(v);
             let keys = v.as_object().into_iter().flat_map(Map::keys);
-            node.text("type") == wanted && keys.filter(|k| node.is_set(k)).count() == 1
+            node.text("type") == wanted && keys.filter(|k| node.has_non_default(k)).count() == 1
         };
         match self.list("anyOf") {
             [first, second] => has_only_type(first, "integer") && has_only_type(second, "string"),
@@ -106,8 +106,10 @@ impl<'a> SchemaNode<'a> {
     /// The schemas directly below this one.
     pub(super) fn children(self) -> impl Iterator<Item = SchemaNode<'a>> {
         let single = ["not", "items", "additionalProperties", "additionalItems"];
-        let single = single.into_iter().filter_map(move |key| self.schema(key));
-        let listed = JUNCTORS.into_iter().chain(["items"]);
+        let single = single
+            .into_iter()
+            .filter_map(move |key| self.object_field(key));
+        let listed = ALL_ANY_ONE_OF.into_iter().chain(["items"]);
         let listed = listed.flat_map(move |key| self.schemas(key));
         let named = ["properties", "patternProperties", "definitions"];
         let named = named

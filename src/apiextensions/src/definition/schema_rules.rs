@@ -50,13 +50,15 @@ fn validate_schema(
         is_nested: true,
         ..position
     };
-    if schema.is_set("additionalProperties") {
+    if schema.has_non_default("additionalProperties") {
         let at = at.child("additionalProperties");
-        if schema.is_set("properties") && schema.get("additionalProperties") != Some(&true.into()) {
+        if schema.has_non_default("properties")
+            && schema.get("additionalProperties") != Some(&true.into())
+        {
             let why = "additionalProperties and properties are mutual exclusive";
             errors.forbidden(&at, why);
         }
-        if let Some(values) = schema.schema("additionalProperties") {
+        if let Some(values) = schema.object_field("additionalProperties") {
             let mut position = position;
             if position.in_metadata {
                 position.defaults_forbidden = Some(DefaultsForbiddenReason::MetadataMap);
@@ -76,7 +78,7 @@ fn validate_schema(
         }
         validate_schema(errors, &properties.key(name), property, position);
     }
-    if let Some(not) = schema.schema("not") {
+    if let Some(not) = schema.object_field("not") {
         validate_schema(errors, &at.child("not"), not, position);
     }
     for key in ["allOf", "oneOf", "anyOf"] {
@@ -85,7 +87,7 @@ fn validate_schema(
             validate_schema(errors, &at.index(i), nested, position);
         }
     }
-    if let Some(items) = schema.schema("items") {
+    if let Some(items) = schema.object_field("items") {
         validate_schema(errors, &at.child("items"), items, position);
     }
     if schema.get("x-kubernetes-preserve-unknown-fields") == Some(&false.into()) {
@@ -111,7 +113,7 @@ fn validate_fields(
     }
     if let Some(position) = position
         .defaults_forbidden
-        .filter(|_| schema.is_set("default"))
+        .filter(|_| schema.has_non_default("default"))
     {
         let at = at.child("default");
         match position {
@@ -132,7 +134,7 @@ fn validate_fields(
         "dependencies",
         "$ref",
     ] {
-        if schema.is_set(key) {
+        if schema.has_non_default(key) {
             errors.forbidden(&at.child(key), format!("{key} is not supported"));
         }
     }

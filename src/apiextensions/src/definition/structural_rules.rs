@@ -5,7 +5,7 @@
 use kontiki_api::field::Error;
 
 use super::errors::{Errors, FieldPath};
-use super::node::{JUNCTORS, SchemaNode};
+use super::node::{ALL_ANY_ONE_OF, SchemaNode};
 
 /// The position of a schema in the definition.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub(super) fn unsupported_keyword_error(schema: SchemaNode<'_>) -> Option<String
         ("additionalItems", "additionalItems"),
         ("definitions", "definitions"),
     ];
-    if let Some((_, name)) = FIELDS.iter().find(|(key, _)| schema.is_set(key)) {
+    if let Some((_, name)) = FIELDS.iter().find(|(key, _)| schema.has_non_default(key)) {
         return Some(format!("OpenAPIV3Schema '{name}' is not supported"));
     }
     if schema.get("x-kubernetes-preserve-unknown-fields") == Some(&false.into()) {
@@ -55,7 +55,7 @@ fn validate_invariants(
     level: Level,
 ) {
     let kind = schema.text("type");
-    let items = schema.schema("items");
+    let items = schema.object_field("items");
     match items {
         Some(items) => validate_invariants(errors, &at.child("items"), items, Level::Item),
         None if kind == "array" => errors.required(&at.child("items"), "must be specified"),
@@ -66,7 +66,7 @@ fn validate_invariants(
         validate_invariants(errors, &at.key(name), property, Level::Field);
     }
     let embedded = schema.is_true("x-kubernetes-embedded-resource");
-    if schema.is_set("additionalProperties") {
+    if schema.has_non_default("additionalProperties") {
         let at = at.child("additionalProperties");
         if level == Level::Root {
             errors.forbidden(&at, "must not be used at the root");
@@ -75,7 +75,7 @@ fn validate_invariants(
             let why = "must not be used if x-kubernetes-embedded-resource is set";
             errors.forbidden(&at, why);
         }
-        if let Some(values) = schema.schema("additionalProperties") {
+        if let Some(values) = schema.object_field("additionalProperties") {
             validate_invariants(errors, &at, values, Level::Field);
         }
     }
@@ -89,7 +89,7 @@ fn validate_invariants(
     validate_type(errors, at, schema, level);
     validate_meta_fields(errors, at, schema, level);
     let preserves = schema.is_true("x-kubernetes-preserve-unknown-fields");
-    if embedded && !preserves && !schema.is_set("properties") {
+    if embedded && !preserves && !schema.has_non_default("properties") {
         let why = "must not be empty if x-kubernetes-embedded-resource is true without x-kubernetes-preserve-unknown-fields";
         errors.required(&at.child("properties"), why);
     }
@@ -164,7 +164,7 @@ fn validate_meta_fields(
         "properties" => metadata
             .named_schemas(key)
             .all(|(name, _)| matches!(name, "name" | "generateName")),
-        _ => !metadata.is_set(key),
+        _ => !metadata.has_non_default(key),
     };
     let mut keys = metadata.0.as_object().into_iter().flat_map(|m| m.keys());
     if level == Level::Root && !keys.all(|key| may_be_set(key)) {
@@ -189,7 +189,7 @@ fn validate_junctors(
     schema: SchemaNode<'_>,
     excepted: IntOrStringExceptions,
 ) {
-    for key in JUNCTORS {
+    for key in ALL_ANY_ONE_OF {
         if key == "anyOf" && excepted.any_of {
             continue;
         }
@@ -202,7 +202,7 @@ fn validate_junctors(
             validate_nested(errors, &at.index(i), nested, excepted);
         }
     }
-    if let Some(not) = schema.schema("not") {
+    if let Some(not) = schema.object_field("not") {
         validate_nested(
             errors,
             &at.child("not"),
@@ -211,7 +211,7 @@ fn validate_junctors(
         );
     }
     let pattern = schema.text("pattern");
-    if let Err(why) = kontiki_api::pattern::translate(pattern) {
+    if let Err(why) = kontiki_api::pattern::translate_go_regex(pattern) {
         let why = format!("must be a valid regular expression, but isn't: {why}");
         errors.invalid(&at.child("pattern"), pattern, why);
     }
@@ -258,7 +258,7 @@ fn validate_nested(
         ("x-kubernetes-validations", "must be empty to be structural"),
     ];
     validate_junctors(errors, at, schema, excepted);
-    if let Some(items) = schema.schema("items") {
+    if let Some(items) = schema.object_field("items") {
         validate_nested(
             errors,
             &at.child("items"),
@@ -277,7 +277,7 @@ fn validate_nested(
     }
     for (key, why) in FORBIDDEN {
         let allows_nothing = schema.get(key) == Some(&false.into());
-        if schema.is_set(key) && !(key == "additionalProperties" && allows_nothing) {
+        if schema.has_non_default(key) && !(key == "additionalProperties" && allows_nothing) {
             errors.forbidden(&at.child(key), why);
         }
     }
@@ -295,11 +295,11 @@ fn validate_completeness(
     structure: SchemaNode<'_>,
     (at, restricted_at): (&FieldPath<'_>, &FieldPath<'_>),
 ) {
-    if let Some(not) = restriction.schema("not") {
+    if let Some(not) = restriction.object_field("not") {
         let restricted_at = restricted_at.child("not");
         validate_fields_exist(errors, not, Some(structure), (at, &restricted_at));
     }
-    for key in JUNCTORS {
+    for key in ALL_ANY_ONE_OF {
         let list = restricted_at.child(key);
         for (i, nested) in restriction.schemas(key).enumerate() {
             validate_fields_exist(errors, nested, Some(structure), (at, &list.index(i)));
@@ -321,9 +321,9 @@ fn validate_fields_exist(
         return;
     };
     validate_completeness(errors, restriction, structure, (at, restricted_at));
-    if let Some(items) = restriction.schema("items") {
+    if let Some(items) = restriction.object_field("items") {
         let paths = (&at.child("items"), &restricted_at.child("items"));
-        validate_fields_exist(errors, items, structure.schema("items"), paths);
+        validate_fields_exist(errors, items, structure.object_field("items"), paths);
     }
     let (at, restricted_at) = (at.child("properties"), restricted_at.child("properties"));
     for (name, property) in restriction.named_schemas("properties") {

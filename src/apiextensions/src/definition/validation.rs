@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use kontiki_api::field::{Error, ErrorKind};
-use kontiki_api::names::{dns1035_label, dns1123_subdomain};
+use kontiki_api::names::{dns1035_label_errors, dns1123_subdomain_errors};
 use kontiki_api::object::{get, list, name, text};
 use kontiki_schema::DEPTH_MAX;
 use serde_json::{Value, json};
@@ -102,7 +102,7 @@ fn validate_spec(errors: &mut Errors, at: &FieldPath<'_>, definition: &Value, ol
     validate_group_and_scope(errors, at, spec);
     let versions_at = at.child("versions");
     let old_versions = old.map_or(&[][..], |old| list(old, &["spec", "versions"]));
-    let parts = Versions::new(versions, old_versions);
+    let compared_versions = Versions::new(versions, old_versions);
     for (i, version) in versions.iter().enumerate() {
         if get(version, &["schema", "openAPIV3Schema"]).is_none_or(Value::is_null) {
             let at = versions_at.index(i);
@@ -112,7 +112,7 @@ fn validate_spec(errors: &mut Errors, at: &FieldPath<'_>, definition: &Value, ol
     for (i, version) in versions.iter().enumerate() {
         let at = versions_at.index(i);
         validate_label(errors, &at.child("name"), text(version, &["name"]));
-        version_rules::validate_version(errors, &at, &parts, version);
+        version_rules::validate_version(errors, &at, &compared_versions, version);
     }
     let names: BTreeSet<&str> = versions.iter().map(|v| text(v, &["name"])).collect();
     let storage = versions
@@ -120,7 +120,7 @@ fn validate_spec(errors: &mut Errors, at: &FieldPath<'_>, definition: &Value, ol
         .filter(|v| v.get("storage") == Some(&true.into()));
     let mut invalid = |why: &str| {
         errors.add(&versions_at, |p| Error {
-            value: Some(format_versions_for_error(spec, &parts)),
+            value: Some(format_versions_for_error(spec, &compared_versions)),
             ..Error::new(ErrorKind::Invalid, p, None, why)
         });
     };
@@ -141,8 +141,8 @@ fn validate_spec(errors: &mut Errors, at: &FieldPath<'_>, definition: &Value, ol
         }
     }
     validate_names(errors, &names_at, names);
-    version_rules::validate_common(errors, at, &parts);
-    if let Some(conversion) = SchemaNode(spec).schema("conversion") {
+    version_rules::validate_fields_equal_in_all_versions(errors, at, &compared_versions);
+    if let Some(conversion) = SchemaNode(spec).object_field("conversion") {
         // An invalid CA bundle is tolerated until it has once been replaced by a valid one.
         let requires_ca_bundle = old.is_some_and(|old| {
             let path = ["spec", "conversion", "webhook", "clientConfig", "caBundle"];
@@ -157,7 +157,7 @@ fn validate_spec(errors: &mut Errors, at: &FieldPath<'_>, definition: &Value, ol
 
 fn validate_group_and_scope(errors: &mut Errors, at: &FieldPath<'_>, spec: &Value) {
     let (group, group_at) = (text(spec, &["group"]), at.child("group"));
-    let problems = dns1123_subdomain(group);
+    let problems = dns1123_subdomain_errors(group);
     if group.is_empty() {
         errors.required(&group_at, "");
     } else if !problems.is_empty() {
@@ -175,7 +175,7 @@ fn validate_group_and_scope(errors: &mut Errors, at: &FieldPath<'_>, spec: &Valu
 
 /// Validates a name that has to be a DNS-1035 label.
 fn validate_label(errors: &mut Errors, at: &FieldPath<'_>, value: &str) {
-    let problems = dns1035_label(value);
+    let problems = dns1035_label_errors(value);
     if !problems.is_empty() {
         errors.invalid(at, value, problems.join(","));
     }
@@ -190,7 +190,7 @@ fn validate_names(errors: &mut Errors, at: &FieldPath<'_>, names: &Value) {
     }
     for key in ["kind", "listKind"] {
         let value = text(names, &[key]);
-        let problems = dns1035_label(&value.to_lowercase());
+        let problems = dns1035_label_errors(&value.to_lowercase());
         if !value.is_empty() && !problems.is_empty() {
             let why = "may have mixed case, but should otherwise match: ";
             errors.invalid(&at.child(key), value, why.to_owned() + &problems.join(","));
@@ -305,7 +305,7 @@ pub(super) fn validate_schema(errors: &mut Errors, at: &FieldPath<'_>, schema: S
 
 /// The versions as upstream prints them in errors, without the fields that are equal in all of
 /// them.
-fn format_versions_for_error(spec: &Value, parts: &Versions<'_>) -> String {
+fn format_versions_for_error(spec: &Value, compared_versions: &Versions<'_>) -> String {
     let Some(versions) = spec.get("versions").and_then(Value::as_array) else {
         return "null".to_owned();
     };
@@ -325,7 +325,7 @@ fn format_versions_for_error(spec: &Value, parts: &Versions<'_>) -> String {
         for part in PerVersionField::ALL {
             let mut shown = part.key().to_owned();
             shown[..1].make_ascii_uppercase();
-            let own_part = parts.version_specific(version, part);
+            let own_part = compared_versions.version_specific(version, part);
             fields.push((shown, own_part.cloned().unwrap_or_default()));
         }
         let fields = fields.iter().map(|(key, value)| format!("{key:?}:{value}"));

@@ -179,7 +179,11 @@ pub(super) fn validate_version(
 }
 
 /// Validates the parts that are equal in all versions.
-pub(super) fn validate_common(errors: &mut Errors, at: &FieldPath<'_>, versions: &Versions<'_>) {
+pub(super) fn validate_fields_equal_in_all_versions(
+    errors: &mut Errors,
+    at: &FieldPath<'_>,
+    versions: &Versions<'_>,
+) {
     let Some(first) = versions.all.first() else {
         return;
     };
@@ -286,7 +290,7 @@ fn validate_deprecation(errors: &mut Errors, at: &FieldPath<'_>, version: &Value
 }
 
 fn validate_subresources(errors: &mut Errors, at: &FieldPath<'_>, subresources: &Value) {
-    let Some(scale) = SchemaNode(subresources).schema("scale") else {
+    let Some(scale) = SchemaNode(subresources).object_field("scale") else {
         return;
     };
     let at = at.child("scale");
@@ -394,7 +398,10 @@ fn validate_root_with_status(errors: &mut Errors, at: &FieldPath<'_>, schema: Sc
     }
     let keys = schema.0.as_object().into_iter().flat_map(|m| m.keys());
     let is_allowed = |key: &str| ROOT_FIELDS.iter().any(|(allowed, _)| *allowed == key);
-    if keys.filter(|k| schema.is_set(k)).any(|k| !is_allowed(k)) {
+    if keys
+        .filter(|k| schema.has_non_default(k))
+        .any(|k| !is_allowed(k))
+    {
         let allowed = ROOT_FIELDS.map(|(_, go_name)| go_name).join(" ");
         let why = format!(
             "only [{allowed}] fields are allowed at the root of the schema if the status subresource is enabled"

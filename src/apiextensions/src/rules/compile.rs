@@ -142,11 +142,11 @@ impl Compiler {
         node.json_type = text(schema, &["type"]).to_owned();
         if let Some(declaration) = context.declaration.filter(|_| !rules.is_empty()) {
             self.compile_rules(&mut node, schema, rules, declaration, context);
-            node.declaration = Some(declaration.clone());
+            node.self_declaration = Some(declaration.clone());
         }
         let has_rules = !node.rules.is_empty()
             || !node.properties.is_empty()
-            || node.values.is_some()
+            || node.map_values.is_some()
             || node.items.is_some();
         has_rules.then_some(node)
     }
@@ -169,7 +169,7 @@ impl Compiler {
         if let Some(values) = values {
             let value_path = context.value_path.child("additionalProperties");
             let compiled = self.compile(values, context.child(&value_path, element, values));
-            node.values = compiled.map(Box::new);
+            node.map_values = compiled.map(Box::new);
         }
         let properties = context.value_path.child("properties");
         for (name, property) in schema
@@ -216,7 +216,9 @@ impl Compiler {
         };
         let environment = environment_with(declaration.clone());
         let optional = environment_with(declaration.optional());
-        let cardinality = context.cardinality.unwrap_or(declaration.cardinality_max());
+        let cardinality = context
+            .cardinality
+            .unwrap_or(declaration.values_per_request_max());
         let rules_path = context.value_path.child("x-kubernetes-validations");
         for (index, rule) in rules.iter().enumerate() {
             let optional_old_self = rule.get("optionalOldSelf").and_then(Value::as_bool);

@@ -127,9 +127,9 @@ impl Evaluation {
         let old = correlation.pair.map(NewAndOldValue::old);
         match value {
             Value::Object(entries) => {
-                let has_rules = !node.properties.is_empty() || node.values.is_some();
+                let has_rules = !node.properties.is_empty() || node.map_values.is_some();
                 for (key, value) in entries.iter().filter(|_| has_rules) {
-                    let (child, value_path) = match (node.properties.get(key), &node.values) {
+                    let (child, value_path) = match (node.properties.get(key), &node.map_values) {
                         (Some(child), _) => (child, value_path.child(key)),
                         (None, Some(values)) => (&**values, value_path.key(key)),
                         _ => continue,
@@ -172,7 +172,7 @@ impl Evaluation {
         if is_transition && old.is_none() && !rule.optional_old_self {
             return Ok(());
         }
-        let Some(declaration) = &node.declaration else {
+        let Some(declaration) = &node.self_declaration else {
             return Ok(());
         };
         let resolve = |name: &str| match (name, old) {

@@ -31,7 +31,7 @@ fn best_alternative(
         .map(|n| try_alternative(n, value, value_path, ResultDetail::AllErrors));
     let first = results.next().unwrap_or_default();
     results.fold(first, |best, next| {
-        if next.match_count > best.match_count {
+        if next.passed_check_count > best.passed_check_count {
             next
         } else {
             best
@@ -52,9 +52,9 @@ pub(super) fn check(
             .iter()
             .map(|n| try_alternative(n, value, value_path, ResultDetail::VerdictOnly));
         match results.find(|f| !f.is_invalid) {
-            Some(valid) => out.match_count += valid.match_count,
+            Some(valid) => out.passed_check_count += valid.passed_check_count,
             None => {
-                out.add_root_error(value_path, |path| {
+                out.add_whole_object_error(value_path, |path| {
                     format!("{path:?} must validate at least one schema (anyOf)")
                 });
                 if out.detail == ResultDetail::AllErrors {
@@ -68,12 +68,14 @@ pub(super) fn check(
             .one_of
             .iter()
             .map(|n| try_alternative(n, value, value_path, ResultDetail::VerdictOnly));
-        let valid = results.filter(|f| !f.is_invalid).map(|f| f.match_count);
+        let valid = results
+            .filter(|f| !f.is_invalid)
+            .map(|f| f.passed_check_count);
         let (count, matches) = valid.fold((0, 0), |(count, _), matches| (count + 1, matches));
         match count {
-            1 => out.match_count += matches,
+            1 => out.passed_check_count += matches,
             0 => {
-                out.add_root_error(value_path, |path| {
+                out.add_whole_object_error(value_path, |path| {
                     format!(
                         "{path:?} must validate one and only one schema (oneOf). Found none valid"
                     )
@@ -83,7 +85,7 @@ pub(super) fn check(
                 }
             }
             count => {
-                out.add_root_error(value_path, |path| {
+                out.add_whole_object_error(value_path, |path| {
                     format!("{path:?} must validate one and only one schema (oneOf). Found {count} valid alternatives")
                 });
             }
@@ -98,7 +100,7 @@ pub(super) fn check(
         }
         if count < constraints.all_of.len() {
             let suffix = if count == 0 { ". None validated" } else { "" };
-            out.add_root_error(value_path, |path| {
+            out.add_whole_object_error(value_path, |path| {
                 format!("{path:?} must validate all the schemas (allOf){suffix}")
             });
         }
@@ -106,7 +108,7 @@ pub(super) fn check(
     if let Some(not) = &constraints.not
         && !try_alternative(not, value, value_path, ResultDetail::VerdictOnly).is_invalid
     {
-        out.add_root_error(value_path, |path| {
+        out.add_whole_object_error(value_path, |path| {
             format!("{path:?} must not validate the schema (not)")
         });
     }

@@ -26,7 +26,7 @@ pub(super) fn to_builtin_schema(root: &StructuralNode) -> Schema {
 /// Adds the fields that every resource has.
 fn with_metadata(schema: Schema) -> Schema {
     let mut properties = schema.properties.clone();
-    properties.retain(|p| !super::metadata::is_meta_field(&p.name));
+    properties.retain(|p| !super::metadata::is_type_or_object_meta_field(&p.name));
     let string = || Schema {
         ty: Type::String,
         ..Schema::default()
@@ -44,9 +44,9 @@ fn property(name: &str, schema: SchemaRef) -> Property {
     Property {
         name: Cow::Owned(name.to_owned()),
         schema,
-        required_index: None,
+        index_in_required_list: None,
         omit: Omit::IfNull,
-        empty_value: None,
+        json_when_empty: None,
         default: None,
         enum_values: Vec::new(),
         map_type: MapType::Unset,
@@ -111,7 +111,7 @@ fn convert(node: &StructuralNode, preserves_unknown: bool) -> Schema {
             .map_or(&[][..], |c| &c.enum_values);
         let required_index = required.iter().position(|r| r == name);
         Property {
-            required_index: required_index.and_then(|i| u16::try_from(i).ok()),
+            index_in_required_list: required_index.and_then(|i| u16::try_from(i).ok()),
             default: node.default.as_ref().map(|d| d.value.clone()),
             enum_values: values.iter().filter_map(Value::as_str).map(owned).collect(),
             ..property(name, subschema(node))
@@ -162,6 +162,6 @@ mod tests {
         );
         assert!(spec.field("free").unwrap().preserve_unknown && !spec.preserve_unknown);
         assert!(spec.field("emb").unwrap().field("metadata").is_some());
-        assert_eq!(spec.property("l").unwrap().required_index, Some(0));
+        assert_eq!(spec.property("l").unwrap().index_in_required_list, Some(0));
     }
 }

@@ -36,7 +36,7 @@ pub(super) struct Constraints {
 
 impl Constraints {
     /// Sets the constraint for a schema keyword. Returns false if the keyword is not a constraint.
-    pub(super) fn set(&mut self, key: &str, value: &Value, depth: usize) -> bool {
+    pub(super) fn set_if_constraint(&mut self, key: &str, value: &Value, depth: usize) -> bool {
         // Negative limits are refused when the definition is written.
         let count = value.as_u64();
         let nodes = || {

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use super::encoded_default::EncodedDefault;
-use super::metadata::is_meta_field;
+use super::metadata::is_type_or_object_meta_field;
 use super::node::{AdditionalProperties, StructuralNode};
 
 /// The maximum memory that defaults add to one object. An object that reaches it is too large to
@@ -12,7 +12,7 @@ const ADDED_BYTES_MAX: usize = 32 << 20;
 
 /// Sets the default of each field below `value` that is missing, or null without being nullable.
 /// Returns the added memory, in bytes.
-pub(super) fn default(node: &StructuralNode, value: &mut Value) -> usize {
+pub(super) fn apply_defaults(node: &StructuralNode, value: &mut Value) -> usize {
     let mut defaults = Defaults::new(None);
     defaults.default_children(node, value);
     ADDED_BYTES_MAX - defaults.remaining_bytes
@@ -20,7 +20,7 @@ pub(super) fn default(node: &StructuralNode, value: &mut Value) -> usize {
 
 /// Like [`default()`], but returns large defaults as pre-encoded JSON instead of adding them. The
 /// returned memory includes them.
-pub(super) fn default_for_encoding<'a>(
+pub(super) fn apply_defaults_for_encoding<'a>(
     node: &'a StructuralNode,
     value: &mut Value,
 ) -> (usize, Vec<EncodedDefault<'a>>) {
@@ -124,14 +124,15 @@ impl<'a> Defaults<'a> {
         };
         // The metadata of objects and embedded resources is checked again later, so it must be in
         // the object.
-        let is_metadata = (self.path.len() == 1 || node.embedded_resource) && is_meta_field(name);
+        let is_metadata =
+            (self.path.len() == 1 || node.embedded_resource) && is_type_or_object_meta_field(name);
         let Some(deferred) = self.encoded.as_mut() else {
             return false;
         };
         if self.collection_depth > 0 || is_metadata {
             return false;
         }
-        let Some(encoded) = property.encoded_default() else {
+        let Some(encoded) = property.encoded_default_if_large() else {
             return false;
         };
         // Beyond the limit, fields stay missing.

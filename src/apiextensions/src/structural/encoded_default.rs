@@ -1,7 +1,7 @@
 //! [`EncodedDefault`]: caches the JSON of a large default in a CRD's schema, so that it is not
 //! encoded again for each object that lacks the field.
 
-use super::default::default;
+use super::default::apply_defaults;
 use super::node::{DefaultValue, StructuralNode};
 use super::prune::prune_value;
 
@@ -29,7 +29,7 @@ pub(super) struct Encoded {
 
 impl StructuralNode {
     /// The default, if it is large. It is encoded on first use.
-    pub(super) fn encoded_default(&self) -> Option<&Encoded> {
+    pub(super) fn encoded_default_if_large(&self) -> Option<&Encoded> {
         let default = self.default.as_deref()?;
         if default.bytes < VALUE_BYTES_MIN {
             return None;
@@ -41,7 +41,7 @@ impl StructuralNode {
 
 fn encode(node: &StructuralNode, declared: &DefaultValue) -> Option<Encoded> {
     let mut value = declared.value.clone();
-    let bytes = declared.bytes + default(node, &mut value);
+    let bytes = declared.bytes + apply_defaults(node, &mut value);
     prune_value(node, &mut value);
     let json = value.to_string();
     (json.len() <= JSON_BYTES_MAX).then(|| Encoded {

@@ -71,8 +71,8 @@ fn text_format(name: &str) -> Option<fn(&str) -> bool> {
         "date" => is_date,
         "duration" => is_duration,
         "datetime" => is_date_time,
-        "k8sshortname" => |s| names::dns1123_label(s).is_empty(),
-        "k8slongname" => |s| names::dns1123_subdomain(s).is_empty(),
+        "k8sshortname" => |s| names::dns1123_label_errors(s).is_empty(),
+        "k8slongname" => |s| names::dns1123_subdomain_errors(s).is_empty(),
         _ => return None,
     })
 }

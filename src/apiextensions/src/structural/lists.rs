@@ -43,7 +43,7 @@ fn validate_value<'a>(
     steps: &mut Vec<Step<'a>>,
     errors: &mut Vec<Error>,
 ) {
-    if !node.has_unique_lists {
+    if !node.contains_set_or_map_lists {
         return;
     }
     match value {
@@ -65,7 +65,11 @@ fn validate_value<'a>(
                 ListType::Map => validate_map_list(&node.list_map_keys, items, steps, errors),
                 _ => {}
             }
-            if let Some(item) = node.items.as_deref().filter(|n| n.has_unique_lists) {
+            if let Some(item) = node
+                .items
+                .as_deref()
+                .filter(|n| n.contains_set_or_map_lists)
+            {
                 for (i, value) in items.iter().enumerate() {
                     steps.push(Step::Index(i));
                     validate_value(item, value, steps, errors);

@@ -19,7 +19,7 @@ pub(super) static OBJECT_META: LazyLock<&'static Definition> = LazyLock::new(|| 
 
 /// Whether this is `apiVersion`, `kind` or `metadata`, which Kubernetes defines instead of the
 /// CRD's schema.
-pub(super) fn is_meta_field(name: &str) -> bool {
+pub(super) fn is_type_or_object_meta_field(name: &str) -> bool {
     matches!(name, "apiVersion" | "kind" | "metadata")
 }
 
@@ -28,12 +28,12 @@ pub(super) fn is_meta_field(name: &str) -> bool {
 ///
 /// # Errors
 /// A field has the wrong type.
-pub(super) fn coerce(metadata: &mut Value) -> Result<Vec<String>, DecodeError> {
+pub(super) fn prune_metadata(metadata: &mut Value) -> Result<Vec<String>, DecodeError> {
     check(OBJECT_META.schema(), metadata, Strictness::Warn).map(|checked| checked.unknown_fields)
 }
 
-/// [`coerce`] for objects that were stored before: fields of the wrong type are removed.
-pub(super) fn coerce_dropping_malformed(metadata: &mut Value) -> Vec<String> {
+/// [`prune_metadata`] for objects that were stored before: fields of the wrong type are removed.
+pub(super) fn prune_metadata_dropping_malformed(metadata: &mut Value) -> Vec<String> {
     let Value::Object(map) = metadata else {
         *metadata = Value::Object(Map::new());
         return Vec::new();
@@ -41,7 +41,8 @@ pub(super) fn coerce_dropping_malformed(metadata: &mut Value) -> Vec<String> {
     let mut unknown = Vec::new();
     for (name, value) in std::mem::take(map) {
         let mut single_field = Value::Object(Map::from_iter([(name, value)]));
-        if let (Ok(paths), Value::Object(single_field)) = (coerce(&mut single_field), single_field)
+        if let (Ok(paths), Value::Object(single_field)) =
+            (prune_metadata(&mut single_field), single_field)
         {
             unknown.extend(paths);
             map.extend(single_field);
@@ -57,7 +58,7 @@ pub(super) fn validate_embedded(
     path: &Path,
     errors: &mut Vec<Error>,
 ) {
-    if !node.has_embedded {
+    if !node.subtree_has_embedded_resource {
         return;
     }
     match value {
@@ -94,7 +95,7 @@ fn validate_resource(map: &Map<String, Value>, path: &Path, errors: &mut Vec<Err
                 errors.push(Error::invalid(&path, "", "must not be empty"));
             }
             Some(Value::String(text)) if name == "kind" => {
-                let problems = names::dns1035_label(&text.to_lowercase());
+                let problems = names::dns1035_label_errors(&text.to_lowercase());
                 if !problems.is_empty() {
                     let problems = problems.join(",");
                     let detail =
@@ -130,11 +131,15 @@ fn validate_metadata(metadata: &Map<String, Value>, path: &Path, errors: &mut Ve
             .unwrap_or_default()
     };
     for key in ["generateName", "name"] {
-        add(&path.child(key), text(key), names::path_segment(text(key)));
+        add(
+            &path.child(key),
+            text(key),
+            names::path_segment_errors(text(key)),
+        );
     }
     let namespace = text("namespace");
     if !namespace.is_empty() {
-        let problems = names::dns1123_label(namespace);
+        let problems = names::dns1123_label_errors(namespace);
         add(&path.child("namespace"), namespace, problems);
     }
     let entries = |key: &str| {
@@ -147,21 +152,21 @@ fn validate_metadata(metadata: &Map<String, Value>, path: &Path, errors: &mut Ve
     let labels = path.child("labels");
     for (key, value) in entries("labels") {
         let value = value.as_str().unwrap_or_default();
-        add(&labels, key, names::qualified_name(key));
-        add(&labels, value, names::label_value(value));
+        add(&labels, key, names::qualified_name_errors(key));
+        add(&labels, value, names::label_value_errors(value));
     }
     let annotations = path.child("annotations");
     for (key, _) in entries("annotations") {
         add(
             &annotations,
             key,
-            names::qualified_name(&key.to_lowercase()),
+            names::qualified_name_errors(&key.to_lowercase()),
         );
     }
     let finalizers = metadata.get("finalizers").and_then(Value::as_array);
     let finalizers = finalizers.into_iter().flatten();
     for finalizer in finalizers.filter_map(Value::as_str) {
-        let problems = names::qualified_name(finalizer);
+        let problems = names::qualified_name_errors(finalizer);
         add(&path.child("finalizers"), finalizer, problems);
     }
 }

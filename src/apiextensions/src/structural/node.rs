@@ -73,9 +73,9 @@ pub(super) struct StructuralNode {
     /// Whether this value or one below it has a default.
     pub(super) has_defaults: bool,
     /// Whether this value or one below it is an embedded resource.
-    pub(super) has_embedded: bool,
+    pub(super) subtree_has_embedded_resource: bool,
     /// Whether this value or one below it is a list of type set or map.
-    pub(super) has_unique_lists: bool,
+    pub(super) contains_set_or_map_lists: bool,
     /// Whether this value or one below it has rules (`x-kubernetes-validations`).
     pub(super) has_rules: bool,
     /// The properties, sorted by name.
@@ -144,7 +144,7 @@ impl StructuralNode {
                         encoded: OnceLock::new(),
                     }));
                 }
-                key => is_constrained |= constraints.set(key, v, depth),
+                key => is_constrained |= constraints.set_if_constraint(key, v, depth),
             }
         }
         let parsed = Format::parse(format, node.ty);
@@ -160,12 +160,12 @@ impl StructuralNode {
     fn set_subtree_flags(&mut self) {
         let any = |test: fn(&StructuralNode) -> bool| self.subschemas().any(test);
         let has_defaults = self.default.is_some() || any(|n| n.has_defaults);
-        let has_embedded = self.embedded_resource || any(|n| n.has_embedded);
+        let has_embedded = self.embedded_resource || any(|n| n.subtree_has_embedded_resource);
         let has_rules = self.has_rules || any(|n| n.has_rules);
         let is_unique = matches!(self.list_type, ListType::Set | ListType::Map);
-        let has_unique_lists = is_unique || any(|n| n.has_unique_lists);
-        (self.has_defaults, self.has_embedded) = (has_defaults, has_embedded);
-        (self.has_rules, self.has_unique_lists) = (has_rules, has_unique_lists);
+        let has_unique_lists = is_unique || any(|n| n.contains_set_or_map_lists);
+        (self.has_defaults, self.subtree_has_embedded_resource) = (has_defaults, has_embedded);
+        (self.has_rules, self.contains_set_or_map_lists) = (has_rules, has_unique_lists);
     }
 
     /// The direct subschemas.

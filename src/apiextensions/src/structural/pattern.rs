@@ -3,7 +3,7 @@
 
 use std::sync::OnceLock;
 
-use kontiki_api::pattern::translate;
+use kontiki_api::pattern::translate_go_regex;
 use regex::{Regex, RegexBuilder};
 
 /// The maximum size of a compiled pattern.
@@ -39,7 +39,7 @@ impl Pattern {
 }
 
 fn compile(pattern: &str) -> Result<Regex, String> {
-    RegexBuilder::new(&translate(pattern)?)
+    RegexBuilder::new(&translate_go_regex(pattern)?)
         .size_limit(COMPILED_BYTES_MAX)
         .dfa_size_limit(STATES_BYTES_MAX)
         .build()

@@ -3,7 +3,9 @@
 
 use serde_json::{Map, Value};
 
-use super::metadata::{coerce, coerce_dropping_malformed, is_meta_field};
+use super::metadata::{
+    is_type_or_object_meta_field, prune_metadata, prune_metadata_dropping_malformed,
+};
 use super::node::{AdditionalProperties, StructuralNode};
 use super::numbers;
 
@@ -39,10 +41,10 @@ pub(super) fn prune(
     };
     let mut removed = Vec::new();
     if let Some(metadata) = map.get_mut("metadata") {
-        let unknown = match coerce(metadata) {
+        let unknown = match prune_metadata(metadata) {
             Ok(unknown) => unknown,
             Err(_) if malformed == MalformedMetadata::Removed => {
-                coerce_dropping_malformed(metadata)
+                prune_metadata_dropping_malformed(metadata)
             }
             Err(e) => return Err(e.to_string()),
         };
@@ -152,7 +154,7 @@ impl Pruning {
     ) -> Result<(), String> {
         let mut result = Ok(());
         map.retain(|name, value| {
-            let is_meta = (is_root || node.embedded_resource) && is_meta_field(name);
+            let is_meta = (is_root || node.embedded_resource) && is_type_or_object_meta_field(name);
             if result.is_err() || (is_root && is_meta) {
                 return true;
             }
@@ -240,10 +242,10 @@ impl Pruning {
                 MalformedMetadata::Refused => refuse(value, "must be a string"),
             };
         }
-        let unknown = match coerce(value) {
+        let unknown = match prune_metadata(value) {
             Ok(unknown) => unknown,
             Err(_) if self.malformed == MalformedMetadata::Removed => {
-                coerce_dropping_malformed(value)
+                prune_metadata_dropping_malformed(value)
             }
             Err(e) => return refuse(value, &e.to_string()),
         };

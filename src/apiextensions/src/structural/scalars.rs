@@ -83,7 +83,7 @@ pub(super) fn check_text(
         }
     }
     if let Some((name, Format::Text(is_valid))) = &constraints.format {
-        out.match_count += 1;
+        out.passed_check_count += 1;
         if !is_valid(input) {
             out.add_error(ErrorKind::TypeInvalid, value_path, |path| {
                 let detail = format!("{path} in body must be of type {name}: {input:?}");
@@ -109,7 +109,7 @@ pub(super) fn check_number(
         _ => ty != JsonType::Integer || n.is_i64(),
     };
     if !fits {
-        out.add_root_error(value_path, |path| {
+        out.add_whole_object_error(value_path, |path| {
             let format = match format {
                 Some((name, _)) => format!("with format {name}"),
                 None => "(default format)".to_owned(),

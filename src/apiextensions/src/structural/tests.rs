@@ -56,8 +56,8 @@ fn large_defaults_are_encoded_once() {
         "small": {"type": "integer", "default": 7},
     }));
     let (mut part, mut whole) = (json!({"spec": {}}), json!({"spec": {}}));
-    let (bytes, encoded) = schema.apply_defaults_for_encoding(&mut part);
-    assert_eq!(schema.apply_defaults(&mut whole), bytes);
+    let (added_bytes, encoded) = schema.apply_defaults_for_encoding(&mut part);
+    assert_eq!(schema.apply_defaults(&mut whole), added_bytes);
     assert_eq!(part, json!({"spec": {"small": 7}}));
     assert_eq!(encoded[0].path, ["spec", "large"]);
     let large: Value = serde_json::from_str(encoded[0].json).unwrap();

@@ -117,34 +117,34 @@ fn check(
     }
     // Successful checks are counted as upstream does: one for each validator that applies. If no alternative of an `anyOf` or `oneOf`
     // matches, the count decides whose errors are shown.
-    out.match_count += 4;
+    out.passed_check_count += 4;
     if let Some(c) = constraints {
-        if out.can_stop_early() {
+        if out.is_invalid_and_needs_no_errors() {
             return false;
         }
         alternatives::check(c, value, value_path, out);
         check_enum(c, value, value_path, out);
     }
-    if out.can_stop_early() {
+    if out.is_invalid_and_needs_no_errors() {
         return false;
     }
     match value {
         Value::String(s) => {
-            out.match_count += 1;
+            out.passed_check_count += 1;
             if let Some(c) = constraints {
                 check_text(c, s, value_path, out);
             }
         }
         Value::Number(n) => {
-            out.match_count += 2;
+            out.passed_check_count += 2;
             check_number(node.ty, constraints, n, value_path, out);
         }
         Value::Array(items) => {
-            out.match_count += 2;
+            out.passed_check_count += 2;
             return check_items(node, items, old, value_path, out);
         }
         Value::Object(map) => {
-            out.match_count += 1;
+            out.passed_check_count += 1;
             return check_fields(node, map, old, value_path, out);
         }
         _ => {}
@@ -163,13 +163,13 @@ fn check_type(
     let (found, found_format) = type_and_format(value);
     if value.is_null() {
         if ty == JsonType::Any || node.nullable {
-            out.match_count += 1;
+            out.passed_check_count += 1;
         } else {
             add_type_error(value_path, ty.name(), found, out);
         }
         return;
     }
-    out.match_count += 1;
+    out.passed_check_count += 1;
     if !ty.accepts(value) {
         let is_text = value.is_string() || value.is_array();
         let is_numeric = ty == JsonType::Number || ty.has_integers();
@@ -183,7 +183,7 @@ fn check_type(
             _ => return add_type_error(value_path, ty.name(), found, out),
         }
     }
-    out.match_count += 1;
+    out.passed_check_count += 1;
 }
 
 fn check_count(
@@ -222,7 +222,7 @@ fn check_items(
         for (i, v) in items.iter().enumerate() {
             let old = old_items.as_ref().and_then(|b| b.find(v));
             is_changed |= validate(item, v, old, &value_path.index(i), out);
-            if out.can_stop_early() {
+            if out.is_invalid_and_needs_no_errors() {
                 return false;
             }
         }
@@ -256,7 +256,7 @@ fn check_fields(
             let old_field = old.and_then(|old| old.get(name));
             is_changed |= old.is_some() && old_field.is_none();
             is_changed |= validate(field_schema, v, old_field, &value_path.field(name), out);
-            if out.can_stop_early() {
+            if out.is_invalid_and_needs_no_errors() {
                 return false;
             }
         }

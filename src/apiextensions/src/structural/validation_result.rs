@@ -87,7 +87,7 @@ pub(super) struct ValidationResult {
     /// Whether the value is invalid, even if no error was recorded.
     pub(super) is_invalid: bool,
     /// The number of successful checks, which determines the alternative whose errors are shown.
-    pub(super) match_count: usize,
+    pub(super) passed_check_count: usize,
     pub(super) detail: ResultDetail,
 }
 
@@ -100,7 +100,7 @@ impl ValidationResult {
     }
 
     /// Whether validation can stop, because further checks cannot change the result.
-    pub(super) fn can_stop_early(&self) -> bool {
+    pub(super) fn is_invalid_and_needs_no_errors(&self) -> bool {
         self.detail == ResultDetail::VerdictOnly && self.is_invalid
     }
 
@@ -144,7 +144,7 @@ impl ValidationResult {
     }
 
     /// Adds an error that upstream reports for the whole object, with the path in its text.
-    pub(super) fn add_root_error(
+    pub(super) fn add_whole_object_error(
         &mut self,
         value_path: &ValuePath<'_>,
         detail: impl FnOnce(&str) -> String,
@@ -160,7 +160,7 @@ impl ValidationResult {
     /// Adds the result of one `anyOf`, `oneOf` or `allOf` alternative.
     pub(super) fn merge(&mut self, other: ValidationResult) {
         self.is_invalid |= other.is_invalid;
-        self.match_count += other.match_count;
+        self.passed_check_count += other.passed_check_count;
         for error in other.errors {
             self.add(|| error);
         }

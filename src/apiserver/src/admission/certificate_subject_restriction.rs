@@ -56,7 +56,7 @@ mod tests {
     #[test]
     fn certificates_for_administrators_are_refused() {
         let request_for = |group: &str| {
-            let profile = kontiki_pki::Profile::client("jane", group);
+            let profile = kontiki_pki::CertificateProfile::client("jane", group);
             let request = kontiki_pki::rotation::generate_request(&profile).expect("a request");
             let pem = base64::engine::general_purpose::STANDARD.encode(request.request_pem);
             let csr = json!({"spec": {"signerName": CLIENT_SIGNER, "request": pem}});

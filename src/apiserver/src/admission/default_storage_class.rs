@@ -38,7 +38,7 @@ impl AdmissionPlugin for DefaultStorageClass {
             cx.objects,
             classes,
             DEFAULT_STORAGE_CLASS_ANNOTATION,
-            Some(local_volumes::CLASS_NAME),
+            Some(local_volumes::BUILT_IN_CLASS_NAME),
         ) {
             map_mut(claim, &["spec"]).insert("storageClassName".into(), class.into());
         }

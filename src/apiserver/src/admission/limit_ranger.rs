@@ -61,11 +61,11 @@ impl AdmissionPlugin for LimitRanger {
 /// Gives the containers of a new pod the default requests and limits of its namespace.
 fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value) {
     let (objects, effects) = (cx.objects, &mut cx.effects);
-    // Admission runs again if a LimitRange is added (`collection_dependencies`) or changed (`depend_on`) before the write commits.
+    // Admission runs again if a LimitRange is added (`collection_dependencies`) or changed (`make_write_depend_on`) before the write commits.
     let collection = ("", "limitranges", namespace.to_owned());
     effects.collection_dependencies.push(collection);
     objects.for_each_in_namespace("", "limitranges", namespace, &mut |range| {
-        effects.depend_on(("", "limitranges"), range);
+        effects.make_write_depend_on(("", "limitranges"), range);
         let (mut requests, mut limits) = (ResourceList::new(), ResourceList::new());
         let is_for_containers = |l: &&Value| text(l, &["type"]) == "Container";
         for limit in list(range, &["spec", "limits"])
@@ -137,7 +137,7 @@ fn check(
         effects.collection_dependencies.push(collection);
     }
     let visit = &mut |range: &Value| {
-        effects.depend_on(("", "limitranges"), range);
+        effects.make_write_depend_on(("", "limitranges"), range);
         let limits = list(range, &["spec", "limits"]).iter();
         let violations: BTreeSet<String> = limits
             .flat_map(|limit| violations(request.resource.plural, limit, object))

@@ -87,7 +87,9 @@ async fn apply(
             }
         };
         let mut view = RequestView::new(&invocation, request, cx);
-        view.review.convert_by_webhook(cx.kind_versions).await?;
+        view.review
+            .call_conversion_webhook_if_needed(cx.version_converter)
+            .await?;
         // `compute` keeps a slow expression from blocking other requests.
         let is_match = run_cpu_bound(|| matches_conditions(&view, &invocation, request, cx));
         drop(view);
@@ -106,7 +108,9 @@ async fn apply(
         let mut has_changed = false;
         for index in 0..policy.expressions().mutation_count() {
             let mut view = RequestView::new(&invocation, request, cx);
-            view.review.convert_by_webhook(cx.kind_versions).await?;
+            view.review
+                .call_conversion_webhook_if_needed(cx.version_converter)
+                .await?;
             let mutated = run_cpu_bound(|| mutate(&view, &invocation, index, request, cx));
             drop(view);
             match mutated {
@@ -180,7 +184,7 @@ fn mutate(
                     configuration[key] = value.clone();
                 }
             }
-            let merged = cx.kind_versions.merge_into_request_object(
+            let merged = cx.version_converter.merge_into_request_object(
                 object,
                 &configuration,
                 resource,
@@ -203,7 +207,7 @@ fn mutate(
         return Ok(None);
     }
     let stored =
-        cx.kind_versions
+        cx.version_converter
             .mutated_to_stored(changed, resource, subresource, Strictness::Strict);
     let stored = stored.map_err(|why| MutationError::InvalidResult(ApiError::internal(why)))?;
     Ok((request.object.as_ref() != Some(&stored)).then_some(stored))

@@ -46,7 +46,7 @@ impl AdmissionPlugin for MutatingAdmissionWebhook {
                 resource,
                 client: &self.client,
                 objects: cx.objects,
-                kinds: cx.kind_versions,
+                kinds: cx.version_converter,
                 deadline: cx.deadline,
             };
             let started = Instant::now();
@@ -60,7 +60,7 @@ impl AdmissionPlugin for MutatingAdmissionWebhook {
             cx.effects.add_audit_annotation(key, mutation);
             // A rejected write is normally checked again after this server's cache has caught up with the store. A webhook's rejection
             // does not depend on that cache, so it is marked as final.
-            let object = object.inspect_err(|_| cx.effects.is_rejection_final = true)?;
+            let object = object.inspect_err(|_| cx.effects.is_refused_by_webhook = true)?;
             cx.reinvocation.record_call(
                 mutator,
                 &webhook.id,

@@ -51,7 +51,8 @@ impl AdmissionPlugin for NamespaceLifecycle {
         if text(&namespace, &["status", "phase"]) != "Terminating" {
             // The write commits only if the Namespace is unchanged. Otherwise an object could be stored after the namespace controller has
             // emptied the namespace.
-            cx.effects.depend_on(("", "namespaces"), &namespace);
+            cx.effects
+                .make_write_depend_on(("", "namespaces"), &namespace);
             return Ok(());
         }
         let mut refusal = request.forbidden(format!(

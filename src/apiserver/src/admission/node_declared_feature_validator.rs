@@ -41,7 +41,7 @@ impl AdmissionPlugin for NodeDeclaredFeatureValidator {
         let Some(node) = cx.objects.get("", "nodes", "", node) else {
             return Err(request.forbidden(format!("node {node:?} not found")));
         };
-        cx.effects.depend_on(("", "nodes"), &node);
+        cx.effects.make_write_depend_on(("", "nodes"), &node);
         let declared = list(&node, &["status", "declaredFeatures"]);
         let missing = required
             .into_iter()

@@ -41,7 +41,7 @@ impl AdmissionPlugin for PersistentVolumeClaimResize {
         if let Some(class) = class.filter(allows)
             && storage_class_name(new) == storage_class_name(old)
         {
-            cx.effects.depend_on((group, plural), &class);
+            cx.effects.make_write_depend_on((group, plural), &class);
             return Ok(());
         }
         Err(request.forbidden(

@@ -39,7 +39,7 @@ impl AdmissionPlugin for PodResizeValidator {
         let Some(node) = cx.objects.get("", "nodes", "", node_name) else {
             return Err(request.forbidden(format!("node {node_name:?} not found")));
         };
-        cx.effects.depend_on(("", "nodes"), &node);
+        cx.effects.make_write_depend_on(("", "nodes"), &node);
         let refuse = |cause: &str, why: String| {
             let mut e = request.forbidden(why);
             e.0.causes.push(Cause {
@@ -78,7 +78,7 @@ fn requests_exceeding_allocatable(pod: &Value, node: &Value) -> Vec<String> {
     for name in ["cpu", "memory"] {
         let to_number = |q: Quantity| match name {
             "cpu" => q.millis(),
-            _ => q.units(),
+            _ => q.to_int_rounded_up(),
         };
         let quantity_in =
             |amounts: &ResourceList| amounts.get(name).copied().unwrap_or(Quantity::ZERO);

@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
 use crate::metrics::{PodSecurityDecision, PodSecurityMetrics, PodSecurityRequest};
 use crate::pod_security_standards::{
-    Level, LevelVersion, NamespacePolicy, Version, evaluate, label_key,
+    Level, LevelVersion, NamespacePolicy, Version, evaluate, namespace_label_key,
 };
 use crate::version;
 pub(crate) use configuration::PodSecurityConfiguration;
@@ -127,7 +127,8 @@ fn metric_labels(request: &AdmissionRequest<'_>) -> PodSecurityRequest {
 }
 
 fn annotate(cx: &mut AdmissionContext<'_>, key: &str, value: impl Into<String>) {
-    cx.effects.add_audit_annotation(label_key(key), value);
+    cx.effects
+        .add_audit_annotation(namespace_label_key(key), value);
 }
 
 impl PodSecurity {
@@ -174,7 +175,8 @@ impl PodSecurity {
         if is_significant && old.is_some() {
             // The update commits only if the Namespace is unchanged. Otherwise another master could store a stricter level before it.
             // `NamespaceLifecycle` does the same for creations.
-            cx.effects.depend_on(("", "namespaces"), &namespace);
+            cx.effects
+                .make_write_depend_on(("", "namespaces"), &namespace);
         }
         if errors.is_empty() && policy.is_privileged() {
             self.record_evaluation(
@@ -253,7 +255,7 @@ impl PodSecurity {
         pod: &Value,
         cx: &mut AdmissionContext<'_>,
     ) -> bool {
-        let is_exempt = self.configuration.exempts_pod(pod);
+        let is_exempt = self.configuration.exempts_runtime_class_of(pod);
         if is_exempt {
             self.metrics.record_exemption(&metric_labels(request));
             annotate(cx, "exempt", "runtimeClass");
@@ -327,7 +329,7 @@ impl PodSecurity {
             }
         }
         if is_exempt {
-            let ignored = self.configuration.ignored_policy(namespace, &new);
+            let ignored = self.configuration.describe_ignored_labels(namespace, &new);
             cx.effects.warnings.extend(ignored.map(|policy| {
                 format!(
                     "namespace {:?} is exempt from Pod Security, and the policy ({policy}) will be ignored",
@@ -339,7 +341,7 @@ impl PodSecurity {
                 .deadline
                 .saturating_duration_since(tokio::time::Instant::now());
             let deadline = Instant::now() + EXISTING_PODS_TIME_MAX.min(time_left / 2);
-            let is_exempt = |pod: &Value| self.configuration.exempts_pod(pod);
+            let is_exempt = |pod: &Value| self.configuration.exempts_runtime_class_of(pod);
             let check = || {
                 existing_pods::warnings(cx.objects, request.name, new.enforce, &is_exempt, deadline)
             };

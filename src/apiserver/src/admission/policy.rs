@@ -12,7 +12,7 @@ use std::sync::Arc;
 use kontiki_registry::PolicyVariables;
 use serde_json::Value;
 
-use super::webhook::{ReviewRequest, request_resource_check, run_authorization_check};
+use super::webhook::{ReviewRequest, authorization_check_for_request, run_authorization_check};
 use super::{AdmissionContext, AdmissionRequest};
 
 pub(crate) use definitions::AdmissionPolicies;
@@ -33,7 +33,7 @@ impl<'a> RequestView<'a> {
         request: &'a AdmissionRequest<'_>,
         cx: &AdmissionContext<'_>,
     ) -> RequestView<'a> {
-        let review = ReviewRequest::new(request, invocation.resource, cx.kind_versions);
+        let review = ReviewRequest::new(request, invocation.resource, cx.version_converter);
         RequestView {
             cel_request: review.to_cel_request(),
             review,
@@ -56,7 +56,7 @@ impl<'a> RequestView<'a> {
             params: invocation.params.as_ref(),
             namespace: self.namespace.as_deref(),
             authorize: &|check| run_authorization_check(check, cx),
-            request_resource_check: request_resource_check(request),
+            request_resource_check: authorization_check_for_request(request),
         })
     }
 }

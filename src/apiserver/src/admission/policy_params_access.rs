@@ -10,7 +10,7 @@ use kontiki_api::object::{get, text};
 use kontiki_auth::authorizer::Attributes;
 use serde_json::Value;
 
-use super::webhook::GROUP;
+use super::webhook::ADMISSION_REGISTRATION_GROUP;
 use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
 
 pub(super) struct PolicyParamsAccess;
@@ -37,7 +37,7 @@ impl AdmissionPlugin for PolicyParamsAccess {
         let is_policy = |(policies, bindings): &(&str, &str)| {
             [*policies, *bindings].contains(&request.resource.plural)
         };
-        request.resource.group == GROUP
+        request.resource.group == ADMISSION_REGISTRATION_GROUP
             && request.subresource.is_empty()
             && request.operation != Operation::Delete
             && POLICIES.iter().any(is_policy)
@@ -77,7 +77,7 @@ fn param_resource(kind: Option<&Value>, cx: &AdmissionContext<'_>) -> (String, S
     };
     let (api_version, kind) = (text(kind, &["apiVersion"]), text(kind, &["kind"]));
     let group = api_version.split_once('/').map_or("", |(group, _)| group);
-    let resource = cx.kind_versions.resource_for_kind(api_version, kind);
+    let resource = cx.version_converter.resource_for_kind(api_version, kind);
     (group.into(), resource.map_or("*", |r| r.plural).into())
 }
 
@@ -121,7 +121,9 @@ fn check_binding(
     let Some(reference) = changed_value(object, old, &["spec", "paramRef"]) else {
         return Ok(());
     };
-    let policy = cx.objects.get(GROUP, policies, "", policy);
+    let policy = cx
+        .objects
+        .get(ADMISSION_REGISTRATION_GROUP, policies, "", policy);
     let kind = policy.as_ref().and_then(|p| get(p, &["spec", "paramKind"]));
     let (group, resource) = param_resource(kind.filter(|k| k.is_object()), cx);
     let name = text(reference, &["name"]);
@@ -156,13 +158,18 @@ mod tests {
     /// Whether a user with only the `allowed` permission can write the object.
     fn is_admitted(plural: &str, spec: &Value, allowed: (&str, &str, &str)) -> bool {
         let policy = json!({"metadata": {"name": "p"}, "spec": {"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"}}});
-        let objects = testing::fake_reader(vec![(GROUP, "mutatingadmissionpolicies", "", policy)]);
+        let objects = testing::fake_reader(vec![(
+            ADMISSION_REGISTRATION_GROUP,
+            "mutatingadmissionpolicies",
+            "",
+            policy,
+        )]);
         let mut cx = testing::context(&objects);
         let is_authorized = |a: &Attributes<'_>| (a.verb, a.resource, a.namespace) == allowed;
         cx.is_authorized = &is_authorized;
         let (options, user) = (WriteOptions::default(), UserInfo::default());
         let resource: &'static Resource =
-            catalogue::by_name(GROUP, "v1", plural).expect("it is served");
+            catalogue::by_name(ADMISSION_REGISTRATION_GROUP, "v1", plural).expect("it is served");
         let request = testing::create_request(resource, json!({"spec": spec}), &options, &user);
         testing::validate(&PolicyParamsAccess, &request, &mut cx).is_ok()
     }

@@ -3,7 +3,7 @@
 
 use async_trait::async_trait;
 use kontiki_api::object::{get, list, map_mut, name, text};
-use kontiki_api::quota::{self, ExtendedDevices};
+use kontiki_api::quota::{self, ExtendedResourceUsageInputs};
 use kontiki_api::resource_list::{self, ResourceList};
 use kontiki_api::{ApiError, ObjectReader, Quantity, catalogue};
 use serde_json::Value;
@@ -71,7 +71,7 @@ impl AdmissionPlugin for ResourceQuota {
         let quotas = read();
         let resource = catalogue::by_name("", "v1", "resourcequotas").expect("in the catalogue");
         let is_claim = request.is_for("resource.k8s.io", "resourceclaims");
-        let devices = is_claim.then(|| extended_devices(objects, namespace, object));
+        let devices = is_claim.then(|| extended_resource_usage_inputs(objects, namespace, object));
         let now = cx.now;
         let usage = |object: &Value| {
             let mut usage = quota::usage(request.resource, object, now);
@@ -89,16 +89,20 @@ impl AdmissionPlugin for ResourceQuota {
 }
 
 /// Reads the objects that decide which extended resources a ResourceClaim uses.
-fn extended_devices(objects: &dyn ObjectReader, namespace: &str, claim: &Value) -> ExtendedDevices {
-    let mut found = ExtendedDevices::default();
+fn extended_resource_usage_inputs(
+    objects: &dyn ObjectReader,
+    namespace: &str,
+    claim: &Value,
+) -> ExtendedResourceUsageInputs {
+    let mut found = ExtendedResourceUsageInputs::default();
     objects.for_each("resource.k8s.io", "deviceclasses", &mut |class| {
         found.classes.push(class.clone());
     });
-    if let Some(owner) = quota::owner_of_extended_claim(claim) {
+    if let Some(owner) = quota::owner_of_extended_resource_claim(claim) {
         let pod = objects.get("", "pods", namespace, text(owner, &["name"]));
         found.pods.extend(pod);
         objects.for_each_in_namespace("resource.k8s.io", "resourceclaims", namespace, &mut |c| {
-            if quota::owner_of_extended_claim(c).is_some() {
+            if quota::owner_of_extended_resource_claim(c).is_some() {
                 found.claims.push(c.clone());
             }
         });
@@ -112,7 +116,7 @@ fn is_exempt_update(request: &AdmissionRequest<'_>, new: &Value, old: &Value) ->
     let is_removed = get(new, &["metadata", "deletionTimestamp"]).is_some()
         && list(new, &["metadata", "finalizers"]).is_empty();
     let is_pod = request.resource.plural == "pods" && request.subresource.is_empty();
-    let keeps_scope = is_pod && quota::is_terminating(new) == quota::is_terminating(old);
+    let keeps_scope = is_pod && quota::has_active_deadline(new) == quota::has_active_deadline(old);
     new == old || is_removed || keeps_scope
 }
 

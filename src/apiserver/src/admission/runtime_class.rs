@@ -49,7 +49,7 @@ fn apply(pod: &mut Value, cx: &mut AdmissionContext<'_>) -> Result<(), String> {
         return Err(format!("pod rejected: RuntimeClass {name:?} not found"));
     };
     cx.effects
-        .depend_on(("node.k8s.io", "runtimeclasses"), &class);
+        .make_write_depend_on(("node.k8s.io", "runtimeclasses"), &class);
     let overhead = get(&class, &["overhead", "podFixed"]);
     if pod_overhead.is_some() && non_empty(pod_overhead) != non_empty(overhead) {
         return Err(

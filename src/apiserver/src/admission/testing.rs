@@ -16,7 +16,7 @@ use super::{
     AdmissionChain, AdmissionConfiguration, AdmissionContext, AdmissionEffects, AdmissionPlugin,
     AdmissionRequest, NamespaceReader, Operation, Reinvocation,
 };
-use crate::metrics::WebhookMetrics;
+use crate::metrics::AdmissionMetrics;
 use crate::options::WriteOptions;
 use crate::service_endpoints::{EndpointDialer, ServiceEndpoint, Stream};
 use crate::webhook_client::WebhookClient;
@@ -77,7 +77,7 @@ pub(super) fn chain() -> AdmissionChain {
     let client = WebhookClient {
         dialer: Arc::new(UnreachableDialer),
         tasks: Tasks::default(),
-        metrics: WebhookMetrics::new(&Metrics::default()),
+        metrics: AdmissionMetrics::new(&Metrics::default()),
     };
     AdmissionChain::new(
         AdmissionConfiguration::default(),
@@ -115,7 +115,7 @@ pub(super) fn context(objects: &dyn ObjectReader) -> AdmissionContext<'_> {
         namespaces: Box::leak(Box::new(Namespaces(objects))),
         rbac: &RBAC,
         is_authorized: &|_| false,
-        kind_versions: &FakeKindVersions,
+        version_converter: &FakeKindVersions,
         now: jiff::Timestamp::UNIX_EPOCH,
         deadline: tokio::time::Instant::now() + std::time::Duration::from_secs(60),
         reinvocation: Reinvocation::default(),

@@ -52,7 +52,9 @@ impl AdmissionPlugin for ValidatingAdmissionPolicy {
         for invocation in found.iter().flatten() {
             if view_of(&views, invocation.resource).is_none() {
                 let mut view = RequestView::new(invocation, request, cx);
-                view.review.convert_by_webhook(cx.kind_versions).await?;
+                view.review
+                    .call_conversion_webhook_if_needed(cx.version_converter)
+                    .await?;
                 views.push((invocation.resource, view));
             }
         }

@@ -43,19 +43,23 @@ impl AdmissionPlugin for ValidatingAdmissionWebhook {
                 resource,
                 client: &self.client,
                 objects: cx.objects,
-                kinds: cx.kind_versions,
+                kinds: cx.version_converter,
                 deadline: cx.deadline,
             }));
         }
         let (mut refusal, started) = (None, Instant::now());
-        let mut keys =
+        let mut audit_annotation_keys =
             (0..).map(|i| format!("validating.webhook.admission.k8s.io/round_0_index_{i}"));
         for batch in calls.chunks(CALLS_MAX) {
             let running = batch
                 .iter()
                 .map(|call| call.run(request, AdmissionPhase::Validating).boxed());
             let running: Vec<BoxFuture<'_, _>> = running.collect();
-            for (outcome, key) in join_all(running).await.into_iter().zip(keys.by_ref()) {
+            for (outcome, key) in join_all(running)
+                .await
+                .into_iter()
+                .zip(audit_annotation_keys.by_ref())
+            {
                 if let Err(e) = outcome.record_effects(&mut cx.effects, &key) {
                     refusal.get_or_insert(e);
                 }
@@ -66,7 +70,7 @@ impl AdmissionPlugin for ValidatingAdmissionWebhook {
             Some(e) => {
                 // A rejected write is normally checked again after this server's cache has caught up with the store. A webhook's rejection
                 // does not depend on that cache, so it is marked as final.
-                cx.effects.is_rejection_final = true;
+                cx.effects.is_refused_by_webhook = true;
                 Err(e)
             }
             None => Ok(()),

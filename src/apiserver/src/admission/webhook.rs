@@ -25,13 +25,15 @@ mod rules;
 
 pub(super) use call::WebhookCall;
 use compiled::Webhook;
-pub(super) use criteria::{MatchCriteria, parse_selector, selects};
+pub(super) use criteria::{MatchCriteria, matches_object_labels, parse_selector};
 pub(crate) use kind_versions::KindVersions;
-pub(super) use matching::{matched_resource, request_resource_check, run_authorization_check};
+pub(super) use matching::{
+    authorization_check_for_request, matched_resource, run_authorization_check,
+};
 pub(super) use review::ReviewRequest;
 
 /// The group of the configurations.
-pub(super) const GROUP: &str = "admissionregistration.k8s.io";
+pub(super) const ADMISSION_REGISTRATION_GROUP: &str = "admissionregistration.k8s.io";
 
 /// The configured webhooks.
 #[derive(Default)]
@@ -76,7 +78,7 @@ impl WebhookList {
     /// Whether the request may have to be sent to a webhook. Requests for webhook configurations and admission policies never are, so that
     /// a broken webhook can be removed.
     pub(super) fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
-        request.resource.group != GROUP
+        request.resource.group != ADMISSION_REGISTRATION_GROUP
             // Set for the server's own writes that must not depend on a webhook, such as those of its bootstrap objects.
             && !request.options.skips_webhooks
             && !self.0.read().all.is_empty()
@@ -92,8 +94,12 @@ impl WebhookConfigurations {
         plural: &str,
     ) -> Option<Box<dyn CacheFollower>> {
         let phase = match (group, plural) {
-            (GROUP, "mutatingwebhookconfigurations") => AdmissionPhase::Mutating,
-            (GROUP, "validatingwebhookconfigurations") => AdmissionPhase::Validating,
+            (ADMISSION_REGISTRATION_GROUP, "mutatingwebhookconfigurations") => {
+                AdmissionPhase::Mutating
+            }
+            (ADMISSION_REGISTRATION_GROUP, "validatingwebhookconfigurations") => {
+                AdmissionPhase::Validating
+            }
             _ => return None,
         };
         Some(Box::new(ConfigurationFollower {

@@ -17,9 +17,9 @@ use kontiki_reconcile::{Action, CallError, Reconciler, run};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::{Aggregator, ExtensionRequest, aggregator_user};
-use crate::api_services::{ApiService, GROUP, ServerReference};
-use crate::engine::{MANAGER, RequestContext, Target, WritablePart};
+use super::{Aggregator, ExtensionRequest, privileged_aggregator_user};
+use crate::api_services::{APIREGISTRATION_GROUP, ApiService, ServerReference};
+use crate::engine::{RequestContext, SERVER_FIELD_MANAGER, Target, WritablePart};
 use crate::options::WriteOptions;
 
 /// The number of concurrent checks, so that a server that hangs does not delay the others for long.
@@ -168,7 +168,7 @@ pub(super) fn start(aggregator: &Arc<Aggregator>) {
             // A new leader does not know when the servers were checked.
             if leadership.borrow_and_update().is_leader {
                 let services = aggregator.engine.kinds().api_services();
-                for extension in services.extensions() {
+                for extension in services.extension_server_apis() {
                     services
                         .availability_queue
                         .add(extension.service.name.to_string());
@@ -196,7 +196,7 @@ impl Reconciler<String> for AvailabilityController {
             self.backoffs.lock().remove(name);
             return Ok(Action::AwaitChange);
         };
-        let Some(server) = &service.server else {
+        let Some(server) = &service.extension_server else {
             let message = "Local APIServices are always available";
             self.write_condition(name, &Availability::available("Local", message))
                 .await?;
@@ -230,7 +230,7 @@ impl AvailabilityController {
         server: &ServerReference,
     ) -> Result<(), String> {
         let url = url(&*self.aggregator.engine, service, server);
-        let (user, path) = (aggregator_user(), service.path());
+        let (user, path) = (privileged_aggregator_user(), service.group_version_path());
         let attempt = || async {
             let call = ExtensionRequest {
                 timeout: CHECK_TIME_MAX,
@@ -259,7 +259,9 @@ impl AvailabilityController {
     /// Writes the condition if it has changed.
     async fn write_condition(&self, name: &str, new: &Availability) -> Result<(), CallError> {
         let engine = &self.aggregator.engine;
-        let kind = engine.kinds().storage_kind(GROUP, "apiservices");
+        let kind = engine
+            .kinds()
+            .kind_in_storage_version(APIREGISTRATION_GROUP, "apiservices");
         let kind = kind.expect("the resource is in the catalogue");
         let Some(entry) = kind.cache.get("", name) else {
             return Ok(());
@@ -277,7 +279,7 @@ impl AvailabilityController {
         };
         let user = UserInfo::api_server();
         let options = WriteOptions {
-            field_manager: MANAGER.into(),
+            field_manager: SERVER_FIELD_MANAGER.into(),
             skips_webhooks: true,
             ..WriteOptions::default()
         };
@@ -320,7 +322,7 @@ fn url(objects: &dyn ObjectReader, service: &ApiService, server: &ServerReferenc
         ip if ip.contains(':') => format!("[{ip}]"),
         ip => ip.to_owned(),
     };
-    format!("https://{host}:{port}{}", service.path())
+    format!("https://{host}:{port}{}", service.group_version_path())
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ use super::Aggregator;
 use crate::api_services::ServerReference;
 use crate::body::BodyError;
 use crate::engine::Engine;
-use crate::service_endpoints::{self, ConnectionTasks, EndpointDialer, Stream};
+use crate::service_endpoints::{self, ConnectionExecutor, EndpointDialer, Stream};
 
 /// The timeout for connecting, including the TLS handshake.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(10);
@@ -56,20 +56,20 @@ impl ExtensionClient {
         aggregator: &Aggregator,
         server: &ServerReference,
     ) -> Result<ExtensionClient, String> {
-        let tls = tls_config(server, &aggregator.certificate)?;
+        let tls = tls_config(server, &aggregator.front_proxy_certificate)?;
         let connector = Connector(Arc::new(ConnectorConfig {
             engine: aggregator.engine.clone(),
             dialer: aggregator.dialer.clone(),
             tls: TlsConnector::from(Arc::new(tls)),
             server: server.clone(),
         }));
-        let connections = ConnectionTasks {
+        let executor = ConnectionExecutor {
             name: "extension server connection",
             tasks: aggregator.tasks.clone(),
         };
         Ok(ExtensionClient {
             server: server.clone(),
-            http: Client::builder(connections)
+            http: Client::builder(executor)
                 .pool_timer(TokioTimer::new())
                 .pool_idle_timeout(IDLE_TIME_MAX)
                 .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
@@ -111,7 +111,7 @@ fn tls_config(
     } else {
         let ca = BASE64_STANDARD.decode(&server.ca_bundle);
         let ca = ca.map_err(|e| format!("the caBundle is not valid base64: {e}"))?;
-        crate::tls::client(&String::from_utf8_lossy(&ca), &alpn)
+        crate::tls::client_with_ca_or_system_roots(&String::from_utf8_lossy(&ca), &alpn)
     };
     let mut config = config.map_err(|e| {
         let why = kontiki_base::error_chain(&e);
@@ -167,8 +167,8 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        let route = self.0.clone();
-        Box::pin(async move { route.connect().await })
+        let config = self.0.clone();
+        Box::pin(async move { config.connect().await })
     }
 }
 

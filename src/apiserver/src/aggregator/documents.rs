@@ -16,8 +16,8 @@ use kontiki_schema::openapi::AggregatedApiDocument;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use super::{Aggregator, DISCOVERY_TIME_MAX, ExtensionRequest, aggregator_user};
-use crate::api_services::{ApiService, ExtensionDocuments, aggregated_resources};
+use super::{Aggregator, DISCOVERY_TIME_MAX, ExtensionRequest, privileged_aggregator_user};
+use crate::api_services::{ApiService, ExtensionDocuments, to_aggregated_discovery};
 
 /// The number of concurrent fetches, so that a server that hangs does not delay the others for long.
 const WORKERS: usize = 3;
@@ -45,7 +45,7 @@ pub(super) fn start(aggregator: &Arc<Aggregator>) {
 }
 
 /// The user that reads OpenAPI documents.
-pub(crate) fn openapi_user() -> UserInfo {
+pub(crate) fn openapi_reader_user() -> UserInfo {
     UserInfo {
         name: "system:aggregator".into(),
         groups: vec![AUTHENTICATED.into()],
@@ -61,7 +61,7 @@ impl Reconciler<String> for DocumentController {
 
     async fn reconcile(&self, name: &String) -> Result<Action, CallError> {
         let services = self.aggregator.engine.kinds().api_services();
-        let service = services.get(name).filter(|s| s.server.is_some());
+        let service = services.get(name).filter(|s| s.extension_server.is_some());
         let Some(service) = service else {
             self.backoffs.lock().remove(name);
             return Ok(Action::AwaitChange);
@@ -94,24 +94,31 @@ impl Reconciler<String> for DocumentController {
 
 impl DocumentController {
     async fn fetch_documents(&self, service: &ApiService) -> Result<ExtensionDocuments, String> {
-        let path = service.path();
-        let resource_list = self.fetch_json(service, &aggregator_user(), &path).await?;
+        let path = service.group_version_path();
+        let resource_list = self
+            .fetch_json(service, &privileged_aggregator_user(), &path)
+            .await?;
         let resource_list = resource_list.ok_or_else(|| format!("{path} is not found"))?;
         let resources = list(&resource_list, &["resources"]);
         if resources.len() > RESOURCES_MAX {
             return Err(format!("{path} has more than {RESOURCES_MAX} resources"));
         }
-        let resources = aggregated_resources(resources)?;
+        let resources = to_aggregated_discovery(resources)?;
         // A missing OpenAPI document must not fail discovery: old servers do not serve both v2 and v3.
         let index = self
-            .fetch_json(service, &openapi_user(), "/openapi/v3")
+            .fetch_json(service, &openapi_reader_user(), "/openapi/v3")
             .await;
         let index = index.ok().flatten().unwrap_or_default();
         let schemas = self
-            .fetch_json(service, &openapi_user(), "/openapi/v2")
+            .fetch_json(service, &openapi_reader_user(), "/openapi/v2")
             .await;
         let schemas = schemas.ok().flatten();
-        let schemas = schemas.map(|s| Arc::new(AggregatedApiDocument::new(s, &format!("{path}/"))));
+        let schemas = schemas.map(|s| {
+            Arc::new(AggregatedApiDocument::from_paths_with_prefix(
+                s,
+                &format!("{path}/"),
+            ))
+        });
         let url = text(
             &index,
             &["paths", path.trim_start_matches('/'), "serverRelativeURL"],

@@ -40,7 +40,7 @@ impl Aggregator {
         // cause a loop.
         let is_from_self = user.name == FRONT_PROXY_COMMON_NAME;
         let Some(server) = service
-            .server
+            .extension_server
             .as_ref()
             .filter(|_| service.is_available && !is_from_self)
         else {

@@ -47,7 +47,7 @@ impl ExtensionDocuments {
 ///
 /// # Errors
 /// A subresource has another scope than its resource.
-pub(crate) fn aggregated_resources(resources: &[Value]) -> Result<Vec<Value>, String> {
+pub(crate) fn to_aggregated_discovery(resources: &[Value]) -> Result<Vec<Value>, String> {
     let scope = |r: &Value| {
         if is_true(r, &["namespaced"]) {
             "Namespaced"
@@ -116,7 +116,7 @@ mod tests {
             {"name": "lone/scale", "namespaced": false, "group": "autoscaling", "version": "v1", "kind": "Scale", "verbs": ["get"]},
         ]);
         let list = list.as_array().expect("a list");
-        let resources = aggregated_resources(list).expect("the scopes match");
+        let resources = to_aggregated_discovery(list).expect("the scopes match");
         assert_eq!(resources[0]["shortNames"], json!(["fl"]));
         assert_eq!(resources[0]["subresources"][0]["subresource"], "status");
         assert_eq!(
@@ -127,6 +127,6 @@ mod tests {
             list[0].clone(),
             json!({"name": "flunders/x", "namespaced": false}),
         ];
-        assert!(aggregated_resources(&mixed).is_err());
+        assert!(to_aggregated_discovery(&mixed).is_err());
     }
 }

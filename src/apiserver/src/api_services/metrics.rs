@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use super::{ApiService, ApiServices, Extension, ExtensionDocuments, aggregated_resources};
+use super::{ApiService, ApiServices, ExtensionApi, ExtensionDocuments, to_aggregated_discovery};
 
 /// The group and version.
 pub(crate) const METRICS_GROUP_VERSION: (&str, &str) = ("metrics.k8s.io", "v1beta1");
@@ -23,25 +23,25 @@ pub(crate) fn metrics_resources() -> Value {
 
 impl ApiServices {
     /// The group version for discovery; `None` if another server serves it.
-    pub(crate) fn built_in_metrics_api(&self) -> Option<Extension> {
+    pub(crate) fn built_in_metrics_api(&self) -> Option<ExtensionApi> {
         let (group, version) = METRICS_GROUP_VERSION;
-        if self.extension(group, version).is_some() {
+        if self.served_by_extension_server(group, version).is_some() {
             return None;
         }
         let list = metrics_resources();
         let resources = list["resources"].as_array()?;
-        Some(Extension {
+        Some(ExtensionApi {
             service: Arc::new(ApiService {
                 name: format!("{version}.{group}").into(),
                 group,
                 version,
                 group_priority: METRICS_PRIORITY,
                 version_priority: METRICS_PRIORITY,
-                server: None,
+                extension_server: None,
                 is_available: true,
             }),
             documents: Arc::new(ExtensionDocuments {
-                resources: aggregated_resources(resources).ok()?,
+                resources: to_aggregated_discovery(resources).ok()?,
                 is_stale: false,
                 ..ExtensionDocuments::default()
             }),

@@ -305,7 +305,7 @@ fn stored_text(kind: &Kind, bytes: &Bytes, omits_managed_fields: bool) -> String
     if omits_managed_fields {
         return object_text(kind.decode_served(bytes), true);
     }
-    String::from_utf8_lossy(&kind.encode_served(bytes.clone())).into_owned()
+    String::from_utf8_lossy(&kind.encode_in_served_version(bytes.clone())).into_owned()
 }
 
 fn object_text(mut object: Value, omits_managed_fields: bool) -> String {

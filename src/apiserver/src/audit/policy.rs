@@ -188,7 +188,7 @@ impl Rule {
         for (i, entry) in self.resources.iter().enumerate() {
             let path = resources.index(i);
             if !matches!(&*entry.group, "" | "*") {
-                let why = names::dns1123_subdomain(&entry.group).join(",");
+                let why = names::dns1123_subdomain_errors(&entry.group).join(",");
                 if !why.is_empty() {
                     errors.push(Error::invalid(&path.child("group"), &*entry.group, why));
                 }

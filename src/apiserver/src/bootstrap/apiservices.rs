@@ -4,7 +4,7 @@ use kontiki_api::catalogue;
 use serde_json::json;
 
 use super::BootstrapObject;
-use crate::api_services::{GROUP, default_priority};
+use crate::api_services::{APIREGISTRATION_GROUP, default_priority};
 use crate::discovery::Discovery;
 
 /// The label of APIServices that the server creates at its start.
@@ -15,7 +15,8 @@ const AUTOMANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
 pub(super) fn objects(discovery: &Discovery) -> Vec<BootstrapObject> {
     let is_built_in = |(group, version): &(&str, &str)| {
         let mut resources = catalogue::all().iter();
-        *group != GROUP && resources.any(|r| (r.group, r.version) == (*group, *version))
+        *group != APIREGISTRATION_GROUP
+            && resources.any(|r| (r.group, r.version) == (*group, *version))
     };
     let served = discovery.group_versions().filter(is_built_in);
     served
@@ -29,7 +30,7 @@ pub(super) fn objects(discovery: &Discovery) -> Vec<BootstrapObject> {
                 spec["group"] = group.into();
             }
             BootstrapObject {
-                group: GROUP,
+                group: APIREGISTRATION_GROUP,
                 plural: "apiservices",
                 namespace: "",
                 object: json!({

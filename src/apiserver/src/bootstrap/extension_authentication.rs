@@ -5,7 +5,7 @@ use kontiki_api::{ApiError, UserInfo, object};
 use kontiki_pki::ca::FRONT_PROXY_COMMON_NAME;
 use serde_json::{Value, json};
 
-use super::{BootstrapObject, MANAGER, server_request_context};
+use super::{BootstrapObject, FIELD_MANAGER, server_request_context};
 use crate::config::Config;
 use crate::engine::{Engine, Target, WritablePart};
 use crate::patches::Patch;
@@ -37,7 +37,7 @@ pub(super) fn config_map(config: &Config) -> BootstrapObject {
 
 /// Adds the keys that an earlier release did not write. Existing keys are kept, because an administrator may have added a CA.
 pub(super) async fn add_missing_keys(engine: &Engine, config: &Config) -> Result<(), ApiError> {
-    let kind = engine.kinds().storage_kind("", "configmaps");
+    let kind = engine.kinds().kind_in_storage_version("", "configmaps");
     let kind = kind.expect("the resource is in the catalogue");
     let Some(entry) = kind.cache.get(NAMESPACE, NAME) else {
         return Ok(());
@@ -56,7 +56,7 @@ pub(super) async fn add_missing_keys(engine: &Engine, config: &Config) -> Result
     };
     let patch = Patch::Merge(json!({"data": missing}).to_string().into());
     let user = UserInfo::api_server();
-    let call = server_request_context(&user, MANAGER);
+    let call = server_request_context(&user, FIELD_MANAGER);
     let patched = Box::pin(engine.patch(target, WritablePart::Object, &patch, &call)).await;
     patched.map(drop)
 }

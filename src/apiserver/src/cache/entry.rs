@@ -31,7 +31,7 @@ pub(crate) struct Entry {
     /// The values of its selectable fields.
     fields: Box<[(&'static str, Box<str>)]>,
     /// The objects that it refers to, such as the Secrets of a pod, one per line; see [`Strategy::referenced_objects`].
-    pub(crate) references: Box<str>,
+    pub(crate) referenced_objects: Box<str>,
     /// The API version and CustomResourceDefinition revision of a custom resource (its *form*), with its cached conversions to other forms;
     /// `None` for built-in kinds.
     pub(super) forms: Option<Box<Forms>>,
@@ -108,7 +108,7 @@ impl Entry {
             served_json: served,
             labels,
             fields,
-            references,
+            referenced_objects: references,
             forms: form.map(Forms::new),
         })
     }
@@ -136,7 +136,7 @@ impl Entry {
             },
             labels: labels_of(object),
             fields: fields_of(object, strategy),
-            references: Box::default(),
+            referenced_objects: Box::default(),
             forms: Some(Forms::with_growth(form, growth)),
         })
     }

@@ -1,4 +1,4 @@
-//! [`Event`]: a change of a cached object with its encoded watch event, which all watchers share. [`Delivery`] is the event as one watcher
+//! [`Event`]: a change of a cached object with its encoded watch event, which all watchers share. [`WatcherEvent`] is the event as one watcher
 //! receives it. No I/O.
 
 use std::sync::{Arc, OnceLock};
@@ -149,9 +149,9 @@ pub(crate) fn encode_frame(kind: EventKind, object: &[u8]) -> Bytes {
 
 /// An event as one watcher receives it.
 #[derive(Clone)]
-pub(crate) struct Delivery {
+pub(crate) struct WatcherEvent {
     /// The event type, adjusted for the selectors of the watcher.
-    pub(crate) kind: EventKind,
+    pub(crate) event_type: EventKind,
     source: DeliverySource,
 }
 
@@ -163,26 +163,30 @@ enum DeliverySource {
     Converted(Arc<Entry>, u64),
 }
 
-impl Delivery {
-    pub(crate) fn for_change(kind: EventKind, event: Arc<Event>) -> Delivery {
-        Delivery {
-            kind,
+impl WatcherEvent {
+    pub(crate) fn for_change(kind: EventKind, event: Arc<Event>) -> WatcherEvent {
+        WatcherEvent {
+            event_type: kind,
             source: DeliverySource::Change(event),
         }
     }
 
     /// The `ADDED` event for an object of the watch's initial state.
-    pub(crate) fn for_initial_state(entry: Arc<Entry>) -> Delivery {
-        Delivery {
-            kind: EventKind::Added,
+    pub(crate) fn for_initial_state(entry: Arc<Entry>) -> WatcherEvent {
+        WatcherEvent {
+            event_type: EventKind::Added,
             source: DeliverySource::InitialState(entry),
         }
     }
 
     /// The event for an object that was converted to the watcher's version.
-    pub(crate) fn for_converted(kind: EventKind, object: Arc<Entry>, revision: u64) -> Delivery {
-        Delivery {
-            kind,
+    pub(crate) fn for_converted(
+        kind: EventKind,
+        object: Arc<Entry>,
+        revision: u64,
+    ) -> WatcherEvent {
+        WatcherEvent {
+            event_type: kind,
             source: DeliverySource::Converted(object, revision),
         }
     }
@@ -217,15 +221,15 @@ impl Delivery {
         match &self.source {
             DeliverySource::Converted(e, revision) if e.revision == *revision => e.bytes().clone(),
             DeliverySource::Converted(e, revision) => e.served_json.at_revision(*revision),
-            DeliverySource::Change(e) => e.object_and_frame(self.kind).0,
+            DeliverySource::Change(e) => e.object_and_frame(self.event_type).0,
             DeliverySource::InitialState(e) => e.bytes().clone(),
         }
     }
 
     /// The event as protobuf. Watchers that get a change with the same type share the result of one call of `encode`.
-    pub(crate) fn protobuf_frame(&self, encode: impl FnOnce() -> Bytes) -> Bytes {
+    pub(crate) fn shared_protobuf_frame(&self, encode: impl FnOnce() -> Bytes) -> Bytes {
         match &self.source {
-            DeliverySource::Change(e) if e.kind == self.kind => {
+            DeliverySource::Change(e) if e.kind == self.event_type => {
                 e.as_protobuf.get_or_init(encode).clone()
             }
             DeliverySource::Change(_)
@@ -235,12 +239,12 @@ impl Delivery {
     }
 
     /// The event as a line of JSON.
-    pub(crate) fn frame(&self) -> Bytes {
+    pub(crate) fn json_frame(&self) -> Bytes {
         match &self.source {
-            DeliverySource::Converted(..) => encode_frame(self.kind, &self.object()),
-            DeliverySource::Change(e) if e.kind == self.kind => e.frame.clone(),
-            DeliverySource::Change(e) => e.object_and_frame(self.kind).1,
-            DeliverySource::InitialState(e) => encode_frame(self.kind, e.bytes()),
+            DeliverySource::Converted(..) => encode_frame(self.event_type, &self.object()),
+            DeliverySource::Change(e) if e.kind == self.event_type => e.frame.clone(),
+            DeliverySource::Change(e) => e.object_and_frame(self.event_type).1,
+            DeliverySource::InitialState(e) => encode_frame(self.event_type, e.bytes()),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kontiki_api::{Resource, field_selector, labels};
 
 use super::entry::Entry;
-use super::event::{Delivery, Event, EventKind};
+use super::event::{Event, EventKind, WatcherEvent};
 use crate::keys;
 
 /// Namespace, labels and fields that an object must have.
@@ -74,7 +74,7 @@ impl Filter {
     }
 
     /// The part of the filter that does not depend on the API version: the namespace and the name.
-    pub(crate) fn version_independent(&self) -> Filter {
+    pub(crate) fn namespace_and_name_only(&self) -> Filter {
         let mut fields = self.fields.clone();
         fields
             .terms
@@ -138,9 +138,9 @@ impl Filter {
     }
 
     /// The event as a watcher with this filter gets it, or `None`.
-    pub(crate) fn delivery(&self, event: &Arc<Event>) -> Option<Delivery> {
+    pub(crate) fn event_for_watcher(&self, event: &Arc<Event>) -> Option<WatcherEvent> {
         let kind = self.event_kind(event.old.as_deref(), event.new.as_deref())?;
-        Some(Delivery::for_change(kind, event.clone()))
+        Some(WatcherEvent::for_change(kind, event.clone()))
     }
 
     /// The type of a change for a watcher with this filter; `None` if the change does not concern it.

@@ -23,7 +23,7 @@ pub(crate) struct FormId {
 
 impl FormId {
     /// The form of objects that were stored at an unknown time.
-    pub(crate) const STORED: FormId = FormId {
+    pub(crate) const STORED_AT_UNKNOWN_REVISION: FormId = FormId {
         definition_revision: 0,
         version: "",
     };
@@ -46,7 +46,7 @@ enum CachedConversion {
 }
 
 /// The result of [`Entry::claim_form`].
-pub(crate) enum FormClaim {
+pub(crate) enum ConversionClaim {
     Ready(Arc<Entry>),
     /// Another request is converting the object.
     InProgress(CancellationToken),
@@ -92,16 +92,16 @@ impl Entry {
         self: &Arc<Entry>,
         form: FormId,
         token: &CancellationToken,
-    ) -> FormClaim {
+    ) -> ConversionClaim {
         let Some(forms) = self.forms.as_ref().filter(|forms| forms.id != form) else {
-            return FormClaim::Ready(self.clone());
+            return ConversionClaim::Ready(self.clone());
         };
         let mut others = forms.conversions.lock();
         let existing = others.iter().find(|(other, _)| *other == form);
         match existing.map(|(_, other)| other) {
-            Some(CachedConversion::Ready(entry)) => return FormClaim::Ready(entry.clone()),
+            Some(CachedConversion::Ready(entry)) => return ConversionClaim::Ready(entry.clone()),
             Some(CachedConversion::InProgress(other)) if !other.is_cancelled() => {
-                return FormClaim::InProgress(other.clone());
+                return ConversionClaim::InProgress(other.clone());
             }
             _ => {}
         }
@@ -110,7 +110,7 @@ impl Entry {
             other.definition_revision == form.definition_revision && *other != form
         });
         others.push((form, CachedConversion::InProgress(token.clone())));
-        FormClaim::Granted
+        ConversionClaim::Granted
     }
 
     /// Keeps the object in another form for later requests, if there is enough memory for it.

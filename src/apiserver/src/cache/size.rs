@@ -9,7 +9,7 @@ const COUNTED_OBJECTS_MAX: usize = 1000;
 
 impl Cache {
     /// Sums the bytes of the objects in a namespace (all namespaces if empty), stopping at `objects_max` or `bytes_max`.
-    pub(crate) fn object_bytes(
+    pub(crate) fn total_object_bytes_up_to(
         &self,
         namespace: &str,
         objects_max: usize,

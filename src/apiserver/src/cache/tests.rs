@@ -63,15 +63,18 @@ fn drain(s: &mut Subscription) -> Vec<(EventKind, String, u64)> {
     let mut out = Vec::new();
     while let Ok(d) = s.queue.try_recv() {
         let v: Value = serde_json::from_slice(&d.object()).expect("JSON");
-        let frame: Value = serde_json::from_slice(&d.frame()).expect("JSON");
-        assert_eq!(frame, json!({"type": d.kind.as_str(), "object": v}));
+        let frame: Value = serde_json::from_slice(&d.json_frame()).expect("JSON");
+        assert_eq!(frame, json!({"type": d.event_type.as_str(), "object": v}));
         assert_eq!(v["metadata"]["resourceVersion"], d.revision().to_string());
         // Watchers share an encoding only if they get the same type.
-        assert_eq!(d.protobuf_frame(|| d.frame()), d.frame());
-        let is_shared = d.event().is_some_and(|e| e.kind == d.kind);
-        assert_eq!(d.protobuf_frame(bytes::Bytes::new) == d.frame(), is_shared);
+        assert_eq!(d.shared_protobuf_frame(|| d.json_frame()), d.json_frame());
+        let is_shared = d.event().is_some_and(|e| e.kind == d.event_type);
+        assert_eq!(
+            d.shared_protobuf_frame(bytes::Bytes::new) == d.json_frame(),
+            is_shared
+        );
         out.push((
-            d.kind,
+            d.event_type,
             v["metadata"]["name"].as_str().expect("named").to_owned(),
             d.revision(),
         ));
@@ -144,7 +147,7 @@ async fn events_follow_the_selectors_of_each_watcher() {
     assert_eq!(
         late.backlog
             .iter()
-            .map(Delivery::revision)
+            .map(WatcherEvent::revision)
             .collect::<Vec<_>>(),
         [4, 5, 6]
     );

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 
-use super::event::{Delivery, Event};
+use super::event::{Event, WatcherEvent};
 use super::filter::{Filter, Scope};
 use crate::keys;
 
 struct Watcher {
     id: u64,
     filter: Filter,
-    queue: mpsc::Sender<Delivery>,
+    queue: mpsc::Sender<WatcherEvent>,
 }
 
 #[derive(Default)]
@@ -33,7 +33,7 @@ impl Watchers {
         self.scopes.len()
     }
 
-    pub(super) fn add(&mut self, filter: Filter, queue: mpsc::Sender<Delivery>) -> u64 {
+    pub(super) fn add(&mut self, filter: Filter, queue: mpsc::Sender<WatcherEvent>) -> u64 {
         self.next_id += 1;
         let id = self.next_id;
         let scope = filter.index_scope();
@@ -122,7 +122,7 @@ impl Watchers {
 /// Watchers with a full queue are removed: their streams end, and the clients resume from their last resourceVersion.
 fn send_to_matching_watchers(list: &mut Vec<Watcher>, event: &Arc<Event>) {
     list.retain(|w| {
-        let Some(delivery) = w.filter.delivery(event) else {
+        let Some(delivery) = w.filter.event_for_watcher(event) else {
             return true;
         };
         match w.queue.try_send(delivery) {

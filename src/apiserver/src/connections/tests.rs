@@ -21,11 +21,11 @@ impl TestConnections {
         )
     }
 
-    fn open(&self, address: &str) -> Option<OpenConnection> {
+    fn open(&self, address: &str) -> Option<ConnectionGuard> {
         self.0.open(address.parse().expect("an address"), &self.1)
     }
 
-    fn open_authenticated(&self, address: &str) -> OpenConnection {
+    fn open_authenticated(&self, address: &str) -> ConnectionGuard {
         let opened = self.open(address).expect("there is room");
         opened.connection().set_authenticated();
         opened
@@ -115,14 +115,14 @@ async fn unused_connections_close() {
     );
     let _request = busy.connection().begin_request();
     let _response = unread.connection().begin_request();
-    let sent = unread.connection().track_response();
-    sent.store(now_ms(connections.0.started), Ordering::Relaxed);
+    let last_send_time_ms = unread.connection().track_response();
+    last_send_time_ms.store(now_ms(connections.0.started), Ordering::Relaxed);
     let closed = || [&idle, &busy, &unread].map(|c| c.close_token().is_cancelled());
     tokio::time::advance(Duration::from_secs(59)).await;
-    connections.0.close_unused();
+    connections.0.close_idle_or_stalled();
     assert_eq!(closed(), [false, false, false]);
     tokio::time::advance(Duration::from_secs(40)).await;
-    connections.0.close_unused();
+    connections.0.close_idle_or_stalled();
     assert_eq!(closed(), [true, false, true]);
 }
 
@@ -143,6 +143,6 @@ async fn unfinished_headers_close_a_connection_earlier_than_idleness() {
         stalled.connection().record_bytes_received();
         tokio::time::advance(Duration::from_secs(10)).await;
     }
-    connections.0.close_unused();
+    connections.0.close_idle_or_stalled();
     assert!(stalled.close_token().is_cancelled() && !idle.close_token().is_cancelled());
 }

@@ -8,7 +8,7 @@ use serde_json::json;
 use super::*;
 use crate::cache_feed::CacheFeed;
 use crate::keys;
-use crate::metrics::WebhookMetrics;
+use crate::metrics::AdmissionMetrics;
 use crate::served_kinds::ServedKinds;
 use crate::service_endpoints::{EndpointDialer, ServiceEndpoint, Stream};
 use crate::stored;
@@ -66,10 +66,12 @@ impl Caches {
         let client = WebhookClient {
             dialer: Arc::new(FailingDialer),
             tasks: Tasks::default(),
-            metrics: WebhookMetrics::new(&Metrics::default()),
+            metrics: AdmissionMetrics::new(&Metrics::default()),
         };
         let cache = |group, plural| {
-            let kind = kinds.storage_kind(group, plural).expect("it is built in");
+            let kind = kinds
+                .kind_in_storage_version(group, plural)
+                .expect("it is built in");
             kind.cache.clone()
         };
         let slices = cache("discovery.k8s.io", "endpointslices");

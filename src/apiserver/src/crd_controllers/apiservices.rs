@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::status::{BY_GROUP, DefinitionView};
 use crate::api_services::{CUSTOM_GROUP_PRIORITY, CUSTOM_VERSION_PRIORITY};
-use crate::engine::MANAGER;
+use crate::engine::SERVER_FIELD_MANAGER;
 
 /// The label and value that mark the APIServices which this controller manages.
 const AUTOMANAGED: (&str, &str) = ("kube-aggregator.kubernetes.io/automanaged", "true");
@@ -96,7 +96,7 @@ pub(super) fn start(api: &Arc<dyn Api>, definitions: Informer<DefinitionView>, t
     let controller = ApiServiceController {
         definitions,
         services,
-        client: Client::new(api.clone(), MANAGER),
+        client: Client::new(api.clone(), SERVER_FIELD_MANAGER),
     };
     // One worker reconciles the queue.
     kontiki_reconcile::run(tasks, &queue, 1, Arc::new(controller));

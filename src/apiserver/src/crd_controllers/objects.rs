@@ -70,7 +70,7 @@ impl DispatcherDeleter {
             query: &query,
             accept: "",
             content_type: "",
-            user_agent: crate::engine::MANAGER,
+            user_agent: crate::engine::SERVER_FIELD_MANAGER,
             body: RequestBody::Full(Bytes::new()),
             fence: None,
             audit: None,

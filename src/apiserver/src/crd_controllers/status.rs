@@ -22,7 +22,7 @@ use tokio::sync::Mutex;
 
 use super::objects::{CustomObjectDeleter, CustomResource, DispatcherDeleter};
 use crate::dispatch::Dispatcher;
-use crate::engine::MANAGER;
+use crate::engine::SERVER_FIELD_MANAGER;
 use crate::kind::names_built_in_resource;
 
 /// Several workers, so that deleting objects does not delay new definitions.
@@ -169,7 +169,7 @@ pub(super) fn start(
     definitions.run(tasks, api, crd_resource(), Selection::default());
     let controller = StatusController {
         definitions: definitions.clone(),
-        client: Client::new(api.clone(), MANAGER),
+        client: Client::new(api.clone(), SERVER_FIELD_MANAGER),
         object_deleter: objects,
         queue: queue.clone(),
         accept_names_lock: Mutex::default(),
@@ -312,7 +312,7 @@ impl StatusController {
             )
             .await;
         match written {
-            Ok(response) => self.definitions.observe_write(&response),
+            Ok(response) => self.definitions.cache_write_response(&response),
             Err(e) if e.is_conflict() || e.is_not_found() => {}
             Err(e) => return Err(e),
         }

@@ -20,7 +20,7 @@ impl Dispatcher {
     ) -> Result<(), ApiError> {
         let path = request.path;
         let subresource = kind.resource.subresource(&path.subresource);
-        let Some(subresource) = subresource.filter(|s| s.connect && s.name != "log") else {
+        let Some(subresource) = subresource.filter(|s| s.is_connection && s.name != "log") else {
             return Ok(());
         };
         let target = Target {

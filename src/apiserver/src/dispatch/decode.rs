@@ -145,7 +145,7 @@ pub(super) fn patch_type(content_type: &str) -> Result<(PatchType, WriteVerb), A
         "application/apply-patch+yaml" => (PatchType::Apply, WriteVerb::Apply),
         _ => {
             let mut e = ApiError::new(Reason::UnsupportedMediaType, "415: Unsupported Media Type");
-            e.0.with_details = true;
+            e.0.writes_empty_details = true;
             return Err(e);
         }
     })

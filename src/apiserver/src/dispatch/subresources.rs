@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::decode::PatchType;
 use super::{Operation, Reply, RequestBody, decode, method_not_allowed};
-use crate::engine::{SCALE, Target};
+use crate::engine::{SCALE_KIND, Target};
 use crate::patches::Patch;
 use crate::schemas;
 use crate::table;
@@ -39,22 +39,22 @@ impl Operation<'_> {
         method: &Method,
         body: RequestBody<'_>,
     ) -> Result<Reply, ApiError> {
-        let call = &self.context;
+        let context = &self.context;
         match (self.path.subresource.as_str(), method) {
             ("scale", &Method::GET) => {
                 let scale = self.engine.get_scale(self.target()).await?;
                 Ok(self.scale_reply(scale))
             }
             ("scale", &Method::PUT) => {
-                let scale = self.read_subresource_body(body, SCALE).await?;
+                let scale = self.read_subresource_body(body, SCALE_KIND).await?;
                 let target = self.target();
-                let scale = self.engine.update_scale(target, scale, call).await?;
+                let scale = self.engine.update_scale(target, scale, context).await?;
                 Ok(self.scale_reply(scale))
             }
             ("scale", &Method::PATCH) => {
                 let patch = self.read_scale_patch(body).await?;
                 let target = self.target();
-                let scale = self.engine.patch_scale(target, &patch, call).await?;
+                let scale = self.engine.patch_scale(target, &patch, context).await?;
                 Ok(self.scale_reply(scale))
             }
             ("binding", _) => {
@@ -74,7 +74,7 @@ impl Operation<'_> {
                     }
                     eviction => eviction?,
                 };
-                self.engine.evict(self.target(), &eviction, call).await?;
+                self.engine.evict(self.target(), &eviction, context).await?;
                 Ok(success_status_reply())
             }
             ("token", _) => {
@@ -89,7 +89,7 @@ impl Operation<'_> {
     /// A scale in the requested representation.
     fn scale_reply(&self, scale: Value) -> Reply {
         let now = self.engine.now();
-        let scale = table::transformed(
+        let scale = table::in_requested_representation(
             &kontiki_registry::Scale,
             scale,
             &self.accepted_media_type,
@@ -131,8 +131,9 @@ impl Operation<'_> {
         if patch_type != PatchType::Apply {
             return decode::patch(patch_type, bytes, validation).map(|(patch, _)| patch);
         }
-        let schema = schemas::for_kind(SCALE.group, SCALE.version, SCALE.kind);
-        let (scale, _) = decode::decode("application/yaml", &bytes, schema, SCALE, validation)?;
+        let schema = schemas::for_kind(SCALE_KIND.group, SCALE_KIND.version, SCALE_KIND.kind);
+        let (scale, _) =
+            decode::decode("application/yaml", &bytes, schema, SCALE_KIND, validation)?;
         Ok(Patch::Apply(scale))
     }
 
@@ -169,7 +170,7 @@ impl Operation<'_> {
             subresource: "token",
             now: &object::time_text(now),
             ignored_fields: None,
-            other_version_changes: &[],
+            changes_in_other_api_versions: &[],
         };
         let request_kind = TOKEN_REQUEST;
         let schema = schemas::for_kind(request_kind.group, request_kind.version, request_kind.kind);

@@ -98,7 +98,10 @@ impl Keyring {
     /// # Errors
     /// The store cannot be read, or the keys are not usable.
     pub(super) fn reload(&self) -> Result<Arc<CurrentKeys>, StoreError> {
-        let (current, stored) = (self.current(), self.store.get(keys::ENCRYPTION, None)?);
+        let (current, stored) = (
+            self.current(),
+            self.store.get(keys::ENCRYPTION_KEYS_RECORD, None)?,
+        );
         let Some(stored) = stored.filter(|kv| kv.mod_revision > current.revision) else {
             return Ok(current);
         };
@@ -166,7 +169,7 @@ impl Keyring {
     }
 
     /// Encrypts a key for the record.
-    pub(super) fn encrypt_key(
+    pub(super) fn wrap_key_for_record(
         &self,
         key: &EncryptionKey,
         created: Timestamp,

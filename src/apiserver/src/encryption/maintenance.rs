@@ -142,8 +142,8 @@ impl EncryptedStore {
             *self.next_support_check.lock() = Some(Instant::now() + CHECK_INTERVAL);
             return Ok(current);
         }
-        let key =
-            EncryptionKey::generate().and_then(|k| self.keyring.encrypt_key(&k, Timestamp::now()));
+        let key = EncryptionKey::generate()
+            .and_then(|k| self.keyring.wrap_key_for_record(&k, Timestamp::now()));
         let key = key.map_err(|e| StoreError::Unavailable {
             reason: format!("there is no encryption key: {e}"),
         })?;
@@ -203,7 +203,7 @@ impl EncryptedStore {
     /// An earlier replacement is not complete, or the store is unavailable.
     pub async fn rotate_key(&self) -> Result<KeyId, ApiError> {
         let key = EncryptionKey::generate().map_err(ApiError::internal)?;
-        let stored = self.keyring.encrypt_key(&key, Timestamp::now());
+        let stored = self.keyring.wrap_key_for_record(&key, Timestamp::now());
         let stored = stored.map_err(ApiError::internal)?;
         let rotated = self.update_key_record(|record| {
             let mut record = record.clone();
@@ -236,7 +236,7 @@ impl EncryptedStore {
             let Some(record) = update(&current.record) else {
                 return Ok(current);
             };
-            let key = Bytes::from_static(keys::ENCRYPTION);
+            let key = Bytes::from_static(keys::ENCRYPTION_KEYS_RECORD);
             let preconditions = vec![Precondition::ModRevision {
                 key: key.clone(),
                 revision: current.revision,
@@ -290,7 +290,7 @@ impl EncryptedStore {
     }
 
     async fn reencrypt_object(&self, kv: &KeyValue) -> Result<(), StoreError> {
-        let value = self.keyring.decrypt_or_keep(&kv.key, &kv.value);
+        let value = self.keyring.decrypt_or_return_unchanged(&kv.key, &kv.value);
         if value::is_encrypted(&value) {
             // It cannot be decrypted, which has been logged.
             return Ok(());

@@ -131,7 +131,11 @@ impl EncryptedStore {
             return Err(ApiError::new(Reason::NotFound, why));
         };
         let conflict = |why: &str| ApiError::new(Reason::Conflict, why);
-        if !value::is_encrypted(&self.keyring.decrypt_or_keep(&key, &stored.value)) {
+        if !value::is_encrypted(
+            &self
+                .keyring
+                .decrypt_or_return_unchanged(&key, &stored.value),
+        ) {
             return Err(conflict(
                 "this Secret can be decrypted: delete it through the API",
             ));

@@ -131,7 +131,7 @@ async fn secrets_are_encrypted_in_the_store_and_plain_for_its_readers() {
     );
 
     let observed = Arc::new(ValueRecorder::default());
-    let range = Range::prefix(keys::ROOT);
+    let range = Range::prefix(keys::OBJECTS_PREFIX);
     let _observation = master.observe(range.clone(), observed.clone());
     put(&*master, SECRET, "\x01three").await;
     let values = ["\x01two", "\x01one", "\x01one", "\x01three"];

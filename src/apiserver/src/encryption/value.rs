@@ -9,7 +9,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use kontiki_pki::encryption::{self, KEY_BYTES, KeyId, OVERHEAD_BYTES, random_bytes};
+use kontiki_pki::encryption::{self, KEY_BYTES, KeyId, NONCE_AND_TAG_BYTES, random_bytes};
 use kontiki_pki::{EncryptionKey, Error};
 use ring::aead::{Aad, LessSafeKey, NONCE_LEN, Nonce};
 
@@ -17,7 +17,7 @@ use crate::stored;
 
 const ID_BYTES: usize = 8;
 /// Format, id and data key: the same for all values of a data key.
-const HEADER_BYTES: usize = 1 + ID_BYTES + KEY_BYTES + OVERHEAD_BYTES;
+const HEADER_BYTES: usize = 1 + ID_BYTES + KEY_BYTES + NONCE_AND_TAG_BYTES;
 /// The purpose (associated data) with which data keys are encrypted.
 const PURPOSE: &[u8] = b"data key";
 
@@ -87,7 +87,7 @@ impl DataKey {
         let mut nonce = [0; NONCE_LEN];
         nonce[..4].copy_from_slice(&number.to_be_bytes());
         nonce[4..].copy_from_slice(&random_bytes::<8>()?);
-        let mut out = Vec::with_capacity(HEADER_BYTES + OVERHEAD_BYTES + object.len());
+        let mut out = Vec::with_capacity(HEADER_BYTES + NONCE_AND_TAG_BYTES + object.len());
         out.extend_from_slice(&self.header);
         out.extend_from_slice(&nonce);
         out.extend_from_slice(object);

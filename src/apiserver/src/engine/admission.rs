@@ -8,7 +8,9 @@ use kontiki_raft::{Op, Precondition, Revision};
 use serde_json::Value;
 
 use super::write::ExtraTxnParts;
-use super::{Engine, MANAGER, RequestContext, Target, parse_resource_version, store_api_error};
+use super::{
+    Engine, RequestContext, SERVER_FIELD_MANAGER, Target, parse_resource_version, store_api_error,
+};
 use crate::admission::webhook::KindVersions;
 use crate::admission::{
     AdmissionContext, AdmissionEffects, AdmissionRequest, Operation, Reinvocation,
@@ -66,7 +68,7 @@ impl Engine {
             namespaces: self,
             rbac: self.authorizer.rbac(),
             is_authorized,
-            kind_versions: self,
+            version_converter: self,
             now: self.now(),
             deadline: call.deadline,
             reinvocation: Reinvocation::default(),
@@ -152,7 +154,7 @@ impl Engine {
         for (key, value) in effects.audit_annotations {
             call.add_audit_annotation(key, value);
         }
-        if effects.is_rejection_final {
+        if effects.is_refused_by_webhook {
             call.is_refused_by_webhook.store(true, Ordering::Relaxed);
         }
         result?;
@@ -199,7 +201,7 @@ impl Engine {
         if let Some(old) = kind.cache.get(object_key.0, object_key.1) {
             let now = object::time_text(self.now());
             let write = managed_fields::ManagedWrite {
-                manager: MANAGER,
+                manager: SERVER_FIELD_MANAGER,
                 subresource: "status",
                 time: &now,
             };

@@ -21,7 +21,7 @@ impl ConsistentReader for Engine {
     }
 
     fn revision_of(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<u64> {
-        let kind = self.kinds.storage_kind(group, plural)?;
+        let kind = self.kinds.kind_in_storage_version(group, plural)?;
         Some(kind.cache.get(namespace, name)?.revision)
     }
 

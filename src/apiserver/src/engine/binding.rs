@@ -108,7 +108,7 @@ impl Engine {
         build_new: &mut (dyn FnMut(&Value) -> Result<Value, ApiError> + Send),
     ) -> Result<(), ApiError> {
         for _ in 0..super::CONFLICT_RETRIES_MAX {
-            let entry = self.get_cached_or_sync(target).await?;
+            let entry = self.get_cached_syncing_on_miss(target).await?;
             let modified = build_new(&entry.decode());
             if (modified.is_err() || call.options.dry_run)
                 && !self.is_latest(target, &entry).await?
@@ -120,7 +120,7 @@ impl Engine {
             let (object_key, revision) = ((target.namespace, target.name), entry.revision);
             if call.options.dry_run
                 || self
-                    .put_existing(target.kind, object_key, &new, revision, call)
+                    .put_if_revision_matches(target.kind, object_key, &new, revision, call)
                     .await?
                     .is_some()
             {

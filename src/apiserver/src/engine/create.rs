@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::write::{MUST_NOT_EXIST, WriteOutcome};
 use super::{
     CONFLICT_RETRIES_MAX, Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, Target, WriteResult,
-    metadata, run_validation,
+    metadata, validate_without_blocking_others,
 };
 use crate::admission::{AdmissionRequest, Operation};
 use crate::cache::Entry;
@@ -59,7 +59,7 @@ impl Engine {
     ///
     /// # Errors
     /// The object names another namespace.
-    pub(crate) fn set_unstored_metadata(
+    pub(crate) fn set_metadata_of_unstored_object(
         &self,
         kind: &Kind,
         namespace: &str,
@@ -95,7 +95,7 @@ impl Engine {
         call: &RequestContext<'_>,
         now: &str,
     ) -> Result<WriteResult, ApiError> {
-        let _service_lock = self.lock_services(kind).await;
+        let _service_lock = self.lock_service_allocations(kind).await;
         let mut has_caught_up = false;
         for _ in 0..CONFLICT_RETRIES_MAX {
             let applied_before = self.store.applied_revision().0;
@@ -160,7 +160,9 @@ impl Engine {
         let mut errors = kind.strategy.begin_create(&cx, &mut new);
         if errors.is_empty() {
             errors = metadata::validate(&new, kind);
-            errors.extend(run_validation(kind, || kind.strategy.validate(&cx, &new)));
+            errors.extend(validate_without_blocking_others(kind, || {
+                kind.strategy.validate(&cx, &new)
+            }));
         }
         if !errors.is_empty() {
             let (group, kind) = (kind.storage_resource.group, kind.resource.kind);
@@ -193,10 +195,17 @@ impl Engine {
                 created: true,
             }));
         }
-        let extras = admitted.merge(validated);
+        let extra_txn_parts = admitted.merge(validated);
         let object_key = (namespace, name.as_str());
         match self
-            .put(kind, object_key, &new, MUST_NOT_EXIST, extras, call)
+            .put(
+                kind,
+                object_key,
+                &new,
+                MUST_NOT_EXIST,
+                extra_txn_parts,
+                call,
+            )
             .await?
         {
             WriteOutcome::Written(object) => Ok(Some(WriteResult {

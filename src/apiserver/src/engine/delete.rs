@@ -8,7 +8,7 @@ use kontiki_registry::GarbageCollectionPolicy;
 use serde_json::{Value, json};
 
 use super::list::ResourceVersionMatch;
-use super::update::{encode_unstored, without_resource_version};
+use super::update::{encode_with_resource_version, without_resource_version};
 use super::write::ExtraTxnParts;
 use super::{
     CONFLICT_RETRIES_MAX, Engine, List, ListOptions, OBJECT_MODIFIED_MESSAGE, RequestContext,
@@ -64,7 +64,7 @@ impl Engine {
         }
         warn_about_default_propagation(target.kind, options, call);
         for _ in 0..CONFLICT_RETRIES_MAX {
-            let entry = self.get_cached_or_sync(target).await?;
+            let entry = self.get_cached_syncing_on_miss(target).await?;
             if let Some(done) = self
                 .delete_entry(target.kind, &entry, options, call)
                 .await?
@@ -120,9 +120,9 @@ impl Engine {
         match plan_delete(kind, &old, options, now) {
             DeletePlan::Unchanged if !self.is_latest(target, entry).await? => Ok(None),
             DeletePlan::Unchanged => Ok(still_deleting(entry.bytes().clone())),
-            DeletePlan::SetDeletionTimestamp(new) if is_dry_run => {
-                Ok(still_deleting(encode_unstored(new, entry.revision)))
-            }
+            DeletePlan::SetDeletionTimestamp(new) if is_dry_run => Ok(still_deleting(
+                encode_with_resource_version(new, entry.revision),
+            )),
             DeletePlan::SetDeletionTimestamp(new) => Ok(self
                 .put(
                     kind,
@@ -141,19 +141,22 @@ impl Engine {
                     if sets_deletion_timestamp(&new, &old) {
                         // Watchers get the deletionTimestamp before the `DELETED` event.
                         let marked = self
-                            .put_existing(kind, object_key, &new, revision, call)
+                            .put_if_revision_matches(kind, object_key, &new, revision, call)
                             .await?;
                         let Some(marked_at) = marked else {
                             return Ok(None);
                         };
                         revision = marked_at;
                     }
-                    if !self.remove(kind, object_key, revision, call).await? {
+                    if !self
+                        .remove_if_unchanged(kind, object_key, revision, call)
+                        .await?
+                    {
                         return Ok(None);
                     }
                 }
                 let body = if kind.options.returns_deleted_object {
-                    DeleteResponseBody::Object(encode_unstored(new, entry.revision))
+                    DeleteResponseBody::Object(encode_with_resource_version(new, entry.revision))
                 } else {
                     DeleteResponseBody::Status(success_status(kind.resource, &old))
                 };

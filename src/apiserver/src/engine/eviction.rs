@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 use super::delete::check_preconditions;
 use super::update::{UpdateSource, without_resource_version};
 use super::{
-    CONFLICT_RETRIES_MAX, Engine, MANAGER, OBJECT_MODIFIED_MESSAGE, RequestContext, Target,
-    WritablePart,
+    CONFLICT_RETRIES_MAX, Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, SERVER_FIELD_MANAGER,
+    Target, WritablePart,
 };
 use crate::admission::{AdmissionRequest, Operation};
 use crate::cache::{Entry, Filter};
@@ -74,7 +74,7 @@ impl Engine {
         for _ in 0..CONFLICT_RETRIES_MAX {
             // Another master may have used up the budget.
             self.wait_for_read_index().await?;
-            let entry = self.get_cached_or_sync(target).await?;
+            let entry = self.get_cached_syncing_on_miss(target).await?;
             let pod = entry.decode();
             check_preconditions(target.kind, &pod, &options)?;
             // The decision applies only to this pod, not to a later pod of the same name.
@@ -122,7 +122,7 @@ impl Engine {
             set_disruption_target_condition(&mut marked, &object::time_text(self.now()));
             let object_key = (target.namespace, target.name);
             let Some(revision) = self
-                .put_existing(target.kind, object_key, &marked, entry.revision, call)
+                .put_if_revision_matches(target.kind, object_key, &marked, entry.revision, call)
                 .await?
             else {
                 return Ok(false);
@@ -161,7 +161,7 @@ impl Engine {
         }
         let budgets = self
             .kinds
-            .storage_kind("policy", "poddisruptionbudgets")
+            .kind_in_storage_version("policy", "poddisruptionbudgets")
             .expect("they are served");
         let snapshot = budgets
             .cache
@@ -193,7 +193,7 @@ impl Engine {
             name: object::name(&budget),
         };
         let options = WriteOptions {
-            field_manager: MANAGER.into(),
+            field_manager: SERVER_FIELD_MANAGER.into(),
             ..call.options.clone()
         };
         let budget_call = &RequestContext::new(call.user, options).with_fence(call.fence);
@@ -268,7 +268,7 @@ fn consume_disruption(budget: &Value, pod: &str, now: jiff::Timestamp) -> Result
     let status = object::map_mut(&mut new, &["status"]);
     status.insert("disruptionsAllowed".into(), (allowed - 1).into());
     if allowed == 1 {
-        disruption::set_condition(&mut new["status"], None, now);
+        disruption::set_disruption_allowed_condition(&mut new["status"], None, now);
     }
     // The disruption controller does not count a listed pod as healthy while its deletion is pending.
     object::map_mut(&mut new, &["status", "disruptedPods"])

@@ -351,9 +351,10 @@ impl Engine {
         limit: usize,
     ) -> Result<(Vec<Arc<Entry>>, usize, u64), ApiError> {
         // Labels and fields of custom resources can differ between versions: all are converted before they are selected.
-        let selects_after_conversion = kind.form.is_some() && filter.has_selectors();
+        let selects_after_conversion =
+            kind.custom_resource_form.is_some() && filter.has_selectors();
         let snapshot = if selects_after_conversion {
-            kind.cache.snapshot(&filter.version_independent())
+            kind.cache.snapshot(&filter.namespace_and_name_only())
         } else {
             kind.cache.snapshot(filter)
         };
@@ -398,7 +399,10 @@ impl Engine {
             at_revision = Some(page.revision);
             let stored = page.kvs.iter().filter_map(|kv| {
                 let (_, object_key) = keys::split(&kv.key)?;
-                page_start.kind.cache.reuse_or_decode_entry(object_key, kv)
+                page_start
+                    .kind
+                    .cache
+                    .cached_or_decoded_entry(object_key, kv)
             });
             let converted = self
                 .converter

@@ -107,7 +107,7 @@ pub(super) fn validate(object: &Value, kind: &Kind) -> Vec<Error> {
         errors.push(Error::required(&path, ""));
     } else if kind.resource.namespaced {
         errors.extend(
-            names::dns1123_label(namespace)
+            names::dns1123_label_errors(namespace)
                 .into_iter()
                 .map(|m| Error::invalid(&path, namespace, m)),
         );
@@ -135,13 +135,13 @@ fn validate_common_fields(object: &Value, meta: &Path, kind: &Kind, errors: &mut
     let path = meta.child("labels");
     for (k, value) in entries("labels") {
         errors.extend(
-            names::qualified_name(k)
+            names::qualified_name_errors(k)
                 .into_iter()
                 .map(|m| Error::invalid(&path, k.as_str(), m)),
         );
         let value = value.as_str().unwrap_or_default();
         errors.extend(
-            names::label_value(value)
+            names::label_value_errors(value)
                 .into_iter()
                 .map(|m| Error::invalid(&path, value, m)),
         );
@@ -151,7 +151,7 @@ fn validate_common_fields(object: &Value, meta: &Path, kind: &Kind, errors: &mut
     for (k, value) in entries("annotations") {
         // Upstream lowercases the key first, so that uppercase prefixes are valid.
         errors.extend(
-            names::qualified_name(&k.to_lowercase())
+            names::qualified_name_errors(&k.to_lowercase())
                 .into_iter()
                 .map(|m| Error::invalid(&path, k.as_str(), m)),
         );
@@ -171,7 +171,7 @@ fn validate_common_fields(object: &Value, meta: &Path, kind: &Kind, errors: &mut
         .filter_map(Value::as_str)
     {
         errors.extend(
-            names::qualified_name(f)
+            names::qualified_name_errors(f)
                 .into_iter()
                 .map(|m| Error::invalid(&path, f, m)),
         );

@@ -26,7 +26,7 @@ impl NamespaceReader for Engine {
     fn namespace(&self, name: &str) -> Option<Arc<Value>> {
         let entry = self
             .kinds
-            .storage_kind("", "namespaces")?
+            .kind_in_storage_version("", "namespaces")?
             .cache
             .get("", name)?;
         let mut decoded = self.decoded_namespaces.0.lock();

@@ -61,7 +61,7 @@ impl Engine {
         } else {
             OnFieldConflict::Refuse
         };
-        match self.get_cached_or_sync(target).await {
+        match self.get_cached_syncing_on_miss(target).await {
             Err(e) if e.is_not_found() && part == WritablePart::Object => {
                 self.authorize_creation(target, call).await?;
                 if target
@@ -88,11 +88,11 @@ impl Engine {
         // A kind's `form` holds the schemas and conversion settings of its CRD; built-in kinds have none.
         let has_webhook = target
             .kind
-            .form
+            .custom_resource_form
             .as_ref()
             .is_some_and(|f| f.webhook.is_some());
         let (live, versions) = if has_webhook {
-            let live = self.get_cached_or_sync(target).await?.decode();
+            let live = self.get_cached_syncing_on_miss(target).await?.decode();
             // This is a trial: conflicts are detected by the real apply below.
             let new = managed_fields::apply(
                 target.kind,

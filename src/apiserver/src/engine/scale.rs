@@ -51,7 +51,13 @@ impl Engine {
     ) -> Result<Value, ApiError> {
         let schema = schemas::for_kind("autoscaling", "v1", "Scale");
         let mut build_scale = |old: &Value| {
-            patches::apply_to_unstored(schema, SCALE, old, patch, call.options.field_validation)
+            patches::apply_to_virtual_object(
+                schema,
+                SCALE_KIND,
+                old,
+                patch,
+                call.options.field_validation,
+            )
         };
         self.modify_scale(target, call, &mut build_scale).await
     }
@@ -143,7 +149,7 @@ fn set_replicas(kind: &Kind, workload: &mut Value, replicas: i64) {
             spec.insert("replicas".into(), replicas.into());
         }
         Some(paths) => {
-            paths.spec_replicas.path.set(workload, replicas.into());
+            paths.spec_replicas.parsed.set(workload, replicas.into());
         }
     }
 }
@@ -159,7 +165,7 @@ pub(super) fn drop_manager_of_zero_replicas(kind: &Kind, workload: &mut Value) {
 }
 
 /// The kind of the subresource.
-pub(crate) const SCALE: kontiki_schema::ExpectedKind<'static> = kontiki_schema::ExpectedKind {
+pub(crate) const SCALE_KIND: kontiki_schema::ExpectedKind<'static> = kontiki_schema::ExpectedKind {
     group: "autoscaling",
     version: "v1",
     kind: "Scale",
@@ -194,15 +200,15 @@ fn scale_of(kind: &Kind, value: &Value) -> Value {
         Some(paths) => {
             let replicas = paths
                 .spec_replicas
-                .path
-                .first(value)
+                .parsed
+                .first_match(value)
                 .and_then(Value::as_i64);
             let selector = paths
                 .label_selector
                 .as_ref()
-                .and_then(|path| path.first(value));
+                .and_then(|path| path.first_match(value));
             let selector = selector.and_then(Value::as_str).unwrap_or_default();
-            let observed = paths.status_replicas.path.first(value);
+            let observed = paths.status_replicas.parsed.first_match(value);
             let observed = observed.and_then(Value::as_i64);
             (replicas, observed, selector.to_owned())
         }

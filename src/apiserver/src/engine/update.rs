@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::write::ExtraTxnParts;
 use super::{
     CONFLICT_RETRIES_MAX, Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, Target, WritablePart,
-    WriteResult, create, metadata, parse_resource_version, run_validation, scale,
+    WriteResult, create, metadata, parse_resource_version, scale, validate_without_blocking_others,
 };
 use crate::admission::{AdmissionRequest, Operation};
 use crate::managed_fields;
@@ -45,7 +45,7 @@ impl Engine {
     ) -> Result<WriteResult, ApiError> {
         check_name(&new, target)?;
         if target.kind.options.allow_create_on_update && part == WritablePart::Object {
-            match self.get_cached_or_sync(target).await {
+            match self.get_cached_syncing_on_miss(target).await {
                 Err(e) if e.is_not_found() => {
                     self.authorize_creation(target, call).await?;
                     let mut to_create = new.clone();
@@ -76,11 +76,11 @@ impl Engine {
         source: UpdateSource,
         build_new: &mut (dyn FnMut(&Value) -> Result<Value, ApiError> + Send),
     ) -> Result<WriteResult, ApiError> {
-        let _service_lock = self.lock_services(target.kind).await;
+        let _service_lock = self.lock_service_allocations(target.kind).await;
         let mut is_retried = false;
         for _ in 0..CONFLICT_RETRIES_MAX {
             let applied_before = self.store.applied_revision();
-            let entry = self.get_cached_or_sync(target).await?;
+            let entry = self.get_cached_syncing_on_miss(target).await?;
             let old = entry.decode();
             let plan = match build_new(&old) {
                 Ok(new) => {
@@ -128,7 +128,10 @@ impl Engine {
                     }
                 }
                 UpdatePlan::Put(updated, _) if call.options.dry_run => {
-                    return Ok(written(encode_unstored(updated, entry.revision)));
+                    return Ok(written(encode_with_resource_version(
+                        updated,
+                        entry.revision,
+                    )));
                 }
                 UpdatePlan::Put(updated, extras) => {
                     let put = self
@@ -148,10 +151,13 @@ impl Engine {
                 UpdatePlan::Remove(updated) => {
                     if call.options.dry_run
                         || self
-                            .remove(target.kind, object_key, entry.revision, call)
+                            .remove_if_unchanged(target.kind, object_key, entry.revision, call)
                             .await?
                     {
-                        return Ok(written(encode_unstored(updated, entry.revision)));
+                        return Ok(written(encode_with_resource_version(
+                            updated,
+                            entry.revision,
+                        )));
                     }
                 }
             }
@@ -240,7 +246,7 @@ impl Engine {
             metadata::update_generation(&mut new, old, kind);
         }
         let mut errors = metadata::validate_update(&new, old, kind);
-        errors.extend(run_validation(kind, || match part {
+        errors.extend(validate_without_blocking_others(kind, || match part {
             WritablePart::Status | WritablePart::Approval => {
                 kind.strategy.validate_status_update(&cx, &new, old)
             }
@@ -292,7 +298,7 @@ pub(super) fn without_resource_version(v: &Value) -> Value {
 }
 
 /// Encodes an object that is returned without being stored, with this resourceVersion.
-pub(super) fn encode_unstored(mut object: Value, revision: u64) -> bytes::Bytes {
+pub(super) fn encode_with_resource_version(mut object: Value, revision: u64) -> bytes::Bytes {
     metadata::get_mut(&mut object).insert("resourceVersion".into(), revision.to_string().into());
     serde_json::to_vec(&object)
         .expect("a value is written to memory")

@@ -76,8 +76,13 @@ impl KindVersions for Engine {
             None => object = check_against_schema(object, kind.schema(), expected, strictness)?,
             Some(custom) => {
                 let schema = &custom.version().schema;
-                kontiki_apiextensions::check_patched(&mut object, schema, expected, strictness)
-                    .map_err(message)?;
+                kontiki_apiextensions::check_patched_object(
+                    &mut object,
+                    schema,
+                    expected,
+                    strictness,
+                )
+                .map_err(message)?;
             }
         }
         kind.to_engine_version_with_defaults(&mut object);
@@ -135,7 +140,11 @@ impl Engine {
         subresource: &str,
     ) -> Result<Vec<VersionChanges>, ApiError> {
         let mut found = Vec::new();
-        if kind.form.as_ref().is_none_or(|form| form.webhook.is_none()) {
+        if kind
+            .custom_resource_form
+            .as_ref()
+            .is_none_or(|form| form.webhook.is_none())
+        {
             return Ok(found);
         }
         let request_version = kind.resource.api_version();

@@ -12,7 +12,7 @@ use kontiki_raft::Store;
 
 use super::Engine;
 use super::list::{parse_revision, parse_selectors};
-use crate::cache::{Delivery, Filter, ResourceScope, Subscription, WatchStart};
+use crate::cache::{Filter, ResourceScope, Subscription, WatchStart, WatcherEvent};
 use crate::kind::Kind;
 use crate::request::Query;
 
@@ -85,7 +85,7 @@ impl WatchOptions {
 /// An item of a watch.
 pub(crate) enum WatchItem {
     /// An event as this watcher receives it: its type is adjusted for the watcher's selectors.
-    Event(Delivery),
+    Event(WatcherEvent),
     /// All events up to this revision have been sent.
     Bookmark {
         revision: u64,
@@ -109,7 +109,7 @@ impl WatchItem {
 pub(crate) struct Watch {
     store: Arc<dyn Store>,
     subscription: Subscription,
-    backlog: std::vec::IntoIter<Delivery>,
+    backlog: std::vec::IntoIter<WatcherEvent>,
     /// The conversion of events; set for custom resources only.
     conversion: Option<WatchConversion>,
     has_failed: bool,
@@ -138,7 +138,7 @@ impl Engine {
         let mut conversion = WatchConversion::new(&self.converter, kind, filter.clone());
         if conversion.is_some() {
             // Labels and fields can differ between versions: objects are selected after their conversion.
-            filter = filter.version_independent();
+            filter = filter.namespace_and_name_only();
         }
         let current_revision = match options.revision {
             None => self.wait_for_read_index().await?,
@@ -235,7 +235,7 @@ impl Watch {
                 },
                 _ => match self.poll_unconverted(cx) {
                     Poll::Ready(Some(WatchItem::Event(stored))) => match &mut self.conversion {
-                        Some(conversion) => match conversion.begin(stored) {
+                        Some(conversion) => match conversion.convert_now_or_start(stored) {
                             Some(converted) => Ok(converted),
                             None => continue,
                         },

@@ -110,7 +110,7 @@ impl Engine {
     }
 
     /// Updates an object if its revision is still `expected_revision`, and returns the new revision.
-    pub(super) async fn put_existing(
+    pub(super) async fn put_if_revision_matches(
         &self,
         kind: &Kind,
         object_key: ObjectName<'_>,
@@ -150,7 +150,7 @@ impl Engine {
         value: &Value,
     ) -> Result<bool, ApiError> {
         // Only custom resources have a form: their shape in one version at one revision of their CustomResourceDefinition.
-        let Some(form) = &kind.form else {
+        let Some(form) = &kind.custom_resource_form else {
             return Ok(false);
         };
         let entry = kind.cache.get(object_key.0, object_key.1);
@@ -164,7 +164,7 @@ impl Engine {
     }
 
     /// Deletes an object if its revision is still `expected_revision`, and returns whether it was deleted.
-    pub(super) async fn remove(
+    pub(super) async fn remove_if_unchanged(
         &self,
         kind: &Kind,
         object_key: ObjectName<'_>,
@@ -203,8 +203,8 @@ impl Engine {
         preconditions.extend(call.fence.map(fence_unchanged));
         let extras_start = preconditions.len();
         preconditions.extend(extras.preconditions);
-        if let (Some(form), Some(_)) = (&kind.form, &value) {
-            preconditions.push(form.unchanged_precondition()?);
+        if let (Some(form), Some(_)) = (&kind.custom_resource_form, &value) {
+            preconditions.push(form.crd_unchanged_precondition()?);
         }
         let (ops, _locks) = (extras.ops, extras.locks);
         let mut txn = Txn { preconditions, ops };

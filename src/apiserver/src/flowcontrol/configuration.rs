@@ -159,14 +159,14 @@ impl Configuration {
         match change {
             Change::Create(plural, object) => {
                 let created = client.create(resource(plural), "", &object).await?;
-                self.informer(plural).observe_write(&created);
+                self.informer(plural).cache_write_response(&created);
             }
             Change::Update(plural, object) => {
                 let object_key = ("", name(&object));
                 let updated = client
                     .update(resource(plural), object_key, "", &object)
                     .await?;
-                self.informer(plural).observe_write(&updated);
+                self.informer(plural).cache_write_response(&updated);
             }
             Change::Delete(plural, object) => {
                 let options = DeleteOptions::for_uid(uid(&object));
@@ -186,7 +186,7 @@ impl Configuration {
                 };
                 let applied = self.api.call(request).await?;
                 if let Ok(applied) = serde_json::from_slice(&applied) {
-                    self.schemas.observe_write(&applied);
+                    self.schemas.cache_write_response(&applied);
                 }
             }
         }

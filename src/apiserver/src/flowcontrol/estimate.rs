@@ -26,7 +26,9 @@ pub(crate) fn estimated_seats(kind: &Kind, path: &ResourcePath, query: &Query, v
     let limit = query.get("limit").parse().unwrap_or(0);
     let limit = if limit == 0 { usize::MAX } else { limit };
     let bytes_max = BYTES_PER_SEAT * LIST_SEATS_MAX;
-    let bytes = kind.cache.object_bytes(&path.namespace, limit, bytes_max);
+    let bytes = kind
+        .cache
+        .total_object_bytes_up_to(&path.namespace, limit, bytes_max);
     let seats = bytes.div_ceil(BYTES_PER_SEAT).clamp(1, LIST_SEATS_MAX);
     u32::try_from(seats).expect("the seat count is capped")
 }

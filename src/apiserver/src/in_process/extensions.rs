@@ -69,7 +69,7 @@ impl InProcessApi {
     /// The APIService of the extension server that serves a resource.
     pub(super) fn extension_service(&self, resource: &Resource) -> Option<Arc<ApiService>> {
         let services = self.dispatcher.engine.kinds().api_services();
-        services.extension(resource.group, resource.version)
+        services.served_by_extension_server(resource.group, resource.version)
     }
 
     async fn call_extension(

@@ -12,7 +12,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 
 use super::histogram::{ADMISSION_DURATION_BUCKETS, AtomicHistogram, WEBHOOK_DURATION_BUCKETS};
-use super::{Histograms, PodSecurityMetrics, histograms};
+use super::{HistogramConstructor, PodSecurityMetrics, histogram_family};
 use crate::admission::AdmissionPhase;
 
 /// Higher status codes are recorded as this value, so that a webhook cannot create unlimited time series.
@@ -61,12 +61,12 @@ struct FailOpenLabels {
     r#type: &'static str,
 }
 
-/// The metrics of webhooks and of Pod Security, and the metric families that [`StepMetrics`] records into.
+/// The metrics of webhooks and of Pod Security, and the metric families that [`AdmissionStepMetrics`] records into.
 #[derive(Clone)]
-pub(crate) struct WebhookMetrics {
-    plugins: Family<PluginLabels, AtomicHistogram, Histograms>,
-    steps: Family<StepLabels, AtomicHistogram, Histograms>,
-    durations: Family<WebhookLabels, AtomicHistogram, Histograms>,
+pub(crate) struct AdmissionMetrics {
+    plugins: Family<PluginLabels, AtomicHistogram, HistogramConstructor>,
+    steps: Family<StepLabels, AtomicHistogram, HistogramConstructor>,
+    durations: Family<WebhookLabels, AtomicHistogram, HistogramConstructor>,
     requests: Family<WebhookRequestLabels, Counter>,
     /// Gauges, because OpenMetrics would add `_total` to a counter, and upstream's names lack it.
     rejections: Family<RejectionLabels, Gauge>,
@@ -91,24 +91,24 @@ fn bool_label(b: bool) -> &'static str {
     if b { "true" } else { "false" }
 }
 
-impl WebhookMetrics {
-    pub(crate) fn new(registry: &Metrics) -> WebhookMetrics {
-        WebhookMetrics {
+impl AdmissionMetrics {
+    pub(crate) fn new(registry: &Metrics) -> AdmissionMetrics {
+        AdmissionMetrics {
             pod_security: PodSecurityMetrics::new(registry),
             plugins: registry.register(
                 "apiserver_admission_controller_admission_duration_seconds",
                 "Time that an admission plugin takes",
-                histograms(&ADMISSION_DURATION_BUCKETS),
+                histogram_family(&ADMISSION_DURATION_BUCKETS),
             ),
             steps: registry.register(
                 "apiserver_admission_step_admission_duration_seconds",
                 "Time that all admission plugins take",
-                histograms(&ADMISSION_DURATION_BUCKETS),
+                histogram_family(&ADMISSION_DURATION_BUCKETS),
             ),
             durations: registry.register(
                 "apiserver_admission_webhook_admission_duration_seconds",
                 "Time that a call of a webhook takes",
-                histograms(&WEBHOOK_DURATION_BUCKETS),
+                histogram_family(&WEBHOOK_DURATION_BUCKETS),
             ),
             requests: registry.register(
                 "apiserver_admission_webhook_request",
@@ -166,31 +166,31 @@ impl WebhookMetrics {
     }
 }
 
-/// The operations, for the indices of [`StepMetrics`].
+/// The operations, for the indices of [`AdmissionStepMetrics`].
 const OPERATIONS: [&str; 4] = ["CREATE", "UPDATE", "DELETE", "CONNECT"];
 
 /// The durations of plugins. The histograms are looked up once only, as every write records several of them.
-pub(crate) struct StepMetrics {
-    metrics: WebhookMetrics,
+pub(crate) struct AdmissionStepMetrics {
+    metrics: AdmissionMetrics,
     /// One row per plugin and a last row for the whole chain, each indexed by phase, operation and result.
     histograms: Box<[[OnceLock<AtomicHistogram>; 4 * OPERATIONS.len()]]>,
 }
 
 /// Measures the plugins of a phase, one after the other.
 pub(crate) struct StepTimer<'a> {
-    metrics: &'a StepMetrics,
+    metrics: &'a AdmissionStepMetrics,
     phase: &'static str,
     operation: &'static str,
-    /// The index in a row of [`StepMetrics`] for this phase and operation, if the request is not rejected.
+    /// The index in a row of [`AdmissionStepMetrics`] for this phase and operation, if the request is not rejected.
     index: usize,
     started: Instant,
     last_plugin_end: Instant,
 }
 
-impl StepMetrics {
-    pub(crate) fn new(metrics: &WebhookMetrics, plugins: usize) -> StepMetrics {
+impl AdmissionStepMetrics {
+    pub(crate) fn new(metrics: &AdmissionMetrics, plugins: usize) -> AdmissionStepMetrics {
         let rows = (0..=plugins).map(|_| std::array::from_fn(|_| OnceLock::new()));
-        StepMetrics {
+        AdmissionStepMetrics {
             metrics: metrics.clone(),
             histograms: rows.collect(),
         }

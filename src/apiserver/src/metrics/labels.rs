@@ -43,8 +43,10 @@ impl RequestLabels {
             content_type.is_some_and(|t| t.as_bytes().starts_with(b"application/apply-patch"))
         };
         let verb = match method.as_str() {
-            _ if path.is_some_and(ResourcePath::is_stream) => "CONNECT",
-            "GET" | "HEAD" if path.is_some_and(|p| p.has_watch_prefix || query.flag("watch")) => {
+            _ if path.is_some_and(ResourcePath::is_streaming_subresource) => "CONNECT",
+            "GET" | "HEAD"
+                if path.is_some_and(|p| p.has_legacy_watch_segment || query.flag("watch")) =>
+            {
                 "WATCH"
             }
             "GET" | "HEAD" if matches!(scope, "namespace" | "cluster") => "LIST",

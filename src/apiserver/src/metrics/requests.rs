@@ -15,7 +15,7 @@ use super::histogram::{
     AtomicHistogram, REQUEST_DURATION_BUCKETS, RESPONSE_SIZE_BUCKETS, SLI_DURATION_BUCKETS,
 };
 use super::labels::{RequestLabels, pointer_key};
-use super::{Histograms, histograms};
+use super::{HistogramConstructor, histogram_family};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct DurationLabels {
@@ -59,9 +59,9 @@ type SeriesKey = [usize; 8];
 #[derive(Clone)]
 pub(super) struct RequestMetrics {
     counts: Family<CountLabels, Counter>,
-    durations: Family<DurationLabels, AtomicHistogram, Histograms>,
-    sli_durations: Family<RequestLabels, AtomicHistogram, Histograms>,
-    sizes: Family<RequestLabels, AtomicHistogram, Histograms>,
+    durations: Family<DurationLabels, AtomicHistogram, HistogramConstructor>,
+    sli_durations: Family<RequestLabels, AtomicHistogram, HistogramConstructor>,
+    sizes: Family<RequestLabels, AtomicHistogram, HistogramConstructor>,
     terminations: Family<CodeLabels, Counter>,
     /// The series used so far. Comparing the addresses of the labels is ten times faster than hashing their text.
     series_cache: Arc<RwLock<BTreeMap<SeriesKey, RequestSeries>>>,
@@ -100,17 +100,17 @@ impl RequestMetrics {
             durations: registry.register(
                 "apiserver_request_duration_seconds",
                 "Request latency, from the request headers to the response headers",
-                histograms(&REQUEST_DURATION_BUCKETS),
+                histogram_family(&REQUEST_DURATION_BUCKETS),
             ),
             sli_durations: registry.register(
                 "apiserver_request_sli_duration_seconds",
                 "Request latency, excluding webhook calls and priority and fairness queues",
-                histograms(&SLI_DURATION_BUCKETS),
+                histogram_family(&SLI_DURATION_BUCKETS),
             ),
             sizes: registry.register(
                 "apiserver_response_sizes",
                 "Sizes of the responses to reads, in bytes",
-                histograms(&RESPONSE_SIZE_BUCKETS),
+                histogram_family(&RESPONSE_SIZE_BUCKETS),
             ),
             terminations: registry.register(
                 "apiserver_request_terminations",

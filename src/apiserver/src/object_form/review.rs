@@ -193,14 +193,14 @@ fn validate_labels_or_annotations(
         let value = value.as_str().unwrap_or_default();
         bytes += key.len() + value.len();
         if field == "labels" {
-            for why in names::qualified_name(key) {
+            for why in names::qualified_name_errors(key) {
                 add("metadata.labels", key, why);
             }
-            for why in names::label_value(value) {
+            for why in names::label_value_errors(value) {
                 add("metadata.labels", value, why);
             }
         } else {
-            for why in names::qualified_name(&key.to_lowercase()) {
+            for why in names::qualified_name_errors(&key.to_lowercase()) {
                 add("metadata.annotation", key, why);
             }
         }

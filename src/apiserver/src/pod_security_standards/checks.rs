@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::pod::PodParts;
+use super::pod::PodMetadataAndSpec;
 use super::policy::{Level, LevelVersion, Version};
 
 mod host;
@@ -23,24 +23,24 @@ pub(super) struct Violation {
 }
 
 /// Returns the violation of a pod.
-type CheckFn = fn(PodParts<'_>) -> Option<Violation>;
+type CheckFn = fn(PodMetadataAndSpec<'_>) -> Option<Violation>;
 
 /// One check. A `baseline` check also applies to `restricted`, unless a `restricted` check replaces it.
 struct Check {
     id: &'static str,
     level: Level,
     /// The check of `baseline` that this one replaces.
-    replaces: Option<&'static str>,
+    replaced_baseline_id: Option<&'static str>,
     /// The minor releases that introduced or changed the check, in ascending order, each with its function: 19 stands for v1.19.
-    revisions: &'static [(u32, CheckFn)],
+    by_minor_version: &'static [(u32, CheckFn)],
 }
 
 const fn baseline(id: &'static str, revisions: &'static [(u32, CheckFn)]) -> Check {
     Check {
         id,
         level: Level::Baseline,
-        replaces: None,
-        revisions,
+        replaced_baseline_id: None,
+        by_minor_version: revisions,
     }
 }
 
@@ -52,8 +52,8 @@ const fn restricted(
     Check {
         id,
         level: Level::Restricted,
-        replaces,
-        revisions,
+        replaced_baseline_id: replaces,
+        by_minor_version: revisions,
     }
 }
 
@@ -166,7 +166,7 @@ const CHECKS: [Check; 19] = [
 ];
 
 /// Skips a check for Windows pods, for which validation forbids the checked field.
-fn skip_for_windows_pods(pod: PodParts<'_>, check: CheckFn) -> Option<Violation> {
+fn skip_for_windows_pods(pod: PodMetadataAndSpec<'_>, check: CheckFn) -> Option<Violation> {
     if pod.is_for_windows() {
         None
     } else {
@@ -182,7 +182,7 @@ impl Check {
             Version::Latest => true,
         };
         let newest = self
-            .revisions
+            .by_minor_version
             .iter()
             .rev()
             .find(|(since, _)| is_in_effect(*since));
@@ -220,8 +220,12 @@ pub(crate) fn evaluate(policy: LevelVersion, metadata: &Value, spec: &Value) -> 
     let active: Vec<(&Check, CheckFn)> = active
         .filter_map(|c| Some((c, c.for_version(policy.version)?)))
         .collect();
-    let is_replaced = |id: &str| active.iter().any(|(c, _)| c.replaces == Some(id));
-    let pod = PodParts { metadata, spec };
+    let is_replaced = |id: &str| {
+        active
+            .iter()
+            .any(|(c, _)| c.replaced_baseline_id == Some(id))
+    };
+    let pod = PodMetadataAndSpec { metadata, spec };
     let checks = active.iter().filter(|(c, _)| !is_replaced(c.id));
     Violations(checks.filter_map(|(_, check)| check(pod)).collect())
 }

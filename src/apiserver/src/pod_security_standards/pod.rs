@@ -7,12 +7,12 @@ use serde_json::Value;
 
 /// Metadata and spec of a pod.
 #[derive(Clone, Copy)]
-pub(super) struct PodParts<'a> {
+pub(super) struct PodMetadataAndSpec<'a> {
     pub(super) metadata: &'a Value,
     pub(super) spec: &'a Value,
 }
 
-impl<'a> PodParts<'a> {
+impl<'a> PodMetadataAndSpec<'a> {
     /// Init containers, containers and ephemeral containers.
     pub(super) fn containers(self) -> impl Iterator<Item = &'a Value> {
         let kinds = ["initContainers", "containers", "ephemeralContainers"];
@@ -57,13 +57,13 @@ pub(super) fn quoted<'a>(items: impl IntoIterator<Item = &'a str>) -> String {
 pub(super) fn noun_with_names(noun: &str, names: &[&str]) -> String {
     format!(
         "{} {}",
-        plural(noun, names.len()),
+        singular_or_plural(noun, names.len()),
         quoted(names.iter().copied())
     )
 }
 
 /// Returns the noun in singular or plural for this count.
-pub(super) fn plural(noun: &str, n: usize) -> String {
+pub(super) fn singular_or_plural(noun: &str, n: usize) -> String {
     format!("{noun}{}", if n == 1 { "" } else { "s" })
 }
 

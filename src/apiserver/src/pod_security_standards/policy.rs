@@ -10,7 +10,7 @@ use serde_json::Value;
 const PREFIX: &str = "pod-security.kubernetes.io/";
 
 /// The label of a namespace for `enforce`, `audit` or `warn`, and for their versions, as in `enforce-version`.
-pub(crate) fn label_key(mode: &str) -> String {
+pub(crate) fn namespace_label_key(mode: &str) -> String {
     format!("{PREFIX}{mode}")
 }
 
@@ -118,7 +118,11 @@ impl NamespacePolicy {
         defaults: &NamespacePolicy,
     ) -> (NamespacePolicy, Vec<Error>) {
         let labels = get(namespace, &["metadata", "labels"]).unwrap_or(&Value::Null);
-        let label_value = |mode: &str| labels.get(label_key(mode)).and_then(Value::as_str);
+        let label_value = |mode: &str| {
+            labels
+                .get(namespace_label_key(mode))
+                .and_then(Value::as_str)
+        };
         let mut errors = Vec::new();
         let mut policy = *defaults;
         let mut is_enforced = false;
@@ -128,7 +132,9 @@ impl NamespacePolicy {
             ("warn", &mut policy.warn),
         ] {
             let mut refuse = |key: &str, value: &str, why: &str| {
-                let path = Path::new("metadata").child("labels").key(&label_key(key));
+                let path = Path::new("metadata")
+                    .child("labels")
+                    .key(&namespace_label_key(key));
                 errors.push(Error::invalid(&path, value, why));
             };
             if let Some(text) = label_value(mode) {
@@ -192,7 +198,7 @@ mod tests {
     fn parse(labels: &[(&str, &str)]) -> (String, Vec<String>) {
         let labels: serde_json::Map<String, Value> = labels
             .iter()
-            .map(|(mode, value)| (label_key(mode), Value::from(*value)))
+            .map(|(mode, value)| (namespace_label_key(mode), Value::from(*value)))
             .collect();
         let namespace = json!({"metadata": {"labels": labels}});
         let (p, errors) = NamespacePolicy::from_labels(&namespace, &NamespacePolicy::default());

@@ -189,12 +189,15 @@ impl ResourceMetrics {
         let body = match verb {
             "get" => {
                 let object = self.get(resource, path, now).await?;
-                table::transformed(&MetricsTable, object, &accepted, now)
+                table::in_requested_representation(&MetricsTable, object, &accepted, now)
             }
             "list" => {
                 let filter = filter(resource, path, query)?;
                 let usage = self.usage().await;
-                let kind = self.engine.kinds().storage_kind("", &path.resource);
+                let kind = self
+                    .engine
+                    .kinds()
+                    .kind_in_storage_version("", &path.resource);
                 let entries = kind.map(|k| k.cache.snapshot(&filter).entries);
                 let entries = entries.iter().flatten();
                 let objects = entries.filter_map(|e| metrics_of(resource, &usage, e, now));
@@ -211,7 +214,10 @@ impl ResourceMetrics {
         path: &ResourcePath,
         now: Timestamp,
     ) -> Result<Value, ApiError> {
-        let kind = self.engine.kinds().storage_kind("", &path.resource);
+        let kind = self
+            .engine
+            .kinds()
+            .kind_in_storage_version("", &path.resource);
         let entry = kind.and_then(|k| k.cache.get(&path.namespace, &path.name));
         let (entry, metrics_resource, name) = match resource {
             MeasuredResource::Nodes => (entry, "nodemetrics", path.name.clone()),
@@ -264,7 +270,8 @@ fn list_of(
         }
         Transform::PartialMetadata | Transform::PartialMetadataList => {
             let items = objects.into_iter();
-            let items = items.map(|o| table::transformed(&MetricsTable, o, accepted, now));
+            let items =
+                items.map(|o| table::in_requested_representation(&MetricsTable, o, accepted, now));
             json!({
                 "kind": "PartialObjectMetadataList", "apiVersion": format!("meta.k8s.io/{}", accepted.meta_version),
                 "metadata": {}, "items": items.collect::<Vec<_>>(),

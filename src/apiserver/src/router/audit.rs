@@ -49,7 +49,7 @@ impl Router {
             None => authorizer::non_resource_verb(req.method()).into(),
         };
         let selector = query.get("fieldSelector");
-        let selected_name = path.and_then(|p| p.selected_name(&verb, selector));
+        let selected_name = path.and_then(|p| p.name_from_field_selector(&verb, selector));
         let attributes = match path {
             Some(path) => path.attributes(&verb, query, selected_name.as_deref()),
             None => Attributes {

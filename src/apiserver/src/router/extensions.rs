@@ -7,7 +7,7 @@ use hyper::body::Incoming;
 use kontiki_api::{ApiError, Reason, UserInfo};
 
 use super::Router;
-use crate::aggregator::{DISCOVERY_TIME_MAX, openapi_user};
+use crate::aggregator::{DISCOVERY_TIME_MAX, openapi_reader_user};
 use crate::api_services::ApiService;
 use crate::body::Body;
 use crate::respond;
@@ -16,7 +16,7 @@ const OPENAPI: &str = "/openapi/v3";
 
 impl Router {
     /// The extension server that has the document at this path.
-    pub(super) fn extension_for_document(&self, path: &str) -> Option<Arc<ApiService>> {
+    pub(super) fn extension_for_discovery_or_openapi(&self, path: &str) -> Option<Arc<ApiService>> {
         let path = path.strip_prefix(OPENAPI).unwrap_or(path);
         let mut parts = path.trim_matches('/').split('/');
         let (Some("apis"), Some(group), Some(version), None) =
@@ -25,7 +25,7 @@ impl Router {
             return None;
         };
         let services = self.dispatcher.engine.kinds().api_services();
-        services.extension(group, version)
+        services.served_by_extension_server(group, version)
     }
 
     /// Forwards an authorized request for such a document, with a short timeout because clients request them often.
@@ -35,7 +35,7 @@ impl Router {
         user: &UserInfo,
         req: Request<Incoming>,
     ) -> Response<Body> {
-        let reader = openapi_user();
+        let reader = openapi_reader_user();
         let is_openapi = req.uri().path().starts_with(OPENAPI);
         let user = if is_openapi { &reader } else { user };
         let response = self.dispatcher.aggregator.forward(service, user, req);

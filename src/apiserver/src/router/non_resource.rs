@@ -175,7 +175,7 @@ impl Router {
             Err(e) => return respond::api_error(&e),
         };
         let found = match *parts {
-            ["api"] => Some(discovery.core_versions(&self.address)),
+            ["api"] => Some(discovery.core_group_versions(&self.address)),
             ["apis"] => Some(discovery.group_list()),
             ["api", version] => discovery.resources("", version).cloned(),
             ["apis", group] => match discovery.group(group) {
@@ -236,7 +236,7 @@ impl Router {
         {
             let why = "only the following media types are accepted: application/jwk-set+json";
             let mut e = ApiError::new(Reason::NotAcceptable, why);
-            e.0.with_details = true;
+            e.0.writes_empty_details = true;
             return respond::api_error(&e);
         }
         let keys = self.dispatcher.tokens.jwks().to_string();

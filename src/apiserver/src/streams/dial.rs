@@ -50,7 +50,9 @@ pub(super) async fn dial(
         // A kubelet's certificate is checked against the node name, because the node itself reports its address.
         let (connector, name) = match upstream.backend {
             Backend::Kubelet => (proxy.connectors.kubelets.as_ref(), &upstream.node),
-            Backend::Node | Backend::Pod => (Some(&proxy.connectors.unverified), &upstream.host),
+            Backend::OtherNodePort | Backend::Pod => {
+                (Some(&proxy.connectors.unverified), &upstream.host)
+            }
         };
         let Some(connector) = connector else {
             return Err(ApiError::new(

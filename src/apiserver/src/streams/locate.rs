@@ -31,7 +31,7 @@ const LOG_PARAMETERS: [&str; 8] = [
 ];
 
 /// Finds the server that a request has to be forwarded to.
-pub(crate) async fn locate(
+pub(crate) async fn locate_upstream(
     engine: &Engine,
     kind: &Arc<Kind>,
     path: &ResourcePath,
@@ -61,7 +61,7 @@ pub(crate) async fn locate(
                 (Backend::Kubelet, port)
             } else {
                 let port = port_number(kind, &path.name, requested_port)?;
-                (Backend::Node, port)
+                (Backend::OtherNodePort, port)
             };
             Ok(Upstream {
                 node: object::name(&stored).to_owned(),

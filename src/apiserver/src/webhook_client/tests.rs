@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use hyper::service::service_fn;
 use kontiki_api::FakeObjectReader;
 use kontiki_base::Metrics;
-use kontiki_pki::{Ca, Profile};
+use kontiki_pki::{Ca, CertificateProfile};
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
@@ -51,7 +51,11 @@ impl EndpointDialer for LoopbackDialer {
 
 /// Starts a server that answers with the `Host` of the request, and returns its port.
 async fn serve(ca: &Ca, name: &str, tasks: &Tasks) -> u16 {
-    let identity = ca.issue(&Profile::server("webhook", &[name.to_owned()], &[]));
+    let identity = ca.issue(&CertificateProfile::server(
+        "webhook",
+        &[name.to_owned()],
+        &[],
+    ));
     let identity = identity.expect("a certificate");
     let tls = kontiki_pki::tls::server(&identity, ca.cert_pem(), &["http/1.1"]);
     let acceptor = TlsAcceptor::from(Arc::new(tls.expect("a configuration")));
@@ -111,7 +115,7 @@ async fn a_service_is_dialled_at_its_endpoint_and_verified_by_its_dns_name() {
         let client = WebhookClient {
             dialer: dialer.clone(),
             tasks: tasks.clone(),
-            metrics: WebhookMetrics::new(&Metrics::default()),
+            metrics: AdmissionMetrics::new(&Metrics::default()),
         };
         let endpoint = Endpoint::new(&service);
         let post = async || {

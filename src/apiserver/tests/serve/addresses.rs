@@ -6,7 +6,7 @@ use http::Method;
 use kontiki_raft::{Op, Store, Txn};
 use serde_json::{Value, json};
 
-use super::{Cluster, start_apiserver, start_configured};
+use super::{TestApiServer, start_apiserver, start_configured};
 
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 const IP_ADDRESSES: &str = "/apis/networking.k8s.io/v1/ipaddresses";
@@ -16,7 +16,7 @@ const SERVICE_CIDRS: &str = "/apis/networking.k8s.io/v1/servicecidrs";
 pub(super) async fn start_with_ranges(
     store: Arc<dyn Store>,
     ranges: (&str, (u16, u16)),
-) -> Cluster {
+) -> TestApiServer {
     let (service_cidr, node_ports) = ranges;
     start_configured(store, |config| {
         config.service_cidr = service_cidr.parse().expect("a range");

@@ -11,12 +11,12 @@ use kontiki_reconcile::ListParams;
 use serde_json::{Value, json};
 
 use super::webhooks::FakeWebhookServer;
-use super::{CONFIGMAPS, Cluster, DEADLINE, configmap, start_apiserver, start_configured};
+use super::{CONFIGMAPS, DEADLINE, TestApiServer, configmap, start_apiserver, start_configured};
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 
 struct AuditedCluster {
-    cluster: Cluster,
+    cluster: TestApiServer,
     path: PathBuf,
     _dir: tempfile::TempDir,
 }
@@ -203,7 +203,7 @@ async fn events_have_the_annotations_of_webhooks() {
     let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Metadata}]}";
     let (log, hooks) = (
         AuditedCluster::start(policy).await,
-        FakeWebhookServer::start(&["http/1.1"]).await,
+        FakeWebhookServer::start_with_alpn(&["http/1.1"]).await,
     );
     let c = &log.cluster;
     // The path selects the response: `once` patches the object, `garbage` is not JSON, and `warn` has the audit annotation `reason: gap`.
@@ -211,7 +211,7 @@ async fn events_have_the_annotations_of_webhooks() {
     c.configure_mutating("m", vec![hook("once", json!({}))])
         .await;
     let ignored = hook("garbage", json!({"failurePolicy": "Ignore"}));
-    c.configure_validating("v", vec![hook("warn", json!({})), ignored])
+    c.configure_validating_webhooks("v", vec![hook("warn", json!({})), ignored])
         .await;
     let created = c
         .send_as_admin(Method::POST, CONFIGMAPS, configmap("a"))

@@ -2,10 +2,10 @@
 
 use http::{Method, Request};
 use http_body_util::{BodyExt, Full};
-use kontiki_pki::{Identity, Profile};
+use kontiki_pki::{CertificateProfile, Identity};
 use serde_json::{Value, json};
 
-use super::{Cluster, TestResponse, start_apiserver, start_on_store};
+use super::{TestApiServer, TestResponse, start_apiserver, start_on_store};
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 const REVIEWS: &str = "/apis/authorization.k8s.io/v1";
@@ -13,9 +13,9 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
 
-impl Cluster {
+impl TestApiServer {
     fn certificate(&self, user: &str, group: &str) -> Identity {
-        let profile = Profile::client(user, group);
+        let profile = CertificateProfile::client(user, group);
         self.pki.ca().issue(&profile).expect("a certificate")
     }
 
@@ -529,8 +529,9 @@ async fn certificate_requests_record_the_user_and_need_an_approver() {
         c.certificate("boss", "people"),
     );
     let csrs = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
-    let request = kontiki_pki::rotation::generate_request(&Profile::client("jane", "people"))
-        .expect("a certificate request");
+    let request =
+        kontiki_pki::rotation::generate_request(&CertificateProfile::client("jane", "people"))
+            .expect("a certificate request");
     let pem = base64::engine::general_purpose::STANDARD.encode(request.request_pem);
     let csr = json!({"apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest", "metadata": {"name": "jane"},
         "spec": {"request": pem, "signerName": "example.com/people", "usages": ["client auth"], "username": "boss"}});

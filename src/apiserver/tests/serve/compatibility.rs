@@ -7,7 +7,7 @@ use super::*;
 
 /// Sends a request of the administrator with one header.
 async fn send_with_header(
-    c: &Cluster,
+    c: &TestApiServer,
     (method, path): (Method, &str),
     (header, value): (HeaderName, &str),
     body: Value,

@@ -10,7 +10,7 @@ use http_body_util::{BodyExt, Full};
 use serde_json::{Value, json};
 
 use super::webhooks::FakeWebhookServer;
-use super::{Cluster, DEADLINE, start_apiserver, start_on_store};
+use super::{DEADLINE, TestApiServer, start_apiserver, start_on_store};
 
 const DEFINITION: &str =
     "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/hosts.example.com";
@@ -84,7 +84,7 @@ fn definition(hooks: &FakeWebhookServer, path: &str, storage: usize) -> Value {
     })
 }
 
-async fn create_definition(c: &Cluster, definition: Value) {
+async fn create_definition(c: &TestApiServer, definition: Value) {
     let definitions = DEFINITION.rsplit_once('/').expect("a path").0;
     let created = c.send_as_admin(Method::POST, definitions, definition).await;
     assert_eq!(created.status, 201, "{:?}", created.body);
@@ -96,7 +96,7 @@ async fn create_definition(c: &Cluster, definition: Value) {
 }
 
 /// Changes the spec of the definition.
-async fn update_definition(c: &Cluster, change: impl Fn(&mut Value)) {
+async fn update_definition(c: &TestApiServer, change: impl Fn(&mut Value)) {
     let mut definition = c
         .send_as_admin(Method::GET, DEFINITION, Value::Null)
         .await
@@ -110,7 +110,7 @@ fn host(name: &str, host_port: &str) -> Value {
     json!({"apiVersion": "example.com/v1", "kind": "Host", "metadata": {"name": name}, "hostPort": host_port})
 }
 
-async fn create(c: &Cluster, object: Value) -> Value {
+async fn create(c: &TestApiServer, object: Value) -> Value {
     let created = c.send_as_admin(Method::POST, V1, object).await;
     assert_eq!(created.status, 201, "{:?}", created.body);
     created.json()
@@ -125,7 +125,7 @@ fn names(list: &Value) -> Vec<&str> {
 }
 
 /// The events of a watch that ends after a second.
-async fn watch_events(c: &Cluster, path: &str) -> Vec<Value> {
+async fn watch_events(c: &TestApiServer, path: &str) -> Vec<Value> {
     let observed = c.send_as_admin(Method::GET, path, Value::Null).await;
     let lines = observed
         .body
@@ -139,7 +139,7 @@ async fn watch_events(c: &Cluster, path: &str) -> Vec<Value> {
 async fn every_request_gets_objects_in_its_version() {
     let (c, hooks) = (
         start_apiserver().await,
-        FakeWebhookServer::start(&["http/1.1"]).await,
+        FakeWebhookServer::start_with_alpn(&["http/1.1"]).await,
     );
     let second = start_on_store(c.store.clone()).await;
     create_definition(&c, definition(&hooks, "/convert", 0)).await;
@@ -256,7 +256,7 @@ async fn every_request_gets_objects_in_its_version() {
 async fn a_faulty_webhook_fails_only_requests_that_need_conversion() {
     let (c, hooks) = (
         start_apiserver().await,
-        FakeWebhookServer::start(&["http/1.1"]).await,
+        FakeWebhookServer::start_with_alpn(&["http/1.1"]).await,
     );
     create_definition(&c, definition(&hooks, "/lose", 0)).await;
     create(&c, host("a", "x:1")).await;
@@ -322,7 +322,7 @@ async fn a_faulty_webhook_fails_only_requests_that_need_conversion() {
 async fn objects_are_migrated_by_updates_that_change_nothing() {
     let (c, hooks) = (
         start_apiserver().await,
-        FakeWebhookServer::start(&["http/1.1"]).await,
+        FakeWebhookServer::start_with_alpn(&["http/1.1"]).await,
     );
     create_definition(&c, definition(&hooks, "/convert", 0)).await;
     let a = create(&c, host("a", "x:1")).await;
@@ -405,7 +405,7 @@ async fn thousands_of_objects_get_a_new_default() {
     const OBJECTS: usize = 3000;
     let (c, hooks) = (
         start_apiserver().await,
-        FakeWebhookServer::start(&["http/1.1"]).await,
+        FakeWebhookServer::start_with_alpn(&["http/1.1"]).await,
     );
     let mut plain = definition(&hooks, "", 0);
     plain["spec"]["conversion"] = json!({"strategy": "None"});
@@ -481,7 +481,7 @@ async fn thousands_of_objects_get_a_new_default() {
 async fn field_managers_and_policies_see_the_field_names_of_their_version() {
     let (c, hooks) = (
         start_apiserver().await,
-        FakeWebhookServer::start(&["http/1.1"]).await,
+        FakeWebhookServer::start_with_alpn(&["http/1.1"]).await,
     );
     create_definition(&c, definition(&hooks, "/convert", 0)).await;
     let created = create(&c, host("a", "x:1")).await;
@@ -518,14 +518,14 @@ async fn field_managers_and_policies_see_the_field_names_of_their_version() {
 async fn match_conditions_see_objects_in_the_version_of_the_rule() {
     let (c, hooks) = (
         start_apiserver().await,
-        FakeWebhookServer::start(&["http/1.1"]).await,
+        FakeWebhookServer::start_with_alpn(&["http/1.1"]).await,
     );
     create_definition(&c, definition(&hooks, "/convert", 0)).await;
     let fields = json!({
         "rules": [{"apiGroups": ["example.com"], "apiVersions": ["v2"], "operations": ["CREATE"], "resources": ["hosts"]}],
         "matchConditions": [{"name": "port", "expression": "object.port == '9'"}], "failurePolicy": "Ignore",
     });
-    c.configure_validating("v", vec![hooks.webhook_entry("deny", "", fields)])
+    c.configure_validating_webhooks("v", vec![hooks.webhook_entry("deny", "", fields)])
         .await;
     let refused = c.send_as_admin(Method::POST, V1, host("a", "x:9")).await;
     assert_eq!(refused.status, 418, "{:?}", refused.body);

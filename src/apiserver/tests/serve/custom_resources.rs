@@ -3,7 +3,7 @@
 use http::Method;
 use serde_json::{Value, json};
 
-use super::{Cluster, DEADLINE, start_apiserver, start_on_store};
+use super::{DEADLINE, TestApiServer, start_apiserver, start_on_store};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 pub(super) const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";
@@ -42,7 +42,7 @@ pub(super) fn widget(name: &str, spec: Value) -> Value {
 }
 
 /// Waits until a request for the path returns this status code.
-pub(super) async fn wait_for_status(c: &Cluster, path: &str, status: u16) {
+pub(super) async fn wait_for_status(c: &TestApiServer, path: &str, status: u16) {
     let reached = async {
         while c.send_as_admin(Method::GET, path, Value::Null).await.status != status {
             tokio::task::yield_now().await;
@@ -53,7 +53,7 @@ pub(super) async fn wait_for_status(c: &Cluster, path: &str, status: u16) {
 }
 
 /// Creates the definition and waits until its kind is served.
-pub(super) async fn define_widgets(c: &Cluster) {
+pub(super) async fn define_widgets(c: &TestApiServer) {
     let created = c
         .send_as_admin(Method::POST, DEFINITIONS, definition())
         .await;

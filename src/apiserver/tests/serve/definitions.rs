@@ -4,7 +4,7 @@
 use http::Method;
 use serde_json::{Value, json};
 
-use super::{Cluster, DEADLINE, start_apiserver};
+use super::{DEADLINE, TestApiServer, start_apiserver};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
@@ -25,7 +25,7 @@ fn reasons(definition: &Value) -> Value {
 }
 
 /// Waits until the definition has these reasons.
-async fn wait_for_reasons(c: &Cluster, plural: &str, expected: Value) {
+async fn wait_for_reasons(c: &TestApiServer, plural: &str, expected: Value) {
     let path = format!("{DEFINITIONS}/{plural}.example.com");
     let mut observed = Value::Null;
     let reached = async {

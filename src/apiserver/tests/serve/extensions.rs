@@ -19,7 +19,7 @@ use hyper_util::rt::TokioIo;
 use kontiki_api::catalogue::known;
 use kontiki_api::{Resource, interned};
 use kontiki_base::Tasks;
-use kontiki_pki::{Ca, Profile};
+use kontiki_pki::{Ca, CertificateProfile};
 use kontiki_raft::{Op, Txn};
 use kontiki_reconcile::ListParams;
 use parking_lot::Mutex;
@@ -31,7 +31,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::custom_resources::wait_for_status;
 use super::tunnels::POD_IP;
-use super::{Cluster, DEADLINE, start_apiserver};
+use super::{DEADLINE, TestApiServer, start_apiserver};
 
 const GROUP_VERSION: &str = "/apis/wardle.example.com/v1alpha1";
 const FLUNDERS: &str = "/apis/wardle.example.com/v1alpha1/namespaces/default/flunders";
@@ -52,9 +52,9 @@ struct FakeExtensionServer {
 
 impl FakeExtensionServer {
     /// Starts the server at the address of the pod. Clients need a certificate of the cluster.
-    async fn start(c: &Cluster) -> Arc<FakeExtensionServer> {
+    async fn start(c: &TestApiServer) -> Arc<FakeExtensionServer> {
         let ca = Ca::create("wardle").expect("a CA");
-        let profile = Profile::server("wardle", &["wardle.default.svc".into()], &[]);
+        let profile = CertificateProfile::server("wardle", &["wardle.default.svc".into()], &[]);
         let identity = ca.issue(&profile).expect("a certificate");
         let tls = kontiki_pki::tls::server(&identity, c.pki.ca().cert_pem(), &["http/1.1"]);
         let acceptor = TlsAcceptor::from(Arc::new(tls.expect("a configuration")));
@@ -166,7 +166,7 @@ impl FakeExtensionServer {
     }
 
     /// Installs the server: its Service, and its APIService.
-    async fn install(&self, c: &Cluster, tasks: &Tasks) {
+    async fn install(&self, c: &TestApiServer, tasks: &Tasks) {
         c.create_node_and_pod(0).await;
         c.open_tunnel(tasks).await;
         let create = async |path: &str, object: Value| {
@@ -223,7 +223,7 @@ impl FakeExtensionServer {
     }
 }
 
-impl Cluster {
+impl TestApiServer {
     /// The version of the group in aggregated discovery, and the position of the group.
     async fn discovery_entry_and_position(&self) -> (Value, usize) {
         let request = Request::get("/apis")
@@ -303,7 +303,10 @@ async fn requests_reach_the_extension_server_with_the_identity_of_the_user() {
     assert!(!sent.contains_key("x-remote-extra-scopes"));
     assert!(!sent.contains_key("authorization"));
 
-    let user = c.pki.ca().issue(&Profile::client("jane", "developers"));
+    let user = c
+        .pki
+        .ca()
+        .issue(&CertificateProfile::client("jane", "developers"));
     let user = user.expect("a certificate");
     let secret = format!("{FLUNDERS}/secret");
     let refused = c.send(Some(&user), Method::GET, &secret, "").await;

@@ -9,25 +9,25 @@ use http::{Method, Request};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use kontiki_pki::{Identity, Profile};
+use kontiki_pki::{CertificateProfile, Identity};
 use rustls_pki_types::ServerName;
 use serde_json::{Value, json};
 use tokio::net::TcpSocket;
 use tokio_rustls::TlsConnector;
 
-use super::{CONFIGMAPS, Cluster, DEADLINE, start_apiserver};
+use super::{CONFIGMAPS, DEADLINE, TestApiServer, start_apiserver};
 
 const FLOW_CONTROL: &str = "/apis/flowcontrol.apiserver.k8s.io/v1";
 /// The number of unfinished requests; more than the server's seats (its concurrency limit).
 const UNFINISHED_REQUESTS: usize = 700;
 
-fn identity(c: &Cluster, user: &str, group: &str) -> Identity {
-    let profile = Profile::client(user, group);
+fn identity(c: &TestApiServer, user: &str, group: &str) -> Identity {
+    let profile = CertificateProfile::client(user, group);
     c.pki.ca().issue(&profile).expect("a certificate")
 }
 
 async fn wait_for_object(
-    c: &Cluster,
+    c: &TestApiServer,
     what: &str,
     path: &str,
     is_met: impl Fn(&Value) -> bool,

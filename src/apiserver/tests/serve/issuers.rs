@@ -9,7 +9,7 @@ const REVIEWS: &str = "/apis/authentication.k8s.io/v1";
 const EXTERNAL_ISSUER_URL: &str = "https://kubernetes.other.example.com";
 
 /// A configuration that trusts the issuer and gives its users this prefix.
-fn configuration(issuer: &Cluster, prefix: &str) -> String {
+fn configuration(issuer: &TestApiServer, prefix: &str) -> String {
     let address = issuer.server.local_addresses[0];
     let source = json!({
         "url": EXTERNAL_ISSUER_URL, "audiences": ["kontiki"], "certificateAuthority": issuer.pki.ca().cert_pem(),
@@ -30,7 +30,7 @@ fn write_atomically(path: &Path, text: &str) {
 }
 
 /// Starts the issuer, whose discovery document is public, and returns it with a token of one of its service accounts.
-async fn start_issuer() -> (Cluster, String) {
+async fn start_issuer() -> (TestApiServer, String) {
     let memory = Arc::new(kontiki_raft::memory());
     let issuer = start_configured(memory, |c| {
         c.service_account_issuer = TokenIssuer::new(EXTERNAL_ISSUER_URL);

@@ -10,10 +10,10 @@ use base64::engine::general_purpose::STANDARD;
 use http::Method;
 use kontiki_api::ApiError;
 use kontiki_apiserver::custom_endpoints::{EndpointRequest, EndpointResponse, Endpoints};
-use kontiki_pki::Profile;
+use kontiki_pki::CertificateProfile;
 use serde_json::{Value, json};
 
-use super::{Cluster, start_with_endpoints};
+use super::{TestApiServer, start_with_endpoints};
 
 const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
 const CLUSTER_INFO: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
@@ -45,12 +45,12 @@ impl Endpoints for Echo {
     }
 }
 
-async fn start_with_echo_endpoints() -> Cluster {
+async fn start_with_echo_endpoints() -> TestApiServer {
     start_with_endpoints(Arc::new(kontiki_raft::memory()), Some(Arc::new(Echo))).await
 }
 
 /// Creates the Secret of a bootstrap token `ID.SECRET` with additional data.
-async fn create_token_secret(c: &Cluster, token: &str, extra_data: &[(&str, &str)]) {
+async fn create_token_secret(c: &TestApiServer, token: &str, extra_data: &[(&str, &str)]) {
     let (id, secret) = token.split_once('.').expect("a token");
     let mut data = vec![
         ("token-id", id),
@@ -249,7 +249,7 @@ async fn kontikis_endpoints_are_for_administrators() {
         .await;
     assert_eq!(long.status, 413);
     // Other spellings of the path are refused as well, and so are nodes.
-    let node = Profile::client("system:node:n1", "system:nodes");
+    let node = CertificateProfile::client("system:node:n1", "system:nodes");
     let node = c.pki.ca().issue(&node).expect("a certificate");
     for (method, path, refusal) in [
         (Method::GET, "/kontiki/v1/members", 403),

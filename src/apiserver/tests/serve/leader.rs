@@ -12,7 +12,7 @@ use super::masters::{in_process_client, start_two_masters};
 use super::{configmap, start_apiserver};
 
 /// The leader of a term.
-pub(super) fn leader(cluster: &str, term: u64) -> Leader {
+pub(super) fn leader_of_cluster_in_term(cluster: &str, term: u64) -> Leader {
     Leader {
         cluster: cluster.into(),
         term,
@@ -24,13 +24,13 @@ pub(super) fn leader(cluster: &str, term: u64) -> Leader {
 async fn the_fence_of_a_restored_snapshot_is_ignored() {
     let a = start_apiserver().await;
     a.server
-        .acquire_fence(&leader("old", 9))
+        .acquire_fence(&leader_of_cluster_in_term("old", 9))
         .await
         .expect("it leads");
     // A restored snapshot has the data of the old cluster, but Raft terms start at 1 again.
     let api = a
         .server
-        .acquire_fence(&leader("new", 2))
+        .acquire_fence(&leader_of_cluster_in_term("new", 2))
         .await
         .expect("it leads");
     Client::new(api, "loop")
@@ -86,7 +86,7 @@ async fn controllers_of_a_former_leader_cannot_write() {
     let (a, b, _) = start_two_masters().await;
     let old = a
         .server
-        .acquire_fence(&leader("c", 1))
+        .acquire_fence(&leader_of_cluster_in_term("c", 1))
         .await
         .expect("it leads");
     let old = Client::new(old, "loop");
@@ -96,7 +96,7 @@ async fn controllers_of_a_former_leader_cannot_write() {
         .expect("it leads");
     let new = b
         .server
-        .acquire_fence(&leader("c", 2))
+        .acquire_fence(&leader_of_cluster_in_term("c", 2))
         .await
         .expect("it leads now");
     let new = Client::new(new, "loop");
@@ -133,7 +133,11 @@ async fn controllers_of_a_former_leader_cannot_write() {
         .await
         .expect("the new leader writes");
     // A late call of the former leader is refused.
-    let late = a.server.acquire_fence(&leader("c", 1)).await.map(drop);
+    let late = a
+        .server
+        .acquire_fence(&leader_of_cluster_in_term("c", 1))
+        .await
+        .map(drop);
     assert!(late.is_err_and(|e| e.is_conflict()));
     // Other clients write through any master.
     in_process_client(&a)

@@ -23,8 +23,8 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::addresses::start_with_ranges;
-use super::leader::leader;
-use super::{CONFIGMAPS, Cluster, DEADLINE, configmap, start_on_store};
+use super::leader::leader_of_cluster_in_term;
+use super::{CONFIGMAPS, DEADLINE, TestApiServer, configmap, start_on_store};
 
 /// A wrapper of the shared store for one master. It can delay changes or simulate the loss of the quorum.
 pub(super) struct LaggingStore {
@@ -214,7 +214,7 @@ impl Store for LaggingStore {
 }
 
 /// Two masters over one store. The second one accesses it through the returned wrapper.
-pub(super) async fn start_two_masters() -> (Cluster, Cluster, Arc<LaggingStore>) {
+pub(super) async fn start_two_masters() -> (TestApiServer, TestApiServer, Arc<LaggingStore>) {
     let store = Arc::new(kontiki_raft::memory());
     let lagging_store = LaggingStore::new(&store);
     let first = start_on_store(store).await;
@@ -222,7 +222,7 @@ pub(super) async fn start_two_masters() -> (Cluster, Cluster, Arc<LaggingStore>)
     (first, second, lagging_store)
 }
 
-pub(super) fn in_process_client(c: &Cluster) -> Client {
+pub(super) fn in_process_client(c: &TestApiServer) -> Client {
     Client::new(c.server.in_process.clone(), "test")
 }
 
@@ -357,7 +357,7 @@ async fn no_object_is_created_in_a_namespace_that_another_master_deletes() {
 #[tokio::test]
 async fn pods_have_the_limits_of_a_limitrange_that_another_master_has_just_created() {
     let (a, b, lagging_store) = start_two_masters().await;
-    let create = async |c: &Cluster, plural: &str, object: Value| {
+    let create = async |c: &TestApiServer, plural: &str, object: Value| {
         let path = format!("/api/v1/namespaces/default/{plural}");
         let created = c.send_as_admin(Method::POST, &path, object).await;
         assert_eq!(created.status, 201, "{:?}", created.body);
@@ -744,11 +744,11 @@ async fn the_service_kubernetes_has_the_reachable_masters() {
     let leader_tasks: Tasks = a.tasks.child();
     let api = a
         .server
-        .acquire_fence(&leader("c", 1))
+        .acquire_fence(&leader_of_cluster_in_term("c", 1))
         .await
         .expect("it leads");
     masters::start_endpoint_reconciler(&informers, &api, contacts.clone(), &leader_tasks);
-    let register = |on: &Cluster, n| {
+    let register = |on: &TestApiServer, n| {
         Registration::start(
             &master(n),
             &on.server.in_process,
@@ -798,7 +798,7 @@ async fn the_service_kubernetes_has_the_reachable_masters() {
     let leader_tasks = b.tasks.child();
     let api = b
         .server
-        .acquire_fence(&leader("c", 2))
+        .acquire_fence(&leader_of_cluster_in_term("c", 2))
         .await
         .expect("it leads");
     let informers = SharedInformerFactory::new(b.server.in_process.clone(), b.tasks.clone());

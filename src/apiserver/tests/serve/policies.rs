@@ -7,18 +7,18 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::custom_resources::{WIDGETS, define_widgets, widget};
-use super::{CONFIGMAPS, Cluster, configmap, start_apiserver};
+use super::{CONFIGMAPS, TestApiServer, configmap, start_apiserver};
 
 const NAMESPACE: &str = "/api/v1/namespaces/default";
 
-async fn create(c: &Cluster, path: &str, body: Value) -> Value {
+async fn create(c: &TestApiServer, path: &str, body: Value) -> Value {
     let response = c.send_as_admin(Method::POST, path, body).await;
     assert_eq!(response.status, 201, "{:?}", response.body);
     response.json()
 }
 
 /// Starts a server with the service account that pods need.
-async fn start_with_account() -> Cluster {
+async fn start_with_account() -> TestApiServer {
     let c = start_apiserver().await;
     let account =
         json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});

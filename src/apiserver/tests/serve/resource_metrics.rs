@@ -11,19 +11,19 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use kontiki_base::Tasks;
-use kontiki_pki::Profile;
+use kontiki_pki::CertificateProfile;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-use super::{Cluster, start_apiserver};
+use super::{TestApiServer, start_apiserver};
 
 const METRICS: &str = "/apis/metrics.k8s.io/v1beta1";
 
 /// Starts a kubelet whose counters show half a core between two requests. Returns its port and the number of requests.
-async fn start_fake_kubelet(c: &Cluster, tasks: &Tasks) -> (u16, Arc<AtomicI64>) {
+async fn start_fake_kubelet(c: &TestApiServer, tasks: &Tasks) -> (u16, Arc<AtomicI64>) {
     let localhost = "127.0.0.1".parse().expect("an address");
-    let profile = Profile::server("system:node:n1", &["n1".into()], &[localhost]);
+    let profile = CertificateProfile::server("system:node:n1", &["n1".into()], &[localhost]);
     let identity = c.pki.ca().issue(&profile).expect("a certificate");
     let tls = kontiki_pki::tls::server(&identity, c.pki.ca().cert_pem(), &["http/1.1"]);
     let acceptor = TlsAcceptor::from(Arc::new(tls.expect("a configuration")));

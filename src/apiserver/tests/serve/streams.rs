@@ -7,7 +7,7 @@ use futures::StreamExt;
 use http::Method;
 use http::header::{LOCATION, SEC_WEBSOCKET_PROTOCOL};
 use kontiki_base::Tasks;
-use kontiki_pki::Profile;
+use kontiki_pki::CertificateProfile;
 use rustls_pki_types::ServerName;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -17,12 +17,12 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
 use super::tunnels::start_web_server;
-use super::{Cluster, DEADLINE, start_apiserver};
+use super::{DEADLINE, TestApiServer, start_apiserver};
 
 /// Starts a kubelet that answers every request with a log of two lines, and returns its port.
-async fn start_fake_kubelet(c: &Cluster, tasks: &Tasks) -> u16 {
+async fn start_fake_kubelet(c: &TestApiServer, tasks: &Tasks) -> u16 {
     let localhost = "127.0.0.1".parse().expect("an address");
-    let profile = Profile::server("system:node:n1", &["n1".into()], &[localhost]);
+    let profile = CertificateProfile::server("system:node:n1", &["n1".into()], &[localhost]);
     let identity = c.pki.ca().issue(&profile).expect("a certificate");
     let tls = kontiki_pki::tls::server(&identity, c.pki.ca().cert_pem(), &["http/1.1"]);
     let acceptor = TlsAcceptor::from(Arc::new(tls.expect("a configuration")));
@@ -46,7 +46,7 @@ async fn start_fake_kubelet(c: &Cluster, tasks: &Tasks) -> u16 {
 }
 
 /// The subprotocol that the server has selected, and the messages of a log.
-async fn log_over_websocket(c: &Cluster, protocol: &str) -> (Option<String>, Vec<Message>) {
+async fn log_over_websocket(c: &TestApiServer, protocol: &str) -> (Option<String>, Vec<Message>) {
     let admin = c.admin_identity();
     let ca = c.pki.ca().cert_pem();
     let tls = kontiki_pki::tls::client(ca, Some(&admin), &["http/1.1"]).expect("a configuration");

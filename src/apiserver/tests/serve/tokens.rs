@@ -8,7 +8,7 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use async_trait::async_trait;
 use kontiki_apiserver::masters::Members;
 use kontiki_apiserver::service_account_keys::{ServiceAccountKeys, ServiceAccountKeysConfig};
-use kontiki_auth::serviceaccount::SIGNING_DELAY;
+use kontiki_auth::serviceaccount::NEW_KEY_SIGNING_DELAY;
 use kontiki_base::FakeClock;
 use kontiki_pki::ClusterKeys;
 
@@ -19,7 +19,7 @@ const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const RSA_KEY: &str = include_str!("tokens/test_only_rsa.key");
 const DISCOVERY: &str = "/.well-known/openid-configuration";
 
-impl Cluster {
+impl TestApiServer {
     /// The status code of a list of pods with this token: 403 for a valid one, as its user has no rights.
     async fn status_with_token(&self, token: &str) -> u16 {
         let pods = "/api/v1/pods";
@@ -107,7 +107,7 @@ struct Masters {
 }
 
 impl Masters {
-    async fn start(&self, member: u64) -> (Cluster, Arc<ServiceAccountKeys>) {
+    async fn start(&self, member: u64) -> (TestApiServer, Arc<ServiceAccountKeys>) {
         let config = ServiceAccountKeysConfig {
             peer_ca_key_pem: self.keys.peer_ca_key_pem.clone(),
             member_id: member,
@@ -117,7 +117,7 @@ impl Masters {
         let keys = ServiceAccountKeys::new(self.store.clone(), config).expect("a usable key");
         let cluster = start_configured(self.store.clone(), |config| {
             config.service_account_key_pem = self.keys.service_account_key_pem.clone();
-            config.service_account_keys = Some(keys.clone());
+            config.rotated_service_account_keys = Some(keys.clone());
         });
         (cluster.await, keys)
     }
@@ -128,7 +128,7 @@ async fn a_new_key_signs_at_all_masters_and_earlier_tokens_stay_valid() {
     let masters = Masters {
         store: Arc::new(kontiki_raft::memory()),
         keys: ClusterKeys::create().expect("keys"),
-        clock: FakeClock::at(jiff::Timestamp::now() - SIGNING_DELAY),
+        clock: FakeClock::at(jiff::Timestamp::now() - NEW_KEY_SIGNING_DELAY),
     };
     let ((a, keys), (b, other_keys)) = (masters.start(1).await, masters.start(2).await);
     a.create_service_account("robot").await;
@@ -180,7 +180,7 @@ async fn an_imported_rsa_key_signs_with_rs256_once_all_masters_read_it() {
     let masters = Masters {
         store: Arc::new(kontiki_raft::memory()),
         keys: ClusterKeys::create().expect("keys"),
-        clock: FakeClock::at(jiff::Timestamp::now() - SIGNING_DELAY),
+        clock: FakeClock::at(jiff::Timestamp::now() - NEW_KEY_SIGNING_DELAY),
     };
     let refusal = async |keys: &ServiceAccountKeys, pem: Option<&str>| {
         keys.rotate(pem).await.expect_err("refused").to_string()
@@ -241,7 +241,7 @@ async fn an_imported_rsa_key_signs_with_rs256_once_all_masters_read_it() {
     assert_eq!(published["kid"], decode_jwt_part(&new, 0)["kid"]);
     assert_eq!(published["e"], "AQAB");
 
-    masters.clock.advance(SIGNING_DELAY);
+    masters.clock.advance(NEW_KEY_SIGNING_DELAY);
     let refusal = refusal(&keys, None).await;
     assert!(refusal.contains("change that to ES256"), "{refusal}");
     for c in [a, b] {

@@ -9,7 +9,7 @@ use http::{Method, Request};
 use http_body_util::{BodyExt, Full};
 use kontiki_base::Tasks;
 use kontiki_client::{Config, RestClient};
-use kontiki_pki::{Ca, Profile, tls};
+use kontiki_pki::{Ca, CertificateProfile, tls};
 use kontiki_reconcile::Api;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -17,12 +17,12 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
-use super::{Cluster, DEADLINE, start_apiserver};
+use super::{DEADLINE, TestApiServer, start_apiserver};
 
 /// The address of the pod: a loopback address, as tests have no pod network.
 pub(super) const POD_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 3));
 
-impl Cluster {
+impl TestApiServer {
     pub(super) async fn create_with_status(&self, path: &str, name: &str, mut object: Value) {
         let status = object["status"].take();
         let created = self.send_as_admin(Method::POST, path, object).await;
@@ -59,7 +59,7 @@ impl Cluster {
     /// Opens the tunnel of the node `n1`, which connects to the pod only, and returns the requested addresses.
     pub(super) async fn open_tunnel(&self, tasks: &Tasks) -> Arc<Mutex<Vec<IpAddr>>> {
         let requested = Arc::new(Mutex::new(Vec::new()));
-        let node = Profile::client("system:node:n1", "system:nodes");
+        let node = CertificateProfile::client("system:node:n1", "system:nodes");
         let config = Config {
             masters: vec![format!("https://{}", self.server.local_addresses[0])],
             ca_pem: self.pki.ca().cert_pem().to_owned(),
@@ -155,7 +155,7 @@ async fn pods_are_reached_through_the_tunnel_of_their_node() {
     let port = start_web_server(&tasks, response).await;
     // The server requests a client certificate, and its own one is not trusted.
     let foreign = Ca::create("other").expect("a CA");
-    let identity = foreign.issue(&Profile::server("web", &[], &[]));
+    let identity = foreign.issue(&CertificateProfile::server("web", &[], &[]));
     let identity = identity.expect("a certificate");
     let tls = tls::server(&identity, c.pki.ca().cert_pem(), &["http/1.1"]).expect("usable");
     let tls_port = start_tls_server(&tasks, Arc::new(tls).into()).await;

@@ -4,7 +4,7 @@ use futures::StreamExt;
 use kontiki_api::catalogue::known;
 use kontiki_reconcile::{Client, ListParams, WatchEvent, WatchParams, WatchStream};
 
-use super::{Cluster, DEADLINE, configmap, start_apiserver};
+use super::{DEADLINE, TestApiServer, configmap, start_apiserver};
 
 /// More than the cooperative budget of a tokio task.
 const EVENTS: usize = 400;
@@ -12,7 +12,7 @@ const EVENTS: usize = 400;
 const OVERFLOWING_EVENTS: usize = 1100;
 
 /// Opens a watch of ConfigMaps, and creates `count` of them without reading from it.
-async fn unread_watch(cluster: &Cluster, count: usize) -> WatchStream {
+async fn unread_watch(cluster: &TestApiServer, count: usize) -> WatchStream {
     let (api, r) = (cluster.server.in_process.clone(), known::configmaps());
     let page = api.list(r, ListParams::default()).await.expect("a list");
     let params = WatchParams {

@@ -16,14 +16,14 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use kontiki_base::Tasks;
-use kontiki_pki::{Ca, Profile};
+use kontiki_pki::{Ca, CertificateProfile};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
 use super::custom_resources::{WIDGETS, define_widgets, widget};
-use super::{CONFIGMAPS, Cluster, DEADLINE, configmap, start_apiserver};
+use super::{CONFIGMAPS, DEADLINE, TestApiServer, configmap, start_apiserver};
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const REGISTRATION: &str = "/apis/admissionregistration.k8s.io/v1";
@@ -39,10 +39,10 @@ pub(super) struct FakeWebhookServer {
 }
 
 impl FakeWebhookServer {
-    pub(super) async fn start(alpn: &[&str]) -> Arc<FakeWebhookServer> {
+    pub(super) async fn start_with_alpn(alpn: &[&str]) -> Arc<FakeWebhookServer> {
         let ca = Ca::create("webhooks").expect("a CA");
         let localhost = Ipv4Addr::LOCALHOST.into();
-        let identity = ca.issue(&Profile::server("webhook", &[], &[localhost]));
+        let identity = ca.issue(&CertificateProfile::server("webhook", &[], &[localhost]));
         let tls = kontiki_pki::tls::server(&identity.expect("a certificate"), ca.cert_pem(), alpn);
         let acceptor = TlsAcceptor::from(Arc::new(tls.expect("a configuration")));
         let listener = TcpListener::bind((localhost, 0)).await;
@@ -203,7 +203,7 @@ impl FakeWebhookServer {
     }
 }
 
-impl Cluster {
+impl TestApiServer {
     async fn configure(&self, kind: &str, name: &str, webhooks: Vec<Value>) {
         let path = format!("{REGISTRATION}/{}s", kind.to_lowercase());
         let configuration = json!({"kind": kind, "apiVersion": "admissionregistration.k8s.io/v1", "metadata": {"name": name}, "webhooks": webhooks});
@@ -217,7 +217,7 @@ impl Cluster {
         self.configure(kind, name, webhooks).await;
     }
 
-    pub(super) async fn configure_validating(&self, name: &str, webhooks: Vec<Value>) {
+    pub(super) async fn configure_validating_webhooks(&self, name: &str, webhooks: Vec<Value>) {
         let kind = "ValidatingWebhookConfiguration";
         self.configure(kind, name, webhooks).await;
     }
@@ -227,7 +227,7 @@ impl Cluster {
 async fn mutating_webhooks_change_objects_in_order() {
     let (c, hooks) = (
         start_apiserver().await,
-        FakeWebhookServer::start(&["http/1.1"]).await,
+        FakeWebhookServer::start_with_alpn(&["http/1.1"]).await,
     );
     let hook = |path, fields| hooks.webhook_entry(path, "configmaps", fields);
     let reinvoked = json!({"reinvocationPolicy": "IfNeeded"});
@@ -285,7 +285,7 @@ async fn mutating_webhooks_change_objects_in_order() {
 async fn custom_resources_are_patched_in_the_version_of_the_rule() {
     let (c, hooks) = (
         start_apiserver().await,
-        FakeWebhookServer::start(&["http/1.1"]).await,
+        FakeWebhookServer::start_with_alpn(&["http/1.1"]).await,
     );
     define_widgets(&c).await;
     let rules = json!([{"apiGroups": ["example.com"], "apiVersions": ["v2"], "operations": ["CREATE"], "resources": ["widgets"]}]);
@@ -316,14 +316,15 @@ async fn custom_resources_are_patched_in_the_version_of_the_rule() {
 async fn validating_webhooks_refuse_requests() {
     let (c, hooks) = (
         start_apiserver().await,
-        FakeWebhookServer::start(&["h2"]).await,
+        FakeWebhookServer::start_with_alpn(&["h2"]).await,
     );
     let rules = |operation: &str, resources: &str| json!({"rules": [{"apiGroups": ["*"], "apiVersions": ["*"], "operations": [operation], "resources": [resources]}]});
     let deny = hooks.webhook_entry("deny", "", rules("DELETE", "configmaps"));
     let mut attach = hooks.webhook_entry("deny", "", rules("CONNECT", "pods/attach"));
     attach["name"] = "attach.example.com".into();
     let warn = hooks.webhook_entry("warn", "configmaps", json!({}));
-    c.configure_validating("v", vec![deny, warn, attach]).await;
+    c.configure_validating_webhooks("v", vec![deny, warn, attach])
+        .await;
 
     let created = c
         .send_as_admin(Method::POST, CONFIGMAPS, configmap("x"))
@@ -376,7 +377,7 @@ async fn validating_webhooks_refuse_requests() {
 async fn faulty_webhooks_fail_requests_according_to_their_failure_policy() {
     let (c, hooks) = (
         start_apiserver().await,
-        FakeWebhookServer::start(&["http/1.1"]).await,
+        FakeWebhookServer::start_with_alpn(&["http/1.1"]).await,
     );
     let server = &hooks.url;
     let post = |path: &str, why: &str| {
@@ -431,7 +432,7 @@ async fn faulty_webhooks_fail_requests_according_to_their_failure_policy() {
 async fn a_webhook_that_hangs_delays_no_other_request() {
     let (c, hooks) = (
         start_apiserver().await,
-        FakeWebhookServer::start(&["http/1.1"]).await,
+        FakeWebhookServer::start_with_alpn(&["http/1.1"]).await,
     );
     // Writes that are charged to a quota, and writes of Services, are serialized; webhooks must be called before the lock is taken.
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"secrets": "9"}}});
@@ -447,7 +448,7 @@ async fn a_webhook_that_hangs_delays_no_other_request() {
         webhook["name"] = format!("{resource}.example.com").into();
         webhook
     });
-    c.configure_validating("slow", both.into()).await;
+    c.configure_validating_webhooks("slow", both.into()).await;
 
     let object = |path: &str, name: &str, slow: &str| {
         let spec = if path == services {
@@ -500,10 +501,10 @@ async fn a_webhook_that_hangs_delays_no_other_request() {
 async fn a_webhook_that_forbids_deletions_does_not_stop_evictions() {
     let (c, hooks) = (
         start_apiserver().await,
-        FakeWebhookServer::start(&["h2"]).await,
+        FakeWebhookServer::start_with_alpn(&["h2"]).await,
     );
     c.create_node_and_pod(0).await;
-    c.configure_validating("v", vec![hooks.webhook_entry("deny", "pods", json!({}))])
+    c.configure_validating_webhooks("v", vec![hooks.webhook_entry("deny", "pods", json!({}))])
         .await;
     let pod = "/api/v1/namespaces/default/pods/web";
     assert_eq!(
@@ -525,7 +526,7 @@ async fn a_webhook_that_forbids_deletions_does_not_stop_evictions() {
 async fn names_are_generated_between_mutating_and_validating_webhooks() {
     let (c, hooks) = (
         start_apiserver().await,
-        FakeWebhookServer::start(&["h2"]).await,
+        FakeWebhookServer::start_with_alpn(&["h2"]).await,
     );
     let labelled = json!({"namespaceSelector": {"matchLabels": {"a": "b"}}});
     let mutating = vec![
@@ -533,7 +534,7 @@ async fn names_are_generated_between_mutating_and_validating_webhooks() {
         hooks.webhook_entry("deny", "namespaces", labelled),
     ];
     c.configure_mutating("m", mutating).await;
-    c.configure_validating(
+    c.configure_validating_webhooks(
         "v",
         vec![hooks.webhook_entry("allow", "configmaps", json!({}))],
     )
@@ -563,7 +564,7 @@ async fn names_are_generated_between_mutating_and_validating_webhooks() {
 async fn reviews_are_sent_to_webhooks_but_not_to_policies() {
     let (c, hooks) = (
         start_apiserver().await,
-        FakeWebhookServer::start(&["h2"]).await,
+        FakeWebhookServer::start_with_alpn(&["h2"]).await,
     );
     let rule = json!({"apiGroups": ["authorization.k8s.io"], "apiVersions": ["*"], "operations": ["*"], "resources": ["*"]});
     let policy = json!({"metadata": {"name": "p"}, "spec": {
@@ -579,7 +580,7 @@ async fn reviews_are_sent_to_webhooks_but_not_to_policies() {
         hooks.webhook_entry("deny", "tokenreviews", json!({})),
         hooks.webhook_entry("allow", "localsubjectaccessreviews", json!({})),
     ];
-    c.configure_validating("v", validating).await;
+    c.configure_validating_webhooks("v", validating).await;
     let annotate = hooks.webhook_entry("annotate", "selfsubjectrulesreviews", json!({}));
     c.configure_mutating("m", vec![annotate]).await;
 

@@ -14,7 +14,7 @@ use kontiki_api::{ApiError, Reason, object};
 use kontiki_base::Clock;
 use kontiki_pki::BootstrapToken;
 use kontiki_pki::bootstrap::{
-    BOOTSTRAPPERS_GROUP, NAMESPACE, SECRET_PREFIX, SECRET_TYPE, USER_PREFIX, is_extra_group,
+    BOOTSTRAPPERS_GROUP, NAMESPACE, SECRET_PREFIX, SECRET_TYPE, USER_PREFIX, is_valid_extra_group,
 };
 use serde_json::Value;
 
@@ -96,7 +96,7 @@ fn validate(
     let extra = value("auth-extra-groups");
     let mut groups = vec![BOOTSTRAPPERS_GROUP.to_owned()];
     for group in extra.split(',').map(str::trim).filter(|g| !g.is_empty()) {
-        if !is_extra_group(group) {
+        if !is_valid_extra_group(group) {
             return refuse(format!("has an invalid extra group: {group:?}"));
         }
         groups.push(group.to_owned());

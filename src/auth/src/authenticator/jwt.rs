@@ -28,11 +28,11 @@ mod mapping;
 
 pub use configuration::{AnonymousAccess, AuthenticationConfiguration, ConfigurationError};
 use issuer::Issuer;
-pub use issuer_keys::DocumentClient;
+pub use issuer_keys::HttpsJsonClient;
 use issuer_keys::IssuerKeys;
 
 /// How long a verified token is not verified again (upstream's success TTL).
-const VERIFIED_TTL: Duration = Duration::from_secs(10);
+const VERIFIED_TOKEN_CACHE_TTL: Duration = Duration::from_secs(10);
 /// The maximum number of cached verified tokens.
 const VERIFIED_TOKENS_MAX: usize = 4096;
 /// How far the clock of an issuer may be ahead.
@@ -40,7 +40,7 @@ const CLOCK_SKEW_SECONDS_MAX: i64 = 300;
 
 /// Authenticates the tokens of the configured issuers.
 pub struct JwtAuthenticator {
-    client: Arc<dyn DocumentClient>,
+    client: Arc<dyn HttpsJsonClient>,
     clock: Arc<dyn Clock>,
     tasks: Tasks,
     /// The issuers, keyed by URL.
@@ -56,7 +56,7 @@ struct ConfiguredIssuer {
 impl JwtAuthenticator {
     /// An authenticator without issuers. `client` fetches their discovery documents and key sets, in `tasks`.
     pub fn new(
-        client: Arc<dyn DocumentClient>,
+        client: Arc<dyn HttpsJsonClient>,
         clock: Arc<dyn Clock>,
         tasks: &Tasks,
     ) -> JwtAuthenticator {
@@ -73,13 +73,13 @@ impl JwtAuthenticator {
     pub fn configure(&self, configuration: AuthenticationConfiguration) {
         let old = self.issuers.read().clone();
         let configured = |issuer: Issuer| {
-            let existing = old.get(&issuer.source.url);
-            let existing = existing.filter(|o| o.issuer.source == issuer.source);
+            let existing = old.get(&issuer.location.url);
+            let existing = existing.filter(|o| o.issuer.location == issuer.location);
             let keys = existing.map_or_else(
-                || IssuerKeys::start(&issuer.source, &self.client, &self.tasks),
+                || IssuerKeys::start(&issuer.location, &self.client, &self.tasks),
                 |o| o.keys.clone(),
             );
-            let url = issuer.source.url.clone();
+            let url = issuer.location.url.clone();
             (url, Arc::new(ConfiguredIssuer { issuer, keys }))
         };
         let issuers = configuration.issuers.into_iter().map(configured);
@@ -121,7 +121,7 @@ impl TokenAuthenticator for JwtAuthenticator {
             Ok(user) => {
                 let expires = object::int(&jwt.claims, &["exp"]).unwrap_or_default();
                 let expires = Timestamp::from_second(expires).unwrap_or(now);
-                let until = expires.min(now + VERIFIED_TTL);
+                let until = expires.min(now + VERIFIED_TOKEN_CACHE_TTL);
                 self.verified_tokens
                     .insert(key, Arc::new(user.clone()), now, until);
                 Ok(Some(user))

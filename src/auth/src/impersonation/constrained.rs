@@ -7,7 +7,7 @@ use kontiki_api::ApiError;
 use kontiki_api::user::{MASTERS, UserInfo};
 use kontiki_api::well_known::NODE_NAME_USER_EXTRA;
 
-use super::{GROUP, with_default_groups};
+use super::{AUTHENTICATION_API_GROUP, with_default_groups};
 use crate::ConsistentReader;
 use crate::authorizer::node::NODE_USER_PREFIX;
 use crate::authorizer::{Attributes, Authorizer, Decision, forbidden};
@@ -92,7 +92,7 @@ fn required_permissions<'a>(
     let verb = format!("impersonate:{mode}");
     let on_request = format!("impersonate-on:{mode}:{}", request.verb);
     let attributes_for = |resource, name| Attributes {
-        group: GROUP,
+        group: AUTHENTICATION_API_GROUP,
         resource,
         name,
         ..Attributes::default()

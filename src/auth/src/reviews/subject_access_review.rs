@@ -6,7 +6,7 @@ use kontiki_api::user::UserInfo;
 use kontiki_api::{ApiError, Resource, field_selector};
 use serde_json::{Value, json};
 
-use super::AUTHORIZATION;
+use super::AUTHORIZATION_GROUP;
 use crate::ConsistentReader;
 use crate::authorizer::{Attributes, Authorizer, Decision};
 
@@ -27,7 +27,7 @@ pub(super) fn validate(
         return Ok(());
     }
     // Upstream's error has no kind.
-    Err(ApiError::invalid(AUTHORIZATION, "", "", &errors))
+    Err(ApiError::invalid(AUTHORIZATION_GROUP, "", "", &errors))
 }
 
 fn validate_attributes(review: &Value) -> Option<Error> {

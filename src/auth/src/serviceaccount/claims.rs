@@ -26,13 +26,13 @@ pub(super) fn has_valid_issuer_and_times(
 ) -> bool {
     let now = now.as_second();
     let seconds = |key| object::int(claims, &[key]);
-    issuer.accepts(object::text(claims, &["iss"]))
+    issuer.names_this_cluster(object::text(claims, &["iss"]))
         && seconds("exp").is_some_and(|t| t > now)
         && seconds("nbf").is_none_or(|t| t <= now + CLOCK_SKEW_SECONDS_MAX)
 }
 
 /// The object, unless it was deleted before this time.
-pub(super) fn find_undeleted(
+pub(super) fn find_unless_deleted_before(
     objects: &dyn ObjectReader,
     plural: &str,
     namespace: &str,
@@ -77,7 +77,7 @@ pub(super) fn user(claims: &Value, objects: &dyn ObjectReader, now: Timestamp) -
     let namespace = object::text(private, &["namespace"]);
     let deleted_before = Timestamp::from_second(now.as_second() - DELETION_GRACE_SECONDS).ok()?;
     let exists = |plural, namespace, name, uid| {
-        find_undeleted(objects, plural, namespace, name, deleted_before)
+        find_unless_deleted_before(objects, plural, namespace, name, deleted_before)
             .is_some_and(|o| object::uid(&o) == uid)
     };
     let (name, uid) = (

@@ -28,7 +28,7 @@ impl TokenIssuer {
     }
 
     /// Whether this issuer or audience of a token names the cluster.
-    pub fn accepts(&self, url: &str) -> bool {
+    pub fn names_this_cluster(&self, url: &str) -> bool {
         self.urls().any(|own| own == url)
     }
 }

@@ -17,7 +17,7 @@ use super::{TOKEN_LIFETIME_MAX, legacy};
 use crate::jws::UnverifiedJwt;
 
 /// How long after its creation a key begins to sign.
-pub const SIGNING_DELAY: Duration = Duration::from_secs(60);
+pub const NEW_KEY_SIGNING_DELAY: Duration = Duration::from_secs(60);
 
 /// A rotated key, which supersedes earlier ones.
 #[derive(Clone, PartialEq, Eq)]
@@ -86,7 +86,9 @@ impl KeyRing {
 
     /// Adds a key that was created at this time, after all others.
     pub(super) fn add(&mut self, key: SigningKey, created: Timestamp) {
-        let signs_from = created.saturating_add(SIGNING_DELAY).unwrap_or(created);
+        let signs_from = created
+            .saturating_add(NEW_KEY_SIGNING_DELAY)
+            .unwrap_or(created);
         self.0.push(RingKey { key, signs_from });
     }
 
@@ -148,7 +150,8 @@ impl KeyRing {
         let algorithm = jwt.header("alg");
         let has_signed = |k: &RingKey| {
             (id.is_empty() || id == k.key.id())
-                && k.key.verifies_signature(algorithm, jwt.message, &signature)
+                && k.key
+                    .verifies_signature(algorithm, jwt.signing_input, &signature)
         };
         let is_verified = if legacy::is_legacy(&jwt.claims) {
             self.0.iter().any(has_signed)

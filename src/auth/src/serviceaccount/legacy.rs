@@ -12,7 +12,7 @@ use kontiki_api::{ApiError, ObjectReader, object};
 use serde_json::{Value, json};
 
 use super::ServiceAccountTokens;
-use super::claims::find_undeleted;
+use super::claims::find_unless_deleted_before;
 use super::verified_tokens::Dependency;
 
 const ISSUER: &str = "kubernetes/serviceaccount";
@@ -78,7 +78,8 @@ pub(super) fn dependencies(claims: &Value) -> Vec<Dependency> {
 pub(super) fn user(token: &str, claims: &Value, objects: &dyn ObjectReader) -> Option<UserInfo> {
     let claim = |key: &str| object::text(claims, &[key]);
     let namespace = claim(NAMESPACE_CLAIM);
-    let find = |plural, name| find_undeleted(objects, plural, namespace, name, Timestamp::MAX);
+    let find =
+        |plural, name| find_unless_deleted_before(objects, plural, namespace, name, Timestamp::MAX);
     let secret = find("secrets", claim(SECRET_NAME_CLAIM))?;
     let is_valid = has_token(&secret, token)
         && object::text(

@@ -75,8 +75,11 @@ impl ServiceAccountTokens {
         }
         // Many clients read the token of their pod only once. As with upstream's `--service-account-extend-token-expiration`, it stays valid
         // while the pod exists, and the kubelet still replaces it at the requested time.
-        let is_api_audience =
-            |audience: &Value| audience.as_str().is_some_and(|a| self.issuer.accepts(a));
+        let is_api_audience = |audience: &Value| {
+            audience
+                .as_str()
+                .is_some_and(|a| self.issuer.names_this_cluster(a))
+        };
         let mut valid_until = expires_at;
         if requested_seconds == POD_TOKEN_SECONDS
             && private.get("pod").is_some()

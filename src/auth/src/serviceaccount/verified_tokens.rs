@@ -27,15 +27,18 @@ pub(super) struct Dependency {
 }
 
 /// The revisions of the objects that a token depends on. They are read before the objects, so that no change is missed.
-pub(super) struct Revisions(Vec<(Dependency, Option<u64>)>);
+pub(super) struct DependencyRevisions(Vec<(Dependency, Option<u64>)>);
 
-impl Revisions {
-    pub(super) fn read(dependencies: Vec<Dependency>, objects: &dyn ConsistentReader) -> Revisions {
+impl DependencyRevisions {
+    pub(super) fn read(
+        dependencies: Vec<Dependency>,
+        objects: &dyn ConsistentReader,
+    ) -> DependencyRevisions {
         let with_revision = |d: Dependency| {
             let revision = revision(&d, objects);
             (d, revision)
         };
-        Revisions(dependencies.into_iter().map(with_revision).collect())
+        DependencyRevisions(dependencies.into_iter().map(with_revision).collect())
     }
 
     fn are_current(&self, objects: &dyn ConsistentReader) -> bool {
@@ -50,7 +53,7 @@ fn revision(d: &Dependency, objects: &dyn ConsistentReader) -> Option<u64> {
 
 struct VerifiedToken {
     user: UserInfo,
-    revisions: Revisions,
+    revisions: DependencyRevisions,
 }
 
 /// The users of recently verified tokens.
@@ -78,7 +81,7 @@ impl VerifiedTokens {
         &self,
         key: CacheKey,
         user: &UserInfo,
-        revisions: Revisions,
+        revisions: DependencyRevisions,
         claims: &Value,
         now: Timestamp,
     ) {

@@ -3,7 +3,9 @@
 
 use super::{CostEstimator, EntrySizes};
 use crate::ast::{Call, Expr, ExprKind, Literal};
-use crate::cost::{AUTHORIZATION_COST, LIST_BASE_COST, PATTERN_FACTOR, STRING_FACTOR};
+use crate::cost::{
+    AUTHORIZATION_COST, LIST_BASE_COST, REGEX_LENGTH_COST_FACTOR, STRING_TRAVERSAL_COST_FACTOR,
+};
 use crate::range::Range;
 use crate::types::Type;
 
@@ -113,7 +115,7 @@ impl<'a> CostEstimator<'a> {
             _ => false,
         };
         let text_factor = if is_text && call.function != "distinct" {
-            STRING_FACTOR
+            STRING_TRAVERSAL_COST_FACTOR
         } else {
             0.0
         };
@@ -127,12 +129,14 @@ impl<'a> CostEstimator<'a> {
         let unit_cost = Some((ONE, None));
         let Some(target) = &call.target else {
             return match call.function.as_str() {
-                "url" => first_size(self).map(|size| (size.scale(STRING_FACTOR), Some(size))),
+                "url" => first_size(self)
+                    .map(|size| (size.scale(STRING_TRAVERSAL_COST_FACTOR), Some(size))),
                 "cidr" | "isIP" | "isCIDR" | "ip" | "quantity" | "isQuantity" | "semver"
-                | "isSemver" => first_size(self).map(|size| (size.scale(STRING_FACTOR), None)),
-                "ip.isCanonical" => {
-                    first_size(self).map(|size| (size.scale(2.0 * STRING_FACTOR), None))
+                | "isSemver" => {
+                    first_size(self).map(|size| (size.scale(STRING_TRAVERSAL_COST_FACTOR), None))
                 }
+                "ip.isCanonical" => first_size(self)
+                    .map(|size| (size.scale(2.0 * STRING_TRAVERSAL_COST_FACTOR), None)),
                 "format.named" => unit_cost,
                 "_==_" => match (self.type_of(&args[0]), self.type_of(&args[1])) {
                     (Type::Opaque(a), Type::Opaque(b)) if a == b => unit_cost,
@@ -148,14 +152,14 @@ impl<'a> CostEstimator<'a> {
             }
             "check" => (Range::fixed(AUTHORIZATION_COST), None),
             "lowerAscii" | "upperAscii" | "substring" | "trim" => {
-                (size.scale(STRING_FACTOR), Some(size))
+                (size.scale(STRING_TRAVERSAL_COST_FACTOR), Some(size))
             }
             "replace" if args.len() >= 2 => {
                 let (old, new) = (
                     self.size_or_unknown(&args[0]),
                     self.size_or_unknown(&args[1]),
                 );
-                let cost = size.scale(2.0 * STRING_FACTOR);
+                let cost = size.scale(2.0 * STRING_TRAVERSAL_COST_FACTOR);
                 (cost, Some(size_after_replace(size, old, new)))
             }
             "split" => {
@@ -163,7 +167,7 @@ impl<'a> CostEstimator<'a> {
                     Some(ExprKind::Literal(Literal::Int(n))) => *n as u64,
                     _ => size.max,
                 };
-                let cost = size.scale(2.0 * STRING_FACTOR);
+                let cost = size.scale(2.0 * STRING_TRAVERSAL_COST_FACTOR);
                 (cost, Some(Range { min: 0, max }))
             }
             "join" => {
@@ -175,28 +179,34 @@ impl<'a> CostEstimator<'a> {
                     };
                     text = text.add(separator.multiply(gaps));
                 }
-                (text.scale(STRING_FACTOR), Some(text))
+                (text.scale(STRING_TRAVERSAL_COST_FACTOR), Some(text))
             }
             "find" | "findAll" => {
-                let pattern = first_size(self)?.scale(PATTERN_FACTOR);
-                let cost = size.add(ONE).scale(STRING_FACTOR).multiply(pattern);
+                let pattern = first_size(self)?.scale(REGEX_LENGTH_COST_FACTOR);
+                let cost = size
+                    .add(ONE)
+                    .scale(STRING_TRAVERSAL_COST_FACTOR)
+                    .multiply(pattern);
                 let max = size.max;
                 (cost, Some(Range { min: 0, max }))
             }
             "containsIP" | "containsCIDR" => {
                 let bytes = Range { min: 4, max: 16 };
-                let mut cost = bytes.add(bytes).scale(STRING_FACTOR);
+                let mut cost = bytes.add(bytes).scale(STRING_TRAVERSAL_COST_FACTOR);
                 if call.function == "containsCIDR" {
-                    cost = cost.add(bytes.scale(STRING_FACTOR)).add(ONE);
+                    cost = cost.add(bytes.scale(STRING_TRAVERSAL_COST_FACTOR)).add(ONE);
                 }
                 if overload.ends_with("_string") {
-                    cost = cost.add(first_size(self)?.scale(STRING_FACTOR));
+                    cost = cost.add(first_size(self)?.scale(STRING_TRAVERSAL_COST_FACTOR));
                 }
                 (cost, None)
             }
             "validate" => {
-                let cost = first_size(self)?.scale(STRING_FACTOR);
-                (cost.scale(FORMAT_PATTERN_LENGTH * PATTERN_FACTOR), None)
+                let cost = first_size(self)?.scale(STRING_TRAVERSAL_COST_FACTOR);
+                (
+                    cost.scale(FORMAT_PATTERN_LENGTH * REGEX_LENGTH_COST_FACTOR),
+                    None,
+                )
             }
             _ => return None,
         })
@@ -208,11 +218,12 @@ impl<'a> CostEstimator<'a> {
             Type::List(item) => {
                 let mut item_cost = ONE;
                 if matches!(**item, Type::String | Type::Bytes) {
-                    item_cost = item_cost.add(self.item_size(target).scale(STRING_FACTOR));
+                    item_cost =
+                        item_cost.add(self.item_size(target).scale(STRING_TRAVERSAL_COST_FACTOR));
                 }
                 size.multiply(item_cost)
             }
-            _ => size.scale(STRING_FACTOR),
+            _ => size.scale(STRING_TRAVERSAL_COST_FACTOR),
         }
     }
 
@@ -224,18 +235,26 @@ impl<'a> CostEstimator<'a> {
     ) -> Option<CostAndSize> {
         let args = &call.args[..];
         Some(match (overload, &call.target, args) {
-            ("string_format", Some(target), _) => {
-                (self.size_or_unknown(target).scale(STRING_FACTOR), None)
-            }
+            ("string_format", Some(target), _) => (
+                self.size_or_unknown(target)
+                    .scale(STRING_TRAVERSAL_COST_FACTOR),
+                None,
+            ),
             ("string_to_bytes", _, [text]) => {
                 let size = self.size_or_unknown(text);
                 let max = size.max.saturating_mul(4);
-                (size.scale(STRING_FACTOR), Some(Range { max, ..size }))
+                (
+                    size.scale(STRING_TRAVERSAL_COST_FACTOR),
+                    Some(Range { max, ..size }),
+                )
             }
             ("bytes_to_string", _, [bytes]) => {
                 let size = self.size_or_unknown(bytes);
                 let min = size.min / 4;
-                (size.scale(STRING_FACTOR), Some(Range { min, ..size }))
+                (
+                    size.scale(STRING_TRAVERSAL_COST_FACTOR),
+                    Some(Range { min, ..size }),
+                )
             }
             ("strings_quote", _, [text]) => {
                 let size = self.size_or_unknown(text);
@@ -243,20 +262,31 @@ impl<'a> CostEstimator<'a> {
                     min: size.min.saturating_add(2),
                     max: size.max.saturating_mul(2).saturating_add(2),
                 };
-                (size.scale(STRING_FACTOR), Some(quoted))
+                (size.scale(STRING_TRAVERSAL_COST_FACTOR), Some(quoted))
             }
-            ("starts_with_string" | "ends_with_string", _, [other]) => {
-                (self.size_or_unknown(other).scale(STRING_FACTOR), None)
-            }
+            ("starts_with_string" | "ends_with_string", _, [other]) => (
+                self.size_or_unknown(other)
+                    .scale(STRING_TRAVERSAL_COST_FACTOR),
+                None,
+            ),
             ("in_list", _, [_, list]) => (self.size_or_unknown(list), None),
             ("matches_string", Some(target), [pattern]) => {
-                let text = self.size_or_unknown(target).add(ONE).scale(STRING_FACTOR);
-                let pattern = self.size_or_unknown(pattern).scale(PATTERN_FACTOR);
+                let text = self
+                    .size_or_unknown(target)
+                    .add(ONE)
+                    .scale(STRING_TRAVERSAL_COST_FACTOR);
+                let pattern = self
+                    .size_or_unknown(pattern)
+                    .scale(REGEX_LENGTH_COST_FACTOR);
                 (text.multiply(pattern), None)
             }
             ("contains_string", Some(target), [other]) => {
-                let text = self.size_or_unknown(target).scale(STRING_FACTOR);
-                let other = self.size_or_unknown(other).scale(STRING_FACTOR);
+                let text = self
+                    .size_or_unknown(target)
+                    .scale(STRING_TRAVERSAL_COST_FACTOR);
+                let other = self
+                    .size_or_unknown(other)
+                    .scale(STRING_TRAVERSAL_COST_FACTOR);
                 (text.multiply(other), None)
             }
             ("add_string" | "add_bytes" | "add_list", _, [a, b]) => {
@@ -265,7 +295,7 @@ impl<'a> CostEstimator<'a> {
                 let cost = if overload == "add_list" {
                     ONE
                 } else {
-                    size.scale(STRING_FACTOR)
+                    size.scale(STRING_TRAVERSAL_COST_FACTOR)
                 };
                 (cost, Some(size))
             }
@@ -273,7 +303,7 @@ impl<'a> CostEstimator<'a> {
                 let (a, b) = (self.size_or_unknown(a), self.size_or_unknown(b));
                 let max = a.max.min(b.max);
                 let min = u64::from(max > 0);
-                (Range { min, max }.scale(STRING_FACTOR), None)
+                (Range { min, max }.scale(STRING_TRAVERSAL_COST_FACTOR), None)
             }
             _ => return None,
         })

@@ -16,8 +16,8 @@ pub(super) fn call<'a>(
         return None;
     };
     let texts: Option<Vec<&str>> = rest.iter().map(Value::as_str).collect();
-    let text: usize = args.iter().map(Value::text_bytes).sum();
-    if let Err(error) = budget.charge_allocation(text) {
+    let text: usize = args.iter().map(Value::text_len).sum();
+    if let Err(error) = budget.charge_byte_allocation(text) {
         return Some(Err(error));
     }
     let mut next = Authorization::clone(target);

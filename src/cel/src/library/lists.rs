@@ -118,7 +118,7 @@ fn sum<'a>(budget: &mut Budget<'_>, items: Vec<Value<'a>>) -> EvaluationResult<'
         return Ok(Value::Int(0));
     };
     for item in items {
-        let next = operators::binary(budget, "_+_", &sum, &item);
+        let next = operators::call_binary_operator(budget, "_+_", &sum, &item);
         sum = next.unwrap_or_else(|| Err(EvaluationError::no_overload()))?;
     }
     Ok(sum)
@@ -217,7 +217,7 @@ fn sort<'a>(
     let rounds = items.len().checked_ilog2().unwrap_or(0) as usize + 1;
     for (key, _) in &items {
         budget.charge_work(rounds)?;
-        budget.charge_read(key.text_bytes().saturating_mul(rounds))?;
+        budget.charge_bytes_read(key.text_len().saturating_mul(rounds))?;
     }
     let is_ordered = |pair: &[(Value, Value)]| order(&pair[0].0, &pair[1].0).is_some();
     if !items.windows(2).all(is_ordered) {

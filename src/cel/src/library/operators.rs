@@ -13,7 +13,7 @@ use crate::types::ListKind;
 use crate::value::{EvaluationResult, Value};
 
 /// The result of a binary operator; `None` if `function` is not one.
-pub(crate) fn binary<'a>(
+pub(crate) fn call_binary_operator<'a>(
     budget: &mut Budget<'_>,
     function: &str,
     a: &Value<'a>,
@@ -27,7 +27,7 @@ pub(crate) fn binary<'a>(
         "_%_" => calculate(budget, a, b, &MODULO),
         "_<_" | "_<=_" | "_>_" | "_>=_" => compare(budget, function, a, b),
         "_[_]" => index(budget, a, b),
-        "_[?_]" => (budget.charge(1)).and_then(|()| optional::index(a, b)),
+        "_[?_]" => (budget.charge_cost(1)).and_then(|()| optional::index(a, b)),
         _ => return None,
     })
 }
@@ -82,7 +82,7 @@ fn calculate<'a>(
     b: &Value<'a>,
     operator: &Arithmetic,
 ) -> EvaluationResult<'a> {
-    budget.charge(1)?;
+    budget.charge_cost(1)?;
     let is_division = !operator.zero_divisor_message.is_empty();
     match (a, b) {
         (Value::Int(_), Value::Int(0)) | (Value::Uint(_), Value::Uint(0)) if is_division => {
@@ -125,7 +125,7 @@ fn subtract<'a>(budget: &mut Budget<'_>, a: &Value<'a>, b: &Value<'a>) -> Evalua
         }
         _ => return calculate(budget, a, b, &SUBTRACT),
     };
-    budget.charge(1)?;
+    budget.charge_cost(1)?;
     difference
 }
 
@@ -133,27 +133,30 @@ fn add<'a>(budget: &mut Budget<'_>, a: &Value<'a>, b: &Value<'a>) -> EvaluationR
     match (a, b) {
         (Value::String(x), Value::String(y)) => {
             let size = a.size().unwrap_or(0) + b.size().unwrap_or(0);
-            budget.charge(cost::scaled(size as u64, cost::STRING_FACTOR))?;
-            budget.charge_allocation(x.len() + y.len())?;
+            budget.charge_cost(cost::scaled(
+                size as u64,
+                cost::STRING_TRAVERSAL_COST_FACTOR,
+            ))?;
+            budget.charge_byte_allocation(x.len() + y.len())?;
             Ok(Value::text([&**x, &**y].concat()))
         }
         (Value::Bytes(x), Value::Bytes(y)) => {
             let size = (x.len() + y.len()) as u64;
-            budget.charge(cost::scaled(size, cost::STRING_FACTOR))?;
-            budget.charge_allocation(x.len() + y.len())?;
+            budget.charge_cost(cost::scaled(size, cost::STRING_TRAVERSAL_COST_FACTOR))?;
+            budget.charge_byte_allocation(x.len() + y.len())?;
             Ok(Value::Bytes([&**x, &**y].concat().into()))
         }
         (Value::Duration(a), Value::Duration(b)) => {
-            budget.charge(1)?;
+            budget.charge_cost(1)?;
             duration_or_overflow(a.checked_add(*b))
         }
         (Value::Timestamp(at), Value::Duration(by))
         | (Value::Duration(by), Value::Timestamp(at)) => {
-            budget.charge(1)?;
+            budget.charge_cost(1)?;
             add_to_timestamp(*at, Some(*by))
         }
         _ if a.is_list() && b.is_list() => {
-            budget.charge(1)?;
+            budget.charge_cost(1)?;
             budget.charge_item_allocation(a.size().unwrap_or(0) + b.size().unwrap_or(0))?;
             add_lists(budget, a, b)
         }
@@ -193,7 +196,7 @@ fn compare<'a>(
     a: &Value<'a>,
     b: &Value<'a>,
 ) -> EvaluationResult<'a> {
-    budget.charge(cost::comparison(a, b))?;
+    budget.charge_cost(cost::comparison(a, b))?;
     let is_nan = |v: &Value<'_>| matches!(v, Value::Double(f) if f.is_nan());
     let Some(order) = order(a, b) else {
         return if is_nan(a) || is_nan(b) {
@@ -215,7 +218,7 @@ fn index<'a>(
     container: &Value<'a>,
     subscript: &Value<'a>,
 ) -> EvaluationResult<'a> {
-    budget.charge(1)?;
+    budget.charge_cost(1)?;
     if let Value::Optional(_) = container {
         return optional::index(container, subscript);
     }

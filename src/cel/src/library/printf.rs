@@ -30,7 +30,7 @@ fn push_within_limit(
     if text.len() + part.len() > TEXT_BYTES_MAX {
         return too_long();
     }
-    budget.charge_allocation(part.len())?;
+    budget.charge_byte_allocation(part.len())?;
     text.push_str(part);
     Ok(())
 }
@@ -68,8 +68,8 @@ pub(super) fn format(
             push_value(budget, &mut text, value)?;
         } else {
             // Charges for the worst case: two hexadecimal digits for each byte.
-            let length = 2 * value.text_bytes();
-            budget.charge_allocation(length)?;
+            let length = 2 * value.text_len();
+            budget.charge_byte_allocation(length)?;
             if length > TEXT_BYTES_MAX {
                 return too_long();
             }
@@ -177,7 +177,7 @@ fn push_value(
     text: &mut String,
     value: &Value<'_>,
 ) -> Result<(), EvaluationError> {
-    budget.nested(|budget| {
+    budget.with_deeper_nesting(|budget| {
         if value.is_list() {
             push_within_limit(budget, text, "[")?;
             for index in 0..value.size().unwrap_or(0) {
@@ -193,7 +193,7 @@ fn push_value(
         if value.is_map() {
             return push_map(budget, text, value);
         }
-        budget.charge_read(value.text_bytes())?;
+        budget.charge_bytes_read(value.text_len())?;
         match value {
             Value::Null => push_within_limit(budget, text, "null"),
             other => push_within_limit(budget, text, &convert::to_string(other)?),
@@ -237,6 +237,6 @@ fn push_nested_value(
     let Value::String(quoted) = part else {
         return push_value(budget, text, part);
     };
-    budget.charge_allocation(quoted.len())?;
+    budget.charge_byte_allocation(quoted.len())?;
     push_within_limit(budget, text, &format!("{:?}", &**quoted))
 }

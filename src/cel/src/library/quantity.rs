@@ -46,7 +46,7 @@ pub(super) fn call<'a>(
             Value::Int(i64::from(!quantity.is_zero()) - 2 * i64::from(quantity.is_negative()))
         }
         ("isInteger", None) => Value::Bool(quantity.is_integer()),
-        ("asInteger", None) if quantity.is_integer() => Value::Int(quantity.units()),
+        ("asInteger", None) if quantity.is_integer() => Value::Int(quantity.to_int_rounded_up()),
         ("asInteger", None) => {
             let message = "cannot convert value to integer";
             return Some(Err(EvaluationError::new(message)));

@@ -49,7 +49,7 @@ fn find_all<'a>(
     let mut found = Vec::new();
     for part in pattern.find_iter(text).take(count) {
         budget.charge_item_allocation(1)?;
-        budget.charge_allocation(part.len())?;
+        budget.charge_byte_allocation(part.len())?;
         found.push(Value::text(part.as_str()));
     }
     Ok(Value::list(found))

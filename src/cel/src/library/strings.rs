@@ -146,7 +146,7 @@ fn replace<'a>(
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     let found = text.matches(old).take(count).count();
     // A short input can produce a long result, which upstream's cost table does not charge for.
-    budget.charge_allocation(found.saturating_mul(new.len()).saturating_add(text.len()))?;
+    budget.charge_byte_allocation(found.saturating_mul(new.len()).saturating_add(text.len()))?;
     Ok(Value::text(text.replacen(old, new, found)))
 }
 
@@ -163,7 +163,7 @@ fn split<'a>(
     }
     let parts = text.matches(separator).take(count).count() + 1;
     budget.charge_item_allocation(parts)?;
-    budget.charge_allocation(text.len())?;
+    budget.charge_byte_allocation(text.len())?;
     let mut parts: Vec<&str> = if separator.is_empty() {
         let mut rest: &str = text;
         let mut parts = Vec::new();
@@ -197,7 +197,7 @@ fn join<'a>(
     };
     let mut joined = String::new();
     for (index, item) in list.items(budget)?.iter().enumerate() {
-        budget.charge_allocation(separator.len() + item.text_bytes())?;
+        budget.charge_byte_allocation(separator.len() + item.text_len())?;
         if index > 0 {
             joined.push_str(separator);
         }

@@ -26,7 +26,7 @@ pub(super) fn call<'a>(
     let Opaque::Url(url) = &**opaque else {
         return None;
     };
-    if let Err(error) = budget.charge_allocation(opaque.text_bytes()) {
+    if let Err(error) = budget.charge_byte_allocation(opaque.text_len()) {
         return Some(Err(error));
     }
     Some(Ok(match function {

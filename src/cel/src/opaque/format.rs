@@ -56,17 +56,17 @@ impl Format {
             }
         };
         match self.0 {
-            "dns1123Label" => names::dns1123_label(text),
-            "dns1123Subdomain" => names::dns1123_subdomain(text),
-            "dns1035Label" => names::dns1035_label(text),
-            "dns1123LabelPrefix" => names::dns1123_label(&prefix(text)),
-            "dns1123SubdomainPrefix" => names::dns1123_subdomain(&prefix(text)),
-            "dns1035LabelPrefix" => names::dns1035_label(&prefix(text)),
-            "qualifiedName" => names::qualified_name(text),
-            "labelValue" => names::label_value(text),
+            "dns1123Label" => names::dns1123_label_errors(text),
+            "dns1123Subdomain" => names::dns1123_subdomain_errors(text),
+            "dns1035Label" => names::dns1035_label_errors(text),
+            "dns1123LabelPrefix" => names::dns1123_label_errors(&prefix(text)),
+            "dns1123SubdomainPrefix" => names::dns1123_subdomain_errors(&prefix(text)),
+            "dns1035LabelPrefix" => names::dns1035_label_errors(&prefix(text)),
+            "qualifiedName" => names::qualified_name_errors(text),
+            "labelValue" => names::label_value_errors(text),
             "uri" => check(url::parse(text).is_ok(), "invalid URI for request"),
             "uuid" => check(is_uuid(text), "does not match the UUID format"),
-            "byte" => check(time::from_base64(text).is_some(), "invalid base64"),
+            "byte" => check(time::bytes_from_base64(text).is_some(), "invalid base64"),
             "date" => {
                 let is_date = text.len() == 10 && time::parse_date_or_time(text).is_some();
                 check(is_date, "invalid date")

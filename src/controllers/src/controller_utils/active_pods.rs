@@ -44,7 +44,7 @@ pub(crate) fn sort_for_deletion(pods: &mut [Arc<Pod>], related: &[Arc<Pod>], now
             p.deletion_cost,
             Reverse(rank(p)),
             magnitude(p.ready_since.filter(|_| p.ready)),
-            Reverse(p.restarts_max),
+            Reverse(p.highest_restart_count),
             magnitude(created_at(p)),
             p.metadata.uid.clone(),
         )

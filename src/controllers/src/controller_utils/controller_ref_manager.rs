@@ -12,7 +12,7 @@ use serde_json::json;
 use tokio::sync::OnceCell;
 
 use crate::context::{Key, key_of};
-use crate::views::Meta;
+use crate::views::PartialObjectMetadata;
 use crate::writes::patch_if_unchanged;
 
 /// An object that controls others: its resource and its metadata.
@@ -58,7 +58,7 @@ pub(crate) struct ClaimPlan<V> {
 
 /// Decides which of these objects belong to a controller. A controller that is being deleted neither adopts nor
 /// releases.
-pub(crate) fn plan_claims<V: View>(
+pub(crate) fn plan_ownership<V: View>(
     owner: &ObjectMeta,
     objects: impl IntoIterator<Item = Arc<V>>,
     matches: impl Fn(&V) -> bool,
@@ -113,7 +113,7 @@ impl<'a, V: View> ControllerRefManager<'a, V> {
     }
 
     /// Adds a finalizer to objects that the owner adopts, and removes it from objects that the owner releases.
-    pub(crate) fn with_finalizer(mut self, finalizer: &'static str) -> Self {
+    pub(crate) fn with_finalizer_on_adoption(mut self, finalizer: &'static str) -> Self {
         self.finalizer = Some(finalizer);
         self
     }
@@ -125,7 +125,7 @@ impl<'a, V: View> ControllerRefManager<'a, V> {
         objects: Vec<Arc<V>>,
         matches: impl Fn(&V) -> bool,
     ) -> Result<Vec<Arc<V>>, CallError> {
-        let claims = plan_claims(self.owner.metadata, objects, matches);
+        let claims = plan_ownership(self.owner.metadata, objects, matches);
         for object in &claims.release {
             self.release(object).await?;
         }
@@ -163,7 +163,7 @@ impl<'a, V: View> ControllerRefManager<'a, V> {
     /// Reads the owner from the API to check that it still exists: the informer may not show its deletion yet.
     async fn read_can_adopt(&self) -> Result<bool, CallError> {
         let m = self.owner.metadata;
-        let current: Meta = self
+        let current: PartialObjectMetadata = self
             .client
             .get(self.owner.resource, &m.namespace, &m.name)
             .await?;
@@ -233,7 +233,7 @@ pub(crate) fn enqueue_owners_on_change<V: View, C: View>(
 mod tests {
     use super::*;
 
-    fn object(name: &str, app: &str, owner: Option<&str>) -> Arc<Meta> {
+    fn object(name: &str, app: &str, owner: Option<&str>) -> Arc<PartialObjectMetadata> {
         let mut m = ObjectMeta {
             name: name.into(),
             labels: [("app".to_owned(), app.to_owned())].into(),
@@ -244,7 +244,7 @@ mod tests {
             controller: Some(true),
             ..OwnerReference::default()
         }));
-        Arc::new(Meta { metadata: m })
+        Arc::new(PartialObjectMetadata { metadata: m })
     }
 
     #[test]
@@ -261,8 +261,8 @@ mod tests {
             ..ObjectMeta::default()
         };
         let names = |owner: &ObjectMeta| {
-            let is_x = |m: &Meta| m.metadata.labels["app"] == "x";
-            let claims = plan_claims(owner, objects.iter().cloned(), is_x);
+            let is_x = |m: &PartialObjectMetadata| m.metadata.labels["app"] == "x";
+            let claims = plan_ownership(owner, objects.iter().cloned(), is_x);
             [claims.owned, claims.adopt, claims.release].map(|list| {
                 let names = list.iter().map(|o| o.metadata.name.clone());
                 names.collect::<Vec<_>>().join(" ")

@@ -12,7 +12,7 @@ use crate::views::Pod;
 /// The uids of pods that the controller has deleted and that its informer still shows as running. Clones share the same
 /// set.
 ///
-/// Creations need no expectations: [`Informer::observe_write`] shows a created pod at once.
+/// Creations need no expectations: [`Informer::cache_write_response`] shows a created pod at once.
 #[derive(Clone)]
 pub(crate) struct DeletionExpectations {
     pods: Informer<Pod>,
@@ -53,7 +53,7 @@ impl DeletionExpectations {
 
     /// Drops the expectation of a successful deletion if the informer shows it already: no further event would fulfil
     /// it.
-    pub(super) fn fulfil_if_observed(&self, pod: &Pod) {
+    pub(super) fn fulfil_if_informer_shows_deletion(&self, pod: &Pod) {
         let m = &pod.metadata;
         let current = self.pods.get(&m.namespace, &m.name);
         if current.is_none_or(|p| p.metadata.is_deleting() || p.metadata.uid != m.uid) {

@@ -4,7 +4,7 @@
 const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 
 /// The FNV-1a hash of a text and the collision count, if there is one, encoded with [`ALPHABET`].
-pub(crate) fn safe_hash(text: &str, collision_count: Option<i32>) -> String {
+pub(crate) fn name_suffix_hash(text: &str, collision_count: Option<i32>) -> String {
     let count = collision_count.map(|n| n.to_string()).unwrap_or_default();
     let sum = text
         .bytes()

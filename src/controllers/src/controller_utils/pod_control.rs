@@ -64,7 +64,7 @@ impl PodControl {
         pod: &Value,
     ) -> Result<Value, CallError> {
         let created = self.client.create(known::pods(), namespace, pod).await?;
-        self.pods.observe_write(&created);
+        self.pods.cache_write_response(&created);
         Ok(created)
     }
 
@@ -101,7 +101,7 @@ impl PodControl {
                 Err(e)
             }
             result => {
-                self.expectations.fulfil_if_observed(pod);
+                self.expectations.fulfil_if_informer_shows_deletion(pod);
                 Ok(result.is_ok())
             }
         }

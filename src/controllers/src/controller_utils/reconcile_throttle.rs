@@ -35,7 +35,7 @@ impl<K> Default for ReconcileThrottle<K> {
 
 impl<K: Clone + Eq + Hash> ReconcileThrottle<K> {
     /// Begins an interval after a reconciliation that has read this number of objects.
-    pub(crate) fn start_interval(&self, key: &K, objects: usize) {
+    pub(crate) fn delay_next_reconcile(&self, key: &K, objects: usize) {
         if objects >= OBJECTS_MIN {
             let (now, mut intervals) = (Instant::now(), self.0.lock());
             intervals.retain(|other, interval| other != key && interval.end > now);
@@ -74,7 +74,7 @@ mod tests {
     async fn only_keys_with_many_objects_wait() {
         let intervals = ReconcileThrottle::default();
         for (key, objects) in [("small", 99), ("large", 5000), ("huge", 1 << 40)] {
-            intervals.start_interval(&key, objects);
+            intervals.delay_next_reconcile(&key, objects);
         }
         let remaining = |key| intervals.remaining_delay(&key);
         assert_eq!(remaining("small"), None);
@@ -89,14 +89,14 @@ mod tests {
     async fn the_interval_grows_with_the_objects_of_all_waiting_keys() {
         let intervals = ReconcileThrottle::default();
         for key in 1..=3 {
-            intervals.start_interval(&key, 1000);
+            intervals.delay_next_reconcile(&key, 1000);
         }
         assert_eq!(
             intervals.remaining_delay(&3),
             Some(Duration::from_millis(300))
         );
         tokio::time::advance(Duration::from_millis(300)).await;
-        intervals.start_interval(&3, 1000);
+        intervals.delay_next_reconcile(&3, 1000);
         assert_eq!(
             intervals.remaining_delay(&3),
             Some(Duration::from_millis(100))

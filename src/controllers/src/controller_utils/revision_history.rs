@@ -9,7 +9,7 @@ use kontiki_api::{Resource, catalogue};
 use kontiki_reconcile::{CallError, Client, Informer, NO_SUBRESOURCE};
 use serde_json::{Value, json};
 
-use super::{ControllerRefManager, Owner, safe_hash};
+use super::{ControllerRefManager, Owner, name_suffix_hash};
 use crate::context::ControllerContext;
 use crate::views::ControllerRevision;
 use crate::writes::{delete_if_same_uid, patch_if_unchanged};
@@ -116,7 +116,7 @@ impl RevisionHistory {
         };
         let text = data.to_string();
         loop {
-            let hash = safe_hash(&text, Some(*collision_count));
+            let hash = name_suffix_hash(&text, Some(*collision_count));
             let prefix: String = owner
                 .metadata
                 .name
@@ -148,7 +148,7 @@ impl RevisionHistory {
                 *collision_count += 1;
                 continue;
             }
-            self.revisions.observe_write(&stored);
+            self.revisions.cache_write_response(&stored);
             let revision = Arc::new(revision);
             revisions.push(revision.clone());
             return Ok(revision);

@@ -33,7 +33,7 @@ pub fn decide(
     masters: Option<&EndpointSlice>,
     reserved: &SubjectAltNames,
 ) -> ServingDecision {
-    if let Err(why) = Signer::KubeletServing.check(csr, request) {
+    if let Err(why) = Signer::KubeletServing.validate_request(csr, request) {
         return ServingDecision::LeavePending(why);
     }
     if csr.spec.username != request.common_name || !csr.spec.groups.iter().any(|g| g == NODES_GROUP)
@@ -104,7 +104,7 @@ fn is_service_dns_name(name: &str) -> bool {
 mod tests {
     use std::net::IpAddr;
 
-    use kontiki_pki::Profile;
+    use kontiki_pki::CertificateProfile;
     use serde_json::json;
 
     use super::*;
@@ -129,7 +129,7 @@ mod tests {
         let dns: Vec<String> = dns.iter().map(|n| (*n).to_owned()).collect();
         let ips: Vec<IpAddr> = ips.iter().map(|a| a.parse().expect("an address")).collect();
         let user = format!("system:node:{name}");
-        let mut profile = Profile::server(&user, &dns, &ips);
+        let mut profile = CertificateProfile::server(&user, &dns, &ips);
         profile.organization = Some(NODES_GROUP.into());
         let usages = ["digital signature", "server auth"];
         let mut csr = csr("kubelet-serving", &user, &profile, &usages);
@@ -233,7 +233,7 @@ mod tests {
     #[test]
     fn a_node_cannot_request_the_certificate_of_another_one() {
         let nodes = [node("n1", &["10.0.0.1"])];
-        let mut profile = Profile::server("system:node:n1", &["n1".into()], &[]);
+        let mut profile = CertificateProfile::server("system:node:n1", &["n1".into()], &[]);
         profile.organization = Some(NODES_GROUP.into());
         let usages = ["digital signature", "server auth"];
         let mut csr = csr("kubelet-serving", "system:node:n2", &profile, &usages);

@@ -11,7 +11,7 @@ use crate::controller_utils::{Rounding, scaled_value};
 use crate::views::{DaemonSet, DaemonSetStatus, NodeView, Pod};
 
 /// The label of pods and revisions with the hash of their template.
-pub(crate) const REVISION_HASH: &str = "controller-revision-hash";
+pub(crate) const REVISION_HASH_LABEL: &str = "controller-revision-hash";
 
 /// The cluster state that the plan for a DaemonSet depends on.
 pub struct ObservedDaemonSet<'a> {
@@ -106,7 +106,7 @@ impl<'a> Planner<'a> {
     }
 
     fn is_updated(&self, pod: &Pod) -> bool {
-        let hash = pod.metadata.labels.get(REVISION_HASH);
+        let hash = pod.metadata.labels.get(REVISION_HASH_LABEL);
         hash.is_some_and(|h| h == self.observed.template_hash)
     }
 

@@ -46,7 +46,7 @@ pub enum Command {
         annotations: BTreeMap<String, String>,
     },
     /// Update annotations and `minReadySeconds` of the new ReplicaSet.
-    SyncReplicaSet {
+    SetAnnotationsAndMinReadySeconds {
         /// The ReplicaSet.
         set: Arc<ReplicaSet>,
         /// Annotations to set.
@@ -106,8 +106,12 @@ pub fn plan(
         commands: Vec::new(),
     };
     if deployment.metadata.is_deleting() {
-        let new_status =
-            status::calculate_status(deployment, sets, rollout.new_set.as_deref(), now);
+        let new_status = status::status_with_counts_and_availability(
+            deployment,
+            sets,
+            rollout.new_set.as_deref(),
+            now,
+        );
         return rollout.into_plan(new_status, None);
     }
     if let Some(new_status) = rollout.status_after_pause_change() {
@@ -223,10 +227,11 @@ impl Rollout<'_> {
         if !annotations.is_empty()
             || new.spec.min_ready_seconds != self.deployment.spec.min_ready_seconds
         {
-            self.commands.push(Command::SyncReplicaSet {
-                set: new,
-                annotations,
-            });
+            self.commands
+                .push(Command::SetAnnotationsAndMinReadySeconds {
+                    set: new,
+                    annotations,
+                });
             return true;
         }
         let new_revision = revision(&new).to_string();
@@ -391,7 +396,7 @@ impl Rollout<'_> {
         if self.deployment.spec.paused {
             self.clean_up_history();
         }
-        let new_status = status::calculate_status(
+        let new_status = status::status_with_counts_and_availability(
             self.deployment,
             self.all_sets,
             self.new_set.as_deref(),
@@ -468,7 +473,7 @@ impl Rollout<'_> {
     }
 
     fn clean_up_when_complete(&mut self) {
-        let new_status = status::calculate_status(
+        let new_status = status::status_with_counts_and_availability(
             self.deployment,
             self.all_sets,
             self.new_set.as_deref(),

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::annotations::{
     DESIRED_REPLICAS, MAX_REPLICAS, REVISION, REVISION_HISTORY, int_annotation,
 };
-use crate::controller_utils::safe_hash;
+use crate::controller_utils::name_suffix_hash;
 use crate::views::{Deployment, ReplicaSet};
 
 /// The longest revision history that is kept, in bytes.
@@ -80,7 +80,7 @@ fn remove_empty_values(v: &mut Value) {
 
 /// The hash in the name of a template's ReplicaSet.
 pub(super) fn template_hash(template: &Value, collision_count: Option<i32>) -> String {
-    safe_hash(
+    name_suffix_hash(
         &normalize_template(template.clone()).to_string(),
         collision_count,
     )

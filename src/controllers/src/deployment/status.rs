@@ -44,7 +44,7 @@ pub(super) fn progress_deadline_seconds(deployment: &Deployment) -> Option<i32> 
 }
 
 /// The status with current counts and the condition `Available`.
-pub(super) fn calculate_status(
+pub(super) fn status_with_counts_and_availability(
     deployment: &Deployment,
     sets: &[Arc<ReplicaSet>],
     new: Option<&ReplicaSet>,
@@ -129,7 +129,7 @@ pub(super) fn rollout_status(
     new: Option<&ReplicaSet>,
     now: Timestamp,
 ) -> (DeploymentStatus, Option<i64>) {
-    let mut status = calculate_status(deployment, sets, new, now);
+    let mut status = status_with_counts_and_availability(deployment, sets, new, now);
     let subject = new.map_or_else(
         || format!("Deployment {:?}", deployment.metadata.name),
         |n| format!("ReplicaSet {:?}", n.metadata.name),

@@ -49,7 +49,7 @@ pub(super) fn plan(
         Ok(n) => n,
         Err(why) => {
             status["disruptionsAllowed"] = 0.into();
-            disruption::set_condition(&mut status, Some(&why), now);
+            disruption::set_disruption_allowed_condition(&mut status, Some(&why), now);
             return DisruptionPlan {
                 patch: status_patch(&budget.status, status),
                 ..DisruptionPlan::default()
@@ -101,7 +101,7 @@ pub(super) fn plan(
     }
     status["observedGeneration"] = budget.metadata.generation.into();
     status["disruptedPods"] = json!(disrupted);
-    disruption::set_condition(&mut status, None, now);
+    disruption::set_disruption_allowed_condition(&mut status, None, now);
     result.patch = status_patch(&budget.status, status);
     result
 }

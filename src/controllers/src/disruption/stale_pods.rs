@@ -33,7 +33,7 @@ pub(super) fn start(context: &ControllerContext, pods: &Informer<Pod>) {
     });
     let controller = StalePodDisruptions {
         pods: pods.clone(),
-        client: context.client("disruption-controller"),
+        client: context.client_with_field_manager("disruption-controller"),
         context: context.clone(),
     };
     // With one worker.
@@ -42,7 +42,7 @@ pub(super) fn start(context: &ControllerContext, pods: &Informer<Pod>) {
 
 /// When the condition of a pod becomes stale, if the pod has it.
 fn stale_at(pod: &Pod) -> Option<Timestamp> {
-    let since = pod.disrupted_since.filter(|_| pod.is_active())?;
+    let since = pod.disruption_target_since.filter(|_| pod.is_active())?;
     since.checked_add(STALE_POD_DISRUPTION_TIMEOUT).ok()
 }
 

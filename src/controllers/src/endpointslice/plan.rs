@@ -17,7 +17,7 @@ use crate::views::{
 /// The maximum number of endpoints in a slice (upstream's `--max-endpoints-per-slice`).
 pub const SLICE_ENDPOINTS_MAX: usize = 100;
 /// The value of the `managed-by` label of the slices of this controller.
-pub const MANAGER: &str = "endpointslice-controller.k8s.io";
+pub const MANAGED_BY_VALUE: &str = "endpointslice-controller.k8s.io";
 
 /// The address family and ports, which all endpoints of a slice share.
 type SliceGroup = (String, Vec<EndpointPort>);
@@ -186,7 +186,7 @@ pub fn slice_labels(service: &Service) -> BTreeMap<String, String> {
         out.insert(HEADLESS_SERVICE_LABEL.into(), String::new());
     }
     out.insert(SERVICE_NAME_LABEL.into(), service.metadata.name.clone());
-    out.insert(MANAGED_BY.into(), MANAGER.into());
+    out.insert(MANAGED_BY.into(), MANAGED_BY_VALUE.into());
     out
 }
 

@@ -14,7 +14,7 @@ use crate::managed_endpointslices::MANAGED_BY;
 use crate::views::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice, Endpoints};
 
 /// The value of the `managed-by` label of mirrored slices.
-pub(super) const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
+pub(super) const MANAGED_BY_LABEL_VALUE: &str = "endpointslicemirroring-controller.k8s.io";
 /// The maximum number of mirrored addresses per subset (upstream's `--mirroring-max-endpoints-per-subset`).
 pub(super) const SUBSET_ADDRESSES_MAX: usize = 1000;
 /// The label of Endpoints that are not mirrored.
@@ -227,7 +227,7 @@ fn is_current(endpoints: &Endpoints, slice: &SliceContent, old: &EndpointSlice) 
 fn labels(endpoints: &Endpoints) -> BTreeMap<String, String> {
     let mut out = endpoints.metadata.labels.clone();
     out.insert(SERVICE_NAME_LABEL.into(), endpoints.metadata.name.clone());
-    out.insert(MANAGED_BY.into(), MANAGER.into());
+    out.insert(MANAGED_BY.into(), MANAGED_BY_LABEL_VALUE.into());
     out
 }
 

@@ -19,7 +19,7 @@ type Entry = (Timestamp, i32);
 /// The recent proposals and scale events of an autoscaler. They are kept in memory, and lost when the controllers move to another master,
 /// as upstream.
 #[derive(Debug, Default)]
-pub(super) struct History {
+pub(super) struct ScalingHistory {
     proposals: Vec<Entry>,
     scale_up_events: Vec<Entry>,
     scale_down_events: Vec<Entry>,
@@ -85,7 +85,7 @@ fn push_and_prune(entries: &mut Vec<Entry>, replicas: i32, now: Timestamp) {
     entries.push((now, replicas));
 }
 
-impl History {
+impl ScalingHistory {
     /// Records the replicas that the target had when it was first observed.
     pub(super) fn record_initial_replicas(&mut self, current: i32, now: Timestamp) {
         if self.proposals.is_empty() {
@@ -284,7 +284,7 @@ mod tests {
 
     #[test]
     fn a_target_is_scaled_down_after_five_minutes() {
-        let (mut history, spec) = (History::default(), spec(&Value::Null));
+        let (mut history, spec) = (ScalingHistory::default(), spec(&Value::Null));
         history.record_initial_replicas(10, at(0));
         let summary = |l: LimitedProposal| {
             (
@@ -345,7 +345,7 @@ mod tests {
     fn policies_limit_the_change_in_a_period() {
         let policies = json!([{"type": "Pods", "value": 4, "periodSeconds": 60}, {"type": "Percent", "value": 10, "periodSeconds": 60}]);
         let rules = |select: &str| json!({"selectPolicy": select, "stabilizationWindowSeconds": 0, "policies": policies});
-        let limited = |select: &str, (current, proposed), history: &mut History| {
+        let limited = |select: &str, (current, proposed), history: &mut ScalingHistory| {
             let spec = spec(&json!({"scaleUp": rules(select), "scaleDown": rules(select)}));
             let limited = history.record_and_limit_proposal(
                 &spec,
@@ -354,7 +354,7 @@ mod tests {
             );
             (limited.replicas, limited.limit_reason.0)
         };
-        let mut history = History::default();
+        let mut history = ScalingHistory::default();
         assert_eq!(limited("Max", (20, 90), &mut history), (24, "ScaleUpLimit"));
         assert_eq!(limited("Min", (20, 90), &mut history), (22, "ScaleUpLimit"));
         assert_eq!(
@@ -381,7 +381,7 @@ mod tests {
         let rules =
             json!({"selectPolicy": "Max", "stabilizationWindowSeconds": 60, "policies": percent});
         let spec = spec(&json!({"scaleUp": rules, "scaleDown": rules}));
-        let mut history = History::default();
+        let mut history = ScalingHistory::default();
         history.record_initial_replicas(10, at(0));
         let mut replicas = |proposed, seconds| {
             let limited = history.record_and_limit_proposal(

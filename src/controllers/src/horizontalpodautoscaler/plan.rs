@@ -6,7 +6,7 @@ use kontiki_api::object::{get, int, time_text};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::behavior::{History, ReplicaProposal};
+use super::behavior::{ReplicaProposal, ScalingHistory};
 use super::pods::{MeasuredPod, Tolerances, parse_milli_value};
 use super::proposal::{Measurement, ProposalContext};
 use crate::context::Key;
@@ -86,7 +86,7 @@ pub(super) enum ScalingBasis {
     /// A user has scaled the target to zero, which disables autoscaling.
     Disabled,
     /// The target's replicas are below `minReplicas` or above `maxReplicas`. The fields are that limit and the reason for the rescale.
-    OutOfBounds(i32, &'static str),
+    ReplicasOutOfBounds(i32, &'static str),
     Metrics,
 }
 
@@ -95,12 +95,14 @@ pub(super) fn scaling_basis(hpa: &HorizontalPodAutoscaler, current: i32) -> Scal
     let (min, max) = (hpa.spec.min_replicas.unwrap_or(1), hpa.spec.max_replicas);
     match current {
         0 => ScalingBasis::Disabled,
-        n if n > max => {
-            ScalingBasis::OutOfBounds(max, "Current number of replicas above Spec.MaxReplicas")
-        }
-        n if n < min => {
-            ScalingBasis::OutOfBounds(min, "Current number of replicas below Spec.MinReplicas")
-        }
+        n if n > max => ScalingBasis::ReplicasOutOfBounds(
+            max,
+            "Current number of replicas above Spec.MaxReplicas",
+        ),
+        n if n < min => ScalingBasis::ReplicasOutOfBounds(
+            min,
+            "Current number of replicas below Spec.MinReplicas",
+        ),
         _ => ScalingBasis::Metrics,
     }
 }
@@ -185,7 +187,7 @@ impl ScalingPlan {
         hpa: &HorizontalPodAutoscaler,
         replicas: Replicas,
         measured: Result<TargetMeasurements, SelectorError>,
-        history: &mut History,
+        history: &mut ScalingHistory,
     ) -> ScalingPlan {
         let current = replicas.spec;
         let message = "the HPA controller was able to get the target's current scale";
@@ -209,7 +211,7 @@ impl ScalingPlan {
                 );
                 (0, String::new())
             }
-            ScalingBasis::OutOfBounds(desired, reason) => (desired, reason.to_owned()),
+            ScalingBasis::ReplicasOutOfBounds(desired, reason) => (desired, reason.to_owned()),
             ScalingBasis::Metrics => {
                 let proposed = self.highest_proposal(hpa, replicas, measured);
                 let Some((proposed, name)) = proposed else {
@@ -310,7 +312,7 @@ impl ScalingPlan {
                 message,
             );
             let (failed, total) = (failures.len(), hpa.spec.metrics.len());
-            let summary = &first.summary;
+            let summary = &first.combined_error_text;
             let message = format!(
                 "invalid metrics ({failed} invalid out of {total}), first error is: {summary}"
             );

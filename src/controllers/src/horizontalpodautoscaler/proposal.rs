@@ -43,7 +43,7 @@ pub(super) struct MetricFailure {
     pub(super) reason: &'static str,
     pub(super) cause: String,
     /// The text for the combined error of all metrics.
-    pub(super) summary: String,
+    pub(super) combined_error_text: String,
 }
 
 /// The name of the field that holds a metric's source, which depends on the metric's type.
@@ -110,7 +110,7 @@ impl ProposalContext<'_> {
         let failure = |reason, cause: String, summary: String| MetricFailure {
             reason,
             cause,
-            summary,
+            combined_error_text: summary,
         };
         match field {
             "resource" | "containerResource" => {

@@ -31,7 +31,11 @@ pub(crate) fn resolve_resource(
     let custom = || {
         let definitions = definitions.list();
         let mut definitions = definitions.iter().filter(|d| d.group() == group);
-        definitions.find_map(|d| d.resources().into_iter().find(|r| r.kind == kind))
+        definitions.find_map(|d| {
+            d.served_version_resources()
+                .into_iter()
+                .find(|r| r.kind == kind)
+        })
     };
     let unknown = || format!("no matches for kind {kind:?} in group {group:?}");
     built_in.or_else(custom).ok_or_else(unknown)

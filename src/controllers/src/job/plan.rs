@@ -115,7 +115,7 @@ pub(super) fn outcome(pods: &JobPods<'_>, now: Timestamp) -> Option<Outcome> {
     if let Some(c) = job.true_condition("FailureTarget") {
         return Outcome::failure(&c.reason, &*c.message);
     }
-    let failed = pods.all.iter().filter(|p| pods.is_failed(p));
+    let failed = pods.all.iter().filter(|p| pods.counts_as_failed(p));
     let mut failures = failed.map(|p| pods.failure_effect(p));
     if let Some(FailureEffect::FailsJob(message)) =
         failures.find(|f| matches!(f, FailureEffect::FailsJob(_)))
@@ -158,7 +158,7 @@ pub(super) fn outcome(pods: &JobPods<'_>, now: Timestamp) -> Option<Outcome> {
 /// The number of container restarts in the active pods, if the restart policy is `OnFailure`.
 fn container_restarts(pods: &JobPods<'_>) -> i32 {
     let running = pods.all.iter().filter(|p| !p.is_terminated());
-    let restarts = running.filter_map(|p| p.job.as_ref().map(|j| j.restarts_on_failure));
+    let restarts = running.filter_map(|p| p.job_fields.as_ref().map(|j| j.restarts_on_failure));
     restarts.fold(0, i32::saturating_add)
 }
 
@@ -297,8 +297,11 @@ fn failures_of_index(pods: &JobPods<'_>, index: i32) -> IndexFailures {
         return IndexFailures::default();
     };
     let mut failures = IndexFailures {
-        counted: pod.job.as_ref().map_or(0, |j| j.index_failures),
-        ignored: pod.job.as_ref().map_or(0, |j| j.index_ignored_failures),
+        counted: pod.job_fields.as_ref().map_or(0, |j| j.index_failures),
+        ignored: pod
+            .job_fields
+            .as_ref()
+            .map_or(0, |j| j.index_ignored_failures),
     };
     if pods.failure_effect(pod) == FailureEffect::Ignored {
         failures.ignored = failures.ignored.saturating_add(1);
@@ -410,7 +413,7 @@ fn count_terminated_pods(
             break;
         }
         let has_succeeded = pod.phase == "Succeeded";
-        let is_failed = pods.is_failed(pod);
+        let is_failed = pods.counts_as_failed(pod);
         let waits_for_replacement = || {
             completion_index(pod)
                 .and_then(|i| pods.failed_pods_to_replace.get(&i))

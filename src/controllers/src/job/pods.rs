@@ -96,7 +96,7 @@ impl<'a> JobPods<'a> {
                     self.succeeded += 1;
                 }
                 new_succeeded.extend(completion_index(pod));
-            } else if self.is_failed(pod) {
+            } else if self.counts_as_failed(pod) {
                 let failure = self.failure_effect(pod);
                 if failure != FailureEffect::Ignored
                     && !uncounted_failed.contains(&pod.metadata.uid)
@@ -104,7 +104,7 @@ impl<'a> JobPods<'a> {
                     self.failed += 1;
                 }
                 let is_exhausted = self.job.spec.backoff_limit_per_index.is_some_and(|limit| {
-                    let failures = pod.job.as_ref().map_or(0, |j| j.index_failures);
+                    let failures = pod.job_fields.as_ref().map_or(0, |j| j.index_failures);
                     failure != FailureEffect::Ignored && failures >= limit
                 });
                 if failure == FailureEffect::FailsIndex || is_exhausted {
@@ -136,8 +136,8 @@ impl<'a> JobPods<'a> {
         let failed_indexes = self.failed_indexes.clone().unwrap_or_default();
         let all = self.all;
         for pod in all.iter().filter(|p| has_tracking_finalizer(p)) {
-            let Some(index) =
-                completion_index(pod).filter(|_| self.has_valid_index(pod) && self.is_failed(pod))
+            let Some(index) = completion_index(pod)
+                .filter(|_| self.has_valid_index(pod) && self.counts_as_failed(pod))
             else {
                 continue;
             };
@@ -150,7 +150,7 @@ impl<'a> JobPods<'a> {
             let recency = |p: &Pod| {
                 (
                     index_failures(p),
-                    p.job.as_ref().and_then(|j| j.finished_at),
+                    p.job_fields.as_ref().and_then(|j| j.finished_at),
                 )
             };
             let last = self
@@ -185,7 +185,7 @@ impl<'a> JobPods<'a> {
 
     /// Whether a pod has failed. Deleted pods count as failed, because they may never terminate, unless the Job replaces only terminated
     /// pods.
-    pub(super) fn is_failed(&self, pod: &Pod) -> bool {
+    pub(super) fn counts_as_failed(&self, pod: &Pod) -> bool {
         pod.phase == "Failed"
             || pod.phase != "Succeeded"
                 && !self.replaces_only_terminated_pods()
@@ -206,10 +206,10 @@ impl<'a> JobPods<'a> {
 
     /// How long replacements have to wait after the failures since the last success.
     pub(super) fn backoff(&self, now: Timestamp) -> Duration {
-        let finished = |p: &Arc<Pod>| p.job.as_ref().and_then(|j| j.finished_at);
+        let finished = |p: &Arc<Pod>| p.job_fields.as_ref().and_then(|j| j.finished_at);
         let succeeded = self.all.iter().filter(|p| p.phase == "Succeeded");
         let last_success = succeeded.filter_map(finished).max();
-        let failed = self.all.iter().filter(|p| self.is_failed(p));
+        let failed = self.all.iter().filter(|p| self.counts_as_failed(p));
         let failures: Vec<Timestamp> = failed
             .filter_map(finished)
             .filter(|t| last_success.is_none_or(|success| *t > success))
@@ -227,19 +227,19 @@ impl<'a> JobPods<'a> {
         let Some(pod) = self.failed_pods_to_replace.get(&index) else {
             return Duration::ZERO;
         };
-        let finished = pod.job.as_ref().and_then(|j| j.finished_at);
+        let finished = pod.job_fields.as_ref().and_then(|j| j.finished_at);
         remaining_backoff(index_failures(pod) + 1, finished, now)
     }
 }
 
 /// The completion index of a pod.
 pub(super) fn completion_index(pod: &Pod) -> Option<i32> {
-    pod.job.as_ref()?.index
+    pod.job_fields.as_ref()?.index
 }
 
 /// The failures of earlier pods with the same index, including ignored failures.
 fn index_failures(pod: &Pod) -> i32 {
-    let job = pod.job.as_ref();
+    let job = pod.job_fields.as_ref();
     job.map_or(0, |j| {
         j.index_failures.saturating_add(j.index_ignored_failures)
     })

@@ -1,7 +1,7 @@
 //! Evaluates the pod failure policy and the success policy of a Job. No I/O.
 
 use super::indexes::Indexes;
-use crate::views::{Job, JobPod, OnExitCodes, Pod, PodFailurePolicy};
+use crate::views::{Job, JobPodFields, OnExitCodes, Pod, PodFailurePolicy};
 
 /// The effect of a failed pod on its Job.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub(super) enum FailureEffect {
 
 /// Applies the first rule that matches a failed pod.
 pub(super) fn match_failure_policy(policy: Option<&PodFailurePolicy>, pod: &Pod) -> FailureEffect {
-    let (Some(policy), Some(job_pod)) = (policy, pod.job.as_deref()) else {
+    let (Some(policy), Some(job_pod)) = (policy, pod.job_fields.as_deref()) else {
         return FailureEffect::Counted;
     };
     let name = || format!("{}/{}", pod.metadata.namespace, pod.metadata.name);
@@ -50,7 +50,10 @@ pub(super) fn match_failure_policy(policy: Option<&PodFailurePolicy>, pod: &Pod)
 }
 
 /// The first container whose exit code a rule applies to.
-fn matching_exit_code<'a>(requirement: &OnExitCodes, pod: &'a JobPod) -> Option<(&'a str, i32)> {
+fn matching_exit_code<'a>(
+    requirement: &OnExitCodes,
+    pod: &'a JobPodFields,
+) -> Option<(&'a str, i32)> {
     let codes = pod.exit_codes.iter();
     let mut codes = codes.filter(|(name, code)| {
         *code != 0

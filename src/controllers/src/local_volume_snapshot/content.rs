@@ -2,13 +2,13 @@
 //! when the object is deleted. No I/O.
 
 use jiff::Timestamp;
-use kontiki_api::local_volumes::{CopyResult, SNAPSHOT_PREFIX, VOLUME_NAME_PREFIX};
+use kontiki_api::local_volumes::{CopyResult, SNAPSHOT_DIRECTORY_PREFIX, VOLUME_NAME_PREFIX};
 use kontiki_api::object::time_text;
 use serde_json::{Value, json};
 
 use super::{FINALIZER, add_finalizer_patch, has_finalizer, remove_finalizers_patch};
 use crate::local_volume_requests::DirectoryResults;
-use crate::views::{VolumeSnapshotContent, split_handle};
+use crate::views::{VolumeSnapshotContent, node_and_directory_of_local_handle};
 
 /// The finalizer that upstream's snapshot controller adds, and that the driver has to remove.
 const UPSTREAM_FINALIZER: &str =
@@ -39,8 +39,8 @@ struct Location<'a> {
 fn location(content: &VolumeSnapshotContent) -> Option<Location<'_>> {
     let handles = &content.spec.source;
     if let Some(handle) = &handles.snapshot_handle {
-        let (node, directory) =
-            split_handle(handle).filter(|(_, d)| d.starts_with(SNAPSHOT_PREFIX))?;
+        let (node, directory) = node_and_directory_of_local_handle(handle)
+            .filter(|(_, d)| d.starts_with(SNAPSHOT_DIRECTORY_PREFIX))?;
         let (directory, source) = (directory.to_owned(), None);
         return Some(Location {
             node,
@@ -49,10 +49,11 @@ fn location(content: &VolumeSnapshotContent) -> Option<Location<'_>> {
         });
     }
     let handle = handles.volume_handle.as_ref()?;
-    let (node, volume) = split_handle(handle).filter(|(_, d)| d.starts_with(VOLUME_NAME_PREFIX))?;
+    let (node, volume) = node_and_directory_of_local_handle(handle)
+        .filter(|(_, d)| d.starts_with(VOLUME_NAME_PREFIX))?;
     Some(Location {
         node,
-        directory: format!("{SNAPSHOT_PREFIX}{}", content.metadata.uid),
+        directory: format!("{SNAPSHOT_DIRECTORY_PREFIX}{}", content.metadata.uid),
         source: Some(volume),
     })
 }
@@ -74,7 +75,8 @@ pub(super) fn plan(
     let (m, location) = (&content.metadata, location(content));
     if m.is_deleting() && !is_used {
         let directory_to_remove = location.zip(results).filter(|(l, reported)| {
-            content.spec.deletion_policy == "Delete" && !reported.discarded.contains(&l.directory)
+            content.spec.deletion_policy == "Delete"
+                && !reported.removed_directories.contains(&l.directory)
         });
         return vec![match directory_to_remove {
             Some((l, _)) => ContentStep::RemoveDirectory(l.directory),

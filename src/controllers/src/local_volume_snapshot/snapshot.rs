@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use kontiki_api::Quantity;
-use kontiki_api::local_volumes::{CLASS_NAME, PROVISIONER};
+use kontiki_api::local_volumes::{BUILT_IN_CLASS_NAME, PROVISIONER};
 use kontiki_api::object::time_text;
 use serde_json::{Value, json};
 
@@ -178,7 +178,7 @@ fn default_class(classes: &[Arc<VolumeSnapshotClass>]) -> Option<&str> {
     });
     let newest = defaults
         .map(|c| &c.metadata)
-        .max_by_key(|m| (m.name != CLASS_NAME, &m.creation_timestamp));
+        .max_by_key(|m| (m.name != BUILT_IN_CLASS_NAME, &m.creation_timestamp));
     newest.map(|m| m.name.as_str())
 }
 

@@ -85,12 +85,12 @@ impl Zones {
     }
 
     /// Whether no node is ready. It is then more likely that the masters are disconnected than that every node has failed.
-    pub(super) fn are_all_disrupted(&self) -> bool {
+    pub(super) fn are_all_nodes_unready(&self) -> bool {
         self.0.values().all(|z| z.ready == 0) && self.0.values().any(|z| z.not_ready > 0)
     }
 
     /// Whether a node may get a `NoExecute` taint now. If so, the next node of its zone has to wait.
-    pub(super) fn admit_eviction(&mut self, node: &NodeView, now: Instant) -> bool {
+    pub(super) fn try_take_eviction_token(&mut self, node: &NodeView, now: Instant) -> bool {
         let Some(zone) = self.0.get_mut(&zone_of(node)) else {
             return false;
         };
@@ -129,7 +129,8 @@ mod tests {
     /// Returns the seconds within the first two minutes at which a node of the zone may be tainted.
     fn admitted_eviction_seconds(zones: &mut Zones, zone: &str) -> Vec<u64> {
         let (start, node) = (Instant::now(), node(zone, "Unknown"));
-        let is_admitted = |s: &u64| zones.admit_eviction(&node, start + Duration::from_secs(*s));
+        let is_admitted =
+            |s: &u64| zones.try_take_eviction_token(&node, start + Duration::from_secs(*s));
         (0..120).filter(is_admitted).collect()
     }
 
@@ -157,12 +158,12 @@ mod tests {
     #[test]
     fn the_cluster_is_disrupted_while_only_excluded_nodes_are_ready() {
         let mut zones = zones(&[("a", 0, 2), ("b", 1, 0)]);
-        assert!(!zones.are_all_disrupted());
+        assert!(!zones.are_all_nodes_unready());
         let (ready, mut excluded) = (node("b", "True"), node("b", "True"));
         let labels = &mut excluded.metadata.labels;
         labels.insert(EXCLUDE_LABEL.into(), String::new());
         zones.update(Some(&ready), Some(&excluded));
-        assert!(zones.are_all_disrupted());
+        assert!(zones.are_all_nodes_unready());
         zones.update(Some(&excluded), None);
         assert_eq!(zones.0.len(), 1, "a zone without nodes is forgotten");
     }

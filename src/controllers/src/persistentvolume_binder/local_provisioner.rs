@@ -20,7 +20,7 @@ impl VolumeBinder {
             && !claim
                 .metadata
                 .annotations
-                .contains_key(local_volumes::SOURCE_NODE)
+                .contains_key(local_volumes::DATA_SOURCE_NODE_ANNOTATION)
             && class.is_some_and(|c| c.provisioner == local_volumes::PROVISIONER)
     }
 
@@ -84,7 +84,7 @@ impl VolumeBinder {
             let directory = n
                 .metadata
                 .annotations
-                .get(local_volumes::DIRECTORY_ANNOTATION)?;
+                .get(local_volumes::VOLUMES_ROOT_ANNOTATION)?;
             Some((directory, n.metadata.labels.get(HOSTNAME_LABEL)?))
         });
         let Some((directory, hostname)) = directory else {
@@ -126,7 +126,8 @@ impl VolumeBinder {
             volume["spec"]["mountOptions"] = json!(class.mount_options);
         }
         if let Some(source) = source {
-            volume["metadata"]["annotations"][local_volumes::COPY_OF] = source.directory.into();
+            volume["metadata"]["annotations"][local_volumes::COPY_SOURCE_ANNOTATION] =
+                source.directory.into();
         }
         match self
             .client
@@ -135,7 +136,7 @@ impl VolumeBinder {
         {
             Ok(created) => {
                 // The watch event of the volume triggers the copy of its data, if any, and the binding of the claim.
-                self.volumes.observe_write(&created);
+                self.volumes.cache_write_response(&created);
                 let text = format!("Successfully provisioned volume {name}");
                 self.record_claim_event(claim, EventType::Normal, "ProvisioningSucceeded", &text);
                 Ok(())

@@ -2,14 +2,17 @@
 //! from, and annotates the claim with that node.
 
 use kontiki_api::Quantity;
-use kontiki_api::local_volumes::{PROVISIONER, SOURCE_NODE};
+use kontiki_api::local_volumes::{DATA_SOURCE_NODE_ANNOTATION, PROVISIONER};
 use kontiki_reconcile::volumes::{DataSource, SELECTED_NODE};
 use kontiki_reconcile::{CallError, EventType, NO_SUBRESOURCE};
 use serde_json::json;
 
 use super::VolumeBinder;
 use crate::local_volume_requests::local_volume_node;
-use crate::views::{PersistentVolumeClaim, VolumeSnapshot, VolumeSnapshotContent, split_handle};
+use crate::views::{
+    PersistentVolumeClaim, VolumeSnapshot, VolumeSnapshotContent,
+    node_and_directory_of_local_handle,
+};
 
 /// The location of a data source.
 pub(super) struct LocalSource {
@@ -56,12 +59,11 @@ impl VolumeBinder {
         let annotated = claim
             .metadata
             .annotations
-            .get(SOURCE_NODE)
+            .get(DATA_SOURCE_NODE_ANNOTATION)
             .map(String::as_str);
         if annotated != node || (selected.is_some() && selected != node) {
             // Removing the selected node makes the scheduler place the pod again.
-            let annotations =
-                json!({SOURCE_NODE: node, SELECTED_NODE: selected.filter(|_| selected == node)});
+            let annotations = json!({DATA_SOURCE_NODE_ANNOTATION: node, SELECTED_NODE: selected.filter(|_| selected == node)});
             self.patch_claim(
                 claim,
                 NO_SUBRESOURCE,
@@ -115,13 +117,14 @@ impl VolumeBinder {
             .snapshot_handle
             .as_deref()
             .filter(|_| is_usable);
-        let source = handle
-            .and_then(split_handle)
-            .map(|(node, directory)| LocalSource {
-                node: node.to_owned(),
-                directory: directory.to_owned(),
-                size: content.status.restore_size.map(Quantity::from_bytes),
-            });
+        let source =
+            handle
+                .and_then(node_and_directory_of_local_handle)
+                .map(|(node, directory)| LocalSource {
+                    node: node.to_owned(),
+                    directory: directory.to_owned(),
+                    size: content.status.restore_size.map(Quantity::from_bytes),
+                });
         Ok(source.ok_or_else(|| format!("was not provisioned by {PROVISIONER}")))
     }
 }

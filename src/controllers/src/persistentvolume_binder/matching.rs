@@ -32,8 +32,12 @@ pub(super) fn default_class(
             .get(DEFAULT_STORAGE_CLASS_ANNOTATION)
             .is_some_and(|v| v == "true")
     });
-    let newest =
-        defaults.max_by_key(|m| (m.name != local_volumes::CLASS_NAME, &m.creation_timestamp));
+    let newest = defaults.max_by_key(|m| {
+        (
+            m.name != local_volumes::BUILT_IN_CLASS_NAME,
+            &m.creation_timestamp,
+        )
+    });
     newest.map(|m| m.name.clone())
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-use crate::controller_utils::{BURST_REPLICAS, plan_claims, sort_for_deletion};
+use crate::controller_utils::{BURST_REPLICAS, plan_ownership, sort_for_deletion};
 use crate::views::{Pod, ReplicaSet, ReplicaSetStatus};
 
 /// The pods that a plan depends on.
@@ -65,15 +65,19 @@ pub fn plan(set: &ReplicaSet, observed: &ObservedPods<'_>, now: Timestamp) -> Re
         |p: &Pod| p.is_active() && !observed.expected_deletions.contains(&p.metadata.uid);
     let candidates = observed.owned.iter().chain(observed.orphans);
     let selector = set.selector();
-    let claims = plan_claims(
+    let ownership = plan_ownership(
         &set.metadata,
         candidates.filter(|p| is_active(p)).cloned(),
         |p| selector.matches(&p.metadata.labels),
     );
-    let mut commands: Vec<Command> = claims.release.into_iter().map(Command::Release).collect();
-    commands.extend(claims.adopt.iter().cloned().map(Command::Adopt));
-    let mut active = claims.owned;
-    active.extend(claims.adopt);
+    let mut commands: Vec<Command> = ownership
+        .release
+        .into_iter()
+        .map(Command::Release)
+        .collect();
+    commands.extend(ownership.adopt.iter().cloned().map(Command::Adopt));
+    let mut active = ownership.owned;
+    active.extend(ownership.adopt);
     let replicas = usize::try_from(set.replicas()).unwrap_or(0);
     match active.len().cmp(&replicas) {
         Ordering::Less => {
@@ -265,7 +269,8 @@ mod tests {
             pod("4-cheap", |p| p.deletion_cost = -1),
             pod("6-young", |p| p.ready_since = Some(at(999))),
             pod("7-restarted", |p| {
-                (p.restarts_max, p.ready_since, p.node_name) = (5, Some(at(1)), "m".into());
+                (p.highest_restart_count, p.ready_since, p.node_name) =
+                    (5, Some(at(1)), "m".into());
             }),
             pod("8-old", |p| {
                 (p.ready_since, p.node_name) = (Some(at(1)), "m".into());

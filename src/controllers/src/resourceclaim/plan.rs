@@ -67,7 +67,7 @@ pub fn next_claim_write(
 ) -> Option<ClaimStep> {
     let has_ended_consumers = remaining.len() < claim.status.reserved_for.len();
     let (is_unused, is_deleting) = (remaining.is_empty(), claim.metadata.is_deleting());
-    if is_unused && claim.has_finalizer() && (has_ended_consumers || is_deleting) {
+    if is_unused && claim.has_scheduler_finalizer() && (has_ended_consumers || is_deleting) {
         return Some(match claim.status.allocation {
             Some(_) => ClaimStep::Deallocate,
             None => ClaimStep::RemoveFinalizer,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use kontiki_api::ObjectMeta;
-use kontiki_api::well_known::{ANNOUNCED_BY, LOAD_BALANCER_CLASS};
+use kontiki_api::well_known::{ANNOUNCED_BY_ANNOTATION, LOAD_BALANCER_CLASS};
 use kontiki_base::{DualStack, HasIpFamily, ip};
 
 use super::service::Service;
@@ -54,7 +54,7 @@ impl LoadBalancerPlan {
 }
 
 /// Whether this controller manages the Service.
-pub fn is_managed(service: &Service) -> bool {
+pub fn is_managed_load_balancer(service: &Service) -> bool {
     let class = service.spec.load_balancer_class.as_deref();
     service.spec.kind == "LoadBalancer"
         && !service.metadata.is_deleting()
@@ -95,7 +95,9 @@ fn other_services<'a>(
 ) -> impl Iterator<Item = &'a Service> {
     let metadata = &service.metadata;
     let all = cluster.services.iter().map(|s| &**s);
-    all.filter(move |s| is_managed(s) && age_order(&s.metadata) != age_order(metadata))
+    all.filter(move |s| {
+        is_managed_load_balancer(s) && age_order(&s.metadata) != age_order(metadata)
+    })
 }
 
 /// Assigns the addresses of the nodes to a Service. Each port of these addresses belongs to at most one Service or host process.
@@ -200,7 +202,7 @@ fn assign_pool_addresses(
 }
 
 fn announced_by(service: &Service) -> Option<&String> {
-    service.metadata.annotations.get(ANNOUNCED_BY)
+    service.metadata.annotations.get(ANNOUNCED_BY_ANNOTATION)
 }
 
 /// Keeps the announcing node while it can accept traffic, and otherwise chooses the node that announces the fewest Services. If no node can
@@ -234,7 +236,7 @@ mod tests {
         for (k, v) in overrides.as_object().expect("fields") {
             match k.as_str() {
                 "ip" => s["status"] = json!({"loadBalancer": {"ingress": [{"ip": v}]}}),
-                "by" => s["metadata"]["annotations"] = json!({ANNOUNCED_BY: v}),
+                "by" => s["metadata"]["annotations"] = json!({ANNOUNCED_BY_ANNOTATION: v}),
                 _ => s["spec"][k] = v.clone(),
             }
         }
@@ -341,8 +343,15 @@ mod tests {
     #[test]
     fn services_of_other_classes_are_not_managed() {
         let class = |c: &str| service("a", 1, &json!({"loadBalancerClass": c}));
-        assert!(is_managed(&class(LOAD_BALANCER_CLASS)) && !is_managed(&class("example.com/lb")));
-        assert!(!is_managed(&service("a", 1, &json!({"type": "NodePort"}))));
+        assert!(
+            is_managed_load_balancer(&class(LOAD_BALANCER_CLASS))
+                && !is_managed_load_balancer(&class("example.com/lb"))
+        );
+        assert!(!is_managed_load_balancer(&service(
+            "a",
+            1,
+            &json!({"type": "NodePort"})
+        )));
     }
 
     #[test]

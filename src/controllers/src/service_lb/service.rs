@@ -71,7 +71,7 @@ impl Service {
     /// The IP families of the Service.
     pub fn families(&self) -> DualStack<IpFamily> {
         let all = self.spec.ip_families.iter().filter_map(|f| f.parse().ok());
-        DualStack::first_of_each(all).unwrap_or_default()
+        DualStack::first_of_each_family(all).unwrap_or_default()
     }
 }
 

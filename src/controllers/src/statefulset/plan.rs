@@ -18,7 +18,8 @@ use super::identity::{
 use super::retention::{self, ClaimOwnerChange, OrdinalPosition};
 use crate::controller_utils::{BURST_REPLICAS, Owner, Rounding, scaled_value};
 use crate::views::{
-    ClaimRetentionPolicy, ControllerRevision, Meta, Pod, StatefulSet, StatefulSetStatus,
+    ClaimRetentionPolicy, ControllerRevision, PartialObjectMetadata, Pod, StatefulSet,
+    StatefulSetStatus,
 };
 
 /// The cluster state that the plan for a StatefulSet depends on.
@@ -28,7 +29,7 @@ pub struct ObservedStatefulSet<'a> {
     /// Uids of deleted pods that the informer still shows as running.
     pub expected_deletions: &'a HashSet<String>,
     /// Returns the claim with a name.
-    pub get_claim: &'a dyn Fn(&str) -> Option<Arc<Meta>>,
+    pub get_claim: &'a dyn Fn(&str) -> Option<Arc<PartialObjectMetadata>>,
     /// The revision that pods had before the update.
     pub current_revision: &'a ControllerRevision,
     /// The revision of the current template.
@@ -55,7 +56,7 @@ pub enum Command {
         claims: Vec<Value>,
     },
     /// Change the owners of a claim.
-    SetClaimOwners(Arc<Meta>, ClaimOwnerChange),
+    SetClaimOwners(Arc<PartialObjectMetadata>, ClaimOwnerChange),
     /// Set the labels of a pod's identity.
     SetIdentityLabels(Arc<Pod>, BTreeMap<&'static str, String>),
     /// Delete a pod.
@@ -236,8 +237,9 @@ impl Planner<'_> {
             ..ObjectMeta::default()
         };
         let pod = Owner::new(known::pods(), &pod_metadata);
-        let is_unusable =
-            |c: &Meta| c.metadata.is_deleting() || retention::is_stale(&c.metadata, &pod);
+        let is_unusable = |c: &PartialObjectMetadata| {
+            c.metadata.is_deleting() || retention::is_owned_by_earlier_pod(&c.metadata, &pod)
+        };
         let mut existing = claim_names
             .iter()
             .filter_map(|n| (self.observed.get_claim)(n));

@@ -31,7 +31,7 @@ fn refers_to(reference: &OwnerReference, owner: &Owner<'_>) -> bool {
 }
 
 /// Whether a claim belongs to an earlier pod of the same name, with which it will be deleted.
-pub(super) fn is_stale(claim: &ObjectMeta, pod: &Owner<'_>) -> bool {
+pub(super) fn is_owned_by_earlier_pod(claim: &ObjectMeta, pod: &Owner<'_>) -> bool {
     let mut references = claim.owner_references.iter();
     let reference = references.find(|r| refers_to(r, pod));
     reference.is_some_and(|r| r.uid != pod.metadata.uid)
@@ -47,7 +47,7 @@ pub(super) fn plan(
     pod: Owner<'_>,
     position: OrdinalPosition,
 ) -> Option<ClaimOwnerChange> {
-    if is_stale(claim, &set) || is_stale(claim, &pod) {
+    if is_owned_by_earlier_pod(claim, &set) || is_owned_by_earlier_pod(claim, &pod) {
         return None;
     }
     let (when_scaled, when_deleted) = (policy.when_scaled == DELETE, policy.when_deleted == DELETE);
@@ -174,7 +174,7 @@ mod tests {
         let mut earlier = pod.controller_ref();
         earlier.uid = "earlier".into();
         let claim = meta("c", vec![earlier]);
-        assert!(is_stale(&claim, &pod));
+        assert!(is_owned_by_earlier_pod(&claim, &pod));
         assert_eq!(
             plan(&claim, &policy, set, pod, OrdinalPosition::ScaledDown),
             None

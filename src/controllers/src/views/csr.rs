@@ -106,7 +106,7 @@ impl CertificateSigningRequest {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use kontiki_pki::Profile;
+    use kontiki_pki::CertificateProfile;
     use kontiki_pki::rotation::generate_request;
     use serde_json::json;
 
@@ -116,7 +116,7 @@ pub(crate) mod tests {
     pub(crate) fn csr(
         signer: &str,
         user: &str,
-        profile: &Profile,
+        profile: &CertificateProfile,
         usages: &[&str],
     ) -> CertificateSigningRequest {
         let text = generate_request(profile)

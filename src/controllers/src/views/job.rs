@@ -288,7 +288,7 @@ pub(crate) const INDEX_IGNORED_FAILURE_COUNT: &str =
 
 /// The fields of a pod that the Job controller reads. Only the pods of Jobs have them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct JobPod {
+pub struct JobPodFields {
     /// The completion index.
     pub index: Option<i32>,
     /// The number of counted failures of earlier pods with this index.

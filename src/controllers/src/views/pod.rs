@@ -15,8 +15,8 @@ use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use super::job::{
-    COMPLETION_INDEX, INDEX_FAILURE_COUNT, INDEX_IGNORED_FAILURE_COUNT, JobPod, PodConditionStatus,
-    TRACKING_FINALIZER,
+    COMPLETION_INDEX, INDEX_FAILURE_COUNT, INDEX_IGNORED_FAILURE_COUNT, JobPodFields,
+    PodConditionStatus, TRACKING_FINALIZER,
 };
 
 /// A Pod.
@@ -53,15 +53,15 @@ pub struct Pod {
     /// When the condition `Ready` last changed.
     pub ready_since: Option<Timestamp>,
     /// When the condition `DisruptionTarget` became true, unless the kubelet has set it.
-    pub disrupted_since: Option<Timestamp>,
+    pub disruption_target_since: Option<Timestamp>,
     /// The highest restart count of the containers.
-    pub restarts_max: i64,
+    pub highest_restart_count: i64,
     /// The value of the annotation `pod-deletion-cost`: pods with a low cost are deleted first.
     pub deletion_cost: i32,
     /// A hash of the mutable fields that the pod's quota usage depends on.
     pub quota_usage_hash: u64,
     /// The fields that the Job controller reads, if a Job owns or tracks the pod.
-    pub job: Option<Box<JobPod>>,
+    pub job_fields: Option<Box<JobPodFields>>,
 }
 
 /// A named port of a container.
@@ -237,7 +237,7 @@ fn usage_hash(spec: &RawSpec, status: &RawStatus) -> u64 {
 }
 
 /// Extracts the fields that the Job controller reads, if a Job owns or tracks the pod.
-fn job_pod(meta: &ObjectMeta, spec: &RawSpec, status: &RawStatus) -> Option<Box<JobPod>> {
+fn job_pod(meta: &ObjectMeta, spec: &RawSpec, status: &RawStatus) -> Option<Box<JobPodFields>> {
     let is_tracked = meta.finalizers.iter().any(|f| f == TRACKING_FINALIZER);
     if !is_tracked && meta.controller().is_none_or(|o| o.kind != "Job") {
         return None;
@@ -259,7 +259,7 @@ fn job_pod(meta: &ObjectMeta, spec: &RawSpec, status: &RawStatus) -> Option<Box<
         kind: c.kind.clone(),
         status: c.status.clone(),
     });
-    Some(Box::new(JobPod {
+    Some(Box::new(JobPodFields {
         index: number(COMPLETION_INDEX),
         index_failures: number(INDEX_FAILURE_COUNT).unwrap_or(0),
         index_ignored_failures: number(INDEX_IGNORED_FAILURE_COUNT).unwrap_or(0),
@@ -360,10 +360,10 @@ impl From<RawPod> for Pod {
             ports: ports.filter(|p| !p.name.is_empty()).collect(),
             phase: status.phase,
             ready: ready.is_some_and(|c| c.status == "True"),
-            disrupted_since: disrupted.and_then(|c| c.last_transition_time),
+            disruption_target_since: disrupted.and_then(|c| c.last_transition_time),
             scheduled_since: scheduled.and_then(|c| c.last_transition_time),
             ready_since: ready.and_then(|c| c.last_transition_time),
-            restarts_max: status
+            highest_restart_count: status
                 .container_statuses
                 .iter()
                 .map(|c| c.restart_count)
@@ -371,7 +371,7 @@ impl From<RawPod> for Pod {
                 .unwrap_or(0),
             ips,
             deletion_cost,
-            job,
+            job_fields: job,
             metadata,
         }
     }

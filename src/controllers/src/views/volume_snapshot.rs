@@ -1,6 +1,6 @@
 //! Typed views of the custom resources of `snapshot.storage.k8s.io`: the fields that the controllers read. No I/O.
 
-use kontiki_api::local_volumes::{PROVISIONER, SNAPSHOT_GROUP, is_directory_name};
+use kontiki_api::local_volumes::{PROVISIONER, SNAPSHOT_GROUP, is_volume_or_snapshot_name};
 use kontiki_api::meta::null_is_default;
 use kontiki_api::{ObjectMeta, Resource, interned};
 use kontiki_reconcile::volumes::ClaimReference;
@@ -136,9 +136,9 @@ pub struct SnapshotContentStatus {
 }
 
 /// The node and the directory in the handle of a local volume or snapshot.
-pub(crate) fn split_handle(handle: &str) -> Option<(&str, &str)> {
+pub(crate) fn node_and_directory_of_local_handle(handle: &str) -> Option<(&str, &str)> {
     let parts = handle.split_once('/');
-    parts.filter(|(node, directory)| !node.is_empty() && is_directory_name(directory))
+    parts.filter(|(node, directory)| !node.is_empty() && is_volume_or_snapshot_name(directory))
 }
 
 impl VolumeSnapshotContent {

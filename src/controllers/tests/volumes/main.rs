@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use fixture::start_controllers;
 
-fn start(fake: &FakeApi) -> Tasks {
+fn start_volume_controllers(fake: &FakeApi) -> Tasks {
     let controllers = [
         "ephemeral-volume",
         "persistentvolume-attach-detach",
@@ -31,7 +31,7 @@ fn start(fake: &FakeApi) -> Tasks {
     start_controllers(fake, &controllers, Config::default())
 }
 
-fn claim(class: &str) -> Value {
+fn data_claim_of_class(class: &str) -> Value {
     json!({"metadata": {"namespace": "ns", "name": "data", "finalizers": ["kubernetes.io/pvc-protection"]},
         "spec": {"storageClassName": class, "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}})
 }
@@ -48,7 +48,7 @@ async fn wait_for_claim_phase(fake: &FakeApi, phase: &str) -> Value {
 #[tokio::test]
 async fn a_local_volume_is_provisioned_on_the_selected_node_and_removed_with_its_claim() {
     let fake = FakeApi::default();
-    let tasks = start(&fake);
+    let tasks = start_volume_controllers(&fake);
     let (claims, volumes) = (known::persistentvolumeclaims(), known::persistentvolumes());
     fake.put(
         known::storageclasses(),
@@ -60,7 +60,7 @@ async fn a_local_volume_is_provisioned_on_the_selected_node_and_removed_with_its
         json!({"metadata": {"name": "n1", "labels": {"kubernetes.io/hostname": "host-1"},
         "annotations": {"kontiki.dev/local-volumes": "/volumes"}}}),
     );
-    fake.put(claims, claim("local"));
+    fake.put(claims, data_claim_of_class("local"));
     let mut waiting = wait_for_claim_phase(&fake, "Pending").await;
     assert!(fake.objects(volumes).is_empty(), "no node is selected yet");
 
@@ -114,9 +114,12 @@ async fn a_local_volume_is_provisioned_on_the_selected_node_and_removed_with_its
 #[tokio::test]
 async fn a_volume_that_was_created_by_hand_is_bound_and_keeps_its_data() {
     let fake = FakeApi::default();
-    let tasks = start(&fake);
+    let tasks = start_volume_controllers(&fake);
     let volumes = known::persistentvolumes();
-    fake.put(known::persistentvolumeclaims(), claim("manual"));
+    fake.put(
+        known::persistentvolumeclaims(),
+        data_claim_of_class("manual"),
+    );
     wait_for_claim_phase(&fake, "Pending").await;
     fake.put(volumes, json!({"metadata": {"name": "v"}, "spec": {"capacity": {"storage": "5Gi"}, "accessModes": ["ReadWriteOnce"],
         "storageClassName": "manual", "persistentVolumeReclaimPolicy": "Retain", "hostPath": {"path": "/data"}}}));
@@ -142,7 +145,7 @@ async fn a_volume_that_has_failed_is_reclaimed_without_a_change_of_its_phase() {
         volumes,
         json!({"metadata": metadata, "spec": spec, "status": status}),
     );
-    let tasks = start(&fake);
+    let tasks = start_volume_controllers(&fake);
     fake.wait_for(volumes, "be deleted", |v| {
         v[0]["metadata"]["deletionTimestamp"].is_string()
     })
@@ -154,11 +157,11 @@ async fn a_volume_that_has_failed_is_reclaimed_without_a_change_of_its_phase() {
 #[tokio::test]
 async fn a_volumeattributesclass_is_deleted_when_no_claim_and_no_volume_uses_it() {
     let fake = FakeApi::default();
-    let tasks = start(&fake);
+    let tasks = start_volume_controllers(&fake);
     let classes = by_name("storage.k8s.io", "v1", "volumeattributesclasses");
     let classes = classes.expect("the resource is in the catalogue");
     let (claims, volumes) = (known::persistentvolumeclaims(), known::persistentvolumes());
-    let mut used = claim("manual");
+    let mut used = data_claim_of_class("manual");
     used["spec"]["volumeAttributesClassName"] = "gold".into();
     fake.put(claims, used);
     let volume = json!({"metadata": {"name": "v"}, "spec": {"volumeAttributesClassName": "gold"}});
@@ -195,12 +198,12 @@ async fn a_volumeattributesclass_is_deleted_when_no_claim_and_no_volume_uses_it(
 #[tokio::test]
 async fn a_csi_volume_is_attached_for_its_pod_and_detached_when_the_node_has_unmounted_it() {
     let fake = FakeApi::default();
-    let tasks = start(&fake);
+    let tasks = start_volume_controllers(&fake);
     let attachments = by_name("storage.k8s.io", "v1", "volumeattachments");
     let attachments = attachments.expect("the resource is in the catalogue");
     let nodes = known::nodes();
     fake.put(nodes, json!({"metadata": {"name": "n1"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}));
-    let mut bound = claim("csi");
+    let mut bound = data_claim_of_class("csi");
     bound["spec"]["volumeName"] = "v".into();
     bound["status"] = json!({"phase": "Bound"});
     bound["metadata"]["annotations"] = json!({"pv.kubernetes.io/bind-completed": "yes"});
@@ -245,7 +248,7 @@ async fn a_csi_volume_is_attached_for_its_pod_and_detached_when_the_node_has_unm
 #[tokio::test]
 async fn an_ephemeral_volume_gets_a_claim_and_a_larger_claim_a_larger_volume() {
     let fake = FakeApi::default();
-    let tasks = start(&fake);
+    let tasks = start_volume_controllers(&fake);
     let (claims, volumes) = (known::persistentvolumeclaims(), known::persistentvolumes());
     let template = json!({"metadata": {"labels": {"a": "b"}},
         "spec": {"storageClassName": "local", "resources": {"requests": {"storage": "1Gi"}}}});
@@ -281,8 +284,8 @@ async fn an_ephemeral_volume_gets_a_claim_and_a_larger_claim_a_larger_volume() {
 #[tokio::test]
 async fn a_claim_without_a_class_gets_a_default_that_is_created_later() {
     let fake = FakeApi::default();
-    let tasks = start(&fake);
-    let mut early = claim("");
+    let tasks = start_volume_controllers(&fake);
+    let mut early = data_claim_of_class("");
     early["spec"]["storageClassName"] = Value::Null;
     fake.put(known::persistentvolumeclaims(), early);
     wait_for_claim_phase(&fake, "Pending").await;

@@ -19,7 +19,7 @@ fn consumer(pod: &Value) -> Value {
 #[tokio::test]
 async fn a_claim_from_a_template_is_created_once_and_deleted_when_its_pod_terminates() {
     let fake = FakeApi::default();
-    let tasks = start(&fake);
+    let tasks = start_volume_controllers(&fake);
     put_pod(
         &fake,
         "p",
@@ -43,7 +43,7 @@ async fn a_claim_from_a_template_is_created_once_and_deleted_when_its_pod_termin
     let mut pod = fake.objects(known::pods()).remove(0);
     let statuses = pod["status"]["resourceClaimStatuses"].take();
     fake.put(known::pods(), pod);
-    let tasks = start(&fake);
+    let tasks = start_volume_controllers(&fake);
     fake.wait_for(known::pods(), "name the claim again", has_status)
         .await;
     let mut pod = fake.objects(known::pods()).remove(0);
@@ -74,7 +74,7 @@ async fn a_claim_from_a_template_is_created_once_and_deleted_when_its_pod_termin
 #[tokio::test]
 async fn a_shared_claim_is_deallocated_after_its_last_pod() {
     let fake = FakeApi::default();
-    let tasks = start(&fake);
+    let tasks = start_volume_controllers(&fake);
     let entry = json!({"name": "gpu", "resourceClaimName": "shared"});
     let (first, second) = (
         put_pod(&fake, "a", "n", &entry),

@@ -3,7 +3,8 @@
 
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes::{
-    COPY_REQUESTS, COPY_RESULTS, DISCARD_REQUESTS, DISCARD_RESULTS, SNAPSHOT_GROUP, SOURCE_NODE,
+    COPY_REQUESTS, COPY_RESULTS, DATA_SOURCE_NODE_ANNOTATION, DISCARD_REQUESTS, DISCARD_RESULTS,
+    SNAPSHOT_GROUP,
 };
 use kontiki_api::object::{name, text};
 use kontiki_controllers::views::{VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent};
@@ -12,7 +13,7 @@ use kontiki_reconcile::volumes::SELECTED_NODE;
 use kontiki_reconcile::{Client, DeleteOptions, PatchKind};
 use serde_json::{Value, json};
 
-use super::{claim, start, wait_for_claim_phase};
+use super::{data_claim_of_class, start_volume_controllers, wait_for_claim_phase};
 
 /// Creates a node and the bound claim `data`. Returns the name of the claim's volume.
 async fn provision_source_claim(fake: &FakeApi) -> String {
@@ -26,7 +27,7 @@ async fn provision_source_claim(fake: &FakeApi) -> String {
         json!({"metadata": {"name": "n1", "labels": {"kubernetes.io/hostname": "host-1"},
         "annotations": {"kontiki.dev/local-volumes": "/volumes"}}}),
     );
-    let mut data = claim("local");
+    let mut data = data_claim_of_class("local");
     data["metadata"]["annotations"] = json!({SELECTED_NODE: "n1"});
     fake.put(known::persistentvolumeclaims(), data);
     text(
@@ -79,7 +80,7 @@ async fn answer_copy_request(fake: &FakeApi, prefix: &str, result: Value) -> (St
 
 /// Creates the claim `copy`, whose name sorts before `data`.
 fn put_target_claim(fake: &FakeApi, source: &Value, size: &str) {
-    let mut copy = claim("local");
+    let mut copy = data_claim_of_class("local");
     copy["metadata"]["name"] = "copy".into();
     copy["spec"]["dataSource"] = source.clone();
     copy["spec"]["resources"]["requests"]["storage"] = size.into();
@@ -90,7 +91,7 @@ fn put_target_claim(fake: &FakeApi, source: &Value, size: &str) {
 async fn schedule_target_claim(fake: &FakeApi) {
     let claims = known::persistentvolumeclaims();
     fake.wait_for(claims, "showed the node of the source", |c| {
-        c[0]["metadata"]["annotations"][SOURCE_NODE] == "n1"
+        c[0]["metadata"]["annotations"][DATA_SOURCE_NODE_ANNOTATION] == "n1"
     })
     .await;
     annotate(fake, claims, ("ns", "copy"), json!({SELECTED_NODE: "n1"})).await;
@@ -106,7 +107,7 @@ async fn wait_for_event(fake: &FakeApi, part: &str) {
 #[tokio::test]
 async fn a_snapshot_is_taken_restored_and_removed() {
     let fake = FakeApi::default();
-    let tasks = start(&fake);
+    let tasks = start_volume_controllers(&fake);
     let volume = provision_source_claim(&fake).await;
     let (snapshots, claims) = (VolumeSnapshot::resource(), known::persistentvolumeclaims());
     let snapshot = json!({"metadata": {"namespace": "ns", "name": "s"}, "spec": {"source": {"persistentVolumeClaimName": "data"}}});
@@ -182,7 +183,7 @@ async fn a_snapshot_is_taken_restored_and_removed() {
 #[tokio::test]
 async fn a_clone_is_bound_only_with_the_data_of_its_source() {
     let fake = FakeApi::default();
-    let tasks = start(&fake);
+    let tasks = start_volume_controllers(&fake);
     let volume = provision_source_claim(&fake).await;
     let (claims, source) = (
         known::persistentvolumeclaims(),

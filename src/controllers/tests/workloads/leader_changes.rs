@@ -12,7 +12,7 @@ use kontiki_reconcile::{CallError, Verb};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use super::{deployment, start};
+use super::{deployment, start_workload_controllers};
 
 /// The pods that each workload needs.
 const PODS: usize = 4;
@@ -78,7 +78,7 @@ async fn run_leader(fake: &FakeApi, writes_max: usize) -> usize {
         counted.fetch_add(usize::from(creates_pod), Ordering::Relaxed);
         None
     });
-    let tasks = start(fake);
+    let tasks = start_workload_controllers(fake);
     tokio::time::sleep(LEADER_DURATION).await;
     tasks.stop().await;
     created.load(Ordering::Relaxed)

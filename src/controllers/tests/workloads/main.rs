@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use fixture::start_controllers;
 
-fn start(fake: &FakeApi) -> Tasks {
+fn start_workload_controllers(fake: &FakeApi) -> Tasks {
     let controllers = [
         "deployment",
         "replicaset",
@@ -75,7 +75,7 @@ async fn simulate_kubelet_until_rolled_out(fake: &FakeApi, replicas: i64) {
 #[tokio::test]
 async fn a_deployment_rolls_out_without_extra_pods() {
     let fake = FakeApi::default();
-    let tasks = start(&fake);
+    let tasks = start_workload_controllers(&fake);
     fake.put(known::deployments(), deployment(3, "one"));
     simulate_kubelet_until_rolled_out(&fake, 3).await;
     let created = |fake: &FakeApi| {
@@ -129,7 +129,7 @@ async fn a_replica_set_replaces_pods_adopts_orphans_and_scales_down() {
     let fake = FakeApi::default();
     let orphan = json!({"metadata": {"namespace": "ns", "name": "orphan", "labels": {"app": "x"}}, "spec": {}, "status": {"phase": "Running"}});
     fake.put(known::pods(), orphan);
-    let tasks = start(&fake);
+    let tasks = start_workload_controllers(&fake);
     let template = json!({"metadata": {"labels": {"app": "x"}}, "spec": {"containers": []}});
     let mut set = json!({"metadata": {"namespace": "ns", "name": "rs"},
         "spec": {"replicas": 3, "selector": {"matchLabels": {"app": "x"}}, "template": template}});
@@ -161,7 +161,7 @@ async fn a_replica_set_replaces_pods_adopts_orphans_and_scales_down() {
 #[tokio::test]
 async fn a_replication_controller_selects_pods_by_plain_labels() {
     let fake = FakeApi::default();
-    let tasks = start(&fake);
+    let tasks = start_workload_controllers(&fake);
     let r = by_name("", "v1", "replicationcontrollers").expect("the resource is in the catalogue");
     let template =
         json!({"metadata": {"labels": {"app": "x"}}, "spec": {"containers": [{"name": "c"}]}});
@@ -201,7 +201,7 @@ async fn pods_created_by_a_partly_failed_batch_are_counted() {
         let fails = is_pod && creations.fetch_add(1, Ordering::SeqCst) == 1;
         fails.then(|| CallError::Refused(ApiError::internal("on purpose")))
     });
-    let tasks = start(&fake);
+    let tasks = start_workload_controllers(&fake);
     let template = json!({"metadata": {"labels": {"app": "x"}}, "spec": {"containers": []}});
     let set = json!({"metadata": {"namespace": "ns", "name": "rs"},
         "spec": {"replicas": 3, "selector": {"matchLabels": {"app": "x"}}, "template": template}});
@@ -256,7 +256,7 @@ fn images(pods: &[Value]) -> Vec<&str> {
 #[tokio::test]
 async fn a_statefulset_keeps_names_and_volumes_over_an_update() {
     let fake = FakeApi::default();
-    let tasks = start(&fake);
+    let tasks = start_workload_controllers(&fake);
     let statefulsets =
         by_name("apps", "v1", "statefulsets").expect("the resource is in the catalogue");
     let claims =
@@ -306,7 +306,7 @@ async fn a_statefulset_keeps_names_and_volumes_over_an_update() {
 #[tokio::test]
 async fn a_daemonset_runs_one_pod_on_each_node() {
     let fake = FakeApi::default();
-    let tasks = start(&fake);
+    let tasks = start_workload_controllers(&fake);
     let daemonsets = by_name("apps", "v1", "daemonsets").expect("the resource is in the catalogue");
     for name in ["n1", "n2"] {
         let labels = json!({"disk": "ssd"});

@@ -54,7 +54,7 @@ impl Zone {
                 }
                 let (ports, addresses) = self.srv_records(service, hosts, query, |_| true);
                 data.extend(ports);
-                ZoneLookup::WithAddresses(data, addresses)
+                ZoneLookup::DataWithAdditionalAddresses(data, addresses)
             }
             ([label], _) if label.starts_with('_') => {
                 let has_protocol = service
@@ -71,7 +71,10 @@ impl Zone {
             // Endpoints have names below every service, though the specification requires them only below headless ones.
             ([label], _) => {
                 let all_hosts = cluster.hosts(service);
-                let mut labelled = all_hosts.iter().filter(|h| h.label == *label).peekable();
+                let mut labelled = all_hosts
+                    .iter()
+                    .filter(|h| h.dns_label == *label)
+                    .peekable();
                 if labelled.peek().is_none() {
                     return ZoneLookup::NotFound;
                 }
@@ -88,7 +91,7 @@ impl Zone {
                 if ports.is_empty() {
                     ZoneLookup::NotFound
                 } else {
-                    ZoneLookup::WithAddresses(ports, addresses)
+                    ZoneLookup::DataWithAdditionalAddresses(ports, addresses)
                 }
             }
             _ => ZoneLookup::NotFound,
@@ -113,7 +116,7 @@ impl Zone {
                 let ports_of = |h: &'_ EndpointHost| -> Vec<u16> {
                     h.ports.iter().filter(matches).map(|p| p.port).collect()
                 };
-                let all = hosts.iter().map(|h| (h.label.as_str(), ports_of(h)));
+                let all = hosts.iter().map(|h| (h.dns_label.as_str(), ports_of(h)));
                 all.flat_map(|(l, ports)| ports.into_iter().map(move |p| (l, p)))
                     .collect()
             }
@@ -137,9 +140,11 @@ impl Zone {
         let addresses = match hosts {
             Some(hosts) => {
                 let chosen: HashSet<&str> = targets.iter().map(|(l, _)| *l).collect();
-                let hosts = hosts.iter().filter(|h| chosen.contains(h.label.as_str()));
+                let hosts = hosts
+                    .iter()
+                    .filter(|h| chosen.contains(h.dns_label.as_str()));
                 hosts
-                    .filter_map(|h| Some((name(&h.label)?, h.ip)))
+                    .filter_map(|h| Some((name(&h.dns_label)?, h.ip)))
                     .collect()
             }
             None => service
@@ -169,7 +174,7 @@ impl RecordQuery<'_> {
     /// Rotates the records and truncates them to the limit.
     fn rotate_and_truncate<T>(&self, records: &mut Vec<T>) {
         if !records.is_empty() {
-            let first = self.rotation % records.len();
+            let first = self.round_robin_offset % records.len();
             records.rotate_left(first);
         }
         records.truncate(self.records_max);

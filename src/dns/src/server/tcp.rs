@@ -90,14 +90,17 @@ impl Server {
             let answer = match message::parse(&request) {
                 ParsedPacket::Ignored => return Ok(()),
                 ParsedPacket::ErrorResponse(m) => {
-                    self.encode_and_count(&incoming, None, &m, TCP_BYTES_MAX)
+                    self.encode_and_record_metrics(&incoming, None, &m, TCP_BYTES_MAX)
                 }
                 ParsedPacket::Request(request) => {
-                    let m = match self.resolver.try_answer(&request, TCP_BYTES_MAX) {
+                    let m = match self
+                        .resolver
+                        .answer_without_waiting(&request, TCP_BYTES_MAX)
+                    {
                         Some(m) => m,
                         None => self.resolver.answer(&request, TCP_BYTES_MAX).await,
                     };
-                    self.encode_and_count(&incoming, Some(&request), &m, TCP_BYTES_MAX)
+                    self.encode_and_record_metrics(&incoming, Some(&request), &m, TCP_BYTES_MAX)
                 }
             };
             let Some(answer) = answer else { return Ok(()) };

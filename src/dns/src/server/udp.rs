@@ -41,7 +41,7 @@ impl Server {
             ParsedPacket::Request(request) => request,
         };
         let limit = message::udp_limit_bytes(&request.message);
-        if let Some(m) = self.resolver.try_answer(&request, limit) {
+        if let Some(m) = self.resolver.answer_without_waiting(&request, limit) {
             return self.send(&incoming, Some(&request), &m, socket).await;
         }
         let Ok(permit) = self.waiting_udp_permits.clone().try_acquire_owned() else {
@@ -69,7 +69,7 @@ impl Server {
     ) {
         // `request` is `None` if the packet was invalid; then only the server's own size limit for answers applies.
         let limit = request.map_or(UDP_BYTES_MAX, |r| message::udp_limit_bytes(&r.message));
-        let Some(bytes) = self.encode_and_count(incoming, request, answer, limit) else {
+        let Some(bytes) = self.encode_and_record_metrics(incoming, request, answer, limit) else {
             return;
         };
         if let Err(e) = socket.send_to(&bytes, incoming.peer).await {

@@ -5,7 +5,7 @@ use super::*;
 
 /// The name exists, without records of this type: the answer is empty and has an SOA record.
 fn assert_no_data(name: &str, kind: RecordType) {
-    let answer = zone_answer(&sample_objects().to_cache(), name, kind);
+    let answer = look_up_in_cluster_zone(&sample_objects().to_cache(), name, kind);
     assert_eq!(
         (answer.code, answer.answers.len()),
         (ResponseCode::NoError, 0),
@@ -15,7 +15,7 @@ fn assert_no_data(name: &str, kind: RecordType) {
 }
 
 fn assert_not_found(name: &str, kind: RecordType) {
-    let answer = zone_answer(&sample_objects().to_cache(), name, kind);
+    let answer = look_up_in_cluster_zone(&sample_objects().to_cache(), name, kind);
     assert_eq!(
         (answer.code, answer.answers.len()),
         (ResponseCode::NXDomain, 0),
@@ -28,7 +28,8 @@ fn assert_not_found(name: &str, kind: RecordType) {
 #[test]
 fn other_record_types_have_no_data_and_case_is_ignored() {
     let cluster = sample_objects().to_cache();
-    let answer = zone_answer(&cluster, "NGINX.Default.SVC.Cluster.Local.", RecordType::A);
+    let answer =
+        look_up_in_cluster_zone(&cluster, "NGINX.Default.SVC.Cluster.Local.", RecordType::A);
     assert_eq!(answer.answers[0].ttl, 30);
     assert_eq!(
         answer.answers[0].name.to_string(),
@@ -70,12 +71,12 @@ fn names_from_search_paths_do_not_exist_and_parents_do() {
 fn the_cluster_domain_has_soa_and_ns_records() {
     let cluster = sample_objects().to_cache();
     assert_eq!(
-        zone_answer(&cluster, "cluster.local.", RecordType::SOA)
+        look_up_in_cluster_zone(&cluster, "cluster.local.", RecordType::SOA)
             .answers
             .len(),
         1
     );
-    let ns = zone_answer(&cluster, "cluster.local.", RecordType::NS);
+    let ns = look_up_in_cluster_zone(&cluster, "cluster.local.", RecordType::NS);
     assert_eq!(
         record_texts(&ns.answers),
         ["cluster.local. ns.dns.cluster.local."]
@@ -89,7 +90,7 @@ fn the_cluster_domain_has_soa_and_ns_records() {
 #[test]
 fn a_service_name_has_srv_records_of_all_ports_with_additional_addresses() {
     let cluster = sample_objects().to_cache();
-    let answer = zone_answer(
+    let answer = look_up_in_cluster_zone(
         &cluster,
         "nginx.default.svc.cluster.local.",
         RecordType::SRV,
@@ -106,7 +107,7 @@ fn a_service_name_has_srv_records_of_all_ports_with_additional_addresses() {
         record_texts(&answer.additionals),
         [format!("{fqdn} 10.96.5.5")]
     );
-    let answer = zone_answer(
+    let answer = look_up_in_cluster_zone(
         &cluster,
         "_sql._tcp.db.default.svc.cluster.local.",
         RecordType::SRV,
@@ -119,7 +120,7 @@ fn a_service_name_has_srv_records_of_all_ports_with_additional_addresses() {
 fn publish_not_ready_addresses_includes_all_endpoints() {
     let mut objects = sample_objects();
     objects.services[1]["spec"]["publishNotReadyAddresses"] = true.into();
-    let answer = zone_answer(
+    let answer = look_up_in_cluster_zone(
         &objects.to_cache(),
         "db.default.svc.cluster.local.",
         RecordType::A,
@@ -135,12 +136,12 @@ fn endpoints_of_every_service_have_names_and_follow_their_slice() {
     let cluster = objects.to_cache();
     let fqdn = "web-0.nginx.default.svc.cluster.local.";
     assert_eq!(
-        record_texts(&zone_answer(&cluster, fqdn, RecordType::A).answers),
+        record_texts(&look_up_in_cluster_zone(&cluster, fqdn, RecordType::A).answers),
         [format!("{fqdn} 10.244.0.9")]
     );
     cluster.slices.remove("default", "nginx-1");
     assert_eq!(
-        zone_answer(&cluster, fqdn, RecordType::A).code,
+        look_up_in_cluster_zone(&cluster, fqdn, RecordType::A).code,
         ResponseCode::NXDomain
     );
 }
@@ -160,7 +161,7 @@ fn addresses_are_rotated_and_limited() {
         let query = RecordQuery {
             name: &service,
             record_type: RecordType::A,
-            rotation,
+            round_robin_offset: rotation,
             records_max: 30,
         };
         let LookupResult::Authoritative(a) = zone().answer(&cluster, &query) else {
@@ -190,7 +191,7 @@ fn aliases_are_followed_within_the_cluster_only() {
     ]);
     let cluster = objects.to_cache();
     let ask = |label: &str, kind| {
-        zone_answer(
+        look_up_in_cluster_zone(
             &cluster,
             &format!("{label}.default.svc.cluster.local."),
             kind,
@@ -208,11 +209,14 @@ fn aliases_are_followed_within_the_cluster_only() {
     );
     let answer = ask("far", RecordType::AAAA);
     assert_eq!(
-        (answer.answers.len(), answer.external_alias),
+        (answer.answers.len(), answer.unresolved_alias_target),
         (2, Some(name("example.test.")))
     );
     let answer = ask("far", RecordType::CNAME);
-    assert_eq!((answer.answers.len(), answer.external_alias), (1, None));
+    assert_eq!(
+        (answer.answers.len(), answer.unresolved_alias_target),
+        (1, None)
+    );
     let answer = ask("lost", RecordType::A);
     assert_eq!(
         (answer.code, answer.answers.len(), answer.authorities.len()),
@@ -226,7 +230,7 @@ fn aliases_are_followed_within_the_cluster_only() {
 fn pods_have_names_by_address_and_reverse_names_of_cluster_cidrs_are_authoritative() {
     let ns = "default.pod.cluster.local.";
     let cluster = sample_objects().to_cache();
-    let answer = zone_answer(&cluster, &format!("2001-db8--5.{ns}"), RecordType::AAAA);
+    let answer = look_up_in_cluster_zone(&cluster, &format!("2001-db8--5.{ns}"), RecordType::AAAA);
     assert_eq!(
         record_texts(&answer.answers),
         [format!("2001-db8--5.{ns} 2001:db8::5")]

@@ -49,7 +49,7 @@ fn cache_with_headless_services() -> ClusterCache {
 /// Returns the record data for a question in the specification's notation. The specification does not prescribe SRV priority and weight.
 fn answers(cluster: &ClusterCache, question: &str) -> Vec<String> {
     let (queried, kind) = question.split_once(" IN ").expect("a question");
-    let answer = zone_answer(cluster, queried, kind.parse().expect("a type"));
+    let answer = look_up_in_cluster_zone(cluster, queried, kind.parse().expect("a type"));
     let is_empty = answer.answers.is_empty();
     assert_eq!(
         is_empty,
@@ -161,7 +161,7 @@ fn a_headless_service_without_ready_endpoints_does_not_exist() {
         "late.headless.default.svc.cluster.local.",
     ] {
         assert_eq!(
-            zone_answer(&cluster, name, RecordType::A).code,
+            look_up_in_cluster_zone(&cluster, name, RecordType::A).code,
             ResponseCode::NXDomain,
             "{name}"
         );
@@ -174,7 +174,7 @@ fn unnamed_ports_have_no_srv_name() {
     for name in ["_._tcp", "_8443._tcp", "_https._udp"] {
         let name = format!("{name}.kubernetes.default.svc.cluster.local.");
         assert_eq!(
-            zone_answer(&cluster, &name, RecordType::SRV).code,
+            look_up_in_cluster_zone(&cluster, &name, RecordType::SRV).code,
             ResponseCode::NXDomain,
             "{name}"
         );

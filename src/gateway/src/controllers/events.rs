@@ -56,7 +56,7 @@ impl ProblemEventReporter {
     /// Writes events about the listeners whose certificate has become unusable.
     fn report_certificates(&mut self, plan: &GatewayPlan, objects: &CachedObjects) {
         let mut current = BTreeSet::new();
-        for listener in &plan.gateways().listeners().all {
+        for listener in &plan.gateway_api_state().listeners().all {
             let mut conditions = listener.conditions.iter();
             if let Some(invalid) = conditions.find(|c| c.reason == "InvalidCertificateRef") {
                 let message = format!("listener {}: {}", listener.name, invalid.message);

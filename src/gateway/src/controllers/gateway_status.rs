@@ -40,11 +40,18 @@ impl GatewayStatusWriter {
     pub(super) async fn write(&self, plan: &GatewayPlan, objects: &CachedObjects) {
         let now = self.clock.now();
         let nodes = self.nodes.list();
-        let nodes: Vec<NodeGatewayAddress> =
-            nodes.iter().flat_map(|n| n.gateway_addresses()).collect();
+        let nodes: Vec<NodeGatewayAddress> = nodes
+            .iter()
+            .flat_map(|n| n.addresses_with_served_ports())
+            .collect();
         for gateway in objects.gateways() {
             let name = ObjectName::of(&gateway.metadata);
-            if plan.gateways().listeners().gateways.contains(&name) {
+            if plan
+                .gateway_api_state()
+                .listeners()
+                .gateway_names
+                .contains(&name)
+            {
                 let status = gateway_status(&gateway, plan, &nodes, now);
                 self.patch_status_if_changed(
                     gateways(),
@@ -65,7 +72,7 @@ impl GatewayStatusWriter {
         for kind in RouteKind::ALL {
             for route in objects.routes(kind) {
                 let id = (kind, ObjectName::of(&route.metadata));
-                let attached = plan.gateways().routes().get(&id);
+                let attached = plan.gateway_api_state().routes().get(&id);
                 // If the route has no parent that this gateway serves, the entries for earlier parents are removed.
                 let parents = attached.unwrap_or(&unattached).parent_statuses(&route, now);
                 if parents != route.status.parents {
@@ -125,7 +132,7 @@ fn policy_status(
     let targets = policy.spec.target_refs.iter();
     let targets = targets.map(|t| ObjectName::new(&policy.metadata.namespace, &t.name));
     let targets: BTreeSet<ObjectName> = targets.collect();
-    let routes = plan.gateways().routes().values();
+    let routes = plan.gateway_api_state().routes().values();
     let routes = routes.filter(|r| r.backends.iter().any(|b| targets.contains(&b.service)));
     let gateways: BTreeSet<&ObjectName> = routes
         .flat_map(|r| r.listeners.iter().map(|(gateway, _)| gateway))
@@ -181,11 +188,11 @@ fn gateway_status(
 ) -> Value {
     let name = ObjectName::of(&gateway.metadata);
     let generation = gateway.metadata.generation;
-    let all = plan.gateways().listeners().all.iter();
+    let all = plan.gateway_api_state().listeners().all.iter();
     let listeners: Vec<&Listener> = all.filter(|l| l.gateway == name).collect();
     let ports: BTreeSet<u16> = listeners
         .iter()
-        .filter(|l| l.is_usable())
+        .filter(|l| l.is_programmed())
         .map(|l| l.port)
         .collect();
     // Without a valid listener there are no ports, and no addresses.
@@ -193,7 +200,7 @@ fn gateway_status(
         !ports.is_empty() && ports.iter().all(|port| node.ports.contains(port))
     };
     let addresses: BTreeSet<IpAddr> = nodes.iter().filter(serves).map(|node| node.ip).collect();
-    let usable = listeners.iter().filter(|l| l.is_usable()).count();
+    let usable = listeners.iter().filter(|l| l.is_programmed()).count();
     let accepted = match usable {
         0 => Condition::new_false("Accepted", "ListenersNotValid", "no listener is valid"),
         n if n < listeners.len() => Condition {
@@ -222,7 +229,7 @@ fn gateway_status(
             .map(|k| json!({"group": GROUP, "kind": k.name()}))
             .collect();
         let listener_key = (name.clone(), listener.name.clone());
-        let routes = plan.gateways().routes().values();
+        let routes = plan.gateway_api_state().routes().values();
         json!({
             "name": listener.name,
             "supportedKinds": kinds,

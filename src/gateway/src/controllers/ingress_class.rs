@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::COMPONENT;
 use crate::ingress::class::{CLASS_NAME, is_default};
-use crate::plan_updater::ingress_classes;
+use crate::plan_updater::ingress_class_resource;
 use crate::views::IngressClassView;
 
 struct ClassController {
@@ -28,7 +28,7 @@ pub(super) fn start(api: &Arc<dyn Api>, is_gateway_enabled: bool, tasks: &Tasks)
     let classes = Informer::<IngressClassView>::default();
     let event_queue = queue.clone();
     classes.add_event_handler(move |_| event_queue.add(()));
-    classes.run(tasks, api, ingress_classes(), Selection::default());
+    classes.run(tasks, api, ingress_class_resource(), Selection::default());
     // An empty list of classes produces no watch event, so the first reconcile is queued here.
     queue.add(());
     let controller = ClassController {
@@ -92,7 +92,7 @@ impl Reconciler<()> for ClassController {
 
     async fn reconcile(&self, (): &()) -> Result<Action, CallError> {
         self.classes.wait_for_sync().await;
-        let resource: &'static Resource = ingress_classes();
+        let resource: &'static Resource = ingress_class_resource();
         let written = match plan(&self.classes.list(), self.is_gateway_enabled) {
             None => return Ok(Action::AwaitChange),
             Some(ClassWrite::Create(class)) => self.client.create(resource, "", &class).await?,
@@ -103,7 +103,7 @@ impl Reconciler<()> for ClassController {
                     .await?
             }
         };
-        self.classes.observe_write(&written);
+        self.classes.cache_write_response(&written);
         Ok(Action::AwaitChange)
     }
 }

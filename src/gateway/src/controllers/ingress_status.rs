@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::COMPONENT;
 use crate::ingress::class::ServedClasses;
 use crate::node::{NodeGatewayAddress, NodeView};
-use crate::plan_updater::{ingress_classes, ingresses};
+use crate::plan_updater::{ingress_class_resource, ingresses};
 use crate::views::{IngressClassView, IngressView, ObjectName};
 
 const WORKERS: usize = 4;
@@ -56,12 +56,12 @@ pub(super) fn start(
     let enqueue = enqueue_all.clone();
     classes.add_event_handler(move |_| enqueue());
     nodes.add_event_handler(move |e| {
-        if !matches!(e, Event::Updated { old, new } if old.gateway_addresses() == new.gateway_addresses()) {
+        if !matches!(e, Event::Updated { old, new } if old.addresses_with_served_ports() == new.addresses_with_served_ports()) {
             enqueue_all();
         }
     });
     informer.run(tasks, api, ingresses(), Selection::default());
-    classes.run(tasks, api, ingress_classes(), Selection::default());
+    classes.run(tasks, api, ingress_class_resource(), Selection::default());
     let controller = StatusController {
         classes,
         ingresses: informer,
@@ -74,7 +74,7 @@ pub(super) fn start(
 
 /// The value of `status.loadBalancer`.
 fn load_balancer_status(nodes: &[Arc<NodeView>], ingress_ports: [u16; 2]) -> Value {
-    let served = nodes.iter().flat_map(|n| n.gateway_addresses());
+    let served = nodes.iter().flat_map(|n| n.addresses_with_served_ports());
     let served = served.filter_map(|mut address| {
         address.ports.retain(|port| ingress_ports.contains(port));
         (!address.ports.is_empty()).then_some(address)
@@ -133,7 +133,7 @@ impl Reconciler<ObjectName> for StatusController {
             .patch(r, ingress_key, "status", kind, &patch)
             .await
         {
-            Ok(written) => self.ingresses.observe_write(&written),
+            Ok(written) => self.ingresses.cache_write_response(&written),
             Err(e) if e.is_not_found() => {}
             Err(e) => return Err(e),
         }

@@ -24,7 +24,7 @@ pub fn for_backend(
     service: Option<&ServiceView>,
     objects: &dyn Objects,
 ) -> Option<Result<BackendTls, Condition>> {
-    let port = backend.check_port(service).ok()?;
+    let port = backend.find_service_port(service).ok()?;
     let policies = objects.tls_policies(&backend.service.namespace);
     let targets_backend = |reference: &&Reference| {
         let matches_port = reference

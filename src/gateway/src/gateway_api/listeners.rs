@@ -62,7 +62,7 @@ pub struct Listeners {
     /// The listeners, ordered by the age of their Gateway, oldest first.
     pub all: Vec<Listener>,
     /// The names of the Gateways.
-    pub gateways: BTreeSet<ObjectName>,
+    pub gateway_names: BTreeSet<ObjectName>,
     /// The Secrets with the listeners' certificates.
     pub secrets: BTreeSet<ObjectName>,
 }
@@ -90,7 +90,7 @@ impl ListenerMode {
 
 impl Listener {
     /// Whether the listener can serve routes.
-    pub fn is_usable(&self) -> bool {
+    pub fn is_programmed(&self) -> bool {
         let mut conditions = self.conditions.iter();
         self.mode.is_some() && conditions.any(|c| c.kind == "Programmed" && c.is_true)
     }
@@ -139,7 +139,7 @@ impl Listeners {
         // The first listener on a port determines the port's protocol.
         let mut ports = ingress_ports.clone();
         for gateway in &gateways {
-            out.gateways.insert(ObjectName::of(&gateway.metadata));
+            out.gateway_names.insert(ObjectName::of(&gateway.metadata));
             for listener in &gateway.spec.listeners {
                 out.add(gateway, listener, objects, &mut ports, now);
             }
@@ -277,7 +277,7 @@ impl Listeners {
             let certificate = match objects.secret(&secret) {
                 ReferencedObjectState::Found(found) => NamedCertificate::from_secret(&found),
                 ReferencedObjectState::Missing => Err("does not exist".to_owned()),
-                ReferencedObjectState::Unknown => Err("is not read yet".to_owned()),
+                ReferencedObjectState::NotReadYet => Err("is not read yet".to_owned()),
             };
             let certificate = certificate.and_then(|c| match c.has_expired(now) {
                 true => Err("has an expired certificate".to_owned()),

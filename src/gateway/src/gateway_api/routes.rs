@@ -53,7 +53,7 @@ pub struct RoutePlan {
     /// The backends that the route refers to.
     pub backends: BTreeSet<BackendRef>,
     /// The status for each parent that the nodes serve.
-    pub parents: Vec<ParentStatus>,
+    pub parent_statuses: Vec<ParentStatus>,
 }
 
 /// Translates a route, and attaches it to listeners.
@@ -94,7 +94,7 @@ pub fn attach(
         };
         let accepted = accepted.err();
         let accepted = accepted.unwrap_or_else(|| Condition::new_true("Accepted", "Accepted"));
-        plan.parents.push(ParentStatus {
+        plan.parent_statuses.push(ParentStatus {
             parent: raw_parent.clone(),
             conditions: vec![accepted, rules.resolved_refs.clone()],
         });
@@ -113,7 +113,8 @@ fn gateway_of(
     let kind = reference.kind.as_deref().unwrap_or("Gateway");
     let namespace = reference.namespace.as_ref().unwrap_or(&route.namespace);
     let gateway = ObjectName::new(namespace, &reference.name);
-    let is_served = (group, kind) == (GROUP, "Gateway") && listeners.gateways.contains(&gateway);
+    let is_served =
+        (group, kind) == (GROUP, "Gateway") && listeners.gateway_names.contains(&gateway);
     is_served.then_some(gateway)
 }
 
@@ -158,7 +159,7 @@ impl RoutePlan {
             is_attached = true;
             let listener_key = (listener.gateway.clone(), listener.name.clone());
             self.listeners.insert(listener_key);
-            if listener.is_usable() {
+            if listener.is_programmed() {
                 self.attachments
                     .extend(hostnames.into_iter().map(|hostname| Attachment {
                         port: listener.port,
@@ -182,7 +183,7 @@ impl RoutePlan {
         let is_this_controller =
             |p: &&Value| text(p, &["controllerName"]) == GATEWAY_CONTROLLER_NAME;
         let others = current.iter().filter(|p| !is_this_controller(p)).cloned();
-        let own_entries = self.parents.iter().map(|parent| {
+        let own_entries = self.parent_statuses.iter().map(|parent| {
             let old = current.iter().filter(is_this_controller);
             let mut old = old.filter(|p| p["parentRef"] == parent.parent);
             let old = old.next().and_then(|p| p["conditions"].as_array());

@@ -204,7 +204,7 @@ impl<'a> RuleTranslator<'a> {
         // The backend is tracked even if its Service is missing, so that the route works as soon as the Service exists.
         self.backends.insert(backend.clone());
         let service = self.objects.service(&backend.service);
-        match backend.check_port(service.as_deref()) {
+        match backend.find_service_port(service.as_deref()) {
             Ok(_) => Ok(backend.name()),
             Err(problem) => Err(unresolved("BackendNotFound", problem.message)),
         }

@@ -37,7 +37,7 @@ pub struct GatewayState {
 impl GatewayState {
     /// Whether there is no Gateway.
     pub fn is_empty(&self) -> bool {
-        self.listeners.gateways.is_empty()
+        self.listeners.gateway_names.is_empty()
     }
 
     /// The listeners.
@@ -75,7 +75,7 @@ impl GatewayState {
         new: Option<RoutePlan>,
         hosts: &mut BTreeSet<String>,
     ) -> Option<[BTreeSet<BackendRef>; 2]> {
-        let new = new.filter(|route| !route.parents.is_empty());
+        let new = new.filter(|route| !route.parent_statuses.is_empty());
         if self.routes.get(id) == new.as_ref() {
             return None;
         }
@@ -109,17 +109,20 @@ impl GatewayState {
 
     /// The protocol of each port.
     pub fn ports(&self) -> BTreeMap<u16, ListenerProtocol> {
-        let usable = self.listeners.all.iter().filter(|l| l.is_usable());
+        let usable = self.listeners.all.iter().filter(|l| l.is_programmed());
         usable
             .filter_map(|l| Some((l.port, l.mode?.protocol())))
             .collect()
     }
 
     /// The TLS mode and routes for a hostname on a port; `None` if no listener or route has exactly this hostname.
-    pub fn listener_host(&self, port: u16, hostname: &str) -> Option<ListenerHost> {
+    pub fn tls_and_routes_of_host(&self, port: u16, hostname: &str) -> Option<ListenerHost> {
         let is_candidate = |l: &&Listener| {
             let is_stream = matches!(l.mode, Some(ListenerMode::Tcp | ListenerMode::Udp));
-            l.port == port && !is_stream && l.is_usable() && hostname_covers(&l.hostname, hostname)
+            l.port == port
+                && !is_stream
+                && l.is_programmed()
+                && hostname_covers(&l.hostname, hostname)
         };
         let candidates = self.listeners.all.iter().filter(is_candidate);
         // Only the most specific listener serves the hostname. In a tie, the listener of the oldest Gateway provides the certificate.

@@ -92,7 +92,7 @@ impl IngressVirtualHosts {
         let precedence = ingress_route
             .ranked
             .precedence
-            .with_conditions(&route.matches);
+            .with_request_match(&route.matches);
         let is_redirected = match ingress_route.https_redirect {
             HttpsRedirect::Never => false,
             // The redirect stays when the certificate expires, so that passwords are never sent in plain text.
@@ -112,7 +112,7 @@ impl IngressVirtualHosts {
                 precedence: ingress_route
                     .ranked
                     .precedence
-                    .with_conditions(&forwarded.matches),
+                    .with_request_match(&forwarded.matches),
                 route: forwarded,
             });
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
-use kontiki_pki::ca::{Ca, Profile};
+use kontiki_pki::ca::{Ca, CertificateProfile};
 use kontiki_reconcile::View;
 use regex::Regex;
 use serde_json::{Value, json};
@@ -73,7 +73,7 @@ impl FakeObjects {
             "Ingress" => Change::Ingress(name.clone()),
             "IngressClass" => Change::IngressClasses,
             "BackendTLSPolicy" => Change::TlsPolicies,
-            _ => Change::Gateways,
+            _ => Change::GatewaysOrGrants,
         };
         self.0.keys().map(change).collect()
     }
@@ -193,7 +193,7 @@ pub(crate) fn secret(name: &str, data: &[(&str, &str)]) -> (&'static str, Value)
 /// A Secret with a new certificate for a hostname.
 pub(crate) fn tls_secret(name: &str, host: &str) -> (&'static str, Value) {
     let ca = Ca::create("test").expect("a CA");
-    let identity = ca.issue(&Profile::server(host, &[host.to_owned()], &[]));
+    let identity = ca.issue(&CertificateProfile::server(host, &[host.to_owned()], &[]));
     let identity = identity.expect("a certificate");
     secret(
         name,

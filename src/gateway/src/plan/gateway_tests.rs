@@ -70,7 +70,11 @@ pub(super) fn condition_reasons(
     let name = ObjectName::new("shop", name);
     let view = objects.route(kind, &name).expect("it exists");
     let none = RoutePlan::default();
-    let route = plan.gateways().routes().get(&(kind, name)).unwrap_or(&none);
+    let route = plan
+        .gateway_api_state()
+        .routes()
+        .get(&(kind, name))
+        .unwrap_or(&none);
     let parents = route.parent_statuses(&view, now());
     let conditions = parents
         .iter()
@@ -233,7 +237,7 @@ fn grants_allow_references_to_other_namespaces() {
     for (from, expected) in [("bank", "500"), ("shop", "other/s:80")] {
         let (kind, object) = grant(from);
         objects.put(kind, object);
-        plan.update(&[Change::Gateways].into(), &objects, now());
+        plan.update(&[Change::GatewaysOrGrants].into(), &objects, now());
         assert_eq!(
             simulate_request(plan.config(), "GET http://x/"),
             expected,
@@ -278,7 +282,7 @@ fn certificates_of_listeners_serve_the_hostnames_of_their_routes() {
     ] {
         assert_eq!(tls(hostname).as_deref(), expected, "{hostname}");
     }
-    let listeners = &plan.gateways().listeners().all;
+    let listeners = &plan.gateway_api_state().listeners().all;
     // The third condition of a listener is `ResolvedRefs`.
     let reasons = listeners.iter().map(|l| l.conditions[2].reason);
     let expected = ["ResolvedRefs", "InvalidCertificateRef", "ResolvedRefs"];
@@ -310,7 +314,7 @@ fn a_backend_tls_policy_enables_verified_tls_once_its_ca_exists() {
     assert_eq!(backend(&plan), Backend::default());
     let config_map = json!({"metadata": {"name": "ca"}, "data": {"ca.crt": ca}});
     let name = objects.put("ConfigMap", config_map);
-    assert!(plan.config_maps().contains(&name));
+    assert!(plan.referenced_config_maps().contains(&name));
     plan.update(&[Change::ConfigMap(name)].into(), &objects, now());
     let protocol = backend(&plan).protocol;
     assert!(

@@ -32,7 +32,7 @@ pub(crate) struct EndpointSet {
     endpoints: Vec<Arc<Endpoint>>,
     pub(crate) connector: Arc<Connector>,
     /// The name of the session affinity cookie.
-    pub(crate) cookie: Option<String>,
+    pub(crate) affinity_cookie_name: Option<String>,
 }
 
 /// One address of a backend, with its connections and load.
@@ -62,11 +62,11 @@ impl Drop for InFlightGuard {
 impl Backends {
     /// The backend of this name; it is created without endpoints if it is not configured yet.
     pub(crate) fn get_or_create(&self, name: &str) -> Arc<SharedBackend> {
-        let mut slots = self.by_name.lock();
-        if let Some(shared_backend) = slots.get(name) {
+        let mut by_name = self.by_name.lock();
+        if let Some(shared_backend) = by_name.get(name) {
             return shared_backend.clone();
         }
-        slots.entry(name.to_owned()).or_default().clone()
+        by_name.entry(name.to_owned()).or_default().clone()
     }
 
     /// Replaces the endpoints of a backend. Endpoints that remain keep their connections.
@@ -81,12 +81,12 @@ impl Backends {
 
     /// Removes backends that have neither routes nor endpoints, and closes idle connections.
     pub(crate) fn remove_unused(&self) {
-        let mut slots = self.by_name.lock();
-        slots.retain(|_, shared_backend| {
+        let mut by_name = self.by_name.lock();
+        by_name.retain(|_, shared_backend| {
             Arc::strong_count(shared_backend) > 1
                 || !shared_backend.current.read().endpoints.is_empty()
         });
-        for shared_backend in slots.values() {
+        for shared_backend in by_name.values() {
             for endpoint in &shared_backend.current.read().endpoints {
                 endpoint.pool.close_idle();
             }
@@ -122,7 +122,7 @@ impl EndpointSet {
         EndpointSet {
             endpoints: backend.endpoints.iter().map(endpoint).collect(),
             connector,
-            cookie: match &backend.affinity {
+            affinity_cookie_name: match &backend.affinity {
                 Affinity::None => None,
                 Affinity::Cookie(name) => Some(name.clone()),
             },
@@ -136,7 +136,7 @@ impl EndpointSet {
 
     /// Chooses the less busy of two random endpoints that are not in `tried`. Endpoints that refuse connections are chosen only if there
     /// are no others. Returns `None` if no endpoint is left.
-    pub(crate) fn choose(&self, tried: &[SocketAddr]) -> Option<InFlightGuard> {
+    pub(crate) fn choose_except(&self, tried: &[SocketAddr]) -> Option<InFlightGuard> {
         let mut random = rand::rng();
         let mut candidate = || match self.endpoints.len() {
             0 => None,
@@ -171,7 +171,7 @@ impl EndpointSet {
 
     /// The endpoint that the request's affinity cookie identifies.
     pub(crate) fn endpoint_for_cookie(&self, headers: &http::HeaderMap) -> Option<InFlightGuard> {
-        let name = self.cookie.as_ref()?;
+        let name = self.affinity_cookie_name.as_ref()?;
         let cookies = headers.get_all(http::header::COOKIE);
         let mut pairs = cookies
             .iter()
@@ -292,7 +292,7 @@ mod tests {
         let backends = Backends::default();
         backends.configure("web", Some(&backend(&[1, 2])));
         let set = backends.get_or_create("web").endpoints();
-        let active: Vec<InFlightGuard> = (0..200).filter_map(|_| set.choose(&[])).collect();
+        let active: Vec<InFlightGuard> = (0..200).filter_map(|_| set.choose_except(&[])).collect();
         let first = active
             .iter()
             .filter(|a| a.endpoint.address.port() == 1)
@@ -309,7 +309,7 @@ mod tests {
         let tried = [set.endpoints[1].address];
         for _ in 0..50 {
             assert_eq!(
-                set.choose(&tried)
+                set.choose_except(&tried)
                     .expect("one is left")
                     .endpoint
                     .address
@@ -319,14 +319,14 @@ mod tests {
         }
         let all: Vec<SocketAddr> = set.endpoints.iter().map(|e| e.address).collect();
         assert_eq!(
-            set.choose(&all[1..])
+            set.choose_except(&all[1..])
                 .expect("a failed endpoint is the last resort")
                 .endpoint
                 .address
                 .port(),
             1
         );
-        assert!(set.choose(&all).is_none());
+        assert!(set.choose_except(&all).is_none());
     }
 
     #[test]
@@ -341,6 +341,6 @@ mod tests {
             &shared_backend.endpoints().endpoints[0]
         ));
         backends.configure("web", None);
-        assert!(shared_backend.endpoints().choose(&[]).is_none());
+        assert!(shared_backend.endpoints().choose_except(&[]).is_none());
     }
 }

@@ -77,7 +77,7 @@ impl RequestStream {
             send_timeout: if has_idle_timeout {
                 None
             } else {
-                send_timeout::subscribe()
+                send_timeout::subscribe_to_expiry()
             },
             last_chunk_ms: Arc::new(AtomicU64::new(uptime_ms())),
         }
@@ -247,7 +247,7 @@ impl ForwardedBody {
 
 impl ResponseBody {
     /// Counts the request as active until the body is dropped.
-    pub(crate) fn set_active_request(&mut self, request: Option<ActiveRequest>) {
+    pub(crate) fn keep_request_active_until_drop(&mut self, request: Option<ActiveRequest>) {
         self.active_request = request;
     }
 

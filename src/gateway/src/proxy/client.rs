@@ -6,7 +6,7 @@ use std::sync::Arc;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 
-use super::headers::ClientHeaders;
+use super::headers::ForwardedHeaderValues;
 
 /// The state that the requests of one connection share. The connection counts as open as long as this value lives.
 #[derive(Debug)]
@@ -15,9 +15,9 @@ pub(crate) struct Client {
     /// Whether the client is a proxy whose `X-Forwarded-*` headers are trusted.
     pub(crate) is_trusted_proxy: bool,
     /// The listener port that the client connected to.
-    pub(crate) port: u16,
+    pub(crate) listener_port: u16,
     pub(crate) is_tls: bool,
-    pub(crate) headers: ClientHeaders,
+    pub(crate) headers: ForwardedHeaderValues,
     /// Notified by each request while the process shuts down gracefully ("drains"), so that the connection closes after that request.
     pub(crate) request_received: Notify,
     open_connections: Gauge,
@@ -37,9 +37,9 @@ impl Client {
         Arc::new(Client {
             address,
             is_trusted_proxy,
-            port,
+            listener_port: port,
             is_tls,
-            headers: ClientHeaders::new(address, port, is_tls),
+            headers: ForwardedHeaderValues::new(address, port, is_tls),
             request_received: Notify::new(),
             open_connections: open_connections.clone(),
             _connection_permit: permit,

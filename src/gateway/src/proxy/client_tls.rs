@@ -9,7 +9,7 @@ use rustls_pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::transport::ReplayStream;
+use super::transport::PeekedTcpStream;
 
 /// The TLS configuration of a backend.
 #[derive(Debug)]
@@ -44,9 +44,9 @@ impl ClientTls {
     pub(crate) async fn connect(
         &self,
         address: IpAddr,
-        stream: ReplayStream,
+        stream: PeekedTcpStream,
         with_http2: bool,
-    ) -> std::io::Result<TlsStream<ReplayStream>> {
+    ) -> std::io::Result<TlsStream<PeekedTcpStream>> {
         let config = if with_http2 { &self.http2 } else { &self.http1 };
         let name = self
             .hostname

@@ -25,9 +25,9 @@ use super::client_tls::ClientTls;
 use super::limits::{
     BACKEND_HTTP2_CONNECTIONS_MAX, BACKEND_STREAMS_PER_CONNECTION, BACKEND_WINDOW_BYTES,
     BUFFER_BYTES_MAX, CONNECT_TIMEOUT, HEAD_BYTES_MAX, IDLE_CONNECTIONS_MAX, IDLE_TIMEOUT,
-    PING_INTERVAL, STREAM_BYTES_MAX,
+    PING_INTERVAL, STREAM_BUFFER_BYTES_MAX,
 };
-use super::transport::{ReplayStream, Transport};
+use super::transport::{PeekedTcpStream, Transport};
 use crate::config::BackendProtocol;
 
 /// Why an endpoint cannot be reached.
@@ -83,7 +83,7 @@ impl Connector {
         let connected = async {
             let stream = connect_tcp(address).await.map_err(ConnectError::Tcp)?;
             // No bytes have been read ahead, so there are none to replay.
-            let stream = ReplayStream::new(Bytes::new(), stream);
+            let stream = PeekedTcpStream::new(Bytes::new(), stream);
             if !matches!(self.protocol, BackendProtocol::Https { .. }) {
                 return Ok(Transport::Tcp(stream));
             }
@@ -304,9 +304,9 @@ impl Pool {
             .timer(TokioTimer::new())
             .keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(PING_INTERVAL)
-            .initial_stream_window_size(STREAM_BYTES_MAX)
+            .initial_stream_window_size(STREAM_BUFFER_BYTES_MAX)
             .initial_connection_window_size(BACKEND_WINDOW_BYTES)
-            .max_send_buf_size(STREAM_BYTES_MAX as usize)
+            .max_send_buf_size(STREAM_BUFFER_BYTES_MAX as usize)
             .max_header_list_size(u32::try_from(HEAD_BYTES_MAX).unwrap_or(u32::MAX));
         let handshake = builder.handshake(TokioIo::new(transport)).await;
         let (sender, connection) = handshake.map_err(|e| ConnectError::Http2(Some(e)))?;

@@ -80,7 +80,7 @@ pub(crate) async fn serve(
 /// The endpoints of all backends of a port.
 fn endpoint_addresses(shared: &ProxyState, port: u16) -> HashSet<SocketAddr> {
     let mut addresses = HashSet::new();
-    if let Some(backends) = shared.stream_backends.read().get(&port) {
+    if let Some(backends) = shared.tcp_udp_backends_by_port.read().get(&port) {
         for backend in backends.items() {
             addresses.extend(backend.endpoints().addresses());
         }
@@ -94,8 +94,13 @@ async fn open_session(
     port: u16,
     client: SocketAddr,
 ) -> Option<Session> {
-    let backend = shared.stream_backends.read().get(&port)?.choose()?.clone();
-    let in_flight = backend.endpoints().choose(&[])?;
+    let backend = shared
+        .tcp_udp_backends_by_port
+        .read()
+        .get(&port)?
+        .choose()?
+        .clone();
+    let in_flight = backend.endpoints().choose_except(&[])?;
     let endpoint = in_flight.endpoint.address;
     let local_address: SocketAddr = if endpoint.is_ipv4() {
         ([0; 4], 0).into()

@@ -252,7 +252,7 @@ fn location(redirect: &Redirect, request: &FilteredRequest<'_>, pattern: &PathPa
     let default_port = if redirect.scheme.is_some() {
         well_known
     } else {
-        request.client.port
+        request.client.listener_port
     };
     let port = redirect.port.unwrap_or(default_port);
     let host = redirect

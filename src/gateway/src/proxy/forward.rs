@@ -87,7 +87,7 @@ pub(crate) async fn respond(
         Err(status) => return local_response(status.into(), None, record),
     };
     record.set_host(&host);
-    record.set_object_stats(&route.object_stats);
+    record.set_object_stats(&route.route_object_stats);
     let routed = RoutedRequest {
         shared,
         client,
@@ -140,7 +140,7 @@ fn find_route(
     let name = hostname(host.to_str().map_err(|_| StatusCode::BAD_REQUEST)?);
     let hosts = shared.hosts.read();
     let virtual_host = hosts
-        .find(client.port, &name)
+        .find(client.listener_port, &name)
         .ok_or(StatusCode::NOT_FOUND)?;
     if matches!(virtual_host.tls, Some(HostTls::Passthrough(_))) {
         // A browser is reusing the connection for another host that the same certificate covers.
@@ -247,7 +247,7 @@ impl RoutedRequest<'_> {
         }
         let policy = RetryPolicy {
             retries: self.route.retries,
-            statuses: &self.route.retry_on,
+            statuses: &self.route.retry_status_codes,
             timeout: self.route.backend_timeout,
         };
         let endpoints = target.backend.endpoints();
@@ -267,7 +267,7 @@ impl RoutedRequest<'_> {
         head.extensions.clear();
         let protocol = upgrade_protocol(&head.headers);
         remove_hop_by_hop(&mut head.headers);
-        if let Some(cookie) = received.cookie {
+        if let Some(cookie) = received.affinity_cookie {
             head.headers.append(SET_COOKIE, cookie);
         }
         if head.status != StatusCode::SWITCHING_PROTOCOLS {

@@ -25,7 +25,7 @@ const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection")
 
 /// The header values that describe a client's connection to backends.
 #[derive(Debug)]
-pub(crate) struct ClientHeaders {
+pub(crate) struct ForwardedHeaderValues {
     address: HeaderValue,
     port: HeaderValue,
     scheme: HeaderValue,
@@ -35,9 +35,9 @@ fn value(text: &str) -> HeaderValue {
     HeaderValue::from_str(text).expect("addresses and numbers are valid")
 }
 
-impl ClientHeaders {
-    pub(crate) fn new(client: IpAddr, port: u16, is_tls: bool) -> ClientHeaders {
-        ClientHeaders {
+impl ForwardedHeaderValues {
+    pub(crate) fn new(client: IpAddr, port: u16, is_tls: bool) -> ForwardedHeaderValues {
+        ForwardedHeaderValues {
             address: value(&client.to_string()),
             port: value(&port.to_string()),
             scheme: HeaderValue::from_static(if is_tls { "https" } else { "http" }),
@@ -66,7 +66,7 @@ impl ClientHeaders {
         let reported = |name: HeaderName, fallback: &HeaderValue| {
             headers.get(name).unwrap_or(fallback).clone()
         };
-        let original = ClientHeaders {
+        let original = ForwardedHeaderValues {
             address: value(&client.to_string()),
             port: reported(FORWARDED_PORT, &self.port),
             scheme: reported(FORWARDED_PROTO, &self.scheme),

@@ -109,14 +109,14 @@ impl Host {
 /// A route.
 #[derive(Debug)]
 pub(crate) struct Route {
-    pub(crate) object_stats: Arc<RouteObjectStats>,
+    pub(crate) route_object_stats: Arc<RouteObjectStats>,
     pub(crate) pattern: RequestPattern,
     pub(crate) filters: Filters,
     pub(crate) targets: WeightedChoice<Target>,
     pub(crate) request_timeout: Option<Duration>,
     pub(crate) backend_timeout: Option<Duration>,
     pub(crate) retries: u32,
-    pub(crate) retry_on: Vec<u16>,
+    pub(crate) retry_status_codes: Vec<u16>,
 }
 
 /// A backend of a route.
@@ -129,7 +129,7 @@ pub(crate) struct Target {
 impl Route {
     fn new(route: &HttpRoute, backends: &Backends, stats: &Stats) -> Route {
         Route {
-            object_stats: stats.for_route_object(&route.source),
+            route_object_stats: stats.for_route_object(&route.source),
             pattern: RequestPattern::new(&route.matches),
             filters: Filters::new(&route.source, &route.filters, backends),
             targets: WeightedChoice::new(&route.backends, |b| Target {
@@ -139,7 +139,7 @@ impl Route {
             request_timeout: route.request_timeout,
             backend_timeout: route.backend_timeout,
             retries: route.retries.min(RETRIES_MAX),
-            retry_on: route.retry_on.clone(),
+            retry_status_codes: route.retry_on.clone(),
         }
     }
 }

@@ -11,13 +11,13 @@ pub(crate) const BUFFER_BYTES_MAX: usize = 64 << 10;
 /// Requests that an HTTP/2 connection of a client serves at the same time.
 pub(crate) const STREAMS_MAX: u32 = 128;
 /// Bytes that the stream of an HTTP/2 connection buffers in each direction.
-pub(crate) const STREAM_BYTES_MAX: u32 = 256 << 10;
+pub(crate) const STREAM_BUFFER_BYTES_MAX: u32 = 256 << 10;
 /// The flow-control window of an HTTP/2 connection to a backend. The library `h2` closes a connection that has more than one small unread
 /// frame for every 512 bytes of this window, as when one client reads a stream of short gRPC messages slowly.
 pub(crate) const BACKEND_WINDOW_BYTES: u32 = 32 << 20;
 /// The timeout for the first bytes of a connection including its TLS handshake, and for the headers of a request. An idle connection is
 /// closed after the same time; with HTTP/2, after up to twice that time.
-pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const REQUEST_HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout between two chunks of a request body, except in HTTP/2 streams of unknown length.
 pub(crate) const BODY_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a chunk of a response may wait for the flow-control window of an HTTP/2 client. The stream is then reset.
@@ -63,6 +63,6 @@ pub(crate) const PASSWORD_BYTES_MAX: usize = 255;
 /// The highest cost of a bcrypt hash, which takes about a second. Each further step doubles the time for which a request blocks a thread.
 pub(crate) const BCRYPT_COST_MAX: u32 = 14;
 /// The maximum number of queued access log lines. Further lines are dropped.
-pub(crate) const ACCESS_LOG_LINES_MAX: usize = 4096;
+pub(crate) const ACCESS_LOG_QUEUED_LINES_MAX: usize = 4096;
 /// How long a proxy process may take to finish its requests after SIGTERM, which it gets when a new process replaces it.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(240);

@@ -31,13 +31,13 @@ use super::connections::connect_tcp;
 use super::forward::respond;
 use super::headers::client_address;
 use super::limits::{
-    BUFFER_BYTES_MAX, CONNECT_TIMEOUT, ENDPOINTS_TRIED_MAX, HEAD_BYTES_MAX, HEAD_TIMEOUT,
-    PING_INTERVAL, STREAM_BYTES_MAX, STREAMS_MAX,
+    BUFFER_BYTES_MAX, CONNECT_TIMEOUT, ENDPOINTS_TRIED_MAX, HEAD_BYTES_MAX, PING_INTERVAL,
+    REQUEST_HEADER_TIMEOUT, STREAM_BUFFER_BYTES_MAX, STREAMS_MAX,
 };
 use super::proxy_protocol;
 use super::send_timeout::SendTimeoutExecutor;
 use super::server_tls::{Alert, HostTls, read_client_hello};
-use super::transport::{ReplayStream, Transport};
+use super::transport::{PeekedTcpStream, Transport};
 use crate::config::ListenerProtocol;
 
 /// The first bytes that an HTTP/2 client sends.
@@ -104,7 +104,11 @@ async fn serve(
     let mut address = client_address(peer);
     let mut is_trusted_proxy = shared.trusted_proxies.contains(address);
     if is_trusted_proxy && shared.trusted_proxies.use_proxy_protocol {
-        let Ok(Ok(source)) = timeout(HEAD_TIMEOUT, proxy_protocol::read_header(&mut stream)).await
+        let Ok(Ok(source)) = timeout(
+            REQUEST_HEADER_TIMEOUT,
+            proxy_protocol::read_header(&mut stream),
+        )
+        .await
         else {
             tracing::debug!(%address, "a trusted proxy has sent no header of the PROXY protocol");
             return;
@@ -126,7 +130,7 @@ async fn serve(
         ListenerProtocol::Tls => serve_tls(shared, client, stream).await,
         ListenerProtocol::Tcp => {
             let backend = shared
-                .stream_backends
+                .tcp_udp_backends_by_port
                 .read()
                 .get(&port)
                 .and_then(|b| b.choose().cloned());
@@ -149,24 +153,28 @@ async fn serve_plain(shared: Arc<ProxyState>, client: Arc<Client>, mut stream: T
         }
         Ok(())
     };
-    if !matches!(timeout(HEAD_TIMEOUT, read_preface).await, Ok(Ok(()))) {
+    if !matches!(
+        timeout(REQUEST_HEADER_TIMEOUT, read_preface).await,
+        Ok(Ok(()))
+    ) {
         return;
     }
     let is_http2 = read.starts_with(HTTP2_PREFACE);
-    let transport = Transport::Tcp(ReplayStream::new(read.freeze(), stream));
+    let transport = Transport::Tcp(PeekedTcpStream::new(read.freeze(), stream));
     serve_http(shared, client, transport, is_http2).await;
 }
 
 async fn serve_tls(shared: Arc<ProxyState>, client: Arc<Client>, mut stream: TcpStream) {
-    let Ok(Ok((hostname, read))) = timeout(HEAD_TIMEOUT, read_client_hello(&mut stream)).await
+    let Ok(Ok((hostname, read))) =
+        timeout(REQUEST_HEADER_TIMEOUT, read_client_hello(&mut stream)).await
     else {
         return;
     };
-    let tls = shared.hosts.read().tls(client.port, &hostname);
+    let tls = shared.hosts.read().tls(client.listener_port, &hostname);
     let alert = match tls {
         Some(HostTls::Terminate(config)) => {
-            let handshake = TlsAcceptor::from(config).accept(ReplayStream::new(read, stream));
-            if let Ok(Ok(stream)) = timeout(HEAD_TIMEOUT, handshake).await {
+            let handshake = TlsAcceptor::from(config).accept(PeekedTcpStream::new(read, stream));
+            if let Ok(Ok(stream)) = timeout(REQUEST_HEADER_TIMEOUT, handshake).await {
                 let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
                 serve_http(
                     shared,
@@ -205,7 +213,7 @@ async fn serve_http(
         let active = request_counter.as_ref().map(Activity::begin_request);
         async move {
             let mut response = respond(&state, &service_client, request).await;
-            response.body_mut().set_active_request(active);
+            response.body_mut().keep_request_active_until_drop(active);
             let is_last = !is_http2 && state.is_draining.load(Ordering::Relaxed);
             if is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
                 let close = HeaderValue::from_static("close");
@@ -223,22 +231,22 @@ async fn serve_http(
             .keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(PING_INTERVAL)
             .max_concurrent_streams(STREAMS_MAX)
-            .initial_stream_window_size(STREAM_BYTES_MAX)
-            .max_send_buf_size(STREAM_BYTES_MAX as usize)
+            .initial_stream_window_size(STREAM_BUFFER_BYTES_MAX)
+            .max_send_buf_size(STREAM_BUFFER_BYTES_MAX as usize)
             .max_header_list_size(u32::try_from(HEAD_BYTES_MAX).unwrap_or(u32::MAX));
         let connection = pin!(builder.serve_connection(io, service));
-        let idle = activity.wait_until_idle_for(HEAD_TIMEOUT);
+        let idle = activity.wait_until_idle_for(REQUEST_HEADER_TIMEOUT);
         let shut_down = http2::Connection::graceful_shutdown;
         tokio::select! {
             () = run_connection(connection, &shared, &client, idle, shut_down) => {}
             // A graceful shutdown waits for the client, which may not even have sent its preface.
-            () = activity.wait_until_idle_for(2 * HEAD_TIMEOUT) => {}
+            () = activity.wait_until_idle_for(2 * REQUEST_HEADER_TIMEOUT) => {}
         }
     } else {
         let mut builder = http1::Builder::new();
         builder
             .timer(TokioTimer::new())
-            .header_read_timeout(HEAD_TIMEOUT)
+            .header_read_timeout(REQUEST_HEADER_TIMEOUT)
             .max_header_size(HEAD_BYTES_MAX)
             .max_buf_size(BUFFER_BYTES_MAX);
         let connection = pin!(builder.serve_connection(io, service).with_upgrades());
@@ -298,7 +306,7 @@ async fn tunnel(mut client: TcpStream, read_ahead: Bytes, backend: &SharedBacken
     let mut tried = Vec::new();
     while tried.len() < ENDPOINTS_TRIED_MAX as usize {
         // Chooses an endpoint that was not tried yet. The guard counts this connection as load of the endpoint until it is dropped.
-        let Some(in_flight) = endpoints.choose(&tried) else {
+        let Some(in_flight) = endpoints.choose_except(&tried) else {
             return;
         };
         let address = in_flight.endpoint.address;

@@ -17,7 +17,7 @@ use kontiki_base::{Metrics, Tasks};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
-use super::limits::HEAD_TIMEOUT;
+use super::limits::REQUEST_HEADER_TIMEOUT;
 
 /// The delay after a connection could not be accepted.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -51,11 +51,11 @@ async fn serve_connection(stream: TcpStream, metrics: Metrics) {
     let mut builder = http1::Builder::new();
     builder
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIMEOUT)
+        .header_read_timeout(REQUEST_HEADER_TIMEOUT)
         .keep_alive(false);
     let connection = builder.serve_connection(TokioIo::new(stream), service);
     // A failed or timed-out connection affects only its client, so the error is ignored.
-    let _ = tokio::time::timeout(HEAD_TIMEOUT, connection).await;
+    let _ = tokio::time::timeout(REQUEST_HEADER_TIMEOUT, connection).await;
 }
 
 fn respond(
@@ -96,7 +96,10 @@ mod tests {
             .await
             .expect("sent");
         let mut response = String::new();
-        let read = tokio::time::timeout(HEAD_TIMEOUT / 2, scrape.read_to_string(&mut response));
+        let read = tokio::time::timeout(
+            REQUEST_HEADER_TIMEOUT / 2,
+            scrape.read_to_string(&mut response),
+        );
         read.await.expect("in time").expect("a response");
         assert!(response.starts_with("HTTP/1.1 200"), "{response}");
         tasks.stop().await;

@@ -26,7 +26,7 @@ const FILE_DESCRIPTORS_MAX: u64 = 2 * super::limits::CONNECTIONS_MAX as u64 + 81
 #[derive(Clone, Debug)]
 pub struct ProcessOptions {
     /// An empty directory, which is all that the process sees of the file system.
-    pub root: PathBuf,
+    pub chroot_dir: PathBuf,
     /// Whether requests are logged to the standard output.
     pub access_log: bool,
     /// The load balancers in front of the gateway.
@@ -67,7 +67,7 @@ pub fn run(options: &ProcessOptions) -> Result<(), StartError> {
         .map_err(start_error("use the connection to the agent"))?;
     let null = File::open("/dev/null").map_err(start_error("open /dev/null"))?;
     rustix::stdio::dup2_stdin(null).map_err(start_error("close the standard input"))?;
-    drop_privileges(&options.root)?;
+    drop_privileges(&options.chroot_dir)?;
 
     // With one core, a scheduler that shares tasks among threads only costs time.
     let mut builder = if threads == 1 {
@@ -168,7 +168,7 @@ fn receive_changes(proxy: &Proxy, mut receiver: Receiver, tasks: &Tasks) -> std:
                 proxy.apply(change, socket)?;
             }
             Message::Commit => {
-                proxy.commit();
+                proxy.commit_host_changes();
                 receiver.confirm_commit()?;
             }
             Message::ServeMetrics => {

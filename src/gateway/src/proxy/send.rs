@@ -30,7 +30,7 @@ pub(crate) struct BackendResponse {
     pub(crate) http2_stream_guard: Option<Arc<()>>,
     pub(crate) in_flight: InFlightGuard,
     /// The `Set-Cookie` value that binds the client to this endpoint, if one is needed.
-    pub(crate) cookie: Option<HeaderValue>,
+    pub(crate) affinity_cookie: Option<HeaderValue>,
 }
 
 /// The conditions for retrying a request.
@@ -169,7 +169,7 @@ pub(crate) async fn send(
     let timeout = policy.timeout.or(default_timeout);
     let mut next = endpoints.endpoint_for_cookie(&head.headers);
     let cookie_endpoint = next.as_ref().map(|in_flight| in_flight.endpoint.address);
-    next = next.or_else(|| endpoints.choose(&[]));
+    next = next.or_else(|| endpoints.choose_except(&[]));
     // An endpoint that does not respond may still have processed the request.
     let is_idempotent = head.method.is_idempotent();
     let needs_copy = is_idempotent || policy.retries > 0;
@@ -199,17 +199,19 @@ pub(crate) async fn send(
                     || !outgoing.restore_for_retry()
                 {
                     let cookie = endpoints
-                        .cookie
+                        .affinity_cookie_name
                         .as_ref()
                         .filter(|_| cookie_endpoint != Some(address));
-                    received.cookie = cookie.and_then(|name| {
+                    received.affinity_cookie = cookie.and_then(|name| {
                         affinity_cookie(name, &received.in_flight.endpoint.cookie_value)
                     });
                     return Ok(received);
                 }
                 retries_left -= 1;
                 tried.push(address);
-                next = endpoints.choose(&tried).or_else(|| endpoints.choose(&[]));
+                next = endpoints
+                    .choose_except(&tried)
+                    .or_else(|| endpoints.choose_except(&[]));
                 continue;
             }
             Err(failure) => failure,
@@ -256,9 +258,9 @@ pub(crate) async fn send(
         ) {
             tried.push(address);
         }
-        next = endpoints.choose(&tried);
+        next = endpoints.choose_except(&tried);
         if next.is_none() && !matches!(failure, Failure::Connect(_)) {
-            next = endpoints.choose(&[]);
+            next = endpoints.choose_except(&[]);
         }
         if next.is_none() {
             return Err(status);
@@ -303,7 +305,7 @@ async fn send_once(
             connection: None,
             http2_stream_guard: Some(stream.http2_stream_guard),
             in_flight,
-            cookie: None,
+            affinity_cookie: None,
         });
     }
     let opened = endpoint.pool.http1(connector, endpoint.address).await;
@@ -324,7 +326,7 @@ async fn send_once(
         connection: Some(connection),
         http2_stream_guard: None,
         in_flight,
-        cookie: None,
+        affinity_cookie: None,
     })
 }
 

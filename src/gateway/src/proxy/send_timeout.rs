@@ -70,7 +70,7 @@ pub(crate) fn observe_response_poll(has_chunk: bool) {
 }
 
 /// Returns a channel that receives a value if the timeout of the current stream expires; `None` outside the task of an HTTP/2 stream.
-pub(crate) fn subscribe() -> Option<oneshot::Receiver<()>> {
+pub(crate) fn subscribe_to_expiry() -> Option<oneshot::Receiver<()>> {
     let subscribed = STREAM.try_with(|state| {
         let (sender, receiver) = oneshot::channel();
         state.expiry_sender.set(Some(sender));

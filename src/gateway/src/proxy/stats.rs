@@ -18,7 +18,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use serde::Serialize;
 
-use super::limits::ACCESS_LOG_LINES_MAX;
+use super::limits::ACCESS_LOG_QUEUED_LINES_MAX;
 
 /// The status that is recorded when a client disconnects before the response, as in nginx.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
@@ -144,7 +144,7 @@ impl Stats {
 
 /// Starts the thread that writes the access log.
 fn start_log(writer: Box<dyn Write + Send>) -> Option<SyncSender<String>> {
-    let (lines, queue) = sync_channel(ACCESS_LOG_LINES_MAX);
+    let (lines, queue) = sync_channel(ACCESS_LOG_QUEUED_LINES_MAX);
     let thread = std::thread::Builder::new().name("access-log".into());
     let started = thread.spawn(move || write_log(&queue, writer));
     started

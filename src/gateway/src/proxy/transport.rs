@@ -10,25 +10,25 @@ use tokio::net::TcpStream;
 
 /// A TCP connection that first replays the bytes that were already read from it.
 #[derive(Debug)]
-pub(crate) struct ReplayStream {
+pub(crate) struct PeekedTcpStream {
     read_ahead: Bytes,
     stream: TcpStream,
 }
 
-impl ReplayStream {
-    pub(crate) fn new(read_ahead: Bytes, stream: TcpStream) -> ReplayStream {
-        ReplayStream { read_ahead, stream }
+impl PeekedTcpStream {
+    pub(crate) fn new(read_ahead: Bytes, stream: TcpStream) -> PeekedTcpStream {
+        PeekedTcpStream { read_ahead, stream }
     }
 }
 
 /// One type for all connections, so that HTTP is compiled once.
 #[derive(Debug)]
 pub(crate) enum Transport {
-    Tcp(ReplayStream),
-    Tls(Box<tokio_rustls::TlsStream<ReplayStream>>),
+    Tcp(PeekedTcpStream),
+    Tls(Box<tokio_rustls::TlsStream<PeekedTcpStream>>),
 }
 
-impl AsyncRead for ReplayStream {
+impl AsyncRead for PeekedTcpStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -48,7 +48,7 @@ impl AsyncRead for ReplayStream {
     }
 }
 
-impl AsyncWrite for ReplayStream {
+impl AsyncWrite for PeekedTcpStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

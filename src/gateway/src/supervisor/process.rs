@@ -20,7 +20,7 @@ use rustix::process::{
 use tokio::process::{Child, Command};
 
 use super::sockets::bind_metrics;
-use super::{GatewayProxyOptions, ListenerSocketKey, THIS_PROGRAM};
+use super::{GatewayProxyOptions, ListenerSocketKey, PROC_SELF_EXE};
 use crate::proxy::changes::Change;
 use crate::proxy::control::{self, Message};
 
@@ -45,7 +45,7 @@ impl Process {
         connection.set_read_timeout(Some(CONFIRMATION_TIMEOUT))?;
         connection.set_write_timeout(Some(CONFIRMATION_TIMEOUT))?;
         let mut command = Command::new(program);
-        if program == THIS_PROGRAM {
+        if program == PROC_SELF_EXE {
             // The name that `ps` shows.
             command.arg0("kontiki");
         }
@@ -79,7 +79,7 @@ impl Process {
     }
 
     /// Sends changes, and waits until they are active.
-    pub(super) fn send(
+    pub(super) fn send_and_commit(
         &mut self,
         changes: Vec<Change>,
         listeners: &[(Change, Arc<OwnedFd>)],

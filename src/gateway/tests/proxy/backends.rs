@@ -7,7 +7,9 @@ use kontiki_gateway::config::{Affinity, Backend, HttpRoute, ListenerProtocol};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-use crate::{ProxyUnderTest, backend_with_endpoints, echo_server, status_code, web_backend_refs};
+use crate::{
+    ProxyUnderTest, backend_with_endpoints, echo_server, refs_to_web_backend, status_code,
+};
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: shop\r\nconnection: close\r\n\r\n";
 const POST: &str =
@@ -38,7 +40,7 @@ fn closed_port() -> SocketAddr {
 
 fn route() -> HttpRoute {
     HttpRoute {
-        backends: web_backend_refs(),
+        backends: refs_to_web_backend(),
         ..HttpRoute::default()
     }
 }
@@ -73,7 +75,7 @@ async fn requests_are_retried_only_where_that_is_safe() {
             unavailable,
         ),
     ] {
-        gateway.serve(
+        gateway.set_routes_and_web_backend(
             vec![route.clone()],
             backend_with_endpoints(&[endpoint, echo]),
         );
@@ -83,7 +85,7 @@ async fn requests_are_retried_only_where_that_is_safe() {
         }
     }
     // The endpoint may already have processed the request.
-    gateway.serve(vec![retried], backend_with_endpoints(&[resets]));
+    gateway.set_routes_and_web_backend(vec![retried], backend_with_endpoints(&[resets]));
     assert_eq!(status_code(&gateway.exchange(POST).await), "502");
 }
 
@@ -135,7 +137,7 @@ async fn backend_failures_give_502_503_or_504() {
             "504",
         ),
     ] {
-        gateway.serve(vec![route.clone()], backend);
+        gateway.set_routes_and_web_backend(vec![route.clone()], backend);
         let response = gateway.exchange(GET).await;
         assert_eq!(status_code(&response), expected, "{name}: {response}");
     }
@@ -145,7 +147,7 @@ async fn backend_failures_give_502_503_or_504() {
 async fn the_length_of_a_chunked_response_is_not_passed_on() {
     let gateway = ProxyUnderTest::start(ListenerProtocol::Http);
     let answer = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\ntransfer-encoding: chunked\r\n\r\n5\r\nwhole\r\n0\r\n\r\n";
-    gateway.serve(
+    gateway.set_routes_and_web_backend(
         vec![route()],
         backend_with_endpoints(&[fixed_response_server(Some(answer)).await]),
     );
@@ -165,7 +167,7 @@ async fn a_cookie_keeps_a_client_at_its_endpoint() {
         affinity: Affinity::Cookie("route".into()),
         ..backend_with_endpoints(&[first.0, second.0])
     };
-    gateway.serve(vec![route()], backend);
+    gateway.set_routes_and_web_backend(vec![route()], backend);
     let response = gateway.exchange(GET).await;
     let cookie = response
         .lines()

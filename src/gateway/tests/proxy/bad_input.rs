@@ -4,17 +4,19 @@ use std::sync::atomic::Ordering;
 
 use kontiki_gateway::config::{HttpRoute, ListenerProtocol};
 
-use crate::{ProxyUnderTest, backend_with_endpoints, echo_server, status_code, web_backend_refs};
+use crate::{
+    ProxyUnderTest, backend_with_endpoints, echo_server, refs_to_web_backend, status_code,
+};
 
 #[tokio::test]
 async fn no_request_is_smuggled_in_another_one() {
     let gateway = ProxyUnderTest::start(ListenerProtocol::Http);
-    let (echo, requests) = echo_server().await;
+    let (echo, backend_request_count) = echo_server().await;
     let route = HttpRoute {
-        backends: web_backend_refs(),
+        backends: refs_to_web_backend(),
         ..HttpRoute::default()
     };
-    gateway.serve(vec![route], backend_with_endpoints(&[echo]));
+    gateway.set_routes_and_web_backend(vec![route], backend_with_endpoints(&[echo]));
     let long = format!(
         "GET / HTTP/1.1\r\nhost: a\r\nx: {}\r\n\r\n",
         "y".repeat(40_000)
@@ -83,11 +85,11 @@ async fn no_request_is_smuggled_in_another_one() {
         ("many headers", &many, "431", 0),
         ("no HTTP", "\x16\x03\x01garbage\r\n\r\n", "400", 0),
     ] {
-        requests.store(0, Ordering::SeqCst);
+        backend_request_count.store(0, Ordering::SeqCst);
         let response = gateway.exchange(request).await;
         assert_eq!(status_code(&response), expected, "{name}: {response}");
         assert_eq!(
-            requests.load(Ordering::SeqCst),
+            backend_request_count.load(Ordering::SeqCst),
             forwarded_requests,
             "{name}"
         );
@@ -102,10 +104,10 @@ async fn no_request_is_smuggled_in_another_one() {
 async fn a_chunked_get_keeps_its_body_and_loses_the_proxy_header() {
     let gateway = ProxyUnderTest::start(ListenerProtocol::Http);
     let route = HttpRoute {
-        backends: web_backend_refs(),
+        backends: refs_to_web_backend(),
         ..HttpRoute::default()
     };
-    gateway.serve(
+    gateway.set_routes_and_web_backend(
         vec![route],
         backend_with_endpoints(&[echo_server().await.0]),
     );

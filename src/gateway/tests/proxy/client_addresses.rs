@@ -4,7 +4,9 @@
 use kontiki_gateway::config::{Filter, HttpRoute, ListenerProtocol, ValueMatch};
 use kontiki_gateway::proxy::TrustedProxies;
 
-use crate::{ProxyUnderTest, backend_with_endpoints, echo_server, status_code, web_backend_refs};
+use crate::{
+    ProxyUnderTest, backend_with_endpoints, echo_server, refs_to_web_backend, status_code,
+};
 
 const PROXY_HEADER: &str = "PROXY TCP4 203.0.113.9 127.0.0.1 1024 80\r\n";
 
@@ -19,10 +21,10 @@ async fn gateway(trusted: &str, use_proxy_protocol: bool) -> ProxyUnderTest {
         filters: vec![Filter::AllowSources(vec![
             "203.0.113.0/24".parse().expect("valid"),
         ])],
-        backends: web_backend_refs(),
+        backends: refs_to_web_backend(),
         ..HttpRoute::default()
     };
-    gateway.serve(
+    gateway.set_routes_and_web_backend(
         vec![route],
         backend_with_endpoints(&[echo_server().await.0]),
     );
@@ -90,7 +92,7 @@ async fn routes_see_the_forwarded_scheme_of_trusted_proxies_only() {
     for (trusted, expected) in [("127.0.0.0/8", "200"), ("10.0.0.0/8", "404")] {
         let gateway = gateway(trusted, false).await;
         let mut route = HttpRoute {
-            backends: web_backend_refs(),
+            backends: refs_to_web_backend(),
             ..HttpRoute::default()
         };
         let https = ValueMatch::Exact("https".into());
@@ -98,7 +100,7 @@ async fn routes_see_the_forwarded_scheme_of_trusted_proxies_only() {
             .matches
             .headers
             .push(("x-forwarded-proto".into(), https));
-        gateway.serve(
+        gateway.set_routes_and_web_backend(
             vec![route],
             backend_with_endpoints(&[echo_server().await.0]),
         );

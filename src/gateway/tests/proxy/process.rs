@@ -11,7 +11,7 @@ use kontiki_gateway::{GatewayConfig, GatewayProxy, GatewayProxyOptions};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::{backend_with_endpoints, echo_server, exchange, status_code, web_backend_refs};
+use crate::{backend_with_endpoints, echo_server, exchange, refs_to_web_backend, status_code};
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: shop\r\nconnection: close\r\n\r\n";
 /// The environment variable that makes the test binary run the proxy. Its value is the root directory.
@@ -23,7 +23,7 @@ const DEADLINE: Duration = Duration::from_secs(30);
 fn proxy_process() {
     if let Some(root) = std::env::var_os(ROOT_VARIABLE) {
         let options = ProcessOptions {
-            root: root.into(),
+            chroot_dir: root.into(),
             access_log: false,
             trusted_proxies: TrustedProxies::default(),
         };
@@ -60,7 +60,7 @@ async fn the_process_is_replaced_without_a_failed_request() {
         backend_with_endpoints(&[echo_server().await.0]),
     );
     let route = HttpRoute {
-        backends: web_backend_refs(),
+        backends: refs_to_web_backend(),
         ..HttpRoute::default()
     };
     let host = VirtualHost {

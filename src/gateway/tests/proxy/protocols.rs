@@ -14,11 +14,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-use crate::{ProxyUnderTest, backend_with_endpoints, web_backend_refs};
+use crate::{ProxyUnderTest, backend_with_endpoints, refs_to_web_backend};
 
 fn route() -> HttpRoute {
     HttpRoute {
-        backends: web_backend_refs(),
+        backends: refs_to_web_backend(),
         ..HttpRoute::default()
     }
 }
@@ -59,7 +59,7 @@ async fn grpc_passes_with_its_trailers() {
         protocol: BackendProtocol::H2c,
         ..backend_with_endpoints(&[address])
     };
-    gateway.serve(vec![route()], backend);
+    gateway.set_routes_and_web_backend(vec![route()], backend);
 
     let stream = TcpStream::connect(("127.0.0.1", gateway.port))
         .await
@@ -108,7 +108,7 @@ async fn a_websocket_passes_bytes_in_both_directions() {
         }
     });
     let gateway = ProxyUnderTest::start(ListenerProtocol::Http);
-    gateway.serve(vec![route()], backend_with_endpoints(&[address]));
+    gateway.set_routes_and_web_backend(vec![route()], backend_with_endpoints(&[address]));
     let stream = TcpStream::connect(("127.0.0.1", gateway.port))
         .await
         .expect("connected");
@@ -153,7 +153,7 @@ async fn streams_and_datagrams_reach_their_backend() {
     let start = |protocol, address| {
         let gateway = ProxyUnderTest::start(protocol);
         gateway.update(|config| {
-            config.streams.insert(gateway.port, web_backend_refs());
+            config.streams.insert(gateway.port, refs_to_web_backend());
             config
                 .backends
                 .insert("web".into(), backend_with_endpoints(&[address]));
@@ -195,7 +195,7 @@ async fn a_udp_session_moves_when_its_endpoint_is_removed() {
     for endpoint in [&first, &second] {
         let address = endpoint.local_addr().expect("an address");
         gateway.update(|config| {
-            config.streams.insert(gateway.port, web_backend_refs());
+            config.streams.insert(gateway.port, refs_to_web_backend());
             config
                 .backends
                 .insert("web".into(), backend_with_endpoints(&[address]));

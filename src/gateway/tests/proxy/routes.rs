@@ -5,7 +5,9 @@ use kontiki_gateway::config::{
     RequestMatch, ValueMatch, VirtualHost,
 };
 
-use crate::{ProxyUnderTest, backend_with_endpoints, echo_server, status_code, web_backend_refs};
+use crate::{
+    ProxyUnderTest, backend_with_endpoints, echo_server, refs_to_web_backend, status_code,
+};
 
 /// A route that adds its name to each request, so that the test can identify it.
 fn route(name: &str, path: PathMatch) -> HttpRoute {
@@ -19,7 +21,7 @@ fn route(name: &str, path: PathMatch) -> HttpRoute {
             ..RequestMatch::default()
         },
         filters: vec![name],
-        backends: web_backend_refs(),
+        backends: refs_to_web_backend(),
         ..HttpRoute::default()
     }
 }
@@ -48,7 +50,7 @@ async fn requests_take_the_first_route_that_matches() {
         route("regex", PathMatch::Regex("(?i)/IMG/[0-9]+$".into())),
         route("api", prefix("/api")),
     ]);
-    gateway.serve(routes, backend_with_endpoints(&[echo_server().await.0]));
+    gateway.set_routes_and_web_backend(routes, backend_with_endpoints(&[echo_server().await.0]));
     gateway.update(|config| {
         for (hostname, name) in [("shop.example.com", "shop"), ("*.example.com", "wildcard")] {
             let host = VirtualHost {
@@ -125,7 +127,7 @@ async fn filters_answer_or_change_requests() {
             ..HttpRoute::default()
         },
     ];
-    gateway.serve(routes, backend_with_endpoints(&[echo_server().await.0]));
+    gateway.set_routes_and_web_backend(routes, backend_with_endpoints(&[echo_server().await.0]));
     for (line, headers, expected, text) in [
         (
             "GET /secure/a?b=c",
@@ -176,7 +178,7 @@ async fn ten_thousand_routes_are_served_and_changed() {
     let routes = (0..10_000)
         .map(|i| route(&format!("r{i}"), prefix(&format!("/service/{i}"))))
         .collect();
-    gateway.serve(routes, backend_with_endpoints(&[echo_server().await.0]));
+    gateway.set_routes_and_web_backend(routes, backend_with_endpoints(&[echo_server().await.0]));
     let request = "GET /service/9999/x HTTP/1.1\r\nhost: shop\r\nconnection: close\r\n\r\n";
     assert!(gateway.exchange(request).await.contains("x-route: r9999\n"));
     gateway.update(|config| {

@@ -19,7 +19,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::{ProxyUnderTest, backend_with_endpoints, echo_server, status_code, web_backend_refs};
+use crate::{
+    ProxyUnderTest, backend_with_endpoints, echo_server, refs_to_web_backend, status_code,
+};
 
 /// How far the clock is advanced at a time, and how often at most.
 const STEP: Duration = Duration::from_secs(20);
@@ -49,11 +51,11 @@ pub(crate) async fn advance_clock_until<T>(future: impl Future<Output = T>) -> T
 fn gateway(endpoint: std::net::SocketAddr) -> ProxyUnderTest {
     let gateway = ProxyUnderTest::start(ListenerProtocol::Http);
     let route = HttpRoute {
-        backends: web_backend_refs(),
+        backends: refs_to_web_backend(),
         retries: 1,
         ..HttpRoute::default()
     };
-    gateway.serve(vec![route], backend_with_endpoints(&[endpoint]));
+    gateway.set_routes_and_web_backend(vec![route], backend_with_endpoints(&[endpoint]));
     gateway
 }
 

@@ -12,7 +12,9 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::slow_clients::advance_clock_until;
-use crate::{ProxyUnderTest, backend_with_endpoints, echo_server, status_code, web_backend_refs};
+use crate::{
+    ProxyUnderTest, backend_with_endpoints, echo_server, refs_to_web_backend, status_code,
+};
 
 const GET: &[u8] = b"GET / HTTP/1.1\r\nhost: shop.example.com\r\n\r\n";
 
@@ -35,7 +37,7 @@ fn certificate(hostname: &str) -> Certificate {
 
 fn host(tls: TlsMode) -> VirtualHost {
     let route = HttpRoute {
-        backends: web_backend_refs(),
+        backends: refs_to_web_backend(),
         ..HttpRoute::default()
     };
     VirtualHost {
@@ -174,7 +176,7 @@ async fn the_sni_hostname_selects_termination_passthrough_or_an_alert() {
         );
         config.hosts.insert(
             gateway.host_key("inner.example.com"),
-            host(TlsMode::Passthrough(web_backend_refs())),
+            host(TlsMode::Passthrough(refs_to_web_backend())),
         );
     });
     connect(gateway.port, "shop.example.com", &[&shop])

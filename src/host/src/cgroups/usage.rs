@@ -122,12 +122,14 @@ impl KernelCgroups {
 
     /// Returns the PID of any process directly in the cgroup, excluding its children.
     pub(super) fn read_any_pid(&self, path: &str) -> Option<u32> {
-        self.directories(path).iter().find_map(|dir| {
-            let procs = fs::read_to_string(dir.join("cgroup.procs")).ok()?;
-            // 0 stands for a process of another PID namespace.
-            let mut pids = procs.lines().filter_map(|l| u32::from_str(l).ok());
-            pids.find(|pid| *pid > 0)
-        })
+        self.directories_in_all_hierarchies(path)
+            .iter()
+            .find_map(|dir| {
+                let procs = fs::read_to_string(dir.join("cgroup.procs")).ok()?;
+                // 0 stands for a process of another PID namespace.
+                let mut pids = procs.lines().filter_map(|l| u32::from_str(l).ok());
+                pids.find(|pid| *pid > 0)
+            })
     }
 }
 

@@ -33,16 +33,16 @@ const BUSY_RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// A netlink socket in the network namespace in which it was opened.
 #[derive(Clone, Debug)]
-pub struct RtLinks {
+pub struct NetlinkLinks {
     handle: Handle,
 }
 
-impl RtLinks {
+impl NetlinkLinks {
     /// Opens a netlink socket. A task in `tasks` drives the connection, so requests fail after the end of `tasks`.
     ///
     /// # Errors
     /// The socket cannot be opened.
-    pub fn open(tasks: &Tasks) -> Result<RtLinks, LinkError> {
+    pub fn open(tasks: &Tasks) -> Result<NetlinkLinks, LinkError> {
         let (connection, handle, _messages) =
             rtnetlink::new_connection().map_err(LinkError::Socket)?;
         let (token, task_handle) = (tasks.token().clone(), handle.clone());
@@ -54,7 +54,7 @@ impl RtLinks {
                 () = connection => {}
             }
         });
-        Ok(RtLinks { handle })
+        Ok(NetlinkLinks { handle })
     }
 
     async fn link_message(&self, name: &str) -> Result<Option<LinkMessage>, LinkError> {
@@ -204,7 +204,7 @@ fn describe(route: &Route) -> String {
 }
 
 #[async_trait]
-impl Links for RtLinks {
+impl Links for NetlinkLinks {
     async fn link(&self, name: &str) -> Result<Option<Link>, LinkError> {
         let message = self.link_message(name).await?;
         Ok(message.map(|m| Link {
@@ -371,7 +371,7 @@ mod tests {
     #[tokio::test]
     async fn concurrent_dumps_succeed() {
         let tasks = Tasks::default();
-        let links = RtLinks::open(&tasks).expect("a netlink socket");
+        let links = NetlinkLinks::open(&tasks).expect("a netlink socket");
         let all = futures::future::join_all((0..32).map(|_| links.addresses())).await;
         for addresses in all {
             let addresses = addresses.expect("the addresses of this machine");
@@ -383,7 +383,7 @@ mod tests {
     #[tokio::test]
     async fn dropping_the_last_handle_does_not_fail_the_task_group() {
         let tasks = Tasks::default();
-        let (dropped, other) = (RtLinks::open(&tasks), RtLinks::open(&tasks));
+        let (dropped, other) = (NetlinkLinks::open(&tasks), NetlinkLinks::open(&tasks));
         drop(dropped.expect("a netlink socket"));
         // The task of the dropped connection runs during this request.
         let addresses = other.as_ref().expect("a netlink socket").addresses().await;

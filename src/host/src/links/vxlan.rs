@@ -24,7 +24,7 @@ impl fmt::Display for Mac {
 
 /// Returns an address of the range that is never assigned to a host, so that a VXLAN link can use it. In IPv6 this is the last address,
 /// because the first is the subnet-router anycast address.
-pub fn reserved_address(range: IpNet) -> IpAddr {
+pub fn vxlan_link_address(range: IpNet) -> IpAddr {
     match range {
         IpNet::V4(_) => range.network(),
         IpNet::V6(_) => range.broadcast(),

@@ -3,7 +3,7 @@
 use kontiki_base::Tasks;
 
 use super::*;
-use crate::links::{Links, RtLinks};
+use crate::links::{Links, NetlinkLinks};
 use crate::testing::NetworkNamespace;
 
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -48,7 +48,7 @@ fn eventually(what: &str, mut check: impl FnMut() -> bool) {
 fn link(host: &NetworkNamespace) -> Link {
     let link = host.block_on(|| async {
         let tasks = Tasks::default();
-        let links = RtLinks::open(&tasks).expect("a netlink socket");
+        let links = NetlinkLinks::open(&tasks).expect("a netlink socket");
         let link = links.link(LINK).await;
         tasks.stop().await;
         link
@@ -59,7 +59,7 @@ fn link(host: &NetworkNamespace) -> Link {
 fn add_temporary_address(host: &NetworkNamespace, address: IpAddr, seconds: u64) {
     let added = host.block_on(|| async move {
         let tasks = Tasks::default();
-        let links = RtLinks::open(&tasks).expect("a netlink socket");
+        let links = NetlinkLinks::open(&tasks).expect("a netlink socket");
         let lifetime = Duration::from_secs(seconds);
         let added = links.ensure_temporary_address(LINK, address, lifetime);
         let added = added.await;
@@ -75,7 +75,7 @@ fn an_address_is_found_announced_and_removed_by_the_kernel() {
     let link_of_one = link(&one);
     let probe = |address, timeout| {
         let answer =
-            one.run_inside(|| PacketNeighbours::open().probe(&link_of_one, address, timeout));
+            one.run_inside(|| PacketSocketNeighbours::open().probe(&link_of_one, address, timeout));
         answer.expect("the probe is sent")
     };
     for (address, remote, source) in [
@@ -102,7 +102,8 @@ fn an_address_is_found_announced_and_removed_by_the_kernel() {
         ));
         let new_entry = format!("lladdr {}", mac(1));
         eventually("the neighbour knows the new owner", || {
-            let announced = one.run_inside(|| PacketNeighbours::open().announce(&link_of_one, ip));
+            let announced =
+                one.run_inside(|| PacketSocketNeighbours::open().announce(&link_of_one, ip));
             announced.expect("sent");
             two.ip(&format!("neigh show {address}"))
                 .contains(&new_entry)

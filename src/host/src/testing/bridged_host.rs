@@ -21,7 +21,7 @@ pub struct BridgedHost {
 ///
 /// # Panics
 /// If there are more than 250 members.
-pub fn member_ip(index: usize) -> IpAddr {
+pub fn bridge_member_ip(index: usize) -> IpAddr {
     IpAddr::from([10, 244, 0, u8::try_from(index + 5).expect("few members")])
 }
 
@@ -29,7 +29,7 @@ pub fn member_ip(index: usize) -> IpAddr {
 ///
 /// # Panics
 /// If there are more than 250 members.
-pub fn member_ipv6(index: usize) -> IpAddr {
+pub fn bridge_member_ipv6(index: usize) -> IpAddr {
     let last = u8::try_from(index + 5).expect("few members");
     IpAddr::from([0xfd00, 0x10, 0x244, 0, 0, 0, 0, u16::from(last)])
 }
@@ -78,7 +78,7 @@ impl BridgedHost {
                 "addr add {}/24 dev eth0
                 link set eth0 up
                 route add default via 10.244.0.1",
-                member_ip(i)
+                bridge_member_ip(i)
             ));
         }
         external.ip_batch(
@@ -116,7 +116,7 @@ impl BridgedHost {
             member.ip_batch(&format!(
                 "addr add {}/64 dev eth0 nodad
                 route add default via fd00:10:244::1",
-                member_ipv6(i)
+                bridge_member_ipv6(i)
             ));
         }
         self.external.ip("addr add 2001:db8::2/64 dev eth0 nodad");

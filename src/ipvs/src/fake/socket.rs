@@ -202,7 +202,7 @@ impl Socket {
     fn reply(&self, to: &Frame<'_>, family: u16, id: u8, body: impl FnOnce(&mut Writer)) {
         self.queue_reply(|w| {
             w.frame(family, 0, to.sequence, |w| {
-                w.command(id, FAMILY_VERSION);
+                w.generic_netlink_header(id, FAMILY_VERSION);
                 body(w);
             });
         });
@@ -239,7 +239,7 @@ impl Socket {
             let mut element = |id, write: &dyn Fn(&mut Writer)| {
                 count += 1;
                 part.frame(FAMILY, NLM_F_MULTIPART, dump.sequence, |w| {
-                    w.command(id, FAMILY_VERSION);
+                    w.generic_netlink_header(id, FAMILY_VERSION);
                     write(w);
                 });
             };

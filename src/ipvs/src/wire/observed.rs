@@ -8,7 +8,7 @@ use crate::service::Family;
 use crate::{DestinationEntry, Info, ServiceEntry, Stats, Timeouts};
 
 /// Reads a service with its counters.
-pub(crate) fn read_service(attributes: Value<'_>) -> Result<ServiceEntry, Malformed> {
+pub(crate) fn read_service_with_stats(attributes: Value<'_>) -> Result<ServiceEntry, Malformed> {
     Ok(ServiceEntry {
         service: super::service::read(attributes)?,
         stats: read_stats(attributes, service::STATS64, service::STATS)?,

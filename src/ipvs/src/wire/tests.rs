@@ -47,7 +47,7 @@ fn a_service_has_these_bytes() {
     };
     let bytes = encode(|w| {
         w.frame(0x1c, 5, 7, |w| {
-            w.command(command::NEW_SERVICE, 1);
+            w.generic_netlink_header(command::NEW_SERVICE, 1);
             w.nested(command_attr::SERVICE, |w| service::write(w, &service));
         });
     });
@@ -119,7 +119,7 @@ fn counters_are_read_in_64_bits_where_the_kernel_has_them() {
             service::write(w, &service);
             stats(w);
         });
-        observed::read_service(Value(&bytes)).expect("a valid service")
+        observed::read_service_with_stats(Value(&bytes)).expect("a valid service")
     };
     let both = entry(&|w| {
         w.attribute(ids::service::STATS, &stats_32);
@@ -239,7 +239,7 @@ proptest! {
     #[test]
     fn parsing_a_corrupted_reply_does_not_panic(service in any_service(), cut in 0_usize..200, at in 0_usize..200, byte: u8) {
         let mut bytes = encode(|w| w.frame(0x1c, 0, 1, |w| {
-            w.command(command::NEW_SERVICE, 1);
+            w.generic_netlink_header(command::NEW_SERVICE, 1);
             w.nested(command_attr::SERVICE, |w| service::write(w, &service));
         }));
         bytes.truncate(bytes.len().saturating_sub(cut));
@@ -250,7 +250,7 @@ proptest! {
             if let Body::Message { attributes, .. } = frame.body
                 && let Ok(Some(service)) = attributes.find(command_attr::SERVICE)
             {
-                let _understood_or_not = observed::read_service(service);
+                let _understood_or_not = observed::read_service_with_stats(service);
             }
         }
     }

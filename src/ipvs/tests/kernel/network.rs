@@ -147,7 +147,7 @@ impl TestNetwork {
     }
 
     /// The datagrams that each server has received, once there are `expected` in all.
-    pub(crate) async fn datagram_counts(&self, expected: usize) -> [usize; 2] {
+    pub(crate) async fn datagram_counts_once_total_is(&self, expected: usize) -> [usize; 2] {
         let counts = || {
             let count = |s: &Server| s.datagrams.load(Ordering::Relaxed);
             [count(&self.servers[0]), count(&self.servers[1])]

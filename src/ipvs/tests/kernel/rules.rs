@@ -176,7 +176,7 @@ pub(crate) async fn entries_read_back_are_equal_to_those_written(ipvs: &Ipvs) {
         let entry = ipvs.service(&wanted.key).await.expect("read");
         assert_eq!(&entry.expect("it exists").service, wanted);
     }
-    let table = ipvs.table().await.expect("listed");
+    let table = ipvs.services_with_destinations().await.expect("listed");
     assert_eq!(table.len(), services.len());
     for (entry, members) in table {
         assert!(services.contains(&entry.service), "{:?}", entry.service);

@@ -107,7 +107,7 @@ async fn datagrams_of_one_socket_go_to_one_server_unless_scheduled_separately() 
         .configure_service(service(Protocol::Udp, Scheduler::RR), [1, 1])
         .await;
     network.send_datagrams(80, 10);
-    let [a, b] = network.datagram_counts(10).await;
+    let [a, b] = network.datagram_counts_once_total_is(10).await;
     assert!((a, b) == (10, 0) || (a, b) == (0, 10), "{a}, {b}");
 
     let one_packet = Service {
@@ -116,7 +116,7 @@ async fn datagrams_of_one_socket_go_to_one_server_unless_scheduled_separately() 
     };
     network.configure_service(one_packet, [1, 1]).await;
     network.send_datagrams(80, 10);
-    let [c, d] = network.datagram_counts(20).await;
+    let [c, d] = network.datagram_counts_once_total_is(20).await;
     assert_eq!((c - a, d - b), (5, 5));
 }
 

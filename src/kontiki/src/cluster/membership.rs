@@ -116,7 +116,7 @@ impl MembershipRecord {
         if settings == record.settings {
             return Ok(());
         }
-        config.check_new_ranges(Some(record.settings.families()))?;
+        config.check_cidrs_of_new_families(Some(record.settings.families()))?;
         record.settings = settings;
         record.write(&config.data_dir)
     }
@@ -138,7 +138,11 @@ impl MembershipRecord {
     ///
     /// # Errors
     /// Options and settings differ; the message lists the differences.
-    pub(crate) fn check_options(&self, options: &Options, config: &Config) -> Result<()> {
+    pub(crate) fn check_options_match_cluster_settings(
+        &self,
+        options: &Options,
+        config: &Config,
+    ) -> Result<()> {
         let Some(settings) = self.immutable_settings() else {
             return Ok(());
         };
@@ -182,10 +186,14 @@ mod tests {
             ..options
         };
         let other_config = resolve(&other);
-        assert!(record.check_options(&other, &other_config).is_ok());
+        assert!(
+            record
+                .check_options_match_cluster_settings(&other, &other_config)
+                .is_ok()
+        );
         record.stage = MembershipStage::Member;
         let e = record
-            .check_options(&other, &other_config)
+            .check_options_match_cluster_settings(&other, &other_config)
             .expect_err("it differs");
         assert!(
             e.to_string()

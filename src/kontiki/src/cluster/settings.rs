@@ -9,7 +9,7 @@ use kontiki_join::kubeadm::{ClusterConfiguration, PodNetworkOptions};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::config::{Config, NODE_PORT_RANGE, Options};
+use crate::config::{Config, NODE_PORT_RANGE_DEFAULT, Options};
 
 /// The settings, with the names of the options in the configuration file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +36,7 @@ impl From<ClusterConfiguration> for ClusterSettings {
             cluster_cidr: config.pod_subnet,
             service_node_port_range: config
                 .node_ports
-                .unwrap_or_else(|| NODE_PORT_RANGE.to_owned()),
+                .unwrap_or_else(|| NODE_PORT_RANGE_DEFAULT.to_owned()),
             cluster_dns: config.cluster_dns,
             cluster_domain: config.domain,
             pod_network: config.pod_network,

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use anyhow::{Context, Result, bail};
 use ipnet::IpNet;
 use kontiki_base::{DualStack, HasIpFamily, IpFamily, ip};
-use kontiki_machine::options::{POD_RANGES, SERVICE_RANGES};
+use kontiki_machine::options::{DEFAULT_POD_RANGES, DEFAULT_SERVICE_RANGES};
 
 use super::{Config, Options};
 use crate::host_facts::HostFacts;
@@ -35,15 +35,15 @@ impl Addresses {
             let default = |family: IpFamily| {
                 defaults
                     .iter()
-                    .find_map(|r| family.parse::<IpNet>(r))
+                    .find_map(|r| family.parse_in_family::<IpNet>(r))
                     .expect("each family has a default")
             };
             given
                 .unwrap_or_else(|| families.map(default))
                 .map(|r| r.trunc())
         };
-        let service_cidr = ranges(options.service_cluster_ip_range, SERVICE_RANGES);
-        let cluster_cidr = ranges(options.cluster_cidr, POD_RANGES);
+        let service_cidr = ranges(options.service_cluster_ip_range, DEFAULT_SERVICE_RANGES);
+        let cluster_cidr = ranges(options.cluster_cidr, DEFAULT_POD_RANGES);
         if cluster_cidr.families() != families {
             bail!(
                 "{SERVICE_FLAG} {service_cidr} and {POD_FLAG} {cluster_cidr} have different families; give both a range of each family, in the same order"
@@ -162,7 +162,10 @@ impl Config {
     ///
     /// # Errors
     /// A range overlaps the node's subnet, and would make hosts in it unreachable.
-    pub(crate) fn check_new_ranges(&self, existing: Option<DualStack<IpFamily>>) -> Result<()> {
+    pub(crate) fn check_cidrs_of_new_families(
+        &self,
+        existing: Option<DualStack<IpFamily>>,
+    ) -> Result<()> {
         for (flag, ranges) in [
             (SERVICE_FLAG, self.service_cidr),
             (POD_FLAG, self.cluster_cidr),
@@ -293,11 +296,11 @@ mod tests {
         )
         .expect("valid");
         let e = resolved
-            .check_new_ranges(None)
+            .check_cidrs_of_new_families(None)
             .expect_err("10.0.0.0/8 has them");
         assert!(e.to_string().contains("overlaps 10.0.0.0/8"), "{e}");
         resolved
-            .check_new_ranges(Some(IpFamily::V4.into()))
+            .check_cidrs_of_new_families(Some(IpFamily::V4.into()))
             .expect("only IPv6 is new");
     }
 }

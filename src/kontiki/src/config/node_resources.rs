@@ -73,9 +73,9 @@ fn reserved(options: &Options) -> Result<ReservedResources> {
             let amount = amount.with_context(invalid)?;
             match name.as_str() {
                 "cpu" => out.cpu_millis += amount.millis(),
-                "memory" => out.memory_bytes += amount.units(),
-                "ephemeral-storage" => out.storage_bytes += amount.units(),
-                "pid" => out.pids += u64::try_from(amount.units()).unwrap_or(0),
+                "memory" => out.memory_bytes += amount.to_int_rounded_up(),
+                "ephemeral-storage" => out.storage_bytes += amount.to_int_rounded_up(),
+                "pid" => out.pids += u64::try_from(amount.to_int_rounded_up()).unwrap_or(0),
                 _ => bail!(invalid()),
             }
         }

@@ -24,7 +24,8 @@ pub(super) fn parse_list<T>(
 /// A label, `KEY=VALUE`.
 pub(super) fn label(text: &str) -> Option<(String, String)> {
     let (key, value) = text.split_once('=')?;
-    let is_valid = names::qualified_name(key).is_empty() && names::label_value(value).is_empty();
+    let is_valid =
+        names::qualified_name_errors(key).is_empty() && names::label_value_errors(value).is_empty();
     is_valid.then(|| (key.to_owned(), value.to_owned()))
 }
 

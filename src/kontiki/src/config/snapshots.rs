@@ -65,7 +65,7 @@ impl SnapshotConfig {
     ///
     /// # Errors
     /// The directory or bucket cannot be opened.
-    pub(crate) fn open(&self) -> Result<Destination> {
+    pub(crate) fn open_destination(&self) -> Result<Destination> {
         Ok(Destination::open(&self.destination, &self.bucket)?)
     }
 }

@@ -33,7 +33,7 @@ fn choice<T: Copy + Default>(
 fn reservation(text: &str) -> Option<(u32, i64)> {
     let (node, amount) = text.split_once(":memory=")?;
     let amount: Quantity = amount.parse().ok()?;
-    (!amount.is_negative()).then_some((node.parse().ok()?, amount.units()))
+    (!amount.is_negative()).then_some((node.parse().ok()?, amount.to_int_rounded_up()))
 }
 
 /// Resolves the topology options. `unallocatable_bytes` is the memory that is not allocatable: reservations plus the hard eviction threshold, or

@@ -115,13 +115,13 @@ pub(super) fn check_features(request: &JoinRequest, required: &[Feature]) -> Res
 ///
 /// # Errors
 /// The machine may not join; the message has the remedy.
-pub(super) fn check(
+pub(super) fn check_and_list_peer_addresses(
     request: &JoinRequest,
     members: &[MemberStatus],
     settings: &ClusterSettings,
     version: &str,
 ) -> Result<Vec<String>, ApiError> {
-    if let Some(error) = kontiki_api::names::dns1123_subdomain(&request.name).first() {
+    if let Some(error) = kontiki_api::names::dns1123_subdomain_errors(&request.name).first() {
         return Err(ApiError::bad_request(format!(
             "the name {:?} is not valid: {error}",
             request.name
@@ -255,7 +255,7 @@ pub(super) mod tests {
     }
 
     fn seeds(request: &JoinRequest, members: &[MemberStatus]) -> Result<Vec<String>, ApiError> {
-        check(request, members, &settings(), VERSION)
+        check_and_list_peer_addresses(request, members, &settings(), VERSION)
     }
 
     #[test]

@@ -38,7 +38,7 @@ pub(super) async fn answer(
             return Err(ApiError::new(Reason::NotFound, why));
         }
     }
-    let keys = keys.status().await?.into_iter().map(|key| {
+    let keys = keys.key_statuses().await?.into_iter().map(|key| {
         json!({
             "id": key.id,
             "algorithm": key.algorithm.name(),

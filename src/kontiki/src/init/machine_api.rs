@@ -77,11 +77,11 @@ impl MachineApi {
     /// Sets the current machine config, and serves the API for its CA.
     pub(super) async fn set_config(self: &Arc<Self>, config: &MachineConfig, tasks: &Tasks) {
         *self.config.lock() = Some(config.clone());
-        self.serve(tasks).await;
+        self.ensure_server_is_current(tasks).await;
     }
 
     /// Starts the server, or restarts it if its certificate or the CA has changed.
-    pub(super) async fn serve(self: &Arc<Self>, tasks: &Tasks) {
+    pub(super) async fn ensure_server_is_current(self: &Arc<Self>, tasks: &Tasks) {
         let api = self.config.lock().as_ref().and_then(|c| c.api.clone());
         let new = api.map(|api| ServerTls {
             identity: serving_identity::load(serving_identity::PKI_DIR.as_ref(), &api),
@@ -135,7 +135,10 @@ impl api::MachineControl for MachineApi {
             return Err("this machine has not found its machine config yet".to_owned());
         };
         let text = machine::describe_changes(old, &new).map_err(|e| e.to_string())?;
-        let action = diff::changes(old, &new).iter().map(|c| c.action).max();
+        let action = diff::changes(old, &new)
+            .iter()
+            .map(|c| c.required_action)
+            .max();
         let (Some(action), false) = (action, dry_run) else {
             return Ok(text);
         };

@@ -41,7 +41,7 @@ fn kubelet_identity(pki_dir: &Path, ca_pem: &str) -> Option<Identity> {
 #[cfg(test)]
 mod tests {
     use kontiki_join::NodeIdentity;
-    use kontiki_pki::{Ca, Lifetime, Profile};
+    use kontiki_pki::{Ca, CertificateProfile, Lifetime};
 
     use super::*;
 
@@ -50,7 +50,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let (ca, other) = ["a", "b"].map(|n| Ca::create(n).expect("made")).into();
         let issue = |ca: &Ca, profile| ca.issue(&profile).expect("issued");
-        let configured = issue(&ca, Profile::machine_api(Lifetime::Week));
+        let configured = issue(&ca, CertificateProfile::machine_api(Lifetime::Week));
         let api = ApiConfig {
             ca: ca.cert_pem().to_owned(),
             certificate: configured.cert_pem.clone(),

@@ -42,7 +42,7 @@ pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) 
     // Masters of the node image join with `--wait`. `kontiki machine bootstrap` may have begun to create the cluster on this one, and been
     // interrupted.
     let is_new_cluster = disk.stage() == Some(&MembershipStage::New);
-    if disk.is_member() || target.wait && is_new_cluster {
+    if disk.is_joined_master() || target.waits_for_master && is_new_cluster {
         return check_same_cluster(target, &disk, config);
     }
     if config.peer_port == 0 {
@@ -53,7 +53,7 @@ pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) 
         // The error names "a master" as the likely owner of the port.
         check_port_is_free(config.bind_address, port, "a master")?;
     }
-    let ca_pem = if target.wait {
+    let ca_pem = if target.waits_for_master {
         waiting::wait_for_cluster_ca(target, &config).await?
     } else {
         target.discover_ca().await?
@@ -63,7 +63,7 @@ pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) 
         version: VERSION.to_owned(),
         peer_address: config.peer_socket_address().to_string(),
         node_id: disk
-            .store_owner
+            .stored_member
             .as_ref()
             .map(|s| format!("{:016x}", s.node_id)),
         settings: ClusterSettings::explicitly_set(&options, &config),
@@ -176,7 +176,7 @@ fn write_membership_and_keys(
     keys: &ClusterKeys,
 ) -> Result<()> {
     let store = cluster::store_path(config);
-    if let Some(s) = &disk.store_owner
+    if let Some(s) = &disk.stored_member
         && s.cluster != response.cluster_id
     {
         remove_incomplete_store(&store)?;

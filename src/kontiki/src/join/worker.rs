@@ -101,7 +101,7 @@ fn check_disk(target: &JoinTarget, config: &Config) -> Result<()> {
         disk.stage(),
         Some(MembershipStage::Joining { .. } | MembershipStage::Member)
     );
-    if is_member || disk.store_owner.is_some() || disk.pki.is_some() {
+    if is_member || disk.stored_member.is_some() || disk.pki.is_some() {
         bail!(
             "{} and {} belong to a master; `kontiki reset` empties them, and a worker beside it needs directories and ports of its own",
             config.data_dir.display(),

@@ -40,7 +40,7 @@ pub(super) async fn run(args: &BootstrapArgs, out: &mut impl Write) -> Result<()
             args.filename.display()
         )
     })?;
-    let path = args.access.path();
+    let path = args.access.kubeconfig_path();
     let kubeconfig = Kubeconfig::read(&path)?;
     let remote = RestClient::new(&kubeconfig.clone().into())?;
     if api_server_responds(&remote).await {

@@ -10,7 +10,7 @@ use anyhow::{Result, bail};
 use kontiki_machine::config::{ApiConfig, ClusterConfig, InitConfig, KeyPair};
 use kontiki_machine::{MachineConfig, Role};
 use kontiki_pki::files::ReadableBy;
-use kontiki_pki::{BootstrapToken, Ca, Identity, Lifetime, Profile, files, kubeconfig};
+use kontiki_pki::{BootstrapToken, Ca, CertificateProfile, Identity, Lifetime, files, kubeconfig};
 use serde_json::{Value, json};
 
 /// The file for `machine bootstrap`.
@@ -50,7 +50,7 @@ impl Secrets {
     fn create(api_lifetime: Lifetime) -> Result<Secrets> {
         let ca = Ca::create("kubernetes")?;
         Ok(Secrets {
-            api_identity: ca.issue(&Profile::machine_api(api_lifetime))?,
+            api_identity: ca.issue(&CertificateProfile::machine_api(api_lifetime))?,
             ca,
             master_token: BootstrapToken::random()?,
             worker_token: BootstrapToken::random()?,
@@ -60,7 +60,9 @@ impl Secrets {
     /// The administrator's kubeconfig.
     fn admin_kubeconfig(&self, server: &str) -> Result<String> {
         let user = "kubernetes-admin";
-        let identity = self.ca.issue(&Profile::client(user, "system:masters"))?;
+        let identity = self
+            .ca
+            .issue(&CertificateProfile::client(user, "system:masters"))?;
         let ca = self.ca.cert_pem();
         Ok(kubeconfig::with_identity(
             "kontiki", server, ca, user, &identity,

@@ -123,7 +123,7 @@ pub(crate) async fn run(command: &RemoteCommand, out: &mut impl Write) -> Result
         RemoteCommand::Apply(a) => &a.machines,
         RemoteCommand::Upgrade(u) => &u.machines,
     };
-    let path = machines.access.path();
+    let path = machines.access.kubeconfig_path();
     let kubeconfig = Kubeconfig::read(&path)?;
     let identity = client_identity(&kubeconfig, &path)?;
     let mut failed = Vec::new();

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use kontiki_client::RestClient;
 use kontiki_pki::ClusterKeys;
 use kontiki_raft::Member;
-use kontiki_raft::backup::{BackupReader, check_empty, restore as restore_store};
+use kontiki_raft::backup::{BackupReader, check_data_dir_is_empty, restore as restore_store};
 use tokio::sync::oneshot;
 
-use super::{ClusterSection, open_snapshot, transfer};
+use super::{KeysAndSettingsSection, open_snapshot, transfer};
 use crate::cluster::{self, ClusterSettings, MembershipRecord, MembershipStage};
 use crate::config::{Config, Options};
 use crate::{args, certificates};
@@ -30,14 +30,14 @@ pub(crate) async fn restore(
 ) -> Result<()> {
     let store = cluster::store_path(config);
     ensure_cluster_is_down(config).await?;
-    check_empty(&store)?;
+    check_data_dir_is_empty(&store)?;
     // The whole snapshot is verified before anything is written.
-    let (location, chunks) = open_snapshot(&args.read.snapshot, config).await?;
+    let (location, chunks) = open_snapshot(&args.source.snapshot, config).await?;
     let default_key_file = certificates::encryption_key_file(config);
     let key_file = args.encryption_key.clone().unwrap_or(default_key_file);
     let (sender, section) = oneshot::channel();
-    transfer::verify(chunks, move |bytes| {
-        let section = bytes.map(|b| ClusterSection::decode(b, &key_file));
+    transfer::verify(chunks, move |section_bytes| {
+        let section = section_bytes.map(|b| KeysAndSettingsSection::decode(b, &key_file));
         let section = section.transpose()?;
         sender
             .send(section)
@@ -72,7 +72,7 @@ pub(crate) async fn restore(
         name: config.node_name.clone(),
         address: config.peer_socket_address().to_string(),
     };
-    let (_, chunks) = open_snapshot(&args.read.snapshot, config).await?;
+    let (_, chunks) = open_snapshot(&args.source.snapshot, config).await?;
     let restored = transfer::read_blocking(chunks, move |input| {
         Ok(restore_store(BackupReader::open(input)?, &store, member)?)
     })

@@ -87,7 +87,7 @@ pub(crate) fn start(
     let schedule = SnapshotSchedule {
         config: config.clone(),
         interval,
-        destination: config.open()?,
+        destination: config.open_destination()?,
         source,
         leadership,
         metrics,
@@ -155,7 +155,7 @@ impl SnapshotSchedule {
 
     /// Takes and verifies a snapshot, and only then removes old ones.
     async fn take_snapshot(&self) -> Result<()> {
-        let Some(stream) = self.source.start()? else {
+        let Some(stream) = self.source.try_start_snapshot()? else {
             bail!("too many snapshots are being taken");
         };
         let header = stream.header.await.context("the store could not be read")?;
@@ -190,7 +190,7 @@ impl SnapshotSchedule {
     async fn remove_old(&self, verified: &SnapshotName) -> Result<()> {
         let names = self.names().await?;
         let cluster = self.source.cluster_id();
-        for old in retention::plan(&names, cluster, self.config.retention, verified) {
+        for old in retention::names_to_delete(&names, cluster, self.config.retention, verified) {
             let old: SnapshotName = old.parse()?;
             self.destination
                 .delete(&old)

@@ -21,14 +21,14 @@ const PURPOSE: &[u8] = b"snapshot";
 /// The keys and settings in a snapshot. With them, workers and clients accept the restored cluster.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct ClusterSection {
+pub(crate) struct KeysAndSettingsSection {
     version: u32,
     /// The keys that all masters share.
     pub(crate) keys: ClusterKeys,
     pub(crate) settings: ClusterSettings,
 }
 
-/// An encrypted [`ClusterSection`].
+/// An encrypted [`KeysAndSettingsSection`].
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct EncryptedSection {
@@ -39,7 +39,7 @@ struct EncryptedSection {
     content: String,
 }
 
-impl ClusterSection {
+impl KeysAndSettingsSection {
     /// Serializes the section, encrypted with this key.
     ///
     /// # Errors
@@ -49,7 +49,7 @@ impl ClusterSection {
         settings: &ClusterSettings,
         key: Option<&EncryptionKey>,
     ) -> Result<Bytes> {
-        let section = serde_json::to_vec(&ClusterSection {
+        let section = serde_json::to_vec(&KeysAndSettingsSection {
             version: VERSION,
             keys: keys.clone(),
             settings: settings.clone(),
@@ -76,14 +76,14 @@ impl ClusterSection {
     ///
     /// # Errors
     /// The file does not have the key, the section has another format version, or its keys are not usable.
-    pub(crate) fn decode(bytes: &[u8], key_file: &Path) -> Result<ClusterSection> {
+    pub(crate) fn decode(bytes: &[u8], key_file: &Path) -> Result<KeysAndSettingsSection> {
         #[derive(Deserialize)]
         struct Versioned {
             version: u32,
         }
         let unusable = "the snapshot's keys are not usable";
         let Versioned { version } = serde_json::from_slice(bytes).context(unusable)?;
-        let mut section: ClusterSection = match version {
+        let mut section: KeysAndSettingsSection = match version {
             VERSION => serde_json::from_slice(bytes).context(unusable)?,
             VERSION_ENCRYPTED => {
                 let section: EncryptedSection = serde_json::from_slice(bytes).context(unusable)?;
@@ -138,14 +138,15 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join(encryption::KEY_FILE_NAME);
         let keys = ClusterKeys::create().expect("keys");
-        let plain = ClusterSection::encode(&keys, &settings, None).expect("written");
+        let plain = KeysAndSettingsSection::encode(&keys, &settings, None).expect("written");
         let key = EncryptionKey::generate().expect("a key");
-        let encrypted = ClusterSection::encode(&keys, &settings, Some(&key)).expect("written");
+        let encrypted =
+            KeysAndSettingsSection::encode(&keys, &settings, Some(&key)).expect("written");
         assert!(!String::from_utf8_lossy(&encrypted).contains("PRIVATE"));
-        assert_eq!(ClusterSection::key_id(&encrypted), Some(key.id()));
-        assert_eq!(ClusterSection::key_id(&plain), None);
+        assert_eq!(KeysAndSettingsSection::key_id(&encrypted), Some(key.id()));
+        assert_eq!(KeysAndSettingsSection::key_id(&plain), None);
 
-        let e = ClusterSection::decode(&encrypted, &file).expect_err("no key");
+        let e = KeysAndSettingsSection::decode(&encrypted, &file).expect_err("no key");
         let want = format!(
             "encrypted with key {}, which {} does not have",
             key.id(),
@@ -154,11 +155,11 @@ mod tests {
         assert!(e.to_string().contains(&want), "{e}");
         encryption::add_to_file(&file, &[key]).expect("written");
         for section in [&plain, &encrypted] {
-            let section = ClusterSection::decode(section, &file).expect("read");
+            let section = KeysAndSettingsSection::decode(section, &file).expect("read");
             assert_eq!((&section.keys, &section.settings), (&keys, &settings));
         }
         let newer = String::from_utf8_lossy(&plain).replacen("\"version\":1", "\"version\":3", 1);
-        let e = ClusterSection::decode(newer.as_bytes(), &file).expect_err("newer");
+        let e = KeysAndSettingsSection::decode(newer.as_bytes(), &file).expect_err("newer");
         assert!(
             e.to_string().contains("use the version that created it"),
             "{e}"

@@ -37,7 +37,7 @@ pub(super) struct SnapshotStream {
 }
 
 impl SnapshotSource {
-    /// `section` returns the part of a snapshot with the cluster's keys and settings: an encoded [`super::ClusterSection`].
+    /// `section` returns the part of a snapshot with the cluster's keys and settings: an encoded [`super::KeysAndSettingsSection`].
     pub(crate) fn new(
         store: Arc<RaftStore>,
         section: impl Fn() -> Result<Bytes> + Send + Sync + 'static,
@@ -58,7 +58,7 @@ impl SnapshotSource {
     ///
     /// # Errors
     /// The cluster's keys cannot be encrypted, or the thread cannot be started.
-    pub(super) fn start(&self) -> Result<Option<SnapshotStream>> {
+    pub(super) fn try_start_snapshot(&self) -> Result<Option<SnapshotStream>> {
         let Ok(permit) = self.permits.clone().try_acquire_owned() else {
             return Ok(None);
         };
@@ -76,7 +76,7 @@ impl SnapshotSource {
     /// # Errors
     /// The limit of concurrent snapshots is reached.
     pub(crate) fn respond(&self) -> Result<EndpointResponse, ApiError> {
-        let stream = self.start().map_err(ApiError::internal)?.ok_or_else(|| {
+        let stream = self.try_start_snapshot().map_err(ApiError::internal)?.ok_or_else(|| {
             ApiError::new(
                 Reason::TooManyRequests,
                 format!("{CONCURRENT_MAX} snapshots are being taken already; try again when they are done"),

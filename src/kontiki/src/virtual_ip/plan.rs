@@ -68,7 +68,7 @@ pub(super) fn next_step(leads: bool, claim: Claim) -> Step {
 }
 
 /// The time until the next step; `None` if there is no step until the leadership changes.
-pub(super) fn delay(leads: bool, claim: Claim) -> Option<Duration> {
+pub(super) fn delay_until_next_step(leads: bool, claim: Claim) -> Option<Duration> {
     leads.then_some(match claim {
         Claim::Unanswered { .. } => Duration::ZERO,
         Claim::Answered { probes, .. } if probes < HANDOVER_PROBES_MAX => HANDOVER_INTERVAL,
@@ -158,7 +158,7 @@ mod tests {
         for _ in 0..40 {
             claim = claim.after_probe(Some(OWNER));
             reported.extend(claim.confirmed_conflict().map(|_| waited));
-            waited += delay(true, claim).expect("the leader probes again");
+            waited += delay_until_next_step(true, claim).expect("the leader probes again");
         }
         // A hung master would have lost the address by this time.
         assert_eq!(reported.len(), 1);
@@ -167,7 +167,7 @@ mod tests {
         let claim = claim.after_probe(None);
         assert_eq!(claim, Claim::Unanswered { probes: 1 });
         let again = claim.after_probe(Some(OWNER));
-        assert_eq!(delay(true, again), Some(HANDOVER_INTERVAL));
-        assert_eq!(delay(false, again), None);
+        assert_eq!(delay_until_next_step(true, again), Some(HANDOVER_INTERVAL));
+        assert_eq!(delay_until_next_step(false, again), None);
     }
 }

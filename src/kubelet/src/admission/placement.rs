@@ -36,7 +36,7 @@ impl View for NodePlacement {
 
 impl NodePlacement {
     /// The Node as the kubelet would register it.
-    pub(crate) fn initial(config: &Config, machine: &MachineInfo) -> NodePlacement {
+    pub(crate) fn as_at_registration(config: &Config, machine: &MachineInfo) -> NodePlacement {
         NodePlacement {
             metadata: ObjectMeta {
                 name: config.node_name.clone(),

@@ -34,7 +34,7 @@ pub(crate) struct HostNamespaces {
 }
 
 /// Converts a name to the dotted form. If slashes separate the parts, dots belong to a part, as in `net/ipv4/conf/eth0.7/rp_filter`.
-pub(crate) fn normalized(name: &str) -> String {
+pub(crate) fn to_dotted_name(name: &str) -> String {
     if name.chars().find(|c| matches!(c, '.' | '/')) != Some('/') {
         return name.to_owned();
     }
@@ -66,7 +66,7 @@ impl SysctlAllowlist {
     /// A pattern is not in a network or IPC namespace.
     pub fn new(patterns: &[String]) -> Result<SysctlAllowlist, NotNamespaced> {
         let checked = patterns.iter().map(|pattern| {
-            let pattern = normalized(pattern);
+            let pattern = to_dotted_name(pattern);
             match namespace(&pattern) {
                 Some(_) => Ok(pattern),
                 None => Err(NotNamespaced(pattern)),
@@ -82,7 +82,7 @@ impl SysctlAllowlist {
 
     /// Returns the reason why a pod must not set a sysctl, if any, given the namespaces that it shares with the host.
     pub(crate) fn rejection_reason(&self, name: &str, host: HostNamespaces) -> Option<String> {
-        let name = normalized(name);
+        let name = to_dotted_name(name);
         let matches = |pattern: &String| match pattern.strip_suffix('*') {
             Some(start) => name.starts_with(start),
             None => *pattern == name,
@@ -134,6 +134,6 @@ mod tests {
         );
         assert_eq!(list.rejection_reason("kernel.msgmax", host_network), None);
         assert!(SysctlAllowlist::new(&["kernel.*".into()]).is_err());
-        assert_eq!(normalized("net/conf/eth0.7/x"), "net.conf.eth0/7.x");
+        assert_eq!(to_dotted_name("net/conf/eth0.7/x"), "net.conf.eth0/7.x");
     }
 }

@@ -279,7 +279,7 @@ fn parse_value(signal: &str, text: &str, setting: &str) -> Result<ThresholdValue
         Ok(q) if q.is_negative() => error(format!(
             "eviction {setting} {signal} must be positive: {text}"
         )),
-        Ok(q) => Ok(ThresholdValue::Quantity(q.units())),
+        Ok(q) => Ok(ThresholdValue::Quantity(q.to_int_rounded_up())),
         Err(e) => error(format!("eviction {setting} {signal}: {e}")),
     }
 }

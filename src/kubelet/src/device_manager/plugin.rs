@@ -11,7 +11,7 @@ use tonic::{Status, Streaming};
 use super::DeviceIds;
 use super::v1beta1::device_plugin_client::DevicePluginClient;
 use super::v1beta1::{self as api, Empty};
-use crate::plugin_watcher::{call_with_timeout, connect, rpc_error};
+use crate::plugin_watcher::{call_with_timeout, connect, grpc_error_text};
 
 /// How long a plugin has to start listening after it has requested registration.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -52,8 +52,12 @@ impl DevicePlugin {
         let mut client = DevicePluginClient::new(channel.map_err(failed)?);
         let options =
             call_with_timeout(READ_TIMEOUT, client.get_device_plugin_options(Empty {})).await;
-        let options = options
-            .map_err(|e| format!("failed to get device plugin options: {}", rpc_error(&e)))?;
+        let options = options.map_err(|e| {
+            format!(
+                "failed to get device plugin options: {}",
+                grpc_error_text(&e)
+            )
+        })?;
         Ok(DevicePlugin { client, options })
     }
 

@@ -29,7 +29,7 @@ pub(crate) struct DeviceChoice {
 
 impl DeviceChoice {
     /// The devices from which the plugin can choose, including `must_include`; `None` if no choice is left.
-    pub(crate) fn available(&self) -> Option<DeviceIds> {
+    pub(crate) fn available_if_choice_remains(&self) -> Option<DeviceIds> {
         let all = self.must_include.iter().chain(&self.candidates);
         (self.must_include.len() < self.count).then(|| all.cloned().collect())
     }

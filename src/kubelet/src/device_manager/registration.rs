@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::path::{Component, Path};
 use std::sync::Arc;
 
-use kontiki_api::names::qualified_name;
+use kontiki_api::names::qualified_name_errors;
 use kontiki_base::CancellationToken;
 use kontiki_reconcile::CallError;
 use tonic::{Request, Response, Status};
@@ -28,7 +28,7 @@ fn is_extended_resource(name: &str) -> bool {
     name.contains('/')
         && !name.contains("kubernetes.io/")
         && !name.starts_with("requests.")
-        && qualified_name(&format!("requests.{name}")).is_empty()
+        && qualified_name_errors(&format!("requests.{name}")).is_empty()
 }
 
 fn validate(name: &str, versions: &[String]) -> Result<(), String> {
@@ -57,14 +57,14 @@ impl DeviceResource {
     fn disconnect(&mut self) {
         self.registration.cancel();
         if let PluginState::Connected(_) = self.plugin {
-            self.plugin = PluginState::missing();
+            self.plugin = PluginState::missing_since_now();
         }
     }
 }
 
 impl DeviceManager {
     /// Starts accepting registrations. The sockets of running plugins are removed, which makes them register again.
-    pub(crate) fn serve(self: &Arc<Self>) {
+    pub(crate) fn serve_plugin_registration(self: &Arc<Self>) {
         let service = RegistrationServer::new(Registrar(self.clone()));
         grpc_server::serve(&self.dir, service, &self.tasks);
     }
@@ -106,7 +106,7 @@ impl DeviceManager {
     ) -> Result<(), String> {
         let mut resources = self.resources.lock();
         if resources.len() >= PLUGIN_RESOURCES_MAX && !resources.contains_key(name) {
-            resources.retain(|_, r| !r.is_expired());
+            resources.retain(|_, r| !r.is_missing_beyond_grace_period());
             if resources.len() >= PLUGIN_RESOURCES_MAX {
                 return Err(format!(
                     "the node already has the maximum of {PLUGIN_RESOURCES_MAX} device plugin resources"
@@ -120,7 +120,7 @@ impl DeviceManager {
         resource.registration = registration.clone();
         resource.registration_socket = registration_socket.map(Path::to_owned);
         // Pods wait until the new plugin has listed its devices.
-        resource.plugin = PluginState::missing();
+        resource.plugin = PluginState::missing_since_now();
         self.changes.send_replace(());
         Ok(())
     }

@@ -5,7 +5,7 @@
 use tokio::io::AsyncWriteExt;
 
 use super::*;
-use crate::grpc_server::SOCKET;
+use crate::grpc_server::KUBELET_SOCKET_NAME;
 use crate::plugin_watcher::PluginInfo;
 use crate::testing::device_plugin::{FakePlugin, GPU};
 use crate::testing::plugin::wait_until;
@@ -13,7 +13,7 @@ use crate::testing::plugin::wait_until;
 fn serve(root_dir: &Path) -> Arc<DeviceManager> {
     let manager = DeviceManager::new(root_dir, BTreeSet::new(), &Tasks::default());
     let manager = Arc::new(manager);
-    manager.serve();
+    manager.serve_plugin_registration();
     manager
 }
 
@@ -30,7 +30,7 @@ async fn wait_for_count(manager: &DeviceManager, capacity: usize, allocatable: u
 async fn the_counts_follow_the_health_of_devices_and_of_their_plugin() {
     let dir = tempfile::tempdir().expect("a directory");
     let manager = serve(dir.path());
-    let plugin = FakePlugin::start(dir.path(), &[0, 0, 0]).await;
+    let plugin = FakePlugin::serve_and_register(dir.path(), &[0, 0, 0]).await;
     wait_for_count(&manager, 3, 3).await;
     plugin.set_unhealthy("d1");
     wait_for_count(&manager, 3, 2).await;
@@ -41,7 +41,7 @@ async fn the_counts_follow_the_health_of_devices_and_of_their_plugin() {
     tokio::time::resume();
     wait_for_count(&manager, 0, 0).await;
     assert!(manager.resources().is_empty());
-    FakePlugin::start(dir.path(), &[0]).await;
+    FakePlugin::serve_and_register(dir.path(), &[0]).await;
     wait_for_count(&manager, 1, 1).await;
 }
 
@@ -49,7 +49,7 @@ async fn the_counts_follow_the_health_of_devices_and_of_their_plugin() {
 async fn the_exit_of_a_replaced_plugin_does_not_affect_its_successor() {
     let dir = tempfile::tempdir().expect("a directory");
     let manager = serve(dir.path());
-    let old = FakePlugin::start(dir.path(), &[0]).await;
+    let old = FakePlugin::serve_and_register(dir.path(), &[0]).await;
     wait_for_count(&manager, 1, 1).await;
     let new = FakePlugin::serve(dir.path(), &[0, 0]);
     let (watcher, registration_socket) = (manager.plugin_handler(), Path::new("registry.sock"));
@@ -95,7 +95,7 @@ async fn a_new_kubelet_removes_the_sockets_of_plugins() {
     let dir = tempfile::tempdir().expect("a directory");
     serve(dir.path());
     let plugin = FakePlugin::serve(dir.path(), &[0]);
-    let file = dir.path().join(DIR).join("state");
+    let file = dir.path().join(DEVICE_PLUGINS_DIR_NAME).join("state");
     std::fs::write(&file, "").expect("written");
     serve(dir.path());
     assert!(!plugin.socket().exists() && file.exists());
@@ -131,7 +131,10 @@ async fn a_client_can_send_the_path_of_the_socket_as_authority() {
         frame(1, 4, 1, &headers.concat()),
         frame(0, 1, 1, &message.concat()),
     ];
-    let socket = dir.path().join(DIR).join(SOCKET);
+    let socket = dir
+        .path()
+        .join(DEVICE_PLUGINS_DIR_NAME)
+        .join(KUBELET_SOCKET_NAME);
     let connected = tokio::net::UnixStream::connect(socket).await;
     let mut stream = connected.expect("served");
     stream.write_all(&bytes.concat()).await.expect("sent");

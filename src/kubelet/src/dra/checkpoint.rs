@@ -43,7 +43,7 @@ pub(crate) struct PreparedDevice {
 
 impl ClaimRecord {
     /// The reference to the claim in calls to drivers.
-    pub(super) fn reference(&self) -> v1::Claim {
+    pub(super) fn to_grpc_claim(&self) -> v1::Claim {
         v1::Claim {
             namespace: self.namespace.clone(),
             uid: self.uid.clone(),

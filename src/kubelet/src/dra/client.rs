@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::plugin_watcher::{call_with_timeout, connect, rpc_error};
+use crate::plugin_watcher::{call_with_timeout, connect, grpc_error_text};
 
 crate::generated::generated_module! {
     /// The generated messages and client of `v1`.
@@ -46,7 +46,7 @@ macro_rules! call {
             }
         });
         let response = response.await;
-        let mut response = response.map_err(|e| format!("{}: {}", $name, rpc_error(&e)))?;
+        let mut response = response.map_err(|e| format!("{}: {}", $name, grpc_error_text(&e)))?;
         match response.claims.remove(&$claim.uid) {
             None => Err(format!("{} skipped 1 ResourceClaims", $name)),
             Some(result) if result.error.is_empty() => Ok(result),

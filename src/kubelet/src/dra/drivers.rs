@@ -21,8 +21,8 @@ use super::health::DeviceHealth;
 use crate::plugin_watcher::{PluginHandler, PluginInfo, RegistrationError};
 
 /// How long a driver can be absent, as during an update, before its ResourceSlices are deleted (upstream's `defaultWipingDelay`).
-pub(super) const WIPING_DELAY: Duration = Duration::from_secs(30);
-/// How often a driver is checked within [`WIPING_DELAY`].
+pub(super) const RESOURCE_SLICE_DELETION_DELAY: Duration = Duration::from_secs(30);
+/// How often a driver is checked within [`RESOURCE_SLICE_DELETION_DELAY`].
 const CHECKS_PER_DELAY: u32 = 3;
 
 /// The key of a check in the work queue.

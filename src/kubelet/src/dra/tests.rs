@@ -6,7 +6,7 @@ use kontiki_base::Tasks;
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 
-use self::fake_driver::{FakeDriver, NAME, UnhealthyDriver};
+use self::fake_driver::{DRIVER_NAME, FakeDriver, UnhealthyDriver};
 use super::*;
 use crate::plugin_watcher::{self, v1::RegistrationStatus};
 use crate::testing::kubelet::TestKubelet;
@@ -16,7 +16,7 @@ mod fake_driver;
 
 /// Stores a claim with one device of the driver, reserved for the pods with these UIDs.
 fn put_claim(api: &FakeApi, name: &str, device: &str, pods: &[&str]) {
-    let result = json!({"request": "a", "driver": NAME, "pool": "p", "device": device});
+    let result = json!({"request": "a", "driver": DRIVER_NAME, "pool": "p", "device": device});
     let consumers: Vec<Value> = pods.iter().map(|uid| json!({"uid": uid})).collect();
     let status =
         json!({"allocation": {"devices": {"results": [result]}}, "reservedFor": consumers});
@@ -116,7 +116,7 @@ async fn a_shared_claim_is_unprepared_after_its_last_pod_also_by_the_next_kubele
     assert_eq!(fixture.driver.take_calls(), ["prepare shared"]);
 
     let manager = fixture.start_manager().await;
-    let devices = ["0", "1"].map(|id| format!("{NAME}/gpu=shared-{id}"));
+    let devices = ["0", "1"].map(|id| format!("{DRIVER_NAME}/gpu=shared-{id}"));
     assert_eq!(
         manager.cdi_devices(&b, &b.spec.containers[0]),
         Ok(devices.into())
@@ -168,7 +168,7 @@ async fn a_device_is_unprepared_after_a_failure_and_before_another_claim_gets_it
 async fn resource_slices_are_deleted_when_their_driver_stays_absent() {
     let fixture = Fixture::new("v1.DRAPlugin");
     for (name, driver, node) in [
-        ("own", NAME, "node1"),
+        ("own", DRIVER_NAME, "node1"),
         ("gone", "gone.io", "node1"),
         ("far", "gone.io", "node2"),
     ] {
@@ -217,7 +217,7 @@ async fn a_driver_of_another_version_is_refused() {
         !status.plugin_registered && status.error.contains("none of services"),
         "{status:?}"
     );
-    assert!(drivers.get(NAME).await.is_err());
+    assert!(drivers.get(DRIVER_NAME).await.is_err());
 }
 
 #[tokio::test]
@@ -227,7 +227,7 @@ async fn a_pod_starts_with_its_devices_and_ends_when_they_are_unprepared() {
     let container = json!({"resources": {"claims": [{"name": "gpu", "request": "b"}]}});
     let uid = kubelet.put_pod("p", spec_with_claim("claim"), &container);
     put_claim(&kubelet.api, "claim", "x", &[&uid]);
-    let missing = format!("DRA driver {NAME} is not registered");
+    let missing = format!("DRA driver {DRIVER_NAME} is not registered");
     let is_reported = |e: &Value| {
         e["reason"] == "FailedPrepareDynamicResources" && text(e, &["message"]).ends_with(&missing)
     };
@@ -250,7 +250,7 @@ async fn a_pod_starts_with_its_devices_and_ends_when_they_are_unprepared() {
         .await;
     let devices = kubelet.runtime.container_configs().remove(0).cdi_devices;
     let names: Vec<String> = devices.into_iter().map(|d| d.name).collect();
-    assert_eq!(names, [format!("{NAME}/gpu=claim-1")]);
+    assert_eq!(names, [format!("{DRIVER_NAME}/gpu=claim-1")]);
     let health = json!([{"name": "claim:gpu/b", "resources": [{"resourceID": names[0], "health": "Unknown"}]}]);
     let has_health = |s: &Value| s["containerStatuses"][0]["allocatedResourcesStatus"] == health;
     kubelet
@@ -292,12 +292,12 @@ async fn the_health_of_a_device_is_unknown_when_its_report_has_expired() {
     let dir = tempfile::tempdir().expect("a directory");
     let socket = dir.path().join("dra.sock");
     UnhealthyDriver::serve(&socket);
-    let device = json!({"driver": NAME, "pool": "", "device": "", "requests": [], "cdiDevices": ["a.io/b=c"]});
+    let device = json!({"driver": DRIVER_NAME, "pool": "", "device": "", "requests": [], "cdiDevices": ["a.io/b=c"]});
     let device: PreparedDevice = serde_json::from_value(device).expect("a device");
     let health = Arc::new(health::DeviceHealth::default());
     let mut changes = health.subscribe();
     let tasks = Tasks::default();
-    health.watch(NAME, socket, &tasks);
+    health.watch(DRIVER_NAME, socket, &tasks);
     for expected in [
         json!({"resourceID": "a.io/b=c", "health": "Unhealthy", "message": "too hot"}),
         json!({"resourceID": "a.io/b=c", "health": "Unknown"}),

@@ -32,7 +32,7 @@ impl StorageUsage {
 }
 
 /// The emptyDir volumes of a pod that are on a disk.
-pub fn disk_volumes(pod: &Pod) -> impl Iterator<Item = (&str, &EmptyDirSource)> {
+pub fn empty_dirs_on_disk(pod: &Pod) -> impl Iterator<Item = (&str, &EmptyDirSource)> {
     let volumes = pod.spec.volumes.iter();
     volumes.filter_map(|v| match &v.source {
         VolumeSource::EmptyDir(e) if e.medium.as_deref().is_none_or(str::is_empty) => {
@@ -49,7 +49,7 @@ fn size_limit(source: &EmptyDirSource) -> Option<Quantity> {
 
 /// Whether the pod has limits of its local storage.
 pub fn has_storage_limits(pod: &Pod) -> bool {
-    disk_volumes(pod).any(|(_, e)| size_limit(e).is_some()) || storage_limit(pod).is_some()
+    empty_dirs_on_disk(pod).any(|(_, e)| size_limit(e).is_some()) || storage_limit(pod).is_some()
 }
 
 /// A limit that a pod exceeds.
@@ -69,12 +69,12 @@ pub fn violation(
     has_dedicated_image_fs: bool,
 ) -> Option<Violation> {
     let exceeds = |used: DiskUsage, limit: Quantity| {
-        i64::try_from(used.bytes).unwrap_or(i64::MAX) > limit.units()
+        i64::try_from(used.bytes).unwrap_or(i64::MAX) > limit.to_int_rounded_up()
     };
     let usage_of = |by_name: &HashMap<String, DiskUsage>, name: &str| {
         by_name.get(name).copied().unwrap_or_default()
     };
-    for (name, volume) in disk_volumes(pod) {
+    for (name, volume) in empty_dirs_on_disk(pod) {
         if let Some(limit) =
             size_limit(volume).filter(|l| exceeds(usage_of(&usage.volumes, name), *l))
         {

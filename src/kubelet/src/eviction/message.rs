@@ -44,7 +44,7 @@ pub fn node_low_on_resource(
         ));
     }
     for c in containers {
-        if c.usage > c.request.units() {
+        if c.usage > c.request.to_int_rounded_up() {
             let usage = amount(resource, c.usage);
             add(format_args!(
                 "Container {} was using {usage}, request is {}, has larger consumption of {resource}. ",

@@ -63,7 +63,8 @@ async fn a_full_disk_evicts_the_pod_that_fills_it() {
             bytes: gib * GIB,
             inodes: 1,
         };
-        node.directories = [("few".into(), usage(1)), ("many".into(), usage(40))].into();
+        node.usage_by_directory_name =
+            [("few".into(), usage(1)), ("many".into(), usage(40))].into();
     }
     let evicted = manager.synchronize().await;
     assert_eq!(evicted, std::slice::from_ref(&large));
@@ -115,7 +116,10 @@ async fn a_pod_is_evicted_when_its_volume_exceeds_its_limit() {
         bytes: GIB + 1,
         inodes: 1,
     };
-    host.node.lock().directories.insert("v".into(), usage);
+    host.node
+        .lock()
+        .usage_by_directory_name
+        .insert("v".into(), usage);
     assert_eq!(manager.synchronize().await, [uid]);
     kubelet
         .wait_for_status("p", "was evicted", |s| {
@@ -172,7 +176,7 @@ async fn the_hosts_file_and_the_termination_message_count_as_local_storage() {
     };
     host.node
         .lock()
-        .directories
+        .usage_by_directory_name
         .insert("containers".into(), messages);
     assert_eq!(manager.synchronize().await, [uid]);
 }

@@ -10,7 +10,7 @@ use kontiki_base::error_chain;
 use kontiki_host::DiskUsage;
 use kontiki_host::cgroups::Cgroups;
 
-use super::local_storage::{StorageUsage, disk_volumes};
+use super::local_storage::{StorageUsage, empty_dirs_on_disk};
 use super::message::ContainerResourceUsage;
 use crate::config::threshold::{Signal, StarvedResource};
 use crate::cri::{Runtime, v1 as cri};
@@ -32,7 +32,10 @@ pub(super) struct WritableLayerUsage(HashMap<String, DiskUsage>);
 impl WritableLayerUsage {
     /// Reads the layer sizes from the runtime's statistics, for all containers or for one sandbox. If the call fails, the sizes are
     /// unknown.
-    pub(super) async fn read(runtime: &Runtime, sandbox: Option<String>) -> WritableLayerUsage {
+    pub(super) async fn from_runtime_stats(
+        runtime: &Runtime,
+        sandbox: Option<String>,
+    ) -> WritableLayerUsage {
         let filter = sandbox.map(|pod_sandbox_id| cri::ContainerStatsFilter {
             pod_sandbox_id,
             ..cri::ContainerStatsFilter::default()
@@ -60,9 +63,9 @@ impl WritableLayerUsage {
 
     /// Measures the current layer sizes of these pods if the runtime supports it: a container can fill a disk before the statistics show
     /// it.
-    pub(super) async fn measure(runtime: &Runtime, pods: &[ActivePod]) -> WritableLayerUsage {
-        let mut layers = WritableLayerUsage::read(runtime, None).await;
-        for c in pods.iter().flat_map(|p| &p.observed.containers) {
+    pub(super) async fn measure_now(runtime: &Runtime, pods: &[ActivePod]) -> WritableLayerUsage {
+        let mut layers = WritableLayerUsage::from_runtime_stats(runtime, None).await;
+        for c in pods.iter().flat_map(|p| &p.runtime_status.containers) {
             match runtime.layer_usage(&c.id).await {
                 Ok(usage) => layers.0.extend([(c.id.clone(), usage)]),
                 Err(e) if e.is_timeout() => break,
@@ -139,14 +142,14 @@ impl PodUsageReader {
         );
         let measured = |name: &str, dir: PathBuf| (name.to_owned(), self.host.disk_usage(&dir));
         let mut layers: HashMap<String, DiskUsage> = HashMap::new();
-        for c in &active_pod.observed.containers {
+        for c in &active_pod.runtime_status.containers {
             if let Some(size) = self.layers.0.get(&c.id) {
                 let sum = layers.entry(c.name.clone()).or_default();
                 *sum = *sum + *size;
             }
         }
         StorageUsage {
-            volumes: disk_volumes(&active_pod.pod)
+            volumes: empty_dirs_on_disk(&active_pod.pod)
                 .map(|(name, _)| measured(name, volumes.join(name)))
                 .collect(),
             logs: active_pod
@@ -180,7 +183,7 @@ impl PodUsageReader {
                 Some(signed(sum.bytes))
             }
             None => {
-                let id = &active_pod.observed.latest_container(container)?.id;
+                let id = &active_pod.runtime_status.latest_container(container)?.id;
                 let usage = self.cgroups.usage(&format!("{group}/{id}"))?;
                 Some(signed(usage.working_set_bytes()))
             }

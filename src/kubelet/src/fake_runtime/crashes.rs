@@ -38,7 +38,7 @@ impl FakeRuntime {
 
     /// Lets the process of a container exit with an error.
     pub(crate) fn crash_container(&self, id: &str) {
-        self.send_exit(id);
+        self.send_exit_event(id);
         if let Some(c) = self.state.lock().containers.get_mut(id) {
             c.pending_exit.get_or_insert((1, 0));
         }
@@ -46,14 +46,14 @@ impl FakeRuntime {
 
     /// Lets the process of a sandbox exit. Its containers keep running.
     pub(crate) fn crash_sandbox(&self, id: &str) {
-        self.send_exit(id);
+        self.send_exit_event(id);
         if let Some((sandbox, _)) = self.state.lock().sandboxes.get_mut(id) {
             sandbox.set_state(v1::PodSandboxState::SandboxNotready);
         }
     }
 
     /// Counts one relist. The fake lists a container as exited only some relists after its exit event, as a real runtime does with a delay.
-    pub(crate) fn count_relist(&self) {
+    pub(crate) fn advance_delayed_exits(&self) {
         self.state.lock().advance_pending_exits();
     }
 

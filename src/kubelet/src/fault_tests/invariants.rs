@@ -128,7 +128,7 @@ pub(super) fn nothing_is_left(node: &FaultyNode) -> Result<(), String> {
     expect_none("containers", node.runtime.container_configs())?;
     expect_none(
         "the number of read-only containerd snapshots for image volumes",
-        Some(node.runtime.image_view_count()).filter(|views| *views > 0),
+        Some(node.runtime.image_volume_snapshot_count()).filter(|views| *views > 0),
     )?;
     expect_none("published volumes", node.driver.published_targets())?;
     expect_none(

@@ -77,7 +77,11 @@ impl FaultyNode {
                 faults: faults.clone(),
             };
             testing::plugin::serve(&config.cri_socket, service);
-            FakeDriver::serve_with(&config.root_dir, mounts.clone(), faults.clone())
+            FakeDriver::serve_with_mounts_and_faults(
+                &config.root_dir,
+                mounts.clone(),
+                faults.clone(),
+            )
         };
         FaultyNode {
             kubelet: None,
@@ -148,7 +152,7 @@ impl FaultyNode {
 
     /// Sleeps. The fake runtime lists a container as exited only some relists after its exit event; each pause counts as one relist.
     pub(super) fn pause(&self, duration: Duration) {
-        self.runtime.count_relist();
+        self.runtime.advance_delayed_exits();
         self.executor
             .block_on(async { tokio::time::sleep(duration).await });
     }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kontiki_api::local_volumes::{CopyRequest, VOLUME_NAME_PREFIX, is_directory_name};
+use kontiki_api::local_volumes::{CopyRequest, VOLUME_NAME_PREFIX, is_volume_or_snapshot_name};
 use kontiki_host::cgroups::{CgroupError, Cgroups};
 use kontiki_host::reflink::ReflinkError;
 use kontiki_reconcile::CallError;
@@ -33,7 +33,7 @@ pub(super) enum CopyError {
     #[error("{0} has no directory on the node")]
     NoSource(String),
     #[error("cannot list the pods that use the volume")]
-    Pods(#[from] CallError),
+    ListPods(#[from] CallError),
     #[error("a pod that uses the volume has started during the copy")]
     PodStarted,
     #[error("cannot freeze the pods that use the volume")]
@@ -66,7 +66,7 @@ fn remove_if_present(dir: &Path) -> Result<(), VolumeError> {
 impl Directories {
     /// Returns the final path of a directory, and its path while it is unfinished.
     fn paths(&self, name: &str) -> Result<(PathBuf, PathBuf), CopyError> {
-        if !is_directory_name(name) {
+        if !is_volume_or_snapshot_name(name) {
             return Err(CopyError::Name(name.to_owned()));
         }
         Ok((self.root.join(name), self.root.join(format!("..{name}"))))
@@ -82,7 +82,7 @@ impl Directories {
         let (dir, unfinished) = self.paths(name)?;
         remove_if_present(&unfinished)?;
         if dir.is_dir() {
-            self.limits.rename(&dir, &unfinished)?;
+            self.limits.rename_durably(&dir, &unfinished)?;
         }
         existence_marker::remove(&dir)?;
         Ok(remove_if_present(&unfinished)?)
@@ -114,7 +114,7 @@ impl Directories {
             let deadline = Instant::now() + FREEZE_TIME_MAX;
             let frozen = self.freeze(&running, deadline);
             let copied = frozen.map(|()| (self.copy_tree)(&source, &unfinished, Some(deadline)));
-            self.thaw();
+            self.thaw_pods();
             copied?
         };
         match copied {
@@ -128,7 +128,7 @@ impl Directories {
     pub(super) fn finish_copy(&self, name: &str) -> Result<(), CopyError> {
         let (dir, unfinished) = self.paths(name)?;
         self.sync()?;
-        self.limits.rename(&unfinished, &dir)?;
+        self.limits.rename_durably(&unfinished, &dir)?;
         if name.starts_with(VOLUME_NAME_PREFIX) {
             existence_marker::write(&dir);
         }
@@ -170,7 +170,7 @@ impl Directories {
     }
 
     /// Thaws the pods of the last copy, even if the kubelet was killed during that copy.
-    pub(super) fn thaw(&self) {
+    pub(super) fn thaw_pods(&self) {
         let file = self.root.join(FROZEN_FILE);
         let Ok(cgroups) = fs::read_to_string(&file) else {
             return;

@@ -75,7 +75,7 @@ impl TestNode {
             &self.tasks,
         );
         let has_answer =
-            |n: &[Value]| n[0]["metadata"]["annotations"][DIRECTORY_ANNOTATION].is_string();
+            |n: &[Value]| n[0]["metadata"]["annotations"][VOLUMES_ROOT_ANNOTATION].is_string();
         self.api
             .wait_for(known::nodes(), "answered", has_answer)
             .await;

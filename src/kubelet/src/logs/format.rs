@@ -40,7 +40,7 @@ pub(crate) struct Line<'a> {
     pub(super) time: &'a str,
     pub(super) stream: LogStream,
     /// Whether the container's line ends here.
-    pub(crate) is_full: bool,
+    pub(crate) ends_line: bool,
     pub(crate) text: &'a [u8],
 }
 
@@ -62,7 +62,7 @@ pub(crate) fn parse(line: &[u8]) -> Option<Line<'_>> {
     Some(Line {
         time,
         stream,
-        is_full: full,
+        ends_line: full,
         text: parts.next()?,
     })
 }
@@ -117,14 +117,14 @@ impl Formatter {
     }
 
     /// Whether `limit_bytes` is reached.
-    pub(super) fn is_exhausted(&self) -> bool {
+    pub(super) fn has_reached_byte_limit(&self) -> bool {
         self.remaining_bytes == Some(0)
     }
 
     /// Appends the output for the next bytes of the file.
     pub(super) fn feed(&mut self, mut bytes: &[u8], out: &mut Vec<u8>) {
         out.reserve(bytes.len());
-        while !bytes.is_empty() && !self.is_exhausted() {
+        while !bytes.is_empty() && !self.has_reached_byte_limit() {
             let newline = find_newline(bytes);
             let (piece, rest) = newline.map_or((bytes, &bytes[bytes.len()..]), |at| {
                 (&bytes[..at], &bytes[at + 1..])
@@ -184,17 +184,17 @@ impl Formatter {
             self.reached_since = true;
         }
         let is_partial = &mut self.is_partial[usize::from(line.stream == LogStream::Stderr)];
-        let continues = std::mem::replace(is_partial, !line.is_full);
+        let continues = std::mem::replace(is_partial, !line.ends_line);
         if self.options.timestamps && !continues {
             self.append_within_limit(format!("{} ", fixed_width(line.time)).as_bytes(), out);
         }
         self.append_within_limit(line.text, out);
-        if has_newline && line.is_full {
+        if has_newline && line.ends_line {
             self.append_within_limit(b"\n", out);
         }
         OverlongLine {
             is_selected: true,
-            full: line.is_full,
+            full: line.ends_line,
         }
     }
 

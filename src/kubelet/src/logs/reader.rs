@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const LAST_WRITE_DELAY: Duration = Duration::from_millis(100);
 
 /// Checks whether the container still runs.
-pub type IsRunning = Box<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>;
+pub type IsContainerRunning = Box<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>;
 
 /// Reads the log of one container. It reads on demand, so a slow client costs one block.
 pub struct Reader {
@@ -42,7 +42,7 @@ pub struct Reader {
 }
 
 struct FollowState {
-    is_running: IsRunning,
+    is_running: IsContainerRunning,
     changes: DirWatcher,
     /// The new file after a rotation. The open file is read to its end first.
     successor: Option<File>,
@@ -58,7 +58,7 @@ impl Reader {
     pub async fn open(
         path: &Path,
         options: LogOptions,
-        is_running: IsRunning,
+        is_running: IsContainerRunning,
     ) -> io::Result<Reader> {
         // The watch starts before the file is opened, so that no later change is missed.
         let follow = options.follow.then(|| FollowState {
@@ -96,7 +96,7 @@ impl Reader {
     pub async fn next(&mut self) -> io::Result<Option<Bytes>> {
         let mut out = Vec::new();
         while !self.ended && out.is_empty() {
-            if self.formatter.is_exhausted() {
+            if self.formatter.has_reached_byte_limit() {
                 self.ended = true;
                 break;
             }
@@ -191,7 +191,7 @@ mod tests {
 
     async fn open(path: &Path, options: LogOptions, runs: &Arc<AtomicBool>) -> Reader {
         let runs = runs.clone();
-        let is_running: IsRunning = Box::new(move || {
+        let is_running: IsContainerRunning = Box::new(move || {
             let runs = runs.load(Ordering::SeqCst);
             Box::pin(async move { runs })
         });

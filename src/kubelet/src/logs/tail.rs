@@ -10,7 +10,7 @@ const HEAD_BYTES: usize = 128;
 
 /// Whether this line of the file completes a line of the container's output. An unfinished newest line counts too.
 fn ends_line(head: &[u8], stream: Option<LogStream>, newest: bool) -> bool {
-    parse(head).is_some_and(|l| stream.is_none_or(|s| s == l.stream) && (l.is_full || newest))
+    parse(head).is_some_and(|l| stream.is_none_or(|s| s == l.stream) && (l.ends_line || newest))
 }
 
 /// Prepends a piece to the start of a line.

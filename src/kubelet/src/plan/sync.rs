@@ -10,7 +10,7 @@ use super::{Command, PlanInput, PodWorkerPlan};
 use crate::allocation::{ContainerResize, ResizeDiff, container_resize};
 use crate::container_config::hash;
 use crate::crash_backoff::{CrashBackoff, saturating_add};
-use crate::pod::resources::{max_limits, pod_limits};
+use crate::pod::resources::{higher_of_each_limit, pod_limits};
 use crate::pod::{Container, ContainerStatusView, Pod, RestartPolicy};
 use crate::pod_state::{Operation, PodSetupState, PodState, PodWorkerState};
 use crate::restart_rounds;
@@ -25,7 +25,7 @@ const CONTAINERS_KEPT: u32 = 2;
 
 pub(super) fn sync_pod(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
     let PodSetupState::Ready { refreshed_at, .. } = input.state.setup else {
-        return plan.push_pod_command(input, Command::SetUp);
+        return plan.push_pod_command_when_due(input, Command::SetUp);
     };
     refresh_volumes(input, plan, refreshed_at);
     let Some(sandbox) = input.observed().ready_sandbox() else {
@@ -127,14 +127,17 @@ pub(crate) fn is_volume_refresh_due(state: &PodState, now: Timestamp) -> bool {
         return false;
     };
     state.worker_state == PodWorkerState::Sync
-        && state.operations.is_empty()
+        && state.running_operations.is_empty()
         && !state.pod.spec.volumes.is_empty()
         && saturating_add(refreshed_at, VOLUME_REFRESH_INTERVAL) <= now
 }
 
 fn refresh_volumes(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, refreshed_at: Timestamp) {
     if input.pod.spec.volumes.is_empty()
-        || input.state.operations.contains(&Operation::RefreshVolumes)
+        || input
+            .state
+            .running_operations
+            .contains(&Operation::RefreshVolumes)
     {
         return;
     }
@@ -149,7 +152,8 @@ fn refresh_volumes(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, refreshed_at
 fn resize(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
     let limits = input.state.cgroup_limits.as_ref();
     let diff = ResizeDiff::new(input.pod, input.observed(), input.applied_resources, limits);
-    if !diff.needs_in_place_update() || input.state.operations.contains(&Operation::Resize) {
+    if !diff.needs_in_place_update() || input.state.running_operations.contains(&Operation::Resize)
+    {
         return;
     }
     match input.state.resize.failure {
@@ -174,7 +178,7 @@ fn replace_sandbox(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
         Some(old) => old.attempt.checked_add(1),
     };
     if let Some(attempt) = attempt {
-        plan.push_pod_command(input, Command::CreateSandbox { attempt });
+        plan.push_pod_command_when_due(input, Command::CreateSandbox { attempt });
     }
 }
 
@@ -198,15 +202,15 @@ fn remove_superseded(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, current: &
     // Containers in old sandboxes that are kept are removed too: one that was never started there reserves the name of its successor.
     obsolete.retain(|c| c.sandbox_id == current.id || in_use.contains(&*c.sandbox_id));
     for c in obsolete {
-        plan.push_unless_running(input, Command::RemoveContainer { id: c.id.clone() });
+        plan.push_unless_in_progress(input, Command::RemoveContainer { id: c.id.clone() });
     }
     let sandboxes = input.observed().sandboxes.iter();
     for old in sandboxes.filter(|s| s.id != current.id) {
         let id = old.id.clone();
         if !in_use.contains(&*id) {
-            plan.push_unless_running(input, Command::RemoveSandbox { id });
+            plan.push_unless_in_progress(input, Command::RemoveSandbox { id });
         } else if !input.state.runtime.released_sandboxes.contains(&id) {
-            plan.push_unless_running(input, Command::ReleaseSandbox { id });
+            plan.push_unless_in_progress(input, Command::ReleaseSandboxNetwork { id });
         }
     }
 }
@@ -252,7 +256,7 @@ fn sync_container(
                     finished_at,
                     input.now,
                 );
-                if restart_at > input.now && status.has_crashed() {
+                if restart_at > input.now && status.is_subject_to_crash_backoff() {
                     plan.wake_no_later_than(restart_at);
                 } else {
                     start(input, plan, sandbox, container);
@@ -319,7 +323,7 @@ fn start_ephemeral(
     if volumes.all(|v| !container.uses_volume(&v.name) || is_set_up(&v.name)) {
         start(input, plan, sandbox, container);
     } else if !plan.commands.contains(&Command::SetUp) {
-        plan.push_pod_command(input, Command::SetUp);
+        plan.push_pod_command_when_due(input, Command::SetUp);
     }
 }
 
@@ -343,7 +347,8 @@ fn start(
     container: &Container,
 ) {
     // The start waits until the pod's cgroup is large enough; the end of that resize triggers the next plan.
-    let fits = |limits: &CgroupLimits| max_limits(limits, &pod_limits(input.pod)) == *limits;
+    let fits =
+        |limits: &CgroupLimits| higher_of_each_limit(limits, &pod_limits(input.pod)) == *limits;
     if !input.state.cgroup_limits.as_ref().is_none_or(fits) {
         return;
     }

@@ -25,12 +25,13 @@ pub(super) fn sync_terminating_pod(
 ) {
     stop_containers(input, plan, since);
     // A container that is still being started is stopped by a later plan.
-    if input.observed().running_containers().next().is_some() || !input.state.operations.is_empty()
+    if input.observed().running_containers().next().is_some()
+        || !input.state.running_operations.is_empty()
     {
         return;
     }
     if let Some(s) = input.observed().ready_sandbox() {
-        plan.push_pod_command(input, Command::StopSandbox { id: s.id.clone() });
+        plan.push_pod_command_when_due(input, Command::StopSandbox { id: s.id.clone() });
     }
 }
 
@@ -40,26 +41,29 @@ pub(super) fn sync_terminated_pod(
     plan: &mut PodWorkerPlan,
     since: Timestamp,
 ) {
-    if !input.state.operations.is_empty() {
+    if !input.state.running_operations.is_empty() {
         return;
     }
     if input.state.has_prepared_claims {
-        return plan.push_pod_command(input, Command::UnprepareClaims);
+        return plan.push_pod_command_when_due(input, Command::UnprepareClaims);
     }
-    let is_deleted = input.state.is_deleted;
+    let is_deleted = input.state.is_removed_from_api;
     if !is_deleted && !input.pod.metadata.is_deleting() {
         // `Released`: the cgroup and the volumes are gone. `Removed`: the logs are gone too.
         let is_released = matches!(
             input.state.setup,
-            PodSetupState::Released | PodSetupState::Removed
+            PodSetupState::RemovedExceptLogs | PodSetupState::Removed
         );
         if !is_released {
-            plan.push_pod_command(input, Command::CleanUp);
+            plan.push_pod_command_when_due(input, Command::CleanUp);
         }
         // A sandbox that has died, or whose stop has failed, still has its address and host ports.
         let sandboxes = input.observed().sandboxes.iter();
         for s in sandboxes.filter(|s| !input.state.runtime.released_sandboxes.contains(&s.id)) {
-            plan.push_unless_running(input, Command::ReleaseSandbox { id: s.id.clone() });
+            plan.push_unless_in_progress(
+                input,
+                Command::ReleaseSandboxNetwork { id: s.id.clone() },
+            );
         }
         return remove_evicted_containers(input, plan, since);
     }
@@ -69,12 +73,12 @@ pub(super) fn sync_terminated_pod(
     }
     if !input.observed().sandboxes.is_empty() {
         for s in &input.observed().sandboxes {
-            plan.push_unless_running(input, Command::RemoveSandbox { id: s.id.clone() });
+            plan.push_unless_in_progress(input, Command::RemoveSandbox { id: s.id.clone() });
         }
     } else if !matches!(input.state.setup, PodSetupState::Removed) {
-        plan.push_pod_command(input, Command::CleanUp);
+        plan.push_pod_command_when_due(input, Command::CleanUp);
     } else if !is_deleted {
-        plan.push_pod_command(input, Command::DeletePod);
+        plan.push_pod_command_when_due(input, Command::DeletePod);
     }
 }
 
@@ -93,7 +97,7 @@ fn remove_evicted_containers(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, si
         return plan.wake_no_later_than(due);
     }
     for c in &input.observed().containers {
-        plan.push_unless_running(input, Command::RemoveContainer { id: c.id.clone() });
+        plan.push_unless_in_progress(input, Command::RemoveContainer { id: c.id.clone() });
     }
 }
 
@@ -105,7 +109,7 @@ fn stop_containers(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, since: Times
         .map(|c| c.name.as_str())
         .collect();
     // If the pod object is gone, the grace period is read from the containers' annotations.
-    let grace = if input.state.is_deleted && !input.pod.metadata.is_deleting() {
+    let grace = if input.state.is_removed_from_api && !input.pod.metadata.is_deleting() {
         let newest = input.observed().containers.first();
         newest.map_or(0, |c| c.grace_seconds)
     } else {
@@ -115,7 +119,7 @@ fn stop_containers(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, since: Times
     let grace_max = input
         .state
         .forced_termination
-        .map_or(i64::MAX, |t| t.grace_seconds);
+        .map_or(i64::MAX, |t| t.grace_seconds_max);
     let grace = grace.min(grace_max);
     let message = |c: &ContainerStatus| format!("Stopping container {}", c.name);
     let position = |c: &ContainerStatus| sidecars.iter().position(|n| *n == c.name);

@@ -176,12 +176,12 @@ fn a_new_pod_is_set_up_before_its_sandbox_and_containers() {
     assert_eq!(case.commands(), [Command::SetUp]);
     case.state.setup = ready;
     assert_eq!(case.commands(), [Command::CreateSandbox { attempt: 0 }]);
-    case.state.operations.insert(Operation::Pod);
+    case.state.running_operations.insert(Operation::Pod);
     assert_eq!(case.commands(), []);
-    case.state.operations.clear();
+    case.state.running_operations.clear();
     let mut case = case.with_ready_sandbox("s", 0);
     assert_eq!(case.commands(), [start_command("web", 0)]);
-    case.state.operations.insert(start_operation("web"));
+    case.state.running_operations.insert(start_operation("web"));
     assert_eq!(case.commands(), []);
 }
 
@@ -339,14 +339,14 @@ fn a_completed_pod_releases_its_network_and_volumes() {
     let mut case = PlanFixture::with_pod(pod(spec))
         .with_stopped_sandbox("s", 0)
         .with_container("web", 0, ContainerState::Exited, 0);
-    let release = Command::ReleaseSandbox { id: "s".into() };
+    let release = Command::ReleaseSandboxNetwork { id: "s".into() };
     assert_eq!(
         case.commands(),
         [Command::CleanUp, release],
         "the sandbox has died"
     );
     case.state.runtime.released_sandboxes.insert("s".into());
-    case.state.setup = PodSetupState::Released;
+    case.state.setup = PodSetupState::RemovedExceptLogs;
     assert_eq!(case.commands(), []);
 }
 
@@ -378,7 +378,9 @@ fn a_failed_probe_or_a_new_image_stops_the_container() {
         "{:?}",
         case.commands()
     );
-    case.state.operations.insert(stop_operation("web", 3));
+    case.state
+        .running_operations
+        .insert(stop_operation("web", 3));
     assert_eq!(case.commands(), []);
     let mut case = PlanFixture::with_pod(web_pod())
         .with_ready_sandbox("s", 0)
@@ -423,7 +425,7 @@ fn a_broken_sandbox_is_replaced_and_removed() {
     assert_eq!(
         case.commands(),
         [
-            Command::ReleaseSandbox { id: old() },
+            Command::ReleaseSandboxNetwork { id: old() },
             start_command("web", 1)
         ]
     );
@@ -448,7 +450,9 @@ fn a_deleted_pod_is_stopped_and_reported_before_it_is_removed() {
             ..
         }]
     ));
-    case.state.operations.insert(stop_operation("web", 5));
+    case.state
+        .running_operations
+        .insert(stop_operation("web", 5));
     assert_eq!(case.commands(), []);
     case.pod.metadata.deletion_grace_period_seconds = Some(0);
     assert!(
@@ -461,7 +465,7 @@ fn a_deleted_pod_is_stopped_and_reported_before_it_is_removed() {
         ),
         "a shorter grace period overrides the running stop"
     );
-    case.state.operations.clear();
+    case.state.running_operations.clear();
     case.observed().containers[0].state = ContainerState::Exited;
     assert_eq!(case.commands(), [Command::StopSandbox { id: "s".into() }]);
     case.observed().sandboxes[0].ready = false;
@@ -472,7 +476,7 @@ fn a_deleted_pod_is_stopped_and_reported_before_it_is_removed() {
     assert_eq!(case.commands(), [Command::CleanUp]);
     case.state.setup = PodSetupState::Removed;
     assert_eq!(case.commands(), [Command::DeletePod]);
-    case.state.is_deleted = true;
+    case.state.is_removed_from_api = true;
     assert_eq!(case.commands(), []);
 }
 
@@ -481,7 +485,7 @@ fn without_a_pod_object_the_grace_period_comes_from_the_containers() {
     let mut case = PlanFixture::with_pod(web_pod())
         .with_ready_sandbox("s", 0)
         .with_container("web", 0, ContainerState::Running, 0);
-    case.state.is_deleted = true;
+    case.state.is_removed_from_api = true;
     assert!(matches!(
         &case.commands()[..],
         [Command::StopContainer {
@@ -543,9 +547,9 @@ fn fixture_with_resize(policy: &str) -> PlanFixture {
 fn a_running_container_is_resized_in_place() {
     let mut case = fixture_with_resize("NotRequired");
     assert_eq!(case.commands(), [Command::Resize]);
-    case.state.operations.insert(Operation::Resize);
+    case.state.running_operations.insert(Operation::Resize);
     assert_eq!(case.commands(), []);
-    case.state.operations.clear();
+    case.state.running_operations.clear();
     case.state.resize.failure = failure(time_at(130));
     assert_eq!(case.plan().wake_at, Some(time_at(130)));
 }

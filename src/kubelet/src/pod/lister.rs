@@ -16,7 +16,7 @@ pub trait PodLister: Send + Sync + 'static {
 #[derive(Clone, Default)]
 pub(crate) struct NodePods {
     /// The pods that are assigned to the node in the API, including mirror pods.
-    pub(crate) assigned: Informer<Pod>,
+    pub(crate) assigned_in_api: Informer<Pod>,
     /// The running or terminating static pods, with their current status.
     pub(crate) running_static_pods: Informer<Pod>,
 }
@@ -24,20 +24,22 @@ pub(crate) struct NodePods {
 impl NodePods {
     /// Returns all pods except mirror pods.
     pub(crate) fn list(&self) -> Vec<Arc<Pod>> {
-        let assigned = self.assigned.list().into_iter();
+        let assigned = self.assigned_in_api.list().into_iter();
         let assigned = assigned.filter(|p| !p.is_mirror());
         assigned.chain(self.running_static_pods.list()).collect()
     }
 
     /// The mirror pod of this name.
     pub(crate) fn mirror_pod(&self, namespace: &str, name: &str) -> Option<Arc<Pod>> {
-        let found = self.assigned.get(namespace, name);
+        let found = self.assigned_in_api.get(namespace, name);
         found.filter(|p| p.is_mirror())
     }
 }
 
 impl PodLister for NodePods {
     fn list(&self) -> Option<Vec<Arc<Pod>>> {
-        self.assigned.has_synced().then(|| NodePods::list(self))
+        self.assigned_in_api
+            .has_synced()
+            .then(|| NodePods::list(self))
     }
 }

@@ -149,7 +149,7 @@ pub fn pod_cgroup(cgroup_root: &str, pod: &Pod) -> String {
 }
 
 /// The control groups that a pod of this uid can have, one for each QoS class.
-pub fn pod_cgroup_candidates(cgroup_root: &str, uid: &str) -> [String; 3] {
+pub fn pod_cgroups_for_all_qos_classes(cgroup_root: &str, uid: &str) -> [String; 3] {
     [Qos::Guaranteed, Qos::Burstable, Qos::BestEffort]
         .map(|q| format!("{}{}/pod{uid}", kubepods_cgroup(cgroup_root), q.cgroup()))
 }
@@ -165,7 +165,7 @@ pub fn milli_cpu_to_quota(millis: i64) -> i64 {
 }
 
 /// A resource's sum over a pod: the highest sum of containers that run at the same time.
-pub(crate) fn aggregate_over_containers(
+pub(crate) fn peak_sum_over_containers(
     pod: &Pod,
     amount_of: impl Fn(&Container) -> Option<i64>,
 ) -> i64 {
@@ -189,7 +189,7 @@ pub(crate) fn pod_request(pod: &Pod, resource: &str, amount: fn(Quantity) -> i64
     pod_level
         .and_then(|r| r.request(resource))
         .map_or_else(
-            || aggregate_over_containers(pod, |c| c.resources.request(resource).map(amount)),
+            || peak_sum_over_containers(pod, |c| c.resources.request(resource).map(amount)),
             amount,
         )
         .saturating_add(overhead(pod, resource).map_or(0, amount))
@@ -202,12 +202,12 @@ pub fn cpu_request_millis(pod: &Pod) -> i64 {
 
 /// The bytes of memory that a pod requests.
 pub fn memory_request_bytes(pod: &Pod) -> i64 {
-    pod_request(pod, "memory", Quantity::units)
+    pod_request(pod, "memory", Quantity::to_int_rounded_up)
 }
 
 /// The bytes of local storage that a pod requests.
 pub fn storage_request_bytes(pod: &Pod) -> i64 {
-    pod_request(pod, EPHEMERAL_STORAGE, Quantity::units)
+    pod_request(pod, EPHEMERAL_STORAGE, Quantity::to_int_rounded_up)
 }
 
 /// The limit of a pod's local storage: the sum of the limits that its containers set.
@@ -216,8 +216,10 @@ pub fn storage_limit(pod: &Pod) -> Option<Quantity> {
         .all_containers()
         .filter_map(|c| c.resources.limit(EPHEMERAL_STORAGE));
     let format = limits.next()?.format();
-    let sum = aggregate_over_containers(pod, |c| {
-        c.resources.limit(EPHEMERAL_STORAGE).map(Quantity::units)
+    let sum = peak_sum_over_containers(pod, |c| {
+        c.resources
+            .limit(EPHEMERAL_STORAGE)
+            .map(Quantity::to_int_rounded_up)
     });
     Some(match format {
         Format::BinarySi => Quantity::from_bytes(sum),
@@ -238,7 +240,7 @@ fn pod_limit(pod: &Pod, resource: &str, amount: fn(Quantity) -> i64) -> Option<i
             .all_containers()
             .all(|c| c.resources.limit(resource).is_some()) =>
         {
-            aggregate_over_containers(pod, |c| c.resources.limit(resource).map(amount))
+            peak_sum_over_containers(pod, |c| c.resources.limit(resource).map(amount))
         }
         None => return None,
     };
@@ -253,13 +255,13 @@ pub fn pod_limits(pod: &Pod) -> CgroupLimits {
         cpu_shares: positive(milli_cpu_to_shares(cpu_request_millis(pod))),
         cpu_quota_us: quota.and_then(positive),
         cpu_period_us: 100_000,
-        memory_max_bytes: pod_limit(pod, "memory", Quantity::units).and_then(positive),
+        memory_max_bytes: pod_limit(pod, "memory", Quantity::to_int_rounded_up).and_then(positive),
         ..CgroupLimits::default()
     }
 }
 
 /// The higher of two limits for each resource. Unlimited is highest.
-pub fn max_limits(a: &CgroupLimits, b: &CgroupLimits) -> CgroupLimits {
+pub fn higher_of_each_limit(a: &CgroupLimits, b: &CgroupLimits) -> CgroupLimits {
     let higher = |a: Option<u64>, b: Option<u64>| Some(a?.max(b?));
     CgroupLimits {
         cpu_shares: a.cpu_shares.max(b.cpu_shares),
@@ -279,7 +281,7 @@ fn container_limit(pod: &Pod, container: &Container, resource: &str) -> Option<Q
 
 /// The limit of a container's memory in bytes.
 pub fn memory_limit_bytes(pod: &Pod, container: &Container) -> Option<i64> {
-    container_limit(pod, container, "memory").map(Quantity::units)
+    container_limit(pod, container, "memory").map(Quantity::to_int_rounded_up)
 }
 
 /// A container's resources for the runtime.
@@ -324,11 +326,11 @@ pub fn sandbox_resources(
         }
     };
     let cpu = overhead(pod, "cpu").map(Quantity::millis);
-    let memory = overhead(pod, "memory").map(Quantity::units);
+    let memory = overhead(pod, "memory").map(Quantity::to_int_rounded_up);
     let without_overhead = resources(
         Some(cpu_request_millis(pod) - cpu.unwrap_or(0)),
         pod_limit(pod, "cpu", Quantity::millis).map(|n| n - cpu.unwrap_or(0)),
-        pod_limit(pod, "memory", Quantity::units).map(|n| n - memory.unwrap_or(0)),
+        pod_limit(pod, "memory", Quantity::to_int_rounded_up).map(|n| n - memory.unwrap_or(0)),
     );
     (without_overhead, resources(cpu, cpu, memory))
 }
@@ -342,7 +344,11 @@ fn oom_score_adj(pod: &Pod, container: &Container, node_memory_bytes: i64) -> i6
         Qos::Guaranteed => OOM_SCORE_GUARANTEED,
         Qos::BestEffort => 1000,
         Qos::Burstable => {
-            let request = |c: &Container| c.resources.request("memory").map_or(0, Quantity::units);
+            let request = |c: &Container| {
+                c.resources
+                    .request("memory")
+                    .map_or(0, Quantity::to_int_rounded_up)
+            };
             let mut bytes = request(container);
             if container.is_sidecar() {
                 // Sidecars are not killed before the main containers.
@@ -361,8 +367,11 @@ fn unassigned_memory_bytes(pod: &Pod) -> i64 {
     let Some(requested) = pod_level.and_then(|r| r.request("memory")) else {
         return 0;
     };
-    let containers_sum =
-        aggregate_over_containers(pod, |c| c.resources.request("memory").map(Quantity::units));
+    let containers_sum = peak_sum_over_containers(pod, |c| {
+        c.resources
+            .request("memory")
+            .map(Quantity::to_int_rounded_up)
+    });
     let containers = pod.spec.containers.len()
         + pod
             .spec
@@ -371,7 +380,7 @@ fn unassigned_memory_bytes(pod: &Pod) -> i64 {
             .filter(|c| c.is_sidecar())
             .count();
     let count = i64::try_from(containers.max(1)).unwrap_or(i64::MAX);
-    (requested.units() - containers_sum).max(0) / count
+    (requested.to_int_rounded_up() - containers_sum).max(0) / count
 }
 
 #[cfg(test)]
@@ -410,7 +419,7 @@ mod tests {
             "/x/kubepods/besteffort/podu"
         );
         assert_eq!(pod_cgroup("", &guaranteed), "/kubepods/podu");
-        assert!(pod_cgroup_candidates("", "u").contains(&pod_cgroup("", &burstable)));
+        assert!(pod_cgroups_for_all_qos_classes("", "u").contains(&pod_cgroup("", &burstable)));
     }
 
     #[test]
@@ -482,8 +491,11 @@ mod tests {
             memory_max_bytes: memory,
             ..CgroupLimits::default()
         };
-        let both = max_limits(&limits(5, Some(2)), &limits(3, Some(9)));
+        let both = higher_of_each_limit(&limits(5, Some(2)), &limits(3, Some(9)));
         assert_eq!(both, limits(5, Some(9)));
-        assert_eq!(max_limits(&both, &limits(3, None)).memory_max_bytes, None);
+        assert_eq!(
+            higher_of_each_limit(&both, &limits(3, None)).memory_max_bytes,
+            None
+        );
     }
 }

@@ -25,18 +25,24 @@ fn is_past_admission(state: &PodState, pod: &Pod) -> bool {
 impl PodWorkers {
     /// Checks a new pod against the Node's labels and taints, and records a mismatch for [`Self::admit`]. Returns false if the Node cannot
     /// be read.
-    pub(super) async fn observe_placement(&self, pod: &Pod, state: &Mutex<PodState>) -> bool {
+    pub(super) async fn check_node_labels_and_taints(
+        &self,
+        pod: &Pod,
+        state: &Mutex<PodState>,
+    ) -> bool {
         let inner = &self.inner;
         let is_new = {
             let state = state.lock();
-            !state.is_admission_decided && !state.is_deleted && !is_past_admission(&state, pod)
+            !state.is_admission_decided
+                && !state.is_removed_from_api
+                && !is_past_admission(&state, pod)
         };
         // A pod with a start time was admitted before a reboot, and later changes of labels do not affect it.
         if !is_new || pod.status.start_time.is_some() {
             return true;
         }
         let name = &inner.config.node_name;
-        let initial = || NodePlacement::initial(&inner.config, &inner.machine);
+        let initial = || NodePlacement::as_at_registration(&inner.config, &inner.machine);
         let fits = match inner.node.get("", name) {
             Some(node) => node.rejection(pod).is_none(),
             // Static pods start without an API server.
@@ -70,7 +76,7 @@ impl PodWorkers {
     /// Admits or rejects a new pod.
     pub(super) fn admit(&self, state: &mut PodState, pod: &Pod) {
         let inner = &self.inner;
-        if state.is_admission_decided || state.is_deleted {
+        if state.is_admission_decided || state.is_removed_from_api {
             return;
         }
         state.is_admission_decided = true;
@@ -96,7 +102,7 @@ impl PodWorkers {
             )
         };
         let early_rejection = inner
-            .health
+            .node_health
             .borrow()
             .rejection(pod)
             .or_else(security_rejection);

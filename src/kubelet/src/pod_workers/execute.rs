@@ -36,7 +36,9 @@ impl PodWorkers {
             Command::RefreshVolumes => self.refresh_volumes(state, pod).await,
             Command::CreateSandbox { attempt } => self.create_sandbox(state, pod, attempt).await,
             Command::StopSandbox { id } => self.stop_sandbox(state, pod, id).await,
-            Command::ReleaseSandbox { id } => self.release_sandbox(state, pod, id).await,
+            Command::ReleaseSandboxNetwork { id } => {
+                self.release_sandbox_network(state, pod, id).await
+            }
             Command::RemoveSandbox { id } => self.remove_sandbox(pod, id).await,
             Command::StartContainer {
                 name,
@@ -77,7 +79,7 @@ impl PodWorkers {
     }
 
     /// Records the result of a pod-level step.
-    fn record_pod_operation_result<T, E>(
+    fn update_pod_operation_backoff<T, E>(
         &self,
         state: &Mutex<PodState>,
         result: &Result<T, E>,

@@ -17,7 +17,7 @@ use crate::runtime_status::{ContainerState, PodRuntimeStatus};
 #[derive(Clone, Debug)]
 pub(crate) struct ActivePod {
     pub(crate) pod: Arc<Pod>,
-    pub(crate) observed: PodRuntimeStatus,
+    pub(crate) runtime_status: PodRuntimeStatus,
 }
 
 impl PodWorkers {
@@ -39,7 +39,7 @@ impl PodWorkers {
         let inner = &self.inner;
         let pods = inner.pods.list().into_iter();
         pods.filter_map(|pod| {
-            let state = inner.states.get(&pod.metadata.uid)?;
+            let state = inner.pod_states.get(&pod.metadata.uid)?;
             let locked_state = state.lock();
             let is_synced = locked_state.is_admission_decided
                 && locked_state.worker_state == PodWorkerState::Sync;
@@ -54,7 +54,7 @@ impl PodWorkers {
                 (is_synced || is_stopping) && locked_state.failure.is_none() && !pod.is_terminal();
             runs.then(|| ActivePod {
                 pod: pod.clone(),
-                observed: locked_state.runtime.observed.clone(),
+                runtime_status: locked_state.runtime.observed.clone(),
             })
         })
         .collect()
@@ -67,7 +67,7 @@ impl PodWorkers {
         reason: StatusReason,
         termination: ForcedTermination,
     ) {
-        let Some(state) = self.inner.states.get(uid) else {
+        let Some(state) = self.inner.pod_states.get(uid) else {
             return;
         };
         let mut locked_state = state.lock();
@@ -96,8 +96,8 @@ impl PodWorkers {
                     message: message.to_owned(),
                 };
                 let termination = ForcedTermination {
-                    grace_seconds: i64::MAX,
-                    is_disruption: true,
+                    grace_seconds_max: i64::MAX,
+                    sets_disruption_target: true,
                 };
                 workers.terminate(&pod.metadata.uid, status_reason, termination);
             }
@@ -106,26 +106,26 @@ impl PodWorkers {
 
     /// Whether no container of the pod runs and its volumes are removed.
     pub(crate) fn is_cleaned_up(&self, uid: &str) -> bool {
-        self.inner.states.get(uid).is_none_or(|state| {
+        self.inner.pod_states.get(uid).is_none_or(|state| {
             let locked_state = state.lock();
             matches!(locked_state.worker_state, PodWorkerState::Terminated { .. })
                 && matches!(
                     locked_state.setup,
-                    PodSetupState::Released | PodSetupState::Removed
+                    PodSetupState::RemovedExceptLogs | PodSetupState::Removed
                 )
         })
     }
 
     /// Whether an evicted pod is cleaned up and its containers are removed.
     pub(crate) fn is_fully_reclaimed(&self, uid: &str) -> bool {
-        let state = self.inner.states.get(uid);
+        let state = self.inner.pod_states.get(uid);
         let is_empty = state.is_none_or(|s| s.lock().runtime.observed.containers.is_empty());
         is_empty && self.is_cleaned_up(uid)
     }
 
     /// Whether the pod is cleaned up and the API has its last status.
     pub(crate) fn has_reported_final_status(&self, uid: &str) -> bool {
-        let is_reported = self.inner.states.get(uid).is_none_or(|state| {
+        let is_reported = self.inner.pod_states.get(uid).is_none_or(|state| {
             let locked_state = state.lock();
             let phase = locked_state.status.written.as_ref().map(|w| &w["phase"]);
             locked_state.status.is_final || phase.is_some_and(|p| p == "Failed" || p == "Succeeded")
@@ -137,7 +137,7 @@ impl PodWorkers {
     pub(crate) async fn remove_dead_containers(&self) {
         let inner = &self.inner;
         for pod in inner.pods.list() {
-            let Some(state) = inner.states.get(&pod.metadata.uid) else {
+            let Some(state) = inner.pod_states.get(&pod.metadata.uid) else {
                 continue;
             };
             let dead: Vec<String> = {

@@ -110,7 +110,7 @@ impl MirrorPods {
             .client
             .create(known::pods(), namespace, &object)
             .await?;
-        inner.pods.assigned.observe_write(&created);
+        inner.pods.assigned_in_api.cache_write_response(&created);
         Ok(Action::AwaitChange)
     }
 
@@ -137,7 +137,7 @@ impl MirrorPods {
     ) -> Result<Action, CallError> {
         let inner = &self.workers.inner;
         let metadata = &mirror.metadata;
-        let state = inner.states.get(uid);
+        let state = inner.pod_states.get(uid);
         let written = state.and_then(|s| s.lock().status.written.clone());
         let Some(mut status) = written else {
             return Ok(Action::AwaitChange);
@@ -163,7 +163,7 @@ impl MirrorPods {
             .mirror_statuses
             .lock()
             .insert(key.clone(), mirror_status);
-        inner.pods.assigned.observe_write(&patched);
+        inner.pods.assigned_in_api.cache_write_response(&patched);
         Ok(Action::AwaitChange)
     }
 }
@@ -177,11 +177,11 @@ impl Reconciler<PodKey> for MirrorPods {
     async fn reconcile(&self, key: &PodKey) -> Result<Action, CallError> {
         let inner = &self.workers.inner;
         inner.static_pods.wait_for_manifests().await;
-        inner.pods.assigned.wait_for_sync().await;
+        inner.pods.assigned_in_api.wait_for_sync().await;
         let running = self.running_static_pod(key);
         let is_expected = || {
             inner.static_pods.desired_pods.lock().contains_key(key)
-                || inner.states.is_terminating(key)
+                || inner.pod_states.is_terminating(key)
         };
         if running.is_none() && is_expected() {
             // The key is queued again when the static pod starts or terminates.

@@ -21,7 +21,7 @@ impl PodWorkers {
     /// node has capacity for them.
     pub(super) fn allocate(&self, state: &mut PodState, pod: &Arc<Pod>) -> Arc<Pod> {
         let inner = &self.inner;
-        let is_terminating = state.is_deleted || pod.metadata.is_deleting();
+        let is_terminating = state.is_removed_from_api || pod.metadata.is_deleting();
         if is_terminating || state.failure.is_some() || pod.is_terminal() {
             state.resize = ResizeState::default();
             return inner.allocations.with_allocated_resources(pod);

@@ -26,8 +26,10 @@ impl PodWorkers {
         let inner = &self.inner;
         let (workers, token) = (self.clone(), inner.tasks.token().clone());
         let manager = inner.resource_manager.clone();
-        let (mut devices, mut assignments) =
-            (manager.device_manager.subscribe(), manager.subscribe());
+        let (mut devices, mut assignments) = (
+            manager.device_manager.subscribe(),
+            manager.subscribe_to_assignments(),
+        );
         let watch_changes = async move {
             loop {
                 tokio::select! {
@@ -48,7 +50,10 @@ impl PodWorkers {
         inner.tasks.spawn("assignments", async move {
             token.run_until_cancelled(watch_changes).await;
         });
-        inner.resource_manager.device_manager.serve();
+        inner
+            .resource_manager
+            .device_manager
+            .serve_plugin_registration();
         let (pods, manager) = (inner.pods.clone(), inner.resource_manager.clone());
         pod_resources::serve(
             &inner.config.root_dir,
@@ -101,7 +106,7 @@ impl PodWorkers {
     ///
     /// # Errors
     /// The container cannot start now, or its pod is terminating.
-    pub(super) async fn run_container_options(
+    pub(super) async fn options_for_assigned_resources(
         &self,
         state: &Mutex<PodState>,
         pod: &Pod,
@@ -128,11 +133,14 @@ impl PodWorkers {
 
     async fn wait_for_assignment(&self, pod: &Pod) -> Result<(), StatusReason> {
         let manager = &self.inner.resource_manager;
-        let (mut devices, mut releases) = (manager.device_manager.subscribe(), manager.subscribe());
+        let (mut devices, mut releases) = (
+            manager.device_manager.subscribe(),
+            manager.subscribe_to_assignments(),
+        );
         let release_deadline = Instant::now() + RELEASE_WAIT_MAX;
         let (mut disconnects, mut awaited_resource) = (0, String::new());
         loop {
-            let is_release_expected = self.release_terminated_pods();
+            let is_release_expected = self.release_resources_of_terminated_pods();
             let until = match manager.assign(pod).await {
                 Ok(()) => return Ok(()),
                 Err(AssignError::AwaitsPlugin { resource, until }) => {
@@ -169,11 +177,11 @@ impl PodWorkers {
 
     /// Releases the resources of terminated pods without waiting for their cleanup, which may never run. Returns whether other pods are
     /// still terminating.
-    pub(super) fn release_terminated_pods(&self) -> bool {
+    pub(super) fn release_resources_of_terminated_pods(&self) -> bool {
         let inner = &self.inner;
         let mut is_any_terminating = false;
         for uid in inner.resource_manager.pod_uids() {
-            let has_ended = match inner.states.get(&uid) {
+            let has_ended = match inner.pod_states.get(&uid) {
                 Some(state) => {
                     let locked_state = state.lock();
                     let is_terminated =
@@ -185,7 +193,7 @@ impl PodWorkers {
                 }
                 None => {
                     // A pod without a state has ended if neither the API server nor the static pods have it, once both are known.
-                    inner.pods.assigned.has_synced()
+                    inner.pods.assigned_in_api.has_synced()
                         && inner
                             .static_pods
                             .start_progress

@@ -44,7 +44,7 @@ impl PodWorkers {
 
     /// Returns the ID range of the pod's user namespace, if it requests one. Such a pod must never start without a user namespace, because
     /// Pod Security admission allows it `procMount: Unmasked` and the root user.
-    pub(super) async fn user_namespace(
+    pub(super) async fn user_namespace_id_range(
         &self,
         state: &Mutex<PodState>,
         pod: &Pod,
@@ -82,7 +82,7 @@ impl PodWorkers {
         if let Some(resources) = config.linux.as_mut().and_then(|l| l.resources.as_mut()) {
             self.swap_policy().apply(pod, container, resources);
         }
-        if let Some(range) = self.user_namespace(state, pod).await? {
+        if let Some(range) = self.user_namespace_id_range(state, pod).await? {
             range.apply_to_container(config);
             range.apply_to_sandbox(sandbox);
         }
@@ -94,7 +94,7 @@ impl PodWorkers {
         SwapPolicy {
             config: inner.config.memory,
             machine: &inner.machine,
-            controller: inner
+            memory_controller: inner
                 .cgroups
                 .memory_controller(&kubepods_cgroup(&inner.config.cgroup_root)),
         }
@@ -113,7 +113,7 @@ mod tests {
     #[tokio::test]
     async fn pods_with_host_users_false_have_ids_of_their_own_and_idmapped_mounts() {
         let kubelet = TestKubelet::start();
-        kubelet.runtime.enable_features();
+        kubelet.runtime.report_containerd_2_features();
         for (name, host_users) in [("a", false), ("b", false), ("c", true)] {
             kubelet.put_pod(name, json!({"hostUsers": host_users}), &json!({}));
             kubelet
@@ -154,7 +154,7 @@ mod tests {
         assert!(kubelet.runtime.sandbox_runtime_handlers().is_empty());
         let metrics = &kubelet.workers.inner.metrics;
         assert!(metrics.started_user_namespaced_pods_errors.get() > 0);
-        kubelet.runtime.enable_features();
+        kubelet.runtime.report_containerd_2_features();
         kubelet
             .wait_for_status("p", "ran", |s| s["phase"] == "Running")
             .await;
@@ -185,7 +185,7 @@ mod tests {
                     == "CreateContainerConfigError"
             })
             .await;
-        kubelet.runtime.enable_features();
+        kubelet.runtime.report_containerd_2_features();
         kubelet
             .wait_for_status("required", "ran", runs_with("Enabled"))
             .await;

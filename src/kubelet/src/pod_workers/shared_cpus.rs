@@ -28,11 +28,11 @@ impl PodWorkers {
     }
 
     async fn watch_shared_cpus(&self) {
-        let mut changes = self.inner.resource_manager.subscribe();
+        let mut changes = self.inner.resource_manager.subscribe_to_assignments();
         // The cpuset that was last set for each container, by container ID.
         let mut applied_cpusets: HashMap<String, String> = HashMap::new();
         loop {
-            self.release_terminated_pods();
+            self.release_resources_of_terminated_pods();
             applied_cpusets = self.update_cpusets(&applied_cpusets).await;
             // Waits for a change or for the interval, whichever comes first.
             let _ = tokio::time::timeout(CHECK_INTERVAL, changes.changed()).await;
@@ -46,7 +46,7 @@ impl PodWorkers {
     ) -> HashMap<String, String> {
         let mut cpusets = HashMap::new();
         for active in self.active_pods() {
-            for container in active.observed.running_containers() {
+            for container in active.runtime_status.running_containers() {
                 let uid = &active.pod.metadata.uid;
                 let ContainerCpus { cpuset, is_shared } =
                     self.inner.resource_manager.cpus_of(uid, &container.name);

@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(20);
 
 impl PodWorkers {
     /// Starts reading the manifests, and rereads them after each change.
-    pub(super) fn run_static_pods(&self) {
+    pub(super) fn spawn_manifest_watcher(&self) {
         let inner = &self.inner;
         let Some(dir) = inner.config.static_pods_path.clone() else {
             let start = &inner.static_pods.start_progress;
@@ -149,7 +149,7 @@ impl PodWorkers {
                     .start_progress
                     .borrow()
                     .has_listed_runtime_pods
-                    && !inner.states.is_terminating(key) =>
+                    && !inner.pod_states.is_terminating(key) =>
             {
                 inner
                     .pods
@@ -168,7 +168,9 @@ impl PodWorkers {
         let mut new = PodStatus::deserialize(&status).unwrap_or_default();
         {
             let mut locked_state = state.lock();
-            if locked_state.is_deleted || locked_state.status.written.as_ref() == Some(&status) {
+            if locked_state.is_removed_from_api
+                || locked_state.status.written.as_ref() == Some(&status)
+            {
                 return;
             }
             locked_state.status.written = Some(status);

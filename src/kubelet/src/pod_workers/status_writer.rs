@@ -69,7 +69,7 @@ impl PodWorkers {
             let latest = state.runtime.observed.latest_container(&c.name);
             let Some(exited) = latest.filter(|l| {
                 l.state == ContainerState::Exited
-                    && l.has_crashed()
+                    && l.is_subject_to_crash_backoff()
                     && l.should_be_restarted(pod, c)
             }) else {
                 continue;
@@ -78,13 +78,13 @@ impl PodWorkers {
             let restart_at =
                 CrashBackoff::restart_at(state.crash_backoff(&c.name), finished_at, now);
             let start = Operation::StartContainer(c.name.clone());
-            if restart_at <= now || state.operations.contains(&start) {
+            if restart_at <= now || state.running_operations.contains(&start) {
                 continue;
             }
             let id = Some(exited.id.clone());
             let failures = state.container_failures.entry(c.name.clone()).or_default();
-            if failures.backoff_recorded_for != id {
-                failures.backoff_recorded_for = id;
+            if failures.backoff_event_container_id != id {
+                failures.backoff_event_container_id = id;
                 let metadata = &pod.metadata;
                 let message = format!(
                     "Back-off restarting failed container {} in pod {}_{}({})",
@@ -112,7 +112,7 @@ impl PodWorkers {
         let uid = pod.metadata.uid.clone();
         {
             let mut locked_state = state.lock();
-            if locked_state.is_deleted || locked_state.status.is_writing {
+            if locked_state.is_removed_from_api || locked_state.status.is_writing {
                 return;
             }
             if locked_state.status.written.as_ref() == Some(&status) {
@@ -153,7 +153,11 @@ impl PodWorkers {
                 }
             }
             if let Ok(object) = result {
-                workers.inner.pods.assigned.observe_write(&object);
+                workers
+                    .inner
+                    .pods
+                    .assigned_in_api
+                    .cache_write_response(&object);
             }
             // The delay is explicit, because the next sync would reset the queue's own backoff.
             workers.inner.queue.add_after(uid, delay);

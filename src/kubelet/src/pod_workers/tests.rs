@@ -79,7 +79,7 @@ async fn the_state_of_a_deleted_pod_is_removed() {
         .wait_for(known::pods(), "was removed", <[_]>::is_empty)
         .await;
     let removed = async {
-        while inner.states.contains(&uid) {
+        while inner.pod_states.contains(&uid) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
@@ -88,7 +88,7 @@ async fn the_state_of_a_deleted_pod_is_removed() {
         .expect("the state is removed with the pod");
     // The end of the pod's last operation triggers one more sync.
     kubelet.workers.reconcile(&uid).await.expect("reconciled");
-    assert!(!inner.states.contains(&uid));
+    assert!(!inner.pod_states.contains(&uid));
 }
 
 /// Changes the memory limit in the spec of a pod.
@@ -199,7 +199,7 @@ async fn an_image_volume_is_mounted_until_the_pod_ends() {
         .iter()
         .find(|m| m.container_path == "/data");
     assert!(mount.expect("mounted").readonly);
-    assert_eq!(kubelet.runtime.image_view_count(), 1);
+    assert_eq!(kubelet.runtime.image_volume_snapshot_count(), 1);
     let options = kontiki_reconcile::client::DeleteOptions::default();
     let client = &kubelet.workers.inner.client;
     client
@@ -210,7 +210,7 @@ async fn an_image_volume_is_mounted_until_the_pod_ends() {
         .api
         .wait_for(known::pods(), "was removed", <[_]>::is_empty)
         .await;
-    assert_eq!(kubelet.runtime.image_view_count(), 0);
+    assert_eq!(kubelet.runtime.image_volume_snapshot_count(), 0);
 }
 
 #[tokio::test]
@@ -352,10 +352,10 @@ async fn a_pod_is_deleted_without_the_backoff_of_its_set_up() {
     let uid = kubelet.put_pod("p", json!({"volumes": volumes}), &mounts);
     let inner = &kubelet.workers.inner;
     let postpone_retry = || {
-        let state = inner.states.get(&uid);
+        let state = inner.pod_states.get(&uid);
         state.is_some_and(|state| {
             let mut state = state.lock();
-            let is_idle = state.operations.is_empty();
+            let is_idle = state.running_operations.is_empty();
             let failure = state.pod_operation_failure.as_mut().filter(|_| is_idle);
             failure.map(|f| f.retry_at = Timestamp::MAX).is_some()
         })

@@ -94,7 +94,7 @@ fn without_dot_segments(target: &str) -> String {
 }
 
 /// Returns the status code of the last response. A redirect to another host is such a response.
-pub(super) async fn final_status(
+pub(super) async fn status_after_redirects(
     target: &ProbeTarget<'_>,
     action: &HttpGetAction,
 ) -> Result<u16, String> {

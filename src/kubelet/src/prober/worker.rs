@@ -9,7 +9,7 @@ use rand::Rng;
 use tokio::time::Instant;
 
 use super::{FailedProbe, ProbeResults, Prober};
-use crate::env::expand;
+use crate::env::expand_variable_references;
 use crate::events;
 use crate::pod::{Container, ExecAction, Pod, Probe};
 use crate::probe::{ActionError, ProbeAction, ProbeTarget, run_action};
@@ -62,7 +62,9 @@ fn expanded_exec(probe: &Probe, container: &Container) -> Option<ExecAction> {
         Some(variable.value.clone().unwrap_or_default())
     };
     let words = probe.exec.as_ref()?.command.iter();
-    let command = words.map(|word| expand(word, value)).collect();
+    let command = words
+        .map(|word| expand_variable_references(word, value))
+        .collect();
     Some(ExecAction { command })
 }
 

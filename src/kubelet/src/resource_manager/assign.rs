@@ -11,8 +11,8 @@ use crate::config::{TopologyPolicy, TopologyScope};
 use crate::cpu_manager::{CpuPool, CpuSet};
 use crate::device_manager::{DeviceIds, DevicePlugin, DevicePool, Devices, PluginState};
 use crate::memory_manager::MemoryPool;
-use crate::plugin_watcher::rpc_error;
-use crate::pod::resources::aggregate_over_containers;
+use crate::plugin_watcher::grpc_error_text;
+use crate::pod::resources::peak_sum_over_containers;
 use crate::pod::{Container, ContainerLifetime, Pod};
 use crate::pod_state::StatusReason;
 use crate::topology_manager::{Hint, merge};
@@ -39,7 +39,7 @@ fn unexpected_admission_error(cause: &str) -> StatusReason {
 
 impl AssignError {
     fn from_plugin_call(prefix: &str, status: &Status) -> AssignError {
-        let why = unexpected_admission_error(&format!("{prefix}{}", rpc_error(status)));
+        let why = unexpected_admission_error(&format!("{prefix}{}", grpc_error_text(status)));
         // Only errors of the transport have a source.
         if status.code() == Code::Unavailable || std::error::Error::source(status).is_some() {
             AssignError::Disconnected(why)
@@ -77,7 +77,7 @@ impl ResourceManager {
             if !self.has_assignment(uid) {
                 let assignment = self.select_for_pod(pod).await?;
                 self.pods.lock().insert(uid.clone(), assignment);
-                self.changes.send_replace(());
+                self.assignments_changed.send_replace(());
             }
         }
         let unprepared = || self.pods.lock().get(uid)?.first_unprepared_devices();
@@ -106,7 +106,7 @@ impl ResourceManager {
             }
             _ => {
                 let requested =
-                    aggregate_over_containers(pod, |c| Some(device_request(pod, c, resource)));
+                    peak_sum_over_containers(pod, |c| Some(device_request(pod, c, resource)));
                 Err(AssignError::Failed(StatusReason {
                     reason: format!("OutOf{resource}"),
                     message: format!(
@@ -161,7 +161,7 @@ impl ResourceManager {
         }
         let request = |request_of: &dyn Fn(&Container) -> i64| match container {
             Some(c) => request_of(c),
-            None => aggregate_over_containers(pod, |c| Some(request_of(c))),
+            None => peak_sum_over_containers(pod, |c| Some(request_of(c))),
         };
         let mut hints = Vec::new();
         let cpus = count(request(&|c| self.cpu_request(pod, c)));
@@ -226,7 +226,7 @@ impl ResourceManager {
             };
             let choice = pool.choose(resource, count, hint).map_err(shortage)?;
             let mut preferred = Vec::new();
-            if let Some(available) = choice.available() {
+            if let Some(available) = choice.available_if_choice_remains() {
                 let response =
                     plugin
                         .clone()

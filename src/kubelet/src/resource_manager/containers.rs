@@ -10,8 +10,8 @@ use crate::cpu_manager::{CpuSet, format_cpuset};
 use crate::cri::v1 as cri;
 use crate::device_manager::PluginState;
 use crate::device_manager::v1beta1::ContainerAllocateResponse;
-use crate::plugin_watcher::rpc_error;
-use crate::root_dir::RootDir;
+use crate::plugin_watcher::grpc_error_text;
+use crate::root_dir::KubeletRootDir;
 
 /// The CPUs that a container runs on.
 #[derive(Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub(crate) struct RunContainerOptions {
 impl RunContainerOptions {
     /// Adds variables, mounts and device files. Entries from the pod's spec take precedence.
     pub(crate) fn add_to_inputs(&self, inputs: &mut ContainerInputs, root_dir: &Path) {
-        let root = RootDir::new(root_dir);
+        let root = KubeletRootDir::new(root_dir);
         let to_host_path = |path: &str| root.to_host_path(Path::new(path)).display().to_string();
         for response in &self.responses {
             for (name, value) in &response.envs {
@@ -100,7 +100,7 @@ impl ResourceManager {
         let shared = self
             .cpu_manager
             .as_ref()
-            .map(|all| all.shared_pool(&assigned));
+            .map(|cpu_manager| cpu_manager.shared_pool_without(&assigned));
         ContainerCpus {
             cpuset: format_cpuset(&shared.unwrap_or_default()),
             is_shared: true,
@@ -123,7 +123,7 @@ impl ResourceManager {
             match self.device_manager.resource(&resource).map(|r| r.plugin) {
                 Some(PluginState::Connected(plugin)) if plugin.needs_pre_start() => {
                     plugin.pre_start(&devices.ids).await.map_err(|e| {
-                        let e = rpc_error(&e);
+                        let e = grpc_error_text(&e);
                         format!("device plugin PreStartContainer rpc failed with err: {e}")
                     })?;
                 }

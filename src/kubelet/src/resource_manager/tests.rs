@@ -51,13 +51,13 @@ impl TestNode {
 
     fn open_manager(&self) -> ResourceManager {
         let manager = ResourceManager::open(&self.config, &self.machine, &Tasks::default());
-        manager.device_manager.serve();
+        manager.device_manager.serve_plugin_registration();
         manager
     }
 
     /// Registers a plugin with a device on each of these nodes, and waits for its list.
     async fn start_plugin(&self, manager: &ResourceManager, nodes: &[i64]) -> FakePlugin {
-        let plugin = FakePlugin::start(&self.config.root_dir, nodes).await;
+        let plugin = FakePlugin::serve_and_register(&self.config.root_dir, nodes).await;
         let is_listed = || manager.device_manager.counts()[GPU].allocatable > 0;
         wait_until("the devices are listed", is_listed).await;
         plugin

@@ -19,7 +19,7 @@ use kontiki_reconcile::{Api, CallError, Client};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
-use super::peer::{Peer, is_privileged};
+use super::peer::{Peer, is_api_server_or_in_system_masters};
 
 /// How long the result of a `TokenReview` is used (upstream's `authentication.webhook.cacheTTL`).
 const USER_TTL: Duration = Duration::from_secs(120);
@@ -70,8 +70,8 @@ impl AccessControl {
         headers: &HeaderMap,
         is_stream: bool,
     ) -> Result<(), ApiError> {
-        let user = match peer.user_at(self.clock.now()) {
-            Some(user) if is_privileged(user) => return Ok(()),
+        let user = match peer.user_if_unexpired(self.clock.now()) {
+            Some(user) if is_api_server_or_in_system_masters(user) => return Ok(()),
             Some(user) => Arc::new(user.clone()),
             None => self.authenticate(headers).await?,
         };

@@ -14,7 +14,7 @@ use crate::cri::{Runtime, v1 as cri};
 use crate::host_stats::HostStats;
 use crate::labels::{CONTAINER_NAME_LABEL, POD_NAME_LABEL, POD_NAMESPACE_LABEL, POD_UID_LABEL};
 use crate::machine_info::MachineInfo;
-use crate::pod::resources::{kubepods_cgroup, pod_cgroup_candidates};
+use crate::pod::resources::{kubepods_cgroup, pod_cgroups_for_all_qos_classes};
 
 /// The counters of a network interface from `/proc/net/dev` that cAdvisor reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -106,7 +106,7 @@ impl CgroupSample {
 pub(super) struct StatsSources {
     pub(super) cgroups: Arc<dyn Cgroups>,
     pub(super) host: Arc<dyn HostStats>,
-    pub(super) claims: Arc<crate::volumes::UsedClaims>,
+    pub(super) volume_claims: Arc<crate::volumes::UsedClaims>,
     pub(super) machine: MachineInfo,
     pub(super) cgroup_root: String,
     pub(super) root_dir: PathBuf,
@@ -211,7 +211,8 @@ impl StatsSources {
                 if let Some(known) = pod_cgroups.get(uid) {
                     return Some(known.clone());
                 }
-                let mut candidates = pod_cgroup_candidates(&self.cgroup_root, uid).into_iter();
+                let mut candidates =
+                    pod_cgroups_for_all_qos_classes(&self.cgroup_root, uid).into_iter();
                 let (id, usage) =
                     candidates.find_map(|g| Some((g.clone(), self.cgroups.usage(&g)?)))?;
                 out.push(CgroupSample::new(
@@ -304,7 +305,7 @@ mod tests {
             ..cri::Container::default()
         };
         let sources = StatsSources {
-            claims: Arc::default(),
+            volume_claims: Arc::default(),
             cgroups: Arc::new(cgroups),
             host: Arc::new(FakeStats::default()),
             machine: MachineInfo::default(),

@@ -65,7 +65,9 @@ pub(super) enum ChannelMessage {
 }
 
 /// Returns the first offered protocol that is supported, or the oldest protocol if none is offered.
-pub(super) fn choose<'a>(mut offered: impl Iterator<Item = &'a str>) -> Option<ChannelProtocol> {
+pub(super) fn negotiate_protocol<'a>(
+    mut offered: impl Iterator<Item = &'a str>,
+) -> Option<ChannelProtocol> {
     let Some(first) = offered.next() else {
         return Some(protocol("", Version::V1, false));
     };
@@ -143,7 +145,7 @@ mod tests {
     use super::*;
 
     fn named(name: &str) -> ChannelProtocol {
-        choose([name].into_iter()).expect("a known protocol")
+        negotiate_protocol([name].into_iter()).expect("a known protocol")
     }
 
     fn binary(bytes: &'static [u8]) -> Message {
@@ -153,11 +155,15 @@ mod tests {
     #[test]
     fn the_first_supported_protocol_is_chosen() {
         assert_eq!(
-            choose(["v9.x", "v5.channel.k8s.io", "v4.channel.k8s.io"].into_iter()).map(|p| p.name),
+            negotiate_protocol(["v9.x", "v5.channel.k8s.io", "v4.channel.k8s.io"].into_iter())
+                .map(|p| p.name),
             Some("v5.channel.k8s.io")
         );
-        assert_eq!(choose(std::iter::empty()).map(|p| p.name), Some(""));
-        assert_eq!(choose(["v9.x"].into_iter()), None);
+        assert_eq!(
+            negotiate_protocol(std::iter::empty()).map(|p| p.name),
+            Some("")
+        );
+        assert_eq!(negotiate_protocol(["v9.x"].into_iter()), None);
     }
 
     #[test]

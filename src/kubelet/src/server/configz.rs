@@ -78,7 +78,7 @@ pub(super) fn configuration(config: &Config) -> Value {
         "memorySwap": {"swapBehavior": config.memory.swap_behavior.name()},
         "failSwapOn": config.memory.fail_swap_on,
         "singleProcessOOMKill": config.memory.single_process_oom_kill,
-        "userNamespaces": {"idsPerPod": config.id_pool.ids_per_pod()},
+        "userNamespaces": {"idsPerPod": config.user_namespace_id_pool.ids_per_pod()},
         "allowedUnsafeSysctls": config.sysctls.patterns(),
         "podLogsDir": config.pod_logs_dir,
         "podPidsLimit": config.pod_pids_max,

@@ -17,7 +17,7 @@ use super::response::{self, Body, runtime_error};
 use super::router::ServerState;
 use crate::cri::{Runtime, v1 as cri};
 use crate::labels::POD_UID_LABEL;
-use crate::logs::{IsRunning, LogOptions, LogStream, Reader};
+use crate::logs::{IsContainerRunning, LogOptions, LogStream, Reader};
 use crate::pod::Pod;
 
 /// Parses the parameters of PodLogOptions.
@@ -88,7 +88,7 @@ fn not_found(
     container: &ContainerRef<'_>,
     previous: bool,
     pod: Option<&Pod>,
-    is_synced: bool,
+    are_pods_listed: bool,
 ) -> ApiError {
     let ContainerRef {
         pod: name,
@@ -96,7 +96,7 @@ fn not_found(
         ..
     } = container;
     let Some(pod) = pod else {
-        let message = if is_synced {
+        let message = if are_pods_listed {
             format!("pod {name:?} does not exist")
         } else {
             format!("pod {name:?} is not known yet")
@@ -126,7 +126,7 @@ fn not_found(
     })
 }
 
-fn running_check(runtime: &Runtime, id: &str) -> IsRunning {
+fn running_check(runtime: &Runtime, id: &str) -> IsContainerRunning {
     let (runtime, id) = (runtime.clone(), id.to_owned());
     Box::new(move || {
         let (runtime, container_id) = (runtime.clone(), id.clone());

@@ -26,7 +26,7 @@ impl Peer {
     }
 
     /// The user of the certificate, if the client has one that has not expired. A connection can outlive its certificate.
-    pub(super) fn user_at(&self, now: Timestamp) -> Option<&UserInfo> {
+    pub(super) fn user_if_unexpired(&self, now: Timestamp) -> Option<&UserInfo> {
         let (user, not_after) = self.0.as_ref()?;
         (now <= *not_after).then_some(user)
     }
@@ -34,7 +34,7 @@ impl Peer {
 
 /// Whether the user of a certificate is the API server or in the group `system:masters`. Both have full access without a
 /// SubjectAccessReview, so even while no API server is available.
-pub(super) fn is_privileged(user: &UserInfo) -> bool {
+pub(super) fn is_api_server_or_in_system_masters(user: &UserInfo) -> bool {
     user.name == API_SERVER_USER || user.is_in_group(MASTERS)
 }
 

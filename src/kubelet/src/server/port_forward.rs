@@ -184,11 +184,11 @@ mod tests {
     use futures::{sink, stream};
 
     use super::*;
-    use crate::server::channel_protocol::choose;
+    use crate::server::channel_protocol::negotiate_protocol;
 
     #[tokio::test]
     async fn data_is_forwarded_in_both_directions() {
-        let v4 = choose(std::iter::once("v4.channel.k8s.io")).expect("known");
+        let v4 = negotiate_protocol(std::iter::once("v4.channel.k8s.io")).expect("known");
         let mut frames = Vec::new();
         let mut to = Box::pin(sink::unfold(
             &mut frames,
@@ -251,7 +251,7 @@ mod tests {
 
     #[tokio::test]
     async fn pings_of_the_runtime_are_answered() {
-        let v4 = choose(std::iter::once("v4.channel.k8s.io")).expect("known");
+        let v4 = negotiate_protocol(std::iter::once("v4.channel.k8s.io")).expect("known");
         let (pings, pending_pings) = mpsc::channel(PINGS_MAX);
         let mut from_runtime = stream::iter([2, 3, 4].map(|id| Ok(Frame::Ping { id })));
         forward_output(&mut from_runtime, v4, &mut sink::drain(), 1, &pings).await;

@@ -250,7 +250,7 @@ mod tests {
     };
 
     fn protocol(name: &str) -> ChannelProtocol {
-        channels::choose(std::iter::once(name)).expect("known")
+        channels::negotiate_protocol(std::iter::once(name)).expect("known")
     }
 
     fn message(bytes: &'static [u8]) -> Result<Message, tungstenite::Error> {

@@ -3,14 +3,14 @@
 use std::fmt::Write as _;
 
 use super::cgroup_usage::{CgroupOwner, CgroupSample, CgroupScope};
-use super::stats::{NodeUsage, seconds};
+use super::stats::{NodeUsage, nanos_to_seconds};
 
 /// Reads the value of a metric.
 type MetricReader = fn(&CgroupSample) -> String;
 
 const METRICS: [(&str, &str, MetricReader); 3] = [
     ("cpu_usage_seconds_total", "counter", |g| {
-        seconds(g.usage.cpu_nanos).to_string()
+        nanos_to_seconds(g.usage.cpu_nanos).to_string()
     }),
     ("memory_working_set_bytes", "gauge", |g| {
         g.usage.working_set_bytes().to_string()
@@ -27,9 +27,9 @@ pub(super) fn encode(groups: &[CgroupSample], node_usage: &NodeUsage) -> String 
         text.write_fmt(line)
             .expect("writing to a String does not fail");
     };
-    let time_ms = node_usage.measured_nanos / 1_000_000;
+    let time_ms = node_usage.measured_at_nanos / 1_000_000;
     let node_values = [
-        seconds(node_usage.cpu_nanos).to_string(),
+        nanos_to_seconds(node_usage.cpu_nanos).to_string(),
         node_usage.working_set_bytes().to_string(),
         node_usage.swap_bytes.to_string(),
     ];
@@ -82,7 +82,7 @@ pub(super) fn encode(groups: &[CgroupSample], node_usage: &NodeUsage) -> String 
         let nanos = u64::try_from(g.created_nanos.unwrap_or(0)).unwrap_or(0);
         write(format_args!(
             "container_start_time_seconds{{container=\"{container}\",namespace=\"{namespace}\",pod=\"{pod}\"}} {}\n",
-            seconds(nanos)
+            nanos_to_seconds(nanos)
         ));
     }
     for name in ["scrape_error", "resource_scrape_error"] {

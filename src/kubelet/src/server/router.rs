@@ -231,7 +231,7 @@ async fn dispatch(
 
 /// `/stats/summary`. With `only_cpu_and_memory` no directory is read.
 async fn summary(state: &ServerState, query: &Query) -> Result<Value, ApiError> {
-    let usage = stats::usage(&state.runtime).await?;
+    let usage = stats::container_usage_from_runtime(&state.runtime).await?;
     let node_usage = stats::NodeUsage::read(&state.stats_sources.root_dir);
     let mut summary = stats::summary(&state.node_name, &usage, &node_usage);
     let groups = state.stats_sources.sample_cgroups(&state.runtime).await?;

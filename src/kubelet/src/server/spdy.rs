@@ -10,7 +10,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio_util::codec::{Decoder, Encoder};
 
 /// The name of the protocol in `Upgrade`.
-pub(super) const NAME: &str = "SPDY/3.1";
+pub(super) const UPGRADE_PROTOCOL: &str = "SPDY/3.1";
 
 /// The maximum size of a frame from the runtime, which writes blocks of about 32 KiB.
 const FRAME_BYTES_MAX: usize = 1 << 20;

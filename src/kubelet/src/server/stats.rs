@@ -131,7 +131,9 @@ fn container_usage(stats: cri::ContainerStats, started_nanos: i64) -> Option<Con
 }
 
 /// The usage of all running containers, sorted by pod.
-pub(super) async fn usage(runtime: &Runtime) -> Result<Vec<ContainerUsage>, ApiError> {
+pub(super) async fn container_usage_from_runtime(
+    runtime: &Runtime,
+) -> Result<Vec<ContainerUsage>, ApiError> {
     let stats = runtime.list_container_stats(cri::ListContainerStatsRequest::default());
     let containers = runtime.list_containers(cri::ListContainersRequest::default());
     let (stats, containers) = tokio::try_join!(stats, containers).map_err(|e| runtime_error(&e))?;
@@ -162,7 +164,7 @@ pub(super) async fn usage(runtime: &Runtime) -> Result<Vec<ContainerUsage>, ApiE
 /// The resource usage of the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct NodeUsage {
-    pub(super) measured_nanos: i64,
+    pub(super) measured_at_nanos: i64,
     booted_nanos: i64,
     pub(super) cpu_nanos: u64,
     pub(super) swap_bytes: u64,
@@ -188,7 +190,7 @@ impl NodeUsage {
         let file = |p: &str| std::fs::read_to_string(p).unwrap_or_default();
         let now = i64::try_from(Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX);
         let mut node = NodeUsage {
-            measured_nanos: now,
+            measured_at_nanos: now,
             ..NodeUsage::parse(&file("/proc/stat"), &file("/proc/meminfo"))
         };
         if let Ok(fs) = rustix::fs::statvfs(root_dir) {
@@ -302,11 +304,11 @@ pub(super) fn summary(node_name: &str, usage: &[ContainerUsage], node_usage: &No
         "node": {
             "nodeName": node_name,
             "startTime": format_time(node_usage.booted_nanos),
-            "cpu": object_with_time(node_usage.measured_nanos, &[("usageCoreNanoSeconds", Some(node_usage.cpu_nanos))]),
-            "memory": object_with_time(node_usage.measured_nanos, &[
+            "cpu": object_with_time(node_usage.measured_at_nanos, &[("usageCoreNanoSeconds", Some(node_usage.cpu_nanos))]),
+            "memory": object_with_time(node_usage.measured_at_nanos, &[
                 ("availableBytes", Some(node_usage.available_bytes)), ("workingSetBytes", Some(node_usage.working_set_bytes())),
             ]),
-            "fs": object_with_time(node_usage.measured_nanos, &[
+            "fs": object_with_time(node_usage.measured_at_nanos, &[
                 ("availableBytes", Some(node_usage.fs_available_bytes)), ("capacityBytes", Some(node_usage.fs_bytes)), ("usedBytes", Some(used)),
                 ("inodes", Some(node_usage.fs_inodes)), ("inodesFree", Some(node_usage.fs_inodes_free)),
             ]),
@@ -319,7 +321,7 @@ pub(super) fn summary(node_name: &str, usage: &[ContainerUsage], node_usage: &No
     clippy::cast_precision_loss,
     reason = "metrics are floating-point numbers"
 )]
-pub(super) fn seconds(nanos: u64) -> f64 {
+pub(super) fn nanos_to_seconds(nanos: u64) -> f64 {
     nanos as f64 / 1e9
 }
 
@@ -327,7 +329,7 @@ pub(super) fn seconds(nanos: u64) -> f64 {
 mod tests {
     use super::*;
 
-    fn usage(pod: &str, container: &str) -> ContainerUsage {
+    fn container_usage_from_runtime(pod: &str, container: &str) -> ContainerUsage {
         ContainerUsage {
             namespace: "n".into(),
             pod: pod.into(),
@@ -345,7 +347,10 @@ mod tests {
     fn the_usage_of_a_pod_is_the_sum_of_its_containers() {
         let s = summary(
             "node1",
-            &[usage("p", "a"), usage("p", "b")],
+            &[
+                container_usage_from_runtime("p", "a"),
+                container_usage_from_runtime("p", "b"),
+            ],
             &NodeUsage::default(),
         );
         let p = &s["pods"][0];

@@ -78,7 +78,7 @@ async fn upgrade(
         .uri(path)
         .header(HOST, authority.as_str())
         .header(CONNECTION, "Upgrade")
-        .header(UPGRADE, spdy::NAME)
+        .header(UPGRADE, spdy::UPGRADE_PROTOCOL)
         .header(CONTENT_LENGTH, 0);
     for p in protocols {
         request = request.header(PROTOCOL_HEADER, p);

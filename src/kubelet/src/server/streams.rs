@@ -62,7 +62,7 @@ fn upgrade(headers: &HeaderMap) -> Result<Upgrade, ApiError> {
         .get(UPGRADE)
         .and_then(|v| v.to_str().ok())
         .unwrap_or_default();
-    if requested.eq_ignore_ascii_case(spdy::NAME) {
+    if requested.eq_ignore_ascii_case(spdy::UPGRADE_PROTOCOL) {
         return Ok(Upgrade::Spdy);
     }
     if !requested.eq_ignore_ascii_case("websocket") {
@@ -112,7 +112,7 @@ fn choose_framing(kind: StreamKind, offered: &[String]) -> Result<WebSocketFrami
             offered.join(", ")
         ))
     };
-    channel_protocol::choose(offered.iter().map(String::as_str))
+    channel_protocol::negotiate_protocol(offered.iter().map(String::as_str))
         .map(WebSocketFraming::Channels)
         .ok_or_else(unknown)
 }
@@ -298,7 +298,7 @@ pub(super) async fn handle(
     };
     let response = match key {
         None => {
-            let mut r = switching_protocols(spdy::NAME);
+            let mut r = switching_protocols(spdy::UPGRADE_PROTOCOL);
             r.headers_mut().extend(
                 headers
                     .remove(PROTOCOL_HEADER)

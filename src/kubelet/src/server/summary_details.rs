@@ -119,7 +119,7 @@ pub(super) fn add_filesystem_stats(
         let pod_dir = sources.root_dir.join("pods").join(&uid);
         let plugins = [EmptyDirPlugin::DIR_NAME, ProjectedPlugin::DIR_NAME];
         let dirs = plugins.map(|plugin| std::fs::read_dir(pod_dir.join("volumes").join(plugin)));
-        let mut volumes = sources.claims.volume_stats(&uid);
+        let mut volumes = sources.volume_claims.volume_stats(&uid);
         for found in dirs.into_iter().flatten().flatten().flatten() {
             let dir = found.path();
             let used = sources.host.disk_usage(&dir);
@@ -156,9 +156,10 @@ mod tests {
         std::fs::create_dir_all(volume).expect("created");
         let host = FakeStats::without_pressure();
         let used = |bytes| DiskUsage { bytes, inodes: 1 };
-        host.node.lock().directories = [("cache".into(), used(100)), ("c".into(), used(20))].into();
+        host.node.lock().usage_by_directory_name =
+            [("cache".into(), used(100)), ("c".into(), used(20))].into();
         let node = StatsSources {
-            claims: Arc::default(),
+            volume_claims: Arc::default(),
             cgroups: Arc::new(FakeCgroups::default()),
             host: Arc::new(host),
             machine: MachineInfo::default(),

@@ -88,16 +88,22 @@ pub(super) fn decode(
     source: ManifestSource<'_>,
 ) -> Result<StaticPod, ManifestError> {
     let parse = |e: &dyn std::fmt::Display| ManifestError::Parse(e.to_string());
-    let (value, duplicates) = yaml::parse_strict(manifest).map_err(|e| parse(&e))?;
+    let (value, duplicate_key_messages) = yaml::parse_strict(manifest).map_err(|e| parse(&e))?;
     if text(&value, &["kind"]).is_empty() {
         return Err(parse(&"Object 'Kind' is missing"));
     }
     let uid = uid(&value, source);
     let schema = Schemas::builtin().get(KIND.group, KIND.version, KIND.kind);
     let schema = schema.expect("pods have a schema");
-    let decoded =
-        kontiki_schema::decode_value(value, &duplicates, manifest, schema, KIND, Strictness::Warn)
-            .map_err(|e| parse(&e))?;
+    let decoded = kontiki_schema::decode_value(
+        value,
+        &duplicate_key_messages,
+        manifest,
+        schema,
+        KIND,
+        Strictness::Warn,
+    )
+    .map_err(|e| parse(&e))?;
     let mut pod = decoded.value;
     if object::name(&pod).is_empty() {
         return Err(ManifestError::Invalid("name is needed for the pod".into()));
@@ -188,7 +194,7 @@ fn complete_and_validate(pod: &mut Value, source: ManifestSource<'_>) -> Result<
     let mut errors: Vec<String> = field_errors("metadata.name", name).collect();
     errors.extend(field_errors(
         "metadata.namespace",
-        names::dns1123_label(&namespace),
+        names::dns1123_label_errors(&namespace),
     ));
     errors.extend(strategy.validate(&cx, pod).iter().map(ToString::to_string));
     if !errors.is_empty() {

@@ -122,7 +122,7 @@ pub(super) fn conditions(
     if input
         .state
         .forced_termination
-        .is_some_and(|t| t.is_disruption)
+        .is_some_and(|t| t.sets_disruption_target)
     {
         let reason = "TerminationByKubelet".to_owned();
         let message = input.state.failure.as_ref().map(|f| match &*f.reason {
@@ -188,7 +188,7 @@ fn resize(input: &StatusInput<'_>) -> Vec<Condition> {
             Some(message),
         ));
     }
-    if let Some(progress) = input.resize {
+    if let Some(progress) = input.resize_in_progress {
         let reason = progress.error.as_ref().map(|_| "Error".to_owned());
         out.push(Condition {
             observed_generation: Some(progress.generation).filter(|g| *g > 0),

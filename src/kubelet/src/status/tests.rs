@@ -58,7 +58,7 @@ fn status(pod: &Pod, observed: PodRuntimeStatus, mut case: ExtraInputs) -> Value
         probes: &case.probes,
         restart_at: &case.restart_at,
         applied_resources: &case.applied,
-        resize: case.resize.as_ref(),
+        resize_in_progress: case.resize.as_ref(),
         host_ips: &[[192, 0, 2, 1].into()],
         now: Timestamp::from_second(120).expect("in range"),
     })

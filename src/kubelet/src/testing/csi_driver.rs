@@ -60,11 +60,11 @@ pub(crate) struct FakeDriver {
 impl FakeDriver {
     /// Serves a driver below the kubelet's directory until the test's async runtime stops.
     pub(crate) fn serve(root: &Path) -> FakeDriver {
-        FakeDriver::serve_with(root, Arc::default(), SeededFaults::new(0))
+        FakeDriver::serve_with_mounts_and_faults(root, Arc::default(), SeededFaults::new(0))
     }
 
     /// Like [`FakeDriver::serve`], with the mounts of a node, and with faults in the calls that change something.
-    pub(crate) fn serve_with(
+    pub(crate) fn serve_with_mounts_and_faults(
         root: &Path,
         mounts: Arc<FakeMounts>,
         seeded: SeededFaults,

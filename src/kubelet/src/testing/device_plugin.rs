@@ -13,8 +13,8 @@ use tonic::{Request, Response, Status};
 use super::plugin::serve;
 use crate::device_manager::v1beta1::device_plugin_server::{DevicePlugin, DevicePluginServer};
 use crate::device_manager::v1beta1::registration_client::RegistrationClient;
-use crate::device_manager::{DIR, v1beta1 as api};
-use crate::grpc_server::SOCKET;
+use crate::device_manager::{DEVICE_PLUGINS_DIR_NAME, v1beta1 as api};
+use crate::grpc_server::KUBELET_SOCKET_NAME;
 
 /// The resource that tests use.
 pub(crate) const GPU: &str = "example.com/gpu";
@@ -44,7 +44,7 @@ impl FakePlugin {
             }),
         };
         let plugin = FakePlugin {
-            dir: root_dir.join(DIR),
+            dir: root_dir.join(DEVICE_PLUGINS_DIR_NAME),
             devices: watch::Sender::new(Some(nodes.iter().enumerate().map(device).collect())),
             calls: Arc::default(),
             faults: Arc::default(),
@@ -57,7 +57,7 @@ impl FakePlugin {
     }
 
     /// Like [`FakePlugin::serve`], and also registers the devices as [`GPU`].
-    pub(crate) async fn start(root_dir: &Path, nodes: &[i64]) -> FakePlugin {
+    pub(crate) async fn serve_and_register(root_dir: &Path, nodes: &[i64]) -> FakePlugin {
         let plugin = FakePlugin::serve(root_dir, nodes);
         plugin.register(|_| {}).await.expect("registered");
         plugin
@@ -78,7 +78,7 @@ impl FakePlugin {
             resource_name: GPU.to_owned(),
         };
         change(&mut request);
-        let address = format!("unix:{}", self.dir.join(SOCKET).display());
+        let address = format!("unix:{}", self.dir.join(KUBELET_SOCKET_NAME).display());
         let mut client = RegistrationClient::connect(address).await.expect("served");
         client.register(request).await.map(drop)
     }
@@ -97,7 +97,7 @@ impl FakePlugin {
     }
 
     /// Makes a call fail with a status, or hang without one.
-    pub(crate) fn set_fault(&self, call: &'static str, status: Option<Status>) {
+    pub(crate) fn fail_with_status_or_hang(&self, call: &'static str, status: Option<Status>) {
         self.faults.lock().insert(call, status);
     }
 

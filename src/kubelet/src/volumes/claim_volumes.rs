@@ -111,7 +111,7 @@ impl Volumes {
         expanded
             .map_err(|e| e.with_step("MountVolume.Setup failed while expanding volume", name))?;
         self.track_usage(context.pod, pod_volume, &bound, &path, source.read_only);
-        self.claim_relabelling
+        self.selinux_relabel_rules
             .insert(context.pod, &pod_volume.name, volume);
         Ok(path)
     }
@@ -301,14 +301,17 @@ impl Volumes {
             self.report_resize_failure(pod, bound, "FileSystemResizeFailed", &text);
             return Ok(());
         }
-        if let Err(e) = self.expand_file_system(pod, volume, size.units()).await {
+        if let Err(e) = self
+            .expand_file_system(pod, volume, size.to_int_rounded_up())
+            .await
+        {
             let VolumeError::Driver(cause) = &e else {
                 return Err(e);
             };
             if let Some(status) = expansion_error::status_patch(bound, cause, Timestamp::now()) {
                 self.patch_claim_status(bound, status).await?;
             }
-            if !expansion_error::is_refusal(cause) {
+            if !expansion_error::is_expansion_refused(cause) {
                 return Err(e);
             }
             let e = e.with_step("NodeExpandVolume.NodeExpandVolume", name);

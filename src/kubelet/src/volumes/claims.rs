@@ -139,7 +139,7 @@ async fn get<T: DeserializeOwned>(
         e if e.is_not_found() => {
             VolumeError::Missing(format!("{} {name:?} not found", resource.singular))
         }
-        e => VolumeError::Claim(e),
+        e => VolumeError::FetchClaimOrVolume(e),
     })
 }
 

@@ -7,7 +7,7 @@ use kontiki_host::mounts::Mounts;
 
 use super::{VolumeError, VolumePaths, subpath};
 use crate::cri::v1 as cri;
-use crate::env::expand;
+use crate::env::expand_variable_references;
 use crate::pod::volume::{VolumeMount, VolumeSource};
 use crate::pod::{Container, Pod};
 
@@ -93,7 +93,7 @@ fn sub_path(mount: &VolumeMount, env: &[(String, String)]) -> Result<Option<Stri
         return Ok(mount.sub_path.clone().filter(|s| !s.is_empty()));
     };
     let is_missing = Cell::new(false);
-    let expanded = expand(expr, |name| {
+    let expanded = expand_variable_references(expr, |name| {
         let value = env.iter().find(|(k, _)| k == name).map(|(_, v)| v.clone());
         is_missing.set(is_missing.get() || value.as_ref().is_none_or(String::is_empty));
         value

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 use super::locks::PathLocks;
 use super::token::TokenCache;
-use crate::root_dir::RootDir;
+use crate::root_dir::KubeletRootDir;
 
 mod client;
 mod driver_object;
@@ -65,7 +65,7 @@ pub(super) struct CsiPlugin {
 
 impl CsiPlugin {
     pub(super) fn new(
-        root: RootDir,
+        root: KubeletRootDir,
         node_name: String,
         mounts: Arc<dyn Mounts>,
         client: Client,

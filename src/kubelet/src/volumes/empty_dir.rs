@@ -61,10 +61,13 @@ impl VolumePlugin for EmptyDirPlugin {
 
 /// The size of a volume in memory: its own limit, that of its pod's memory or the allocatable memory of the node, whichever is lowest.
 fn tmpfs_bytes(context: &VolumeContext<'_>, source: &EmptyDirSource) -> Option<u64> {
-    let size_limit = source.size_limit.as_ref().map(|s| s.quantity().units());
+    let size_limit = source
+        .size_limit
+        .as_ref()
+        .map(|s| s.quantity().to_int_rounded_up());
     let limits = size_limit
         .into_iter()
-        .chain([context.downward.node_memory_bytes]);
+        .chain([context.downward_api.node_allocatable_memory_bytes]);
     let limits = limits.filter_map(|bytes| u64::try_from(bytes).ok());
     let limits = limits.chain(pod_limits(context.pod).memory_max_bytes);
     limits.filter(|bytes| *bytes > 0).min()

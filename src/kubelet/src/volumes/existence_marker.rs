@@ -41,7 +41,7 @@ pub(crate) fn remove(dir: &Path) -> Result<(), VolumeError> {
 }
 
 /// Fails if a missing directory has existed before.
-pub(super) fn check_is_new(dir: &Path) -> Result<(), VolumeError> {
+pub(super) fn check_never_existed(dir: &Path) -> Result<(), VolumeError> {
     let record = record_path(dir);
     if !record.try_exists().map_err(file_error("find", &record))? {
         return Ok(());

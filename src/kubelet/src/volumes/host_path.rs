@@ -8,12 +8,12 @@ use async_trait::async_trait;
 
 use super::{VolumeContext, VolumeError, VolumePlugin, file_error};
 use crate::pod::volume::HostPathSource;
-use crate::root_dir::RootDir;
+use crate::root_dir::KubeletRootDir;
 
 /// The plugin.
 #[derive(Debug)]
 pub struct HostPathPlugin {
-    pub(super) root: RootDir,
+    pub(super) root: KubeletRootDir,
 }
 
 #[async_trait]

@@ -17,7 +17,7 @@ use super::{VolumeContext, VolumeError, Volumes, dir_entry_names, file_error, ow
 use crate::events;
 use crate::pod::Pod;
 use crate::pod::volume::IscsiSource;
-use crate::root_dir::RootDir;
+use crate::root_dir::KubeletRootDir;
 
 mod session;
 
@@ -67,16 +67,16 @@ impl Volumes {
 
 /// The plugin.
 pub(super) struct IscsiPlugin {
-    root: RootDir,
+    root: KubeletRootDir,
     mounts: Arc<dyn Mounts>,
     tools: Arc<dyn HostTools>,
-    by_path_dir: PathBuf,
+    dev_disk_by_path_dir: PathBuf,
     locks: PathLocks,
 }
 
 impl IscsiPlugin {
     pub(super) fn new(
-        root: RootDir,
+        root: KubeletRootDir,
         mounts: Arc<dyn Mounts>,
         tools: Arc<dyn HostTools>,
     ) -> IscsiPlugin {
@@ -84,7 +84,7 @@ impl IscsiPlugin {
             root,
             mounts,
             tools,
-            by_path_dir: DEVICES_BY_PATH.into(),
+            dev_disk_by_path_dir: DEVICES_BY_PATH.into(),
             locks: PathLocks::default(),
         }
     }
@@ -102,7 +102,7 @@ impl IscsiPlugin {
     }
 
     /// The records of all pods, with their paths.
-    fn records(&self) -> Vec<(PathBuf, IscsiDisk)> {
+    fn disk_records_of_all_pods(&self) -> Vec<(PathBuf, IscsiDisk)> {
         let pods = dir_entry_names(&self.root.join("pods")).into_iter();
         let dirs = pods.map(|uid| self.records_dir(&uid));
         let paths = dirs.flat_map(|dir| {
@@ -132,7 +132,12 @@ impl IscsiPlugin {
         fs::write(&record, text).map_err(file_error("write", &record))?;
         let tools = &*self.tools;
         let device = disk
-            .attach(tools, &self.by_path_dir, volume.source, &volume.secret)
+            .attach(
+                tools,
+                &self.dev_disk_by_path_dir,
+                volume.source,
+                &volume.secret,
+            )
             .await?;
         if volume.is_block {
             return Ok(device);
@@ -168,12 +173,12 @@ impl IscsiPlugin {
         if !dir.exists() {
             return Ok(());
         }
-        let records = self.records().into_iter();
+        let records = self.disk_records_of_all_pods().into_iter();
         for (record, disk) in records.filter(|(path, _)| path.starts_with(&dir)) {
             let _locked = self.locks.lock(Path::new(&disk.iqn)).await;
             let name = record.file_name().unwrap_or_default().to_string_lossy();
             self.mounts.unmount(&self.pod_dir(pod_uid, &name))?;
-            let others = self.records().into_iter();
+            let others = self.disk_records_of_all_pods().into_iter();
             let others: Vec<IscsiDisk> = others
                 .filter(|(path, _)| *path != record)
                 .map(|(_, disk)| disk)

@@ -61,7 +61,8 @@ impl PersistentVolume {
 
     /// The volume's capacity; 0 if it has none.
     pub(super) fn size_bytes(&self) -> u64 {
-        let size = storage_quantity(&self.spec.capacity).map_or(0, kontiki_api::Quantity::units);
+        let size = storage_quantity(&self.spec.capacity)
+            .map_or(0, kontiki_api::Quantity::to_int_rounded_up);
         u64::try_from(size).unwrap_or(0)
     }
 }
@@ -94,7 +95,7 @@ impl LocalVolumes {
         let mut limit = None;
         if volume.is_provisioned_by_kontiki() {
             if !path.is_dir() {
-                existence_marker::check_is_new(&path)?;
+                existence_marker::check_never_existed(&path)?;
                 let (limits, dir, group) = (
                     self.size_limits.clone(),
                     path.clone(),
@@ -187,7 +188,7 @@ impl LocalVolumes {
 fn create(limits: &SizeLimits, dir: &Path, group: Option<u32>) -> Result<(), VolumeError> {
     let temporary = empty_dir::create_temporary_dir(dir, group)?;
     limits.assign_project(&temporary)?;
-    limits.rename(&temporary, dir)
+    limits.rename_durably(&temporary, dir)
 }
 
 fn wrong_type(path: &Path, is_block: bool) -> VolumeError {

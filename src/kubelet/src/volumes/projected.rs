@@ -160,7 +160,10 @@ impl ProjectedPlugin {
                     optional: m.optional == Some(true),
                     mode,
                 };
-                out.extend(selection.files(context.pod, context.objects.config_map(&m.name))?);
+                out.extend(selection.files(
+                    context.pod,
+                    context.config_maps_and_secrets.config_map(&m.name),
+                )?);
             }
             if let Some(s) = &projection.secret {
                 let selection = KeySelection {
@@ -170,7 +173,10 @@ impl ProjectedPlugin {
                     optional: s.optional == Some(true),
                     mode,
                 };
-                out.extend(selection.files(context.pod, context.objects.secret(&s.secret_name))?);
+                out.extend(selection.files(
+                    context.pod,
+                    context.config_maps_and_secrets.secret(&s.secret_name),
+                )?);
             }
             if let Some(d) = &projection.downward_api {
                 out.extend(downward_api_files(context, d, mode)?);
@@ -256,7 +262,7 @@ fn downward_api_files(
     let mut out = VolumeFiles::new();
     for item in &source.items {
         let value = if let Some(field) = &item.field_ref {
-            field_value(context.pod, &field.field_path, context.downward)
+            field_value(context.pod, &field.field_path, context.downward_api)
         } else if let Some(r) = &item.resource_field_ref {
             let name = r.container_name.as_deref().unwrap_or_default();
             let divisor = r
@@ -269,7 +275,7 @@ fn downward_api_files(
                     container,
                     &r.resource,
                     divisor,
-                    context.downward,
+                    context.downward_api,
                 ),
                 None => Err(format!("container {name:?} not found")),
             }

@@ -97,7 +97,7 @@ impl Volumes {
         container: &Container,
         mounts: &mut [cri::Mount],
     ) {
-        self.claim_relabelling.mark_for_relabelling(pod, container, mounts, |path| {
+        self.selinux_relabel_rules.mark_for_relabelling(pod, container, mounts, |path| {
             kontiki_host::selinux::supports_labels(path).unwrap_or_else(|error| {
                 tracing::warn!(path = %path.display(), %error, "cannot check a volume for SELinux labels");
                 false

@@ -76,7 +76,7 @@ impl SizeLimits {
     }
 
     /// Renames a directory, and waits until the new name is on the disk.
-    pub(crate) fn rename(&self, from: &Path, to: &Path) -> Result<(), VolumeError> {
+    pub(crate) fn rename_durably(&self, from: &Path, to: &Path) -> Result<(), VolumeError> {
         let choosing = self.project_id_lock.lock();
         std::fs::rename(from, to).map_err(file_error("rename", from))?;
         drop(choosing);

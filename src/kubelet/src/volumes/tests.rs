@@ -60,7 +60,7 @@ async fn set_up(
 ) -> Result<VolumePaths, String> {
     let inputs = VolumeInputs {
         objects,
-        downward: &DownwardContext::default(),
+        downward_api: &DownwardContext::default(),
         terminating: &CancellationToken::new(),
     };
     let set_up = volumes.set_up(pod, inputs).await;
@@ -242,7 +242,7 @@ async fn a_claim_is_mounted_when_it_is_bound_and_belongs_to_the_group_of_the_pod
     });
     let inputs = VolumeInputs {
         objects: &no_objects,
-        downward: &DownwardContext::default(),
+        downward_api: &DownwardContext::default(),
         terminating: &CancellationToken::new(),
     };
     pod_volumes

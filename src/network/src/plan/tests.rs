@@ -44,7 +44,7 @@ fn plan_with_masters(
         cluster_cidr: "10.244.0.0/16".parse().expect("valid"),
         underlay: &underlay,
         tunnel_address: underlay.address.addr(),
-        masters: &masters.iter().copied().collect(),
+        master_addresses: &masters.iter().copied().collect(),
         mode,
         mtu_bytes: 1450,
     };
@@ -62,7 +62,7 @@ fn main_routes(plan: &NetworkPlan) -> Vec<String> {
         .routing
         .routes
         .values()
-        .filter(|r| r.table != NODES_ROUTE_TABLE);
+        .filter(|r| r.table != POD_TO_NODE_ROUTE_TABLE);
     main.map(|r| {
         let gateway = r.gateway.map(|g| format!(" via {g}")).unwrap_or_default();
         format!("{}{gateway} {}", r.destination, r.link)
@@ -89,8 +89,8 @@ fn nodes_on_the_same_link_are_next_hops_and_others_use_vxlan() {
         [(gateway, vxlan_mac(other))].into()
     );
     assert_eq!(plan.routing.fdb, [(vxlan_mac(other), other)].into());
-    assert_eq!(plan.direct_nodes, [[192, 0, 2, 3].into()].into());
-    let to_node = &plan.routing.routes[&(NODES_ROUTE_TABLE, other.into())];
+    assert_eq!(plan.unencapsulated_node_ips, [[192, 0, 2, 3].into()].into());
+    let to_node = &plan.routing.routes[&(POD_TO_NODE_ROUTE_TABLE, other.into())];
     assert_eq!((to_node.gateway, to_node.onlink), (Some(gateway), true));
     assert_eq!(plan.routing.rules[0].source, cluster_nodes(1)[0].pod_cidr);
     assert!(plan.excluded_nodes.is_empty());
@@ -117,12 +117,12 @@ fn packets_to_masters_do_not_use_the_pod_network() {
     let all: Vec<IpAddr> = nodes.iter().filter_map(|m| m.address).collect();
     let mode = NetworkMode::VxlanCrossSubnet;
     let plan = plan_with_masters(mode, &nodes, &all).expect("there is no conflict");
-    assert!(plan.direct_nodes.is_empty());
+    assert!(plan.unencapsulated_node_ips.is_empty());
     assert!(
         plan.routing
             .routes
             .keys()
-            .all(|(table, _)| *table != NODES_ROUTE_TABLE)
+            .all(|(table, _)| *table != POD_TO_NODE_ROUTE_TABLE)
     );
     let others = plan_in_mode(mode, &nodes).expect("there is no conflict");
     assert_eq!(
@@ -223,7 +223,7 @@ fn wireguard_cluster(count: u8) -> Vec<NetworkNode> {
 }
 
 /// The routing state of the first of `count` nodes with WireGuard.
-pub(crate) fn wireguard_routing(count: u8) -> RoutingState {
+pub(crate) fn first_node_wireguard_routing(count: u8) -> RoutingState {
     let planned = plan_in_mode(NetworkMode::WireGuard, &wireguard_cluster(count));
     planned.expect("there is no conflict").routing
 }
@@ -248,7 +248,7 @@ fn routes_to_nodes(plan: &NetworkPlan) -> Vec<String> {
         .routing
         .routes
         .values()
-        .filter(|r| r.table == NODES_ROUTE_TABLE);
+        .filter(|r| r.table == POD_TO_NODE_ROUTE_TABLE);
     routes
         .map(|r| format!("{} {:?}", r.destination, r.kind))
         .collect()

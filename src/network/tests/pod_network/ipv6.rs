@@ -6,18 +6,18 @@ use kontiki_api::catalogue::known;
 use kontiki_base::{DualStack, IpFamily, Tasks, ip};
 use kontiki_host::HostNetwork;
 use kontiki_host::testing::NetworkNamespace;
-use kontiki_network::{FamilyAddresses, NetworkConfig, NetworkMode, cleanup};
+use kontiki_network::{NetworkConfig, NetworkMode, NodeIpAndCidrs, cleanup};
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 
 use crate::support::{
-    node_config, run_cni_plugins, run_pod_network_until, source_address_seen_by_server,
+    node_config, run_cni_plugins, run_pod_network_until_ready_and, source_address_seen_by_server,
 };
 
-fn addresses(family: IpFamily, node: u8) -> FamilyAddresses {
+fn addresses(family: IpFamily, node: u8) -> NodeIpAndCidrs {
     match family {
-        IpFamily::V4 => FamilyAddresses::ipv4([192, 0, 2, node].into()),
-        IpFamily::V6 => FamilyAddresses {
+        IpFamily::V4 => NodeIpAndCidrs::ipv4_with_default_cidrs([192, 0, 2, node].into()),
+        IpFamily::V6 => NodeIpAndCidrs {
             node_ip: format!("2001:db8::{node}").parse().expect("valid"),
             cluster_cidr: "fd00:10:244::/56".parse().expect("valid"),
             service_cidr: "fd00:10:96::/112".parse().expect("valid"),
@@ -34,7 +34,7 @@ fn pod_range(family: IpFamily, node: u8) -> ipnet::IpNet {
 }
 
 /// Runs the pod network of both nodes with each configuration in turn. After the last, creates pods and checks that they reach each other and the nodes.
-pub(crate) fn check_connectivity_after(configurations: &[(&str, NetworkMode)]) {
+pub(crate) fn apply_in_turn_and_check_connectivity(configurations: &[(&str, NetworkMode)]) {
     let (dir, api) = (
         tempfile::tempdir().expect("a directory"),
         FakeApi::default(),
@@ -69,7 +69,7 @@ pub(crate) fn check_connectivity_after(configurations: &[(&str, NetworkMode)]) {
         }
         // The first node again, after the second one has published its mode.
         for i in [0, 1, 0] {
-            run_pod_network_until(&nodes[i], &configs[i], &api, || true);
+            run_pod_network_until_ready_and(&nodes[i], &configs[i], &api, || true);
         }
     }
     for i in [0, 1] {
@@ -99,7 +99,7 @@ pub(crate) fn check_connectivity_after(configurations: &[(&str, NetworkMode)]) {
     );
     nodes[0].block_on(|| async {
         let tasks = Tasks::default();
-        let host = HostNetwork::system(&tasks).expect("a netlink socket");
+        let host = HostNetwork::open_in_current_namespace(&tasks).expect("a netlink socket");
         cleanup(&configs[0], &host).await.expect("works");
         tasks.stop().await;
     });
@@ -114,7 +114,7 @@ pub(crate) fn check_connectivity_after(configurations: &[(&str, NetworkMode)]) {
 
 #[test]
 fn an_ipv4_network_gets_ipv6_through_the_same_tunnels() {
-    check_connectivity_after(&[
+    apply_in_turn_and_check_connectivity(&[
         ("IPv4", NetworkMode::Vxlan),
         ("IPv4,IPv6", NetworkMode::Vxlan),
     ]);
@@ -122,7 +122,7 @@ fn an_ipv4_network_gets_ipv6_through_the_same_tunnels() {
 
 #[test]
 fn an_ipv6_only_network_changes_from_direct_routes_to_tunnels() {
-    check_connectivity_after(&[
+    apply_in_turn_and_check_connectivity(&[
         ("IPv6", NetworkMode::VxlanCrossSubnet),
         ("IPv6", NetworkMode::Vxlan),
     ]);
@@ -130,5 +130,5 @@ fn an_ipv6_only_network_changes_from_direct_routes_to_tunnels() {
 
 #[test]
 fn each_family_has_its_own_direct_routes() {
-    check_connectivity_after(&[("IPv6,IPv4", NetworkMode::HostGw)]);
+    apply_in_turn_and_check_connectivity(&[("IPv6,IPv4", NetworkMode::HostGw)]);
 }

@@ -20,7 +20,7 @@ use kontiki_reconcile::fake::FakeApi;
 use serde_json::Value;
 
 use crate::support::{
-    TIMEOUT, node_config, node_object, run_cni_plugins, run_pod_network_until,
+    TIMEOUT, node_config, node_object, run_cni_plugins, run_pod_network_until_ready_and,
     source_address_seen_by_server,
 };
 
@@ -117,7 +117,7 @@ impl TestCluster {
         if mode == NetworkMode::WireGuard {
             // Routes to a node exist only after it has published its key.
             for node in &cluster.nodes[1..] {
-                run_pod_network_until(&node.ns, &node.config, &cluster.api, || true);
+                run_pod_network_until_ready_and(&node.ns, &node.config, &cluster.api, || true);
             }
         }
         for test_node in &cluster.nodes {
@@ -136,7 +136,7 @@ impl TestCluster {
     /// Runs the pod network of a node until it has routes to all others.
     fn run_pod_network(&self, test_node: &TestNode) {
         let others = self.nodes.len() - 1;
-        run_pod_network_until(&test_node.ns, &test_node.config, &self.api, || {
+        run_pod_network_until_ready_and(&test_node.ns, &test_node.config, &self.api, || {
             let routes = test_node.ns.ip("route show proto 107");
             let to_nodes = routes.lines().filter(|l| {
                 l.starts_with("10.244.") && (l.contains(" via ") || l.contains(WIREGUARD_LINK))
@@ -145,7 +145,7 @@ impl TestCluster {
         });
     }
 
-    fn pod_ip(n: usize) -> Ipv4Addr {
+    fn pod_ip_on_node(n: usize) -> Ipv4Addr {
         let range: ipnet::Ipv4Net = NODES[n].1.parse().expect("a range");
         // The first address of the range belongs to the bridge.
         Ipv4Addr::from_bits(range.network().to_bits() + 2)
@@ -153,7 +153,12 @@ impl TestCluster {
 }
 
 /// Sends a packet of this size from pod to pod.
-fn send_packet(from: &NetworkNamespace, to: &NetworkNamespace, to_ip: Ipv4Addr, bytes: usize) {
+fn send_packet_of_size(
+    from: &NetworkNamespace,
+    to: &NetworkNamespace,
+    to_ip: Ipv4Addr,
+    bytes: usize,
+) {
     let receiver = to.run_inside(|| UdpSocket::bind("0.0.0.0:7001").expect("a free port"));
     receiver.set_read_timeout(Some(TIMEOUT)).expect("a setting");
     let content = vec![7; bytes - UDP_HEADERS_BYTES];
@@ -193,7 +198,10 @@ fn check_connectivity(cluster: &TestCluster, mtu_bytes: usize) {
     for (i, from) in cluster.nodes.iter().enumerate() {
         assert_eq!(mtu_of(&from.pod), mtu_bytes);
         for (j, to) in cluster.nodes.iter().enumerate().filter(|(j, _)| *j != i) {
-            let (local, pod) = (TestCluster::pod_ip(i).to_string(), TestCluster::pod_ip(j));
+            let (local, pod) = (
+                TestCluster::pod_ip_on_node(i).to_string(),
+                TestCluster::pod_ip_on_node(j),
+            );
             assert_eq!(
                 source_address_seen_by_server(&from.pod, &format!("{pod}:7000"), &to.pod),
                 local
@@ -208,7 +216,7 @@ fn check_connectivity(cluster: &TestCluster, mtu_bytes: usize) {
                     .map(|a| a.to_string())
                     .contains(&node)
             );
-            send_packet(&from.pod, &to.pod, pod, mtu_bytes);
+            send_packet_of_size(&from.pod, &to.pod, pod, mtu_bytes);
         }
     }
     let fragmented: u64 = cluster
@@ -309,7 +317,7 @@ fn a_restart_changes_nothing_and_cleanup_removes_everything() {
     let finish_transfer = start_transfer(
         &first.pod,
         &third.pod,
-        TestCluster::pod_ip(2),
+        TestCluster::pod_ip_on_node(2),
         is_running.clone(),
     );
     // Reports all changes of the kernel state.
@@ -353,7 +361,7 @@ fn a_restart_changes_nothing_and_cleanup_removes_everything() {
         );
         test_node.ns.block_on(|| async {
             let tasks = Tasks::default();
-            let host = HostNetwork::system(&tasks).expect("a netlink socket");
+            let host = HostNetwork::open_in_current_namespace(&tasks).expect("a netlink socket");
             cleanup(&test_node.config, &host).await.expect("works");
             tasks.stop().await;
         });
@@ -381,7 +389,7 @@ fn a_restart_changes_nothing_and_cleanup_removes_everything() {
 fn routes_follow_address_changes_and_removed_nodes() {
     let cluster = TestCluster::new(NetworkMode::Vxlan, 3);
     let (first, third) = (&cluster.nodes[0], &cluster.nodes[2]);
-    let to_third = format!("{}:7000", TestCluster::pod_ip(2));
+    let to_third = format!("{}:7000", TestCluster::pod_ip_on_node(2));
     // The third node gets another address, as with a new DHCP lease.
     let moved: Ipv4Addr = [198, 51, 100, 33].into();
     third.ns.ip("addr del 198.51.100.3/24 dev eth0");
@@ -391,17 +399,17 @@ fn routes_follow_address_changes_and_removed_nodes() {
         .api
         .put(known::nodes(), node_object("n3", moved, NODES[2].1));
     let config = NetworkConfig {
-        families: kontiki_network::FamilyAddresses::ipv4(moved).into(),
+        families: kontiki_network::NodeIpAndCidrs::ipv4_with_default_cidrs(moved).into(),
         ..third.config.clone()
     };
-    run_pod_network_until(&third.ns, &config, &cluster.api, || {
+    run_pod_network_until_ready_and(&third.ns, &config, &cluster.api, || {
         third
             .ns
             .ip("-d link show kontiki-vxlan")
             .contains("local 198.51.100.33")
             && third.ns.ip("route").contains("10.244.1.0/24")
     });
-    run_pod_network_until(&first.ns, &first.config, &cluster.api, || {
+    run_pod_network_until_ready_and(&first.ns, &first.config, &cluster.api, || {
         first
             .ns
             .ip("neigh show 10.244.3.0 dev kontiki-vxlan")
@@ -409,12 +417,12 @@ fn routes_follow_address_changes_and_removed_nodes() {
     });
     assert_eq!(
         source_address_seen_by_server(&first.pod, &to_third, &third.pod),
-        TestCluster::pod_ip(0).to_string()
+        TestCluster::pod_ip_on_node(0).to_string()
     );
 
     // The third node leaves the cluster: packets to its pods are rejected.
     cluster.api.remove(known::nodes(), "", "n3");
-    run_pod_network_until(&first.ns, &first.config, &cluster.api, || {
+    run_pod_network_until_ready_and(&first.ns, &first.config, &cluster.api, || {
         !first
             .ns
             .ip("route show table all")

@@ -8,13 +8,13 @@ use kontiki_host::testing::NetworkNamespace;
 use kontiki_host::{FakeHostNetwork, HostNetwork, Links, Sysctls};
 use kontiki_network::cni::FILE_NAME;
 use kontiki_network::{
-    FamilyAddresses, NetworkConfig, NetworkError, NetworkStatus, PodNetwork, VXLAN_LINK, cleanup,
+    NetworkConfig, NetworkError, NetworkStatus, NodeIpAndCidrs, PodNetwork, VXLAN_LINK, cleanup,
 };
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 
 use crate::support::{
-    TIMEOUT, node_config, node_object, run_cni_plugins, run_pod_network_until,
+    TIMEOUT, node_config, node_object, run_cni_plugins, run_pod_network_until_ready_and,
     source_address_seen_by_server, wait_until_ready,
 };
 
@@ -104,7 +104,7 @@ async fn the_network_waits_for_a_pod_range_and_is_removed_completely() {
 async fn cleanup_continues_after_a_family_fails() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = node_config("n1", ADDRESS.into(), dir.path());
-    let ipv6 = FamilyAddresses {
+    let ipv6 = NodeIpAndCidrs {
         node_ip: "2001:db8::1".parse().expect("valid"),
         cluster_cidr: "fd00:10:244::/56".parse().expect("valid"),
         service_cidr: "fd00:10:96::/112".parse().expect("valid"),
@@ -147,7 +147,7 @@ async fn invalid_configurations_are_refused_without_changes() {
     let e = refused(&too_large).await.to_string();
     assert!(e.contains("at most 1450"), "{e}");
     let elsewhere = NetworkConfig {
-        families: FamilyAddresses::ipv4([203, 0, 113, 1].into()).into(),
+        families: NodeIpAndCidrs::ipv4_with_default_cidrs([203, 0, 113, 1].into()).into(),
         ..valid.clone()
     };
     let e = refused(&elsewhere).await.to_string();
@@ -195,10 +195,10 @@ fn only_packets_that_leave_the_cluster_are_masqueraded() {
         known::nodes(),
         node_object("n1", ADDRESS.into(), "10.244.7.0/24"),
     );
-    run_pod_network_until(&node_ns, &config, &api, || true);
+    run_pod_network_until_ready_and(&node_ns, &config, &api, || true);
     let (a, b) = (NetworkNamespace::new("a"), NetworkNamespace::new("b"));
-    let web = json!([{"hostPort": 8080, "containerPort": 7000, "protocol": "tcp"}]);
-    run_cni_plugins(&config, &node_ns, &a, "ADD", &web);
+    let port_mappings = json!([{"hostPort": 8080, "containerPort": 7000, "protocol": "tcp"}]);
+    run_cni_plugins(&config, &node_ns, &a, "ADD", &port_mappings);
     run_cni_plugins(&config, &node_ns, &b, "ADD", &Value::Null);
     assert_eq!(
         source_address_seen_by_server(&a, "10.244.7.3:7000", &b),
@@ -230,12 +230,12 @@ fn only_packets_that_leave_the_cluster_are_masqueraded() {
     let refused = refused.expect_err("no node has this pod").kind();
     assert_eq!(refused, std::io::ErrorKind::HostUnreachable);
 
-    run_cni_plugins(&config, &node_ns, &a, "DEL", &web);
+    run_cni_plugins(&config, &node_ns, &a, "DEL", &port_mappings);
     run_cni_plugins(&config, &node_ns, &b, "DEL", &Value::Null);
 
     node_ns.block_on(|| async {
         let tasks = Tasks::default();
-        let host = HostNetwork::system(&tasks).expect("a netlink socket");
+        let host = HostNetwork::open_in_current_namespace(&tasks).expect("a netlink socket");
         cleanup(&config, &host).await.expect("works");
         tasks.stop().await;
     });

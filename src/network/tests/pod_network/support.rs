@@ -10,7 +10,7 @@ use kontiki_base::Tasks;
 use kontiki_host::HostNetwork;
 use kontiki_host::testing::NetworkNamespace;
 use kontiki_network::cni::FILE_NAME;
-use kontiki_network::{FamilyAddresses, NetworkConfig, NetworkStatus, PodNetwork};
+use kontiki_network::{NetworkConfig, NetworkStatus, NodeIpAndCidrs, PodNetwork};
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 
@@ -35,7 +35,10 @@ pub(crate) fn node_config(name: &str, address: Ipv4Addr, dir: &Path) -> NetworkC
         cni_conf_dir: dir.join("net.d"),
         ipam_dir: dir.join("ipam"),
         wireguard_key_file: dir.join("wireguard.key"),
-        ..NetworkConfig::new(name, FamilyAddresses::ipv4(address).into())
+        ..NetworkConfig::new(
+            name,
+            NodeIpAndCidrs::ipv4_with_default_cidrs(address).into(),
+        )
     }
 }
 
@@ -47,7 +50,7 @@ pub(crate) async fn wait_until_ready(network: &PodNetwork) {
 }
 
 /// Runs the pod network of a node until it is ready and the condition holds. Its kernel state stays.
-pub(crate) fn run_pod_network_until(
+pub(crate) fn run_pod_network_until_ready_and(
     ns: &NetworkNamespace,
     config: &NetworkConfig,
     api: &FakeApi,
@@ -55,7 +58,7 @@ pub(crate) fn run_pod_network_until(
 ) {
     ns.block_on(|| async {
         let tasks = Tasks::default();
-        let host = HostNetwork::system(&tasks).expect("a netlink socket");
+        let host = HostNetwork::open_in_current_namespace(&tasks).expect("a netlink socket");
         let network = PodNetwork::start(config.clone(), &api.api(), &host, &tasks).await;
         wait_until_ready(&network.expect("the configuration fits the machine")).await;
         let deadline = tokio::time::Instant::now() + TIMEOUT;

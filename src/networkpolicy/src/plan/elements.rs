@@ -13,7 +13,7 @@ pub(crate) enum ElementKey {
     /// An address.
     Address(IpAddr),
     /// An address as source and destination.
-    Pair(IpAddr),
+    SameSourceAndDestination(IpAddr),
     /// A port of an address.
     Port(IpAddr, Protocol, u16),
 }
@@ -23,7 +23,7 @@ impl ElementKey {
     fn fields(self) -> Vec<Field> {
         match self {
             ElementKey::Address(ip) => vec![Field::Ip(ip)],
-            ElementKey::Pair(ip) => vec![Field::Ip(ip); 2],
+            ElementKey::SameSourceAndDestination(ip) => vec![Field::Ip(ip); 2],
             ElementKey::Port(ip, protocol, port) => vec![
                 Field::Ip(ip),
                 Field::Protocol(protocol.number()),

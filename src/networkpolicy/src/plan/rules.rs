@@ -59,7 +59,7 @@ fn address_fields(direction: Direction) -> (&'static str, &'static str) {
 
 /// The commands that replace the table of an address family that the cluster does not use. Pods still have link-local addresses in that
 /// family, which no policy covers, and could use them to bypass all policies.
-pub(crate) fn unused_family_commands(family: IpFamily, bridge: &str) -> String {
+pub(crate) fn block_unused_family_commands(family: IpFamily, bridge: &str) -> String {
     let (table, rule) = (
         nft::qualified_table_name(family, TABLE_NAME),
         format!("iifname \"{bridge}\" drop"),
@@ -125,7 +125,7 @@ pub(super) fn base_table_commands(family: IpFamily, options: &TableOptions) -> S
             "rule",
             &format!("{check} {ip} {pod_field} vmap @{pods}"),
         );
-        if let Some(range) = options.pod_range {
+        if let Some(range) = options.node_pod_cidr {
             // The node has addresses in the range, too.
             command(
                 "add",

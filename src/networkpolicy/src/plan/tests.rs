@@ -206,7 +206,7 @@ proptest! {
         let (mut plan, mut cluster) = (PolicyPlan::new(NODE, IpFamily::V4), Cluster::default());
         let (nft, replaced) = (FakeNft::default(), FakeNft::default());
         let options = TableOptions {
-            pod_range: Some(POD_RANGE.parse().expect("a range")),
+            node_pod_cidr: Some(POD_RANGE.parse().expect("a range")),
             bridge: "kontiki0".into(),
             log_dropped: true,
         };

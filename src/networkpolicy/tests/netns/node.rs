@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use kontiki_api::catalogue::{self, Resource, known};
 use kontiki_base::{DualStack, IpFamily, Tasks};
-pub(crate) use kontiki_host::testing::member_ip as pod_ip;
+pub(crate) use kontiki_host::testing::bridge_member_ip as pod_ip;
 use kontiki_host::testing::{BridgedHost, NetworkNamespace};
 use kontiki_host::{Nft, nft::NftProgram};
 use kontiki_networkpolicy::{NetworkPolicies, NetworkPolicyConfig, PoliciesNotEnforced};
@@ -77,7 +77,10 @@ impl TestNode {
             families,
         };
         for i in 0..PODS.len() {
-            test_node.put_pod(i, &[pod_ip(i), kontiki_host::testing::member_ipv6(i)]);
+            test_node.put_pod(
+                i,
+                &[pod_ip(i), kontiki_host::testing::bridge_member_ipv6(i)],
+            );
         }
         test_node
     }
@@ -94,7 +97,7 @@ impl TestNode {
     }
 
     /// Writes a policy for the pods with this label `app`.
-    pub(crate) fn put_policy(&self, name: &str, app: &str, spec: &Value) {
+    pub(crate) fn put_policy_for_app(&self, name: &str, app: &str, spec: &Value) {
         let mut spec = spec.clone();
         spec["podSelector"] = json!({"matchLabels": {"app": app}});
         let object = json!({"metadata": {"name": name, "namespace": "ns"}, "spec": spec});

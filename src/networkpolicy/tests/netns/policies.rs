@@ -21,7 +21,7 @@ fn ingress_is_limited_to_peers_and_ports() {
         "there is no policy"
     );
     let from_a = json!({"from": [{"podSelector": {"matchLabels": {"app": "a"}}}], "ports": [{"port": "web"}, {"protocol": "UDP", "port": 79, "endPort": 80}]});
-    test_node.put_policy("c", "c", &json!({"ingress": [from_a]}));
+    test_node.put_policy_for_app("c", "c", &json!({"ingress": [from_a]}));
     test_node.wait_until_unreachable(b, "10.244.0.7:8080");
     assert!(tcp_reaches(a, "10.244.0.7:8080"));
     assert!(!tcp_reaches(a, "10.244.0.7:80"));
@@ -55,7 +55,7 @@ fn egress_is_limited_to_ip_blocks() {
     let block = json!({"ipBlock": {"cidr": "192.0.2.0/24", "except": ["192.0.2.128/25"]}});
     let spec =
         json!({"policyTypes": ["Egress"], "egress": [{"to": [block], "ports": [{"port": 80}]}]});
-    test_node.put_policy("a", "a", &spec);
+    test_node.put_policy_for_app("a", "a", &spec);
     test_node.wait_until_unreachable(a, "10.244.0.6:80");
     assert!(tcp_reaches(a, "192.0.2.2:80") && !tcp_reaches(a, "192.0.2.2:8080"));
     assert!(
@@ -83,7 +83,7 @@ fn a_pod_cannot_spoof_the_address_of_the_node() {
         server.recv(&mut [0]).is_ok()
     };
     assert!(arrives());
-    test_node.put_policy("c", "c", &json!({}));
+    test_node.put_policy_for_app("c", "c", &json!({}));
     eventually("it is dropped", || !arrives());
     assert!(tcp_reaches(&test_node.node, "10.244.0.7:80"));
 }
@@ -107,7 +107,7 @@ fn broadcasts_and_multicasts_do_not_reach_an_isolated_pod() {
     for to in destinations {
         eventually(to, || arrives(to));
     }
-    test_node.put_policy("c", "c", &json!({}));
+    test_node.put_policy_for_app("c", "c", &json!({}));
     for to in destinations {
         eventually(to, || !arrives(to));
     }
@@ -126,7 +126,7 @@ fn services_are_checked_by_their_endpoints() {
     );
     let _enforcement = Enforcement::start(&test_node);
     let from_a = json!({"from": [{"podSelector": {"matchLabels": {"app": "a"}}}], "ports": [{"port": 8080}]});
-    test_node.put_policy("c", "c", &json!({"ingress": [from_a]}));
+    test_node.put_policy_for_app("c", "c", &json!({"ingress": [from_a]}));
     let (service, [a, b, c]) = (
         "10.96.0.1:80",
         [&test_node.pods[0], &test_node.pods[1], &test_node.pods[2]],
@@ -140,11 +140,11 @@ fn services_are_checked_by_their_endpoints() {
 #[test]
 fn a_new_policy_blocks_existing_connections() {
     let test_node = TestNode::new();
-    test_node.put_policy("other", "b", &json!({}));
+    test_node.put_policy_for_app("other", "b", &json!({}));
     let _enforcement = Enforcement::start(&test_node);
     let mut old = connect(&test_node.pods[0], "10.244.0.7:80").expect("it connects");
     assert!(gets_echo(&mut old));
-    test_node.put_policy("c", "c", &json!({}));
+    test_node.put_policy_for_app("c", "c", &json!({}));
     eventually("the connection is blocked", || !gets_echo(&mut old));
 }
 
@@ -152,7 +152,7 @@ fn a_new_policy_blocks_existing_connections() {
 fn a_new_pod_has_no_network_without_its_policies() {
     let test_node = TestNode::new();
     test_node.put_pod(0, &[]);
-    test_node.put_policy("a", "a", &json!({"policyTypes": ["Egress"], "egress": [{"to": [{"podSelector": {"matchLabels": {"app": "b"}}}]}]}));
+    test_node.put_policy_for_app("a", "a", &json!({"policyTypes": ["Egress"], "egress": [{"to": [{"podSelector": {"matchLabels": {"app": "b"}}}]}]}));
     let enforcement = Enforcement::start(&test_node);
     let a = &test_node.pods[0];
     assert!(
@@ -179,7 +179,7 @@ fn policies_apply_in_both_families_and_to_link_local_addresses() {
     let _enforcement = Enforcement::start(&test_node);
     let block = json!({"ipBlock": {"cidr": "2001:db8::/64", "except": ["2001:db8::100/120"]}});
     let from = json!([{"podSelector": {"matchLabels": {"app": "a"}}}, block]);
-    test_node.put_policy(
+    test_node.put_policy_for_app(
         "c",
         "c",
         &json!({"ingress": [{"from": from, "ports": [{"port": "web"}]}]}),

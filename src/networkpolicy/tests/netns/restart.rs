@@ -9,7 +9,7 @@ use crate::node::{Enforcement, TestNode, policy_resource, tcp_reaches};
 fn policies_outlive_the_process() {
     let test_node = TestNode::new();
     let spec = json!({"ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "a"}}}]}]});
-    test_node.put_policy("c", "c", &spec);
+    test_node.put_policy_for_app("c", "c", &spec);
     drop(Enforcement::start(&test_node));
     let is_in_force = || {
         tcp_reaches(&test_node.pods[0], "10.244.0.7:80")

@@ -46,11 +46,11 @@ fn changes_are_fast_and_disturb_no_connection() {
     for i in 0..POLICIES {
         let from = json!({"podSelector": {"matchLabels": {"group": (i % 10).to_string()}}});
         let spec = json!({"ingress": [{"from": [from], "ports": [{"port": 1000 + i}]}]});
-        test_node.put_policy(&format!("policy{i}"), &format!("p{i}"), &spec);
+        test_node.put_policy_for_app(&format!("policy{i}"), &format!("p{i}"), &spec);
     }
     let _enforcement = Enforcement::start(&test_node);
     let (a, b) = (&test_node.pods[0], &test_node.pods[1]);
-    test_node.put_policy(
+    test_node.put_policy_for_app(
         "b",
         "c",
         &json!({"ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "b"}}}]}]}),
@@ -77,7 +77,7 @@ fn changes_are_fast_and_disturb_no_connection() {
             socket.connect("10.244.0.7:80").expect("an address");
             let port = json!([{"protocol": "UDP", "port": 80}, {"port": 2000 + i}]);
             let spec = json!({"ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "a"}}}], "ports": port}]});
-            test_node.put_policy("a", "c", &spec);
+            test_node.put_policy_for_app("a", "c", &spec);
             times.push(time_to_answer(&socket));
             test_node.api.remove(policy_resource(), "ns", "a");
             eventually("the policy is gone", || !udp_reaches(a, "10.244.0.7:80"));

@@ -45,7 +45,7 @@ fn sctp_is_limited_to_peers_and_ports() {
     };
     eventually("there is no policy", || arrives(b, 80) && arrives(a, 8080));
     let rule = json!({"from": [{"podSelector": {"matchLabels": {"app": "a"}}}], "ports": [{"protocol": "SCTP", "port": 80}]});
-    test_node.put_policy("c", "c", &json!({"ingress": [rule]}));
+    test_node.put_policy_for_app("c", "c", &json!({"ingress": [rule]}));
     eventually("another peer is dropped", || !arrives(b, 80));
     assert!(arrives(a, 80));
     assert!(!arrives(a, 8080), "another port");

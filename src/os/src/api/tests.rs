@@ -1,7 +1,7 @@
 //! Tests of the machine API over loopback, with certificates of a real CA.
 
 use futures::TryStreamExt;
-use kontiki_pki::{Ca, Lifetime, Profile};
+use kontiki_pki::{Ca, CertificateProfile, Lifetime};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -49,11 +49,11 @@ async fn only_administrators_have_access() {
         .into();
     let issue = |ca: &Ca, profile| ca.issue(&profile).expect("issued");
     let (machine, tasks) = (Arc::new(FakeMachine::default()), Tasks::default());
-    let server_keys = issue(&ca, Profile::machine_api(Lifetime::Year));
+    let server_keys = issue(&ca, CertificateProfile::machine_api(Lifetime::Year));
     let served = serve(&server_keys, ca.cert_pem(), machine.clone(), &tasks).await;
     let address = format!("[::1]:{}", served.expect("served").port());
     let connect = async |issuer: &Ca, group: &str| {
-        let identity = issue(issuer, Profile::client("me", group));
+        let identity = issue(issuer, CertificateProfile::client("me", group));
         MachineClient::connect(&address, ca.cert_pem(), &identity).await
     };
 
@@ -137,7 +137,7 @@ async fn the_connection_of_a_vanished_client_is_closed() {
     let tasks = Tasks::default();
     let (machine, server_keys) = (
         Arc::new(FakeMachine::default()),
-        issue(Profile::machine_api(Lifetime::Year)),
+        issue(CertificateProfile::machine_api(Lifetime::Year)),
     );
     let served = serve(&server_keys, ca.cert_pem(), machine, &tasks).await;
     let port = served.expect("served").port();
@@ -163,7 +163,7 @@ async fn the_connection_of_a_vanished_client_is_closed() {
         }
         while server.read(&mut from_server).await.is_ok_and(|n| n > 0) {}
     });
-    let admin = issue(Profile::client("me", ADMIN_GROUP));
+    let admin = issue(CertificateProfile::client("me", ADMIN_GROUP));
     let mut admin = MachineClient::connect(&address, ca.cert_pem(), &admin)
         .await
         .expect("connected");
@@ -178,7 +178,7 @@ async fn the_connection_of_a_vanished_client_is_closed() {
 fn a_certificate_expires_while_its_connection_is_open() {
     let ca = Ca::create("a").expect("made");
     let admin = ca
-        .issue(&Profile::client("me", ADMIN_GROUP))
+        .issue(&CertificateProfile::client("me", ADMIN_GROUP))
         .expect("issued");
     let chain = kontiki_pki::tls::certificates(&admin.cert_pem).expect("PEM");
     let validity = Validity::from_pem(&admin.cert_pem).expect("a validity");

@@ -20,8 +20,8 @@ async fn backend(kernel: &Kernel, nft: &Arc<FakeNft>) -> IpvsBackend {
         cluster_cidr: Some("10.244.0.0/16".parse().expect("valid")),
         local_vips: Vec::new(),
         host_ports: Vec::new(),
-        metadata_access: false,
-        with_ipvs: true,
+        allows_cloud_metadata: false,
+        ipvs_balances_cluster_ips: true,
     };
     let ipvs = kernel.connect().await.expect("it has IPVS");
     let nftables = NftablesBackend::new(config, nft.clone());
@@ -74,7 +74,7 @@ fn set_service(
 /// The virtual services of the kernel, as `address: destinations`.
 async fn virtual_services(kernel: &Kernel) -> Vec<String> {
     let ipvs = kernel.connect().await.expect("it has IPVS");
-    let table = ipvs.table().await.expect("works");
+    let table = ipvs.services_with_destinations().await.expect("works");
     let line = |(entry, destinations): (ipvs_rs::ServiceEntry, Vec<ipvs_rs::DestinationEntry>)| {
         let all = destinations.iter();
         let all = all.map(|d| format!("{}={}", d.destination.address.ip(), d.destination.weight));

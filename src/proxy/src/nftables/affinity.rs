@@ -28,7 +28,7 @@ fn identifier(text: &str) -> String {
 pub(super) fn chain_name(frontend: &Frontend, clients: ClientScope) -> String {
     match clients {
         ClientScope::OutsideUnmasqueraded => identifier(&format!("sticky-outside-{frontend}")),
-        ClientScope::AllMasqueradeNonPods | ClientScope::AllMasqueraded => {
+        ClientScope::AllWithNonPodsMasqueraded | ClientScope::AllMasqueraded => {
             identifier(&format!("sticky-{frontend}"))
         }
     }
@@ -46,7 +46,7 @@ pub(super) fn rules(
         return out;
     };
     let external_target = route
-        .external_target
+        .external_clients_target
         .as_ref()
         .map(|t| (t, ClientScope::OutsideUnmasqueraded));
     for (target, clients) in [(&route.target, route.masquerade.into())]

@@ -16,7 +16,7 @@ pub(super) fn write(config: &NftablesConfig, out: &mut NftScript) {
     for verb in ["add", "delete"] {
         out.push_line(&format!("{verb} table {TABLE}"));
     }
-    if config.metadata_access {
+    if config.allows_cloud_metadata {
         return;
     }
     out.push_line(&format!("add table {TABLE}"));

@@ -54,7 +54,7 @@ pub(super) fn frontend_elements(
         SERVICE_IPS
     };
     add_target(frontend, route, &route.target, clients, set, &mut out);
-    if let Some(external_target) = &route.external_target {
+    if let Some(external_target) = &route.external_clients_target {
         let set = if is_node_port {
             OUTSIDE_NODE_PORTS
         } else {
@@ -122,7 +122,7 @@ fn add_target(
     out.endpoint_chains.push(endpoint_chain);
     let first = match clients {
         ClientScope::OutsideUnmasqueraded => OUTSIDE_ENDPOINT_OFFSET,
-        ClientScope::AllMasqueradeNonPods | ClientScope::AllMasqueraded => 0,
+        ClientScope::AllWithNonPodsMasqueraded | ClientScope::AllMasqueraded => 0,
     };
     let set = if is_node_port {
         static_rules::node_port_endpoints_map_name(frontend.protocol)

@@ -18,7 +18,7 @@ const HASH_SEED: &str = "0x1";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum ClientScope {
     /// All clients; clients outside the pod range are masqueraded.
-    AllMasqueradeNonPods,
+    AllWithNonPodsMasqueraded,
     /// All clients; all are masqueraded.
     AllMasqueraded,
     /// Clients outside of the cluster that connect to local endpoints; they are not masqueraded.
@@ -28,7 +28,7 @@ pub(super) enum ClientScope {
 impl From<Masquerade> for ClientScope {
     fn from(masquerade: Masquerade) -> Self {
         match masquerade {
-            Masquerade::NonPodClients => ClientScope::AllMasqueradeNonPods,
+            Masquerade::NonPodClients => ClientScope::AllWithNonPodsMasqueraded,
             Masquerade::All => ClientScope::AllMasqueraded,
         }
     }
@@ -39,7 +39,7 @@ impl ClientScope {
     pub(super) fn masquerade_mark_rule(self, config: &NftablesConfig) -> Option<String> {
         match (self, config.cluster_cidr) {
             (ClientScope::OutsideUnmasqueraded, _) => None,
-            (ClientScope::AllMasqueradeNonPods, Some(pods)) => Some(format!(
+            (ClientScope::AllWithNonPodsMasqueraded, Some(pods)) => Some(format!(
                 "{} saddr != {pods} jump {MARK_MASQUERADE_CHAIN}",
                 config.nft_family()
             )),
@@ -64,7 +64,7 @@ impl fmt::Display for EndpointChain {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let node = if self.is_node_port { "node-" } else { "" };
         let clients = match self.clients {
-            ClientScope::AllMasqueradeNonPods => "cluster",
+            ClientScope::AllWithNonPodsMasqueraded => "cluster",
             ClientScope::AllMasqueraded => "external",
             ClientScope::OutsideUnmasqueraded => "outside",
         };
@@ -94,7 +94,7 @@ impl EndpointChain {
         };
         let offset = match self.clients {
             ClientScope::OutsideUnmasqueraded => format!(" offset {OUTSIDE_ENDPOINT_OFFSET}"),
-            ClientScope::AllMasqueradeNonPods | ClientScope::AllMasqueraded => String::new(),
+            ClientScope::AllWithNonPodsMasqueraded | ClientScope::AllMasqueraded => String::new(),
         };
         let dnat = |number: String| format!("dnat to {key} . {number}{offset} map @{map}");
         let number = if self.hashes_source {

@@ -12,7 +12,7 @@ use super::{NftScript, NftablesConfig, cloud_metadata};
 use crate::plan::Protocol;
 
 /// The table that suppresses ARP for Service addresses.
-pub(super) const ARP_TABLE: &str = "arp kontiki-proxy";
+pub(super) const ARP_SUPPRESSION_TABLE: &str = "arp kontiki-proxy";
 /// The bit of the packet mark for masquerading, as in upstream.
 const MASQUERADE_MARK: &str = "0x00004000";
 /// The chain that sets this bit.
@@ -130,7 +130,7 @@ pub(super) fn element_sets(config: &NftablesConfig) -> Vec<ElementSet> {
 
 /// The empty chain that identifies the layout of the table. Increment the number when hooks or declarations change.
 pub(super) fn layout_version_chain(config: &NftablesConfig) -> &'static str {
-    if config.with_ipvs {
+    if config.ipvs_balances_cluster_ips {
         "layout-2-ipvs"
     } else {
         "layout-2"
@@ -275,8 +275,8 @@ fn chains(config: &NftablesConfig) -> Vec<Chain> {
             ],
         ),
     ];
-    if config.with_ipvs {
-        let mark = ClientScope::AllMasqueradeNonPods
+    if config.ipvs_balances_cluster_ips {
+        let mark = ClientScope::AllWithNonPodsMasqueraded
             .masquerade_mark_rule(config)
             .into_iter();
         static_chains.push(Chain {
@@ -316,7 +316,7 @@ fn rejection_rules(config: &NftablesConfig, node_port_address: &str) -> Vec<Stri
         rules.insert(0, format!("{NEIGHBOUR_DISCOVERY} return"));
     }
     let mut unknown = format!("{ip} daddr {cidr} {by_address} != @{LOCAL_VIPS}");
-    if config.with_ipvs {
+    if config.ipvs_balances_cluster_ips {
         // Established connections continue after their Service was removed.
         unknown += &format!(" ct state != established {by_address} != @{IPVS_SERVICES}");
     }
@@ -329,7 +329,7 @@ fn rejection_rules(config: &NftablesConfig, node_port_address: &str) -> Vec<Stri
 fn write_arp(config: &NftablesConfig, out: &mut NftScript) {
     let cidr = config.service_cidr;
     for verb in ["add", "delete", "add"] {
-        out.push_line(&format!("{verb} table {ARP_TABLE}"));
+        out.push_line(&format!("{verb} table {ARP_SUPPRESSION_TABLE}"));
     }
     for (hook, rule) in [
         (
@@ -342,9 +342,9 @@ fn write_arp(config: &NftablesConfig, out: &mut NftScript) {
         ),
     ] {
         out.push_line(&format!(
-            "add chain {ARP_TABLE} {hook} {{ type filter hook {hook} priority 0; policy accept; }}"
+            "add chain {ARP_SUPPRESSION_TABLE} {hook} {{ type filter hook {hook} priority 0; policy accept; }}"
         ));
-        out.push_line(&format!("add rule {ARP_TABLE} {hook} {rule}"));
+        out.push_line(&format!("add rule {ARP_SUPPRESSION_TABLE} {hook} {rule}"));
     }
 }
 

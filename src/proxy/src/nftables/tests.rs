@@ -18,8 +18,8 @@ fn config() -> NftablesConfig {
             port: 53,
         }],
         host_ports: vec![6443, 10250],
-        metadata_access: false,
-        with_ipvs: false,
+        allows_cloud_metadata: false,
+        ipvs_balances_cluster_ips: false,
     }
 }
 
@@ -70,14 +70,14 @@ fn any_route() -> impl Strategy<Value = ServiceRoute> {
             )| {
                 ServiceRoute {
                     service: Arc::new(ServiceName::default()),
-                    is_cluster_ip_in_range: internal,
+                    is_cluster_ip_in_service_cidr: internal,
                     target,
                     masquerade: if masquerade_all {
                         Masquerade::All
                     } else {
                         Masquerade::NonPodClients
                     },
-                    external_target,
+                    external_clients_target: external_target,
                     source_ranges: if has_source_ranges {
                         vec!["192.0.2.0/24".parse().expect("valid")]
                     } else {
@@ -85,7 +85,7 @@ fn any_route() -> impl Strategy<Value = ServiceRoute> {
                     },
                     affinity_seconds,
                     scheduler,
-                    cluster_address: None,
+                    cluster_address_for_scheduler: None,
                 }
             },
         )

@@ -125,7 +125,7 @@ impl ProxyPlan {
         route: Arc<ServiceRoute>,
     ) {
         let priority = ClaimPriority {
-            is_external: !route.is_cluster_ip_in_range,
+            is_external: !route.is_cluster_ip_in_service_cidr,
             created_seconds,
             service: service.clone(),
         };

@@ -148,7 +148,10 @@ fn candidates(
 }
 
 fn candidate(view: &EndpointView, port: u16, node: &NodeTopology) -> Option<Candidate> {
-    let ip: IpAddr = node.service_cidr.family().parse(view.addresses.first()?)?;
+    let ip: IpAddr = node
+        .service_cidr
+        .family()
+        .parse_in_family(view.addresses.first()?)?;
     if !is_valid_endpoint(ip, node) {
         return None;
     }

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use kontiki_api::well_known::{ANNOUNCED_BY, LOAD_BALANCER_CLASS};
+use kontiki_api::well_known::{ANNOUNCED_BY_ANNOTATION, LOAD_BALANCER_CLASS};
 use kontiki_base::{HasIpFamily, IpFamily};
 
 use super::endpoints::{CategorizedEndpoints, TrafficPolicy};
@@ -47,7 +47,7 @@ pub struct HealthCheck {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServicePlan {
     /// The creation time in Unix seconds. The oldest Service gets a frontend that several claim.
-    pub created_seconds: i64,
+    pub created_unix_seconds: i64,
     /// The route of each frontend.
     pub routes: Vec<(Frontend, Arc<ServiceRoute>)>,
     /// The load balancer addresses of the Service that this node announces.
@@ -57,7 +57,7 @@ pub struct ServicePlan {
 }
 
 /// Plans a Service. The plan is empty if the Service belongs to another proxy, or has no cluster IP in the family.
-pub fn service(
+pub fn plan_service(
     service: &ServiceView,
     slices: &[Arc<EndpointSliceView>],
     node: &NodeTopology,
@@ -78,7 +78,7 @@ pub fn service(
     let created = service.metadata.creation_timestamp.as_deref();
     let created: Option<jiff::Timestamp> = created.and_then(|t| t.parse().ok());
     let mut out = ServicePlan {
-        created_seconds: created.map_or(0, jiff::Timestamp::as_second),
+        created_unix_seconds: created.map_or(0, jiff::Timestamp::as_second),
         ..ServicePlan::default()
     };
     let mut local_ready_count = 0;
@@ -107,11 +107,11 @@ pub fn service(
         routes.add_cluster_ip_routes(&others, false, &mut out.routes);
         routes.add_external_routes(&in_range, &mut out.routes);
     }
-    // The built-in load balancer controller sets `ANNOUNCED_BY` to the node that announces an address of its pool. Users can set the
+    // The built-in load balancer controller sets `ANNOUNCED_BY_ANNOTATION` to the node that announces an address of its pool. Users can set the
     // annotation too, on Services of other load balancers.
     let class = spec.load_balancer_class.as_deref();
     let is_built_in = class.is_none_or(|class| class == LOAD_BALANCER_CLASS);
-    let is_announced = match service.metadata.annotations.get(ANNOUNCED_BY) {
+    let is_announced = match service.metadata.annotations.get(ANNOUNCED_BY_ANNOTATION) {
         Some(_) if node.uses_bgp => {
             // With BGP, every node that can serve an address announces it.
             !node.is_excluded_from_load_balancers
@@ -162,7 +162,7 @@ impl PortRoutes<'_> {
             _ => TrafficPolicy::Cluster,
         };
         let route = Arc::new(ServiceRoute {
-            is_cluster_ip_in_range: is_in_range,
+            is_cluster_ip_in_service_cidr: is_in_range,
             ..self.route(policy, Masquerade::NonPodClients)
         });
         let frontends = ips
@@ -180,15 +180,16 @@ impl PortRoutes<'_> {
         let spec = &self.service.spec;
         let mut route = if spec.external_traffic_policy == "Local" {
             let mut route = self.route(TrafficPolicy::Cluster, Masquerade::NonPodClients);
-            route.external_target = Some(self.endpoints.target(TrafficPolicy::Local));
+            route.external_clients_target = Some(self.endpoints.target(TrafficPolicy::Local));
             route
         } else {
             let mut route = self.route(TrafficPolicy::Cluster, Masquerade::All);
-            // The scheduler is the algorithm that chooses an endpoint. A backend that has it only for cluster IPs forwards to `cluster_address`.
+            // The scheduler is the algorithm that chooses an endpoint. A backend that has it only for cluster IPs forwards to `cluster_address_for_scheduler`.
             let has_scheduler =
                 route.scheduler != Scheduler::Default && route.target != Target::Reject;
             let first = cluster_ips.first().filter(|_| has_scheduler);
-            route.cluster_address = first.map(|ip| SocketAddr::new(*ip, self.port.port));
+            route.cluster_address_for_scheduler =
+                first.map(|ip| SocketAddr::new(*ip, self.port.port));
             route
         };
         let has_node_port = matches!(spec.type_.as_str(), "NodePort" | "LoadBalancer");
@@ -228,22 +229,22 @@ impl PortRoutes<'_> {
         let scheduler = annotations.get(SCHEDULER_ANNOTATION);
         ServiceRoute {
             service: self.name.clone(),
-            is_cluster_ip_in_range: false,
+            is_cluster_ip_in_service_cidr: false,
             target: self.endpoints.target(policy),
             masquerade,
-            external_target: None,
+            external_clients_target: None,
             source_ranges: Vec::new(),
             affinity_seconds: (spec.session_affinity == "ClientIP").then(affinity),
             scheduler: scheduler
                 .and_then(|name| Scheduler::parse(name))
                 .unwrap_or_default(),
-            cluster_address: None,
+            cluster_address_for_scheduler: None,
         }
     }
 }
 
 fn parse_range(family: IpFamily, text: &str) -> Option<IpNet> {
-    let range: IpNet = family.parse(text.trim())?;
+    let range: IpNet = family.parse_in_family(text.trim())?;
     Some(range.trunc())
 }
 
@@ -278,7 +279,7 @@ fn parse_source_ranges(family: IpFamily, texts: &[String]) -> Vec<IpNet> {
 /// itself.
 fn parse_addresses<'a>(family: IpFamily, texts: impl Iterator<Item = &'a str>) -> Vec<IpAddr> {
     let all: BTreeSet<IpAddr> = texts
-        .filter_map(|t| family.parse(t))
+        .filter_map(|t| family.parse_in_family(t))
         .filter(|ip| !super::is_special_address(*ip))
         .collect();
     all.into_iter().collect()

@@ -43,7 +43,7 @@ fn routes(
     service_view: &ServiceView,
     slices: &[Arc<EndpointSliceView>],
 ) -> BTreeMap<String, ServiceRoute> {
-    let plan = service(service_view, slices, &node());
+    let plan = plan_service(service_view, slices, &node());
     let named = plan.routes.iter();
     named.map(|(f, r)| (f.to_string(), (**r).clone())).collect()
 }
@@ -99,11 +99,12 @@ fn terminating_endpoints_are_used_only_if_none_is_ready() {
 #[test]
 fn cluster_ips_outside_the_service_range_are_routed_like_external_ips() {
     let endpoints = json!([{"addresses": ["10.0.0.1"]}]);
-    assert!(cluster_ip_route(json!({}), endpoints.clone()).is_cluster_ip_in_range);
+    assert!(cluster_ip_route(json!({}), endpoints.clone()).is_cluster_ip_in_service_cidr);
     let route =
         &planned_routes(json!({"clusterIP": "203.0.113.10"}), endpoints)["203.0.113.10/tcp/80"];
     assert!(
-        !route.is_cluster_ip_in_range && endpoint_addresses(&route.target) == ["10.0.0.1:8080"]
+        !route.is_cluster_ip_in_service_cidr
+            && endpoint_addresses(&route.target) == ["10.0.0.1:8080"]
     );
 }
 
@@ -151,7 +152,7 @@ fn local_traffic_policies_use_endpoints_of_the_node_or_drop() {
     let spec = json!({"type": "NodePort", "externalTrafficPolicy": "Local",
         "ports": [{"name": "web", "port": 80, "nodePort": 30080}]});
     let external_target = |r: &ServiceRoute| {
-        r.external_target
+        r.external_clients_target
             .clone()
             .expect("a separate target for external clients")
     };
@@ -160,7 +161,7 @@ fn local_traffic_policies_use_endpoints_of_the_node_or_drop() {
     assert_eq!(
         (
             endpoint_addresses(&cluster_ip.target).len(),
-            &cluster_ip.external_target
+            &cluster_ip.external_clients_target
         ),
         (2, &None)
     );
@@ -313,7 +314,7 @@ fn health_checks_count_ready_local_endpoints() {
     let terminating = json!({"addresses": ["10.0.0.2"], "nodeName": "n1",
         "conditions": {"ready": false, "serving": true, "terminating": true}});
     let health_check = |endpoints| {
-        let plan = service(&service_with_spec(spec.clone()), &slice(endpoints), &node());
+        let plan = plan_service(&service_with_spec(spec.clone()), &slice(endpoints), &node());
         plan.health_check
             .map(|h| (h.port, h.local_ready_endpoints))
             .expect("a health check")
@@ -321,7 +322,7 @@ fn health_checks_count_ready_local_endpoints() {
     assert_eq!(health_check(json!([ready, terminating])), (31000, 1));
     assert_eq!(health_check(json!([terminating])), (31000, 0));
     assert_eq!(
-        service(&service_with_spec(json!({})), &[], &node()).health_check,
+        plan_service(&service_with_spec(json!({})), &[], &node()).health_check,
         None
     );
 }
@@ -333,10 +334,10 @@ fn name(n: &str) -> Arc<ServiceName> {
     })
 }
 
-fn route_of(service: &Arc<ServiceName>, internal: bool) -> Arc<ServiceRoute> {
+fn route_of(service: &Arc<ServiceName>, is_cluster_ip_in_range: bool) -> Arc<ServiceRoute> {
     Arc::new(ServiceRoute {
         service: service.clone(),
-        is_cluster_ip_in_range: internal,
+        is_cluster_ip_in_service_cidr: is_cluster_ip_in_range,
         ..ServiceRoute::with_target(Target::Reject)
     })
 }
@@ -417,7 +418,7 @@ proptest! {
 fn excluded_nodes_and_services_of_other_load_balancers_are_not_announced() {
     let is_announced = |class: Option<&str>, is_excluded: bool| {
         let balancer = json!({
-            "metadata": {"name": "s", "namespace": "default", "annotations": {kontiki_api::well_known::ANNOUNCED_BY: "n2"}},
+            "metadata": {"name": "s", "namespace": "default", "annotations": {kontiki_api::well_known::ANNOUNCED_BY_ANNOTATION: "n2"}},
             "spec": {"type": "LoadBalancer", "clusterIP": "10.96.0.20", "loadBalancerClass": class, "ports": [{"port": 80}]},
             "status": {"loadBalancer": {"ingress": [{"ip": "198.51.100.1"}]}},
         });
@@ -427,7 +428,7 @@ fn excluded_nodes_and_services_of_other_load_balancers_are_not_announced() {
             is_excluded_from_load_balancers: is_excluded,
             ..node()
         };
-        !service(&balancer, &[], &node).announced_ips.is_empty()
+        !plan_service(&balancer, &[], &node).announced_ips.is_empty()
     };
     assert!(is_announced(None, false));
     assert!(!is_announced(None, true));

@@ -7,7 +7,9 @@ use serde_json::{Value, json};
 use crate::cluster::{
     SERVICE_ADDRESS, TestProxy, node_with_service, ports_with_node_port, put_slice_of_pods,
 };
-use crate::node::{TIMEOUT, eventually, eventually_every, servers_and_clients, tcp_request};
+use crate::node::{
+    TIMEOUT, eventually, eventually_every, sample_servers_and_client_ips, tcp_request,
+};
 
 fn spec_with_affinity(seconds: u32) -> Value {
     json!({"type": "NodePort", "ports": ports_with_node_port(30080), "sessionAffinity": "ClientIP",
@@ -18,10 +20,11 @@ fn spec_with_affinity(seconds: u32) -> Value {
 fn session_affinity_keeps_a_client_on_its_endpoint() {
     let (test_node, api, proxy) = node_with_service(&spec_with_affinity(60), &[0, 1]);
     let request = || tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT);
-    let (first, _) = servers_and_clients(request);
+    let (first, _) = sample_servers_and_client_ips(request);
     assert_eq!(first.len(), 1, "{first:?}");
-    let (outside, _) =
-        servers_and_clients(|| tcp_request(&test_node.external, "192.0.2.1:30080", TIMEOUT));
+    let (outside, _) = sample_servers_and_client_ips(|| {
+        tcp_request(&test_node.external_host, "192.0.2.1:30080", TIMEOUT)
+    });
     assert_eq!(outside.len(), 1, "{outside:?}");
     let other: usize = if first.contains("a") { 1 } else { 0 };
     // The endpoint is removed and added again: the client stays on the endpoint that it moved to.
@@ -33,12 +36,12 @@ fn session_affinity_keeps_a_client_on_its_endpoint() {
     eventually("both endpoints are programmed again", || {
         test_node.rules_contain_ip("10.244.0.5") && test_node.rules_contain_ip("10.244.0.6")
     });
-    let (second, _) = servers_and_clients(request);
+    let (second, _) = sample_servers_and_client_ips(request);
     assert_eq!((second.len(), second.is_disjoint(&first)), (1, true));
     // A restart of the proxy keeps the affinity.
     proxy.stop();
     let _proxy = TestProxy::start(&test_node, &api);
-    assert_eq!(servers_and_clients(request).0, second);
+    assert_eq!(sample_servers_and_client_ips(request).0, second);
 }
 
 /// kubernetes#89358: closed connections extended the affinity beyond its timeout.

@@ -34,7 +34,7 @@ impl Router {
         let dir = tempfile::tempdir().expect("a directory");
         std::fs::write(dir.path().join("bird.conf"), BIRD_CONFIG).expect("written");
         let process = Command::new("nsenter")
-            .arg(format!("--net={}", test_node.external.path()))
+            .arg(format!("--net={}", test_node.external_host.path()))
             .args(["/usr/sbin/bird", "-f", "-c", "bird.conf", "-s", "bird.ctl"])
             .current_dir(dir.path())
             .spawn();
@@ -66,15 +66,15 @@ fn a_router_has_the_routes_of_a_node_while_it_has_endpoints() {
     let (test_node, api) = (TestNode::dual_stack(), FakeApi::default());
     // The server responds with its name, `a`, and the client's address.
     start_server(&test_node.pods[0], "a", Ipv6Addr::UNSPECIFIED, 8080);
-    let set_endpoints = |pods: &[usize]| {
-        put_slice_of_pods(&api, "s", pods);
-        put_ipv6_slice(&api, pods);
+    let set_endpoints = |pod_indexes: &[usize]| {
+        put_slice_of_pods(&api, "s", pod_indexes);
+        put_ipv6_slice(&api, pod_indexes);
     };
     let wait_for_routes = |what, count: usize| {
         eventually(what, || {
             let routes = ["-4", "-6"].map(|family| {
                 test_node
-                    .external
+                    .external_host
                     .ip(&format!("{family} route show proto bird"))
             });
             routes.concat().lines().count() == count
@@ -104,7 +104,7 @@ fn a_router_has_the_routes_of_a_node_while_it_has_endpoints() {
         ("203.0.113.7:80", "192.0.2.2"),
         ("[2001:db8:7::7]:80", "2001:db8::2"),
     ] {
-        let response = tcp_request(&test_node.external, to, TIMEOUT).expect("answered");
+        let response = tcp_request(&test_node.external_host, to, TIMEOUT).expect("answered");
         assert_eq!(response, format!("a {client}"));
     }
 

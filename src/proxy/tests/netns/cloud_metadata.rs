@@ -15,13 +15,13 @@ const METADATA: Ipv4Addr = Ipv4Addr::new(169, 254, 169, 254);
 fn the_metadata_service_is_blocked_for_pods_by_default() {
     let (test_node, api) = (TestNode::new(), FakeApi::default());
     test_node
-        .external
+        .external_host
         .ip("addr add 169.254.169.254/32 dev eth0");
     test_node
-        .external
+        .external_host
         .ip("route add 10.244.0.0/24 via 192.0.2.1");
     for port in [53, 80] {
-        start_server(&test_node.external, "cloud", METADATA, port);
+        start_server(&test_node.external_host, "cloud", METADATA, port);
     }
     let request =
         |port: u16| tcp_request(&test_node.pods[0], &format!("{METADATA}:{port}"), TIMEOUT);

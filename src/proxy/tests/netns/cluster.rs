@@ -26,7 +26,7 @@ pub(crate) fn config() -> ProxyConfig {
     };
     ProxyConfig {
         local_vips: vec![vip(Protocol::Udp), vip(Protocol::Tcp)],
-        host_ports: vec![10250],
+        node_component_ports: vec![10250],
         mode: std::env::var("KONTIKI_PROXY_MODE").map_or(ProxyMode::Auto, |mode| {
             mode.parse().expect("KONTIKI_PROXY_MODE is a mode")
         }),
@@ -60,7 +60,8 @@ impl TestProxy {
                 .expect("a runtime");
             runtime.block_on(async {
                 let tasks = Tasks::default();
-                let host = HostNetwork::system(&tasks).expect("a netlink socket");
+                let host =
+                    HostNetwork::open_in_current_namespace(&tasks).expect("a netlink socket");
                 let proxy = Proxy::start(config, &api, &host, &tasks, &Metrics::default())
                     .await
                     .expect("it starts");

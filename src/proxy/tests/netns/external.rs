@@ -13,7 +13,7 @@ use crate::cluster::{
 };
 use crate::node::{
     EXTERNAL_IP, SHORT_TIMEOUT, TIMEOUT, TestNode, eventually, is_refused, pod_ip,
-    servers_and_clients, start_server, string_set, tcp_request, udp_request,
+    sample_servers_and_client_ips, start_server, string_set, tcp_request, udp_request,
 };
 
 #[test]
@@ -21,19 +21,23 @@ fn node_ports_masquerade_unless_the_external_traffic_policy_is_local() {
     let node_port_spec = json!({"type": "NodePort", "ports": ports_with_node_port(30080)});
     // The Service is named `s`, and has the cluster IP 10.96.0.20.
     let (test_node, api, _proxy) = node_with_service(&node_port_spec, &[0, 1]);
-    let (servers, clients) =
-        servers_and_clients(|| tcp_request(&test_node.external, "192.0.2.1:30080", TIMEOUT));
+    let (servers, clients) = sample_servers_and_client_ips(|| {
+        tcp_request(&test_node.external_host, "192.0.2.1:30080", TIMEOUT)
+    });
     assert_eq!(
         (servers, clients),
         (string_set(&["a", "b"]), string_set(&["10.244.0.1"]))
     );
     let clients: [&dyn Fn() -> std::io::Result<String>; 3] = [
-        &|| udp_request(&test_node.external, "192.0.2.1:30080", TIMEOUT),
+        &|| udp_request(&test_node.external_host, "192.0.2.1:30080", TIMEOUT),
         &|| tcp_request(&test_node.node, "192.0.2.1:30080", TIMEOUT),
         &|| tcp_request(&test_node.pods[0], "10.244.0.1:30080", TIMEOUT),
     ];
     for request in clients {
-        assert_eq!(servers_and_clients(request).0, string_set(&["a", "b"]));
+        assert_eq!(
+            sample_servers_and_client_ips(request).0,
+            string_set(&["a", "b"])
+        );
     }
     // Node ports are reachable only on the node's own addresses.
     assert!(is_refused(tcp_request(
@@ -54,26 +58,32 @@ fn node_ports_masquerade_unless_the_external_traffic_policy_is_local() {
     let external = EXTERNAL_IP.to_string();
     let local_pod_without_masquerade = (string_set(&["a"]), string_set(&[&external]));
     eventually("the policy is followed", || {
-        servers_and_clients(|| tcp_request(&test_node.external, "192.0.2.1:30080", TIMEOUT))
-            == local_pod_without_masquerade
+        sample_servers_and_client_ips(|| {
+            tcp_request(&test_node.external_host, "192.0.2.1:30080", TIMEOUT)
+        }) == local_pod_without_masquerade
     });
     for request in [tcp_request, udp_request] {
         assert_eq!(
-            servers_and_clients(|| request(&test_node.external, "192.0.2.1:30080", TIMEOUT)),
+            sample_servers_and_client_ips(|| request(
+                &test_node.external_host,
+                "192.0.2.1:30080",
+                TIMEOUT
+            )),
             local_pod_without_masquerade
         );
         // The policy does not apply to clients in the cluster.
         for from in [&test_node.node, &test_node.pods[0]] {
-            let (servers, _) = servers_and_clients(|| request(from, "192.0.2.1:30080", TIMEOUT));
+            let (servers, _) =
+                sample_servers_and_client_ips(|| request(from, "192.0.2.1:30080", TIMEOUT));
             assert_eq!(servers, string_set(&["a", "b"]));
         }
     }
 
     put_slice(&api, "s", &[remote_endpoint]);
     eventually("the local endpoint is gone", || {
-        tcp_request(&test_node.external, "192.0.2.1:30080", SHORT_TIMEOUT).is_err()
+        tcp_request(&test_node.external_host, "192.0.2.1:30080", SHORT_TIMEOUT).is_err()
     });
-    let e = tcp_request(&test_node.external, "192.0.2.1:30080", SHORT_TIMEOUT)
+    let e = tcp_request(&test_node.external_host, "192.0.2.1:30080", SHORT_TIMEOUT)
         .expect_err("this node has no local endpoint");
     assert_eq!(
         e.kind(),
@@ -81,7 +91,12 @@ fn node_ports_masquerade_unless_the_external_traffic_policy_is_local() {
         "dropped, not refused, so that load balancers try another node"
     );
     assert_eq!(
-        servers_and_clients(|| tcp_request(&test_node.pods[0], "192.0.2.1:30080", TIMEOUT)).0,
+        sample_servers_and_client_ips(|| tcp_request(
+            &test_node.pods[0],
+            "192.0.2.1:30080",
+            TIMEOUT
+        ))
+        .0,
         string_set(&["b"])
     );
 }
@@ -89,7 +104,7 @@ fn node_ports_masquerade_unless_the_external_traffic_policy_is_local() {
 /// Routes external addresses to the node, as a router or load balancer does.
 fn route_to_node(test_node: &TestNode) {
     test_node
-        .external
+        .external_host
         .ip("route add 198.51.100.0/24 via 192.0.2.1");
 }
 
@@ -116,7 +131,7 @@ fn external_addresses_are_forwarded_and_source_ranges_are_enforced() {
         (udp_request, "198.51.100.2:80", "b 10.244.0.1"),
     ] {
         assert_eq!(
-            request(&test_node.external, to, TIMEOUT).expect("an answer"),
+            request(&test_node.external_host, to, TIMEOUT).expect("an answer"),
             want
         );
     }
@@ -125,9 +140,9 @@ fn external_addresses_are_forwarded_and_source_ranges_are_enforced() {
     assert_eq!(e.kind(), ErrorKind::TimedOut);
     set_source_ranges(json!(["203.0.113.0/24"]));
     eventually("external clients are rejected", || {
-        tcp_request(&test_node.external, "198.51.100.2:80", SHORT_TIMEOUT).is_err()
+        tcp_request(&test_node.external_host, "198.51.100.2:80", SHORT_TIMEOUT).is_err()
     });
-    assert!(tcp_request(&test_node.external, "198.51.100.1:80", TIMEOUT).is_ok());
+    assert!(tcp_request(&test_node.external_host, "198.51.100.1:80", TIMEOUT).is_ok());
     set_source_ranges(json!([]));
     eventually("all sources are allowed", || {
         tcp_request(&test_node.pods[0], "198.51.100.2:80", SHORT_TIMEOUT).is_ok()
@@ -148,7 +163,7 @@ fn a_load_balancer_with_the_address_of_the_node_does_not_hide_host_ports() {
     put_service_with_ip(&api, "sticky", "10.96.0.22", &sticky);
     put_slice_of_pods(&api, "sticky", &[0]);
     let _proxy = TestProxy::start(&test_node, &api);
-    let request = |to| tcp_request(&test_node.external, to, TIMEOUT).expect("an answer");
+    let request = |to| tcp_request(&test_node.external_host, to, TIMEOUT).expect("an answer");
     assert!(request("192.0.2.1:80").starts_with("a "));
     assert!(request("192.0.2.1:22").starts_with("host "));
     assert!(request("192.0.2.1:10250").starts_with("kubelet "));
@@ -160,7 +175,7 @@ fn a_load_balancer_with_the_address_of_the_node_does_not_hide_host_ports() {
 /// Status and body of the response to a health check.
 fn check_health(test_node: &TestNode, port: u16) -> Option<(String, String)> {
     let to = SocketAddr::from((Ipv4Addr::new(192, 0, 2, 1), port));
-    test_node.external.run_inside(|| {
+    test_node.external_host.run_inside(|| {
         let mut stream = TcpStream::connect_timeout(&to, TIMEOUT).ok()?;
         stream.set_read_timeout(Some(TIMEOUT)).ok()?;
         let request = b"GET /healthz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";

@@ -8,7 +8,7 @@ use std::net::Ipv6Addr;
 
 use kontiki_api::catalogue::known;
 use kontiki_base::DualStack;
-use kontiki_host::testing::member_ipv6;
+use kontiki_host::testing::bridge_member_ipv6;
 use kontiki_proxy::{ProxyConfig, ProxyFamily};
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
@@ -18,8 +18,8 @@ use crate::cluster::{
     put_slice_of_pods, service_object,
 };
 use crate::node::{
-    SHORT_TIMEOUT, TIMEOUT, TestNode, eventually, is_refused, servers_and_clients, start_server,
-    string_set, tcp_request, udp_client_at, udp_request, udp_request_from,
+    SHORT_TIMEOUT, TIMEOUT, TestNode, eventually, is_refused, sample_servers_and_client_ips,
+    start_server, string_set, tcp_request, udp_client_at, udp_request, udp_request_from,
 };
 
 const SERVICE_IPV6: &str = "[fd00:10:96::20]:80";
@@ -52,7 +52,7 @@ fn start_dual_stack_proxy(test_node: &TestNode, api: &FakeApi) -> TestProxy {
 pub(crate) fn put_ipv6_slice(api: &FakeApi, pods: &[usize]) {
     let endpoints: Vec<Value> = pods
         .iter()
-        .map(|i| endpoint(member_ipv6(*i), "n1"))
+        .map(|i| endpoint(bridge_member_ipv6(*i), "n1"))
         .collect();
     api.put(known::endpointslices(), json!({
         "metadata": {"name": "s-6", "namespace": "default", "labels": {"kubernetes.io/service-name": "s"}},
@@ -65,7 +65,7 @@ fn cluster_ips_of_an_added_family_are_forwarded_or_rejected() {
     let (test_node, api) = node_with_pods();
     // Without a proxy such packets leave the node.
     udp_request(&test_node.pods[0], "[fd00:10:96::77]:9", SHORT_TIMEOUT).expect_err("no response");
-    let leaked = || test_node.external.packet_count("ip6 t seen");
+    let leaked = || test_node.external_host.packet_count("ip6 t seen");
     eventually("the packet has left", || leaked() == 1);
     let both = json!({"clusterIPs": ["10.96.0.20", "fd00:10:96::20"]});
     put_service_with_ip(&api, "s", "10.96.0.20", &both);
@@ -74,11 +74,12 @@ fn cluster_ips_of_an_added_family_are_forwarded_or_rejected() {
     TestProxy::start(&test_node, &api).stop();
     let proxy = start_dual_stack_proxy(&test_node, &api);
     assert_eq!(
-        servers_and_clients(|| tcp_request(&test_node.pods[1], SERVICE_ADDRESS, TIMEOUT)).0,
+        sample_servers_and_client_ips(|| tcp_request(&test_node.pods[1], SERVICE_ADDRESS, TIMEOUT))
+            .0,
         string_set(&["a"])
     );
     let (servers, clients) =
-        servers_and_clients(|| tcp_request(&test_node.node, SERVICE_IPV6, TIMEOUT));
+        sample_servers_and_client_ips(|| tcp_request(&test_node.node, SERVICE_IPV6, TIMEOUT));
     assert_eq!(
         (servers, clients),
         (string_set(&["a", "b"]), string_set(&["fd00:10:244::1"]))
@@ -86,7 +87,7 @@ fn cluster_ips_of_an_added_family_are_forwarded_or_rejected() {
     // Connections from a pod are masqueraded only if the endpoint is the pod itself.
     for request in [tcp_request, udp_request] {
         let (_, clients) =
-            servers_and_clients(|| request(&test_node.pods[0], SERVICE_IPV6, TIMEOUT));
+            sample_servers_and_client_ips(|| request(&test_node.pods[0], SERVICE_IPV6, TIMEOUT));
         assert_eq!(clients, string_set(&["fd00:10:244::1", "fd00:10:244::5"]));
     }
 
@@ -126,7 +127,7 @@ fn external_clients_reach_node_ports_and_announced_addresses() {
     let _proxy = start_dual_stack_proxy(&test_node, &api);
     for to in ["[2001:db8::1]:30080", BALANCER] {
         let (servers, clients) =
-            servers_and_clients(|| tcp_request(&test_node.external, to, TIMEOUT));
+            sample_servers_and_client_ips(|| tcp_request(&test_node.external_host, to, TIMEOUT));
         assert_eq!(
             (servers.len(), clients),
             (1, string_set(&["2001:db8::2"])),
@@ -134,12 +135,16 @@ fn external_clients_reach_node_ports_and_announced_addresses() {
         );
     }
     assert!(
-        is_refused(tcp_request(&test_node.external, "192.0.2.1:30080", TIMEOUT)),
+        is_refused(tcp_request(
+            &test_node.external_host,
+            "192.0.2.1:30080",
+            TIMEOUT
+        )),
         "the Service has no IPv4"
     );
     assert!(
         is_refused(tcp_request(
-            &test_node.external,
+            &test_node.external_host,
             "[2001:db8::200]:22",
             TIMEOUT
         )),
@@ -151,7 +156,7 @@ fn external_clients_reach_node_ports_and_announced_addresses() {
         tcp_request(&test_node.pods[0], BALANCER, SHORT_TIMEOUT)
             .is_err_and(|e| e.kind() == ErrorKind::TimedOut)
     });
-    assert!(tcp_request(&test_node.external, BALANCER, TIMEOUT).is_ok());
+    assert!(tcp_request(&test_node.external_host, BALANCER, TIMEOUT).is_ok());
     put_announced_service("n2", &[]);
     eventually("the address is removed from the node", || {
         !test_node.node.ip("-br addr").contains("2001:db8::200")

@@ -27,32 +27,33 @@ fn the_announcing_node_has_the_address_and_updates_neighbours() {
     let (test_node, api) = node_with_pods();
     start_server(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 22);
     // Another node had the address before.
-    test_node.external.ip(&format!(
+    test_node.external_host.ip(&format!(
         "neigh add {IP} lladdr 02:00:00:00:00:99 dev eth0 nud reachable"
     ));
     put_service_announced_by(&api, "n2");
     put_slice_of_pods(&api, "lb", &[0]);
     let proxy = TestProxy::start(&test_node, &api);
     let to = |port: u16| format!("{IP}:{port}");
-    assert!(tcp_request(&test_node.external, &to(80), SHORT_TIMEOUT).is_err());
+    assert!(tcp_request(&test_node.external_host, &to(80), SHORT_TIMEOUT).is_err());
     put_service_announced_by(&api, "n1");
     eventually("packets reach this node", || {
-        tcp_request(&test_node.external, &to(80), SHORT_TIMEOUT).is_ok_and(|l| l.starts_with('a'))
+        tcp_request(&test_node.external_host, &to(80), SHORT_TIMEOUT)
+            .is_ok_and(|l| l.starts_with('a'))
     });
     assert!(
-        is_refused(tcp_request(&test_node.external, &to(22), TIMEOUT)),
+        is_refused(tcp_request(&test_node.external_host, &to(22), TIMEOUT)),
         "ports of the node are not reachable on the load balancer address"
     );
     assert!(is_refused(tcp_request(
-        &test_node.external,
+        &test_node.external_host,
         &to(30080),
         TIMEOUT
     )));
     // The address stays without a proxy, and after a restart.
     proxy.stop();
-    assert!(tcp_request(&test_node.external, &to(80), TIMEOUT).is_ok());
+    assert!(tcp_request(&test_node.external_host, &to(80), TIMEOUT).is_ok());
     let _proxy = TestProxy::start(&test_node, &api);
-    assert!(tcp_request(&test_node.external, &to(80), TIMEOUT).is_ok());
+    assert!(tcp_request(&test_node.external_host, &to(80), TIMEOUT).is_ok());
     put_service_announced_by(&api, "n2");
     eventually("the address is removed from the node", || {
         !test_node.node.ip("-br addr").contains(IP)

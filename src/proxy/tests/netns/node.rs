@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, U
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-pub(crate) use kontiki_host::testing::member_ip as pod_ip;
+pub(crate) use kontiki_host::testing::bridge_member_ip as pod_ip;
 use kontiki_host::testing::{BridgedHost, NetworkNamespace};
 use rustix::net::sockopt::{self, Timeout};
 use rustix::net::{self, AddressFamily, SocketType};
@@ -27,7 +27,7 @@ pub(crate) fn tcp_request(
     let to: SocketAddr = to.parse().expect("an address");
     from.run_inside(move || {
         let mut stream = TcpStream::connect_timeout(&to, timeout)?;
-        exchange(&mut stream, timeout)
+        send_byte_and_read_line(&mut stream, timeout)
     })
 }
 
@@ -65,7 +65,10 @@ pub(crate) fn udp_client_at(namespace: &NetworkNamespace, ip: IpAddr) -> UdpSock
 }
 
 /// Sends a byte and reads the line that comes back.
-pub(crate) fn exchange(stream: &mut TcpStream, timeout: Duration) -> std::io::Result<String> {
+pub(crate) fn send_byte_and_read_line(
+    stream: &mut TcpStream,
+    timeout: Duration,
+) -> std::io::Result<String> {
     stream.set_read_timeout(Some(timeout))?;
     stream.write_all(b"x")?;
     let (mut line, mut byte) = (Vec::new(), [0]);
@@ -135,7 +138,7 @@ pub(crate) fn start_server(
 pub(crate) struct TestNode {
     pub(crate) node: NetworkNamespace,
     pub(crate) pods: Vec<NetworkNamespace>,
-    pub(crate) external: NetworkNamespace,
+    pub(crate) external_host: NetworkNamespace,
 }
 
 pub(crate) const NODE_IP: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
@@ -156,7 +159,7 @@ impl TestNode {
         test_node.node.run_inside(|| {
             std::fs::write("/proc/sys/net/ipv6/icmp/ratelimit", "0").expect("a setting");
         });
-        test_node.external.nft(
+        test_node.external_host.nft(
             "add table ip6 t; \
              add chain ip6 t seen { type filter hook prerouting priority -300; }; \
              add rule ip6 t seen ip6 daddr fd00:10:96::/112 counter",
@@ -183,7 +186,7 @@ impl TestNode {
         TestNode {
             node,
             pods,
-            external,
+            external_host: external,
         }
     }
 
@@ -206,7 +209,7 @@ impl TestNode {
 
     /// The number of packets to Service addresses that have left the node.
     pub(crate) fn leaked_packet_count(&self) -> u64 {
-        self.external.packet_count("ip t seen")
+        self.external_host.packet_count("ip t seen")
     }
 }
 
@@ -281,7 +284,7 @@ pub(crate) fn is_refused(result: std::io::Result<String>) -> bool {
 }
 
 /// The servers that respond to many requests, and the client addresses that they see.
-pub(crate) fn servers_and_clients(
+pub(crate) fn sample_servers_and_client_ips(
     mut request: impl FnMut() -> std::io::Result<String>,
 ) -> (BTreeSet<String>, BTreeSet<String>) {
     let (mut servers, mut clients) = (BTreeSet::new(), BTreeSet::new());

@@ -12,8 +12,8 @@ use crate::cluster::{
     put_slice, terminating_endpoint,
 };
 use crate::node::{
-    SHORT_TIMEOUT, TIMEOUT, connect, eventually, exchange, pod_ip, servers_and_clients, string_set,
-    tcp_request,
+    SHORT_TIMEOUT, TIMEOUT, connect, eventually, pod_ip, sample_servers_and_client_ips,
+    send_byte_and_read_line, string_set, tcp_request,
 };
 
 #[test]
@@ -29,7 +29,8 @@ fn the_internal_traffic_policy_local_uses_only_local_endpoints() {
     );
     let _proxy = TestProxy::start(&test_node, &api);
     for from in [&test_node.node, &test_node.pods[1]] {
-        let (servers, _) = servers_and_clients(|| tcp_request(from, "10.96.0.20:80", TIMEOUT));
+        let (servers, _) =
+            sample_servers_and_client_ips(|| tcp_request(from, "10.96.0.20:80", TIMEOUT));
         assert_eq!(servers, string_set(&["a"]));
     }
     put_slice(&api, "s", &[remote_endpoint]);
@@ -43,7 +44,7 @@ fn the_internal_traffic_policy_local_uses_only_local_endpoints() {
 fn a_terminating_endpoint_gets_new_connections_only_if_it_is_the_last() {
     let (test_node, api, _proxy) = node_with_service(&json!({}), &[0]);
     let mut old = connect(&test_node.pods[1], SERVICE_ADDRESS);
-    let exchange_old = |s: &mut TcpStream| exchange(s, TIMEOUT).expect("an answer");
+    let exchange_old = |s: &mut TcpStream| send_byte_and_read_line(s, TIMEOUT).expect("an answer");
     assert!(exchange_old(&mut old).starts_with('a'));
     put_slice(
         &api,
@@ -57,7 +58,7 @@ fn a_terminating_endpoint_gets_new_connections_only_if_it_is_the_last() {
         tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
     let (servers, _) =
-        servers_and_clients(|| tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT));
+        sample_servers_and_client_ips(|| tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT));
     assert_eq!(servers, string_set(&["b"]));
     assert!(exchange_old(&mut old).starts_with('a'));
     put_slice(&api, "s", &[terminating_endpoint(pod_ip(0), "n1")]);
@@ -84,8 +85,9 @@ fn zone_hints_select_the_endpoints() {
     }
     put_slice(&api, "s", &endpoints);
     let _proxy = TestProxy::start(&test_node, &api);
-    let servers =
-        || servers_and_clients(|| tcp_request(&test_node.node, "10.96.0.20:80", TIMEOUT)).0;
+    let servers = || {
+        sample_servers_and_client_ips(|| tcp_request(&test_node.node, "10.96.0.20:80", TIMEOUT)).0
+    };
     eventually("only the endpoint for zone z1 responds", || {
         servers() == string_set(&["a"])
     });

@@ -12,8 +12,8 @@ use crate::cluster::{
     put_slice_of_pods,
 };
 use crate::node::{
-    SHORT_TIMEOUT, TIMEOUT, assert_no_connection_fails, connect, eventually, exchange, tcp_request,
-    udp_client, udp_request_from,
+    SHORT_TIMEOUT, TIMEOUT, assert_no_connection_fails, connect, eventually,
+    send_byte_and_read_line, tcp_request, udp_client, udp_request_from,
 };
 
 #[test]
@@ -21,12 +21,12 @@ fn connections_survive_a_restart_and_changes_of_endpoints() {
     let (test_node, api, proxy) = node_with_service(&json!({}), &[0]);
     let mut stream = connect(&test_node.pods[1], SERVICE_ADDRESS);
     assert_eq!(
-        exchange(&mut stream, TIMEOUT).expect("an answer"),
+        send_byte_and_read_line(&mut stream, TIMEOUT).expect("an answer"),
         "a 10.244.0.6"
     );
     proxy.stop();
     assert!(
-        exchange(&mut stream, TIMEOUT).is_ok(),
+        send_byte_and_read_line(&mut stream, TIMEOUT).is_ok(),
         "the connection works while no proxy runs"
     );
     assert!(
@@ -35,7 +35,7 @@ fn connections_survive_a_restart_and_changes_of_endpoints() {
     );
     let _proxy = TestProxy::start(&test_node, &api);
     assert!(
-        exchange(&mut stream, TIMEOUT).is_ok(),
+        send_byte_and_read_line(&mut stream, TIMEOUT).is_ok(),
         "a new proxy took over"
     );
     put_slice_of_pods(&api, "s", &[1]);
@@ -43,7 +43,7 @@ fn connections_survive_a_restart_and_changes_of_endpoints() {
         tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
     assert!(
-        exchange(&mut stream, TIMEOUT).is_ok(),
+        send_byte_and_read_line(&mut stream, TIMEOUT).is_ok(),
         "the old connection stays with its endpoint, which still answers"
     );
 }
@@ -97,7 +97,7 @@ fn cleanup_is_idempotent_and_keeps_rules_of_other_programs() {
     assert!(test_node.rules_contain_ip("10.96.0.20"));
     test_node.node.block_on(|| async {
         let tasks = Tasks::default();
-        let host = HostNetwork::system(&tasks).expect("a netlink socket");
+        let host = HostNetwork::open_in_current_namespace(&tasks).expect("a netlink socket");
         for _ in 0..2 {
             cleanup(&host, config().families.map(|f| f.service_cidr))
                 .await

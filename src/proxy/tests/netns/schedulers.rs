@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::cluster::{
     TestProxy, node_with_pods, ports_with_node_port, put_slice_of_pods, service_object,
 };
-use crate::node::{TIMEOUT, servers_and_clients, string_set, tcp_request};
+use crate::node::{TIMEOUT, sample_servers_and_client_ips, string_set, tcp_request};
 
 #[test]
 fn source_hashing_selects_the_endpoint_by_client_address() {
@@ -21,9 +21,9 @@ fn source_hashing_selects_the_endpoint_by_client_address() {
     for (from, to) in [
         (&test_node.node, "10.96.0.20:80"),
         (&test_node.pods[0], "10.96.0.20:80"),
-        (&test_node.external, "192.0.2.1:30080"),
+        (&test_node.external_host, "192.0.2.1:30080"),
     ] {
-        let (servers, _) = servers_and_clients(|| tcp_request(from, to, TIMEOUT));
+        let (servers, _) = sample_servers_and_client_ips(|| tcp_request(from, to, TIMEOUT));
         assert_eq!(servers.len(), 1, "{to}");
     }
 }
@@ -42,11 +42,11 @@ fn unsupported_schedulers_use_the_default() {
     let _proxy = TestProxy::start(&test_node, &api);
     for (from, to) in [
         (&test_node.node, "10.96.0.20:80"),
-        (&test_node.external, "192.0.2.1:30080"),
+        (&test_node.external_host, "192.0.2.1:30080"),
         (&test_node.node, "10.96.0.21:80"),
-        (&test_node.external, "192.0.2.1:30081"),
+        (&test_node.external_host, "192.0.2.1:30081"),
     ] {
-        let (servers, _) = servers_and_clients(|| tcp_request(from, to, TIMEOUT));
+        let (servers, _) = sample_servers_and_client_ips(|| tcp_request(from, to, TIMEOUT));
         assert_eq!(servers, string_set(&["a", "b"]), "{to}");
     }
 }

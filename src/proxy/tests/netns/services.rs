@@ -16,15 +16,15 @@ use crate::cluster::{
 };
 use crate::node::{
     NODE_IP, SHORT_TIMEOUT, TIMEOUT, TestNode, assert_no_connection_fails, eventually, is_refused,
-    pod_ip, servers_and_clients, start_server, string_set, tcp_request, udp_client, udp_request,
-    udp_request_from,
+    pod_ip, sample_servers_and_client_ips, start_server, string_set, tcp_request, udp_client,
+    udp_request, udp_request_from,
 };
 
 #[test]
 fn cluster_ips_forward_to_all_endpoints() {
     let (test_node, _, _proxy) = node_with_service(&json!({}), &[0, 1]);
     let (servers, clients) =
-        servers_and_clients(|| tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT));
+        sample_servers_and_client_ips(|| tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT));
     assert_eq!(servers, string_set(&["a", "b"]));
     assert_eq!(
         clients,
@@ -32,7 +32,7 @@ fn cluster_ips_forward_to_all_endpoints() {
         "the address of the bridge"
     );
     let (servers, clients) =
-        servers_and_clients(|| udp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT));
+        sample_servers_and_client_ips(|| udp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT));
     assert_eq!(
         (servers, clients),
         (string_set(&["a", "b"]), string_set(&["10.244.0.1"]))
@@ -129,7 +129,7 @@ fn packets_without_an_endpoint_are_rejected_and_never_leave_the_node() {
         );
     }
     assert!(is_refused(tcp_request(
-        &test_node.external,
+        &test_node.external_host,
         "192.0.2.1:30080",
         TIMEOUT
     )));
@@ -247,9 +247,9 @@ fn invalid_slices_do_not_affect_other_services() {
     let _proxy = TestProxy::start(&test_node, &api);
     for request in [tcp_request, udp_request] {
         let (servers, _) =
-            servers_and_clients(|| request(&test_node.pods[1], "10.96.0.20:80", TIMEOUT));
+            sample_servers_and_client_ips(|| request(&test_node.pods[1], "10.96.0.20:80", TIMEOUT));
         assert_eq!(servers, string_set(&["a", "b"]));
         assert!(request(&test_node.pods[0], "10.96.0.21:80", TIMEOUT).is_ok());
     }
-    assert!(tcp_request(&test_node.external, "192.0.2.1:8080", TIMEOUT).is_ok());
+    assert!(tcp_request(&test_node.external_host, "192.0.2.1:8080", TIMEOUT).is_ok());
 }

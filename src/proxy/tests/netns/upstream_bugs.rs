@@ -14,9 +14,9 @@ use crate::cluster::{
     put_load_balancer, put_service_with_ip, put_slice, put_slice_of_pods, terminating_endpoint,
 };
 use crate::node::{
-    SHORT_TIMEOUT, TIMEOUT, connect, connect_from_port, eventually, eventually_every, exchange,
-    is_refused, pod_ip, servers_and_clients, start_server, string_set, tcp_request, udp_client,
-    udp_request, udp_request_from,
+    SHORT_TIMEOUT, TIMEOUT, connect, connect_from_port, eventually, eventually_every, is_refused,
+    pod_ip, sample_servers_and_client_ips, send_byte_and_read_line, start_server, string_set,
+    tcp_request, udp_client, udp_request, udp_request_from,
 };
 
 /// #72236: Service addresses were assigned to the node, so that host ports were reachable on them.
@@ -25,15 +25,15 @@ fn host_ports_are_not_reachable_on_service_addresses() {
     let external = json!({"externalIPs": ["198.51.100.1"]});
     let (test_node, _, _proxy) = node_with_service(&external, &[0]);
     test_node
-        .external
+        .external_host
         .ip("route add 198.51.100.0/24 via 192.0.2.1");
     start_server(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 22);
     for from in [&test_node.node, &test_node.pods[0]] {
         assert!(is_refused(tcp_request(from, "10.96.0.20:22", TIMEOUT)));
         assert!(is_refused(udp_request(from, "10.96.0.20:22", TIMEOUT)));
     }
-    assert!(tcp_request(&test_node.external, "198.51.100.1:80", TIMEOUT).is_ok());
-    assert!(tcp_request(&test_node.external, "198.51.100.1:22", SHORT_TIMEOUT).is_err());
+    assert!(tcp_request(&test_node.external_host, "198.51.100.1:80", TIMEOUT).is_ok());
+    assert!(tcp_request(&test_node.external_host, "198.51.100.1:22", SHORT_TIMEOUT).is_err());
 }
 
 /// #127410: removing the Service removed the address of the node.
@@ -44,19 +44,19 @@ fn a_service_with_the_address_of_the_node_does_not_disconnect_it() {
     let _proxy = TestProxy::start(&test_node, &api);
     let addresses = test_node.node.ip("-br addr show dev out0");
     let host_answers = || {
-        tcp_request(&test_node.external, "192.0.2.1:22", TIMEOUT)
+        tcp_request(&test_node.external_host, "192.0.2.1:22", TIMEOUT)
             .is_ok_and(|l| l.starts_with("host"))
     };
     let external = json!({"externalIPs": ["192.0.2.1"]});
     put_service_with_ip(&api, "s", "10.96.0.20", &external);
     put_slice_of_pods(&api, "s", &[0]);
     eventually("the service answers", || {
-        tcp_request(&test_node.external, "192.0.2.1:80", TIMEOUT).is_ok()
+        tcp_request(&test_node.external_host, "192.0.2.1:80", TIMEOUT).is_ok()
     });
     assert!(host_answers());
     api.remove(known::services(), "default", "s");
     eventually("the service is gone", || {
-        tcp_request(&test_node.external, "192.0.2.1:80", SHORT_TIMEOUT).is_err()
+        tcp_request(&test_node.external_host, "192.0.2.1:80", SHORT_TIMEOUT).is_err()
     });
     assert!(host_answers());
     assert_eq!(test_node.node.ip("-br addr show dev out0"), addresses);
@@ -67,19 +67,23 @@ fn a_service_with_the_address_of_the_node_does_not_disconnect_it() {
 fn the_node_sends_no_arp_for_service_addresses() {
     let external = json!({"externalIPs": ["198.51.100.1"]});
     let (test_node, _, _proxy) = node_with_service(&external, &[0]);
-    test_node.external.ip("route add 10.96.0.0/12 dev eth0");
-    test_node.external.ip("route add 198.51.100.0/24 dev eth0");
+    test_node
+        .external_host
+        .ip("route add 10.96.0.0/12 dev eth0");
+    test_node
+        .external_host
+        .ip("route add 198.51.100.0/24 dev eth0");
     for ip in ["10.96.0.20", "10.96.0.10", "198.51.100.1"] {
         let to = format!("{ip}:80");
-        udp_request(&test_node.external, &to, SHORT_TIMEOUT).expect_err("no endpoint");
-        let neighbour = test_node.external.ip(&format!("neigh show {ip}"));
+        udp_request(&test_node.external_host, &to, SHORT_TIMEOUT).expect_err("no endpoint");
+        let neighbour = test_node.external_host.ip(&format!("neigh show {ip}"));
         assert!(!neighbour.contains("lladdr"), "{neighbour}");
     }
     // ARP requests of the node do not have such an address as source either.
-    assert!(tcp_request(&test_node.external, "192.0.2.1:22", TIMEOUT).is_err());
+    assert!(tcp_request(&test_node.external_host, "192.0.2.1:22", TIMEOUT).is_err());
     assert!(
         test_node
-            .external
+            .external_host
             .ip("neigh show 192.0.2.1")
             .contains("lladdr")
     );
@@ -120,8 +124,8 @@ fn node_ports_work_with_a_restrictive_host_firewall() {
     test_node
         .node
         .nft("add rule ip firewall input ct state established,related accept");
-    assert!(tcp_request(&test_node.external, "192.0.2.1:30080", TIMEOUT).is_ok());
-    assert!(udp_request(&test_node.external, "192.0.2.1:30080", TIMEOUT).is_ok());
+    assert!(tcp_request(&test_node.external_host, "192.0.2.1:30080", TIMEOUT).is_ok());
+    assert!(udp_request(&test_node.external_host, "192.0.2.1:30080", TIMEOUT).is_ok());
 }
 
 /// #81775: a reused client port was forwarded to a removed pod, or its first packet was dropped.
@@ -140,7 +144,7 @@ fn reused_client_ports_connect_at_once() {
     let request = || {
         test_node.pods[1].run_inside(|| {
             let mut stream = connect_from_port(4000, SERVICE_ADDRESS).expect("connects");
-            exchange(&mut stream, TIMEOUT).expect("an answer")
+            send_byte_and_read_line(&mut stream, TIMEOUT).expect("an answer")
         })
     };
     for _ in 0..5 {
@@ -162,12 +166,12 @@ fn reused_client_ports_connect_at_once() {
 fn removed_endpoints_and_services_do_not_break_connections() {
     let (test_node, api, _proxy) = node_with_service(&json!({}), &[0]);
     let mut old = connect(&test_node.pods[1], SERVICE_ADDRESS);
-    assert!(exchange(&mut old, TIMEOUT).is_ok());
+    assert!(send_byte_and_read_line(&mut old, TIMEOUT).is_ok());
     put_slice_of_pods(&api, "s", &[1]);
     eventually("new connections go elsewhere", || {
         tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
-    assert!(exchange(&mut old, TIMEOUT).is_ok_and(|l| l.starts_with('a')));
+    assert!(send_byte_and_read_line(&mut old, TIMEOUT).is_ok_and(|l| l.starts_with('a')));
     api.remove(known::services(), "default", "s");
     eventually("the service refuses", || {
         is_refused(tcp_request(&test_node.pods[1], SERVICE_ADDRESS, TIMEOUT))
@@ -184,7 +188,7 @@ fn new_connections_avoid_terminating_endpoints() {
     let sticky = json!({"sessionAffinity": "ClientIP", "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 3600}}});
     let (test_node, api, _proxy) = node_with_service(&sticky, &[0]);
     let mut old = connect(&test_node.node, SERVICE_ADDRESS);
-    assert!(exchange(&mut old, TIMEOUT).is_ok());
+    assert!(send_byte_and_read_line(&mut old, TIMEOUT).is_ok());
     let both = [
         terminating_endpoint(pod_ip(0), "n1"),
         endpoint(pod_ip(1), "n1"),
@@ -193,9 +197,9 @@ fn new_connections_avoid_terminating_endpoints() {
     eventually("new connections go elsewhere", || {
         tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
-    assert!(exchange(&mut old, TIMEOUT).is_ok_and(|l| l.starts_with('a')));
+    assert!(send_byte_and_read_line(&mut old, TIMEOUT).is_ok_and(|l| l.starts_with('a')));
     let (servers, _) =
-        servers_and_clients(|| tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT));
+        sample_servers_and_client_ips(|| tcp_request(&test_node.node, SERVICE_ADDRESS, TIMEOUT));
     assert_eq!(servers, string_set(&["b"]));
 }
 

@@ -9,7 +9,7 @@ use kontiki_api::taints::Toleration;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Amount, CLAIM_FINALIZER, CONSUMERS_MAX, DeviceSelector};
+use super::{CLAIM_FINALIZER, CONSUMERS_MAX, DeviceSelector, SerdeQuantity};
 use crate::informer::View;
 
 /// A ResourceClaim.
@@ -47,7 +47,7 @@ impl ResourceClaim {
     }
 
     /// The consumers, with this pod as one of them.
-    pub fn consumers_with_pod(&self, pod: &ObjectMeta) -> Vec<ClaimConsumer> {
+    pub fn consumers_including_pod(&self, pod: &ObjectMeta) -> Vec<ClaimConsumer> {
         let mut consumers = self.status.reserved_for.clone();
         if !self.is_reserved_for(&pod.uid) {
             consumers.push(ClaimConsumer {
@@ -61,7 +61,7 @@ impl ResourceClaim {
     }
 
     /// Whether the claim has the finalizer that the scheduler adds before it allocates.
-    pub fn has_finalizer(&self) -> bool {
+    pub fn has_scheduler_finalizer(&self) -> bool {
         self.metadata
             .finalizers
             .iter()
@@ -138,7 +138,7 @@ pub struct ExactDeviceRequest {
 #[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct CapacityRequirements {
     #[serde(deserialize_with = "null_is_default")]
-    pub requests: BTreeMap<String, Amount>,
+    pub requests: BTreeMap<String, SerdeQuantity>,
 }
 
 /// A condition on the devices of several requests.
@@ -264,7 +264,7 @@ pub struct AllocatedDevice {
         deserialize_with = "null_is_default",
         skip_serializing_if = "BTreeMap::is_empty"
     )]
-    pub consumed_capacity: BTreeMap<String, Amount>,
+    pub consumed_capacity: BTreeMap<String, SerdeQuantity>,
 }
 
 impl AllocatedDevice {

@@ -8,7 +8,7 @@ use kontiki_api::node_selector::NodeSelector;
 use kontiki_api::taints::Taint;
 use serde::{Deserialize, Serialize};
 
-use super::Amount;
+use super::SerdeQuantity;
 use crate::informer::View;
 
 /// A ResourceSlice.
@@ -141,7 +141,7 @@ pub struct DeviceAttribute {
 #[serde(rename_all = "camelCase")]
 #[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct DeviceCapacity {
-    pub value: Amount,
+    pub value: SerdeQuantity,
     #[serde(default, deserialize_with = "null_is_default")]
     pub request_policy: RequestPolicy,
 }
@@ -151,9 +151,9 @@ pub struct DeviceCapacity {
 #[serde(rename_all = "camelCase", default)]
 #[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct RequestPolicy {
-    pub default: Option<Amount>,
+    pub default: Option<SerdeQuantity>,
     #[serde(deserialize_with = "null_is_default")]
-    pub valid_values: Vec<Amount>,
+    pub valid_values: Vec<SerdeQuantity>,
     pub valid_range: Option<CapacityRange>,
 }
 
@@ -162,9 +162,9 @@ pub struct RequestPolicy {
 #[serde(default)]
 #[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct CapacityRange {
-    pub min: Option<Amount>,
-    pub max: Option<Amount>,
-    pub step: Option<Amount>,
+    pub min: Option<SerdeQuantity>,
+    pub max: Option<SerdeQuantity>,
+    pub step: Option<SerdeQuantity>,
 }
 
 /// Counters that the devices of a pool share, as the partitions of one card share its memory.
@@ -191,5 +191,5 @@ pub struct CounterConsumption {
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct Counter {
-    pub value: Amount,
+    pub value: SerdeQuantity,
 }

@@ -76,7 +76,7 @@ fn own_writes_are_visible_at_once_and_not_undone_by_older_events() {
     let informer = Informer::<Thing>::default();
     let observe_own_write = |app: &str, revision: u64| {
         let metadata = with_revision(thing("a", "x", app), revision).metadata;
-        informer.observe_write(&serde_json::json!({ "metadata": metadata }));
+        informer.cache_write_response(&serde_json::json!({ "metadata": metadata }));
     };
     let app = || {
         informer

@@ -8,8 +8,10 @@ use kontiki_api::names;
 use kontiki_api::object::{list, text};
 use serde_json::{Value, json};
 
-use crate::fields::{default_text, default_value, get_field, items_mut};
-use crate::validation::{Errors, add_invalid, not_supported_unsorted, validate_label_selector};
+use crate::fields::{default_if_empty, get_non_null, items_mut, set_default_value};
+use crate::validation::{
+    Errors, add_invalid_per_message, not_supported_in_given_order, validate_label_selector,
+};
 
 const SCOPES: [&str; 3] = ["*", "Cluster", "Namespaced"];
 const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
@@ -20,21 +22,25 @@ const MATCH_POLICIES: [&str; 2] = ["Equivalent", "Exact"];
 
 /// Sets the defaults of match criteria; `rules` are the fields with rules.
 pub(crate) fn default_match_criteria(criteria: &mut Value, rules: &[&str]) {
-    default_text(criteria, "matchPolicy", "Equivalent");
-    default_value(criteria, "namespaceSelector", json!({}));
-    default_value(criteria, "objectSelector", json!({}));
+    default_if_empty(criteria, "matchPolicy", "Equivalent");
+    set_default_value(criteria, "namespaceSelector", json!({}));
+    set_default_value(criteria, "objectSelector", json!({}));
     for key in rules {
         for rule in items_mut(criteria, key) {
-            default_text(rule, "scope", "*");
+            default_if_empty(rule, "scope", "*");
         }
     }
 }
 
 /// Validates the match policy and the selectors.
-pub(crate) fn validate_match_criteria(errors: &mut Errors, at: &Path, criteria: &Value) {
+pub(crate) fn validate_match_policy_and_selectors(
+    errors: &mut Errors,
+    at: &Path,
+    criteria: &Value,
+) {
     validate_enum(errors, at, criteria, "matchPolicy", &MATCH_POLICIES);
     for key in ["namespaceSelector", "objectSelector"] {
-        if let Some(s) = get_field(criteria, key) {
+        if let Some(s) = get_non_null(criteria, key) {
             validate_label_selector(errors, &at.child(key), s);
         }
     }
@@ -50,7 +56,7 @@ pub(crate) fn validate_enum(
 ) {
     let value = text(parent, &[key]);
     if !value.is_empty() && !known.contains(&value) {
-        errors.push(not_supported_unsorted(&at.child(key), value, known));
+        errors.push(not_supported_in_given_order(&at.child(key), value, known));
     }
 }
 
@@ -59,7 +65,7 @@ pub(crate) fn validate_rule(errors: &mut Errors, at: &Path, rule: &Value) {
     for (i, operation) in operations.iter().enumerate() {
         let operation = operation.as_str().unwrap_or_default();
         if !OPERATIONS.contains(&operation) {
-            errors.push(not_supported_unsorted(
+            errors.push(not_supported_in_given_order(
                 &at.child("operations").index(i),
                 operation,
                 &OPERATIONS,
@@ -172,7 +178,12 @@ pub(crate) fn validate_match_conditions(
             errors.push(Error::required(&at.child("name"), ""));
             continue;
         }
-        add_invalid(errors, &at.child("name"), name, names::qualified_name(name));
+        add_invalid_per_message(
+            errors,
+            &at.child("name"),
+            name,
+            names::qualified_name_errors(name),
+        );
         if !seen.insert(name) {
             errors.push(Error::duplicate(&at.child("name"), name));
         }

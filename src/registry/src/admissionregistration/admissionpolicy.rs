@@ -11,12 +11,12 @@ use super::admission_rules::{
 };
 use super::policy_expressions::PolicyExpressions;
 use super::policy_validation::{
-    RULE_FIELDS, validate_audit_annotations, validate_match_resources,
+    RESOURCE_RULE_FIELDS, validate_audit_annotations, validate_match_resources,
     validate_mutating_operations, validate_mutations, validate_param_kind, validate_validations,
     validate_variables,
 };
 use crate::conditions::validate_conditions;
-use crate::fields::{default_text, get_field, object_mut, restore_field};
+use crate::fields::{copy_field_from_old, default_if_empty, existing_object_mut, get_non_null};
 use crate::printers::{AGE, Column, NAME, integer_column, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
@@ -50,7 +50,7 @@ static VALIDATING_COLUMNS: [Column; 4] = [
 ];
 
 const REINVOCATIONS: [&str; 2] = ["IfNeeded", "Never"];
-pub(super) const UNSET: &str = "<unset>";
+pub(super) const UNSET_CELL_TEXT: &str = "<unset>";
 
 impl AdmissionPolicy {
     /// The field of the spec that lists what the policy does with a request.
@@ -77,12 +77,12 @@ impl Strategy for AdmissionPolicy {
     }
 
     fn default(&self, object: &mut Value) {
-        let Some(spec) = object_mut(object, "spec") else {
+        let Some(spec) = existing_object_mut(object, "spec") else {
             return;
         };
-        default_text(spec, "failurePolicy", "Fail");
-        if let Some(m) = object_mut(spec, "matchConstraints") {
-            default_match_criteria(m, &RULE_FIELDS);
+        default_if_empty(spec, "failurePolicy", "Fail");
+        if let Some(m) = existing_object_mut(spec, "matchConstraints") {
+            default_match_criteria(m, &RESOURCE_RULE_FIELDS);
         }
     }
 
@@ -99,11 +99,11 @@ impl Strategy for AdmissionPolicy {
         let at = Path::new("spec");
         let spec = object.get("spec").unwrap_or(&Value::Null);
         validate_enum(errors, &at, spec, "failurePolicy", &FAILURE_POLICIES);
-        if let Some(kind) = get_field(spec, "paramKind") {
+        if let Some(kind) = get_non_null(spec, "paramKind") {
             validate_param_kind(errors, &at.child("paramKind"), kind);
         }
         let criteria_at = at.child("matchConstraints");
-        match get_field(spec, "matchConstraints") {
+        match get_non_null(spec, "matchConstraints") {
             None => errors.push(Error::required(&criteria_at, "")),
             Some(criteria) => {
                 validate_match_resources(errors, &criteria_at, criteria);
@@ -140,7 +140,7 @@ impl Strategy for AdmissionPolicy {
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
         if !self.mutating {
-            restore_field(new, old, "status");
+            copy_field_from_old(new, old, "status");
         }
     }
 
@@ -170,7 +170,7 @@ impl Strategy for AdmissionPolicy {
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let param = get(object, &["spec", "paramKind"]).filter(|p| !p.is_null());
-        let param_kind = param.map_or(UNSET.to_owned(), |p| {
+        let param_kind = param.map_or(UNSET_CELL_TEXT.to_owned(), |p| {
             format!("{}/{}", text(p, &["apiVersion"]), text(p, &["kind"]))
         });
         let expression_count = list(object, &["spec", self.expressions_field()]).len();
@@ -181,7 +181,7 @@ impl Strategy for AdmissionPolicy {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     const VALIDATING: AdmissionPolicy = AdmissionPolicy { mutating: false };
 
@@ -193,14 +193,14 @@ mod tests {
         );
         assert_eq!(o["spec"]["failurePolicy"], "Fail");
         assert_eq!(
-            error_paths(&VALIDATING.validate(&cx(), &o)),
+            error_paths(&VALIDATING.validate(&empty_cluster_context(), &o)),
             ["spec.matchConstraints"]
         );
         let empty = json!({"spec": {"matchConstraints": {"resourceRules": [{
             "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"], "operations": ["CREATE"],
         }]}}});
         assert_eq!(
-            error_paths(&VALIDATING.validate(&cx(), &empty)),
+            error_paths(&VALIDATING.validate(&empty_cluster_context(), &empty)),
             ["spec.validations", "spec.auditAnnotations"]
         );
     }

@@ -10,14 +10,15 @@ use kontiki_api::object::{get, list, text};
 use serde_json::Value;
 
 use super::admission_rules::default_match_criteria;
-use super::admissionpolicy::UNSET;
+use super::admissionpolicy::UNSET_CELL_TEXT;
 use super::policy_validation::{
-    RULE_FIELDS, validate_match_resources, validate_mutating_operations, validate_param_ref,
+    RESOURCE_RULE_FIELDS, validate_match_resources, validate_mutating_operations,
+    validate_param_ref,
 };
-use crate::fields::{get_field, object_mut};
+use crate::fields::{existing_object_mut, get_non_null};
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid, not_supported_unsorted};
+use crate::validation::{Errors, add_invalid_per_message, not_supported_in_given_order};
 
 pub(crate) struct AdmissionPolicyBinding {
     /// Whether the kind is MutatingAdmissionPolicyBinding.
@@ -49,8 +50,10 @@ impl Strategy for AdmissionPolicyBinding {
     }
 
     fn default(&self, object: &mut Value) {
-        if let Some(m) = object_mut(object, "spec").and_then(|s| object_mut(s, "matchResources")) {
-            default_match_criteria(m, &RULE_FIELDS);
+        if let Some(m) = existing_object_mut(object, "spec")
+            .and_then(|s| existing_object_mut(s, "matchResources"))
+        {
+            default_match_criteria(m, &RESOURCE_RULE_FIELDS);
         }
     }
 
@@ -62,13 +65,13 @@ impl Strategy for AdmissionPolicyBinding {
         if policy.is_empty() {
             errors.push(Error::required(&at.child("policyName"), ""));
         } else {
-            let messages = names::dns1123_subdomain(policy);
-            add_invalid(&mut errors, &at.child("policyName"), policy, messages);
+            let messages = names::dns1123_subdomain_errors(policy);
+            add_invalid_per_message(&mut errors, &at.child("policyName"), policy, messages);
         }
-        if let Some(reference) = get_field(spec, "paramRef") {
+        if let Some(reference) = get_non_null(spec, "paramRef") {
             validate_param_ref(&mut errors, &at.child("paramRef"), reference);
         }
-        if let Some(m) = get_field(spec, "matchResources") {
+        if let Some(m) = get_non_null(spec, "matchResources") {
             let at = at.child("matchResources");
             validate_match_resources(&mut errors, &at, m);
             if self.mutating {
@@ -91,9 +94,11 @@ impl Strategy for AdmissionPolicyBinding {
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let param = get(object, &["spec", "paramRef"]).filter(|p| !p.is_null());
-        let param_ref = param.map_or(UNSET.to_owned(), |p| match text(p, &["namespace"]) {
-            "" => text(p, &["name"]).to_owned(),
-            ns => format!("{ns}/{}", text(p, &["name"])),
+        let param_ref = param.map_or(UNSET_CELL_TEXT.to_owned(), |p| {
+            match text(p, &["namespace"]) {
+                "" => text(p, &["name"]).to_owned(),
+                ns => format!("{ns}/{}", text(p, &["name"])),
+            }
         });
         row_with_name_and_age(
             object,
@@ -118,7 +123,7 @@ fn validate_actions(errors: &mut Errors, at: &Path, actions: &[Value]) {
     for (i, a) in actions.iter().enumerate() {
         let action = a.as_str().unwrap_or_default();
         if !KNOWN.contains(&action) {
-            errors.push(not_supported_unsorted(&at.index(i), action, &KNOWN));
+            errors.push(not_supported_in_given_order(&at.index(i), action, &KNOWN));
         }
         if !seen.insert(a) {
             errors.push(Error::duplicate(&at.index(i), action));
@@ -135,14 +140,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, error_paths};
+    use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
     fn deny_and_warn_exclude_each_other() {
         let s = AdmissionPolicyBinding { mutating: false };
         let error_fields = |actions: Value| {
             error_paths(&s.validate(
-                &cx(),
+                &empty_cluster_context(),
                 &json!({"spec": {"policyName": "p", "validationActions": actions}}),
             ))
         };

@@ -8,7 +8,9 @@ use kontiki_api::object::{list, text};
 use kontiki_cel::{Declaration, Environment, EvaluationError, Program, Type, Value as CelValue};
 use serde_json::Value;
 
-use super::policy_variables::{ObjectTypes, base_environment, with_authorizer, with_variables};
+use super::policy_variables::{
+    ObjectTypes, base_environment, with_authorizer, with_variables_object,
+};
 
 pub(super) type EvaluationResult<'a> = Result<CelValue<'a>, EvaluationError>;
 
@@ -147,9 +149,9 @@ impl PolicyExpressions {
         // Messages cannot use `authorizer`, and match conditions cannot use `variables`.
         let for_messages = base_environment(ObjectTypes::dynamic(spec));
         let for_conditions = with_authorizer(for_messages.clone());
-        let mut for_messages = with_variables(for_messages, spec);
+        let mut for_messages = with_variables_object(for_messages, spec);
         // The steps are the variables, validations, audit annotations and mutations.
-        let mut for_steps = with_variables(for_conditions.clone(), spec);
+        let mut for_steps = with_variables_object(for_conditions.clone(), spec);
         let conditions = items("matchConditions").map(|(condition, at)| {
             let source_at = trimmed(condition, "expression", &at);
             compiler.compile(&for_conditions, source_at, &[Type::Bool])

@@ -8,13 +8,15 @@ use kontiki_api::names;
 use kontiki_api::object::{list, name, text};
 use serde_json::Value;
 
-use super::admission_rules::{validate_enum, validate_match_criteria, validate_rule};
+use super::admission_rules::{validate_enum, validate_match_policy_and_selectors, validate_rule};
 use super::policy_expressions::ExpressionErrors;
-use crate::fields::get_field;
-use crate::validation::{Errors, add_invalid, not_supported_unsorted, validate_label_selector};
+use crate::fields::get_non_null;
+use crate::validation::{
+    Errors, add_invalid_per_message, not_supported_in_given_order, validate_label_selector,
+};
 
 /// The fields of match criteria that have rules.
-pub(super) const RULE_FIELDS: [&str; 2] = ["resourceRules", "excludeResourceRules"];
+pub(super) const RESOURCE_RULE_FIELDS: [&str; 2] = ["resourceRules", "excludeResourceRules"];
 
 const REASONS: [&str; 3] = ["Forbidden", "Invalid", "RequestEntityTooLarge"];
 const NOT_FOUND_ACTIONS: [&str; 2] = ["Deny", "Allow"];
@@ -54,15 +56,15 @@ const RESERVED: [&str; 21] = [
 
 /// Validates the criteria that select the requests of a policy or binding.
 pub(super) fn validate_match_resources(errors: &mut Errors, at: &Path, criteria: &Value) {
-    validate_match_criteria(errors, at, criteria);
-    for key in RULE_FIELDS {
+    validate_match_policy_and_selectors(errors, at, criteria);
+    for key in RESOURCE_RULE_FIELDS {
         for (i, rule) in list(criteria, &[key]).iter().enumerate() {
             let at = at.child(key).index(i);
             let mut seen = HashSet::new();
             for (i, name) in list(rule, &["resourceNames"]).iter().enumerate() {
                 let at = at.child("resourceNames").index(i);
                 let name = name.as_str().unwrap_or_default();
-                add_invalid(errors, &at, name, names::path_segment(name));
+                add_invalid_per_message(errors, &at, name, names::path_segment_errors(name));
                 if !seen.insert(name) {
                     errors.push(Error::duplicate(&at, name));
                 }
@@ -79,7 +81,7 @@ pub(super) fn validate_mutating_operations(errors: &mut Errors, at: &Path, crite
     let operations = rules.flat_map(|r| list(r, &["operations"]));
     let operations = operations.map(|o| o.as_str().unwrap_or_default());
     let unsupported = operations.filter(|o| !MUTATING_OPERATIONS.contains(o));
-    errors.extend(unsupported.map(|o| not_supported_unsorted(&at, o, &MUTATING_OPERATIONS)));
+    errors.extend(unsupported.map(|o| not_supported_in_given_order(&at, o, &MUTATING_OPERATIONS)));
 }
 
 pub(super) fn validate_param_kind(errors: &mut Errors, at: &Path, kind: &Value) {
@@ -92,18 +94,20 @@ pub(super) fn validate_param_kind(errors: &mut Errors, at: &Path, kind: &Value) 
     } else {
         let (group, version_only) = version.split_once('/').unwrap_or(("", version));
         let joined = |messages: Vec<String>| Some(messages.join(",")).filter(|m| !m.is_empty());
-        if let Some(why) = joined(names::dns1123_subdomain(group)).filter(|_| !group.is_empty()) {
+        if let Some(why) =
+            joined(names::dns1123_subdomain_errors(group)).filter(|_| !group.is_empty())
+        {
             errors.push(Error::invalid(&version_at, group, why));
         }
         if version_only.is_empty() {
             let why = "version must be specified";
             errors.push(Error::invalid(&version_at, version, why));
-        } else if let Some(why) = joined(names::dns1035_label(version_only)) {
+        } else if let Some(why) = joined(names::dns1035_label_errors(version_only)) {
             errors.push(Error::invalid(&version_at, version_only, why));
         }
     }
     let (at, kind) = (at.child("kind"), text(kind, &["kind"]));
-    let messages = names::dns1035_label(&kind.to_lowercase());
+    let messages = names::dns1035_label_errors(&kind.to_lowercase());
     if kind.is_empty() {
         errors.push(Error::required(&at, ""));
     } else if !messages.is_empty() {
@@ -210,7 +214,7 @@ pub(super) fn validate_audit_annotations(
             errors.push(Error::invalid(&key_at, key, why));
         } else {
             let key = format!("{policy}/{key}");
-            add_invalid(errors, &key_at, &key, names::qualified_name(&key));
+            add_invalid_per_message(errors, &key_at, &key, names::qualified_name_errors(&key));
         }
         let length = text(annotation, &["valueExpression"]).trim().len();
         if length > ANNOTATION_EXPRESSION_BYTES_MAX {
@@ -251,7 +255,7 @@ pub(super) fn validate_mutations(
                 continue;
             }
             unknown => {
-                errors.push(not_supported_unsorted(
+                errors.push(not_supported_in_given_order(
                     &at.child("patchType"),
                     unknown,
                     &PATCH_TYPES,
@@ -259,7 +263,7 @@ pub(super) fn validate_mutations(
                 continue;
             }
         };
-        match get_field(mutation, required_field) {
+        match get_non_null(mutation, required_field) {
             Some(patch) => {
                 let at = at.child(required_field);
                 validate_expression(errors, (&at, patch, "expression"), "", compile_errors);
@@ -269,7 +273,7 @@ pub(super) fn validate_mutations(
                 errors.push(Error::required(&at.child(required_field), why));
             }
         }
-        if get_field(mutation, forbidden_field).is_some() {
+        if get_non_null(mutation, forbidden_field).is_some() {
             let why = format!("must not be specified when patchType is {kind}");
             errors.push(Error::invalid(
                 &at.child(forbidden_field),
@@ -282,9 +286,17 @@ pub(super) fn validate_mutations(
 
 pub(super) fn validate_param_ref(errors: &mut Errors, at: &Path, reference: &Value) {
     const EXCLUSIVE: &str = "name and selector are mutually exclusive";
-    let (name, selector) = (text(reference, &["name"]), get_field(reference, "selector"));
+    let (name, selector) = (
+        text(reference, &["name"]),
+        get_non_null(reference, "selector"),
+    );
     if !name.is_empty() {
-        add_invalid(errors, &at.child("name"), name, names::path_segment(name));
+        add_invalid_per_message(
+            errors,
+            &at.child("name"),
+            name,
+            names::path_segment_errors(name),
+        );
         if selector.is_some() {
             errors.push(Error::forbidden(&at.child("name"), EXCLUSIVE));
         }

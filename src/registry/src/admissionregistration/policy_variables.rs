@@ -114,7 +114,7 @@ pub(super) fn with_authorizer(environment: Environment) -> Environment {
 }
 
 /// Adds the variable `variables`, whose fields are the policy's own variables, if the policy can have any.
-pub(super) fn with_variables(environment: Environment, spec: &Value) -> Environment {
+pub(super) fn with_variables_object(environment: Environment, spec: &Value) -> Environment {
     let is_empty = |key| list(spec, &[key]).is_empty();
     if is_empty("variables") && is_empty("mutations") {
         return environment;

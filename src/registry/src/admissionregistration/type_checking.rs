@@ -12,7 +12,9 @@ use kontiki_schema::{Schema, Schemas, Type};
 use serde_json::{Map, Value, json};
 
 use super::policy_expressions::declare_policy_variable;
-use super::policy_variables::{ObjectTypes, base_environment, with_authorizer, with_variables};
+use super::policy_variables::{
+    ObjectTypes, base_environment, with_authorizer, with_variables_object,
+};
 
 /// The maximum number of kinds that a policy is checked against.
 const KINDS_MAX: usize = 10;
@@ -87,7 +89,7 @@ fn split_version(api_version: &str) -> (String, String) {
 
 /// The environment of the validations, with the variables of the policy.
 fn environment_of(spec: &Value, types: ObjectTypes) -> Environment {
-    let mut environment = with_variables(with_authorizer(base_environment(types)), spec);
+    let mut environment = with_variables_object(with_authorizer(base_environment(types)), spec);
     for variable in list(spec, &["variables"]) {
         let program = Program::compile(&environment, text(variable, &["expression"])).ok();
         let name = format!("variables.{}", text(variable, &["name"]));

@@ -11,13 +11,15 @@ use serde_json::Value;
 
 use super::admission_rules::{
     FAILURE_POLICIES, default_match_criteria, validate_enum, validate_match_conditions,
-    validate_match_criteria, validate_rule,
+    validate_match_policy_and_selectors, validate_rule,
 };
 use super::match_conditions;
-use crate::fields::{default_int, default_text, get_field, items_mut, object_mut};
+use crate::fields::{
+    default_if_empty, default_if_unset_or_zero, existing_object_mut, get_non_null, items_mut,
+};
 use crate::printers::{AGE, Column, NAME, integer_column, row_with_name_and_age};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, PORT_RANGE_MESSAGE, add_invalid, is_valid_port};
+use crate::validation::{Errors, PORT_RANGE_MESSAGE, add_invalid_per_message, is_valid_port};
 
 pub(crate) struct WebhookConfiguration {
     /// Whether these are mutating webhooks.
@@ -49,16 +51,17 @@ impl Strategy for WebhookConfiguration {
 
     fn default(&self, object: &mut Value) {
         for hook in items_mut(object, "webhooks") {
-            default_text(hook, "failurePolicy", "Fail");
+            default_if_empty(hook, "failurePolicy", "Fail");
             // The match criteria are `matchPolicy`, the namespace and object selectors, and the rules in the listed fields.
             default_match_criteria(hook, &["rules"]);
-            default_int(hook, "timeoutSeconds", TIMEOUT_DEFAULT_SECONDS);
+            default_if_unset_or_zero(hook, "timeoutSeconds", TIMEOUT_DEFAULT_SECONDS);
             if self.mutating {
-                default_text(hook, "reinvocationPolicy", "Never");
+                default_if_empty(hook, "reinvocationPolicy", "Never");
             }
-            if let Some(s) = object_mut(hook, "clientConfig").and_then(|c| object_mut(c, "service"))
+            if let Some(s) = existing_object_mut(hook, "clientConfig")
+                .and_then(|c| existing_object_mut(c, "service"))
             {
-                default_int(s, "port", 443);
+                default_if_unset_or_zero(s, "port", 443);
             }
         }
     }
@@ -75,11 +78,11 @@ impl Strategy for WebhookConfiguration {
             } else if name.is_empty() {
                 errors.push(Error::required(&at.child("name"), ""));
             } else {
-                add_invalid(
+                add_invalid_per_message(
                     &mut errors,
                     &at.child("name"),
                     name,
-                    names::dns1123_subdomain(name),
+                    names::dns1123_subdomain_errors(name),
                 );
             }
             if !names.insert(name) {
@@ -113,7 +116,7 @@ fn validate_webhook(errors: &mut Errors, at: &Path, webhook: &Value) {
         validate_rule(errors, &at.child("rules").index(i), r);
     }
     validate_enum(errors, at, webhook, "failurePolicy", &FAILURE_POLICIES);
-    validate_match_criteria(errors, at, webhook);
+    validate_match_policy_and_selectors(errors, at, webhook);
     if !matches!(text(webhook, &["sideEffects"]), "None" | "NoneOnDryRun") {
         let why = "must specify one of None, NoneOnDryRun";
         errors.push(Error::required(&at.child("sideEffects"), why));
@@ -146,7 +149,7 @@ fn validate_webhook(errors: &mut Errors, at: &Path, webhook: &Value) {
 
 /// Validates the `clientConfig` of a webhook, which has either a URL or a Service.
 pub(crate) fn validate_client_config(errors: &mut Errors, at: &Path, config: &Value) {
-    let (url, service) = (get_field(config, "url"), get_field(config, "service"));
+    let (url, service) = (get_non_null(config, "url"), get_non_null(config, "service"));
     if url.is_some() == service.is_some() {
         let why = "exactly one of url or service is required";
         errors.push(Error::required(at, why));
@@ -221,7 +224,7 @@ fn validate_service_path(errors: &mut Errors, at: &Path, path: &str) {
             ));
             continue;
         }
-        for why in names::dns1123_subdomain(segment) {
+        for why in names::dns1123_subdomain_errors(segment) {
             errors.push(Error::invalid(at, path, format!("segment[{i}]: {why}")));
         }
     }
@@ -232,7 +235,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
     fn webhooks_need_client_config_and_side_effects() {
@@ -248,7 +251,7 @@ mod tests {
         assert_eq!(o["webhooks"][0]["rules"][0]["scope"], "*");
         assert_eq!(o["webhooks"][0]["reinvocationPolicy"], "Never");
         assert_eq!(
-            error_paths(&s.validate(&cx(), &o)),
+            error_paths(&s.validate(&empty_cluster_context(), &o)),
             [
                 "webhooks[0].name",
                 "webhooks[0].rules[0].operations[0]",

@@ -113,7 +113,7 @@ impl CustomResource {
         };
         let mut errors = Vec::new();
         for path in [&scale.spec_replicas, &scale.status_replicas] {
-            let Some(replicas) = path.path.first(object).and_then(Value::as_i64) else {
+            let Some(replicas) = path.parsed.first_match(object).and_then(Value::as_i64) else {
                 continue;
             };
             let path = Path::new(&path.text);
@@ -181,7 +181,7 @@ fn cell(kind: &str, value: Option<&Value>, now: Timestamp) -> Value {
 /// The warnings for a finalizer name that is not qualified enough to be unique.
 fn finalizer_warnings(finalizer: &str) -> Vec<String> {
     let warn = |why: String| format!("metadata.finalizers: {finalizer:?}: {why}");
-    let mut warnings: Vec<String> = names::qualified_name(finalizer)
+    let mut warnings: Vec<String> = names::qualified_name_errors(finalizer)
         .into_iter()
         .map(warn)
         .collect();
@@ -263,7 +263,7 @@ impl Strategy for CustomResource {
 
     fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
         let index = self.selectable_fields.iter().position(|f| *f == field)?;
-        Some(match self.selectable_paths[index].first(object) {
+        Some(match self.selectable_paths[index].first_match(object) {
             Some(Value::String(text)) => Cow::Borrowed(text),
             None | Some(Value::Null) => Cow::Borrowed(""),
             Some(other) => Cow::Owned(other.to_string()),
@@ -281,7 +281,7 @@ impl Strategy for CustomResource {
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let cells = self.columns[1..].iter().zip(&self.column_paths);
         let cells = cells.map(|(column, path)| {
-            let value = path.as_ref().and_then(|p| p.first(object));
+            let value = path.as_ref().and_then(|p| p.first_match(object));
             cell(&column.kind, value, now)
         });
         [Value::from(name(object))]
@@ -296,7 +296,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::cx;
+    use crate::testing::empty_cluster_context;
 
     fn resource(version: Value) -> CustomResource {
         let mut version = version;
@@ -350,7 +350,7 @@ mod tests {
         let (old, new) = (json!({"status": {"a": 1}}), json!({"status": {"a": 2}}));
         for (widget, wanted) in [(&with, &old), (&without, &new)] {
             let mut written = new.clone();
-            widget.prepare_for_update(&cx(), &mut written, &old);
+            widget.prepare_for_update(&empty_cluster_context(), &mut written, &old);
             assert_eq!(&written, wanted);
         }
         assert!(without.metadata_changes_generation(&new, &old));

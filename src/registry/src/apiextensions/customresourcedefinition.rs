@@ -4,8 +4,8 @@ use kontiki_api::field::Error;
 use kontiki_apiextensions::{definition, names};
 use serde_json::{Value, json};
 
-use crate::fields::restore_field;
-use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
+use crate::fields::copy_field_from_old;
+use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
 
 pub(crate) struct CustomResourceDefinition;
 
@@ -41,7 +41,7 @@ impl Strategy for CustomResourceDefinition {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "status");
         definition::record_storage_version(new);
     }
 
@@ -50,7 +50,7 @@ impl Strategy for CustomResourceDefinition {
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA
+        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Vec<Error> {
@@ -65,7 +65,7 @@ impl Strategy for CustomResourceDefinition {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     fn definition() -> Value {
         let schema = json!({"type": "object", "properties": {"spec": {"type": "object"}}});
@@ -80,22 +80,25 @@ mod tests {
     fn a_new_definition_has_no_accepted_names_yet() {
         let mut v = definition();
         v["status"]["acceptedNames"] = json!({"plural": "xs", "kind": "X"});
-        CustomResourceDefinition.prepare_for_create(&cx(), &mut v);
+        CustomResourceDefinition.prepare_for_create(&empty_cluster_context(), &mut v);
         let names = json!({"plural": "", "kind": ""});
         let status = json!({"acceptedNames": names, "conditions": null, "storedVersions": ["v1"]});
         assert_eq!(v["status"], status);
-        assert_eq!(CustomResourceDefinition.validate(&cx(), &v), []);
+        assert_eq!(
+            CustomResourceDefinition.validate(&empty_cluster_context(), &v),
+            []
+        );
     }
 
     #[test]
     fn a_new_storage_version_is_recorded() {
         let mut old = definition();
-        CustomResourceDefinition.prepare_for_create(&cx(), &mut old);
+        CustomResourceDefinition.prepare_for_create(&empty_cluster_context(), &mut old);
         let mut new = old.clone();
         new["spec"]["versions"][0]["name"] = "v2".into();
-        CustomResourceDefinition.prepare_for_update(&cx(), &mut new, &old);
+        CustomResourceDefinition.prepare_for_update(&empty_cluster_context(), &mut new, &old);
         assert_eq!(new["status"]["storedVersions"], json!(["v1", "v2"]));
-        let errors = CustomResourceDefinition.validate_update(&cx(), &new, &old);
+        let errors = CustomResourceDefinition.validate_update(&empty_cluster_context(), &new, &old);
         assert_eq!(error_paths(&errors), ["status.storedVersions[0]"]);
     }
 }

@@ -6,7 +6,9 @@ use kontiki_api::names;
 use kontiki_api::object::{int, is_true, list, name, text};
 use serde_json::{Value, json};
 
-use crate::fields::{default_int, get_field, object_mut, remove_field, restore_field};
+use crate::fields::{
+    copy_field_from_old, default_if_unset_or_zero, existing_object_mut, get_non_null, remove_field,
+};
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, PORT_RANGE_MESSAGE, is_valid_port};
@@ -38,12 +40,14 @@ impl Strategy for ApiService {
     }
 
     fn validate_name(&self, name: &str, _prefix: bool) -> Vec<String> {
-        names::path_segment(name)
+        names::path_segment_errors(name)
     }
 
     fn default(&self, object: &mut Value) {
-        if let Some(s) = object_mut(object, "spec").and_then(|s| object_mut(s, "service")) {
-            default_int(s, "port", 443);
+        if let Some(s) =
+            existing_object_mut(object, "spec").and_then(|s| existing_object_mut(s, "service"))
+        {
+            default_if_unset_or_zero(s, "port", 443);
         }
     }
 
@@ -51,7 +55,7 @@ impl Strategy for ApiService {
         remove_field(object, "status");
         let local = object
             .get("spec")
-            .is_none_or(|s| get_field(s, "service").is_none());
+            .is_none_or(|s| get_non_null(s, "service").is_none());
         object["status"] = if local {
             // APIServices without a service are served by this server, and always available.
             json!({"conditions": [{
@@ -77,14 +81,14 @@ impl Strategy for ApiService {
             ));
         }
         if !spec_text("group").is_empty() {
-            for why in names::dns1123_subdomain(spec_text("group")) {
+            for why in names::dns1123_subdomain_errors(spec_text("group")) {
                 errors.push(Error::invalid(&at.child("group"), spec_text("group"), why));
             }
         } else if spec_text("version") != "v1" {
             let why = "only v1 may have an empty group and it better be legacy kube";
             errors.push(Error::required(&at.child("group"), why));
         }
-        for why in names::dns1035_label(spec_text("version")) {
+        for why in names::dns1035_label_errors(spec_text("version")) {
             errors.push(Error::invalid(
                 &at.child("version"),
                 spec_text("version"),
@@ -103,7 +107,7 @@ impl Strategy for ApiService {
         }
         let insecure = is_true(object, &["spec", "insecureSkipTLSVerify"]);
         let has_ca_bundle = !spec_text("caBundle").is_empty();
-        match object.get("spec").and_then(|s| get_field(s, "service")) {
+        match object.get("spec").and_then(|s| get_non_null(s, "service")) {
             None => {
                 if has_ca_bundle {
                     let why = "local APIServices may not have a caBundle";
@@ -146,7 +150,7 @@ impl Strategy for ApiService {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "status");
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
@@ -167,7 +171,7 @@ impl Strategy for ApiService {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let service = object.get("spec").and_then(|s| get_field(s, "service"));
+        let service = object.get("spec").and_then(|s| get_non_null(s, "service"));
         let service_cell = service.map_or("Local".into(), |s| {
             format!("{}/{}", text(s, &["namespace"]), text(s, &["name"]))
         });
@@ -185,7 +189,7 @@ impl Strategy for ApiService {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
     fn names_and_priorities_are_validated() {
@@ -196,7 +200,7 @@ mod tests {
         let o = defaulted(&ApiService, o);
         assert_eq!(o["spec"]["service"]["port"], 443);
         assert_eq!(
-            error_paths(&ApiService.validate(&cx(), &o)),
+            error_paths(&ApiService.validate(&empty_cluster_context(), &o)),
             [
                 "metadata.name",
                 "spec.groupPriorityMinimum",
@@ -210,8 +214,8 @@ mod tests {
         let mut o = json!({"metadata": {"name": "v1."}, "spec": {
             "version": "v1", "groupPriorityMinimum": 18000, "versionPriority": 1,
         }});
-        ApiService.prepare_for_create(&cx(), &mut o);
-        assert!(ApiService.validate(&cx(), &o).is_empty());
+        ApiService.prepare_for_create(&empty_cluster_context(), &mut o);
+        assert!(ApiService.validate(&empty_cluster_context(), &o).is_empty());
         assert_eq!(
             ApiService.row(&o, Timestamp::UNIX_EPOCH)[1..3],
             ["Local", "True"]

@@ -5,9 +5,9 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{is_true, list, text};
 use serde_json::Value;
 
-use crate::fields::get_field;
+use crate::fields::get_non_null;
 use crate::printers::{
-    AGE, Column, NAME, integer_cell, row_with_name_and_age, string_column, text_or_none,
+    AGE, Column, NAME, integer_cell, row_with_name_and_age, string_column, text_or_none_cell,
 };
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_immutable, validate_non_negative};
@@ -34,7 +34,7 @@ impl Strategy for ControllerRevision {
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        if get_field(object, "data").is_none() {
+        if get_non_null(object, "data").is_none() {
             errors.push(Error::required(&Path::new("data"), "data is mandatory"));
         }
         validate_non_negative(&mut errors, &Path::root(), object, "revision");
@@ -71,7 +71,7 @@ impl Strategy for ControllerRevision {
             object,
             now,
             [
-                text_or_none(&controller),
+                text_or_none_cell(&controller),
                 integer_cell(object, &["revision"]),
             ],
         )
@@ -83,18 +83,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, error_paths};
+    use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
     fn the_data_is_required_and_immutable() {
         let old = json!({"data": {"a": 1}, "revision": 1});
         assert_eq!(
-            error_paths(&ControllerRevision.validate(&cx(), &json!({"revision": -1}))),
+            error_paths(
+                &ControllerRevision.validate(&empty_cluster_context(), &json!({"revision": -1}))
+            ),
             ["data", "revision"]
         );
         let new = json!({"data": {"a": 2}, "revision": 2});
         assert_eq!(
-            error_paths(&ControllerRevision.validate_update(&cx(), &new, &old)),
+            error_paths(&ControllerRevision.validate_update(&empty_cluster_context(), &new, &old)),
             ["data"]
         );
     }

@@ -6,14 +6,15 @@ use kontiki_api::object::{get, map_mut, name, text};
 use serde_json::{Value, json};
 
 use crate::fields::{
-    default_text, default_value, get_field, object_mut, restore_field, semantically_equal,
+    copy_field_from_old, default_if_empty, existing_object_mut, get_non_null, semantically_equal,
+    set_default_value,
 };
 use crate::pod_spec::{default_pod_template, template_warnings};
 use crate::printers::{
     AGE, Column, NAME, age, container_and_image_cells, format_labels, integer_cell, integer_column,
     selector_cell, string_column, wide_column,
 };
-use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
+use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
 use crate::validation::{
     Errors, int_or_percent_value, validate_at_most_100_percent, validate_int_or_percent,
     validate_non_negative,
@@ -87,22 +88,22 @@ impl Strategy for DaemonSet {
     }
 
     fn default(&self, object: &mut Value) {
-        default_value(object, "spec", json!({}));
+        set_default_value(object, "spec", json!({}));
         map_mut(object, &["metadata", "annotations"])
             .entry(TEMPLATE_GENERATION)
             .or_insert_with(|| "0".into());
-        let Some(spec) = object_mut(object, "spec") else {
+        let Some(spec) = existing_object_mut(object, "spec") else {
             return;
         };
-        default_value(spec, "revisionHistoryLimit", 10);
-        default_value(spec, "updateStrategy", json!({}));
-        if let Some(s) = object_mut(spec, "updateStrategy") {
-            default_text(s, "type", "RollingUpdate");
+        set_default_value(spec, "revisionHistoryLimit", 10);
+        set_default_value(spec, "updateStrategy", json!({}));
+        if let Some(s) = existing_object_mut(spec, "updateStrategy") {
+            default_if_empty(s, "type", "RollingUpdate");
             if text(s, &["type"]) == "RollingUpdate" {
-                default_value(s, "rollingUpdate", json!({}));
-                if let Some(r) = object_mut(s, "rollingUpdate") {
-                    default_value(r, "maxUnavailable", 1);
-                    default_value(r, "maxSurge", 0);
+                set_default_value(s, "rollingUpdate", json!({}));
+                if let Some(r) = existing_object_mut(s, "rollingUpdate") {
+                    set_default_value(r, "maxUnavailable", 1);
+                    set_default_value(r, "maxSurge", 0);
                 }
             }
         }
@@ -147,7 +148,7 @@ impl Strategy for DaemonSet {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "status");
         let count = text(old, &["metadata", "annotations", TEMPLATE_GENERATION])
             .parse::<i64>()
             .unwrap_or(1);
@@ -166,7 +167,7 @@ impl Strategy for DaemonSet {
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA
+        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
@@ -222,7 +223,7 @@ impl Strategy for DaemonSet {
 fn validate_update_strategy(errors: &mut Errors, at: &Path, strategy: &Value) {
     match text(strategy, &["type"]) {
         "OnDelete" => {}
-        "RollingUpdate" => match get_field(strategy, "rollingUpdate") {
+        "RollingUpdate" => match get_non_null(strategy, "rollingUpdate") {
             None => errors.push(Error::required(&at.child("rollingUpdate"), "")),
             Some(r) => validate_rolling_update(errors, &at.child("rollingUpdate"), r),
         },
@@ -263,7 +264,7 @@ fn validate_rolling_update(errors: &mut Errors, at: &Path, rolling: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     fn minimal() -> Value {
         defaulted(
@@ -276,11 +277,11 @@ mod tests {
     #[test]
     fn defaults_are_valid_and_mistakes_are_reported() {
         let mut o = minimal();
-        assert!(DaemonSet.validate(&cx(), &o).is_empty());
+        assert!(DaemonSet.validate(&empty_cluster_context(), &o).is_empty());
         o["spec"]["updateStrategy"]["type"] = "x".into();
         o["spec"]["template"]["spec"]["activeDeadlineSeconds"] = 1.into();
         assert_eq!(
-            error_paths(&DaemonSet.validate(&cx(), &o)),
+            error_paths(&DaemonSet.validate(&empty_cluster_context(), &o)),
             [
                 "spec.template.spec.activeDeadlineSeconds",
                 "spec.updateStrategy"
@@ -291,12 +292,12 @@ mod tests {
     #[test]
     fn template_changes_are_counted() {
         let mut old = minimal();
-        DaemonSet.prepare_for_create(&cx(), &mut old);
+        DaemonSet.prepare_for_create(&empty_cluster_context(), &mut old);
         let mut new = old.clone();
-        DaemonSet.prepare_for_update(&cx(), &mut new, &old);
+        DaemonSet.prepare_for_update(&empty_cluster_context(), &mut new, &old);
         assert_eq!(new["metadata"]["annotations"][TEMPLATE_GENERATION], "1");
         new["spec"]["template"]["spec"]["containers"][0]["image"] = "i:2".into();
-        DaemonSet.prepare_for_update(&cx(), &mut new, &old);
+        DaemonSet.prepare_for_update(&empty_cluster_context(), &mut new, &old);
         assert_eq!(new["metadata"]["annotations"][TEMPLATE_GENERATION], "2");
     }
 }

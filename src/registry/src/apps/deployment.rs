@@ -6,7 +6,8 @@ use kontiki_api::object::{get, int, map_mut, text};
 use serde_json::{Value, json};
 
 use crate::fields::{
-    default_text, default_value, get_field, object_mut, restore_field, semantically_equal,
+    copy_field_from_old, default_if_empty, existing_object_mut, get_non_null, semantically_equal,
+    set_default_value,
 };
 use crate::pod_spec::{default_pod_template, template_and_name_warnings};
 use crate::printers::{
@@ -19,8 +20,8 @@ use crate::validation::{
     validate_non_negative,
 };
 use crate::workload::{
-    REPLICASET_ERROR_WORDING, unsupported_update_strategy_error, validate_selector_and_template,
-    validate_selector_unchanged, validate_status_counts,
+    REPLICATED_WORKLOAD_ERROR_WORDING, unsupported_update_strategy_error,
+    validate_selector_and_template, validate_selector_unchanged, validate_status_counts,
 };
 
 pub(crate) struct Deployment;
@@ -72,21 +73,21 @@ impl Strategy for Deployment {
     }
 
     fn default(&self, object: &mut Value) {
-        default_value(object, "spec", json!({}));
-        let Some(spec) = object_mut(object, "spec") else {
+        set_default_value(object, "spec", json!({}));
+        let Some(spec) = existing_object_mut(object, "spec") else {
             return;
         };
-        default_value(spec, "replicas", 1);
-        default_value(spec, "revisionHistoryLimit", 10);
-        default_value(spec, "progressDeadlineSeconds", 600);
-        default_value(spec, "strategy", json!({}));
-        if let Some(s) = object_mut(spec, "strategy") {
-            default_text(s, "type", "RollingUpdate");
+        set_default_value(spec, "replicas", 1);
+        set_default_value(spec, "revisionHistoryLimit", 10);
+        set_default_value(spec, "progressDeadlineSeconds", 600);
+        set_default_value(spec, "strategy", json!({}));
+        if let Some(s) = existing_object_mut(spec, "strategy") {
+            default_if_empty(s, "type", "RollingUpdate");
             if text(s, &["type"]) == "RollingUpdate" {
-                default_value(s, "rollingUpdate", json!({}));
-                if let Some(r) = object_mut(s, "rollingUpdate") {
-                    default_value(r, "maxUnavailable", "25%");
-                    default_value(r, "maxSurge", "25%");
+                set_default_value(s, "rollingUpdate", json!({}));
+                if let Some(r) = existing_object_mut(s, "rollingUpdate") {
+                    set_default_value(r, "maxUnavailable", "25%");
+                    set_default_value(r, "maxSurge", "25%");
                 }
             }
         }
@@ -104,7 +105,7 @@ impl Strategy for Deployment {
             return errors;
         };
         validate_non_negative(&mut errors, &at, spec, "replicas");
-        validate_selector_and_template(&mut errors, &at, spec, REPLICASET_ERROR_WORDING);
+        validate_selector_and_template(&mut errors, &at, spec, REPLICATED_WORKLOAD_ERROR_WORDING);
         validate_strategy(
             &mut errors,
             &at.child("strategy"),
@@ -128,7 +129,7 @@ impl Strategy for Deployment {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "status");
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
@@ -200,7 +201,7 @@ impl Strategy for Deployment {
 }
 
 fn validate_strategy(errors: &mut Errors, at: &Path, strategy: &Value) {
-    let rolling = get_field(strategy, "rollingUpdate");
+    let rolling = get_non_null(strategy, "rollingUpdate");
     match text(strategy, &["type"]) {
         "Recreate" => {
             if rolling.is_some() {
@@ -241,7 +242,7 @@ fn validate_rolling_update(errors: &mut Errors, at: &Path, rolling: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     fn minimal() -> Value {
         json!({"spec": {"selector": {"matchLabels": {"app": "x"}}, "template": {"metadata": {"labels": {"app": "x"}},
@@ -251,7 +252,7 @@ mod tests {
     #[test]
     fn defaults_complete_a_minimal_deployment() {
         let o = defaulted(&Deployment, minimal());
-        assert!(Deployment.validate(&cx(), &o).is_empty());
+        assert!(Deployment.validate(&empty_cluster_context(), &o).is_empty());
         assert_eq!(
             o["spec"]["strategy"],
             json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "25%", "maxUnavailable": "25%"}})
@@ -276,7 +277,7 @@ mod tests {
             let mut o = minimal();
             *o.pointer_mut(path).expect("a path of the object") = value;
             let o = defaulted(&Deployment, o);
-            error_paths(&Deployment.validate(&cx(), &o))
+            error_paths(&Deployment.validate(&empty_cluster_context(), &o))
         };
         assert_eq!(
             errors_with("/spec/selector/matchLabels/app", "y".into()),
@@ -325,13 +326,17 @@ mod tests {
         new["spec"]["selector"]["matchLabels"]["app"] = "y".into();
         new["spec"]["template"]["metadata"]["labels"]["app"] = "y".into();
         assert_eq!(
-            error_paths(&Deployment.validate_update(&cx(), &new, &old)),
+            error_paths(&Deployment.validate_update(&empty_cluster_context(), &new, &old)),
             ["spec.selector"]
         );
         let status =
             json!({"status": {"replicas": 1, "readyReplicas": 2, "observedGeneration": -1}});
         assert_eq!(
-            error_paths(&Deployment.validate_status_update(&cx(), &status, &old)),
+            error_paths(&Deployment.validate_status_update(
+                &empty_cluster_context(),
+                &status,
+                &old
+            )),
             ["status.observedGeneration", "status.readyReplicas"]
         );
     }

@@ -5,16 +5,16 @@ use kontiki_api::field::Path;
 use kontiki_api::object::{get, map_mut, name};
 use serde_json::{Value, json};
 
-use crate::fields::{default_value, object_mut, restore_field};
+use crate::fields::{copy_field_from_old, existing_object_mut, set_default_value};
 use crate::pod_spec::{default_pod_template, template_and_name_warnings};
 use crate::printers::{
     AGE, Column, NAME, age, container_and_image_cells, integer_cell, integer_column, selector_cell,
     wide_column,
 };
-use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
+use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_non_negative};
 use crate::workload::{
-    REPLICASET_ERROR_WORDING, validate_replica_status, validate_selector_and_template,
+    REPLICATED_WORKLOAD_ERROR_WORDING, validate_replica_status, validate_selector_and_template,
     validate_selector_unchanged,
 };
 
@@ -57,11 +57,11 @@ impl Strategy for ReplicaSet {
     }
 
     fn default(&self, object: &mut Value) {
-        default_value(object, "spec", json!({}));
-        let Some(spec) = object_mut(object, "spec") else {
+        set_default_value(object, "spec", json!({}));
+        let Some(spec) = existing_object_mut(object, "spec") else {
             return;
         };
-        default_value(spec, "replicas", 1);
+        set_default_value(spec, "replicas", 1);
         default_pod_template(spec);
     }
 
@@ -77,12 +77,12 @@ impl Strategy for ReplicaSet {
         };
         validate_non_negative(&mut errors, &at, spec, "replicas");
         validate_non_negative(&mut errors, &at, spec, "minReadySeconds");
-        validate_selector_and_template(&mut errors, &at, spec, REPLICASET_ERROR_WORDING);
+        validate_selector_and_template(&mut errors, &at, spec, REPLICATED_WORKLOAD_ERROR_WORDING);
         errors
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "status");
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
@@ -92,7 +92,7 @@ impl Strategy for ReplicaSet {
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA
+        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
@@ -125,7 +125,7 @@ impl Strategy for ReplicaSet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
     fn defaults_are_valid_and_mistakes_are_reported() {
@@ -134,11 +134,11 @@ mod tests {
             json!({"spec": {"selector": {"matchLabels": {"app": "x"}}, "template": {"metadata": {"labels":
                 {"app": "x"}}, "spec": {"containers": [{"name": "c", "image": "i:1"}]}}}}),
         );
-        assert!(ReplicaSet.validate(&cx(), &o).is_empty());
+        assert!(ReplicaSet.validate(&empty_cluster_context(), &o).is_empty());
         o["spec"]["replicas"] = (-2).into();
         o["spec"]["template"]["spec"]["activeDeadlineSeconds"] = 5.into();
         assert_eq!(
-            error_paths(&ReplicaSet.validate(&cx(), &o)),
+            error_paths(&ReplicaSet.validate(&empty_cluster_context(), &o)),
             ["spec.replicas", "spec.template.spec.activeDeadlineSeconds"]
         );
     }
@@ -146,6 +146,11 @@ mod tests {
     #[test]
     fn status_counts_are_consistent() {
         let o = json!({"status": {"replicas": 1, "readyReplicas": 1, "availableReplicas": 2}});
-        assert_eq!(ReplicaSet.validate_status_update(&cx(), &o, &o).len(), 2);
+        assert_eq!(
+            ReplicaSet
+                .validate_status_update(&empty_cluster_context(), &o, &o)
+                .len(),
+            2
+        );
     }
 }

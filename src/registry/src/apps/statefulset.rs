@@ -8,16 +8,18 @@ use serde_json::{Value, json};
 
 use crate::core::persistentvolumeclaim::default_claim;
 use crate::fields::{
-    default_text, default_value, get_field, items_mut, object_mut, remove_field, restore_field,
-    semantically_equal,
+    copy_field_from_old, default_if_empty, existing_object_mut, get_non_null, items_mut,
+    remove_field, semantically_equal, set_default_value,
 };
 use crate::pod_spec::{default_pod_template, template_warnings};
 use crate::printers::{
     AGE, Column, NAME, age, container_and_image_cells, string_column, wide_column,
 };
 use crate::pvc_spec::validate_claim_spec;
-use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid, invalid_with_go_value, validate_non_negative};
+use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
+use crate::validation::{
+    Errors, add_invalid_per_message, invalid_with_go_value, validate_non_negative,
+};
 use crate::workload::{KindNamesInErrors, validate_selector_and_template, validate_status_counts};
 
 pub(crate) struct StatefulSet;
@@ -54,8 +56,8 @@ impl Strategy for StatefulSet {
         }
     }
 
-    fn validate_name(&self, name: &str, prefix: bool) -> Vec<String> {
-        names::dns1123_label(if prefix {
+    fn validate_name(&self, name: &str, is_generate_name: bool) -> Vec<String> {
+        names::dns1123_label_errors(if is_generate_name {
             name.trim_end_matches('-')
         } else {
             name
@@ -63,31 +65,31 @@ impl Strategy for StatefulSet {
     }
 
     fn default(&self, object: &mut Value) {
-        default_value(object, "spec", json!({}));
-        let Some(spec) = object_mut(object, "spec") else {
+        set_default_value(object, "spec", json!({}));
+        let Some(spec) = existing_object_mut(object, "spec") else {
             return;
         };
-        default_value(spec, "replicas", 1);
-        default_value(spec, "revisionHistoryLimit", 10);
-        default_text(spec, "podManagementPolicy", "OrderedReady");
-        default_value(spec, "updateStrategy", json!({}));
-        if let Some(s) = object_mut(spec, "updateStrategy") {
-            default_text(s, "type", "RollingUpdate");
+        set_default_value(spec, "replicas", 1);
+        set_default_value(spec, "revisionHistoryLimit", 10);
+        default_if_empty(spec, "podManagementPolicy", "OrderedReady");
+        set_default_value(spec, "updateStrategy", json!({}));
+        if let Some(s) = existing_object_mut(spec, "updateStrategy") {
+            default_if_empty(s, "type", "RollingUpdate");
             if text(s, &["type"]) == "RollingUpdate" {
-                default_value(s, "rollingUpdate", json!({}));
-                if let Some(r) = object_mut(s, "rollingUpdate") {
-                    default_value(r, "partition", 0);
+                set_default_value(s, "rollingUpdate", json!({}));
+                if let Some(r) = existing_object_mut(s, "rollingUpdate") {
+                    set_default_value(r, "partition", 0);
                 }
             }
         }
-        default_value(spec, "persistentVolumeClaimRetentionPolicy", json!({}));
-        if let Some(p) = object_mut(spec, "persistentVolumeClaimRetentionPolicy") {
-            default_text(p, "whenDeleted", "Retain");
-            default_text(p, "whenScaled", "Retain");
+        set_default_value(spec, "persistentVolumeClaimRetentionPolicy", json!({}));
+        if let Some(p) = existing_object_mut(spec, "persistentVolumeClaimRetentionPolicy") {
+            default_if_empty(p, "whenDeleted", "Retain");
+            default_if_empty(p, "whenScaled", "Retain");
         }
         for claim in items_mut(spec, "volumeClaimTemplates") {
-            default_text(claim, "apiVersion", "v1");
-            default_text(claim, "kind", "PersistentVolumeClaim");
+            default_if_empty(claim, "apiVersion", "v1");
+            default_if_empty(claim, "kind", "PersistentVolumeClaim");
             default_claim(claim);
         }
         default_pod_template(spec);
@@ -113,18 +115,18 @@ impl Strategy for StatefulSet {
         // The name becomes the subdomain of the pods.
         let service = text(object, &["spec", "serviceName"]);
         if !service.is_empty() {
-            add_invalid(
+            add_invalid_per_message(
                 &mut errors,
                 &at.child("serviceName"),
                 service,
-                names::dns1123_label(service),
+                names::dns1123_label_errors(service),
             );
         }
         errors
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "status");
     }
 
     fn validate_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
@@ -144,7 +146,7 @@ impl Strategy for StatefulSet {
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA
+        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
@@ -230,7 +232,7 @@ fn validate_spec(object: &Value) -> Errors {
     for key in ["replicas", "minReadySeconds", "revisionHistoryLimit"] {
         validate_non_negative(&mut errors, &at, spec, key);
     }
-    if let Some(o) = get_field(spec, "ordinals") {
+    if let Some(o) = get_non_null(spec, "ordinals") {
         validate_non_negative(&mut errors, &at.child("ordinals"), o, "start");
     }
     validate_selector_and_template(
@@ -254,7 +256,9 @@ fn with_claim_volumes(spec: &Value) -> Value {
         .iter()
         .map(volume)
         .collect();
-    let Some(pod) = object_mut(&mut spec, "template").and_then(|t| object_mut(t, "spec")) else {
+    let Some(pod) =
+        existing_object_mut(&mut spec, "template").and_then(|t| existing_object_mut(t, "spec"))
+    else {
         return spec;
     };
     remove_field(pod, "hostname");
@@ -271,7 +275,7 @@ fn with_claim_volumes(spec: &Value) -> Value {
 }
 
 fn validate_update_strategy(errors: &mut Errors, at: &Path, strategy: &Value) {
-    let rolling = get_field(strategy, "rollingUpdate");
+    let rolling = get_non_null(strategy, "rollingUpdate");
     match text(strategy, &["type"]) {
         "" => errors.push(Error::required(at, "")),
         "OnDelete" => {
@@ -300,7 +304,7 @@ fn validate_update_strategy(errors: &mut Errors, at: &Path, strategy: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     fn valid_statefulset() -> Value {
         defaulted(
@@ -314,7 +318,11 @@ mod tests {
     #[test]
     fn defaults_are_valid_and_mistakes_are_reported() {
         let mut o = valid_statefulset();
-        assert!(StatefulSet.validate(&cx(), &o).is_empty());
+        assert!(
+            StatefulSet
+                .validate(&empty_cluster_context(), &o)
+                .is_empty()
+        );
         assert_eq!(
             o["spec"]["volumeClaimTemplates"][0]["status"],
             json!({"phase": "Pending"})
@@ -323,7 +331,7 @@ mod tests {
         o["spec"]["updateStrategy"] = json!({"type": "x"});
         o["spec"]["ordinals"] = json!({"start": -1});
         assert_eq!(
-            error_paths(&StatefulSet.validate(&cx(), &o)),
+            error_paths(&StatefulSet.validate(&empty_cluster_context(), &o)),
             [
                 "spec.podManagementPolicy",
                 "spec.updateStrategy",
@@ -338,11 +346,14 @@ mod tests {
         let pod = &mut o["spec"]["template"]["spec"];
         pod["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
         pod["volumes"] = json!([{"name": "w", "emptyDir": {}}, {"name": "v", "emptyDir": {}}]);
-        assert_eq!(StatefulSet.validate(&cx(), &o), Vec::new());
+        assert_eq!(
+            StatefulSet.validate(&empty_cluster_context(), &o),
+            Vec::new()
+        );
         let pod = &mut o["spec"]["template"]["spec"];
         pod["containers"][0]["volumeMounts"][0]["name"] = "x".into();
         assert_eq!(
-            error_paths(&StatefulSet.validate(&cx(), &o)),
+            error_paths(&StatefulSet.validate(&empty_cluster_context(), &o)),
             ["spec.template.spec.containers[0].volumeMounts[0].name"]
         );
     }
@@ -351,10 +362,14 @@ mod tests {
     fn most_fields_are_immutable() {
         let (old, mut new) = (valid_statefulset(), valid_statefulset());
         new["spec"]["replicas"] = 5.into();
-        assert!(StatefulSet.validate_update(&cx(), &new, &old).is_empty());
+        assert!(
+            StatefulSet
+                .validate_update(&empty_cluster_context(), &new, &old)
+                .is_empty()
+        );
         new["spec"]["serviceName"] = "t".into();
         assert_eq!(
-            error_paths(&StatefulSet.validate_update(&cx(), &new, &old)),
+            error_paths(&StatefulSet.validate_update(&empty_cluster_context(), &new, &old)),
             ["spec"]
         );
     }
@@ -365,12 +380,15 @@ mod tests {
         set["spec"]["serviceName"] = "a.b".into();
         set["spec"]["volumeClaimTemplates"][0]["spec"]["accessModes"] = json!([]);
         assert_eq!(
-            error_paths(&StatefulSet.validate(&cx(), &set)),
+            error_paths(&StatefulSet.validate(&empty_cluster_context(), &set)),
             [
                 "spec.volumeClaimTemplates[0].spec.accessModes",
                 "spec.serviceName"
             ]
         );
-        assert_eq!(StatefulSet.validate_update(&cx(), &set, &set), []);
+        assert_eq!(
+            StatefulSet.validate_update(&empty_cluster_context(), &set, &set),
+            []
+        );
     }
 }

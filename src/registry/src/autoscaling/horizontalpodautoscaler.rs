@@ -13,14 +13,15 @@ use kontiki_api::{GroupVersion, Quantity, names};
 use serde_json::{Map, Value, json};
 
 use crate::fields::{
-    default_int, default_text, default_value, get_field, object_mut, restore_field,
+    copy_field_from_old, default_if_empty, default_if_unset_or_zero, existing_object_mut,
+    get_non_null, set_default_value,
 };
 use crate::printers::{
     AGE, Column, NAME, field_description_in_version, integer_cell, row_with_name_and_age,
     string_column,
 };
-use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid, not_supported_unsorted};
+use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
+use crate::validation::{Errors, add_invalid_per_message, not_supported_in_given_order};
 use targets::targets_cell;
 
 pub(crate) struct HorizontalPodAutoscaler;
@@ -90,22 +91,22 @@ impl Strategy for HorizontalPodAutoscaler {
 
     fn default(&self, object: &mut Value) {
         conversion::remove_v1_annotations(object);
-        let Some(spec) = object_mut(object, "spec") else {
+        let Some(spec) = existing_object_mut(object, "spec") else {
             return;
         };
-        default_value(spec, "minReplicas", 1);
+        set_default_value(spec, "minReplicas", 1);
         if list(spec, &["metrics"]).is_empty() {
             let target = json!({"type": "Utilization", "averageUtilization": CPU_PERCENT_DEFAULT});
             spec["metrics"] =
                 json!([{"type": "Resource", "resource": {"name": "cpu", "target": target}}]);
         }
-        if let Some(behavior) = object_mut(spec, "behavior") {
+        if let Some(behavior) = existing_object_mut(spec, "behavior") {
             let percent = json!({"type": "Percent", "value": 100, "periodSeconds": 15});
             let pods = json!({"type": "Pods", "value": 4, "periodSeconds": 15});
             default_scaling_rules(behavior, "scaleUp", json!([pods, percent]));
             default_scaling_rules(behavior, "scaleDown", json!([percent]));
-            if let Some(up) = object_mut(behavior, "scaleUp") {
-                default_int(up, "stabilizationWindowSeconds", 0);
+            if let Some(up) = existing_object_mut(behavior, "scaleUp") {
+                default_if_unset_or_zero(up, "stabilizationWindowSeconds", 0);
             }
         }
     }
@@ -154,11 +155,11 @@ impl Strategy for HorizontalPodAutoscaler {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "status");
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA
+        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -186,10 +187,10 @@ fn default_scaling_rules(behavior: &mut Value, key: &str, policies: Value) {
     if behavior.get(key).is_none_or(Value::is_null) {
         behavior[key] = json!({});
     }
-    let Some(rules) = object_mut(behavior, key) else {
+    let Some(rules) = existing_object_mut(behavior, key) else {
         return;
     };
-    default_text(rules, "selectPolicy", "Max");
+    default_if_empty(rules, "selectPolicy", "Max");
     if list(rules, &["policies"]).is_empty() {
         rules["policies"] = policies;
     }
@@ -211,7 +212,12 @@ fn validate_scale_target(errors: &mut Errors, at: &Path, spec: &Value) {
 fn validate_path_segment(errors: &mut Errors, at: &Path, parent: &Value, key: &str) {
     match text(parent, &[key]) {
         "" => errors.push(Error::required(&at.child(key), "")),
-        name => add_invalid(errors, &at.child(key), name, names::path_segment(name)),
+        name => add_invalid_per_message(
+            errors,
+            &at.child(key),
+            name,
+            names::path_segment_errors(name),
+        ),
     }
 }
 
@@ -264,7 +270,7 @@ fn validate_target_values(errors: &mut Errors, at: &Path, target: &Value) {
 }
 
 /// The field that describes a metric of this type.
-fn source_field(kind: &str) -> &'static str {
+fn source_key_for_metric_type(kind: &str) -> &'static str {
     match kind {
         "ContainerResource" => "containerResource",
         "External" => "external",
@@ -281,20 +287,20 @@ fn validate_metric(errors: &mut Errors, at: &Path, metric: &Value) {
         errors.push(Error::required(&at.child("type"), why));
     } else if !METRIC_SOURCE_TYPES.contains(&kind) {
         // Upstream reports an unknown type twice: for the type, and for its missing source.
-        errors.push(not_supported_unsorted(
+        errors.push(not_supported_in_given_order(
             &at.child("type"),
             kind,
             &METRIC_SOURCE_TYPES,
         ));
-        errors.push(not_supported_unsorted(
+        errors.push(not_supported_in_given_order(
             &at.child("type"),
             kind,
             &METRIC_SOURCE_TYPES,
         ));
         return;
     }
-    let key = source_field(kind);
-    let Some(source) = get_field(metric, key) else {
+    let key = source_key_for_metric_type(kind);
+    let Some(source) = get_non_null(metric, key) else {
         let why = "must populate information for the given metric source";
         errors.push(Error::required(&at.child(key), why));
         return;
@@ -312,7 +318,7 @@ fn validate_metric(errors: &mut Errors, at: &Path, metric: &Value) {
         errors.push(Error::invalid(&at.child("type"), target_type, why));
     }
     validate_target_values(errors, &at, target);
-    let is_set = |key| get_field(target, key).is_some();
+    let is_set = |key| get_non_null(target, key).is_some();
     if key.to_lowercase().ends_with("resource")
         && !is_set("averageUtilization")
         && !is_set("averageValue")
@@ -347,7 +353,7 @@ fn validate_behavior(errors: &mut Errors, at: &Path, rules: &Value) {
     let policy = text(rules, &["selectPolicy"]);
     if !matches!(policy, "Max" | "Min" | "Disabled") {
         let known = ["Disabled", "Max", "Min"];
-        errors.push(not_supported_unsorted(
+        errors.push(not_supported_in_given_order(
             &at.child("selectPolicy"),
             policy,
             &known,
@@ -357,7 +363,7 @@ fn validate_behavior(errors: &mut Errors, at: &Path, rules: &Value) {
         let at = at.child("policies").index(i);
         let kind = text(p, &["type"]);
         if !matches!(kind, "Pods" | "Percent") {
-            errors.push(not_supported_unsorted(
+            errors.push(not_supported_in_given_order(
                 &at.child("type"),
                 kind,
                 &["Percent", "Pods"],

@@ -7,13 +7,15 @@ use kontiki_api::object::{get, is_true, list, map_mut, name, text};
 use serde_json::{Value, json};
 
 use super::job;
-use crate::fields::{default_text, default_value, get_field, object_mut, restore_field};
+use crate::fields::{
+    copy_field_from_old, default_if_empty, existing_object_mut, get_non_null, set_default_value,
+};
 use crate::pod_spec::{default_pod_template, template_and_name_warnings};
 use crate::printers::{
     AGE, Column, NAME, age, boolean_column, container_and_image_cells, format_time_since,
     integer_column, selector_cell, string_column, wide_column,
 };
-use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
+use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_non_negative};
 
 pub(crate) struct CronJob;
@@ -64,21 +66,21 @@ impl Strategy for CronJob {
     }
 
     fn default(&self, object: &mut Value) {
-        default_value(object, "spec", json!({}));
-        let Some(spec) = object_mut(object, "spec") else {
+        set_default_value(object, "spec", json!({}));
+        let Some(spec) = existing_object_mut(object, "spec") else {
             return;
         };
-        default_text(spec, "concurrencyPolicy", "Allow");
-        default_value(spec, "suspend", false);
-        default_value(spec, "successfulJobsHistoryLimit", 3);
-        default_value(spec, "failedJobsHistoryLimit", 1);
-        default_value(spec, "jobTemplate", json!({}));
-        let Some(template) = object_mut(spec, "jobTemplate") else {
+        default_if_empty(spec, "concurrencyPolicy", "Allow");
+        set_default_value(spec, "suspend", false);
+        set_default_value(spec, "successfulJobsHistoryLimit", 3);
+        set_default_value(spec, "failedJobsHistoryLimit", 1);
+        set_default_value(spec, "jobTemplate", json!({}));
+        let Some(template) = existing_object_mut(spec, "jobTemplate") else {
             return;
         };
-        default_value(template, "metadata", json!({}));
-        default_value(template, "spec", json!({}));
-        if let Some(s) = object_mut(template, "spec") {
+        set_default_value(template, "metadata", json!({}));
+        set_default_value(template, "spec", json!({}));
+        if let Some(s) = existing_object_mut(template, "spec") {
             default_pod_template(s);
         }
     }
@@ -134,11 +136,11 @@ impl Strategy for CronJob {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "status");
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA
+        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
@@ -195,7 +197,7 @@ fn validate_schedule(errors: &mut Errors, at: &Path, spec: &Value) {
     } else if let Err(why) = Schedule::parse(schedule) {
         errors.push(Error::invalid(&path, schedule, why));
     }
-    let Some(zone) = get_field(spec, "timeZone").and_then(Value::as_str) else {
+    let Some(zone) = get_non_null(spec, "timeZone").and_then(Value::as_str) else {
         return;
     };
     let path = at.child("timeZone");
@@ -223,7 +225,7 @@ fn validate_schedule(errors: &mut Errors, at: &Path, spec: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     fn error_fields(spec: Value) -> Vec<String> {
         let mut o = json!({"metadata": {"name": "c"}, "spec": {"schedule": "@daily", "jobTemplate": {"spec": {"template":
@@ -232,7 +234,7 @@ mod tests {
             .as_object_mut()
             .expect("an object")
             .extend(spec.as_object().expect("an object").clone());
-        error_paths(&CronJob.validate(&cx(), &defaulted(&CronJob, o)))
+        error_paths(&CronJob.validate(&empty_cluster_context(), &defaulted(&CronJob, o)))
     }
 
     #[test]

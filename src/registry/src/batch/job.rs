@@ -10,8 +10,8 @@ use kontiki_api::object::{get, int, is_true, list, map_mut, name, text, uid};
 use serde_json::{Value, json};
 
 use crate::fields::{
-    default_text, default_value, get_field, items_mut, object_mut, restore_field,
-    semantically_equal,
+    copy_field_from_old, default_if_empty, existing_object_mut, get_non_null, items_mut,
+    semantically_equal, set_default_value,
 };
 use crate::pod_spec::{default_pod_template, template_and_name_warnings};
 use crate::printers::{
@@ -19,7 +19,7 @@ use crate::printers::{
     string_column, wide_column,
 };
 use crate::strategy::{
-    CLIENT_WRITABLE_METADATA, Context, GarbageCollectionPolicy, KindOptions, Strategy,
+    CLIENT_WRITABLE_METADATA_FIELDS, Context, GarbageCollectionPolicy, KindOptions, Strategy,
 };
 use crate::validation::Errors;
 
@@ -69,8 +69,8 @@ impl Strategy for Job {
     }
 
     fn default(&self, object: &mut Value) {
-        default_value(object, "spec", json!({}));
-        if let Some(spec) = object_mut(object, "spec") {
+        set_default_value(object, "spec", json!({}));
+        if let Some(spec) = existing_object_mut(object, "spec") {
             default_spec(spec);
         }
         let labels = object.pointer("/spec/template/metadata/labels").cloned();
@@ -95,7 +95,7 @@ impl Strategy for Job {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "status");
     }
 
     fn validate_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
@@ -103,7 +103,7 @@ impl Strategy for Job {
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA
+        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
@@ -152,29 +152,29 @@ impl Strategy for Job {
 
 pub(crate) fn default_spec(spec: &mut Value) {
     // Without `completions` and `parallelism`, one pod runs once.
-    if get_field(spec, "completions").is_none() && get_field(spec, "parallelism").is_none() {
-        default_value(spec, "completions", 1);
+    if get_non_null(spec, "completions").is_none() && get_non_null(spec, "parallelism").is_none() {
+        set_default_value(spec, "completions", 1);
     }
-    default_value(spec, "parallelism", 1);
-    let limit = if get_field(spec, "backoffLimitPerIndex").is_some() {
+    set_default_value(spec, "parallelism", 1);
+    let limit = if get_non_null(spec, "backoffLimitPerIndex").is_some() {
         i64::from(i32::MAX)
     } else {
         BACKOFF_LIMIT_DEFAULT
     };
-    default_value(spec, "backoffLimit", limit);
-    default_text(spec, "completionMode", "NonIndexed");
-    default_value(spec, "suspend", false);
-    default_value(spec, "manualSelector", false);
-    let policy = if get_field(spec, "podFailurePolicy").is_some() {
+    set_default_value(spec, "backoffLimit", limit);
+    default_if_empty(spec, "completionMode", "NonIndexed");
+    set_default_value(spec, "suspend", false);
+    set_default_value(spec, "manualSelector", false);
+    let policy = if get_non_null(spec, "podFailurePolicy").is_some() {
         "Failed"
     } else {
         "TerminatingOrFailed"
     };
-    default_text(spec, "podReplacementPolicy", policy);
-    if let Some(p) = object_mut(spec, "podFailurePolicy") {
+    default_if_empty(spec, "podReplacementPolicy", policy);
+    if let Some(p) = existing_object_mut(spec, "podFailurePolicy") {
         for rule in items_mut(p, "rules") {
             for condition in items_mut(rule, "onPodConditions") {
-                default_text(condition, "status", "True");
+                default_if_empty(condition, "status", "True");
             }
         }
     }

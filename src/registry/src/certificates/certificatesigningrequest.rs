@@ -8,9 +8,9 @@ use jiff::Timestamp;
 use kontiki_api::object::{int, list, map_mut, name, text};
 use serde_json::{Value, json};
 
-use crate::fields::restore_field;
+use crate::fields::copy_field_from_old;
 use crate::printers::{AGE, Column, NAME, age, field_description, human_duration, string_column};
-use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
+use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
 use crate::validation::Errors;
 
 mod spec;
@@ -79,8 +79,8 @@ impl Strategy for CertificateSigningRequest {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "spec");
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "spec");
+        copy_field_from_old(new, old, "status");
     }
 
     /// Spec and status are immutable here, and were validated when they were written.
@@ -89,7 +89,7 @@ impl Strategy for CertificateSigningRequest {
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA
+        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn prepare_for_status_update(&self, cx: &Context<'_>, new: &mut Value, old: &Value) {
@@ -158,7 +158,7 @@ fn condition_summary(object: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{NOW, cx, error_paths};
+    use crate::testing::{NOW, empty_cluster_context, error_paths};
 
     const CSR: CertificateSigningRequest = CertificateSigningRequest;
 
@@ -173,7 +173,7 @@ mod tests {
     fn update_status(subresource: &'static str, new: &Value, old: &Value) -> (Value, Vec<String>) {
         let cx = Context {
             subresource,
-            ..cx()
+            ..empty_cluster_context()
         };
         let mut new = new.clone();
         CSR.prepare_for_status_update(&cx, &mut new, old);
@@ -185,7 +185,7 @@ mod tests {
     fn the_requesting_user_is_recorded() {
         let mut o = json!({"spec": {"username": "root", "groups": ["system:masters"], "extra": {"a": ["b"]}},
             "status": {"conditions": [{"type": "Approved"}]}});
-        CSR.prepare_for_create(&cx(), &mut o);
+        CSR.prepare_for_create(&empty_cluster_context(), &mut o);
         assert_eq!(
             o,
             json!({"spec": {"username": "someone", "groups": ["system:authenticated"]}, "status": {}})

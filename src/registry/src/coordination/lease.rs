@@ -65,18 +65,21 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, error_paths};
+    use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
     fn durations_are_positive_and_counts_not_negative() {
         let o = json!({"spec": {"leaseDurationSeconds": 0, "leaseTransitions": -1}});
         assert_eq!(
-            error_paths(&Lease.validate(&cx(), &o)),
+            error_paths(&Lease.validate(&empty_cluster_context(), &o)),
             ["spec.leaseDurationSeconds", "spec.leaseTransitions"]
         );
         assert!(
             Lease
-                .validate(&cx(), &json!({"spec": {"leaseDurationSeconds": 1}}))
+                .validate(
+                    &empty_cluster_context(),
+                    &json!({"spec": {"leaseDurationSeconds": 1}})
+                )
                 .is_empty()
         );
     }

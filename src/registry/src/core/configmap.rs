@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use crate::fields::semantically_equal;
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid, config_key_errors};
+use crate::validation::{Errors, add_invalid_per_message, config_key_errors};
 
 /// The limit for all values of a ConfigMap or Secret together.
 pub(crate) const DATA_BYTES_MAX: usize = 1024 * 1024;
@@ -38,7 +38,7 @@ impl Strategy for ConfigMap {
         let (data, binary) = (map(object, "data"), map(object, "binaryData"));
         let mut bytes = 0;
         for (key, value) in data.into_iter().flatten() {
-            add_invalid(
+            add_invalid_per_message(
                 &mut errors,
                 &Path::new("data").key(key),
                 key,
@@ -55,7 +55,7 @@ impl Strategy for ConfigMap {
             bytes += value.as_str().map_or(0, str::len);
         }
         for (key, value) in binary.into_iter().flatten() {
-            add_invalid(
+            add_invalid_per_message(
                 &mut errors,
                 &Path::new("binaryData").key(key),
                 key,
@@ -108,13 +108,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, error_paths};
+    use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
     fn keys_are_valid_and_unique() {
         let o = json!({"data": {"a b": "1", "c": "1"}, "binaryData": {"c": "AAE="}});
         assert_eq!(
-            error_paths(&ConfigMap.validate(&cx(), &o)),
+            error_paths(&ConfigMap.validate(&empty_cluster_context(), &o)),
             ["data[a b]", "data[c]"]
         );
     }
@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn too_much_data_is_refused() {
         let o = json!({"data": {"a": "x".repeat(DATA_BYTES_MAX)}, "binaryData": {"b": "AAE="}});
-        assert_eq!(ConfigMap.validate(&cx(), &o).len(), 1);
+        assert_eq!(ConfigMap.validate(&empty_cluster_context(), &o).len(), 1);
     }
 
     #[test]
@@ -130,9 +130,13 @@ mod tests {
         let old = json!({"immutable": true, "data": {"a": "1"}});
         let new = json!({"data": {"a": "2"}});
         assert_eq!(
-            error_paths(&ConfigMap.validate_update(&cx(), &new, &old)),
+            error_paths(&ConfigMap.validate_update(&empty_cluster_context(), &new, &old)),
             ["immutable", "data"]
         );
-        assert!(ConfigMap.validate_update(&cx(), &old, &old).is_empty());
+        assert!(
+            ConfigMap
+                .validate_update(&empty_cluster_context(), &old, &old)
+                .is_empty()
+        );
     }
 }

@@ -6,12 +6,12 @@ use kontiki_api::names;
 use kontiki_api::object::{int, list, text};
 use serde_json::Value;
 
-use crate::fields::{default_text, items_mut};
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, text_or_none};
+use crate::fields::{default_if_empty, items_mut};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, text_or_none_cell};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{
-    Errors, PORT_RANGE_MESSAGE, add_invalid, is_valid_port, not_supported_unsorted,
-    validate_endpoint_ip, validate_ip,
+    Errors, PORT_RANGE_MESSAGE, add_invalid_per_message, is_valid_port,
+    not_supported_in_given_order, validate_endpoint_ip, validate_ip,
 };
 
 pub(crate) struct Endpoints;
@@ -45,7 +45,7 @@ impl Strategy for Endpoints {
     fn default(&self, object: &mut Value) {
         for subset in items_mut(object, "subsets") {
             for port in items_mut(subset, "ports") {
-                default_text(port, "protocol", "TCP");
+                default_if_empty(port, "protocol", "TCP");
             }
         }
     }
@@ -96,20 +96,20 @@ fn validate_address(errors: &mut Errors, at: &Path, address: &Value) {
     }
     let hostname = text(address, &["hostname"]);
     if !hostname.is_empty() {
-        add_invalid(
+        add_invalid_per_message(
             errors,
             &at.child("hostname"),
             hostname,
-            names::dns1123_label(hostname),
+            names::dns1123_label_errors(hostname),
         );
     }
     let node = text(address, &["nodeName"]);
     if !node.is_empty() {
-        add_invalid(
+        add_invalid_per_message(
             errors,
             &at.child("nodeName"),
             node,
-            names::dns1123_subdomain(node),
+            names::dns1123_subdomain_errors(node),
         );
     }
 }
@@ -121,7 +121,12 @@ fn validate_port(errors: &mut Errors, at: &Path, port: &Value, needs_name: bool)
             errors.push(Error::required(&at.child("name"), ""));
         }
     } else {
-        add_invalid(errors, &at.child("name"), name, names::dns1123_label(name));
+        add_invalid_per_message(
+            errors,
+            &at.child("name"),
+            name,
+            names::dns1123_label_errors(name),
+        );
     }
     let number = int(port, &["port"]).unwrap_or_default();
     if !is_valid_port(number) {
@@ -135,7 +140,7 @@ fn validate_port(errors: &mut Errors, at: &Path, port: &Value, needs_name: bool)
     if protocol.is_empty() {
         errors.push(Error::required(&at.child("protocol"), ""));
     } else if !PROTOCOLS.contains(&protocol) {
-        errors.push(not_supported_unsorted(
+        errors.push(not_supported_in_given_order(
             &at.child("protocol"),
             protocol,
             &PROTOCOLS,
@@ -143,11 +148,11 @@ fn validate_port(errors: &mut Errors, at: &Path, port: &Value, needs_name: bool)
     }
     let app = text(port, &["appProtocol"]);
     if !app.is_empty() {
-        add_invalid(
+        add_invalid_per_message(
             errors,
             &at.child("appProtocol"),
             app,
-            names::qualified_name(app),
+            names::qualified_name_errors(app),
         );
     }
 }
@@ -187,7 +192,7 @@ fn endpoints_cell(object: &Value) -> Value {
     } else {
         String::new()
     };
-    text_or_none(&format!("{}{more}", out.join(",")))
+    text_or_none_cell(&format!("{}{more}", out.join(",")))
 }
 
 /// The errors of a port name in an EndpointSlice; it may be empty.
@@ -195,7 +200,7 @@ pub(crate) fn slice_port_name_errors(name: &str) -> Vec<String> {
     if name.is_empty() {
         Vec::new()
     } else {
-        names::dns1123_label(name)
+        names::dns1123_label_errors(name)
     }
 }
 
@@ -204,14 +209,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
     fn addresses_and_ports_are_validated() {
         let o = json!({"subsets": [{"addresses": [{"ip": "127.0.0.1"}, {"ip": "x"}],
             "ports": [{"port": 0, "protocol": "TCP"}, {"name": "a", "port": 1, "protocol": "x"}]}, {}]});
         assert_eq!(
-            error_paths(&Endpoints.validate(&cx(), &o)),
+            error_paths(&Endpoints.validate(&empty_cluster_context(), &o)),
             [
                 "subsets[0].addresses[0].ip",
                 "subsets[0].addresses[1].ip",

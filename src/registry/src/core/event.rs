@@ -13,10 +13,10 @@ use kontiki_api::object::{get, int, text};
 use kontiki_api::{GroupVersion, names};
 use serde_json::{Map, Value};
 
-use crate::fields::get_field;
+use crate::fields::get_non_null;
 use crate::printers::{Column, WIDE_NAME, format_time_since, string_column, wide_column};
 use crate::strategy::{Context, GarbageCollectionPolicy, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid, validate_immutable};
+use crate::validation::{Errors, add_invalid_per_message, validate_immutable};
 
 pub(crate) struct Event {
     /// Whether the rules of `events.k8s.io/v1` apply.
@@ -70,7 +70,7 @@ fn versioned_field<'a>(
     core_name: &str,
     events_group_name: &str,
 ) -> Option<&'a Value> {
-    get_field(o, core_name).or_else(|| get_field(o, events_group_name))
+    get_non_null(o, core_name).or_else(|| get_non_null(o, events_group_name))
 }
 
 fn versioned_text<'a>(o: &'a Value, core_name: &str, events_group_name: &str) -> &'a str {
@@ -119,7 +119,7 @@ impl Strategy for Event {
 
     fn validate_name(&self, name: &str, prefix: bool) -> Vec<String> {
         if self.is_events_group {
-            return names::dns1123_subdomain(if prefix {
+            return names::dns1123_subdomain_errors(if prefix {
                 name.trim_end_matches('-')
             } else {
                 name
@@ -326,7 +326,12 @@ fn validate_reporter(errors: &mut Errors, object: &Value, is_events_group: bool)
     if controller.is_empty() {
         errors.push(Error::required(&path, ""));
     }
-    add_invalid(errors, &path, controller, names::qualified_name(controller));
+    add_invalid_per_message(
+        errors,
+        &path,
+        controller,
+        names::qualified_name_errors(controller),
+    );
     for key in ["reportingInstance", "action", "reason"] {
         let value = text(object, &[key]);
         if value.is_empty() {
@@ -388,7 +393,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, error_paths};
+    use crate::testing::{empty_cluster_context, error_paths};
 
     const CORE_EVENT: Event = Event {
         is_events_group: false,
@@ -401,12 +406,15 @@ mod tests {
     fn events_are_in_the_namespace_of_their_object() {
         assert!(
             CORE_EVENT
-                .validate(&cx(), &json!({"involvedObject": {"namespace": "ns"}}))
+                .validate(
+                    &empty_cluster_context(),
+                    &json!({"involvedObject": {"namespace": "ns"}})
+                )
                 .is_empty()
         );
         let wrong = json!({"involvedObject": {"namespace": "other"}});
         assert_eq!(
-            error_paths(&CORE_EVENT.validate(&cx(), &wrong)),
+            error_paths(&CORE_EVENT.validate(&empty_cluster_context(), &wrong)),
             ["involvedObject.namespace"]
         );
     }
@@ -415,19 +423,27 @@ mod tests {
     fn events_k8s_io_has_stricter_rules() {
         let o = json!({"eventTime": "2020-01-01T00:00:00.000000Z", "reportingComponent": "a/b", "reportingInstance": "i",
             "action": "A", "reason": "R", "type": "Normal", "involvedObject": {"namespace": "ns"}});
-        assert!(EVENTS_GROUP_EVENT.validate(&cx(), &o).is_empty());
+        assert!(
+            EVENTS_GROUP_EVENT
+                .validate(&empty_cluster_context(), &o)
+                .is_empty()
+        );
         let mut bad = o.clone();
         bad["type"] = "x".into();
         bad["eventTime"] = Value::Null;
         bad["count"] = 1.into();
         assert_eq!(
-            error_paths(&EVENTS_GROUP_EVENT.validate(&cx(), &bad)),
+            error_paths(&EVENTS_GROUP_EVENT.validate(&empty_cluster_context(), &bad)),
             ["eventTime", "type", "count"]
         );
         let mut changed = o.clone();
         changed["reason"] = "S".into();
         assert_eq!(
-            error_paths(&EVENTS_GROUP_EVENT.validate_update(&cx(), &changed, &o)),
+            error_paths(&EVENTS_GROUP_EVENT.validate_update(
+                &empty_cluster_context(),
+                &changed,
+                &o
+            )),
             ["reason", "reason"]
         );
     }

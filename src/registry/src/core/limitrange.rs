@@ -7,10 +7,10 @@ use kontiki_api::object::{get, list, map_mut, name, text};
 use kontiki_api::{Quantity, names};
 use serde_json::{Map, Value, json};
 
-use crate::fields::{default_value, get_field, items_mut, object_mut};
+use crate::fields::{existing_object_mut, get_non_null, items_mut, set_default_value};
 use crate::pod_spec::resources::{is_standard_resource, validate_quantity};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid};
+use crate::validation::{Errors, add_invalid_per_message};
 
 pub(crate) struct LimitRange;
 
@@ -24,7 +24,7 @@ impl Strategy for LimitRange {
     }
 
     fn default(&self, object: &mut Value) {
-        let Some(spec) = object_mut(object, "spec") else {
+        let Some(spec) = existing_object_mut(object, "spec") else {
             return;
         };
         for limit in items_mut(spec, "limits")
@@ -49,11 +49,11 @@ impl Strategy for LimitRange {
         for (i, limit) in list(object, &["spec", "limits"]).iter().enumerate() {
             let at = at.index(i);
             let kind = text(limit, &["type"]);
-            add_invalid(
+            add_invalid_per_message(
                 &mut errors,
                 &at.child("type"),
                 kind,
-                names::qualified_name(kind),
+                names::qualified_name_errors(kind),
             );
             if !kinds.insert(kind) {
                 errors.push(Error::duplicate(&at.child("type"), kind));
@@ -67,7 +67,7 @@ impl Strategy for LimitRange {
 /// The default limit is `max`, the default request is `default` or `min`.
 fn default_limit(limit: &mut Value) {
     let copy = |limit: &Value, key: &str| {
-        get_field(limit, key)
+        get_non_null(limit, key)
             .and_then(Value::as_object)
             .cloned()
             .unwrap_or_default()
@@ -81,10 +81,10 @@ fn default_limit(limit: &mut Value) {
         if source.is_empty() {
             continue;
         }
-        default_value(limit, to, json!({}));
-        if let Some(target) = object_mut(limit, to) {
+        set_default_value(limit, to, json!({}));
+        if let Some(target) = existing_object_mut(limit, to) {
             for (key, value) in source {
-                default_value(target, &key, value);
+                set_default_value(target, &key, value);
             }
         }
     }
@@ -100,13 +100,18 @@ fn validate_limit(errors: &mut Errors, at: &Path, limit: &Value, kind: &str) {
     ];
     let mut resources: Vec<&String> = Vec::new();
     for key in keys {
-        for (resource, value) in get_field(limit, key)
+        for (resource, value) in get_non_null(limit, key)
             .and_then(Value::as_object)
             .into_iter()
             .flatten()
         {
             let path = at.child(key).key(resource);
-            add_invalid(errors, &path, resource, names::qualified_name(resource));
+            add_invalid_per_message(
+                errors,
+                &path,
+                resource,
+                names::qualified_name_errors(resource),
+            );
             if !resource.contains('/') && !is_standard_resource(resource) {
                 errors.push(Error::invalid(
                     &path,
@@ -213,7 +218,7 @@ fn validate_order(errors: &mut Errors, at: &Path, limit: &Value, resource: &str)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     fn defaulted_limit_range(limit: Value) -> Value {
         defaulted(&LimitRange, json!({"spec": {"limits": [limit]}}))
@@ -238,7 +243,7 @@ mod tests {
             json!({"type": "Container", "max": {"cpu": "2"}, "min": {"cpu": "3"}, "default": {"cpu": "1"}}),
         );
         assert_eq!(
-            error_paths(&LimitRange.validate(&cx(), &o)),
+            error_paths(&LimitRange.validate(&empty_cluster_context(), &o)),
             [
                 "spec.limits[0].min[cpu]",
                 "spec.limits[0].defaultRequest[cpu]",
@@ -247,7 +252,7 @@ mod tests {
         );
         let o = defaulted_limit_range(json!({"type": "Pod", "default": {"cpu": "1"}}));
         assert_eq!(
-            error_paths(&LimitRange.validate(&cx(), &o)),
+            error_paths(&LimitRange.validate(&empty_cluster_context(), &o)),
             ["spec.limits[0].default"]
         );
     }

@@ -8,10 +8,10 @@ use kontiki_api::names;
 use kontiki_api::object::{list, map_mut, name, text};
 use serde_json::{Value, json};
 
-use crate::fields::{restore_field, set_label};
+use crate::fields::{copy_field_from_old, set_label};
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
-use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid};
+use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
+use crate::validation::{Errors, add_invalid_per_message};
 
 pub(crate) struct Namespace;
 
@@ -36,8 +36,8 @@ impl Strategy for Namespace {
         }
     }
 
-    fn validate_name(&self, name: &str, prefix: bool) -> Vec<String> {
-        names::dns1123_label(if prefix {
+    fn validate_name(&self, name: &str, is_generate_name: bool) -> Vec<String> {
+        names::dns1123_label_errors(if is_generate_name {
             name.trim_end_matches('-')
         } else {
             name
@@ -77,7 +77,7 @@ impl Strategy for Namespace {
             .enumerate()
         {
             let at = Path::new("spec").child("finalizers").index(i);
-            add_invalid(&mut errors, &at, f, names::qualified_name(f));
+            add_invalid_per_message(&mut errors, &at, f, names::qualified_name_errors(f));
             if !f.contains('/') && f != FINALIZER {
                 errors.push(Error::invalid(
                     &at,
@@ -90,8 +90,8 @@ impl Strategy for Namespace {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "spec");
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "spec");
+        copy_field_from_old(new, old, "status");
     }
 
     fn validate_update(&self, _cx: &Context<'_>, _new: &Value, _old: &Value) -> Errors {
@@ -103,7 +103,7 @@ impl Strategy for Namespace {
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA
+        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn prepare_for_status_update(&self, _cx: &Context<'_>, new: &mut Value, _old: &Value) {
@@ -153,24 +153,28 @@ impl Strategy for Namespace {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted};
+    use crate::testing::{defaulted, empty_cluster_context};
 
     #[test]
     fn new_namespaces_are_active_and_have_label_and_finalizer() {
         let mut o = defaulted(&Namespace, json!({"metadata": {"name": "a"}}));
-        Namespace.prepare_for_create(&cx(), &mut o);
-        Namespace.prepare_for_create(&cx(), &mut o);
+        Namespace.prepare_for_create(&empty_cluster_context(), &mut o);
+        Namespace.prepare_for_create(&empty_cluster_context(), &mut o);
         assert_eq!(
             o,
             json!({"metadata": {"name": "a", "labels": {NAME_LABEL: "a"}}, "spec": {"finalizers": ["kubernetes"]},
                 "status": {"phase": "Active"}})
         );
-        assert!(Namespace.validate(&cx(), &o).is_empty());
+        assert!(Namespace.validate(&empty_cluster_context(), &o).is_empty());
     }
 
     #[test]
     fn the_phase_depends_on_the_deletion_timestamp() {
-        let error_count = |o: Value| Namespace.validate_status_update(&cx(), &o, &o).len();
+        let error_count = |o: Value| {
+            Namespace
+                .validate_status_update(&empty_cluster_context(), &o, &o)
+                .len()
+        };
         assert_eq!(error_count(json!({"status": {"phase": "Active"}})), 0);
         assert_eq!(error_count(json!({"status": {"phase": "Terminating"}})), 1);
         assert_eq!(
@@ -185,7 +189,7 @@ mod tests {
     fn updates_keep_finalizers_and_status() {
         let old = json!({"spec": {"finalizers": ["kubernetes"]}, "status": {"phase": "Active"}});
         let mut new = json!({"spec": {}, "status": {"phase": "x"}});
-        Namespace.prepare_for_update(&cx(), &mut new, &old);
+        Namespace.prepare_for_update(&empty_cluster_context(), &mut new, &old);
         assert_eq!(new, old);
     }
 }

@@ -9,12 +9,16 @@ use kontiki_api::names;
 use kontiki_api::object::{get, is_true, list, map_mut, name, text};
 use serde_json::{Value, json};
 
-use crate::fields::{default_value, get_field, object_mut, remove_field, restore_field};
+use crate::fields::{
+    copy_field_from_old, existing_object_mut, get_non_null, remove_field, set_default_value,
+};
 use crate::pod_spec::resources;
 use crate::pod_spec::scheduling::TAINT_EFFECTS;
-use crate::printers::{AGE, Column, NAME, age, string_column, text_or_none, wide_column};
-use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid, not_supported_unsorted, validate_cidr};
+use crate::printers::{AGE, Column, NAME, age, string_column, text_or_none_cell, wide_column};
+use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
+use crate::validation::{
+    Errors, add_invalid_per_message, not_supported_in_given_order, validate_cidr,
+};
 
 pub(crate) struct Node;
 
@@ -49,7 +53,7 @@ const ROLE_LABEL: &str = "kubernetes.io/role";
 
 /// Removes `spec.configSource`, because kubelets no longer read their configuration from the API.
 fn remove_config_source(node: &mut Value) {
-    if let Some(spec) = object_mut(node, "spec") {
+    if let Some(spec) = existing_object_mut(node, "spec") {
         remove_field(spec, "configSource");
     }
 }
@@ -64,13 +68,13 @@ impl Strategy for Node {
     }
 
     fn default(&self, object: &mut Value) {
-        if let Some(spec) = object_mut(object, "spec") {
+        if let Some(spec) = existing_object_mut(object, "spec") {
             sync_pod_cidrs(spec);
         }
-        if let Some(status) = object_mut(object, "status")
-            && let Some(capacity) = get_field(status, "capacity").cloned()
+        if let Some(status) = existing_object_mut(object, "status")
+            && let Some(capacity) = get_non_null(status, "capacity").cloned()
         {
-            default_value(status, "allocatable", capacity);
+            set_default_value(status, "allocatable", capacity);
         }
     }
 
@@ -96,7 +100,7 @@ impl Strategy for Node {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "status");
         if get(old, &["spec", "configSource"]).is_none() {
             remove_config_source(new);
         }
@@ -133,7 +137,7 @@ impl Strategy for Node {
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA
+        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
@@ -228,12 +232,22 @@ fn validate_taints(errors: &mut Errors, taints: &[Value]) {
             text(taint, &["value"]),
             text(taint, &["effect"]),
         );
-        add_invalid(errors, &at.child("key"), key, names::qualified_name(key));
-        add_invalid(errors, &at.child("value"), value, names::label_value(value));
+        add_invalid_per_message(
+            errors,
+            &at.child("key"),
+            key,
+            names::qualified_name_errors(key),
+        );
+        add_invalid_per_message(
+            errors,
+            &at.child("value"),
+            value,
+            names::label_value_errors(value),
+        );
         if effect.is_empty() {
             errors.push(Error::required(&at.child("effect"), ""));
         } else if !TAINT_EFFECTS.contains(&effect) {
-            errors.push(not_supported_unsorted(
+            errors.push(not_supported_in_given_order(
                 &at.child("effect"),
                 effect,
                 &TAINT_EFFECTS,
@@ -297,20 +311,20 @@ fn roles_cell(object: &Value) -> Value {
         (!role.is_empty()).then_some(role)
     };
     let role_names: BTreeSet<String> = labels.into_iter().flatten().filter_map(role).collect();
-    text_or_none(&role_names.into_iter().collect::<Vec<_>>().join(","))
+    text_or_none_cell(&role_names.into_iter().collect::<Vec<_>>().join(","))
 }
 
 fn address_cell(object: &Value, kind: &str) -> Value {
     let found = list(object, &["status", "addresses"])
         .iter()
         .find(|a| text(a, &["type"]) == kind);
-    text_or_none(found.map_or("", |a| text(a, &["address"])))
+    text_or_none_cell(found.map_or("", |a| text(a, &["address"])))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
     fn allocatable_defaults_to_the_capacity() {
@@ -320,7 +334,7 @@ mod tests {
         );
         assert_eq!(o["spec"]["podCIDRs"], json!(["10.0.0.0/24"]));
         assert_eq!(o["status"]["allocatable"], json!({"cpu": "4"}));
-        assert!(Node.validate(&cx(), &o).is_empty());
+        assert!(Node.validate(&empty_cluster_context(), &o).is_empty());
     }
 
     #[test]
@@ -328,7 +342,7 @@ mod tests {
         let t = json!({"key": "k", "effect": "NoSchedule"});
         let o = json!({"spec": {"taints": [t, t, {"key": "k", "effect": "x"}], "podCIDRs": ["x"]}});
         assert_eq!(
-            error_paths(&Node.validate(&cx(), &o)),
+            error_paths(&Node.validate(&empty_cluster_context(), &o)),
             [
                 "metadata.taints[1]",
                 "metadata.taints[2].effect",
@@ -342,10 +356,13 @@ mod tests {
         let old = json!({"spec": {"podCIDRs": ["10.0.0.0/24"], "providerID": "a"}});
         let new = json!({"spec": {"podCIDRs": ["10.0.1.0/24"], "providerID": "b"}});
         assert_eq!(
-            error_paths(&Node.validate_update(&cx(), &new, &old)),
+            error_paths(&Node.validate_update(&empty_cluster_context(), &new, &old)),
             ["spec.podCIDRs", "spec.providerID"]
         );
-        assert!(Node.validate_update(&cx(), &old, &json!({})).is_empty());
+        assert!(
+            Node.validate_update(&empty_cluster_context(), &old, &json!({}))
+                .is_empty()
+        );
     }
 
     #[test]
@@ -367,6 +384,6 @@ mod tests {
     #[test]
     fn a_node_can_report_resources_of_any_name() {
         let node = json!({"status": {"capacity": {"attachable-volumes-aws-ebs": "39"}}});
-        assert_eq!(Node.validate(&cx(), &node), []);
+        assert_eq!(Node.validate(&empty_cluster_context(), &node), []);
     }
 }

@@ -9,7 +9,9 @@ use kontiki_api::{Quantity, names};
 use serde_json::{Value, json};
 
 use super::persistentvolumeclaim::{class_annotation_warning, short_access_modes};
-use crate::fields::{default_text, default_value, get_field, object_mut, restore_field};
+use crate::fields::{
+    copy_field_from_old, default_if_empty, existing_object_mut, get_non_null, set_default_value,
+};
 use crate::node_labels::deprecated_label_warnings;
 use crate::pod_spec::affinity::validate_node_selector;
 use crate::pod_spec::defaults::default_volume_source;
@@ -17,9 +19,9 @@ use crate::pod_spec::volumes::validate_host_path;
 use crate::pod_spec::warnings::volume_type_removal_reason;
 use crate::printers::{AGE, Column, NAME, age, string_column, wide_column};
 use crate::pvc_spec::{ACCESS_MODES, validate_volume_mode};
-use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
+use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
 use crate::unsupported::{Unsupported, VOLUME_NOT_MOUNTED_WARNING};
-use crate::validation::{Errors, add_invalid, validate_path_no_backsteps};
+use crate::validation::{Errors, add_invalid_per_message, validate_path_no_backsteps};
 
 pub(crate) struct PersistentVolume;
 
@@ -110,15 +112,15 @@ impl Strategy for PersistentVolume {
     }
 
     fn default(&self, object: &mut Value) {
-        default_value(object, "spec", json!({}));
-        if let Some(spec) = object_mut(object, "spec") {
-            default_text(spec, "persistentVolumeReclaimPolicy", "Retain");
-            default_value(spec, "volumeMode", "Filesystem");
+        set_default_value(object, "spec", json!({}));
+        if let Some(spec) = existing_object_mut(object, "spec") {
+            default_if_empty(spec, "persistentVolumeReclaimPolicy", "Retain");
+            set_default_value(spec, "volumeMode", "Filesystem");
             default_volume_source(spec);
         }
-        default_value(object, "status", json!({}));
-        if let Some(status) = object_mut(object, "status") {
-            default_text(status, "phase", "Pending");
+        set_default_value(object, "status", json!({}));
+        if let Some(status) = existing_object_mut(object, "status") {
+            default_if_empty(status, "phase", "Pending");
         }
     }
 
@@ -160,11 +162,11 @@ impl Strategy for PersistentVolume {
         }
         let class = text(spec, &["storageClassName"]);
         if !class.is_empty() {
-            add_invalid(
+            add_invalid_per_message(
                 &mut errors,
                 &at.child("storageClassName"),
                 class,
-                names::dns1123_subdomain(class),
+                names::dns1123_subdomain_errors(class),
             );
         }
         validate_volume_mode(&mut errors, &at, spec);
@@ -174,7 +176,7 @@ impl Strategy for PersistentVolume {
                 &at.child("nodeAffinity").child("required"),
                 selector,
             );
-        } else if get_field(spec, "local").is_some() {
+        } else if get_non_null(spec, "local").is_some() {
             errors.push(Error::required(
                 &at.child("nodeAffinity"),
                 "Local volume requires node affinity",
@@ -184,7 +186,7 @@ impl Strategy for PersistentVolume {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "status");
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
@@ -194,7 +196,7 @@ impl Strategy for PersistentVolume {
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA
+        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn prepare_for_status_update(&self, cx: &Context<'_>, new: &mut Value, old: &Value) {
@@ -292,7 +294,7 @@ fn validate_capacity(errors: &mut Errors, at: &Path, spec: &Value) {
 fn validate_volume_source(errors: &mut Errors, at: &Path, spec: &Value) {
     let mut found = 0;
     for key in VOLUME_SOURCES {
-        let Some(source) = get_field(spec, key) else {
+        let Some(source) = get_non_null(spec, key) else {
             continue;
         };
         found += 1;

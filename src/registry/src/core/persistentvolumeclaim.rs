@@ -8,12 +8,13 @@ use kontiki_api::well_known::STORAGE_CLASS_ANNOTATION;
 use serde_json::{Value, json};
 
 use crate::fields::{
-    default_text, default_value, object_mut, remove_field, restore_field, semantically_equal,
+    copy_field_from_old, default_if_empty, existing_object_mut, remove_field, semantically_equal,
+    set_default_value,
 };
 use crate::pod_spec::warnings::add_fractional_byte_warnings;
 use crate::printers::{AGE, Column, NAME, age, string_column, wide_column};
 use crate::pvc_spec::{data_source, validate_claim_spec};
-use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
+use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
 use crate::validation::Errors;
 
 pub(crate) struct PersistentVolumeClaim;
@@ -47,14 +48,14 @@ static COLUMNS: [Column; 9] = [
 
 /// Sets the defaults of a claim, or of a claim template.
 pub(crate) fn default_claim(claim: &mut Value) {
-    default_value(claim, "spec", json!({}));
-    if let Some(spec) = object_mut(claim, "spec") {
-        default_value(spec, "resources", json!({}));
-        default_value(spec, "volumeMode", "Filesystem");
+    set_default_value(claim, "spec", json!({}));
+    if let Some(spec) = existing_object_mut(claim, "spec") {
+        set_default_value(spec, "resources", json!({}));
+        set_default_value(spec, "volumeMode", "Filesystem");
     }
-    default_value(claim, "status", json!({}));
-    if let Some(status) = object_mut(claim, "status") {
-        default_text(status, "phase", "Pending");
+    set_default_value(claim, "status", json!({}));
+    if let Some(status) = existing_object_mut(claim, "status") {
+        default_if_empty(status, "phase", "Pending");
     }
 }
 
@@ -100,7 +101,7 @@ impl Strategy for PersistentVolumeClaim {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "status");
         data_source::normalize(new, Some(old));
     }
 
@@ -154,7 +155,7 @@ impl Strategy for PersistentVolumeClaim {
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA
+        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
@@ -225,7 +226,7 @@ pub(crate) fn short_access_modes(modes: &[Value]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     fn claim() -> Value {
         defaulted(
@@ -239,7 +240,7 @@ mod tests {
         let o = json!({"spec": {"accessModes": ["x"], "volumeMode": "y", "storageClassName": "A B",
             "resources": {"requests": {"storage": "0"}}}});
         assert_eq!(
-            error_paths(&PersistentVolumeClaim.validate(&cx(), &o)),
+            error_paths(&PersistentVolumeClaim.validate(&empty_cluster_context(), &o)),
             [
                 "spec.accessModes",
                 "spec.resources[storage]",
@@ -247,7 +248,11 @@ mod tests {
                 "spec.volumeMode"
             ]
         );
-        assert!(PersistentVolumeClaim.validate(&cx(), &claim()).is_empty());
+        assert!(
+            PersistentVolumeClaim
+                .validate(&empty_cluster_context(), &claim())
+                .is_empty()
+        );
     }
 
     #[test]
@@ -255,14 +260,18 @@ mod tests {
         let (old, mut new) = (claim(), claim());
         new["spec"]["resources"]["requests"]["storage"] = "2Gi".into();
         assert_eq!(
-            error_paths(&PersistentVolumeClaim.validate_update(&cx(), &new, &old)),
+            error_paths(&PersistentVolumeClaim.validate_update(
+                &empty_cluster_context(),
+                &new,
+                &old
+            )),
             ["spec"]
         );
         let mut bound = old;
         bound["status"]["phase"] = "Bound".into();
         assert!(
             PersistentVolumeClaim
-                .validate_update(&cx(), &new, &bound)
+                .validate_update(&empty_cluster_context(), &new, &bound)
                 .is_empty()
         );
         // The expansion to 2Gi failed.
@@ -275,18 +284,23 @@ mod tests {
             smaller["spec"]["resources"]["requests"]["storage"] = size.into();
             let mut expanding = bound.clone();
             expanding["spec"] = new["spec"].clone();
-            let errors = PersistentVolumeClaim.validate_update(&cx(), &smaller, &expanding);
+            let errors = PersistentVolumeClaim.validate_update(
+                &empty_cluster_context(),
+                &smaller,
+                &expanding,
+            );
             assert_eq!(error_paths(&errors), refused, "{size}");
         }
         smaller["spec"]["resources"]["limits"] = json!({"storage": "5Gi"});
-        let errors = PersistentVolumeClaim.validate_update(&cx(), &smaller, &bound);
+        let errors =
+            PersistentVolumeClaim.validate_update(&empty_cluster_context(), &smaller, &bound);
         assert_eq!(error_paths(&errors), ["spec"], "limits cannot change");
         let mut named = new.clone();
         named["spec"]["resources"]["requests"]["storage"] = "1Gi".into();
         named["spec"]["volumeName"] = "v".into();
         assert!(
             PersistentVolumeClaim
-                .validate_update(&cx(), &named, &claim())
+                .validate_update(&empty_cluster_context(), &named, &claim())
                 .is_empty()
         );
     }

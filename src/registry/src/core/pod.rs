@@ -12,8 +12,8 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, int, is_true, list, map_mut, text};
 use serde_json::{Value, json};
 
-use crate::fields::{default_value, object_mut, remove_field, restore_field};
-use crate::pod_spec::volumes::ephemeral::validate_claim_names;
+use crate::fields::{copy_field_from_old, existing_object_mut, remove_field, set_default_value};
+use crate::pod_spec::volumes::ephemeral::validate_ephemeral_pvc_names;
 use crate::pod_spec::{
     default_pod_spec, defaults, pod_warnings, validate_annotations, validate_pod_spec,
 };
@@ -56,12 +56,12 @@ impl Strategy for Pod {
     }
 
     fn default(&self, object: &mut Value) {
-        default_value(object, "spec", json!({"containers": null}));
-        if let Some(spec) = object_mut(object, "spec") {
+        set_default_value(object, "spec", json!({"containers": null}));
+        if let Some(spec) = existing_object_mut(object, "spec") {
             default_pod_spec(spec);
             defaults::default_pod_only_fields(spec);
         }
-        if let Some(status) = object_mut(object, "status") {
+        if let Some(status) = existing_object_mut(object, "status") {
             sync_pod_ips(status);
         }
     }
@@ -85,7 +85,7 @@ impl Strategy for Pod {
         let annotations = Path::new("metadata").child("annotations");
         validate_annotations(&mut errors, &annotations, object);
         validate_pod_spec(&mut errors, &Path::new("spec"), spec);
-        validate_claim_names(&mut errors, object);
+        validate_ephemeral_pvc_names(&mut errors, object);
         if !list(spec, &["ephemeralContainers"]).is_empty() {
             errors.push(Error::forbidden(
                 &Path::new("spec").child("ephemeralContainers"),
@@ -100,7 +100,7 @@ impl Strategy for Pod {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "status");
         clamp_grace_period(new);
     }
 
@@ -271,7 +271,7 @@ fn remove_fields(spec: &mut Value, keys: &[&str]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted};
+    use crate::testing::{defaulted, empty_cluster_context};
 
     #[test]
     fn the_qos_class_follows_from_requests_and_limits() {
@@ -298,7 +298,7 @@ mod tests {
         );
         assert_eq!(o["status"]["podIPs"], json!([{"ip": "10.0.0.1"}]));
         o["spec"]["terminationGracePeriodSeconds"] = (-1).into();
-        Pod.prepare_for_create(&cx(), &mut o);
+        Pod.prepare_for_create(&empty_cluster_context(), &mut o);
         assert_eq!(
             o["status"],
             json!({"phase": "Pending", "qosClass": "BestEffort"})

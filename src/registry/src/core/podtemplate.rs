@@ -75,13 +75,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
     fn templates_need_containers() {
         let o = defaulted(&PodTemplate, json!({}));
         assert_eq!(
-            error_paths(&PodTemplate.validate(&cx(), &o)),
+            error_paths(&PodTemplate.validate(&empty_cluster_context(), &o)),
             ["template.spec.containers"]
         );
     }

@@ -8,18 +8,20 @@ use kontiki_api::labels::Selector;
 use kontiki_api::object::{get, int, map_mut, name};
 use serde_json::{Map, Value, json};
 
-use crate::fields::{default_value, object_mut, restore_field, semantically_equal};
+use crate::fields::{
+    copy_field_from_old, existing_object_mut, semantically_equal, set_default_value,
+};
 use crate::pod_spec::{default_pod_template, template_and_name_warnings};
 use crate::printers::{
     AGE, Column, NAME, age, container_and_image_cells, format_labels, integer_cell, integer_column,
     wide_column,
 };
 use crate::strategy::{
-    CLIENT_WRITABLE_METADATA, Context, GarbageCollectionPolicy, KindOptions, Strategy,
+    CLIENT_WRITABLE_METADATA_FIELDS, Context, GarbageCollectionPolicy, KindOptions, Strategy,
 };
 use crate::validation::{Errors, validate_non_negative};
 use crate::workload::{
-    REPLICASET_ERROR_WORDING, validate_replica_status, validate_workload_template,
+    REPLICATED_WORKLOAD_ERROR_WORDING, validate_replica_status, validate_workload_template,
 };
 
 pub(crate) struct ReplicationController;
@@ -62,7 +64,7 @@ impl Strategy for ReplicationController {
     }
 
     fn default(&self, object: &mut Value) {
-        default_value(object, "spec", json!({}));
+        set_default_value(object, "spec", json!({}));
         let labels = object.pointer("/spec/template/metadata/labels").cloned();
         if let Some(labels) = labels.filter(|l| !semantically_equal(Some(l), None)) {
             if semantically_equal(object.pointer("/spec/selector"), None) {
@@ -72,10 +74,10 @@ impl Strategy for ReplicationController {
                 map_mut(object, &["metadata"]).insert("labels".into(), labels);
             }
         }
-        let Some(spec) = object_mut(object, "spec") else {
+        let Some(spec) = existing_object_mut(object, "spec") else {
             return;
         };
-        default_value(spec, "replicas", 1);
+        set_default_value(spec, "replicas", 1);
         default_pod_template(spec);
     }
 
@@ -102,17 +104,17 @@ impl Strategy for ReplicationController {
             &at,
             spec,
             &to_selector(selector),
-            REPLICASET_ERROR_WORDING,
+            REPLICATED_WORKLOAD_ERROR_WORDING,
         );
         errors
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "status");
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA
+        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
@@ -168,7 +170,7 @@ fn to_selector(selector: Option<&Map<String, Value>>) -> Selector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
     fn the_selector_defaults_to_the_template_labels() {
@@ -177,7 +179,11 @@ mod tests {
             &ReplicationController,
             json!({"spec": {"template": template}}),
         );
-        assert!(ReplicationController.validate(&cx(), &o).is_empty());
+        assert!(
+            ReplicationController
+                .validate(&empty_cluster_context(), &o)
+                .is_empty()
+        );
         assert_eq!(
             (&o["spec"]["selector"], &o["metadata"]["labels"]),
             (&json!({"app": "x"}), &json!({"app": "x"}))
@@ -185,7 +191,7 @@ mod tests {
         o["spec"]["selector"] = json!({"app": "y"});
         o["spec"]["replicas"] = (-1).into();
         assert_eq!(
-            error_paths(&ReplicationController.validate(&cx(), &o)),
+            error_paths(&ReplicationController.validate(&empty_cluster_context(), &o)),
             ["spec.replicas", "spec.template.metadata.labels"]
         );
     }

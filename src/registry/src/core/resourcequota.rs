@@ -5,10 +5,10 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, map_mut};
 use serde_json::{Value, json};
 
-use crate::fields::restore_field;
+use crate::fields::copy_field_from_old;
 use crate::pod_spec::resources::{is_standard_resource, validate_quantity, validate_resource_name};
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
-use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
+use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_immutable};
 
 mod scopes;
@@ -68,7 +68,7 @@ impl Strategy for ResourceQuota {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "status");
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
@@ -84,7 +84,7 @@ impl Strategy for ResourceQuota {
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA
+        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
@@ -148,12 +148,13 @@ fn validate_resource_list(errors: &mut Errors, at: &Path, amounts: Option<&Value
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, error_paths};
+    use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
     fn invalid_fields_are_reported() {
-        let error_fields =
-            |spec: Value| error_paths(&ResourceQuota.validate(&cx(), &json!({"spec": spec})));
+        let error_fields = |spec: Value| {
+            error_paths(&ResourceQuota.validate(&empty_cluster_context(), &json!({"spec": spec})))
+        };
         assert_eq!(
             error_fields(json!({"hard": {"pods": "1500m"}})),
             ["spec.hard[pods]"]

@@ -11,10 +11,10 @@ use kontiki_api::well_known::SERVICE_ACCOUNT_NAME_ANNOTATION;
 use serde_json::{Map, Value};
 
 use super::configmap::{DATA_BYTES_MAX, base64_decoded_len};
-use crate::fields::{default_text, semantically_equal};
+use crate::fields::{default_if_empty, semantically_equal};
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid, config_key_errors, validate_immutable};
+use crate::validation::{Errors, add_invalid_per_message, config_key_errors, validate_immutable};
 
 pub(crate) struct Secret;
 
@@ -40,7 +40,7 @@ impl Strategy for Secret {
     }
 
     fn default(&self, object: &mut Value) {
-        default_text(object, "type", "Opaque");
+        default_if_empty(object, "type", "Opaque");
         // `stringData` is write-only: it is merged into `data`.
         if let Some(Value::Object(strings)) =
             object.as_object_mut().and_then(|m| m.remove("stringData"))
@@ -61,7 +61,7 @@ impl Strategy for Secret {
         let data = object.get("data").and_then(Value::as_object);
         let mut bytes = 0;
         for (key, value) in data.into_iter().flatten() {
-            add_invalid(&mut errors, &at.key(key), key, config_key_errors(key));
+            add_invalid_per_message(&mut errors, &at.key(key), key, config_key_errors(key));
             bytes += base64_decoded_len(value);
         }
         if bytes > DATA_BYTES_MAX {
@@ -178,7 +178,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
     fn string_data_is_merged_into_data() {
@@ -196,7 +196,7 @@ mod tests {
     fn types_require_their_keys() {
         let error_fields = |t: &str, data: Value| {
             error_paths(&Secret.validate(
-                &cx(),
+                &empty_cluster_context(),
                 &json!({"type": format!("kubernetes.io/{t}"), "data": data}),
             ))
         };
@@ -228,7 +228,11 @@ mod tests {
     fn the_type_is_immutable() {
         let old = json!({"type": "Opaque"});
         assert_eq!(
-            error_paths(&Secret.validate_update(&cx(), &json!({"type": "x"}), &old)),
+            error_paths(&Secret.validate_update(
+                &empty_cluster_context(),
+                &json!({"type": "x"}),
+                &old
+            )),
             ["type"]
         );
     }

@@ -15,16 +15,17 @@ use kontiki_api::object::{get, int, list, map_mut, name, text};
 use serde_json::{Value, json};
 
 use crate::fields::{
-    default_int, default_text, default_value, items_mut, object_mut, remove_field, restore_field,
+    copy_field_from_old, default_if_empty, default_if_unset_or_zero, existing_object_mut,
+    items_mut, remove_field, set_default_value,
 };
 use crate::validation::Errors;
-pub(crate) use allocation::reserves_address;
+pub(crate) use allocation::ipaddress_reserves_its_address;
 pub(crate) use validation::validate_load_balancer_ingress;
 
 use crate::printers::{
-    AGE, Column, NAME, age, format_labels, string_column, text_or_none, wide_column,
+    AGE, Column, NAME, age, format_labels, string_column, text_or_none_cell, wide_column,
 };
-use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
+use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
 
 pub(crate) struct Service;
 
@@ -70,7 +71,7 @@ impl Strategy for Service {
     }
 
     fn validate_name(&self, name: &str, prefix: bool) -> Vec<String> {
-        names::dns1123_label(if prefix {
+        names::dns1123_label_errors(if prefix {
             name.trim_end_matches('-')
         } else {
             name
@@ -79,20 +80,20 @@ impl Strategy for Service {
 
     fn default(&self, object: &mut Value) {
         if text(object, &["spec", "type"]) == "LoadBalancer"
-            && let Some(balancer) =
-                object_mut(object, "status").and_then(|s| object_mut(s, "loadBalancer"))
+            && let Some(balancer) = existing_object_mut(object, "status")
+                .and_then(|s| existing_object_mut(s, "loadBalancer"))
         {
             for ingress in items_mut(balancer, "ingress") {
                 if !text(ingress, &["ip"]).is_empty() {
-                    default_value(ingress, "ipMode", "VIP");
+                    set_default_value(ingress, "ipMode", "VIP");
                 }
             }
         }
-        default_value(object, "spec", json!({}));
-        let Some(spec) = object_mut(object, "spec") else {
+        set_default_value(object, "spec", json!({}));
+        let Some(spec) = existing_object_mut(object, "spec") else {
             return;
         };
-        default_text(spec, "sessionAffinity", "None");
+        default_if_empty(spec, "sessionAffinity", "None");
         match text(spec, &["sessionAffinity"]) {
             "None" => remove_field(spec, "sessionAffinityConfig"),
             "ClientIP" => {
@@ -103,24 +104,24 @@ impl Strategy for Service {
             }
             _ => {}
         }
-        default_text(spec, "type", "ClusterIP");
+        default_if_empty(spec, "type", "ClusterIP");
         for port in items_mut(spec, "ports") {
-            default_text(port, "protocol", "TCP");
+            default_if_empty(port, "protocol", "TCP");
             let number = int(port, &["port"]).unwrap_or_default();
-            default_text(port, "targetPort", "");
+            default_if_empty(port, "targetPort", "");
             if port["targetPort"] == "" || port["targetPort"] == 0 {
                 remove_field(port, "targetPort");
-                default_int(port, "targetPort", number);
+                default_if_unset_or_zero(port, "targetPort", number);
             }
         }
         if is_externally_accessible(spec) {
-            default_text(spec, "externalTrafficPolicy", "Cluster");
+            default_if_empty(spec, "externalTrafficPolicy", "Cluster");
         }
         if needs_cluster_ip(spec) {
-            default_value(spec, "internalTrafficPolicy", "Cluster");
+            set_default_value(spec, "internalTrafficPolicy", "Cluster");
         }
         if text(spec, &["type"]) == "LoadBalancer" {
-            default_value(spec, "allocateLoadBalancerNodePorts", true);
+            set_default_value(spec, "allocateLoadBalancerNodePorts", true);
         }
     }
 
@@ -154,7 +155,7 @@ impl Strategy for Service {
     }
 
     fn prepare_for_update(&self, cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "status");
         allocation::restore_allocations(new, old);
         if validation::validate(new).is_empty() && validation::validate_update(new, old).is_empty()
         {
@@ -176,7 +177,7 @@ impl Strategy for Service {
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA
+        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
@@ -229,7 +230,7 @@ impl Strategy for Service {
         vec![
             name(object).into(),
             kind.into(),
-            text_or_none(ip),
+            text_or_none_cell(ip),
             external_ips(object, kind),
             port_list(object),
             age(object, now),
@@ -303,7 +304,7 @@ fn port_list(object: &Value) -> Value {
             node => format!("{port}:{node}/{protocol}"),
         }
     };
-    text_or_none(
+    text_or_none_cell(
         &list(object, &["spec", "ports"])
             .iter()
             .map(format_port)
@@ -317,7 +318,7 @@ mod tests {
     use kontiki_api::FakeObjectReader;
 
     use super::*;
-    use crate::testing::{cx, cx_with_objects, defaulted, error_paths};
+    use crate::testing::{cx_with_objects, defaulted, empty_cluster_context, error_paths};
 
     fn service(spec: Value) -> Value {
         let mut o = json!({"metadata": {"name": "s", "namespace": "ns"}, "spec": {"ports": [{"port": 80}]}});
@@ -330,9 +331,12 @@ mod tests {
 
     fn created(spec: Value) -> Value {
         let mut o = service(spec);
-        Service.prepare_for_create(&cx(), &mut o);
-        assert_eq!(Service.begin_create(&cx(), &mut o), Vec::new());
-        assert_eq!(Service.validate(&cx(), &o), Vec::new());
+        Service.prepare_for_create(&empty_cluster_context(), &mut o);
+        assert_eq!(
+            Service.begin_create(&empty_cluster_context(), &mut o),
+            Vec::new()
+        );
+        assert_eq!(Service.validate(&empty_cluster_context(), &o), Vec::new());
         o
     }
 
@@ -402,23 +406,26 @@ mod tests {
     fn updates_keep_and_release_addresses() {
         let old = created(json!({"type": "NodePort"}));
         let mut new = service(json!({"type": "NodePort", "selector": {"a": "b"}}));
-        Service.prepare_for_update(&cx(), &mut new, &old);
+        Service.prepare_for_update(&empty_cluster_context(), &mut new, &old);
         assert_eq!(new["spec"]["clusterIP"], old["spec"]["clusterIP"]);
         assert_eq!(new["spec"]["ports"], old["spec"]["ports"]);
-        assert_eq!(Service.validate_update(&cx(), &new, &old), Vec::new());
+        assert_eq!(
+            Service.validate_update(&empty_cluster_context(), &new, &old),
+            Vec::new()
+        );
         let mut moved = old.clone();
         moved["spec"]["clusterIP"] = "10.96.200.200".into();
         moved["spec"]["clusterIPs"] = json!(["10.96.200.200"]);
-        Service.prepare_for_update(&cx(), &mut moved, &old);
+        Service.prepare_for_update(&empty_cluster_context(), &mut moved, &old);
         assert_eq!(
-            error_paths(&Service.validate_update(&cx(), &moved, &old)),
+            error_paths(&Service.validate_update(&empty_cluster_context(), &moved, &old)),
             ["spec.clusterIPs[0]"]
         );
         let mut to_node_port = created(json!({}));
         let before_update = to_node_port.clone();
         to_node_port["spec"]["type"] = "NodePort".into();
         Service.default(&mut to_node_port);
-        Service.prepare_for_update(&cx(), &mut to_node_port, &before_update);
+        Service.prepare_for_update(&empty_cluster_context(), &mut to_node_port, &before_update);
         assert!(to_node_port["spec"]["ports"][0]["nodePort"].is_i64());
     }
 
@@ -433,8 +440,8 @@ mod tests {
             let mut new = old.clone();
             new["spec"]["type"] = to.into();
             Service.default(&mut new);
-            Service.prepare_for_update(&cx(), &mut new, &old);
-            let errors = Service.validate_update(&cx(), &new, &old);
+            Service.prepare_for_update(&empty_cluster_context(), &mut new, &old);
+            let errors = Service.validate_update(&empty_cluster_context(), &new, &old);
             assert_eq!(errors, Vec::new(), "{from} to {to}");
             let has = |at: &str| new.pointer(at).is_some();
             assert_eq!(has("/spec/clusterIP"), to != "ExternalName");

@@ -10,11 +10,13 @@ use kontiki_api::object::{get, int, list, text};
 use serde_json::Value;
 
 use crate::core::endpoints::{PROTOCOLS, slice_port_name_errors};
-use crate::fields::{default_text, default_value, get_field, items_mut, semantically_equal};
+use crate::fields::{
+    default_if_empty, get_non_null, items_mut, semantically_equal, set_default_value,
+};
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{
-    Errors, PORT_RANGE_MESSAGE, add_invalid, is_valid_port, validate_endpoint_ip,
+    Errors, PORT_RANGE_MESSAGE, add_invalid_per_message, is_valid_port, validate_endpoint_ip,
     validate_immutable,
 };
 
@@ -58,8 +60,8 @@ impl Strategy for EndpointSlice {
 
     fn default(&self, object: &mut Value) {
         for port in items_mut(object, "ports") {
-            default_value(port, "name", "");
-            default_text(port, "protocol", "TCP");
+            set_default_value(port, "name", "");
+            default_if_empty(port, "protocol", "TCP");
         }
     }
 
@@ -159,11 +161,11 @@ fn validate_endpoint(errors: &mut Errors, at: &Path, endpoint: &Value, kind: &st
             ("IPv6", Some(IpAddr::V4(_)) | None) => {
                 errors.push(Error::invalid(&path, address, "must be an IPv6 address"));
             }
-            ("FQDN", _) => add_invalid(
+            ("FQDN", _) => add_invalid_per_message(
                 errors,
                 &path.index(i),
                 address,
-                names::dns1123_subdomain(address.trim_end_matches('.')),
+                names::dns1123_subdomain_errors(address.trim_end_matches('.')),
             ),
             _ => {}
         }
@@ -172,23 +174,23 @@ fn validate_endpoint(errors: &mut Errors, at: &Path, endpoint: &Value, kind: &st
         }
     }
     for (key, is_subdomain) in [("nodeName", true), ("hostname", false), ("zone", true)] {
-        let Some(value) = get_field(endpoint, key).and_then(Value::as_str) else {
+        let Some(value) = get_non_null(endpoint, key).and_then(Value::as_str) else {
             continue;
         };
         let messages = match key {
-            "zone" => names::label_value(value),
-            _ if is_subdomain => names::dns1123_subdomain(value),
-            _ => names::dns1123_label(value),
+            "zone" => names::label_value_errors(value),
+            _ if is_subdomain => names::dns1123_subdomain_errors(value),
+            _ => names::dns1123_label_errors(value),
         };
-        add_invalid(errors, &at.child(key), value, messages);
+        add_invalid_per_message(errors, &at.child(key), value, messages);
     }
     for (i, zone) in list(endpoint, &["hints", "forZones"]).iter().enumerate() {
         let name = text(zone, &["name"]);
-        add_invalid(
+        add_invalid_per_message(
             errors,
             &at.child("hints").child("forZones").index(i).child("name"),
             name,
-            names::label_value(name),
+            names::label_value_errors(name),
         );
     }
 }
@@ -201,7 +203,7 @@ fn validate_ports(errors: &mut Errors, ports: &[Value]) {
     for (i, port) in ports.iter().enumerate() {
         let at = Path::new("ports").index(i);
         let name = text(port, &["name"]);
-        add_invalid(
+        add_invalid_per_message(
             errors,
             &at.child("name"),
             name,
@@ -225,12 +227,12 @@ fn validate_ports(errors: &mut Errors, ports: &[Value]) {
         {
             errors.push(Error::invalid(&at.child("port"), n, PORT_RANGE_MESSAGE));
         }
-        if let Some(app) = get_field(port, "appProtocol").and_then(Value::as_str) {
-            add_invalid(
+        if let Some(app) = get_non_null(port, "appProtocol").and_then(Value::as_str) {
+            add_invalid_per_message(
                 errors,
                 &at.child("appProtocol"),
                 app,
-                names::qualified_name(app),
+                names::qualified_name_errors(app),
             );
         }
     }
@@ -241,13 +243,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
     fn addresses_match_the_address_type() {
         let address_errors = |kind: &str, a: &str| {
             let o = json!({"addressType": kind, "endpoints": [{"addresses": [a]}]});
-            EndpointSlice.validate(&cx(), &o).len()
+            EndpointSlice.validate(&empty_cluster_context(), &o).len()
         };
         assert_eq!(address_errors("IPv4", "10.0.0.1"), 0);
         assert_eq!(address_errors("IPv4", "2001:db8::1"), 1);
@@ -265,7 +267,7 @@ mod tests {
                 {"name": "service-port-sctp-80", "port": 80}, {"port": 80}, {"port": 0}]}),
         );
         assert_eq!(
-            error_paths(&EndpointSlice.validate(&cx(), &o)),
+            error_paths(&EndpointSlice.validate(&empty_cluster_context(), &o)),
             ["ports[2].name", "ports[2].port"]
         );
     }
@@ -279,6 +281,6 @@ mod tests {
             &EndpointSlice,
             json!({"addressType": "IPv4", "ports": ports}),
         );
-        assert_eq!(EndpointSlice.validate(&cx(), &slice), []);
+        assert_eq!(EndpointSlice.validate(&empty_cluster_context(), &slice), []);
     }
 }

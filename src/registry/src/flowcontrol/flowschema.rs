@@ -9,10 +9,12 @@ use kontiki_api::object::{get, int, is_true, list, name, text};
 use kontiki_flowcontrol::defaults::FLOW_SCHEMAS;
 use serde_json::{Value, json};
 
-use crate::fields::{get_field, object_mut, restore_field};
-use crate::printers::{AGE, Column, NAME, age, field_description, string_column, text_or_none};
+use crate::fields::{copy_field_from_old, existing_object_mut, get_non_null};
+use crate::printers::{
+    AGE, Column, NAME, age, field_description, string_column, text_or_none_cell,
+};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid, not_supported_unsorted};
+use crate::validation::{Errors, add_invalid_per_message, not_supported_in_given_order};
 
 pub(crate) struct FlowSchema;
 
@@ -72,7 +74,7 @@ impl Strategy for FlowSchema {
     }
 
     fn default(&self, object: &mut Value) {
-        if let Some(spec) = object_mut(object, "spec")
+        if let Some(spec) = existing_object_mut(object, "spec")
             && int(spec, &["matchingPrecedence"]).unwrap_or(0) == 0
         {
             spec["matchingPrecedence"] = PRECEDENCE_DEFAULT.into();
@@ -99,13 +101,14 @@ impl Strategy for FlowSchema {
             }
             _ => {}
         }
-        if let Some(m) = get(object, &["spec"]).and_then(|s| get_field(s, "distinguisherMethod")) {
+        if let Some(m) = get(object, &["spec"]).and_then(|s| get_non_null(s, "distinguisherMethod"))
+        {
             let method = text(m, &["type"]);
             if !matches!(method, "ByNamespace" | "ByUser") {
                 let path = at.child("distinguisherMethod").child("type");
                 // Upstream prints the value as its Go struct.
                 let go_json = json!({"Type": method});
-                errors.push(not_supported_unsorted(
+                errors.push(not_supported_in_given_order(
                     &path,
                     go_json,
                     &["ByNamespace", "ByUser"],
@@ -117,12 +120,17 @@ impl Strategy for FlowSchema {
         if level.is_empty() {
             errors.push(Error::required(&path, "must reference a priority level"));
         } else {
-            add_invalid(&mut errors, &path, level, names::dns1123_subdomain(level));
+            add_invalid_per_message(
+                &mut errors,
+                &path,
+                level,
+                names::dns1123_subdomain_errors(level),
+            );
         }
         for (i, r) in list(object, &["spec", "rules"]).iter().enumerate() {
             validate_rule(&mut errors, &at.child("rules").index(i), r);
         }
-        super::validate_mandatory(&mut errors, FLOW_SCHEMAS, object);
+        super::validate_spec_of_mandatory_object(&mut errors, FLOW_SCHEMAS, object);
         errors
     }
 
@@ -131,7 +139,7 @@ impl Strategy for FlowSchema {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "status");
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -146,7 +154,7 @@ impl Strategy for FlowSchema {
             name(object).into(),
             text(object, &["spec", "priorityLevelConfiguration", "name"]).into(),
             int(object, &["spec", "matchingPrecedence"]).into(),
-            text_or_none(text(object, &["spec", "distinguisherMethod", "type"])),
+            text_or_none_cell(text(object, &["spec", "distinguisherMethod", "type"])),
             age(object, now),
             dangling.map_or("?", |c| text(c, &["status"])).into(),
         ]
@@ -203,7 +211,7 @@ fn validate_verbs(errors: &mut Errors, at: &Path, rule: &Value) {
     } else if !check_wildcard(errors, &at, verbs, "verbs")
         && !verbs.iter().all(|v| VERBS.iter().any(|known| v == known))
     {
-        errors.push(not_supported_unsorted(&at, verbs, &VERBS));
+        errors.push(not_supported_in_given_order(&at, verbs, &VERBS));
     }
 }
 
@@ -231,7 +239,7 @@ fn validate_namespaces(errors: &mut Errors, at: &Path, rule: &Value) {
         return;
     }
     for (i, namespace) in namespaces.iter().filter_map(Value::as_str).enumerate() {
-        for why in names::dns1123_label(namespace) {
+        for why in names::dns1123_label_errors(namespace) {
             let why = format!("each member of this list must be '*' or a DNS-1123 label; {why}");
             errors.push(Error::invalid(&at.index(i), namespace, why));
         }
@@ -275,11 +283,15 @@ fn validate_subject(errors: &mut Errors, at: &Path, entry: &Value) {
     let kind = text(entry, &["kind"]);
     let Some((_, key)) = SUBJECTS.iter().find(|(k, _)| *k == kind) else {
         let known = ["Group", "ServiceAccount", "User"];
-        errors.push(not_supported_unsorted(&at.child("kind"), kind, &known));
+        errors.push(not_supported_in_given_order(
+            &at.child("kind"),
+            kind,
+            &known,
+        ));
         return;
     };
     let path = at.child(key);
-    match get_field(entry, key) {
+    match get_non_null(entry, key) {
         None => {
             let why = format!("{key} is required when subject kind is '{kind}'");
             errors.push(Error::required(&path, why));
@@ -295,7 +307,7 @@ fn validate_subject(errors: &mut Errors, at: &Path, entry: &Value) {
         }
     }
     for (other, key) in SUBJECTS.iter().filter(|(k, _)| *k != kind) {
-        if get_field(entry, key).is_some() {
+        if get_non_null(entry, key).is_some() {
             let why = format!("{key} is forbidden when subject kind is not '{other}'");
             errors.push(Error::forbidden(&at.child(key), why));
         }
@@ -304,11 +316,11 @@ fn validate_subject(errors: &mut Errors, at: &Path, entry: &Value) {
 
 fn validate_service_account(errors: &mut Errors, at: &Path, name: &str, namespace: &str) {
     if !matches!(name, "" | "*") {
-        add_invalid(
+        add_invalid_per_message(
             errors,
             &at.child("name"),
             name,
-            names::dns1123_subdomain(name),
+            names::dns1123_subdomain_errors(name),
         );
     }
     let at = at.child("namespace");
@@ -316,14 +328,19 @@ fn validate_service_account(errors: &mut Errors, at: &Path, name: &str, namespac
         let why = "must specify namespace for service account";
         errors.push(Error::required(&at, why));
     } else {
-        add_invalid(errors, &at, namespace, names::dns1123_label(namespace));
+        add_invalid_per_message(
+            errors,
+            &at,
+            namespace,
+            names::dns1123_label_errors(namespace),
+        );
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
     fn flow_schemas_need_a_priority_level_and_subjects() {
@@ -336,7 +353,7 @@ mod tests {
         );
         assert_eq!(o["spec"]["matchingPrecedence"], 1000);
         assert_eq!(
-            error_paths(&FlowSchema.validate(&cx(), &o)),
+            error_paths(&FlowSchema.validate(&empty_cluster_context(), &o)),
             [
                 "spec.distinguisherMethod.type",
                 "spec.priorityLevelConfiguration.name",
@@ -363,7 +380,7 @@ mod tests {
         }});
         let at = |field: &str| format!("spec.rules[0].{field}");
         assert_eq!(
-            error_paths(&FlowSchema.validate(&cx(), &o)),
+            error_paths(&FlowSchema.validate(&empty_cluster_context(), &o)),
             [
                 at("subjects[0].serviceAccount.name"),
                 at("subjects[0].serviceAccount.namespace"),
@@ -383,8 +400,11 @@ mod tests {
     fn mandatory_schemas_are_fixed() {
         let mut o = kontiki_flowcontrol::defaults::mandatory_object(FLOW_SCHEMAS, "catch-all")
             .expect("it is mandatory");
-        assert_eq!(FlowSchema.validate(&cx(), &o), []);
+        assert_eq!(FlowSchema.validate(&empty_cluster_context(), &o), []);
         o["spec"]["matchingPrecedence"] = 9000.into();
-        assert_eq!(error_paths(&FlowSchema.validate(&cx(), &o)), ["spec"]);
+        assert_eq!(
+            error_paths(&FlowSchema.validate(&empty_cluster_context(), &o)),
+            ["spec"]
+        );
     }
 }

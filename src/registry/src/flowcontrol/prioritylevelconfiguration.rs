@@ -8,12 +8,15 @@ use kontiki_api::object::{get, int, name, text};
 use kontiki_flowcontrol::defaults::PRIORITY_LEVELS;
 use serde_json::{Value, json};
 
-use crate::fields::{default_int, default_value, get_field, object_mut, restore_field};
+use crate::fields::{
+    copy_field_from_old, default_if_unset_or_zero, existing_object_mut, get_non_null,
+    set_default_value,
+};
 use crate::printers::{
-    AGE, Column, NAME, field_description, row_with_name_and_age, string_column, text_or_none,
+    AGE, Column, NAME, field_description, row_with_name_and_age, string_column, text_or_none_cell,
 };
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, not_supported_unsorted};
+use crate::validation::{Errors, not_supported_in_given_order};
 
 pub(crate) struct PriorityLevelConfiguration;
 
@@ -73,21 +76,21 @@ impl Strategy for PriorityLevelConfiguration {
     }
 
     fn default(&self, object: &mut Value) {
-        let Some(spec) = object_mut(object, "spec") else {
+        let Some(spec) = existing_object_mut(object, "spec") else {
             return;
         };
-        if let Some(e) = object_mut(spec, "exempt") {
-            default_int(e, "nominalConcurrencyShares", 0);
-            default_int(e, "lendablePercent", 0);
+        if let Some(e) = existing_object_mut(spec, "exempt") {
+            default_if_unset_or_zero(e, "nominalConcurrencyShares", 0);
+            default_if_unset_or_zero(e, "lendablePercent", 0);
         }
-        let Some(limited) = object_mut(spec, "limited") else {
+        let Some(limited) = existing_object_mut(spec, "limited") else {
             return;
         };
         // 0 is valid, too: the level then has no seats (concurrent requests) of its own.
-        default_value(limited, "nominalConcurrencyShares", SHARES_DEFAULT);
-        default_int(limited, "lendablePercent", 0);
-        if let Some(queuing) =
-            object_mut(limited, "limitResponse").and_then(|r| object_mut(r, "queuing"))
+        set_default_value(limited, "nominalConcurrencyShares", SHARES_DEFAULT);
+        default_if_unset_or_zero(limited, "lendablePercent", 0);
+        if let Some(queuing) = existing_object_mut(limited, "limitResponse")
+            .and_then(|r| existing_object_mut(r, "queuing"))
         {
             for (key, n) in [
                 ("queues", QUEUES_DEFAULT),
@@ -123,7 +126,7 @@ impl Strategy for PriorityLevelConfiguration {
             let why = "must be 'Exempt' if and only if `name` is 'exempt'";
             errors.push(Error::invalid(&at.child("type"), kind, why));
         }
-        let part = |key| get(object, &["spec"]).and_then(|s| get_field(s, key));
+        let part = |key| get(object, &["spec"]).and_then(|s| get_non_null(s, key));
         match kind {
             "Exempt" => {
                 if part("limited").is_some() {
@@ -149,13 +152,13 @@ impl Strategy for PriorityLevelConfiguration {
                     )),
                 }
             }
-            other => errors.push(not_supported_unsorted(
+            other => errors.push(not_supported_in_given_order(
                 &at.child("type"),
                 other,
                 &["Exempt", "Limited"],
             )),
         }
-        super::validate_mandatory(&mut errors, PRIORITY_LEVELS, object);
+        super::validate_spec_of_mandatory_object(&mut errors, PRIORITY_LEVELS, object);
         errors
     }
 
@@ -164,7 +167,7 @@ impl Strategy for PriorityLevelConfiguration {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "status");
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -175,7 +178,7 @@ impl Strategy for PriorityLevelConfiguration {
         let number = |path: &[&str]| {
             get(object, path)
                 .cloned()
-                .unwrap_or_else(|| text_or_none(""))
+                .unwrap_or_else(|| text_or_none_cell(""))
         };
         let shares = [
             number(&["spec", "limited", "nominalConcurrencyShares"]),
@@ -188,7 +191,7 @@ impl Strategy for PriorityLevelConfiguration {
             now,
             [
                 text(object, &["spec", "type"]).into(),
-                shares.unwrap_or_else(|| text_or_none("")),
+                shares.unwrap_or_else(|| text_or_none_cell("")),
                 queuing("queues"),
                 queuing("handSize"),
                 queuing("queueLengthLimit"),
@@ -214,7 +217,7 @@ fn validate_limited(errors: &mut Errors, at: &Path, limited: &Value) {
 
 fn validate_limit_response(errors: &mut Errors, at: &Path, limited: &Value) {
     let response = limited.get("limitResponse").unwrap_or(&Value::Null);
-    let queuing = get_field(response, "queuing");
+    let queuing = get_non_null(response, "queuing");
     match text(response, &["type"]) {
         "Reject" if queuing.is_some() => {
             let why = "must be nil if limited.limitResponse.type is not Limited";
@@ -228,7 +231,7 @@ fn validate_limit_response(errors: &mut Errors, at: &Path, limited: &Value) {
                 "must not be empty if limited.limitResponse.type is Limited",
             )),
         },
-        other => errors.push(not_supported_unsorted(
+        other => errors.push(not_supported_in_given_order(
             &at.child("type"),
             other,
             &["Queue", "Reject"],
@@ -270,7 +273,7 @@ fn has_enough_entropy(queues: i64, hand: i64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     const LEVEL: PriorityLevelConfiguration = PriorityLevelConfiguration;
 
@@ -282,7 +285,7 @@ mod tests {
         let o = defaulted(&LEVEL, o);
         assert_eq!(o["spec"]["limited"]["nominalConcurrencyShares"], 30);
         assert_eq!(
-            error_paths(&LEVEL.validate(&cx(), &o)),
+            error_paths(&LEVEL.validate(&empty_cluster_context(), &o)),
             ["spec.limited.limitResponse.queuing.handSize"]
         );
     }
@@ -290,7 +293,10 @@ mod tests {
     #[test]
     fn only_the_exempt_level_is_exempt() {
         let error_fields = |name: &str, spec: Value| {
-            error_paths(&LEVEL.validate(&cx(), &json!({"metadata": {"name": name}, "spec": spec})))
+            error_paths(&LEVEL.validate(
+                &empty_cluster_context(),
+                &json!({"metadata": {"name": name}, "spec": spec}),
+            ))
         };
         assert!(error_fields("exempt", json!({"type": "Exempt", "exempt": {}})).is_empty());
         assert_eq!(

@@ -7,10 +7,12 @@ use kontiki_api::object::{get, int, list, map_mut, name, text};
 use kontiki_api::well_known::INGRESS_CLASS_ANNOTATION;
 use serde_json::{Value, json};
 
-use crate::fields::{get_field, restore_field};
-use crate::printers::{AGE, Column, NAME, age, string_column, text_or_none};
-use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
-use crate::validation::{Errors, PORT_RANGE_MESSAGE, add_invalid, is_valid_port, port_name_errors};
+use crate::fields::{copy_field_from_old, get_non_null};
+use crate::printers::{AGE, Column, NAME, age, string_column, text_or_none_cell};
+use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
+use crate::validation::{
+    Errors, PORT_RANGE_MESSAGE, add_invalid_per_message, is_valid_port, port_name_errors,
+};
 
 pub(crate) struct Ingress;
 
@@ -69,11 +71,11 @@ impl Strategy for Ingress {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "status");
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA
+        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
@@ -126,7 +128,7 @@ impl Strategy for Ingress {
         };
         vec![
             name(object).into(),
-            text_or_none(class),
+            text_or_none_cell(class),
             hosts_cell(object).into(),
             addresses.join(",").into(),
             ports.into(),
@@ -158,7 +160,7 @@ fn validate_spec(object: &Value) -> Errors {
     let mut errors = Errors::new();
     let at = Path::new("spec");
     let spec = object.get("spec").unwrap_or(&Value::Null);
-    let (rules, default) = (list(spec, &["rules"]), get_field(spec, "defaultBackend"));
+    let (rules, default) = (list(spec, &["rules"]), get_non_null(spec, "defaultBackend"));
     if rules.is_empty() && default.is_none() {
         errors.push(Error::invalid(
             &at,
@@ -188,11 +190,11 @@ fn validate_spec(object: &Value) -> Errors {
     }
     let class = text(spec, &["ingressClassName"]);
     if !class.is_empty() {
-        add_invalid(
+        add_invalid_per_message(
             &mut errors,
             &at.child("ingressClassName"),
             class,
-            names::dns1123_subdomain(class),
+            names::dns1123_subdomain_errors(class),
         );
     }
     errors
@@ -212,7 +214,7 @@ fn validate_host(errors: &mut Errors, at: &Path, host: &str, allows_wildcard: bo
     } else {
         host
     };
-    add_invalid(errors, at, host, names::dns1123_subdomain(domain));
+    add_invalid_per_message(errors, at, host, names::dns1123_subdomain_errors(domain));
 }
 
 fn validate_rule(errors: &mut Errors, at: &Path, rule: &Value) {
@@ -220,7 +222,7 @@ fn validate_rule(errors: &mut Errors, at: &Path, rule: &Value) {
     if !host.is_empty() {
         validate_host(errors, &at.child("host"), host, true);
     }
-    let Some(http) = get_field(rule, "http") else {
+    let Some(http) = get_non_null(rule, "http") else {
         return;
     };
     let paths = list(http, &["paths"]);
@@ -235,7 +237,7 @@ fn validate_rule(errors: &mut Errors, at: &Path, rule: &Value) {
 
 fn validate_path(errors: &mut Errors, at: &Path, http_path: &Value) {
     let (kind, value) = (
-        get_field(http_path, "pathType").and_then(Value::as_str),
+        get_non_null(http_path, "pathType").and_then(Value::as_str),
         text(http_path, &["path"]),
     );
     match kind {
@@ -286,8 +288,8 @@ fn validate_path(errors: &mut Errors, at: &Path, http_path: &Value) {
 
 fn validate_backend(errors: &mut Errors, at: &Path, backend: &Value) {
     let (service, resource) = (
-        get_field(backend, "service"),
-        get_field(backend, "resource"),
+        get_non_null(backend, "service"),
+        get_non_null(backend, "resource"),
     );
     match (service, resource) {
         (Some(_), Some(_)) => {
@@ -312,7 +314,12 @@ fn validate_backend(errors: &mut Errors, at: &Path, backend: &Value) {
             let path = at.child("service");
             match text(s, &["name"]) {
                 "" => errors.push(Error::required(&path.child("name"), "")),
-                n => add_invalid(errors, &path.child("name"), n, names::dns1123_label(n)),
+                n => add_invalid_per_message(
+                    errors,
+                    &path.child("name"),
+                    n,
+                    names::dns1123_label_errors(n),
+                ),
             }
             let port = get(s, &["port"]).unwrap_or(&Value::Null);
             match (
@@ -328,7 +335,7 @@ fn validate_backend(errors: &mut Errors, at: &Path, backend: &Value) {
                     ));
                 }
                 ("", _) => {}
-                (n, 0) => add_invalid(
+                (n, 0) => add_invalid_per_message(
                     errors,
                     &path.child("port").child("name"),
                     n,

@@ -6,10 +6,10 @@ use kontiki_api::names;
 use kontiki_api::object::{get, text};
 use serde_json::Value;
 
-use crate::fields::{default_text, get_field, object_mut};
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, text_or_none};
+use crate::fields::{default_if_empty, existing_object_mut, get_non_null};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, text_or_none_cell};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid, validate_immutable};
+use crate::validation::{Errors, add_invalid_per_message, validate_immutable};
 
 pub(crate) struct IngressClass;
 
@@ -38,8 +38,10 @@ impl Strategy for IngressClass {
     }
 
     fn default(&self, object: &mut Value) {
-        if let Some(p) = object_mut(object, "spec").and_then(|s| object_mut(s, "parameters")) {
-            default_text(p, "scope", "Cluster");
+        if let Some(p) =
+            existing_object_mut(object, "spec").and_then(|s| existing_object_mut(s, "parameters"))
+        {
+            default_if_empty(p, "scope", "Cluster");
         }
     }
 
@@ -55,15 +57,18 @@ impl Strategy for IngressClass {
             }
             c => {
                 let domain = c.split('/').next().unwrap_or_default();
-                add_invalid(
+                add_invalid_per_message(
                     &mut errors,
                     &at.child("controller"),
                     c,
-                    names::dns1123_subdomain(domain),
+                    names::dns1123_subdomain_errors(domain),
                 );
             }
         }
-        let Some(parameters) = object.get("spec").and_then(|s| get_field(s, "parameters")) else {
+        let Some(parameters) = object
+            .get("spec")
+            .and_then(|s| get_non_null(s, "parameters"))
+        else {
             return errors;
         };
         let at = at.child("parameters");
@@ -119,7 +124,7 @@ impl Strategy for IngressClass {
             now,
             [
                 text(object, &["spec", "controller"]).into(),
-                text_or_none(&parameters),
+                text_or_none_cell(&parameters),
             ],
         )
     }
@@ -130,12 +135,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
     fn the_controller_is_required_and_immutable() {
         assert_eq!(
-            error_paths(&IngressClass.validate(&cx(), &json!({}))),
+            error_paths(&IngressClass.validate(&empty_cluster_context(), &json!({}))),
             ["spec.controller"]
         );
         let class_with = |c: &str| {
@@ -146,12 +151,12 @@ mod tests {
         };
         assert!(
             IngressClass
-                .validate(&cx(), &class_with("a.com/b"))
+                .validate(&empty_cluster_context(), &class_with("a.com/b"))
                 .is_empty()
         );
         assert_eq!(
             error_paths(&IngressClass.validate_update(
-                &cx(),
+                &empty_cluster_context(),
                 &class_with("a.com/c"),
                 &class_with("a.com/b")
             )),

@@ -7,7 +7,7 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, name, text};
 use serde_json::Value;
 
-use crate::core::service::reserves_address;
+use crate::core::service::ipaddress_reserves_its_address;
 use crate::fields::semantically_equal;
 use crate::printers::{Column, NAME, age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
@@ -47,7 +47,7 @@ impl Strategy for IpAddress {
 
     fn allocation_keys(&self, object: &Value) -> Vec<String> {
         // No other IPAddress or Service may hold this key. The objects for cluster IPs hold none: they only show which Service has the address.
-        let ip = reserves_address(object).then(|| format!("ip/{}", name(object)));
+        let ip = ipaddress_reserves_its_address(object).then(|| format!("ip/{}", name(object)));
         ip.into_iter().collect()
     }
 
@@ -116,7 +116,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, error_paths};
+    use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
     fn names_are_addresses_and_a_parent_is_required() {
@@ -124,13 +124,17 @@ mod tests {
         assert_eq!(IpAddress.validate_name("2001:DB8::1", false).len(), 1);
         assert_eq!(IpAddress.validate_name("x", false).len(), 1);
         assert_eq!(
-            error_paths(&IpAddress.validate(&cx(), &json!({"spec": {}}))),
+            error_paths(&IpAddress.validate(&empty_cluster_context(), &json!({"spec": {}}))),
             ["spec.parentRef"]
         );
         let with_parent =
             |n: &str| json!({"spec": {"parentRef": {"resource": "services", "name": n}}});
         assert_eq!(
-            error_paths(&IpAddress.validate_update(&cx(), &with_parent("a"), &with_parent("b"))),
+            error_paths(&IpAddress.validate_update(
+                &empty_cluster_context(),
+                &with_parent("a"),
+                &with_parent("b")
+            )),
             ["spec.parentRef"]
         );
     }

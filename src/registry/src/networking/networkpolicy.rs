@@ -5,12 +5,14 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, int, list, map_mut, text};
 use serde_json::{Value, json};
 
-use crate::fields::{default_text, default_value, get_field, items_mut, object_mut};
+use crate::fields::{
+    default_if_empty, existing_object_mut, get_non_null, items_mut, set_default_value,
+};
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, selector_cell, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{
-    Errors, PORT_RANGE_MESSAGE, add_invalid, is_valid_port, not_supported_unsorted,
-    port_name_errors, validate_cidr, validate_label_selector,
+    Errors, PORT_RANGE_MESSAGE, add_invalid_per_message, is_valid_port,
+    not_supported_in_given_order, port_name_errors, validate_cidr, validate_label_selector,
 };
 
 pub(crate) struct NetworkPolicy;
@@ -38,14 +40,14 @@ impl Strategy for NetworkPolicy {
     }
 
     fn default(&self, object: &mut Value) {
-        let Some(spec) = object_mut(object, "spec") else {
+        let Some(spec) = existing_object_mut(object, "spec") else {
             return;
         };
-        default_value(spec, "podSelector", json!({}));
+        set_default_value(spec, "podSelector", json!({}));
         for (direction, _) in DIRECTIONS {
             for rule in items_mut(spec, direction) {
                 for port in items_mut(rule, "ports") {
-                    default_text(port, "protocol", "TCP");
+                    default_if_empty(port, "protocol", "TCP");
                 }
             }
         }
@@ -67,7 +69,7 @@ impl Strategy for NetworkPolicy {
         let Some(spec) = object.get("spec") else {
             return errors;
         };
-        if let Some(s) = get_field(spec, "podSelector") {
+        if let Some(s) = get_non_null(spec, "podSelector") {
             validate_label_selector(&mut errors, &at.child("podSelector"), s);
         }
         for (direction, peers) in DIRECTIONS {
@@ -93,7 +95,7 @@ impl Strategy for NetworkPolicy {
         }
         for (i, t) in types.iter().filter_map(Value::as_str).enumerate() {
             if !["Ingress", "Egress"].contains(&t) {
-                errors.push(not_supported_unsorted(
+                errors.push(not_supported_in_given_order(
                     &at.child("policyTypes").index(i),
                     t,
                     &["Ingress", "Egress"],
@@ -126,13 +128,13 @@ fn validate_port(errors: &mut Errors, at: &Path, port: &Value) {
         ));
     }
     let end = int(port, &["endPort"]);
-    match (get_field(port, "port"), end) {
+    match (get_non_null(port, "port"), end) {
         (Some(Value::String(s)), _) => {
             if end.is_some() {
                 let why = "may not be specified when `port` is non-numeric";
                 errors.push(Error::forbidden(&at.child("endPort"), why));
             }
-            add_invalid(errors, &at.child("port"), s, port_name_errors(s));
+            add_invalid_per_message(errors, &at.child("port"), s, port_name_errors(s));
         }
         (Some(n), _) => {
             let number = n.as_i64().unwrap_or_default();
@@ -171,12 +173,12 @@ fn validate_port(errors: &mut Errors, at: &Path, port: &Value) {
 fn validate_peer(errors: &mut Errors, at: &Path, peer: &Value) {
     let mut peers = 0;
     for key in ["podSelector", "namespaceSelector"] {
-        if let Some(s) = get_field(peer, key) {
+        if let Some(s) = get_non_null(peer, key) {
             peers += 1;
             validate_label_selector(errors, &at.child(key), s);
         }
     }
-    if let Some(b) = get_field(peer, "ipBlock") {
+    if let Some(b) = get_non_null(peer, "ipBlock") {
         peers += 1;
         validate_ip_block(errors, &at.child("ipBlock"), b);
         if peers > 1 {
@@ -220,7 +222,7 @@ fn validate_ip_block(errors: &mut Errors, at: &Path, block: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
     fn policy_types_default_to_the_rules() {
@@ -236,7 +238,9 @@ mod tests {
         let o = json!({"spec": {"policyTypes": ["x"], "egress": [{"to": [{}, {"ipBlock": {"cidr": "10.0.0.0/8",
             "except": ["11.0.0.0/8", "10.1.0.0/16"]}}], "ports": [{"port": 80, "endPort": 70}]}]}});
         assert_eq!(
-            error_paths(&NetworkPolicy.validate(&cx(), &defaulted(&NetworkPolicy, o))),
+            error_paths(
+                &NetworkPolicy.validate(&empty_cluster_context(), &defaulted(&NetworkPolicy, o))
+            ),
             [
                 "spec.egress[0].ports[0].endPort",
                 "spec.egress[0].to[0]",

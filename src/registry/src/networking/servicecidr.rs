@@ -5,7 +5,7 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{list, map_mut};
 use serde_json::{Value, json};
 
-use crate::fields::restore_field;
+use crate::fields::copy_field_from_old;
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, Strategy};
 use crate::validation::{Errors, validate_cidr};
@@ -60,7 +60,7 @@ impl Strategy for ServiceCidr {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "status");
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
@@ -95,12 +95,15 @@ impl Strategy for ServiceCidr {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, error_paths};
+    use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
     fn cidrs_are_canonical_and_one_per_family() {
-        let error_fields =
-            |c: Value| error_paths(&ServiceCidr.validate(&cx(), &json!({"spec": {"cidrs": c}})));
+        let error_fields = |c: Value| {
+            error_paths(
+                &ServiceCidr.validate(&empty_cluster_context(), &json!({"spec": {"cidrs": c}})),
+            )
+        };
         assert!(error_fields(json!(["10.0.0.0/24", "2001:db8::/64"])).is_empty());
         assert_eq!(error_fields(json!(["x"])), ["spec.cidrs[0]"]);
         assert_eq!(error_fields(json!(["10.0.0.1/24"])), ["spec.cidrs[0]"]);
@@ -114,7 +117,7 @@ mod tests {
     fn cidrs_are_immutable() {
         let with_cidr = |c: &str| json!({"spec": {"cidrs": [c]}});
         let e = ServiceCidr.validate_update(
-            &cx(),
+            &empty_cluster_context(),
             &with_cidr("10.1.0.0/24"),
             &with_cidr("10.0.0.0/24"),
         );

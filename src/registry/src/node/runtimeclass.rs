@@ -10,7 +10,7 @@ use crate::pod_spec::resources;
 use crate::pod_spec::scheduling::validate_tolerations;
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid, validate_immutable, validate_labels};
+use crate::validation::{Errors, add_invalid_per_message, validate_immutable, validate_labels};
 
 pub(crate) struct RuntimeClass;
 
@@ -30,11 +30,11 @@ impl Strategy for RuntimeClass {
         let mut errors = Errors::new();
         match text(object, &["handler"]) {
             "" => errors.push(Error::required(&Path::new("handler"), "")),
-            h => add_invalid(
+            h => add_invalid_per_message(
                 &mut errors,
                 &Path::new("handler"),
                 h,
-                names::dns1123_label(h),
+                names::dns1123_label_errors(h),
             ),
         }
         let fixed = get(object, &["overhead", "podFixed"]).and_then(Value::as_object);
@@ -83,22 +83,24 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, error_paths};
+    use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
     fn the_handler_is_a_dns_label_and_immutable() {
         assert_eq!(
-            error_paths(&RuntimeClass.validate(&cx(), &json!({}))),
+            error_paths(&RuntimeClass.validate(&empty_cluster_context(), &json!({}))),
             ["handler"]
         );
         assert_eq!(
-            error_paths(&RuntimeClass.validate(&cx(), &json!({"handler": "A b"}))),
+            error_paths(
+                &RuntimeClass.validate(&empty_cluster_context(), &json!({"handler": "A b"}))
+            ),
             ["handler"]
         );
         let with_handler = |h: &str| json!({"handler": h});
         assert_eq!(
             error_paths(&RuntimeClass.validate_update(
-                &cx(),
+                &empty_cluster_context(),
                 &with_handler("i"),
                 &with_handler("h")
             )),

@@ -5,28 +5,28 @@ use kontiki_api::names;
 use kontiki_api::object::{int, list, text};
 use serde_json::Value;
 
-use crate::fields::get_field;
-use crate::validation::{Errors, add_invalid, validate_label_selector};
+use crate::fields::get_non_null;
+use crate::validation::{Errors, add_invalid_per_message, validate_label_selector};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
 pub(super) fn validate_affinity(errors: &mut Errors, at: &Path, affinity: &Value) {
-    if let Some(node) = get_field(affinity, "nodeAffinity") {
+    if let Some(node) = get_non_null(affinity, "nodeAffinity") {
         let at = at.child("nodeAffinity");
-        if let Some(selector) = get_field(node, REQUIRED) {
+        if let Some(selector) = get_non_null(node, REQUIRED) {
             validate_node_selector(errors, &at.child(REQUIRED), selector);
         }
         for (i, p) in list(node, &[PREFERRED]).iter().enumerate() {
             let at = at.child(PREFERRED).index(i);
             validate_weight(errors, &at, p);
-            if let Some(term) = get_field(p, "preference") {
+            if let Some(term) = get_non_null(p, "preference") {
                 validate_node_selector_term(errors, &at.child("preference"), term);
             }
         }
     }
     for key in ["podAffinity", "podAntiAffinity"] {
-        let Some(pod) = get_field(affinity, key) else {
+        let Some(pod) = get_non_null(affinity, key) else {
             continue;
         };
         let at = at.child(key);
@@ -36,7 +36,7 @@ pub(super) fn validate_affinity(errors: &mut Errors, at: &Path, affinity: &Value
         for (i, p) in list(pod, &[PREFERRED]).iter().enumerate() {
             let at = at.child(PREFERRED).index(i);
             validate_weight(errors, &at, p);
-            if let Some(term) = get_field(p, "podAffinityTerm") {
+            if let Some(term) = get_non_null(p, "podAffinityTerm") {
                 validate_pod_affinity_term(errors, &at.child("podAffinityTerm"), term);
             }
         }
@@ -114,7 +114,12 @@ fn validate_node_selector_requirement(errors: &mut Errors, at: &Path, requiremen
         )),
     }
     let key = text(requirement, &["key"]);
-    add_invalid(errors, &at.child("key"), key, names::qualified_name(key));
+    add_invalid_per_message(
+        errors,
+        &at.child("key"),
+        key,
+        names::qualified_name_errors(key),
+    );
 }
 
 fn validate_weight(errors: &mut Errors, at: &Path, preference: &Value) {
@@ -130,20 +135,25 @@ fn validate_weight(errors: &mut Errors, at: &Path, preference: &Value) {
 
 fn validate_pod_affinity_term(errors: &mut Errors, at: &Path, term: &Value) {
     for key in ["labelSelector", "namespaceSelector"] {
-        if let Some(s) = get_field(term, key) {
+        if let Some(s) = get_non_null(term, key) {
             validate_label_selector(errors, &at.child(key), s);
         }
     }
     for ns in list(term, &["namespaces"]).iter().filter_map(Value::as_str) {
         // Upstream reports `namespace`, without an index.
-        add_invalid(errors, &at.child("namespace"), ns, names::dns1123_label(ns));
+        add_invalid_per_message(
+            errors,
+            &at.child("namespace"),
+            ns,
+            names::dns1123_label_errors(ns),
+        );
     }
     let key = text(term, &["topologyKey"]);
     let at = at.child("topologyKey");
     if key.is_empty() {
         errors.push(Error::required(&at, "can not be empty"));
     }
-    add_invalid(errors, &at, key, names::qualified_name(key));
+    add_invalid_per_message(errors, &at, key, names::qualified_name_errors(key));
 }
 
 #[cfg(test)]

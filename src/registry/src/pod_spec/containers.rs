@@ -10,10 +10,10 @@ use serde_json::Value;
 use super::env::{validate_env, validate_env_from, validate_file_key_ref_volumes};
 use super::probes::{ProbeRole, validate_lifecycle, validate_probe};
 use super::{ephemeral_containers, resources, restart_rules, security};
-use crate::fields::get_field;
+use crate::fields::get_non_null;
 use crate::validation::{
-    Errors, PORT_RANGE_MESSAGE, add_invalid, is_valid_port, not_supported_unsorted,
-    port_name_errors, validate_local_descending_path,
+    Errors, PORT_RANGE_MESSAGE, add_invalid_per_message, is_valid_port,
+    not_supported_in_given_order, port_name_errors, validate_local_descending_path,
 };
 
 const PULL_POLICIES: [&str; 3] = ["Always", "IfNotPresent", "Never"];
@@ -77,7 +77,7 @@ fn validate_init_container(errors: &mut Errors, at: &Path, container: &Value) {
         "readinessProbe",
         "startupProbe",
     ] {
-        if get_field(container, key).is_some() {
+        if get_non_null(container, key).is_some() {
             errors.push(Error::forbidden(
                 &at.child(key),
                 "may not be set for init containers without restartPolicy=Always",
@@ -87,7 +87,7 @@ fn validate_init_container(errors: &mut Errors, at: &Path, container: &Value) {
 }
 
 fn validate_probes_and_lifecycle(errors: &mut Errors, at: &Path, container: &Value) {
-    if let Some(l) = get_field(container, "lifecycle") {
+    if let Some(l) = get_non_null(container, "lifecycle") {
         validate_lifecycle(errors, &at.child("lifecycle"), l);
     }
     for (key, role) in [
@@ -95,7 +95,7 @@ fn validate_probes_and_lifecycle(errors: &mut Errors, at: &Path, container: &Val
         ("readinessProbe", ProbeRole::Readiness),
         ("startupProbe", ProbeRole::Startup),
     ] {
-        if let Some(p) = get_field(container, key) {
+        if let Some(p) = get_non_null(container, key) {
             validate_probe(errors, &at.child(key), p, role);
         }
     }
@@ -111,7 +111,12 @@ pub(super) fn validate_container(
     if name.is_empty() {
         errors.push(Error::required(&at.child("name"), ""));
     } else {
-        add_invalid(errors, &at.child("name"), name, names::dns1123_label(name));
+        add_invalid_per_message(
+            errors,
+            &at.child("name"),
+            name,
+            names::dns1123_label_errors(name),
+        );
     }
     let image = text(container, &["image"]);
     if image.is_empty() {
@@ -128,7 +133,7 @@ pub(super) fn validate_container(
         errors.push(Error::required(&at.child("terminationMessagePolicy"), ""));
     } else if !["File", "FallbackToLogsOnError"].contains(&policy) {
         let supported = ["File", "FallbackToLogsOnError"];
-        errors.push(not_supported_unsorted(
+        errors.push(not_supported_in_given_order(
             &at.child("terminationMessagePolicy"),
             policy,
             &supported,
@@ -170,7 +175,7 @@ pub(super) fn validate_container(
             &PULL_POLICIES,
         ));
     }
-    if let Some(r) = get_field(container, "resources") {
+    if let Some(r) = get_non_null(container, "resources") {
         resources::validate_resource_requirements(errors, &at.child("resources"), r);
     }
     let never_restarts = text(pod.spec, &["restartPolicy"]) == "Never";
@@ -180,7 +185,7 @@ pub(super) fn validate_container(
         list(container, &["resizePolicy"]),
         never_restarts,
     );
-    if let Some(sc) = get_field(container, "securityContext") {
+    if let Some(sc) = get_non_null(container, "securityContext") {
         security::validate_security_context(errors, &at.child("securityContext"), sc, host_users);
     }
 }
@@ -195,7 +200,7 @@ fn validate_ports(errors: &mut Errors, at: &Path, ports: &[Value], host_network:
             if messages.is_empty() && !names.insert(name) {
                 errors.push(Error::duplicate(&at.child("name"), name));
             }
-            add_invalid(errors, &at.child("name"), name, messages);
+            add_invalid_per_message(errors, &at.child("name"), name, messages);
         }
         let (port, host_port) = (
             int(entry, &["containerPort"]).unwrap_or(0),
@@ -297,7 +302,7 @@ fn validate_volume_mounts(
 }
 
 fn validate_mount_propagation(errors: &mut Errors, at: &Path, mount: &Value, container: &Value) {
-    let Some(mode) = get_field(mount, "mountPropagation").and_then(Value::as_str) else {
+    let Some(mode) = get_non_null(mount, "mountPropagation").and_then(Value::as_str) else {
         return;
     };
     if !PROPAGATIONS.contains(&mode) {
@@ -313,7 +318,7 @@ fn validate_mount_propagation(errors: &mut Errors, at: &Path, mount: &Value, con
 }
 
 fn validate_recursive_read_only(errors: &mut Errors, at: &Path, mount: &Value) {
-    match get_field(mount, "recursiveReadOnly").and_then(Value::as_str) {
+    match get_non_null(mount, "recursiveReadOnly").and_then(Value::as_str) {
         None | Some("Disabled") => {}
         Some("Enabled" | "IfPossible") => {
             if !is_true(mount, &["readOnly"]) {
@@ -327,7 +332,7 @@ fn validate_recursive_read_only(errors: &mut Errors, at: &Path, mount: &Value) {
         }
         Some(other) => {
             let supported = ["Disabled", "Enabled", "IfPossible"];
-            errors.push(not_supported_unsorted(at, other, &supported));
+            errors.push(not_supported_in_given_order(at, other, &supported));
         }
     }
 }

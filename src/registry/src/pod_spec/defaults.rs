@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 use super::resources::total_container_requests;
 use crate::fields::{
-    default_int, default_text, default_value, get_field, items_mut, object_mut, remove_field,
+    default_if_empty, default_if_unset_or_zero, existing_object_mut, get_non_null, items_mut,
+    remove_field, set_default_value,
 };
 
 /// The default mode of projected files.
@@ -22,24 +23,24 @@ pub(crate) const NON_EPHEMERAL_CONTAINER_FIELDS: [&str; 2] = ["containers", "ini
 
 /// Sets the defaults of the pod template in the field `template` of a workload's spec.
 pub(crate) fn default_pod_template(spec: &mut Value) {
-    default_value(spec, "template", json!({}));
-    let Some(template) = object_mut(spec, "template") else {
+    set_default_value(spec, "template", json!({}));
+    let Some(template) = existing_object_mut(spec, "template") else {
         return;
     };
-    default_value(template, "metadata", json!({}));
-    default_value(template, "spec", json!({"containers": null}));
-    if let Some(pod) = object_mut(template, "spec") {
+    set_default_value(template, "metadata", json!({}));
+    set_default_value(template, "spec", json!({"containers": null}));
+    if let Some(pod) = existing_object_mut(template, "spec") {
         default_pod_spec(pod);
     }
 }
 
 /// Sets the defaults that pods and pod templates get.
 pub(crate) fn default_pod_spec(spec: &mut Value) {
-    default_text(spec, "dnsPolicy", "ClusterFirst");
-    default_text(spec, "restartPolicy", "Always");
-    default_text(spec, "schedulerName", "default-scheduler");
-    default_value(spec, "terminationGracePeriodSeconds", 30);
-    default_value(spec, "securityContext", json!({}));
+    default_if_empty(spec, "dnsPolicy", "ClusterFirst");
+    default_if_empty(spec, "restartPolicy", "Always");
+    default_if_empty(spec, "schedulerName", "default-scheduler");
+    set_default_value(spec, "terminationGracePeriodSeconds", 30);
+    set_default_value(spec, "securityContext", json!({}));
     default_service_account(spec);
     for key in CONTAINER_LIST_FIELDS {
         for c in items_mut(spec, key) {
@@ -57,7 +58,7 @@ pub(crate) fn default_pod_only_fields(spec: &mut Value) {
         items_mut(spec, key).iter_mut().for_each(default_requests);
     }
     default_pod_level_requests(spec);
-    default_value(spec, "enableServiceLinks", true);
+    set_default_value(spec, "enableServiceLinks", true);
     let host_network = is_true(spec, &["hostNetwork"]);
     for key in NON_EPHEMERAL_CONTAINER_FIELDS {
         for c in items_mut(spec, key) {
@@ -67,7 +68,7 @@ pub(crate) fn default_pod_only_fields(spec: &mut Value) {
                     .and_then(Value::as_i64)
                     .filter(|n| *n != 0)
                 {
-                    default_int(port, "hostPort", n);
+                    default_if_unset_or_zero(port, "hostPort", n);
                 }
             }
         }
@@ -81,20 +82,20 @@ fn default_pod_level_requests(spec: &mut Value) {
         return;
     };
     let container_totals = total_container_requests(spec);
-    let Some(resources) = object_mut(spec, "resources") else {
+    let Some(resources) = existing_object_mut(spec, "resources") else {
         return;
     };
-    default_value(resources, "requests", json!({}));
-    let Some(requests) = object_mut(resources, "requests") else {
+    set_default_value(resources, "requests", json!({}));
+    let Some(requests) = existing_object_mut(resources, "requests") else {
         return;
     };
     for name in ["cpu", "memory"] {
         if let Some(q) = container_totals.get(name) {
-            default_value(requests, name, q.to_string());
+            set_default_value(requests, name, q.to_string());
         }
     }
     for (name, limit) in limits {
-        default_value(requests, &name, limit);
+        set_default_value(requests, &name, limit);
     }
 }
 
@@ -116,46 +117,48 @@ fn default_service_account(spec: &mut Value) {
 
 /// Requests default to the limits.
 fn default_requests(container: &mut Value) {
-    let Some(resources) = object_mut(container, "resources") else {
+    let Some(resources) = existing_object_mut(container, "resources") else {
         return;
     };
     let Some(limits) =
-        get_field(resources, "limits").filter(|l| l.as_object().is_some_and(|m| !m.is_empty()))
+        get_non_null(resources, "limits").filter(|l| l.as_object().is_some_and(|m| !m.is_empty()))
     else {
         return;
     };
     let limits = limits.clone();
-    default_value(resources, "requests", json!({}));
-    let Some(requests) = object_mut(resources, "requests") else {
+    set_default_value(resources, "requests", json!({}));
+    let Some(requests) = existing_object_mut(resources, "requests") else {
         return;
     };
     for (key, value) in limits.as_object().into_iter().flatten() {
-        default_value(requests, key, value.clone());
+        set_default_value(requests, key, value.clone());
     }
 }
 
 fn default_container(container: &mut Value) {
-    default_value(container, "resources", json!({}));
-    default_text(container, "terminationMessagePath", "/dev/termination-log");
-    default_text(container, "terminationMessagePolicy", "File");
+    set_default_value(container, "resources", json!({}));
+    default_if_empty(container, "terminationMessagePath", "/dev/termination-log");
+    default_if_empty(container, "terminationMessagePolicy", "File");
     let policy = default_pull_policy(text(container, &["image"]));
-    default_text(container, "imagePullPolicy", policy);
+    default_if_empty(container, "imagePullPolicy", policy);
     for port in items_mut(container, "ports") {
-        default_text(port, "protocol", "TCP");
+        default_if_empty(port, "protocol", "TCP");
     }
     for e in items_mut(container, "env") {
-        if let Some(from) = object_mut(e, "valueFrom") {
+        if let Some(from) = existing_object_mut(e, "valueFrom") {
             default_field_refs(from);
         }
     }
     for key in ["livenessProbe", "readinessProbe", "startupProbe"] {
-        if let Some(p) = object_mut(container, key) {
+        if let Some(p) = existing_object_mut(container, key) {
             default_probe(p);
         }
     }
-    if let Some(lifecycle) = object_mut(container, "lifecycle") {
+    if let Some(lifecycle) = existing_object_mut(container, "lifecycle") {
         for key in ["postStart", "preStop"] {
-            if let Some(h) = object_mut(lifecycle, key).and_then(|h| object_mut(h, "httpGet")) {
+            if let Some(h) =
+                existing_object_mut(lifecycle, key).and_then(|h| existing_object_mut(h, "httpGet"))
+            {
                 default_http_get(h);
             }
         }
@@ -177,30 +180,30 @@ fn default_pull_policy(image: &str) -> &'static str {
 
 /// Sets the defaults of `fieldRef` and `resourceFieldRef`.
 fn default_field_refs(from: &mut Value) {
-    if let Some(f) = object_mut(from, "fieldRef") {
-        default_text(f, "apiVersion", "v1");
+    if let Some(f) = existing_object_mut(from, "fieldRef") {
+        default_if_empty(f, "apiVersion", "v1");
     }
-    if let Some(f) = object_mut(from, "resourceFieldRef") {
-        default_value(f, "divisor", "0");
+    if let Some(f) = existing_object_mut(from, "resourceFieldRef") {
+        set_default_value(f, "divisor", "0");
     }
 }
 
 fn default_probe(probe: &mut Value) {
-    default_int(probe, "timeoutSeconds", 1);
-    default_int(probe, "periodSeconds", 10);
-    default_int(probe, "successThreshold", 1);
-    default_int(probe, "failureThreshold", 3);
-    if let Some(h) = object_mut(probe, "httpGet") {
+    default_if_unset_or_zero(probe, "timeoutSeconds", 1);
+    default_if_unset_or_zero(probe, "periodSeconds", 10);
+    default_if_unset_or_zero(probe, "successThreshold", 1);
+    default_if_unset_or_zero(probe, "failureThreshold", 3);
+    if let Some(h) = existing_object_mut(probe, "httpGet") {
         default_http_get(h);
     }
-    if let Some(g) = object_mut(probe, "grpc") {
-        default_value(g, "service", "");
+    if let Some(g) = existing_object_mut(probe, "grpc") {
+        set_default_value(g, "service", "");
     }
 }
 
 fn default_http_get(h: &mut Value) {
-    default_text(h, "path", "/");
-    default_text(h, "scheme", "HTTP");
+    default_if_empty(h, "path", "/");
+    default_if_empty(h, "scheme", "HTTP");
 }
 
 fn default_volume(volume: &mut Value) {
@@ -214,21 +217,21 @@ fn default_volume(volume: &mut Value) {
         m.insert("emptyDir".into(), json!({}));
     }
     for key in ["secret", "configMap", "downwardAPI", "projected"] {
-        if let Some(s) = object_mut(volume, key) {
-            default_value(s, "defaultMode", FILE_MODE);
+        if let Some(s) = existing_object_mut(volume, key) {
+            set_default_value(s, "defaultMode", FILE_MODE);
         }
     }
-    if let Some(d) = object_mut(volume, "downwardAPI") {
+    if let Some(d) = existing_object_mut(volume, "downwardAPI") {
         items_mut(d, "items")
             .iter_mut()
             .for_each(default_field_refs);
     }
-    if let Some(p) = object_mut(volume, "projected") {
+    if let Some(p) = existing_object_mut(volume, "projected") {
         for source in items_mut(p, "sources") {
-            if let Some(t) = object_mut(source, "serviceAccountToken") {
-                default_value(t, "expirationSeconds", TOKEN_SECONDS);
+            if let Some(t) = existing_object_mut(source, "serviceAccountToken") {
+                set_default_value(t, "expirationSeconds", TOKEN_SECONDS);
             }
-            if let Some(d) = object_mut(source, "downwardAPI") {
+            if let Some(d) = existing_object_mut(source, "downwardAPI") {
                 items_mut(d, "items")
                     .iter_mut()
                     .for_each(default_field_refs);
@@ -236,48 +239,48 @@ fn default_volume(volume: &mut Value) {
         }
     }
     default_volume_source(volume);
-    if let Some(image) = object_mut(volume, "image") {
+    if let Some(image) = existing_object_mut(volume, "image") {
         let policy = default_pull_policy(text(image, &["reference"]));
-        default_text(image, "pullPolicy", policy);
+        default_if_empty(image, "pullPolicy", policy);
     }
-    if let Some(claim) =
-        object_mut(volume, "ephemeral").and_then(|e| object_mut(e, "volumeClaimTemplate"))
+    if let Some(claim) = existing_object_mut(volume, "ephemeral")
+        .and_then(|e| existing_object_mut(e, "volumeClaimTemplate"))
     {
-        default_value(claim, "metadata", json!({}));
-        if let Some(spec) = object_mut(claim, "spec") {
-            default_value(spec, "resources", json!({}));
-            default_value(spec, "volumeMode", "Filesystem");
+        set_default_value(claim, "metadata", json!({}));
+        if let Some(spec) = existing_object_mut(claim, "spec") {
+            set_default_value(spec, "resources", json!({}));
+            set_default_value(spec, "volumeMode", "Filesystem");
         }
     }
 }
 
 /// Sets the defaults of the sources that pods and PersistentVolumes have in common.
 pub(crate) fn default_volume_source(volume: &mut Value) {
-    if let Some(h) = object_mut(volume, "hostPath") {
-        default_value(h, "type", "");
+    if let Some(h) = existing_object_mut(volume, "hostPath") {
+        set_default_value(h, "type", "");
     }
-    if let Some(i) = object_mut(volume, "iscsi") {
-        default_text(i, "iscsiInterface", "default");
+    if let Some(i) = existing_object_mut(volume, "iscsi") {
+        default_if_empty(i, "iscsiInterface", "default");
     }
-    if let Some(r) = object_mut(volume, "rbd") {
-        default_text(r, "pool", "rbd");
-        default_text(r, "user", "admin");
-        default_text(r, "keyring", "/etc/ceph/keyring");
+    if let Some(r) = existing_object_mut(volume, "rbd") {
+        default_if_empty(r, "pool", "rbd");
+        default_if_empty(r, "user", "admin");
+        default_if_empty(r, "keyring", "/etc/ceph/keyring");
     }
-    if let Some(a) = object_mut(volume, "azureDisk") {
-        default_value(a, "cachingMode", "ReadWrite");
-        default_value(a, "kind", "Shared");
-        default_value(a, "fsType", "ext4");
-        default_value(a, "readOnly", false);
+    if let Some(a) = existing_object_mut(volume, "azureDisk") {
+        set_default_value(a, "cachingMode", "ReadWrite");
+        set_default_value(a, "kind", "Shared");
+        set_default_value(a, "fsType", "ext4");
+        set_default_value(a, "readOnly", false);
     }
-    if let Some(s) = object_mut(volume, "scaleIO") {
-        default_text(s, "storageMode", "ThinProvisioned");
-        default_text(s, "fsType", "xfs");
+    if let Some(s) = existing_object_mut(volume, "scaleIO") {
+        default_if_empty(s, "storageMode", "ThinProvisioned");
+        default_if_empty(s, "fsType", "xfs");
     }
     if volume
         .get("emptyDir")
         .is_some_and(|e| text(e, &["medium"]).is_empty())
-        && let Some(e) = object_mut(volume, "emptyDir")
+        && let Some(e) = existing_object_mut(volume, "emptyDir")
     {
         remove_field(e, "medium");
     }

@@ -6,9 +6,10 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{list, text};
 use serde_json::Value;
 
-use crate::fields::get_field;
+use crate::fields::get_non_null;
 use crate::validation::{
-    Errors, add_invalid, config_key_errors, not_supported_unsorted, validate_path_no_backsteps,
+    Errors, add_invalid_per_message, config_key_errors, not_supported_in_given_order,
+    validate_path_no_backsteps,
 };
 
 /// The fields of a pod that variables can refer to.
@@ -47,14 +48,14 @@ pub(super) fn validate_env(errors: &mut Errors, at: &Path, variables: &[Value]) 
         if name.is_empty() {
             errors.push(Error::required(&at.index(i).child("name"), ""));
         } else {
-            add_invalid(
+            add_invalid_per_message(
                 errors,
                 &at.index(i).child("name"),
                 name,
                 variable_name_errors(name),
             );
         }
-        if let Some(from) = get_field(variable, "valueFrom") {
+        if let Some(from) = get_non_null(variable, "valueFrom") {
             validate_value_from(
                 errors,
                 &at.index(i).child("valueFrom"),
@@ -70,7 +71,7 @@ pub(super) fn validate_env_from(errors: &mut Errors, at: &Path, sources: &[Value
         let at = at.index(i);
         let prefix = text(source, &["prefix"]);
         if !prefix.is_empty() {
-            add_invalid(
+            add_invalid_per_message(
                 errors,
                 &at.child("prefix"),
                 prefix,
@@ -79,7 +80,7 @@ pub(super) fn validate_env_from(errors: &mut Errors, at: &Path, sources: &[Value
         }
         let mut found = 0;
         for key in ["configMapRef", "secretRef"] {
-            let Some(v) = get_field(source, key) else {
+            let Some(v) = get_non_null(source, key) else {
                 continue;
             };
             found += 1;
@@ -118,7 +119,7 @@ fn validate_value_from(errors: &mut Errors, at: &Path, from: &Value, value: &str
         "secretKeyRef",
         "fileKeyRef",
     ] {
-        let Some(reference) = get_field(from, key) else {
+        let Some(reference) = get_non_null(from, key) else {
             continue;
         };
         found += 1;
@@ -133,7 +134,7 @@ fn validate_value_from(errors: &mut Errors, at: &Path, from: &Value, value: &str
                 }
                 match text(reference, &["key"]) {
                     "" => errors.push(Error::required(&at.child("key"), "")),
-                    k => add_invalid(errors, &at.child("key"), k, config_key_errors(k)),
+                    k => add_invalid_per_message(errors, &at.child("key"), k, config_key_errors(k)),
                 }
             }
         }
@@ -156,7 +157,7 @@ fn validate_file_key_ref(errors: &mut Errors, at: &Path, reference: &Value) {
     for field in ["key", "volumeName", "path"] {
         match (field, text(reference, &[field]), &at.child(field)) {
             (_, "", at) => errors.push(Error::required(at, "")),
-            ("key", key, at) => add_invalid(errors, at, key, variable_name_errors(key)),
+            ("key", key, at) => add_invalid_per_message(errors, at, key, variable_name_errors(key)),
             ("path", path, at) => validate_path_no_backsteps(errors, at, path),
             _ => {}
         }
@@ -180,7 +181,7 @@ pub(super) fn validate_file_key_ref_volumes(
         let mut volumes = list(spec, &["volumes"]).iter();
         match volumes.find(|v| text(v, &["name"]) == name) {
             None => errors.push(Error::not_found(&at, name)),
-            Some(v) if get_field(v, "emptyDir").is_none() => {
+            Some(v) if get_non_null(v, "emptyDir").is_none() => {
                 let why = "referenced volume must be of type emptyDir";
                 errors.push(Error::invalid(&at, name, why));
             }
@@ -207,15 +208,20 @@ pub(super) fn validate_field_ref(
     if let Some((field, key)) = path.strip_suffix("']").and_then(|p| p.split_once("['")) {
         match field {
             "metadata.annotations" => {
-                add_invalid(
+                add_invalid_per_message(
                     errors,
                     &at,
                     key,
-                    kontiki_api::names::qualified_name(&key.to_lowercase()),
+                    kontiki_api::names::qualified_name_errors(&key.to_lowercase()),
                 );
             }
             "metadata.labels" => {
-                add_invalid(errors, &at, key, kontiki_api::names::qualified_name(key));
+                add_invalid_per_message(
+                    errors,
+                    &at,
+                    key,
+                    kontiki_api::names::qualified_name_errors(key),
+                );
             }
             _ => errors.push(Error::invalid(
                 &at,
@@ -229,7 +235,7 @@ pub(super) fn validate_field_ref(
         let why = format!("error converting fieldPath: field label not supported: {path}");
         errors.push(Error::invalid(&at, path, why));
     } else if !allowed.contains(&path) {
-        errors.push(not_supported_unsorted(&at, path, allowed));
+        errors.push(not_supported_in_given_order(&at, path, allowed));
     }
 }
 
@@ -254,7 +260,7 @@ fn validate_resource_field_ref(errors: &mut Errors, at: &Path, reference: &Value
         .iter()
         .any(|p| resource.starts_with(p));
     if !RESOURCES.contains(&resource) && !is_huge_pages {
-        return errors.push(not_supported_unsorted(
+        return errors.push(not_supported_in_given_order(
             &at.child("resource"),
             resource,
             &RESOURCES,

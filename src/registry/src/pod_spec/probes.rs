@@ -4,10 +4,10 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{int, list, text};
 use serde_json::Value;
 
-use crate::fields::get_field;
+use crate::fields::get_non_null;
 use crate::validation::{
-    Errors, NOT_NEGATIVE_MESSAGE, PORT_RANGE_MESSAGE, add_invalid, is_valid_port,
-    not_supported_unsorted, port_name_errors, validate_non_negative,
+    Errors, NOT_NEGATIVE_MESSAGE, PORT_RANGE_MESSAGE, add_invalid_per_message, is_valid_port,
+    not_supported_in_given_order, port_name_errors, validate_non_negative,
 };
 
 /// The types of handlers.
@@ -56,7 +56,7 @@ pub(super) fn validate_probe(errors: &mut Errors, at: &Path, probe: &Value, role
 
 pub(super) fn validate_lifecycle(errors: &mut Errors, at: &Path, lifecycle: &Value) {
     for key in ["postStart", "preStop"] {
-        if let Some(h) = get_field(lifecycle, key) {
+        if let Some(h) = get_non_null(lifecycle, key) {
             validate_handler(errors, &at.child(key), h, &LIFECYCLE_HANDLERS);
         }
     }
@@ -66,7 +66,7 @@ pub(super) fn validate_lifecycle(errors: &mut Errors, at: &Path, lifecycle: &Val
 fn validate_handler(errors: &mut Errors, at: &Path, handler: &Value, allowed: &[&str]) {
     let mut found = 0;
     for key in allowed {
-        let Some(action) = get_field(handler, key) else {
+        let Some(action) = get_non_null(handler, key) else {
             continue;
         };
         found += 1;
@@ -108,7 +108,7 @@ fn validate_http_get(errors: &mut Errors, at: &Path, http_get: &Value) {
     validate_port(errors, &at.child("port"), http_get.get("port"));
     let scheme = text(http_get, &["scheme"]);
     if !["HTTP", "HTTPS"].contains(&scheme) {
-        errors.push(not_supported_unsorted(
+        errors.push(not_supported_in_given_order(
             &at.child("scheme"),
             scheme,
             &["HTTP", "HTTPS"],
@@ -134,7 +134,9 @@ fn validate_http_get(errors: &mut Errors, at: &Path, http_get: &Value) {
 /// Validates a port number or the name of a port.
 fn validate_port(errors: &mut Errors, at: &Path, port: Option<&Value>) {
     match port {
-        Some(Value::String(name)) => add_invalid(errors, at, name, port_name_errors(name)),
+        Some(Value::String(name)) => {
+            add_invalid_per_message(errors, at, name, port_name_errors(name))
+        }
         other => validate_port_number(
             errors,
             at,

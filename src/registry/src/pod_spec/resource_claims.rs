@@ -8,8 +8,8 @@ use kontiki_api::names;
 use kontiki_api::object::{list, text};
 use serde_json::Value;
 
-use crate::fields::get_field;
-use crate::validation::{Errors, add_invalid};
+use crate::fields::get_non_null;
+use crate::validation::{Errors, add_invalid_per_message};
 
 const SOURCES: [&str; 2] = ["resourceClaimName", "resourceClaimTemplateName"];
 /// The maximum number of names in an error message.
@@ -18,10 +18,15 @@ const NAMES_SHOWN_MAX: usize = 32;
 fn validate_sources(errors: &mut Errors, at: &Path, entry: &Value) {
     for key in SOURCES
         .into_iter()
-        .filter(|k| get_field(entry, k).is_some())
+        .filter(|k| get_non_null(entry, k).is_some())
     {
         let name = text(entry, &[key]);
-        add_invalid(errors, &at.child(key), name, names::dns1123_subdomain(name));
+        add_invalid_per_message(
+            errors,
+            &at.child(key),
+            name,
+            names::dns1123_subdomain_errors(name),
+        );
     }
 }
 
@@ -35,9 +40,14 @@ pub(super) fn validate_resource_claims(errors: &mut Errors, at: &Path, spec: &Va
             name if !claim_names.insert(name) => {
                 errors.push(Error::duplicate(&at.child("name"), name))
             }
-            name => add_invalid(errors, &at.child("name"), name, names::dns1123_label(name)),
+            name => add_invalid_per_message(
+                errors,
+                &at.child("name"),
+                name,
+                names::dns1123_label_errors(name),
+            ),
         }
-        let why = match SOURCES.map(|k| get_field(entry, k).is_some()) {
+        let why = match SOURCES.map(|k| get_non_null(entry, k).is_some()) {
             [true, true] => Some(
                 "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified",
             ),
@@ -78,11 +88,11 @@ fn validate_references(
             continue;
         }
         if !request.is_empty() {
-            add_invalid(
+            add_invalid_per_message(
                 errors,
                 &at.child("request"),
                 request,
-                names::dns1123_label(request),
+                names::dns1123_label_errors(request),
             );
         }
         // A reference without a request covers all requests of its claim.

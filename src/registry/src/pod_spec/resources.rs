@@ -9,8 +9,10 @@ use kontiki_api::object::{get, list, text};
 use kontiki_api::resource_list::{self, ResourceField, ResourceList};
 use serde_json::{Map, Value, json};
 
-use crate::fields::get_field;
-use crate::validation::{Errors, NOT_NEGATIVE_MESSAGE, add_invalid, not_supported_unsorted};
+use crate::fields::get_non_null;
+use crate::validation::{
+    Errors, NOT_NEGATIVE_MESSAGE, add_invalid_per_message, not_supported_in_given_order,
+};
 
 /// Resource names that need no domain.
 const STANDARD_RESOURCES: [&str; 20] = [
@@ -48,9 +50,9 @@ pub(crate) fn is_standard_resource(name: &str) -> bool {
 
 /// Validates the name of a resource. Returns whether it is a qualified name, even if no such resource is known.
 pub(crate) fn validate_resource_name(errors: &mut Errors, at: &Path, name: &str) -> bool {
-    let messages = names::qualified_name(name);
+    let messages = names::qualified_name_errors(name);
     let ok = messages.is_empty();
-    add_invalid(errors, at, name, messages);
+    add_invalid_per_message(errors, at, name, messages);
     if ok && !name.contains('/') && !is_standard_resource(name) {
         errors.push(Error::invalid(
             at,
@@ -97,7 +99,7 @@ pub(crate) fn is_extended_resource(name: &str) -> bool {
 }
 
 pub(super) fn validate_resource_requirements(errors: &mut Errors, at: &Path, resources: &Value) {
-    let map = |key| get_field(resources, key).and_then(Value::as_object);
+    let map = |key| get_non_null(resources, key).and_then(Value::as_object);
     let (limits, requests) = (map("limits"), map("requests"));
     if limits.is_none() && requests.is_none() {
         return;
@@ -123,10 +125,10 @@ pub(super) fn validate_pod_resources(
         errors.push(Error::forbidden(&at.child("claims"), why));
     }
     for part in ["limits", "requests"] {
-        let amounts = get_field(resources, part).and_then(Value::as_object);
+        let amounts = get_non_null(resources, part).and_then(Value::as_object);
         for name in amounts.into_iter().flatten().map(|(name, _)| name) {
             if !is_pod_level_resource(name) {
-                errors.push(not_supported_unsorted(
+                errors.push(not_supported_in_given_order(
                     &at.child(part).key(name),
                     name.as_str(),
                     &["cpu", "memory"],
@@ -136,7 +138,7 @@ pub(super) fn validate_pod_resources(
     }
     validate_resource_requirements(errors, at, resources);
     let amount = |part: &str, name: &str| {
-        let value = get_field(get_field(resources, part)?, name)?;
+        let value = get_non_null(get_non_null(resources, part)?, name)?;
         Some((
             quantity_text(value),
             quantity_text(value).parse::<Quantity>().ok()?,

@@ -4,8 +4,8 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{list, text};
 use serde_json::Value;
 
-use crate::fields::get_field;
-use crate::validation::{Errors, not_supported_unsorted};
+use crate::fields::get_non_null;
+use crate::validation::{Errors, not_supported_in_given_order};
 
 const POLICIES: [&str; 3] = ["Always", "Never", "OnFailure"];
 const ACTIONS: [&str; 2] = ["Restart", "RestartAllContainers"];
@@ -16,7 +16,7 @@ const EXIT_CODES_MAX: usize = 255;
 pub(super) fn validate(errors: &mut Errors, at: &Path, container: &Value) {
     let rules = list(container, &["restartPolicyRules"]);
     let path = at.child("restartPolicy");
-    match get_field(container, "restartPolicy").and_then(Value::as_str) {
+    match get_non_null(container, "restartPolicy").and_then(Value::as_str) {
         None if rules.is_empty() => {}
         None => {
             let why = "must specify restartPolicy when restart rules are used";
@@ -37,7 +37,7 @@ pub(super) fn validate(errors: &mut Errors, at: &Path, container: &Value) {
             &ACTIONS,
         );
         let at = at.child("exitCodes");
-        let Some(codes) = get_field(rule, "exitCodes") else {
+        let Some(codes) = get_non_null(rule, "exitCodes") else {
             errors.push(Error::required(&at, "must be specified"));
             continue;
         };
@@ -52,7 +52,7 @@ pub(super) fn validate(errors: &mut Errors, at: &Path, container: &Value) {
 
 fn validate_one_of(errors: &mut Errors, at: &Path, value: &str, supported: &[&str]) {
     if !supported.contains(&value) {
-        errors.push(not_supported_unsorted(at, value, supported));
+        errors.push(not_supported_in_given_order(at, value, supported));
     }
 }
 

@@ -7,8 +7,10 @@ use kontiki_api::names;
 use kontiki_api::object::{int, text};
 use serde_json::Value;
 
-use crate::fields::get_field;
-use crate::validation::{Errors, add_invalid, not_supported_unsorted, validate_label_selector};
+use crate::fields::get_non_null;
+use crate::validation::{
+    Errors, add_invalid_per_message, not_supported_in_given_order, validate_label_selector,
+};
 
 pub(crate) const TAINT_EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
 
@@ -18,36 +20,41 @@ pub(crate) fn validate_tolerations(errors: &mut Errors, at: &Path, tolerations: 
         let (key, operator) = (text(toleration, &["key"]), text(toleration, &["operator"]));
         let (value, effect) = (text(toleration, &["value"]), text(toleration, &["effect"]));
         if !key.is_empty() {
-            add_invalid(errors, &at.child("key"), key, names::qualified_name(key));
+            add_invalid_per_message(
+                errors,
+                &at.child("key"),
+                key,
+                names::qualified_name_errors(key),
+            );
         }
         if key.is_empty() && operator != "Exists" {
             let why = "operator must be Exists when `key` is empty, which means \"match all values and all keys\"";
             errors.push(Error::invalid(&at.child("operator"), operator, why));
         }
-        if get_field(toleration, "tolerationSeconds").is_some() && effect != "NoExecute" {
+        if get_non_null(toleration, "tolerationSeconds").is_some() && effect != "NoExecute" {
             let why = "effect must be 'NoExecute' when `tolerationSeconds` is set";
             errors.push(Error::invalid(&at.child("effect"), effect, why));
         }
         match operator {
-            "" | "Equal" => add_invalid(
+            "" | "Equal" => add_invalid_per_message(
                 errors,
                 &at.child("operator"),
                 value,
-                names::label_value(value),
+                names::label_value_errors(value),
             ),
             "Exists" if !value.is_empty() => {
                 let why = "value must be empty when `operator` is 'Exists'";
                 errors.push(Error::invalid(&at.child("operator"), value, why));
             }
             "Exists" => {}
-            other => errors.push(not_supported_unsorted(
+            other => errors.push(not_supported_in_given_order(
                 &at.child("operator"),
                 other,
                 &["Equal", "Exists"],
             )),
         }
         if !effect.is_empty() && !TAINT_EFFECTS.contains(&effect) {
-            errors.push(not_supported_unsorted(
+            errors.push(not_supported_in_given_order(
                 &at.child("effect"),
                 effect,
                 &TAINT_EFFECTS,
@@ -80,11 +87,11 @@ pub(super) fn validate_topology_spread_constraints(
                 "can not be empty",
             ));
         } else {
-            add_invalid(
+            add_invalid_per_message(
                 errors,
                 &at.child("topologyKey"),
                 key,
-                names::qualified_name(key),
+                names::qualified_name_errors(key),
             );
         }
         let action = text(constraint, &["whenUnsatisfiable"]);
@@ -118,7 +125,7 @@ pub(super) fn validate_topology_spread_constraints(
             }
         }
         for key in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
-            if let Some(p) = get_field(constraint, key).and_then(Value::as_str)
+            if let Some(p) = get_non_null(constraint, key).and_then(Value::as_str)
                 && !["Honor", "Ignore"].contains(&p)
             {
                 errors.push(Error::not_supported(
@@ -128,7 +135,7 @@ pub(super) fn validate_topology_spread_constraints(
                 ));
             }
         }
-        if let Some(s) = get_field(constraint, "labelSelector") {
+        if let Some(s) = get_non_null(constraint, "labelSelector") {
             validate_label_selector(errors, &at.child("labelSelector"), s);
         }
     }
@@ -139,7 +146,12 @@ pub(super) fn validate_scheduling_gates(errors: &mut Errors, at: &Path, gates: &
     for (i, g) in gates.iter().enumerate() {
         let name = text(g, &["name"]);
         // Upstream reports the item, not its field.
-        add_invalid(errors, &at.index(i), name, names::qualified_name(name));
+        add_invalid_per_message(
+            errors,
+            &at.index(i),
+            name,
+            names::qualified_name_errors(name),
+        );
         if !names.insert(name) {
             errors.push(Error::duplicate(&at.index(i).child("name"), name));
         }

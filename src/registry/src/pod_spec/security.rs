@@ -6,9 +6,9 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, is_true, list, text};
 use serde_json::Value;
 
-use crate::fields::get_field;
+use crate::fields::get_non_null;
 use crate::validation::{
-    Errors, invalid_with_go_value, not_supported_unsorted, validate_local_descending_path,
+    Errors, invalid_with_go_value, not_supported_in_given_order, validate_local_descending_path,
 };
 
 const ID_RANGE: &str = "must be between 0 and 2147483647, inclusive";
@@ -62,7 +62,7 @@ pub(super) fn validate_pod_security_context(
     }
     let policy = text(context, &["fsGroupChangePolicy"]);
     if !policy.is_empty() && !["Always", "OnRootMismatch"].contains(&policy) {
-        errors.push(not_supported_unsorted(
+        errors.push(not_supported_in_given_order(
             &at.child("fsGroupChangePolicy"),
             policy,
             &["Always", "OnRootMismatch"],
@@ -71,7 +71,11 @@ pub(super) fn validate_pod_security_context(
     let policy = text(context, &["supplementalGroupsPolicy"]);
     if !matches!(policy, "" | "Merge" | "Strict") {
         let at = at.child("supplementalGroupsPolicy");
-        errors.push(not_supported_unsorted(&at, policy, &["Merge", "Strict"]));
+        errors.push(not_supported_in_given_order(
+            &at,
+            policy,
+            &["Merge", "Strict"],
+        ));
     }
     validate_profiles(errors, at, context);
 }
@@ -99,12 +103,12 @@ fn validate_sysctl<'a>(errors: &mut Errors, at: &Path, s: &'a Value, seen: &mut 
 /// Validates seccomp and AppArmor profiles.
 fn validate_profiles(errors: &mut Errors, at: &Path, context: &Value) {
     for key in ["seccompProfile", "appArmorProfile"] {
-        let Some(p) = get_field(context, key) else {
+        let Some(p) = get_non_null(context, key) else {
             continue;
         };
         let at = at.child(key);
         let kind = text(p, &["type"]);
-        let local = get_field(p, "localhostProfile").and_then(Value::as_str);
+        let local = get_non_null(p, "localhostProfile").and_then(Value::as_str);
         match kind {
             "" => errors.push(Error::required(
                 &at.child("type"),
@@ -128,7 +132,11 @@ fn validate_profiles(errors: &mut Errors, at: &Path, context: &Value) {
                 ));
             }
             k if !PROFILE_TYPES.contains(&k) => {
-                errors.push(not_supported_unsorted(&at.child("type"), k, &PROFILE_TYPES));
+                errors.push(not_supported_in_given_order(
+                    &at.child("type"),
+                    k,
+                    &PROFILE_TYPES,
+                ));
             }
             _ => {}
         }
@@ -145,7 +153,7 @@ pub(super) fn validate_security_context(
     validate_id(errors, at, context, "runAsGroup");
     let mount = text(context, &["procMount"]);
     if !mount.is_empty() && !["Default", "Unmasked"].contains(&mount) {
-        errors.push(not_supported_unsorted(
+        errors.push(not_supported_in_given_order(
             &at.child("procMount"),
             mount,
             &["Default", "Unmasked"],

@@ -9,9 +9,9 @@ use serde_json::Value;
 use super::affinity::validate_affinity;
 use super::annotations::validate_annotations;
 use super::{containers, resources, scheduling, security, volumes};
-use crate::fields::get_field;
+use crate::fields::get_non_null;
 use crate::validation::{
-    Errors, add_invalid, not_supported_unsorted, validate_ip, validate_labels,
+    Errors, add_invalid_per_message, not_supported_in_given_order, validate_ip, validate_labels,
     validate_template_metadata,
 };
 
@@ -53,7 +53,7 @@ pub(crate) fn validate_pod_template(
         && RESTART_POLICIES.contains(&policy)
         && !rules.restart_policies.contains(&policy)
     {
-        errors.push(not_supported_unsorted(
+        errors.push(not_supported_in_given_order(
             &at.child("restartPolicy"),
             policy,
             rules.restart_policies,
@@ -71,23 +71,23 @@ pub(crate) fn validate_pod_spec(errors: &mut Errors, at: &Path, spec: &Value) {
             volume_names: volumes,
         },
     );
-    if let Some(r) = get_field(spec, "resources") {
+    if let Some(r) = get_non_null(spec, "resources") {
         resources::validate_pod_resources(errors, &at.child("resources"), r, spec);
     }
     super::resource_claims::validate_resource_claims(errors, at, spec);
     validate_policies(errors, at, spec);
     validate_labels(errors, &at.child("nodeSelector"), spec.get("nodeSelector"));
-    if let Some(sc) = get_field(spec, "securityContext") {
+    if let Some(sc) = get_non_null(spec, "securityContext") {
         security::validate_pod_security_context(errors, &at.child("securityContext"), sc, spec);
     }
-    if let Some(a) = get_field(spec, "affinity") {
+    if let Some(a) = get_non_null(spec, "affinity") {
         validate_affinity(errors, &at.child("affinity"), a);
     }
     validate_dns(errors, at, spec);
     for (i, g) in list(spec, &["readinessGates"]).iter().enumerate() {
         let kind = text(g, &["conditionType"]);
         let at = at.child("readinessGates").index(i).child("conditionType");
-        add_invalid(errors, &at, kind, names::qualified_name(kind));
+        add_invalid_per_message(errors, &at, kind, names::qualified_name_errors(kind));
     }
     scheduling::validate_scheduling_gates(
         errors,
@@ -116,11 +116,11 @@ pub(crate) fn validate_pod_spec(errors: &mut Errors, at: &Path, spec: &Value) {
         let at = at.child("hostAliases").index(i);
         validate_ip(errors, &at.child("ip"), text(a, &["ip"]));
         for name in list(a, &["hostnames"]).iter().filter_map(Value::as_str) {
-            add_invalid(
+            add_invalid_per_message(
                 errors,
                 &at.child("hostnames"),
                 name,
-                names::dns1123_subdomain(name),
+                names::dns1123_subdomain_errors(name),
             );
         }
     }
@@ -132,7 +132,7 @@ fn validate_policies(errors: &mut Errors, at: &Path, spec: &Value) {
     if restart.is_empty() {
         errors.push(Error::required(&at.child("restartPolicy"), ""));
     } else if !RESTART_POLICIES.contains(&restart) {
-        errors.push(not_supported_unsorted(
+        errors.push(not_supported_in_given_order(
             &at.child("restartPolicy"),
             restart,
             &RESTART_POLICIES,
@@ -142,7 +142,7 @@ fn validate_policies(errors: &mut Errors, at: &Path, spec: &Value) {
     match text(spec, &["dnsPolicy"]) {
         "" => errors.push(Error::required(&at.child("dnsPolicy"), "")),
         p if !supported.contains(&p) => {
-            errors.push(not_supported_unsorted(
+            errors.push(not_supported_in_given_order(
                 &at.child("dnsPolicy"),
                 p,
                 &supported,
@@ -150,14 +150,14 @@ fn validate_policies(errors: &mut Errors, at: &Path, spec: &Value) {
         }
         _ => {}
     }
-    if let Some(os) = get_field(spec, "os") {
+    if let Some(os) = get_non_null(spec, "os") {
         match text(os, &["name"]) {
             "" => errors.push(Error::required(
                 &at.child("os").child("name"),
                 "cannot be empty",
             )),
             "linux" | "windows" => {}
-            other => errors.push(not_supported_unsorted(
+            other => errors.push(not_supported_in_given_order(
                 &at.child("os").child("name"),
                 other,
                 &["linux", "windows"],
@@ -185,19 +185,29 @@ fn validate_names(errors: &mut Errors, at: &Path, spec: &Value) {
     ] {
         let name = text(spec, &[key]);
         if !name.is_empty() {
-            add_invalid(errors, &at.child(key), name, names::dns1123_subdomain(name));
+            add_invalid_per_message(
+                errors,
+                &at.child(key),
+                name,
+                names::dns1123_subdomain_errors(name),
+            );
         }
     }
     for key in ["hostname", "subdomain"] {
         let name = text(spec, &[key]);
         if !name.is_empty() {
-            add_invalid(errors, &at.child(key), name, names::dns1123_label(name));
+            add_invalid_per_message(
+                errors,
+                &at.child(key),
+                name,
+                names::dns1123_label_errors(name),
+            );
         }
     }
 }
 
 fn validate_hostname_override(errors: &mut Errors, at: &Path, spec: &Value) {
-    let Some(name) = get_field(spec, "hostnameOverride").and_then(Value::as_str) else {
+    let Some(name) = get_non_null(spec, "hostnameOverride").and_then(Value::as_str) else {
         return;
     };
     for key in ["setHostnameAsFQDN", "hostNetwork"] {
@@ -209,7 +219,7 @@ fn validate_hostname_override(errors: &mut Errors, at: &Path, spec: &Value) {
     if name.len() > HOSTNAME_BYTES_MAX {
         errors.push(Error::too_long(at, HOSTNAME_BYTES_MAX));
     }
-    add_invalid(errors, at, name, names::dns1123_subdomain(name));
+    add_invalid_per_message(errors, at, name, names::dns1123_subdomain_errors(name));
 }
 
 fn validate_preemption_policy(errors: &mut Errors, at: &Path, spec: &Value) {
@@ -228,7 +238,7 @@ fn validate_preemption_policy(errors: &mut Errors, at: &Path, spec: &Value) {
 fn validate_dns(errors: &mut Errors, at: &Path, spec: &Value) {
     let is_policy_none = text(spec, &["dnsPolicy"]) == "None";
     let at = at.child("dnsConfig");
-    let Some(config) = get_field(spec, "dnsConfig") else {
+    let Some(config) = get_non_null(spec, "dnsConfig") else {
         if is_policy_none {
             errors.push(Error::required(
                 &at,
@@ -280,7 +290,7 @@ fn validate_dns(errors: &mut Errors, at: &Path, spec: &Value) {
     for (i, s) in searches.iter().filter_map(Value::as_str).enumerate() {
         if s != "." {
             let domain = s.strip_suffix('.').unwrap_or(s);
-            add_invalid(
+            add_invalid_per_message(
                 errors,
                 &at.child("searches").index(i),
                 domain,

@@ -11,9 +11,9 @@ use kontiki_api::object::{int, list, text};
 use serde_json::Value;
 
 use super::env::{validate_field_ref, validate_volume_resource_field_ref};
-use crate::fields::get_field;
+use crate::fields::get_non_null;
 use crate::validation::{
-    Errors, add_invalid, not_supported_unsorted, validate_local_descending_path,
+    Errors, add_invalid_per_message, not_supported_in_given_order, validate_local_descending_path,
     validate_path_no_backsteps,
 };
 
@@ -85,7 +85,12 @@ pub(super) fn validate_volumes<'a>(
         if name.is_empty() {
             errors.push(Error::required(&at.child("name"), ""));
         } else {
-            add_invalid(errors, &at.child("name"), name, names::dns1123_label(name));
+            add_invalid_per_message(
+                errors,
+                &at.child("name"),
+                name,
+                names::dns1123_label_errors(name),
+            );
         }
         if seen.contains(name) {
             errors.push(Error::duplicate(&at.child("name"), name));
@@ -100,7 +105,7 @@ pub(super) fn validate_volumes<'a>(
 fn validate_volume(errors: &mut Errors, at: &Path, volume: &Value) {
     let mut found = 0;
     for key in SOURCES {
-        let Some(s) = get_field(volume, key) else {
+        let Some(s) = get_non_null(volume, key) else {
             continue;
         };
         found += 1;
@@ -170,7 +175,7 @@ pub(crate) fn validate_host_path(errors: &mut Errors, at: &Path, source: &Value)
     validate_path_no_backsteps(errors, &at.child("path"), path);
     let kind = text(source, &["type"]);
     if !HOST_PATH_TYPES.contains(&kind) {
-        errors.push(not_supported_unsorted(
+        errors.push(not_supported_in_given_order(
             &at.child("type"),
             kind,
             &HOST_PATH_TYPES,
@@ -243,8 +248,8 @@ fn validate_downward_api(errors: &mut Errors, at: &Path, items: &[Value]) {
         let at = at.index(i);
         validate_file_path(errors, &at, item);
         match (
-            get_field(item, "fieldRef"),
-            get_field(item, "resourceFieldRef"),
+            get_non_null(item, "fieldRef"),
+            get_non_null(item, "resourceFieldRef"),
         ) {
             (Some(f), other) => {
                 validate_field_ref(errors, &at.child("fieldRef"), f, &DOWNWARD_API_FIELDS);

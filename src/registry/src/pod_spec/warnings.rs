@@ -93,7 +93,7 @@ pub(crate) fn template_and_name_warnings(
 }
 
 fn name_warnings(object: &Value, used_in: &str) -> Vec<String> {
-    let errors = names::dns1123_label(name(object));
+    let errors = names::dns1123_label_errors(name(object));
     let errors = (!errors.is_empty()).then(|| errors.join(" "));
     let warning =
         errors.map(|e| format!("metadata.name: this is used in {used_in}, {DNS_LABEL}: [{e}]"));

@@ -5,9 +5,9 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, map_mut, text};
 use serde_json::{Value, json};
 
-use crate::fields::{get_field, restore_field};
+use crate::fields::{copy_field_from_old, get_non_null};
 use crate::printers::{AGE, Column, NAME, integer_cell, row_with_name_and_age, string_column};
-use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
+use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
 use crate::validation::{
     Errors, invalid_with_go_value, validate_at_most_100_percent, validate_int_or_percent,
     validate_label_selector,
@@ -72,8 +72,8 @@ impl Strategy for PodDisruptionBudget {
             return errors;
         };
         let (min, max) = (
-            get_field(spec, "minAvailable"),
-            get_field(spec, "maxUnavailable"),
+            get_non_null(spec, "minAvailable"),
+            get_non_null(spec, "maxUnavailable"),
         );
         if let (Some(min), Some(max)) = (min, max) {
             let selector = spec.get("selector").unwrap_or(&Value::Null);
@@ -93,7 +93,7 @@ impl Strategy for PodDisruptionBudget {
             validate_int_or_percent(&mut errors, &at.child(key), spec.get(key));
             validate_at_most_100_percent(&mut errors, &at.child(key), spec.get(key));
         }
-        if let Some(s) = get_field(spec, "selector") {
+        if let Some(s) = get_non_null(spec, "selector") {
             validate_label_selector(&mut errors, &at.child("selector"), s);
         }
         let policy = text(spec, &["unhealthyPodEvictionPolicy"]);
@@ -108,11 +108,11 @@ impl Strategy for PodDisruptionBudget {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "status");
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA
+        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
@@ -148,12 +148,15 @@ impl Strategy for PodDisruptionBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, error_paths};
+    use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
     fn min_available_and_max_unavailable_exclude_each_other() {
-        let error_fields =
-            |spec: Value| error_paths(&PodDisruptionBudget.validate(&cx(), &json!({"spec": spec})));
+        let error_fields = |spec: Value| {
+            error_paths(
+                &PodDisruptionBudget.validate(&empty_cluster_context(), &json!({"spec": spec})),
+            )
+        };
         assert!(error_fields(json!({"minAvailable": "50%"})).is_empty());
         assert_eq!(
             error_fields(json!({"minAvailable": "150%"})),

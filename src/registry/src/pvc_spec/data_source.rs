@@ -7,8 +7,8 @@ use kontiki_api::names;
 use kontiki_api::object::text;
 use serde_json::Value;
 
-use crate::fields::{get_field, object_mut, remove_field};
-use crate::validation::{Errors, add_invalid};
+use crate::fields::{existing_object_mut, get_non_null, remove_field};
+use crate::validation::{Errors, add_invalid_per_message};
 
 const DATA_SOURCE: &str = "dataSource";
 const DATA_SOURCE_REF: &str = "dataSourceRef";
@@ -21,8 +21,8 @@ fn identity(source: &Value) -> [&str; 3] {
 
 /// Drops data sources that have no effect, and sets both fields to the remaining source.
 pub(crate) fn normalize(claim: &mut Value, old: Option<&Value>) {
-    let old_has = |field: &str| old.is_some_and(|old| get_field(&old["spec"], field).is_some());
-    let Some(spec) = object_mut(claim, "spec") else {
+    let old_has = |field: &str| old.is_some_and(|old| get_non_null(&old["spec"], field).is_some());
+    let Some(spec) = existing_object_mut(claim, "spec") else {
         return;
     };
     if !old_has(DATA_SOURCE_REF) && !text(spec, &[DATA_SOURCE_REF, "namespace"]).is_empty() {
@@ -33,7 +33,7 @@ pub(crate) fn normalize(claim: &mut Value, old: Option<&Value>) {
         ["", CLAIM_KIND, _] | [SNAPSHOT_GROUP, "VolumeSnapshot", _]
     );
     if !is_known
-        && get_field(spec, DATA_SOURCE_REF).is_none()
+        && get_non_null(spec, DATA_SOURCE_REF).is_none()
         && !old_has(DATA_SOURCE)
         && !old_has(DATA_SOURCE_REF)
     {
@@ -45,8 +45,8 @@ pub(crate) fn normalize(claim: &mut Value, old: Option<&Value>) {
 /// Copies `dataSource` to `dataSourceRef`, or the reverse, if one of them is missing.
 pub(crate) fn fill_missing_source_field(spec: &mut Value) {
     match (
-        get_field(spec, DATA_SOURCE).cloned(),
-        get_field(spec, DATA_SOURCE_REF).cloned(),
+        get_non_null(spec, DATA_SOURCE).cloned(),
+        get_non_null(spec, DATA_SOURCE_REF).cloned(),
     ) {
         (Some(source), None) => spec[DATA_SOURCE_REF] = source,
         (None, Some(mut reference)) if text(&reference, &["namespace"]).is_empty() => {
@@ -60,7 +60,7 @@ pub(crate) fn fill_missing_source_field(spec: &mut Value) {
 /// Validates both fields of the spec at a path.
 pub(super) fn validate(errors: &mut Errors, at: &Path, spec: &Value) {
     for field in [DATA_SOURCE, DATA_SOURCE_REF] {
-        let Some([group, kind, name]) = get_field(spec, field).map(identity) else {
+        let Some([group, kind, name]) = get_non_null(spec, field).map(identity) else {
             continue;
         };
         let at = at.child(field);
@@ -70,11 +70,11 @@ pub(super) fn validate(errors: &mut Errors, at: &Path, spec: &Value) {
             }
         }
         if !group.is_empty() {
-            add_invalid(
+            add_invalid_per_message(
                 errors,
                 &at.child("apiGroup"),
                 group,
-                names::dns1123_subdomain(group),
+                names::dns1123_subdomain_errors(group),
             );
         } else if kind != CLAIM_KIND {
             let why = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
@@ -82,8 +82,8 @@ pub(super) fn validate(errors: &mut Errors, at: &Path, spec: &Value) {
         }
     }
     if let (Some(source), Some(reference)) = (
-        get_field(spec, DATA_SOURCE),
-        get_field(spec, DATA_SOURCE_REF),
+        get_non_null(spec, DATA_SOURCE),
+        get_non_null(spec, DATA_SOURCE_REF),
     ) && identity(source) != identity(reference)
     {
         let source = at.child(DATA_SOURCE);

@@ -5,7 +5,7 @@ use kontiki_api::names;
 use kontiki_api::object::list;
 use serde_json::Value;
 
-use crate::fields::get_field;
+use crate::fields::get_non_null;
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_label_selector};
 
@@ -23,8 +23,8 @@ impl Strategy for Role {
         }
     }
 
-    fn validate_name(&self, name: &str, _prefix: bool) -> Vec<String> {
-        names::path_segment(name)
+    fn validate_name(&self, name: &str, _is_generate_name: bool) -> Vec<String> {
+        names::path_segment_errors(name)
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
@@ -37,7 +37,7 @@ impl Strategy for Role {
                 self.namespaced,
             );
         }
-        if let Some(a) = get_field(object, "aggregationRule") {
+        if let Some(a) = get_non_null(object, "aggregationRule") {
             let at = Path::new("aggregationRule").child("clusterRoleSelectors");
             let selectors = list(a, &["clusterRoleSelectors"]);
             if selectors.is_empty() {
@@ -93,12 +93,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, error_paths};
+    use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
     fn rules_need_verbs_and_resources() {
         let error_fields = |namespaced, r: Value| {
-            error_paths(&Role { namespaced }.validate(&cx(), &json!({"rules": [r]})))
+            error_paths(
+                &Role { namespaced }.validate(&empty_cluster_context(), &json!({"rules": [r]})),
+            )
         };
         assert!(
             error_fields(

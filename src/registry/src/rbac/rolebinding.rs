@@ -6,10 +6,10 @@ use kontiki_api::names;
 use kontiki_api::object::{list, name, text};
 use serde_json::Value;
 
-use crate::fields::{default_text, items_mut, object_mut, semantically_equal};
+use crate::fields::{default_if_empty, existing_object_mut, items_mut, semantically_equal};
 use crate::printers::{AGE, Column, NAME, age, string_column, wide_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, invalid_with_go_value, not_supported_unsorted};
+use crate::validation::{Errors, invalid_with_go_value, not_supported_in_given_order};
 
 pub(crate) struct RoleBinding {
     /// True for RoleBindings, false for ClusterRoleBindings.
@@ -56,16 +56,16 @@ impl Strategy for RoleBinding {
     }
 
     fn validate_name(&self, name: &str, _prefix: bool) -> Vec<String> {
-        names::path_segment(name)
+        names::path_segment_errors(name)
     }
 
     fn default(&self, object: &mut Value) {
-        if let Some(r) = object_mut(object, "roleRef") {
-            default_text(r, "apiGroup", GROUP);
+        if let Some(r) = existing_object_mut(object, "roleRef") {
+            default_if_empty(r, "apiGroup", GROUP);
         }
         for s in items_mut(object, "subjects") {
             if matches!(text(s, &["kind"]), "User" | "Group") {
-                default_text(s, "apiGroup", GROUP);
+                default_if_empty(s, "apiGroup", GROUP);
             }
         }
     }
@@ -76,7 +76,7 @@ impl Strategy for RoleBinding {
         let role = object.get("roleRef").unwrap_or(&Value::Null);
         let group = text(role, &["apiGroup"]);
         if group != GROUP {
-            errors.push(not_supported_unsorted(
+            errors.push(not_supported_in_given_order(
                 &at.child("apiGroup"),
                 group,
                 &[GROUP],
@@ -89,12 +89,12 @@ impl Strategy for RoleBinding {
         };
         let kind = text(role, &["kind"]);
         if !kinds.contains(&kind) {
-            errors.push(not_supported_unsorted(&at.child("kind"), kind, kinds));
+            errors.push(not_supported_in_given_order(&at.child("kind"), kind, kinds));
         }
         match text(role, &["name"]) {
             "" => errors.push(Error::required(&at.child("name"), "")),
             n => errors.extend(
-                names::path_segment(n)
+                names::path_segment_errors(n)
                     .into_iter()
                     .map(|m| Error::invalid(&at.child("name"), n, m)),
             ),
@@ -172,7 +172,7 @@ fn validate_subject(errors: &mut Errors, at: &Path, subject: &Value, namespaced:
     match text(subject, &["kind"]) {
         "ServiceAccount" => {
             if !subject_name.is_empty() {
-                let messages = names::dns1123_subdomain(subject_name);
+                let messages = names::dns1123_subdomain_errors(subject_name);
                 errors.extend(
                     messages
                         .into_iter()
@@ -180,7 +180,11 @@ fn validate_subject(errors: &mut Errors, at: &Path, subject: &Value, namespaced:
                 );
             }
             if !group.is_empty() {
-                errors.push(not_supported_unsorted(&at.child("apiGroup"), group, &[""]));
+                errors.push(not_supported_in_given_order(
+                    &at.child("apiGroup"),
+                    group,
+                    &[""],
+                ));
             }
             // A ServiceAccount without a namespace is in the namespace of the binding.
             if !namespaced && text(subject, &["namespace"]).is_empty() {
@@ -189,14 +193,14 @@ fn validate_subject(errors: &mut Errors, at: &Path, subject: &Value, namespaced:
         }
         "User" | "Group" => {
             if group != GROUP {
-                errors.push(not_supported_unsorted(
+                errors.push(not_supported_in_given_order(
                     &at.child("apiGroup"),
                     group,
                     &[GROUP],
                 ));
             }
         }
-        other => errors.push(not_supported_unsorted(
+        other => errors.push(not_supported_in_given_order(
             &at.child("kind"),
             other,
             &["ServiceAccount", "User", "Group"],
@@ -209,7 +213,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     const BINDING: RoleBinding = RoleBinding { namespaced: true };
 
@@ -219,12 +223,13 @@ mod tests {
             {"kind": "User", "name": "u"}, {"kind": "ServiceAccount", "name": "s"}]});
         let o = defaulted(&BINDING, o);
         assert_eq!(
-            error_paths(&BINDING.validate(&cx(), &o)),
+            error_paths(&BINDING.validate(&empty_cluster_context(), &o)),
             ["roleRef.kind", "roleRef.name", "subjects[0].kind"]
         );
         let cluster = RoleBinding { namespaced: false };
         assert!(
-            error_paths(&cluster.validate(&cx(), &o)).contains(&"subjects[2].namespace".to_owned())
+            error_paths(&cluster.validate(&empty_cluster_context(), &o))
+                .contains(&"subjects[2].namespace".to_owned())
         );
     }
 
@@ -233,12 +238,16 @@ mod tests {
         let binding_to =
             |n: &str| defaulted(&BINDING, json!({"roleRef": {"kind": "Role", "name": n}}));
         assert_eq!(
-            error_paths(&BINDING.validate_update(&cx(), &binding_to("b"), &binding_to("a"))),
+            error_paths(&BINDING.validate_update(
+                &empty_cluster_context(),
+                &binding_to("b"),
+                &binding_to("a")
+            )),
             ["roleRef"]
         );
         assert!(
             BINDING
-                .validate_update(&cx(), &binding_to("a"), &binding_to("a"))
+                .validate_update(&empty_cluster_context(), &binding_to("a"), &binding_to("a"))
                 .is_empty()
         );
     }

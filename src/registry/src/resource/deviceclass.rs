@@ -5,7 +5,9 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
 use serde_json::Value;
 
-use super::validation::{ITEMS_MAX, checked_items, validate_opaque_config, validate_selectors};
+use super::validation::{
+    ITEMS_MAX, items_within_limit, validate_opaque_config, validate_selectors,
+};
 use crate::pod_spec::resources::is_extended_resource;
 use crate::printers::{Column, NAME_AND_AGE, row_with_name_and_age};
 use crate::strategy::{Context, KindOptions, Strategy};
@@ -28,12 +30,13 @@ impl Strategy for DeviceClass {
         let mut errors = Errors::new();
         let (at, spec) = (Path::new("spec"), &object["spec"]);
         validate_selectors(&mut errors, &at, spec);
-        for (at, configuration) in checked_items(&mut errors, &at, (spec, "config"), ITEMS_MAX) {
+        for (at, configuration) in items_within_limit(&mut errors, &at, (spec, "config"), ITEMS_MAX)
+        {
             validate_opaque_config(&mut errors, &at, configuration);
         }
         if let Some(name) = spec["extendedResourceName"].as_str()
             && !(is_extended_resource(name)
-                && names::qualified_name(&format!("requests.{name}")).is_empty())
+                && names::qualified_name_errors(&format!("requests.{name}")).is_empty())
         {
             let why = "must be a valid extended resource name";
             errors.push(Error::invalid(&at.child("extendedResourceName"), name, why));

@@ -9,7 +9,9 @@ use kontiki_api::object::{get, list, text};
 use serde_json::{Value, json};
 
 pub(super) use self::spec::validate_spec;
-use crate::fields::{default_text, get_field, items_mut, object_mut, restore_field};
+use crate::fields::{
+    copy_field_from_old, default_if_empty, existing_object_mut, get_non_null, items_mut,
+};
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_immutable};
@@ -38,7 +40,7 @@ impl Strategy for ResourceClaim {
     }
 
     fn default(&self, object: &mut Value) {
-        if let Some(spec) = object_mut(object, "spec") {
+        if let Some(spec) = existing_object_mut(object, "spec") {
             default_spec(spec);
         }
         let results = object.pointer_mut("/status/allocation/devices");
@@ -58,7 +60,7 @@ impl Strategy for ResourceClaim {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "status");
     }
 
     fn validate_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
@@ -98,7 +100,7 @@ fn state(object: &Value) -> String {
     }
     match object
         .get("status")
-        .and_then(|s| get_field(s, "allocation"))
+        .and_then(|s| get_non_null(s, "allocation"))
     {
         Some(_) => states.push("allocated"),
         None if !deleted => states.push("pending"),
@@ -112,11 +114,11 @@ fn state(object: &Value) -> String {
 
 /// Fills in the defaults of a claim's spec.
 pub(super) fn default_spec(spec: &mut Value) {
-    let Some(devices) = object_mut(spec, "devices") else {
+    let Some(devices) = existing_object_mut(spec, "devices") else {
         return;
     };
     for request in items_mut(devices, "requests") {
-        if let Some(e) = object_mut(request, "exactly") {
+        if let Some(e) = existing_object_mut(request, "exactly") {
             default_request(e);
         }
         items_mut(request, "firstAvailable")
@@ -127,7 +129,7 @@ pub(super) fn default_spec(spec: &mut Value) {
 
 fn default_tolerations(parent: &mut Value) {
     for toleration in items_mut(parent, "tolerations") {
-        default_text(toleration, "operator", "Equal");
+        default_if_empty(toleration, "operator", "Equal");
     }
 }
 
@@ -136,7 +138,7 @@ fn default_request(request: &mut Value) {
         return;
     }
     default_tolerations(request);
-    default_text(request, "allocationMode", EXACT_COUNT);
+    default_if_empty(request, "allocationMode", EXACT_COUNT);
     let unset = request
         .get("count")
         .is_none_or(|n| n.as_i64() == Some(0) || n.is_null());
@@ -148,7 +150,7 @@ fn default_request(request: &mut Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, cx_with_objects, defaulted, error_paths};
+    use crate::testing::{cx_with_objects, defaulted, empty_cluster_context, error_paths};
 
     #[test]
     fn requests_need_a_device_class() {
@@ -159,7 +161,7 @@ mod tests {
         let first = &o["spec"]["devices"]["requests"][0]["exactly"];
         assert_eq!(*first, json!({"allocationMode": "ExactCount", "count": 1}));
         assert_eq!(
-            error_paths(&ResourceClaim.validate(&cx(), &o)),
+            error_paths(&ResourceClaim.validate(&empty_cluster_context(), &o)),
             [
                 "spec.devices.requests[1]",
                 "spec.devices.requests[0].exactly.deviceClassName"
@@ -167,7 +169,11 @@ mod tests {
         );
         assert_eq!(state(&o), "pending");
         assert_eq!(
-            error_paths(&ResourceClaim.validate_update(&cx(), &o, &json!({"spec": {}}))),
+            error_paths(&ResourceClaim.validate_update(
+                &empty_cluster_context(),
+                &o,
+                &json!({"spec": {}})
+            )),
             ["spec"]
         );
     }
@@ -189,7 +195,7 @@ mod tests {
             "config": [{"opaque": {"driver": "d.io", "parameters": 1}}],
         }));
         assert_eq!(
-            error_paths(&ResourceClaim.validate(&cx(), &o)),
+            error_paths(&ResourceClaim.validate(&empty_cluster_context(), &o)),
             [
                 "spec.devices.requests[0].firstAvailable[0].selectors[1].cel.expression",
                 "spec.devices.requests[0].firstAvailable[1].count",
@@ -205,7 +211,7 @@ mod tests {
         let o = claim(
             &json!({"requests": [{"name": "r", "exactly": {"deviceClassName": "c", "adminAccess": true}}]}),
         );
-        let refused = error_paths(&ResourceClaim.validate(&cx(), &o));
+        let refused = error_paths(&ResourceClaim.validate(&empty_cluster_context(), &o));
         assert_eq!(refused, ["spec.devices.requests[0].adminAccess"]);
         let namespace = json!({"metadata": {"name": "ns", "labels": {"resource.kubernetes.io/admin-access": "true"}}});
         let objects = kontiki_api::FakeObjectReader(vec![("", "namespaces", namespace)]);
@@ -228,7 +234,7 @@ mod tests {
             with_status(json!({"allocation": {"devices": {"results": [result]}}, "devices": [id]}))
         };
         let errors = |new: &Value, old: &Value| {
-            error_paths(&ResourceClaim.validate_status_update(&cx(), new, old))
+            error_paths(&ResourceClaim.validate_status_update(&empty_cluster_context(), new, old))
         };
         assert_eq!(errors(&allocated("a"), &pending), [""; 0]);
         assert_eq!(
@@ -240,7 +246,11 @@ mod tests {
         assert_eq!(errors(&reserved, &pending), ["status.reservedFor"]);
         let mut freed = with_status(json!({"devices": allocated("a")["status"]["devices"]}));
         assert_eq!(errors(&freed, &pending), ["status.devices[0]"]);
-        ResourceClaim.prepare_for_status_update(&cx(), &mut freed, &allocated("a"));
+        ResourceClaim.prepare_for_status_update(
+            &empty_cluster_context(),
+            &mut freed,
+            &allocated("a"),
+        );
         assert_eq!(freed["status"], json!({}));
     }
 }

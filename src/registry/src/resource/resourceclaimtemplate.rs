@@ -6,7 +6,7 @@ use kontiki_api::field::Path;
 use serde_json::Value;
 
 use super::resourceclaim::{default_spec, validate_spec};
-use crate::fields::object_mut;
+use crate::fields::existing_object_mut;
 use crate::printers::{Column, NAME_AND_AGE, row_with_name_and_age};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_immutable, validate_template_metadata};
@@ -25,7 +25,9 @@ impl Strategy for ResourceClaimTemplate {
     }
 
     fn default(&self, object: &mut Value) {
-        if let Some(spec) = object_mut(object, "spec").and_then(|s| object_mut(s, "spec")) {
+        if let Some(spec) =
+            existing_object_mut(object, "spec").and_then(|s| existing_object_mut(s, "spec"))
+        {
             default_spec(spec);
         }
     }

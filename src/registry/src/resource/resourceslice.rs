@@ -10,7 +10,7 @@ use kontiki_api::field::Path;
 use kontiki_api::object::{get, list, text};
 use serde_json::Value;
 
-use crate::fields::{default_value, items_mut};
+use crate::fields::{items_mut, set_default_value};
 use crate::printers::{AGE, Column, NAME, field_description, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_immutable};
@@ -119,7 +119,7 @@ fn prepare_device(device: &mut Value, old: &Value, now: &str) {
         let is_same = |t: &&Value| ["key", "value", "effect"].iter().all(|k| t[k] == taint[k]);
         let old_taint = list(old, &["taints"]).iter().find(is_same);
         let added = old_taint.and_then(|t| t["timeAdded"].as_str());
-        default_value(taint, "timeAdded", added.unwrap_or(now));
+        set_default_value(taint, "timeAdded", added.unwrap_or(now));
     }
     let Some(device) = device.as_object_mut() else {
         return;
@@ -137,7 +137,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{NOW, cx, error_paths};
+    use crate::testing::{NOW, empty_cluster_context, error_paths};
 
     #[test]
     fn slices_have_one_node_selection_and_an_immutable_driver() {
@@ -145,18 +145,22 @@ mod tests {
         let good = with_spec(
             json!({"driver": "d.example.com", "nodeName": "n", "pool": {"name": "p", "resourceSliceCount": 1}}),
         );
-        assert!(ResourceSlice.validate(&cx(), &good).is_empty());
+        assert!(
+            ResourceSlice
+                .validate(&empty_cluster_context(), &good)
+                .is_empty()
+        );
         let bad =
             with_spec(json!({"driver": "A b", "pool": {"name": "p", "resourceSliceCount": 1}}));
         assert_eq!(
-            error_paths(&ResourceSlice.validate(&cx(), &bad)),
+            error_paths(&ResourceSlice.validate(&empty_cluster_context(), &bad)),
             ["spec.driver", "spec"]
         );
         let other = with_spec(
             json!({"driver": "e.example.com", "nodeName": "n", "pool": {"name": "p", "resourceSliceCount": 1}}),
         );
         assert_eq!(
-            error_paths(&ResourceSlice.validate_update(&cx(), &other, &good)),
+            error_paths(&ResourceSlice.validate_update(&empty_cluster_context(), &other, &good)),
             ["spec.driver"]
         );
     }
@@ -175,7 +179,7 @@ mod tests {
             "capacity": {"memory": {"value": "8", "requestPolicy": range}},
         }));
         assert_eq!(
-            error_paths(&ResourceSlice.validate(&cx(), &o)),
+            error_paths(&ResourceSlice.validate(&empty_cluster_context(), &o)),
             [
                 "spec.devices[0].attributes",
                 "spec.devices[0].attributes[both]",
@@ -192,7 +196,7 @@ mod tests {
         let mut old = slice(&json!({"name": "a", "taints": [taint("x")]}));
         old["spec"]["devices"][0]["taints"][0]["timeAdded"] = "then".into();
         let mut new = slice(&json!({"name": "a", "taints": [taint("x"), taint("y")]}));
-        ResourceSlice.prepare_for_update(&cx(), &mut new, &old);
+        ResourceSlice.prepare_for_update(&empty_cluster_context(), &mut new, &old);
         let taints = &new["spec"]["devices"][0]["taints"];
         assert_eq!(
             [&taints[0]["timeAdded"], &taints[1]["timeAdded"]],

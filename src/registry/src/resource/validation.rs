@@ -8,8 +8,8 @@ use kontiki_api::object::{list, text};
 use kontiki_cel::DeviceSelector;
 use serde_json::Value;
 
-use crate::fields::get_field;
-use crate::validation::{Errors, add_invalid};
+use crate::fields::get_non_null;
+use crate::validation::{Errors, add_invalid_per_message};
 
 /// The maximum number of requests, constraints, configurations, selectors and results.
 pub(super) const ITEMS_MAX: usize = 32;
@@ -21,7 +21,7 @@ const IDENTIFIER_BYTES_MAX: usize = 32;
 const BINDING_CONDITIONS_MAX: usize = 4;
 
 /// The items of a list with their paths. A list with more than `max` items is an error, and yields no items.
-pub(super) fn checked_items<'a>(
+pub(super) fn items_within_limit<'a>(
     errors: &mut Errors,
     at: &Path,
     (parent, key): (&'a Value, &str),
@@ -39,8 +39,8 @@ pub(super) fn checked_items<'a>(
         .collect()
 }
 
-/// Like [`checked_items`], and also requires that the text at the path `id` is unique among the items.
-pub(super) fn checked_unique_items<'a>(
+/// Like [`items_within_limit`], and also requires that the text at the path `id` is unique among the items.
+pub(super) fn unique_items_within_limit<'a>(
     errors: &mut Errors,
     at: &Path,
     (parent, key): (&'a Value, &str),
@@ -48,7 +48,7 @@ pub(super) fn checked_unique_items<'a>(
     id: &[&str],
 ) -> Vec<(Path, &'a Value)> {
     let (listed, mut seen) = (
-        checked_items(errors, at, (parent, key), max),
+        items_within_limit(errors, at, (parent, key), max),
         HashSet::new(),
     );
     for (at, item) in &listed {
@@ -69,12 +69,12 @@ pub(super) fn validate_required_name(
 ) {
     match text(parent, &[key]) {
         "" => errors.push(Error::required(&at.child(key), "")),
-        name => add_invalid(errors, &at.child(key), name, format_errors(name)),
+        name => add_invalid_per_message(errors, &at.child(key), name, format_errors(name)),
     }
 }
 
 pub(super) fn driver_name_errors(name: &str) -> Vec<String> {
-    let mut messages = names::dns1123_subdomain(&name.to_ascii_lowercase());
+    let mut messages = names::dns1123_subdomain_errors(&name.to_ascii_lowercase());
     if name.len() > DRIVER_BYTES_MAX {
         messages.push(format!("may not be more than {DRIVER_BYTES_MAX} bytes"));
     }
@@ -86,7 +86,9 @@ pub(super) fn pool_name_errors(name: &str) -> Vec<String> {
         let max = names::DNS_SUBDOMAIN_BYTES_MAX;
         return vec![format!("may not be more than {max} bytes")];
     }
-    name.split('/').flat_map(names::dns1123_subdomain).collect()
+    name.split('/')
+        .flat_map(names::dns1123_subdomain_errors)
+        .collect()
 }
 
 /// The errors of an attribute or capacity name: it must be a C identifier, with or without a domain.
@@ -112,8 +114,8 @@ pub(super) fn attribute_name_errors(name: &str) -> Vec<String> {
 
 /// Validates the field `selectors` of a class or a request.
 pub(super) fn validate_selectors(errors: &mut Errors, at: &Path, parent: &Value) {
-    for (at, selector) in checked_items(errors, at, (parent, "selectors"), ITEMS_MAX) {
-        let Some(cel) = get_field(selector, "cel") else {
+    for (at, selector) in items_within_limit(errors, at, (parent, "selectors"), ITEMS_MAX) {
+        let Some(cel) = get_non_null(selector, "cel") else {
             errors.push(Error::required(&at.child("cel"), ""));
             continue;
         };
@@ -140,18 +142,18 @@ pub(super) fn validate_selectors(errors: &mut Errors, at: &Path, parent: &Value)
 /// Validates the field `opaque` of a configuration.
 pub(super) fn validate_opaque_config(errors: &mut Errors, at: &Path, configuration: &Value) {
     let at = at.child("opaque");
-    let Some(opaque) = get_field(configuration, "opaque") else {
+    let Some(opaque) = get_non_null(configuration, "opaque") else {
         return errors.push(Error::required(&at, ""));
     };
     validate_required_name(errors, &at, (opaque, "driver"), driver_name_errors);
-    match get_field(opaque, "parameters") {
-        Some(parameters) => validate_driver_data(errors, &at.child("parameters"), parameters),
+    match get_non_null(opaque, "parameters") {
+        Some(parameters) => validate_opaque_json(errors, &at.child("parameters"), parameters),
         None => errors.push(Error::required(&at.child("parameters"), "")),
     }
 }
 
 /// Validates JSON that only a driver reads.
-pub(super) fn validate_driver_data(errors: &mut Errors, at: &Path, data: &Value) {
+pub(super) fn validate_opaque_json(errors: &mut Errors, at: &Path, data: &Value) {
     if data.to_string().len() > TEXT_BYTES_MAX {
         errors.push(Error::too_long(at, TEXT_BYTES_MAX));
     } else if !data.is_object() {
@@ -169,10 +171,10 @@ pub(super) fn validate_binding_conditions(errors: &mut Errors, at: &Path, parent
     for [key, other] in [keys, [keys[1], keys[0]]] {
         let others = list(parent, &[other]);
         for (at, item) in
-            checked_unique_items(errors, at, (parent, key), BINDING_CONDITIONS_MAX, &[])
+            unique_items_within_limit(errors, at, (parent, key), BINDING_CONDITIONS_MAX, &[])
         {
             let name = text(item, &[]);
-            add_invalid(errors, &at, name, names::qualified_name(name));
+            add_invalid_per_message(errors, &at, name, names::qualified_name_errors(name));
             if key == keys[1] && others.contains(item) {
                 errors.push(Error::invalid(
                     &at,

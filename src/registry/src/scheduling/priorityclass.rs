@@ -5,10 +5,10 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{int, is_true, name, text};
 use serde_json::Value;
 
-use crate::fields::default_value;
+use crate::fields::set_default_value;
 use crate::printers::{AGE, Column, NAME, age, boolean_column, integer_column, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, not_supported_unsorted};
+use crate::validation::{Errors, not_supported_in_given_order};
 
 pub(crate) struct PriorityClass;
 
@@ -54,7 +54,7 @@ impl Strategy for PriorityClass {
     }
 
     fn default(&self, object: &mut Value) {
-        default_value(object, "preemptionPolicy", "PreemptLowerPriority");
+        set_default_value(object, "preemptionPolicy", "PreemptLowerPriority");
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
@@ -87,7 +87,7 @@ impl Strategy for PriorityClass {
             ["PreemptLowerPriority", "Never"],
         );
         if !known.contains(&policy) {
-            errors.push(not_supported_unsorted(
+            errors.push(not_supported_in_given_order(
                 &Path::new("preemptionPolicy"),
                 policy,
                 &known,
@@ -136,12 +136,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
     fn values_and_names_are_limited() {
-        let error_fields =
-            |o: Value| error_paths(&PriorityClass.validate(&cx(), &defaulted(&PriorityClass, o)));
+        let error_fields = |o: Value| {
+            error_paths(
+                &PriorityClass.validate(&empty_cluster_context(), &defaulted(&PriorityClass, o)),
+            )
+        };
         assert!(error_fields(json!({"metadata": {"name": "a"}, "value": 5})).is_empty());
         assert_eq!(
             error_fields(json!({"metadata": {"name": "a"}, "value": 2_000_000_000})),
@@ -167,7 +170,11 @@ mod tests {
     fn the_value_is_immutable() {
         let with_value = |v: i64| defaulted(&PriorityClass, json!({"value": v}));
         assert_eq!(
-            error_paths(&PriorityClass.validate_update(&cx(), &with_value(2), &with_value(1))),
+            error_paths(&PriorityClass.validate_update(
+                &empty_cluster_context(),
+                &with_value(2),
+                &with_value(1)
+            )),
             ["value"]
         );
     }

@@ -7,11 +7,11 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, int, is_true, list, name, text};
 use serde_json::{Value, json};
 
-use crate::fields::{default_value, get_field, object_mut};
+use crate::fields::{existing_object_mut, get_non_null, set_default_value};
 use crate::pod_spec::volumes::projected::validate_token_lifetime;
 use crate::printers::{AGE, Column, NAME, age, boolean_column, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, not_supported_unsorted, validate_immutable};
+use crate::validation::{Errors, not_supported_in_given_order, validate_immutable};
 
 pub(crate) struct CsiDriver;
 
@@ -59,19 +59,19 @@ impl Strategy for CsiDriver {
     }
 
     fn default(&self, object: &mut Value) {
-        default_value(object, "spec", json!({}));
-        let Some(spec) = object_mut(object, "spec") else {
+        set_default_value(object, "spec", json!({}));
+        let Some(spec) = existing_object_mut(object, "spec") else {
             return;
         };
-        default_value(spec, "attachRequired", true);
-        default_value(spec, "fsGroupPolicy", "ReadWriteOnceWithFSType");
+        set_default_value(spec, "attachRequired", true);
+        set_default_value(spec, "fsGroupPolicy", "ReadWriteOnceWithFSType");
         for key in [
             "podInfoOnMount",
             "requiresRepublish",
             "seLinuxMount",
             "storageCapacity",
         ] {
-            default_value(spec, key, false);
+            set_default_value(spec, key, false);
         }
         if list(spec, &["volumeLifecycleModes"]).is_empty() {
             spec["volumeLifecycleModes"] = json!(["Persistent"]);
@@ -86,7 +86,7 @@ impl Strategy for CsiDriver {
             .filter_map(Value::as_str)
         {
             if !LIFECYCLE_MODES.contains(&mode) {
-                errors.push(not_supported_unsorted(
+                errors.push(not_supported_in_given_order(
                     &at.child("volumeLifecycleModes"),
                     mode,
                     &LIFECYCLE_MODES,
@@ -183,7 +183,7 @@ fn validate_token_requests(errors: &mut Errors, at: &Path, spec: &Value) {
         }
     }
     let key = "serviceAccountTokenInSecrets";
-    if let Some(value) = get_field(spec, key).filter(|_| requests.is_empty()) {
+    if let Some(value) = get_non_null(spec, key).filter(|_| requests.is_empty()) {
         let why = format!("{key} is set but no tokenRequests are specified");
         errors.push(Error::invalid(&at.child(key), value.clone(), why));
     }
@@ -192,7 +192,7 @@ fn validate_token_requests(errors: &mut Errors, at: &Path, spec: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
     fn defaults_are_valid_and_mistakes_are_reported() {
@@ -200,7 +200,7 @@ mod tests {
             &CsiDriver,
             json!({"spec": {"tokenRequests": [{"audience": "a"}]}}),
         );
-        assert!(CsiDriver.validate(&cx(), &o).is_empty());
+        assert!(CsiDriver.validate(&empty_cluster_context(), &o).is_empty());
         assert_eq!(o["spec"]["volumeLifecycleModes"], json!(["Persistent"]));
         assert_eq!(
             (
@@ -212,7 +212,7 @@ mod tests {
         o["spec"]["fsGroupPolicy"] = "x".into();
         o["spec"]["volumeLifecycleModes"] = json!(["x"]);
         assert_eq!(
-            error_paths(&CsiDriver.validate(&cx(), &o)),
+            error_paths(&CsiDriver.validate(&empty_cluster_context(), &o)),
             ["spec.volumeLifecycleModes", "spec.fsGroupPolicy"]
         );
     }
@@ -223,7 +223,7 @@ mod tests {
         let driver = defaulted(&CsiDriver, json!({"spec": {"tokenRequests": requests}}));
         assert_eq!(driver["spec"]["tokenRequests"], requests);
         assert_eq!(
-            error_paths(&CsiDriver.validate(&cx(), &driver)),
+            error_paths(&CsiDriver.validate(&empty_cluster_context(), &driver)),
             [
                 "spec.tokenRequests[1].audience",
                 "spec.tokenRequests[2].expirationSeconds"
@@ -233,7 +233,7 @@ mod tests {
             json!({"serviceAccountTokenInSecrets": true, "nodeAllocatableUpdatePeriodSeconds": 9});
         let driver = defaulted(&CsiDriver, json!({"spec": spec}));
         assert_eq!(
-            error_paths(&CsiDriver.validate(&cx(), &driver)),
+            error_paths(&CsiDriver.validate(&empty_cluster_context(), &driver)),
             [
                 "spec.serviceAccountTokenInSecrets",
                 "spec.nodeAllocatableUpdatePeriodSeconds"

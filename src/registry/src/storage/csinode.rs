@@ -105,13 +105,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, error_paths};
+    use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
     fn drivers_need_a_node_id() {
         let o = json!({"spec": {"drivers": [{"name": "d"}, {"name": "d", "nodeID": "n", "allocatable": {"count": -1}}]}});
         assert_eq!(
-            error_paths(&CsiNode.validate(&cx(), &o)),
+            error_paths(&CsiNode.validate(&empty_cluster_context(), &o)),
             [
                 "spec.drivers[0].nodeID",
                 "spec.drivers[1].name",
@@ -120,7 +120,11 @@ mod tests {
         );
         let with_node_id = |id: &str| json!({"spec": {"drivers": [{"name": "d", "nodeID": id}]}});
         assert_eq!(
-            error_paths(&CsiNode.validate_update(&cx(), &with_node_id("a"), &with_node_id("b"))),
+            error_paths(&CsiNode.validate_update(
+                &empty_cluster_context(),
+                &with_node_id("a"),
+                &with_node_id("b")
+            )),
             ["spec.drivers[0]"]
         );
     }

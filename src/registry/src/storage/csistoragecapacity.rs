@@ -5,10 +5,11 @@ use kontiki_api::object::text;
 use kontiki_api::{Quantity, names};
 use serde_json::Value;
 
-use crate::fields::get_field;
+use crate::fields::get_non_null;
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{
-    Errors, NOT_NEGATIVE_MESSAGE, add_invalid, validate_immutable, validate_label_selector,
+    Errors, NOT_NEGATIVE_MESSAGE, add_invalid_per_message, validate_immutable,
+    validate_label_selector,
 };
 
 pub(crate) struct CsiStorageCapacity;
@@ -25,14 +26,14 @@ impl Strategy for CsiStorageCapacity {
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
         let class = text(object, &["storageClassName"]);
-        add_invalid(
+        add_invalid_per_message(
             &mut errors,
             &Path::new("storageClassName"),
             class,
-            names::dns1123_subdomain(class),
+            names::dns1123_subdomain_errors(class),
         );
         for key in ["capacity", "maximumVolumeSize"] {
-            let amount = get_field(object, key).and_then(Value::as_str);
+            let amount = get_non_null(object, key).and_then(Value::as_str);
             if amount.is_some_and(|a| a.parse::<Quantity>().is_ok_and(Quantity::is_negative)) {
                 errors.push(Error::invalid(
                     &Path::new(key),
@@ -41,7 +42,7 @@ impl Strategy for CsiStorageCapacity {
                 ));
             }
         }
-        if let Some(s) = get_field(object, "nodeTopology") {
+        if let Some(s) = get_non_null(object, "nodeTopology") {
             validate_label_selector(&mut errors, &Path::new("nodeTopology"), s);
         }
         errors
@@ -61,23 +62,25 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, error_paths};
+    use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
     fn the_storage_class_is_required_and_immutable() {
         let with_class =
             |class: &str, capacity: &str| json!({"storageClassName": class, "capacity": capacity});
         assert_eq!(
-            error_paths(&CsiStorageCapacity.validate(&cx(), &with_class("", "-1"))),
+            error_paths(
+                &CsiStorageCapacity.validate(&empty_cluster_context(), &with_class("", "-1"))
+            ),
             ["storageClassName", "capacity"]
         );
         assert!(
             CsiStorageCapacity
-                .validate(&cx(), &with_class("a", "1Gi"))
+                .validate(&empty_cluster_context(), &with_class("a", "1Gi"))
                 .is_empty()
         );
         let e = CsiStorageCapacity.validate_update(
-            &cx(),
+            &empty_cluster_context(),
             &with_class("a", "1Gi"),
             &with_class("b", "1Gi"),
         );

@@ -7,10 +7,10 @@ use kontiki_api::object::{is_true, text};
 use kontiki_api::well_known::DEFAULT_STORAGE_CLASS_ANNOTATION;
 use serde_json::Value;
 
-use crate::fields::default_value;
+use crate::fields::set_default_value;
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid, validate_immutable};
+use crate::validation::{Errors, add_invalid_per_message, validate_immutable};
 
 pub(crate) struct StorageClass;
 
@@ -49,19 +49,19 @@ impl Strategy for StorageClass {
     }
 
     fn default(&self, object: &mut Value) {
-        default_value(object, "reclaimPolicy", "Delete");
-        default_value(object, "volumeBindingMode", "Immediate");
+        set_default_value(object, "reclaimPolicy", "Delete");
+        set_default_value(object, "volumeBindingMode", "Immediate");
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
         match text(object, &["provisioner"]) {
             "" => errors.push(Error::required(&Path::new("provisioner"), "")),
-            p => add_invalid(
+            p => add_invalid_per_message(
                 &mut errors,
                 &Path::new("provisioner"),
                 p,
-                names::qualified_name(&p.to_lowercase()),
+                names::qualified_name_errors(&p.to_lowercase()),
             ),
         }
         for (key, known) in [("reclaimPolicy", &POLICIES), ("volumeBindingMode", &MODES)] {
@@ -113,15 +113,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
     fn defaults_validation_and_immutable_fields() {
         let old = defaulted(&StorageClass, json!({"provisioner": "p.example.com"}));
-        assert!(StorageClass.validate(&cx(), &old).is_empty());
+        assert!(
+            StorageClass
+                .validate(&empty_cluster_context(), &old)
+                .is_empty()
+        );
         let new = json!({"provisioner": "p.example.com", "reclaimPolicy": "x", "volumeBindingMode": "Immediate"});
         assert_eq!(
-            error_paths(&StorageClass.validate_update(&cx(), &new, &old)),
+            error_paths(&StorageClass.validate_update(&empty_cluster_context(), &new, &old)),
             ["reclaimPolicy", "reclaimPolicy"]
         );
     }

@@ -6,12 +6,12 @@ use kontiki_api::names;
 use kontiki_api::object::{get, is_true, map_mut, text};
 use serde_json::{Value, json};
 
-use crate::fields::{get_field, restore_field};
+use crate::fields::{copy_field_from_old, get_non_null};
 use crate::printers::{
     AGE, Column, NAME, boolean_column, object_name_column, row_with_name_and_age, string_column,
 };
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid, validate_immutable};
+use crate::validation::{Errors, add_invalid_per_message, validate_immutable};
 
 pub(crate) struct VolumeAttachment;
 
@@ -59,7 +59,7 @@ impl Strategy for VolumeAttachment {
         let source = get(object, &["spec", "source"]).unwrap_or(&Value::Null);
         let sources = ["inlineVolumeSpec", "persistentVolumeName"]
             .iter()
-            .filter(|k| get_field(source, k).is_some())
+            .filter(|k| get_non_null(source, k).is_some())
             .count();
         let why = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
         match sources {
@@ -68,17 +68,17 @@ impl Strategy for VolumeAttachment {
             _ => errors.push(Error::invalid(&at.child("source"), source.clone(), why)),
         }
         let node = text(object, &["spec", "nodeName"]);
-        add_invalid(
+        add_invalid_per_message(
             &mut errors,
             &at.child("nodeName"),
             node,
-            names::dns1123_subdomain(node),
+            names::dns1123_subdomain_errors(node),
         );
         errors
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        restore_field(new, old, "status");
+        copy_field_from_old(new, old, "status");
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
@@ -117,19 +117,27 @@ impl Strategy for VolumeAttachment {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, error_paths};
+    use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
     fn attachments_need_one_source_and_a_node() {
         let o = json!({"spec": {"attacher": "a", "source": {}, "nodeName": ""}});
         assert_eq!(
-            error_paths(&VolumeAttachment.validate(&cx(), &o)),
+            error_paths(&VolumeAttachment.validate(&empty_cluster_context(), &o)),
             ["spec.source", "spec.nodeName"]
         );
         let o = json!({"spec": {"attacher": "a", "source": {"persistentVolumeName": "v"}, "nodeName": "n"}});
-        assert!(VolumeAttachment.validate(&cx(), &o).is_empty());
+        assert!(
+            VolumeAttachment
+                .validate(&empty_cluster_context(), &o)
+                .is_empty()
+        );
         assert_eq!(
-            error_paths(&VolumeAttachment.validate_update(&cx(), &o, &json!({}))),
+            error_paths(&VolumeAttachment.validate_update(
+                &empty_cluster_context(),
+                &o,
+                &json!({})
+            )),
             ["spec"]
         );
     }

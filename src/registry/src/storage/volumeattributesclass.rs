@@ -72,18 +72,21 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, error_paths};
+    use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
     fn the_parameters_are_immutable() {
         let with_parameter = |v: &str| json!({"driverName": "d", "parameters": {"a": v}});
         assert_eq!(
-            error_paths(&VolumeAttributesClass.validate(&cx(), &json!({"driverName": "d"}))),
+            error_paths(
+                &VolumeAttributesClass
+                    .validate(&empty_cluster_context(), &json!({"driverName": "d"}))
+            ),
             ["parameters"]
         );
         assert_eq!(
             error_paths(&VolumeAttributesClass.validate_update(
-                &cx(),
+                &empty_cluster_context(),
                 &with_parameter("1"),
                 &with_parameter("2")
             )),

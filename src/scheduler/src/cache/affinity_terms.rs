@@ -26,7 +26,7 @@ pub enum TermKind {
 
 /// A term of an assigned pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ExistingTerm {
+pub struct AssignedPodTerm {
     /// The effect of the term.
     pub kind: TermKind,
     /// The topology key.
@@ -36,7 +36,7 @@ pub struct ExistingTerm {
     label_selector: Selector,
 }
 
-impl Hash for ExistingTerm {
+impl Hash for AssignedPodTerm {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.kind.hash(state);
         self.topology_key.hash(state);
@@ -45,24 +45,24 @@ impl Hash for ExistingTerm {
     }
 }
 
-impl ExistingTerm {
-    fn new(kind: TermKind, term: &PodAffinityTerm, owner: &Pod) -> ExistingTerm {
+impl AssignedPodTerm {
+    fn new(kind: TermKind, term: &PodAffinityTerm, owner: &Pod) -> AssignedPodTerm {
         let namespace_labels = term.namespace_selector.0.clone();
         let mut namespaces = term.namespaces.clone();
         if namespaces.is_empty() && namespace_labels == Selector::nothing() {
             namespaces.push(owner.metadata.namespace.clone());
         }
-        ExistingTerm {
+        AssignedPodTerm {
             kind,
             topology_key: term.topology_key.clone(),
             namespaces,
             namespace_selector: namespace_labels,
-            label_selector: term.merged_selector(&owner.metadata.labels),
+            label_selector: term.selector_with_label_keys(&owner.metadata.labels),
         }
     }
 
     /// All terms of a pod.
-    pub fn for_pod(pod: &Pod) -> Vec<ExistingTerm> {
+    pub fn for_pod(pod: &Pod) -> Vec<AssignedPodTerm> {
         let (affinity, anti_affinity) = (
             &pod.spec.affinity.pod_affinity,
             &pod.spec.affinity.pod_anti_affinity,
@@ -80,7 +80,7 @@ impl ExistingTerm {
             weighted.map(move |t| (TermKind::Preferred(sign * t.weight), &t.pod_affinity_term))
         });
         let all = required.chain(preferred);
-        all.map(|(kind, t)| ExistingTerm::new(kind, t, pod))
+        all.map(|(kind, t)| AssignedPodTerm::new(kind, t, pod))
             .collect()
     }
 
@@ -100,17 +100,17 @@ impl ExistingTerm {
 /// The distinct terms of the assigned pods.
 #[derive(Debug, Default)]
 pub(super) struct AffinityTerms {
-    ids: HashMap<Arc<ExistingTerm>, usize>,
+    ids: HashMap<Arc<AssignedPodTerm>, usize>,
     /// By id: a term, and the number of pods on each node that have it. `None` for the ids in `free`.
-    terms: Vec<Option<(Arc<ExistingTerm>, NodeCounts)>>,
+    terms: Vec<Option<(Arc<AssignedPodTerm>, NodeCounts)>>,
     free_ids: Vec<usize>,
     index: SelectorIndex,
 }
 
 impl AffinityTerms {
     /// Counts the terms of a pod on its node. `delta` is 1 for a new pod and -1 for a removed one.
-    pub(super) fn add(&mut self, pod: &Pod, node: usize, delta: i32) {
-        for term in ExistingTerm::for_pod(pod) {
+    pub(super) fn adjust_counts(&mut self, pod: &Pod, node: usize, delta: i32) {
+        for term in AssignedPodTerm::for_pod(pod) {
             let id = self.get_or_insert_id(term);
             let Some((term, owners)) = &mut self.terms[id] else {
                 continue;
@@ -125,7 +125,7 @@ impl AffinityTerms {
         }
     }
 
-    fn get_or_insert_id(&mut self, term: ExistingTerm) -> usize {
+    fn get_or_insert_id(&mut self, term: AssignedPodTerm) -> usize {
         if let Some(id) = self.ids.get(&term) {
             return *id;
         }
@@ -145,7 +145,7 @@ impl AffinityTerms {
         &'a self,
         pod: &'a Pod,
         namespace_labels: Option<&'a BTreeMap<String, String>>,
-    ) -> impl Iterator<Item = (&'a ExistingTerm, &'a NodeCounts)> + 'a {
+    ) -> impl Iterator<Item = (&'a AssignedPodTerm, &'a NodeCounts)> + 'a {
         let candidates = self.index.candidates(&pod.metadata.labels);
         candidates.filter_map(move |id| {
             let (term, owners) = self.terms[id].as_ref()?;

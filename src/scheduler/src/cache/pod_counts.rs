@@ -119,7 +119,7 @@ pub(super) struct PodCounts {
 
 impl PodCounts {
     /// Counts a pod on its node. `delta` is 1 for a new pod and -1 for a removed one.
-    pub(super) fn add(&mut self, pod: &Arc<Pod>, node: usize, delta: i32) {
+    pub(super) fn adjust_counts(&mut self, pod: &Arc<Pod>, node: usize, delta: i32) {
         let namespace = &pod.metadata.namespace;
         if !self.groups.contains_key(namespace) {
             self.groups.insert(namespace.clone(), HashMap::new());

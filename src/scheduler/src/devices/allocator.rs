@@ -17,7 +17,7 @@ use std::sync::Arc;
 use kontiki_api::{ObjectMeta, Quantity};
 use kontiki_cel::{DeviceSelector, EvaluationError};
 use kontiki_reconcile::devices::{
-    AllocationResult, Amount, DeviceClass, ExactDeviceRequest, ResourceClaim,
+    AllocationResult, DeviceClass, ExactDeviceRequest, ResourceClaim, SerdeQuantity,
 };
 
 use super::DeviceObjects;
@@ -58,7 +58,7 @@ type SearchResult<T = bool> = Result<T, AllocationError>;
 /// A device that the node can access.
 struct Candidate<'a> {
     pool: &'a PoolId,
-    content: &'a PoolContent,
+    pool_content: &'a PoolContent,
     /// The usage of the pool's devices by other claims.
     pool_usage: Option<&'a HashMap<String, SingleDeviceUsage>>,
     usage_by_other_claims: Option<&'a SingleDeviceUsage>,
@@ -86,7 +86,7 @@ struct Pick {
     alternative: usize,
     candidate: usize,
     /// The share of a device that allows multiple allocations.
-    consumed_capacity: BTreeMap<String, Amount>,
+    consumed_capacity: BTreeMap<String, SerdeQuantity>,
 }
 
 struct Search<'a> {
@@ -126,7 +126,7 @@ pub fn allocate(
     };
     let mut has_invalid_pool = false;
     for (id, pool) in objects.pools_for_node(node) {
-        let (content, pool_usage) = (pool.content(), objects.usage.for_pool(id));
+        let (content, pool_usage) = (pool.newest_generation(), objects.usage.for_pool(id));
         if content.state != PoolState::Complete {
             has_invalid_pool |= content.state == PoolState::Invalid;
             search.unusable_pool.get_or_insert((id, content.state));
@@ -138,7 +138,7 @@ pub fn allocate(
             .filter(|d| d.node_selection().matches(node));
         search.candidates.extend(devices.map(|device| Candidate {
             pool: id,
-            content,
+            pool_content: content,
             pool_usage,
             usage_by_other_claims: pool_usage.and_then(|u| u.get(&device.spec().name)),
             device,
@@ -195,7 +195,7 @@ impl<'a> Search<'a> {
                         invalid_claim_error(claim, &format!(": CEL compile error: {e}"))
                     })?;
                     // Allocating `selector_results` counts as one unit of work for every 16 candidates.
-                    self.spend_budget(1 + selectors.len() + self.candidates.len() / 16)?;
+                    self.spend_work_budget(1 + selectors.len() + self.candidates.len() / 16)?;
                     self.alternatives.push(Alternative {
                         claim_index: index,
                         request_index: request,
@@ -223,7 +223,7 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    fn spend_budget(&mut self, work: usize) -> SearchResult<()> {
+    fn spend_work_budget(&mut self, work: usize) -> SearchResult<()> {
         let left = self.work_left.checked_sub(work as u64);
         self.work_left = left.unwrap_or(0);
         left.map(drop).ok_or(AllocationError::BudgetExhausted)
@@ -313,7 +313,7 @@ impl<'a> Search<'a> {
         }
         let earlier_picks = self.picks.len();
         for candidate in 0..self.candidates.len() {
-            self.spend_budget(1)?;
+            self.spend_work_budget(1)?;
             // A device without enough capacity for the request is not among the selected ones.
             if !self.matches_selectors(alternative, candidate)?
                 || self.capacity_to_consume(spec, candidate).is_none()

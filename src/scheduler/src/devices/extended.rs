@@ -58,7 +58,7 @@ impl ExtendedClaim {
             requests.iter().partition(|r| r.is_regular_init_container);
         for r in &long_lived {
             self.add_request(r, class, r.count);
-            self.mappings.push(r.request_mapping(r));
+            self.mappings.push(r.container_mapping_to(r));
         }
         let mut shortfalls = Vec::new();
         for r in short_lived {
@@ -68,7 +68,7 @@ impl ExtendedClaim {
                 .filter(|l| l.container_index > r.container_index)
             {
                 if missing > 0 {
-                    self.mappings.push(r.request_mapping(later));
+                    self.mappings.push(r.container_mapping_to(later));
                     missing -= later.count;
                 }
             }
@@ -77,8 +77,11 @@ impl ExtendedClaim {
         if let Some((largest, count)) = shortfalls.iter().rev().max_by_key(|(_, missing)| *missing)
         {
             self.add_request(largest, class, *count);
-            self.mappings
-                .extend(shortfalls.iter().map(|(r, _)| r.request_mapping(largest)));
+            self.mappings.extend(
+                shortfalls
+                    .iter()
+                    .map(|(r, _)| r.container_mapping_to(largest)),
+            );
         }
     }
 
@@ -126,9 +129,12 @@ impl DeviceObjects {
     }
 
     /// The extended resources of a pod that are backed by a class, each with the name of its class.
-    pub fn class_backed_resources(&self, pod: &Pod) -> Vec<(String, String)> {
-        let resources: BTreeSet<&String> =
-            pod.extended_requests.iter().map(|r| &r.resource).collect();
+    pub fn extended_resources_with_device_class(&self, pod: &Pod) -> Vec<(String, String)> {
+        let resources: BTreeSet<&String> = pod
+            .container_extended_requests
+            .iter()
+            .map(|r| &r.resource)
+            .collect();
         let with_class = |r: &String| Some((r.clone(), self.class_for(r)?.metadata.name.clone()));
         resources.into_iter().filter_map(with_class).collect()
     }
@@ -136,7 +142,7 @@ impl DeviceObjects {
     /// The claim that an earlier attempt has created for a pod without binding it.
     pub fn leftover_extended_claim(&self, pod: &Pod) -> Option<&std::sync::Arc<ResourceClaim>> {
         let metadata = &pod.metadata;
-        if pod.extended_requests.is_empty() || self.claims.is_empty() {
+        if pod.container_extended_requests.is_empty() || self.claims.is_empty() {
             return None;
         }
         let claim = self.claim(&metadata.namespace, &claim_name(metadata));
@@ -156,7 +162,7 @@ pub fn has_device_plugin_for(node: &SchedulerNode, resource: &str) -> bool {
         .is_some_and(|n| *n > 0)
 }
 
-/// The claim that a pod needs on a node for the resources of [`DeviceObjects::class_backed_resources`] that no device plugin provides.
+/// The claim that a pod needs on a node for the resources of [`DeviceObjects::extended_resources_with_device_class`] that no device plugin provides.
 pub fn extended_claim_for_node(
     pod: &Pod,
     node: &SchedulerNode,
@@ -167,7 +173,7 @@ pub fn extended_claim_for_node(
         .iter()
         .filter(|(r, _)| !has_device_plugin_for(node, r))
     {
-        let requests = pod.extended_requests.iter();
+        let requests = pod.container_extended_requests.iter();
         let requests: Vec<_> = requests.filter(|r| r.resource == *resource).collect();
         planned.add_resource(&requests, class);
     }

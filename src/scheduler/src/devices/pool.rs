@@ -39,7 +39,7 @@ pub(super) struct Pool {
     /// The slices by name.
     slices: BTreeMap<String, Arc<ResourceSlice>>,
     /// Computed on demand, and dropped when slices change.
-    content: OnceLock<PoolContent>,
+    newest_generation: OnceLock<PoolContent>,
 }
 
 /// The devices and counters in the slices of the newest generation.
@@ -87,28 +87,33 @@ impl PoolDevice {
 
 impl Pool {
     pub(super) fn insert(&mut self, slice: &Arc<ResourceSlice>) {
-        self.content.take();
+        self.newest_generation.take();
         self.slices
             .insert(slice.metadata.name.clone(), slice.clone());
     }
 
     /// Removes a slice. Returns the number of remaining slices.
     pub(super) fn remove(&mut self, name: &str) -> usize {
-        self.content.take();
+        self.newest_generation.take();
         self.slices.remove(name);
         self.slices.len()
     }
 
     /// Whether a slice or a device is for this node.
     pub(super) fn is_available_on(&self, node: &ObjectMeta) -> bool {
-        self.content().slices.iter().map(|s| &s.spec).any(|s| {
-            s.nodes.matches(node)
-                || s.per_device_node_selection && s.devices.iter().any(|d| d.nodes.matches(node))
-        })
+        self.newest_generation()
+            .slices
+            .iter()
+            .map(|s| &s.spec)
+            .any(|s| {
+                s.nodes.matches(node)
+                    || s.per_device_node_selection
+                        && s.devices.iter().any(|d| d.nodes.matches(node))
+            })
     }
 
-    pub(super) fn content(&self) -> &PoolContent {
-        self.content.get_or_init(|| {
+    pub(super) fn newest_generation(&self) -> &PoolContent {
+        self.newest_generation.get_or_init(|| {
             let newest = self.slices.values().map(|s| s.spec.pool.generation).max();
             let is_newest = |s: &&Arc<ResourceSlice>| Some(s.spec.pool.generation) == newest;
             PoolContent::new(self.slices.values().filter(is_newest).cloned().collect())

@@ -31,7 +31,7 @@ const SUBREQUESTS_MAX: i64 = 8;
 pub fn claims_of(pod: &Pod, objects: &DeviceObjects) -> Result<Vec<Arc<ResourceClaim>>, String> {
     let (metadata, mut claims) = (&pod.metadata, Vec::<Arc<ResourceClaim>>::new());
     for entry in &pod.spec.resource_claims {
-        if entry.is_pending() {
+        if entry.needs_claim_creation() {
             return Err(format!(
                 "pod {:?}: ResourceClaim not created yet",
                 metadata.key()
@@ -92,12 +92,12 @@ impl PreFilterState {
     /// A claim or a class is missing, or a claim cannot be used now.
     pub fn new(pod: &Pod, objects: &DeviceObjects) -> Result<Option<PreFilterState>, Rejection> {
         let reject =
-            |reason: String| Rejection::unresolvable_with_message(Plugin::DynamicResources, reason);
+            |reason: String| Rejection::unresolvable_on_all_nodes(Plugin::DynamicResources, reason);
         let claims = claims_of(pod, objects).map_err(reject)?;
         if objects.leftover_extended_claim(pod).is_some() {
             return Err(reject("cannot schedule extended resource claim".into()));
         }
-        let extended = objects.class_backed_resources(pod);
+        let extended = objects.extended_resources_with_device_class(pod);
         if claims.is_empty() && extended.is_empty() {
             return Ok(None);
         }
@@ -107,7 +107,7 @@ impl PreFilterState {
             }
             if objects
                 .assumed_allocation(claim)
-                .is_some_and(|a| a.binding_pod_uid.is_some())
+                .is_some_and(|a| a.uid_of_pod_being_bound.is_some())
             {
                 let key = claim.metadata.key();
                 let why = format!("resource claim {key} is in the process of being allocated");
@@ -174,7 +174,7 @@ impl PreFilterState {
                 if let AllocationError::InvalidClaimOrClass(why) = &e {
                     failure.get_or_insert_with(|| why.clone());
                 }
-                Rejection::unresolvable_with_message(Plugin::DynamicResources, e.to_string())
+                Rejection::unresolvable_on_all_nodes(Plugin::DynamicResources, e.to_string())
             })?;
             Ok(self
                 .claims
@@ -190,7 +190,7 @@ impl PreFilterState {
     pub fn pod_rejection(&self) -> Option<Rejection> {
         let why = self.progress.lock().first_error.clone()?;
         let reason = format!("running \"DynamicResources\" filter plugin: {why}");
-        Some(Rejection::unresolvable_with_message(
+        Some(Rejection::unresolvable_on_all_nodes(
             Plugin::DynamicResources,
             reason,
         ))
@@ -257,8 +257,11 @@ pub struct NewAllocations {
 /// Allocates the claims of a pod on a node that has passed the filter.
 pub fn new_allocations(pod: &Pod, node: &SchedulerNode, objects: &DeviceObjects) -> NewAllocations {
     let mut claims = claims_of(pod, objects).unwrap_or_default();
-    let extended =
-        extended::extended_claim_for_node(pod, node, &objects.class_backed_resources(pod));
+    let extended = extended::extended_claim_for_node(
+        pod,
+        node,
+        &objects.extended_resources_with_device_class(pod),
+    );
     claims.extend(extended.as_ref().map(|e| Arc::new(e.claim.clone())));
     let mut work_left = NODE_WORK_MAX;
     let found =
@@ -304,7 +307,7 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
                     || m.controller().is_some_and(|o| o.uid == pod.metadata.uid))
         }
         // A device plugin may have the resource now.
-        ClusterEvent::NodeChanged { .. } if !pod.extended_requests.is_empty() => true,
+        ClusterEvent::NodeChanged { .. } if !pod.container_extended_requests.is_empty() => true,
         _ => event.changes_node_labels(),
     }
 }

@@ -21,7 +21,7 @@ pub fn score(pod: &Pod, nodes: &[&NodeInfo], cache: &SchedulerCache) -> Vec<i64>
     if images.is_empty() {
         return vec![0; nodes.len()];
     }
-    let all_nodes = cache.node_order().len();
+    let all_nodes = cache.node_indices_in_search_order().len();
     let score_node = |info: &&NodeInfo| {
         // The cache also has entries for nodes that do not exist but have pods assigned.
         let Some(node) = &info.node else {

@@ -5,7 +5,7 @@ use kontiki_api::labels::Selector;
 use super::Profile;
 use super::{Plugin, PodDelta, Rejection, SCORE_MAX};
 use crate::cache::{
-    DomainCounts, ExistingTerm, Namespaces, NodeInfo, PodFilter, PodSelector, SchedulerCache,
+    AssignedPodTerm, DomainCounts, Namespaces, NodeInfo, PodFilter, PodSelector, SchedulerCache,
     TermKind,
 };
 use crate::cluster_event::ClusterEvent;
@@ -79,11 +79,13 @@ impl PreFilterState {
                 .map(|t| CountedTerms::new(std::slice::from_ref(t), pod, cache))
                 .collect(),
         };
-        for (term, owners) in cache.affinity_terms_selecting(pod) {
+        for (term, owner_counts_by_node) in cache.affinity_terms_selecting(pod) {
             if term.kind == TermKind::RequiredAntiAffinity {
                 let pods =
                     counts_for_key(&mut out.existing_anti_affinity, &term.topology_key, cache);
-                owners.iter().for_each(|(node, n)| pods.add(node, n));
+                owner_counts_by_node
+                    .iter()
+                    .for_each(|(node, n)| pods.add(node, n));
             }
         }
         out
@@ -112,7 +114,7 @@ impl PreFilterState {
             return;
         }
         let namespace = cache.namespace_labels(&pod.metadata.namespace);
-        for term in ExistingTerm::for_pod(other) {
+        for term in AssignedPodTerm::for_pod(other) {
             if term.kind == TermKind::RequiredAntiAffinity && term.matches(pod, namespace) {
                 counts_for_key(&mut self.existing_anti_affinity, &term.topology_key, cache)
                     .add(node, delta.amount());
@@ -192,7 +194,7 @@ fn pod_selector_of(term: &PodAffinityTerm, owner: &Pod, cache: &SchedulerCache) 
     };
     PodSelector {
         namespaces,
-        labels: term.merged_selector(&owner.metadata.labels),
+        labels: term.selector_with_label_keys(&owner.metadata.labels),
     }
 }
 
@@ -225,7 +227,7 @@ pub fn score(
         }
     }
     if has_preferred || !profile.ignores_preferred_terms_of_existing_pods {
-        for (term, owners) in cache.affinity_terms_selecting(pod) {
+        for (term, owner_counts_by_node) in cache.affinity_terms_selecting(pod) {
             let weight = match term.kind {
                 TermKind::RequiredAntiAffinity => 0,
                 TermKind::RequiredAffinity => profile.hard_pod_affinity_weight,
@@ -233,7 +235,7 @@ pub fn score(
             };
             if weight != 0 {
                 let counts = counts_for_key(&mut weights, &term.topology_key, cache);
-                owners
+                owner_counts_by_node
                     .iter()
                     .for_each(|(node, n)| counts.add(node, weight * n));
             }
@@ -281,7 +283,7 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
                 && (!t.namespaces.is_empty()
                     || other.metadata.namespace != owner.metadata.namespace);
             !is_in_other_namespace
-                && t.merged_selector(&owner.metadata.labels)
+                && t.selector_with_label_keys(&owner.metadata.labels)
                     .matches(&other.metadata.labels)
         };
         !terms.is_empty() && terms.iter().all(matches)

@@ -12,7 +12,7 @@ use crate::pod::Pod;
 pub fn pre_filter(pod: &Pod) -> Result<(), Rejection> {
     if node_names(pod).is_some_and(|names| names.is_empty()) {
         let text = "pod affinity terms conflict".to_owned();
-        return Err(Rejection::unresolvable_with_message(
+        return Err(Rejection::unresolvable_on_all_nodes(
             Plugin::NodeAffinity,
             text,
         ));
@@ -88,7 +88,7 @@ pub fn score(pod: &Pod, node: &SchedulerNode, profile: &Profile) -> i64 {
 /// Whether an event may make a pod schedulable that this plugin has rejected.
 pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
     // A pod without its own affinity was rejected by the profile's affinity.
-    event.is_node_newly_accepted(|n| matches(pod, n))
+    event.node_newly_satisfies(|n| matches(pod, n))
         || (matches_all_nodes(pod) && event.changes_node_labels())
 }
 

@@ -117,13 +117,13 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
     match event {
         ClusterEvent::PodRemoved(_) => true,
         // A DeviceClass may back an extended resource now.
-        ClusterEvent::DevicesChanged => !pod.extended_requests.is_empty(),
+        ClusterEvent::DevicesChanged => !pod.container_extended_requests.is_empty(),
         ClusterEvent::PodUpdated { old, new } => {
             want.needs_any_of(&old.spec.request.excess_over(&new.spec.request))
         }
         ClusterEvent::NodeChanged { old, new } => {
             // Classes are not resolved here: a DeviceClass may back any extended resource that the node has no device plugin for.
-            let resources = pod.extended_requests.iter().map(|r| &r.resource);
+            let resources = pod.container_extended_requests.iter().map(|r| &r.resource);
             let claimed = resources.filter(|r| !has_device_plugin_for(new, r));
             let has_more = old.as_ref().is_none_or(|old| {
                 new.pods_max > old.pods_max

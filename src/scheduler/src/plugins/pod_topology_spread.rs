@@ -104,7 +104,7 @@ fn explicit_constraints(pod: &Pod, when: &str, cache: &SchedulerCache) -> Vec<Co
     let given = given.filter(|c| c.when_unsatisfiable == when);
     given
         .map(|c| {
-            let filter = in_namespace(pod, c.merged_selector(&pod.metadata.labels));
+            let filter = in_namespace(pod, c.selector_with_label_keys(&pod.metadata.labels));
             Constraint::new(c, filter, cache)
         })
         .collect()
@@ -226,7 +226,7 @@ impl PreFilterState {
             return PreFilterState::default();
         }
         // A node counts only if it has all topology keys.
-        let nodes = cache.node_order();
+        let nodes = cache.node_indices_in_search_order();
         let keys: Vec<Arc<TopologyDomains>> = required.iter().map(|c| c.domains.clone()).collect();
         let are_on_same_nodes = are_on_same_nodes(&keys, nodes.len());
         let count = |constraint: Constraint| {
@@ -323,7 +323,8 @@ pub fn score(
     let keys: Vec<Arc<TopologyDomains>> = preferred.iter().map(|c| c.domains.clone()).collect();
     let is_scored =
         |node: usize| !needs_all_keys || keys.iter().all(|d| d.domain_of(node).is_some());
-    let are_on_same_nodes = !needs_all_keys || are_on_same_nodes(&keys, cache.node_order().len());
+    let are_on_same_nodes =
+        !needs_all_keys || are_on_same_nodes(&keys, cache.node_indices_in_search_order().len());
     let scored: Vec<usize> = nodes
         .iter()
         .map(|i| i.index)
@@ -424,7 +425,7 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
         let mut constraints = constraints.iter();
         p.metadata.namespace == metadata.namespace
             && constraints.any(|c| {
-                c.merged_selector(&metadata.labels)
+                c.selector_with_label_keys(&metadata.labels)
                     .matches(&p.metadata.labels)
             })
     };

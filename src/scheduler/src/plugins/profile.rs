@@ -16,7 +16,7 @@ pub struct Profile {
     /// The plugins that filter nodes, in their order.
     pub filters: Vec<Plugin>,
     /// The plugins that score nodes, with their weights.
-    pub scores: Vec<(Plugin, i64)>,
+    pub weighted_score_plugins: Vec<(Plugin, i64)>,
     /// How `NodeResourcesFit` scores nodes.
     pub scoring_strategy: ScoringStrategy,
     /// Whether pods can preempt others (upstream's plugin `DefaultPreemption`).
@@ -50,7 +50,7 @@ impl Default for Profile {
             scheduler_name: SCHEDULER_NAME_DEFAULT.into(),
             percentage_of_nodes_to_score: 0,
             filters: Plugin::ALL.iter().copied().filter(is_filter).collect(),
-            scores: vec![
+            weighted_score_plugins: vec![
                 (Plugin::TaintToleration, 3),
                 (Plugin::NodeAffinity, 2),
                 (Plugin::NodeResourcesFit, 1),

@@ -34,7 +34,7 @@ pub fn score(pod: &Pod, node: &SchedulerNode) -> i64 {
 
 /// Whether an event may make a pod schedulable that this plugin has rejected.
 pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
-    event.is_node_newly_accepted(|n| filter(pod, n).is_ok())
+    event.node_newly_satisfies(|n| filter(pod, n).is_ok())
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kontiki_api::local_volumes::{self, SOURCE_NODE};
+use kontiki_api::local_volumes::{self, DATA_SOURCE_NODE_ANNOTATION};
 use kontiki_api::well_known::NO_PROVISIONER;
 use kontiki_reconcile::volumes::{PersistentVolume, PersistentVolumeClaim, StorageClass};
 
@@ -42,7 +42,13 @@ impl DelayedClaim {
         // A copy of a local volume can only be made on the node of its source.
         let is_copy =
             provisioner == local_volumes::PROVISIONER && self.claim.source_to_copy().is_some();
-        if is_copy && self.claim.metadata.annotations.get(SOURCE_NODE) != Some(&node.metadata.name)
+        if is_copy
+            && self
+                .claim
+                .metadata
+                .annotations
+                .get(DATA_SOURCE_NODE_ANNOTATION)
+                != Some(&node.metadata.name)
         {
             return Some(NO_SOURCE);
         }
@@ -72,7 +78,7 @@ impl PreFilterState {
     /// # Errors
     /// A claim cannot be used now on any node.
     pub fn new(pod: &Pod, storage: &StorageObjects) -> Result<PreFilterState, Rejection> {
-        let reject = |text| Rejection::unresolvable_with_message(Plugin::VolumeBinding, text);
+        let reject = |text| Rejection::unresolvable_on_all_nodes(Plugin::VolumeBinding, text);
         let find = |c| find_claim(pod, c, storage).map_err(reject);
         let claims = pod.spec.pvcs.iter().map(find);
         let claims: Vec<Arc<PersistentVolumeClaim>> = claims.collect::<Result<_, _>>()?;
@@ -368,7 +374,7 @@ mod tests {
             reasons_with(&claim, local_volumes::PROVISIONER),
             [NO_SOURCE; 2]
         );
-        claim["metadata"]["annotations"] = json!({SOURCE_NODE: "b"});
+        claim["metadata"]["annotations"] = json!({DATA_SOURCE_NODE_ANNOTATION: "b"});
         assert_eq!(
             reasons_with(&claim, local_volumes::PROVISIONER),
             [NO_SOURCE, ""]

@@ -28,7 +28,7 @@ impl PreFilterState {
             let name = &claim.name;
             let Some(object) = cache.storage.claim(namespace, name) else {
                 let text = format!("persistentvolumeclaim {name:?} not found");
-                return Err(Rejection::unresolvable_with_message(
+                return Err(Rejection::unresolvable_on_all_nodes(
                     Plugin::VolumeRestrictions,
                     text,
                 ));
@@ -60,10 +60,10 @@ impl PreFilterState {
     pub fn filter(&self, pod: &Pod, info: &NodeInfo) -> Result<(), Rejection> {
         let reject = |text| Err(Rejection::unschedulable(Plugin::VolumeRestrictions, text));
         let is_used = |d| {
-            let mut used = info.pods.iter().flat_map(|p| &p.spec.disks);
+            let mut used = info.pods.iter().flat_map(|p| &p.spec.inline_network_disks);
             used.any(|other| other.conflicts(d))
         };
-        if pod.spec.disks.iter().any(is_used) {
+        if pod.spec.inline_network_disks.iter().any(is_used) {
             return reject("node(s) had no available disk");
         }
         if self.uses > 0 {
@@ -79,11 +79,17 @@ impl PreFilterState {
 pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
     match event {
         ClusterEvent::PodRemoved(removed) => {
-            let mut disks = pod.spec.disks.iter();
+            let mut disks = pod.spec.inline_network_disks.iter();
             let mut claims = pod.spec.pvcs.iter();
             removed.metadata.namespace == pod.metadata.namespace
                 && (claims.any(|c| removed.spec.pvcs.contains(c))
-                    || disks.any(|a| removed.spec.disks.iter().any(|b| a.conflicts(b))))
+                    || disks.any(|a| {
+                        removed
+                            .spec
+                            .inline_network_disks
+                            .iter()
+                            .any(|b| a.conflicts(b))
+                    }))
         }
         ClusterEvent::PvcChanged(claim) => pod.uses_pvc(&claim.metadata),
         _ => event.is_new_node(),

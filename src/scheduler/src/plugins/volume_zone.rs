@@ -38,7 +38,7 @@ impl PreFilterState {
     /// A claim, or the volume that it is bound to, does not exist.
     pub fn new(pod: &Pod, storage: &StorageObjects) -> Result<PreFilterState, Rejection> {
         let reject = |text| {
-            Err(Rejection::unresolvable_with_message(
+            Err(Rejection::unresolvable_on_all_nodes(
                 Plugin::VolumeZone,
                 text,
             ))

@@ -56,7 +56,7 @@ pub(super) fn reserve_devices(pod: &Pod, node: &str, cache: &mut SchedulerCache)
         let writer = Some(pod.metadata.uid.clone());
         let assumed = AssumedAllocation {
             result,
-            binding_pod_uid: writer,
+            uid_of_pod_being_bound: writer,
         };
         cache
             .devices
@@ -116,7 +116,7 @@ impl SchedulingLoop {
                 "running PreBind plugin \"DynamicResources\": {}",
                 error_chain(e)
             );
-            let text = super::truncated(&text);
+            let text = super::truncated_for_event(&text);
             self.recorder.record_with_action(
                 regarding,
                 EventType::Warning,
@@ -153,7 +153,7 @@ impl SchedulingLoop {
         let claim = claim.filter(|c| !c.metadata.is_deleting());
         let claim = claim.ok_or_else(|| changed("deleted"))?;
         let is_writable_by_pod = |a: &&AssumedAllocation| {
-            a.binding_pod_uid
+            a.uid_of_pod_being_bound
                 .as_ref()
                 .is_none_or(|w| *w == pod.metadata.uid)
         };
@@ -181,7 +181,8 @@ impl SchedulingLoop {
             let written = match allocation {
                 None if claim.is_reserved_for(&pod.metadata.uid) => return Ok(()),
                 None => {
-                    let status = json!({"reservedFor": claim.consumers_with_pod(&pod.metadata)});
+                    let status =
+                        json!({"reservedFor": claim.consumers_including_pod(&pod.metadata)});
                     self.patch_claim(&claim, "status", json!({"status": status}))
                         .await
                 }
@@ -193,7 +194,7 @@ impl SchedulingLoop {
             }
             let (r, namespace) = (known::resourceclaims(), &pod.metadata.namespace);
             let current: Value = self.client.get(r, namespace, name).await?;
-            self.resource_claims.observe_write(&current);
+            self.resource_claims.cache_write_response(&current);
         }
     }
 
@@ -211,7 +212,7 @@ impl SchedulingLoop {
         mut claim: Arc<ResourceClaim>,
         mut allocation: AllocationResult,
     ) -> Result<Arc<ResourceClaim>, CallError> {
-        if !claim.has_finalizer() {
+        if !claim.has_scheduler_finalizer() {
             let finalizers = [
                 &claim.metadata.finalizers[..],
                 &[CLAIM_FINALIZER.to_owned()],
@@ -223,7 +224,7 @@ impl SchedulingLoop {
         allocation.allocation_timestamp = kontiki_api::object::time_text(self.clock.now())
             .parse()
             .ok();
-        let consumers = claim.consumers_with_pod(&pod.metadata);
+        let consumers = claim.consumers_including_pod(&pod.metadata);
         let patch = json!({"status": {"allocation": allocation, "reservedFor": consumers}});
         let written = self.patch_claim(&claim, "status", patch).await;
         if written.as_ref().is_err_and(may_have_been_applied) {
@@ -246,7 +247,7 @@ impl SchedulingLoop {
                 &metadata.uid,
                 AssumedAllocation {
                     result,
-                    binding_pod_uid: None,
+                    uid_of_pod_being_bound: None,
                 },
             );
         }
@@ -267,13 +268,13 @@ impl SchedulingLoop {
             .client
             .patch(r, namespaced_name, subresource, PatchKind::Merge, &patch);
         let written = written.await?;
-        self.resource_claims.observe_write(&written);
+        self.resource_claims.cache_write_response(&written);
         serde_json::from_value(written).map_err(|e| CallError::Malformed(e.to_string()))
     }
 
     /// Waits for the binding conditions of a pod's devices. A claim whose devices fail or time out is released.
     async fn wait_for_devices(&self, pod: &Pod, node: &str) -> Result<(), BindDevicesError> {
-        let mut changes = self.storage_changed.subscribe();
+        let mut changes = self.volumes_or_devices_changed.subscribe();
         let started = self.clock.now();
         let mut is_recorded = false;
         loop {
@@ -381,7 +382,7 @@ impl SchedulingLoop {
                 .lock()
                 .cache
                 .devices
-                .class_backed_resources(pod)
+                .extended_resources_with_device_class(pod)
                 .is_empty()
         };
         if !pod.spec.resource_claims.is_empty() || pod.may_have_devices() && has_extended() {

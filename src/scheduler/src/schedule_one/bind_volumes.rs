@@ -55,7 +55,7 @@ impl SchedulingLoop {
         if pod.spec.pvcs.is_empty() {
             return Ok(());
         }
-        let mut changes = self.storage_changed.subscribe();
+        let mut changes = self.volumes_or_devices_changed.subscribe();
         let deadline = Instant::now() + BIND_TIMEOUT;
         // The names of the volumes that claims get, by the uid of the claim.
         let mut reserved: HashMap<String, String> = HashMap::new();

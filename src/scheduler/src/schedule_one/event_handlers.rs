@@ -100,7 +100,7 @@ impl SchedulingLoop {
                 s.queue.retry_on_event(change, Instant::now());
             }
             drop(s);
-            this.storage_changed.send_replace(());
+            this.volumes_or_devices_changed.send_replace(());
             this.queue_changed.notify_one();
         });
     }
@@ -129,7 +129,7 @@ impl SchedulingLoop {
             _ => None,
         };
         if matches!(event, Event::Deleted(_)) || pod.is_terminated {
-            self.storage_changed.send_replace(());
+            self.volumes_or_devices_changed.send_replace(());
             state.queue.remove(uid);
             if state.cache.remove_pod(uid).is_some() {
                 state

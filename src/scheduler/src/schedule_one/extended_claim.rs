@@ -35,7 +35,7 @@ impl SchedulingLoop {
             .client
             .create(known::resourceclaims(), &metadata.namespace, &new)
             .await?;
-        self.resource_claims.observe_write(&created);
+        self.resource_claims.cache_write_response(&created);
         let (name, uid) = (object::name(&created), object::uid(&created));
         {
             let devices = &mut self.state.lock().cache.devices;

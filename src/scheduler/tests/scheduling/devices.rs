@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::*;
 
 fn put_node_with_devices(fake: &FakeApi, node_name: &str, devices: &Value) {
-    fake.put(known::nodes(), node(node_name, "100"));
+    fake.put(known::nodes(), node_with_cpu(node_name, "100"));
     fake.put(known::deviceclasses(), json!({"metadata": {"name": "gpu"}}));
     let pool = json!({"name": node_name, "resourceSliceCount": 1});
     let spec = json!({"driver": "d.io", "nodeName": node_name, "pool": pool, "devices": devices});
@@ -29,7 +29,7 @@ fn one_gpu() -> Value {
 }
 
 fn pod_with_claim(name: &str, claim: &str) -> Value {
-    let mut pod = pod(name, "1");
+    let mut pod = pod_requesting_cpu(name, "1");
     pod["spec"]["resourceClaims"] = json!([{"name": "gpu", "resourceClaimName": claim}]);
     pod
 }
@@ -243,7 +243,7 @@ async fn the_claim_for_an_extended_resource_is_recreated_after_a_failed_binding(
         })
     });
     put_node_with_devices(&fake, "a", &json!([{"name": "x"}]));
-    let mut pod = pod("p", "1");
+    let mut pod = pod_requesting_cpu("p", "1");
     pod["spec"]["containers"][0]["resources"]["requests"]["x.io/gpu"] = "1".into();
     fake.put(known::pods(), pod);
     let tasks = start_scheduler(&fake);

@@ -18,8 +18,8 @@ async fn the_condition_of_an_unschedulable_pod_is_written_after_a_conflict() {
         let is_first = q.subresource == "status" && !has_failed.swap(true, Ordering::SeqCst);
         is_first.then(|| CallError::Refused(ApiError::conflict(q.resource, &q.name, "on purpose")))
     });
-    fake.put(known::nodes(), node("a", "1"));
-    fake.put(known::pods(), pod("large", "2"));
+    fake.put(known::nodes(), node_with_cpu("a", "1"));
+    fake.put(known::pods(), pod_requesting_cpu("large", "2"));
     let tasks = start_scheduler(&fake);
     fake.wait_for(known::pods(), "be unschedulable", |p| {
         is_unschedulable(&p[0])
@@ -31,11 +31,11 @@ async fn the_condition_of_an_unschedulable_pod_is_written_after_a_conflict() {
 #[tokio::test]
 async fn the_deletion_of_a_nominated_pod_frees_its_node() {
     let fake = FakeApi::default();
-    fake.put(known::nodes(), node("a", "2"));
-    let mut victim = pod("victim", "1");
+    fake.put(known::nodes(), node_with_cpu("a", "2"));
+    let mut victim = pod_requesting_cpu("victim", "1");
     victim["spec"]["nodeName"] = "a".into();
     fake.put(known::pods(), victim);
-    let mut important = pod("important", "2");
+    let mut important = pod_requesting_cpu("important", "2");
     important["spec"]["priority"] = 9.into();
     fake.put(known::pods(), important);
     let tasks = start_scheduler(&fake);
@@ -44,7 +44,7 @@ async fn the_deletion_of_a_nominated_pod_frees_its_node() {
         p[0]["status"]["nominatedNodeName"] == "a"
     })
     .await;
-    fake.put(known::pods(), pod("small", "1"));
+    fake.put(known::pods(), pod_requesting_cpu("small", "1"));
     fake.wait_for(known::pods(), "keep the node free", |p| {
         is_unschedulable(&p[1])
     })
@@ -60,17 +60,17 @@ async fn the_deletion_of_a_nominated_pod_frees_its_node() {
 #[tokio::test]
 async fn a_pod_that_is_replaced_under_its_name_frees_its_node() {
     let fake = FakeApi::default();
-    fake.put(known::nodes(), node("a", "1"));
-    let mut old = pod("replaced", "1");
+    fake.put(known::nodes(), node_with_cpu("a", "1"));
+    let mut old = pod_requesting_cpu("replaced", "1");
     old["spec"]["nodeName"] = "a".into();
     fake.put(known::pods(), old);
-    fake.put(known::pods(), pod("waiting", "1"));
+    fake.put(known::pods(), pod_requesting_cpu("waiting", "1"));
     let tasks = start_scheduler(&fake);
     fake.wait_for(known::pods(), "be unschedulable", |p| {
         is_unschedulable(&p[1])
     })
     .await;
-    let mut new = pod("replaced", "1");
+    let mut new = pod_requesting_cpu("replaced", "1");
     new["metadata"]["uid"] = "another".into();
     new["spec"]["schedulerName"] = "another".into();
     fake.put(known::pods(), new);
@@ -84,12 +84,12 @@ async fn a_pod_that_is_replaced_under_its_name_frees_its_node() {
 #[tokio::test]
 async fn a_pod_that_replaces_another_under_its_name_satisfies_affinity() {
     let fake = FakeApi::default();
-    let mut in_zone = node("a", "2");
+    let mut in_zone = node_with_cpu("a", "2");
     in_zone["metadata"]["labels"] = json!({"zone": "z"});
     fake.put(known::nodes(), in_zone);
-    fake.put(known::nodes(), node("b", "2"));
+    fake.put(known::nodes(), node_with_cpu("b", "2"));
     let database = |uid: &str, node_name: &str| {
-        let mut database = pod("database", "1");
+        let mut database = pod_requesting_cpu("database", "1");
         database["metadata"]["uid"] = uid.into();
         database["metadata"]["labels"] = json!({"app": "database"});
         database["spec"]["nodeName"] = node_name.into();
@@ -98,7 +98,7 @@ async fn a_pod_that_replaces_another_under_its_name_satisfies_affinity() {
     fake.put(known::pods(), database("old", "b"));
     let term =
         json!({"topologyKey": "zone", "labelSelector": {"matchLabels": {"app": "database"}}});
-    let mut waiting = pod("waiting", "1");
+    let mut waiting = pod_requesting_cpu("waiting", "1");
     waiting["spec"]["affinity"] =
         json!({"podAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
     fake.put(known::pods(), waiting);
@@ -121,12 +121,12 @@ async fn a_pod_follows_a_volume_that_was_provisioned_on_another_node() {
     let claims = known::persistentvolumeclaims();
     let class = json!({"metadata": {"name": "c"}, "provisioner": "example.com/disk", "volumeBindingMode": "WaitForFirstConsumer"});
     fake.put(known::storageclasses(), class);
-    fake.put(known::nodes(), node("a", "2"));
+    fake.put(known::nodes(), node_with_cpu("a", "2"));
     fake.put(
         claims,
         json!({"metadata": {"namespace": "ns", "name": "data"}, "spec": {"storageClassName": "c"}}),
     );
-    let mut user = pod("p", "1");
+    let mut user = pod_requesting_cpu("p", "1");
     user["spec"]["volumes"] =
         json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
     fake.put(known::pods(), user);
@@ -136,7 +136,7 @@ async fn a_pod_follows_a_volume_that_was_provisioned_on_another_node() {
     })
     .await;
 
-    fake.put(known::nodes(), node("b", "2"));
+    fake.put(known::nodes(), node_with_cpu("b", "2"));
     let field = json!({"key": "metadata.name", "operator": "In", "values": ["b"]});
     let affinity = json!({"required": {"nodeSelectorTerms": [{"matchFields": [field]}]}});
     fake.put(
@@ -161,7 +161,7 @@ async fn a_claim_gets_a_volume_that_changed_while_it_was_reserved() {
     let class = json!({"metadata": {"name": "c"}, "provisioner": "kubernetes.io/no-provisioner",
         "volumeBindingMode": "WaitForFirstConsumer"});
     fake.put(known::storageclasses(), class);
-    fake.put(known::nodes(), node("a", "2"));
+    fake.put(known::nodes(), node_with_cpu("a", "2"));
     let names = ["first", "second"];
     for name in names {
         let claim = json!({"metadata": {"namespace": "ns", "name": name}, "spec": {"storageClassName": "c"}});
@@ -169,7 +169,7 @@ async fn a_claim_gets_a_volume_that_changed_while_it_was_reserved() {
         let volume = json!({"metadata": {"name": name}, "spec": {"storageClassName": "c"}, "status": {"phase": "Available"}});
         fake.put(volumes, volume);
     }
-    let mut user = pod("p", "1");
+    let mut user = pod_requesting_cpu("p", "1");
     let mounts =
         names.map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
     user["spec"]["volumes"] = json!(mounts);

@@ -14,7 +14,7 @@ fn every_kind_of_the_catalogue_has_a_schema() {
         for s in r
             .subresources
             .iter()
-            .filter(|s| !s.connect && !s.version.is_empty())
+            .filter(|s| !s.is_connection && !s.version.is_empty())
         {
             assert!(
                 Schemas::builtin().get(s.group, s.version, s.kind).is_some(),

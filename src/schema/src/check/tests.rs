@@ -193,7 +193,7 @@ fn empty_lists_are_null_in_kinds_that_are_stored_as_protobuf() {
     // A client owns the fields that it sent, even if they are stored as null.
     let slice = schema("discovery.k8s.io", "v1", "EndpointSlice");
     let mut written = json!({"endpoints": []});
-    check_request_body(slice, &mut written, Strictness::Strict).unwrap();
+    check_keeping_empty_lists(slice, &mut written, Strictness::Strict).unwrap();
     assert_eq!(written["endpoints"], json!([]));
     drop_empty_lists(slice, &mut written);
     assert_eq!(written["endpoints"], Value::Null);

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use serde_json::{Map, Value};
 
-use super::fields::{FieldSet, field_element};
+use super::fields::{FieldSet, field_path_element};
 use super::list_items::{is_atomic_list, is_atomic_map, item_step};
 use crate::cursor::SchemaCursor;
 
@@ -60,12 +60,12 @@ const UNOWNABLE_METADATA_FIELDS: [&str; 9] = [
 /// Removes the fields that no manager can own.
 pub(super) fn strip_unownable_fields(set: &mut FieldSet) {
     for name in UNOWNABLE_FIELDS {
-        set.children.remove(&field_element(name));
+        set.children.remove(&field_path_element(name));
     }
     if let Some(metadata) = set.children.get_mut("f:metadata") {
         metadata.contains_self = false;
         for name in UNOWNABLE_METADATA_FIELDS {
-            metadata.children.remove(&field_element(name));
+            metadata.children.remove(&field_path_element(name));
         }
         if metadata.is_empty() {
             set.children.remove("f:metadata");
@@ -92,7 +92,7 @@ pub(super) fn compare_objects(cursor: SchemaCursor<'_>, old: &Value, new: &Value
         &mut metadata,
         |name| UNOWNABLE_METADATA_FIELDS.contains(&name),
     );
-    comparison.insert_child(field_element("metadata"), metadata);
+    comparison.insert_child(field_path_element("metadata"), metadata);
     comparison
 }
 
@@ -153,7 +153,7 @@ fn add_all_fields(cursor: Option<SchemaCursor<'_>>, value: &Value, set: &mut Fie
     match value {
         Value::Object(map) if !is_atomic_map(cursor) => {
             for (name, value) in map {
-                let child = set.children.entry(field_element(name)).or_default();
+                let child = set.children.entry(field_path_element(name)).or_default();
                 add_all_fields(cursor.and_then(|s| s.field(name)), value, child);
             }
         }
@@ -180,7 +180,7 @@ fn compare_fields(
         let mut child = Comparison::default();
         compare(cursor.and_then(|s| s.field(name)), old, new, &mut child);
         if !child.is_empty() {
-            comparison.insert_child(field_element(name), child);
+            comparison.insert_child(field_path_element(name), child);
         }
     };
     let (mut olds, mut news) = (old.iter().peekable(), new.iter().peekable());
@@ -258,7 +258,7 @@ pub(super) fn applied_fields(cursor: Option<SchemaCursor<'_>>, value: &Value) ->
                 let declared = cursor.and_then(|s| s.declared_property(name)).is_some();
                 let empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
                 child.contains_self |= empty || !declared;
-                set.insert_child(field_element(name), child);
+                set.insert_child(field_path_element(name), child);
             }
         }
         Value::Array(items) if !is_atomic_list(cursor) => {

@@ -37,7 +37,7 @@ impl FieldSet {
         let mut set = Self::default();
         for path in paths {
             let node = path.iter().fold(&mut set, |node, name| {
-                node.children.entry(field_element(name)).or_default()
+                node.children.entry(field_path_element(name)).or_default()
             });
             node.contains_self = true;
         }
@@ -198,7 +198,7 @@ impl FieldSet {
 
 /// The path element of a field. It avoids formatting macros, because it runs for every field of
 /// every write.
-pub(super) fn field_element(name: &str) -> String {
+pub(super) fn field_path_element(name: &str) -> String {
     ["f:", name].concat()
 }
 

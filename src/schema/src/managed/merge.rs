@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
-use super::fields::{FieldSet, field_element};
+use super::fields::{FieldSet, field_path_element};
 use super::list_items::{is_atomic_list, is_atomic_map, item_step};
 use crate::cursor::SchemaCursor;
 
@@ -151,7 +151,7 @@ pub(super) fn without_fields(
         Value::Object(map) if !map.is_empty() => {
             let mut kept = Map::new();
             for (name, value) in map {
-                match fields.children.get(&field_element(name)) {
+                match fields.children.get(&field_path_element(name)) {
                     Some(child) if child.contains_self => {}
                     Some(child) => {
                         kept.insert(

@@ -16,7 +16,7 @@ fn ctx<'a>(manager: &'a str, now: &'a str) -> WriteContext<'a> {
         subresource: "",
         now,
         ignored_fields: None,
-        other_version_changes: &[],
+        changes_in_other_api_versions: &[],
     }
 }
 
@@ -150,7 +150,7 @@ fn managers_of_another_version_lose_the_fields_that_change_in_that_version() {
         None,
     )];
     let two = WriteContext {
-        other_version_changes: &versions,
+        changes_in_other_api_versions: &versions,
         ..ctx("two", T2)
     };
     let changed = labelled("new-name", "2");

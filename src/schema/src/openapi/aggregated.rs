@@ -13,7 +13,7 @@ pub struct AggregatedApiDocument {
 
 impl AggregatedApiDocument {
     /// The part of a document whose paths begin with `prefix`, such as `/apis/example.com/v1/`.
-    pub fn new(mut document: Value, prefix: &str) -> AggregatedApiDocument {
+    pub fn from_paths_with_prefix(mut document: Value, prefix: &str) -> AggregatedApiDocument {
         let mut fields = |key: &str| match document.get_mut(key).map(Value::take) {
             Some(Value::Object(fields)) => fields,
             _ => Map::new(),

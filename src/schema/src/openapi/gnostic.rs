@@ -110,7 +110,7 @@ impl Document {
     }
 
     /// The encoded document, with one security scheme.
-    pub(super) fn finish(mut self, scheme: &str, value: &Value) -> Vec<u8> {
+    pub(super) fn finish_with_security_scheme(mut self, scheme: &str, value: &Value) -> Vec<u8> {
         self.out.message(8, &self.paths);
         self.out.message(9, &self.definitions);
         self.out.message(10, &self.parameters);

@@ -26,7 +26,7 @@ pub(super) enum Response {
     /// An object of this definition.
     Object(String),
     /// A list or watch event of this definition, from an operation that can stream a watch.
-    List(String),
+    Watchable(String),
     /// Text.
     Text,
     /// The response of a proxied server.
@@ -53,18 +53,21 @@ pub(super) struct Operation {
     /// The status codes of successful responses.
     pub(super) success_codes: &'static [u16],
     /// Whether the operation belongs to a custom resource.
-    pub(super) is_custom: bool,
+    pub(super) is_for_custom_resource: bool,
 }
 
 impl Operation {
     /// The media types of a response with an object or a list. Custom resources have no protobuf form.
     pub(super) fn response_types(&self) -> Vec<&'static str> {
         let mut types = vec!["application/json", "application/yaml"];
-        types.extend((!self.is_custom).then_some("application/vnd.kubernetes.protobuf"));
-        if matches!(self.response, Response::List(_)) {
+        types.extend(
+            (!self.is_for_custom_resource).then_some("application/vnd.kubernetes.protobuf"),
+        );
+        if matches!(self.response, Response::Watchable(_)) {
             types.push("application/json;stream=watch");
             types.extend(
-                (!self.is_custom).then_some("application/vnd.kubernetes.protobuf;stream=watch"),
+                (!self.is_for_custom_resource)
+                    .then_some("application/vnd.kubernetes.protobuf;stream=watch"),
             );
         }
         types
@@ -77,7 +80,9 @@ impl Operation {
             "application/json-patch+json",
             "application/merge-patch+json",
         ];
-        types.extend((!self.is_custom).then_some("application/strategic-merge-patch+json"));
+        types.extend(
+            (!self.is_for_custom_resource).then_some("application/strategic-merge-patch+json"),
+        );
         types
     }
 }
@@ -93,7 +98,7 @@ pub(super) struct PathItem {
 /// Operations by path.
 pub(super) type Paths = BTreeMap<String, PathItem>;
 
-const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
+const META_V1_PACKAGE: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 const OK: &[u16] = &[200];
 
 /// The operations of a group and version.
@@ -112,13 +117,13 @@ pub(super) fn group_version_paths(api: &ServedApi<'_>, group: &str, version: &st
         } else {
             format!("/apis/{group}/{version}/")
         };
-        let id = format!("get{}APIResources", camel_case(group, version));
-        let list = format!("{META}.APIResourceList");
+        let id = format!("get{}APIResources", group_version_id(group, version));
+        let list = format!("{META_V1_PACKAGE}.APIResourceList");
         paths.insert(
             base,
             discovery_path_item(
                 id,
-                tag(group, version),
+                operation_tag(group, version),
                 "get available resources",
                 Response::Object(list),
             ),
@@ -171,8 +176,8 @@ pub(super) fn non_resource_paths(api: &ServedApi<'_>, name: &str) -> Paths {
         ),
         _ => match name.strip_prefix("apis/") {
             Some(group) if api.resources.iter().any(|r| r.group == group) => {
-                let id = format!("get{}APIGroup", camel_case(group, ""));
-                let tag = tag(group, "");
+                let id = format!("get{}APIGroup", group_version_id(group, ""));
+                let tag = operation_tag(group, "");
                 let tag = tag.trim_end_matches('_');
                 single_path(
                     &id,
@@ -187,7 +192,7 @@ pub(super) fn non_resource_paths(api: &ServedApi<'_>, name: &str) -> Paths {
 }
 
 fn meta_response(kind: &str) -> Response {
-    Response::Object(format!("{META}.{kind}"))
+    Response::Object(format!("{META_V1_PACKAGE}.{kind}"))
 }
 
 fn discovery_path_item(id: String, tag: String, description: &str, answer: Response) -> PathItem {
@@ -202,7 +207,7 @@ fn discovery_path_item(id: String, tag: String, description: &str, answer: Respo
         body: None,
         response: answer,
         success_codes: OK,
-        is_custom: false,
+        is_for_custom_resource: false,
     };
     PathItem {
         parameters: Vec::new(),
@@ -211,7 +216,7 @@ fn discovery_path_item(id: String, tag: String, description: &str, answer: Respo
 }
 
 /// `RbacAuthorizationV1` for group `rbac.authorization.k8s.io`. Code generators use the result as an identifier, so it has no hyphens.
-fn camel_case(group: &str, version: &str) -> String {
+fn group_version_id(group: &str, version: &str) -> String {
     let group = if group.is_empty() {
         "core"
     } else {
@@ -224,7 +229,7 @@ fn camel_case(group: &str, version: &str) -> String {
         .collect()
 }
 
-fn tag(group: &str, version: &str) -> String {
+fn operation_tag(group: &str, version: &str) -> String {
     let group = if group.is_empty() {
         "core"
     } else {
@@ -250,7 +255,7 @@ mod tests {
 
     #[test]
     fn operation_ids_and_tags_have_no_hyphens() {
-        assert_eq!(camel_case("cert-manager.io", "v1"), "CertManagerIoV1");
-        assert_eq!(tag("cert-manager.io", "v1"), "certManagerIo_v1");
+        assert_eq!(group_version_id("cert-manager.io", "v1"), "CertManagerIoV1");
+        assert_eq!(operation_tag("cert-manager.io", "v1"), "certManagerIo_v1");
     }
 }

@@ -30,7 +30,7 @@ impl Version {
 
 /// Separates the definitions of custom resources from the built-in ones, and adds the built-in
 /// definitions that custom resources refer to.
-pub(super) fn split_custom_definitions<'a>(
+pub(super) fn partition_builtin_and_custom_definitions<'a>(
     api: &ServedApi<'a>,
     roots: BTreeSet<String>,
 ) -> (BTreeSet<String>, Vec<(&'a str, &'a Value)>) {
@@ -290,7 +290,7 @@ fn inline_schema(schema: &Schema, values: &[Text], version: Version) -> Map<Stri
         let mut required: Vec<(u16, &Text)> = schema
             .properties
             .iter()
-            .filter_map(|p| Some((p.required_index?, &p.name)))
+            .filter_map(|p| Some((p.index_in_required_list?, &p.name)))
             .collect();
         required.sort_unstable();
         if !required.is_empty() {

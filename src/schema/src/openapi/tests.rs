@@ -17,7 +17,7 @@ fn document(name: &str) -> Value {
     let api = ServedApi {
         resources: &resources,
         custom_definitions: &BTreeMap::new(),
-        returns_deleted_object: |_| false,
+        deletion_returns_object: |_| false,
         version: "v1.36.2",
     };
     serde_json::from_slice(&api.v3_json(name).unwrap()).unwrap()
@@ -29,10 +29,10 @@ fn every_name_has_a_document_with_valid_references() {
     let api = ServedApi {
         resources: &resources,
         custom_definitions: &BTreeMap::new(),
-        returns_deleted_object: |_| false,
+        deletion_returns_object: |_| false,
         version: "v1.36.2",
     };
-    for name in api.v3_names() {
+    for name in api.v3_document_names() {
         let v: Value = serde_json::from_slice(&api.v3_json(&name).unwrap()).unwrap();
         let mut references = BTreeSet::new();
         collect_references(&v, &mut references);
@@ -68,7 +68,7 @@ fn references_of_version_2_are_valid() {
     let api = ServedApi {
         resources: &resources,
         custom_definitions: &BTreeMap::new(),
-        returns_deleted_object: |_| false,
+        deletion_returns_object: |_| false,
         version: "v1.36.2",
     };
     let v: Value = serde_json::from_slice(&api.v2_json(&[])).unwrap();
@@ -168,7 +168,7 @@ fn the_protobuf_form_has_the_same_content() {
     let api = ServedApi {
         resources: &resources,
         custom_definitions: &BTreeMap::new(),
-        returns_deleted_object: |_| false,
+        deletion_returns_object: |_| false,
         version: "v1.36.2",
     };
     // No aggregated APIs are merged in. The field numbers are those of gnostic's `OpenAPIv2.proto`: 9 is `definitions`, 31 a vendor extension.
@@ -215,7 +215,7 @@ fn custom_resources_have_no_strategic_merge_patches_protobuf_or_watch_paths() {
     let api = ServedApi {
         resources: &[widgets, catalogue::known::configmaps()],
         custom_definitions: &custom.into(),
-        returns_deleted_object: |_| false,
+        deletion_returns_object: |_| false,
         version: "v1.36.2",
     };
     for (name, path, types) in [
@@ -273,7 +273,7 @@ fn an_aggregated_api_is_merged() {
         "parameters": {"limit-1": {"name": "limit", "in": "query", "type": "integer"}, "other": {}},
         "definitions": {"Flunder": {"properties": {"metadata": reference(metadata)}}, metadata: {"description": "foreign"}, "Unused": {}},
     });
-    let other = Arc::new(AggregatedApiDocument::new(
+    let other = Arc::new(AggregatedApiDocument::from_paths_with_prefix(
         document,
         "/apis/wardle.example.com/v1/",
     ));
@@ -281,7 +281,7 @@ fn an_aggregated_api_is_merged() {
     let api = ServedApi {
         resources: &resources,
         custom_definitions: &BTreeMap::new(),
-        returns_deleted_object: |_| false,
+        deletion_returns_object: |_| false,
         version: "v1",
     };
     let merged: Value =

@@ -17,7 +17,7 @@ const PATCH: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
 
 fn paths(api: &ServedApi<'_>) -> Paths {
     let mut merged = Paths::new();
-    for name in api.v3_names() {
+    for name in api.v3_document_names() {
         merged.extend(operations::non_resource_paths(api, &name));
     }
     for (group, version) in api.group_versions() {
@@ -133,7 +133,7 @@ pub(super) fn protobuf(api: &ServedApi<'_>, aggregated: &[Arc<AggregatedApiDocum
         existing_names,
         |name, v| document.parameter(name, v),
     );
-    document.finish("BearerToken", &bearer_token_scheme())
+    document.finish_with_security_scheme("BearerToken", &bearer_token_scheme())
 }
 
 /// Adds the parts of aggregated APIs' documents, skipping names that already exist.
@@ -152,7 +152,8 @@ fn add_aggregated(
 
 fn definitions(api: &ServedApi<'_>, paths: &Paths, mut add: impl FnMut(&str, Value)) {
     let kinds = schemas::gvks_by_definition(api);
-    let (roots, custom) = schemas::split_custom_definitions(api, referenced_definitions(paths));
+    let (roots, custom) =
+        schemas::partition_builtin_and_custom_definitions(api, referenced_definitions(paths));
     for (name, schema) in custom {
         add(name, schemas::definition_to_version_2(schema));
     }
@@ -194,7 +195,7 @@ fn path_item(item: &PathItem) -> Value {
 
 fn operation(op: &Operation) -> Value {
     let (schema, produces): (Value, Vec<&str>) = match &op.response {
-        Response::Object(name) | Response::List(name) => {
+        Response::Object(name) | Response::Watchable(name) => {
             (Version::V2.reference(name), op.response_types())
         }
         Response::Text => (json!({"type": "string"}), vec!["text/plain"]),

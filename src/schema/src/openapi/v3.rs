@@ -17,8 +17,10 @@ pub(super) fn document(api: &ServedApi<'_>, paths: &Paths) -> Vec<u8> {
     out.object("components", |components| {
         components.object("schemas", |writer| {
             let kinds = schemas::gvks_by_definition(api);
-            let (roots, custom) =
-                schemas::split_custom_definitions(api, referenced_definitions(paths));
+            let (roots, custom) = schemas::partition_builtin_and_custom_definitions(
+                api,
+                referenced_definitions(paths),
+            );
             for (name, schema) in custom {
                 writer.add(name, schema);
             }
@@ -50,7 +52,7 @@ pub(super) fn referenced_definitions(paths: &Paths) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for o in paths.values().flat_map(|i| &i.operations) {
         match &o.response {
-            Response::Object(name) | Response::List(name) => names.insert(name.clone()),
+            Response::Object(name) | Response::Watchable(name) => names.insert(name.clone()),
             Response::Text | Response::Stream | Response::UntypedJson => false,
         };
         match &o.body {
@@ -96,7 +98,7 @@ fn content(types: &[&str], schema: &Value) -> Value {
 
 fn operation(op: &Operation) -> Value {
     let answer = match &op.response {
-        Response::Object(name) | Response::List(name) => {
+        Response::Object(name) | Response::Watchable(name) => {
             content(&op.response_types(), &Version::V3.reference(name))
         }
         Response::Text => content(&["text/plain"], &json!({"type": "string"})),

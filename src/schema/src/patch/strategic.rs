@@ -13,10 +13,10 @@ use serde_json::{Map, Value};
 
 use crate::cursor::SchemaCursor;
 use crate::json::type_name;
-use crate::patch::{PatchError, go_value, parse};
+use crate::patch::{PatchError, format_like_go, parse};
 use crate::schema::Schema;
 
-const DIRECTIVE: &str = "$patch";
+const PATCH_DIRECTIVE: &str = "$patch";
 const RETAIN_KEYS: &str = "$retainKeys";
 const DELETE_FROM_LIST: &str = "$deleteFromPrimitiveList";
 const SET_ORDER: &str = "$setElementOrder";
@@ -69,7 +69,7 @@ fn malformed(text: &str) -> PatchError {
 fn bad_directive(directive: &Value, map: &Object) -> PatchError {
     strategic_error(format!(
         "unknown patch type: {} in map: {}",
-        go_value(directive),
+        format_like_go(directive),
         go_map(map)
     ))
 }
@@ -89,7 +89,7 @@ fn bad_type(expected: &str, actual: &Value) -> PatchError {
 }
 
 fn go_map(map: &Object) -> String {
-    go_value(&Value::Object(map.clone()))
+    format_like_go(&Value::Object(map.clone()))
 }
 
 /// Merges `patch` into `original` according to its directives.
@@ -98,10 +98,10 @@ fn merge_map(
     mut original: Object,
     mut patch: Object,
 ) -> Result<Object, PatchError> {
-    if let Some(directive) = patch.get(DIRECTIVE) {
+    if let Some(directive) = patch.get(PATCH_DIRECTIVE) {
         return match directive.as_str() {
             Some("replace") => {
-                patch.remove(DIRECTIVE);
+                patch.remove(PATCH_DIRECTIVE);
                 Ok(patch)
             }
             Some("delete") => Ok(Map::new()),
@@ -178,7 +178,7 @@ fn discard_nulls(value: &mut Value) {
 /// The value without directives, for fields that do not exist yet; `None` if it is to be deleted.
 fn without_directives(value: Value) -> Option<Value> {
     match value {
-        Value::Object(map) if map.get(DIRECTIVE).is_some_and(|d| d == "delete") => None,
+        Value::Object(map) if map.get(PATCH_DIRECTIVE).is_some_and(|d| d == "delete") => None,
         Value::Object(map) => {
             let kept = map.into_iter().filter(|(k, _)| !is_directive(k));
             Some(Value::Object(
@@ -190,7 +190,7 @@ fn without_directives(value: Value) -> Option<Value> {
             // An item with only `$patch: replace` is a directive for the list, not an item.
             let items = items.into_iter().filter(|i| {
                 i.as_object()
-                    .is_none_or(|m| m.len() != 1 || !m.contains_key(DIRECTIVE))
+                    .is_none_or(|m| m.len() != 1 || !m.contains_key(PATCH_DIRECTIVE))
             });
             Some(Value::Array(items.filter_map(without_directives).collect()))
         }
@@ -199,7 +199,7 @@ fn without_directives(value: Value) -> Option<Value> {
 }
 
 fn is_directive(key: &str) -> bool {
-    key == DIRECTIVE
+    key == PATCH_DIRECTIVE
         || key == RETAIN_KEYS
         || [DELETE_FROM_LIST, SET_ORDER].iter().any(|p| {
             key.strip_prefix(p)

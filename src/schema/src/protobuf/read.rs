@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use serde_json::{Map, Number, Value};
 
-use super::table::{Cardinality, Field, Message, message_at, schema_props};
+use super::table::{Cardinality, Field, Message, json_schema_props_message, message_at};
 use super::wire::{self, Reader};
 use super::{FieldType, ProtobufError, decode_with_budget, is_protobuf};
 use crate::budget::Budget;
@@ -109,7 +109,7 @@ fn map_entry(
     // A missing value is the zero value of its type.
     let empty = || match field.kind {
         FieldType::Message(_) => Value::Object(Map::new()),
-        FieldType::Strings => Value::Array(Vec::new()),
+        FieldType::StringListMessage => Value::Array(Vec::new()),
         FieldType::Int => 0.into(),
         FieldType::Quantity => "0".into(),
         FieldType::String | FieldType::Bytes => "".into(),
@@ -155,7 +155,7 @@ fn single_value(
                 body => json::parse_with_budget(body, budget)?.value,
             }
         }
-        FieldType::PropsOrArray => match last_field(raw, 1)? {
+        FieldType::JsonSchemaPropsOrArray => match last_field(raw, 1)? {
             Some(schema) => json_schema_props(schema, budget)?,
             None => in_nested_budget(field.name, budget, |budget| {
                 Ok(Value::Array(repeated_field(raw, 2, |f| {
@@ -163,15 +163,15 @@ fn single_value(
                 })?))
             })?,
         },
-        FieldType::PropsOrBool => match last_field(raw, 2)? {
+        FieldType::JsonSchemaPropsOrBool => match last_field(raw, 2)? {
             Some(schema) => json_schema_props(schema, budget)?,
             None => (last_field(raw, 1)?.map_or(Ok(0), wire::Field::int)? != 0).into(),
         },
-        FieldType::PropsOrStrings => match last_field(raw, 1)? {
+        FieldType::JsonSchemaPropsOrStringArray => match last_field(raw, 1)? {
             Some(schema) => json_schema_props(schema, budget)?,
             None => Value::Array(strings(raw, 2, budget)?),
         },
-        FieldType::Strings => Value::Array(strings(raw, 1, budget)?),
+        FieldType::StringListMessage => Value::Array(strings(raw, 1, budget)?),
         FieldType::Message(index) => {
             let mut fields = match earlier_part {
                 Some(Value::Object(fields)) => fields,
@@ -230,7 +230,12 @@ fn json_schema_props(field: wire::Field<'_>, budget: &mut Budget) -> Result<Valu
     budget.charge_value()?;
     let mut fields = Map::new();
     in_nested_budget("", budget, |budget| {
-        message(schema_props(), field.bytes()?, &mut fields, budget)
+        message(
+            json_schema_props_message(),
+            field.bytes()?,
+            &mut fields,
+            budget,
+        )
     })?;
     Ok(Value::Object(fields))
 }

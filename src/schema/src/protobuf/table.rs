@@ -68,11 +68,11 @@ pub(super) enum FieldType {
     RawExtension,
     /// JSON as bytes.
     Json,
-    PropsOrArray,
-    PropsOrBool,
-    PropsOrStrings,
+    JsonSchemaPropsOrArray,
+    JsonSchemaPropsOrBool,
+    JsonSchemaPropsOrStringArray,
     /// A list of strings as a message of its own.
-    Strings,
+    StringListMessage,
     /// Another message, by its index in the table.
     Message(usize),
 }
@@ -91,7 +91,7 @@ pub(super) fn message_at(index: usize) -> &'static Message {
 }
 
 /// The message of a JSON schema, for the types `JSONSchemaPropsOr…`.
-pub(super) fn schema_props() -> &'static Message {
+pub(super) fn json_schema_props_message() -> &'static Message {
     const NAME: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
     message_by_name(NAME).expect("the table is made by the build script, with this message")
 }
@@ -145,7 +145,10 @@ fn is_encoded_when_empty(property: &Property, kind: FieldType) -> bool {
         // A nil pointer that JSON always contains is null there, and so is a zero time.
         Omit::Never => {
             matches!(kind, FieldType::Time | FieldType::MicroTime)
-                || property.empty_value.as_ref().is_some_and(|e| !e.is_null())
+                || property
+                    .json_when_empty
+                    .as_ref()
+                    .is_some_and(|e| !e.is_null())
         }
     }
 }
@@ -189,10 +192,10 @@ fn parse_field(text: &'static str) -> Field {
         ("I", _) => FieldType::IntOrString,
         ("R", _) => FieldType::RawExtension,
         ("J", _) => FieldType::Json,
-        ("A", _) => FieldType::PropsOrArray,
-        ("B", _) => FieldType::PropsOrBool,
-        ("S", _) => FieldType::PropsOrStrings,
-        ("E", _) => FieldType::Strings,
+        ("A", _) => FieldType::JsonSchemaPropsOrArray,
+        ("B", _) => FieldType::JsonSchemaPropsOrBool,
+        ("S", _) => FieldType::JsonSchemaPropsOrStringArray,
+        ("E", _) => FieldType::StringListMessage,
         ("M", index) => FieldType::Message(integer(index) as usize),
         (other, _) => unreachable!("the build script writes no type {other}"),
     };

@@ -237,8 +237,8 @@ fn the_table_is_consistent() {
         read::message(message, &[], &mut fields, &mut Budget::default()).unwrap();
         assert!(fields.is_empty());
         for field in &message.fields {
-            if let FieldType::Message(place) = field.kind {
-                table::message_at(place);
+            if let FieldType::Message(table_index) = field.kind {
+                table::message_at(table_index);
             }
             let known = definition.schema().property(field.name).is_some();
             let open = definition.schema().properties.is_empty()

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
-use super::table::{Cardinality, Field, Message, message_at, schema_props};
+use super::table::{Cardinality, Field, Message, json_schema_props_message, message_at};
 use super::wire::{put_bytes, put_double, put_int};
 use super::{FieldType, ProtobufError};
 use crate::budget::{DEPTH_MAX, LimitExceeded};
@@ -183,24 +183,24 @@ pub(super) fn single_value(
         FieldType::RawExtension | FieldType::Json => {
             put_bytes(&mut inner, 1, value.to_string().as_bytes())
         }
-        FieldType::PropsOrArray => match value {
+        FieldType::JsonSchemaPropsOrArray => match value {
             Value::Array(items) => items
                 .iter()
                 .try_for_each(|i| json_schema_props(field, 2, i, &mut inner, depth))?,
             _ => json_schema_props(field, 1, value, &mut inner, depth)?,
         },
-        FieldType::PropsOrBool => match value {
+        FieldType::JsonSchemaPropsOrBool => match value {
             Value::Bool(allows) => put_int(&mut inner, 1, (*allows).into()),
             _ => {
                 put_int(&mut inner, 1, 1);
                 json_schema_props(field, 2, value, &mut inner, depth)?;
             }
         },
-        FieldType::PropsOrStrings => match value {
+        FieldType::JsonSchemaPropsOrStringArray => match value {
             Value::Array(items) => strings(field, 2, items, &mut inner)?,
             _ => json_schema_props(field, 1, value, &mut inner, depth)?,
         },
-        FieldType::Strings => strings(
+        FieldType::StringListMessage => strings(
             field,
             1,
             value
@@ -238,7 +238,7 @@ fn json_schema_props(
         .as_object()
         .ok_or_else(|| wrong_type(field, "a schema"))?;
     let mut inner = Vec::new();
-    message(schema_props(), fields, &mut inner, depth + 1)?;
+    message(json_schema_props_message(), fields, &mut inner, depth + 1)?;
     put_bytes(out, number, &inner);
     Ok(())
 }

@@ -195,13 +195,13 @@ mod tests {
     fn states(values: &[&'static str]) -> AppliedStates {
         let mut states = AppliedStates::default();
         for (value, revision) in values.iter().zip(1..) {
-            let changed = StorageEvent::Changed {
+            let changed = StorageEvent::KeyChanged {
                 revision,
                 key: KEY,
                 value: Some(Bytes::from_static(value.as_bytes())),
             };
             states
-                .check("m", &changed)
+                .record_and_check("m", &changed)
                 .expect("the revisions are consecutive");
         }
         let done = AppliedPosition {
@@ -211,7 +211,7 @@ mod tests {
             digest: 0,
         };
         states
-            .check("m", &StorageEvent::Applied(done))
+            .record_and_check("m", &StorageEvent::Applied(done))
             .expect("the event is valid");
         states
     }

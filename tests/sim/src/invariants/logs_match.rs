@@ -29,7 +29,7 @@ impl LogsMatch {
         event: &StorageEvent,
     ) -> Result<(), Violation> {
         match event {
-            StorageEvent::Entry(entry) => self.check_entry(machine, log, entry),
+            StorageEvent::EntryAppended(entry) => self.check_entry(machine, log, entry),
             StorageEvent::Opened { log: entries, .. } => entries
                 .iter()
                 .try_for_each(|entry| self.check_entry(machine, log, entry)),
@@ -99,27 +99,27 @@ mod tests {
         let (first, second) = (entry(1, 1, 5), entry(2, 2, 6));
         let machine_log = log(&[first, second]);
         assert_eq!(
-            invariant.check("a", &machine_log, &StorageEvent::Entry(first)),
+            invariant.check("a", &machine_log, &StorageEvent::EntryAppended(first)),
             Ok(())
         );
         assert_eq!(
-            invariant.check("a", &machine_log, &StorageEvent::Entry(second)),
+            invariant.check("a", &machine_log, &StorageEvent::EntryAppended(second)),
             Ok(())
         );
         assert_eq!(
-            invariant.check("b", &machine_log, &StorageEvent::Entry(second)),
+            invariant.check("b", &machine_log, &StorageEvent::EntryAppended(second)),
             Ok(())
         );
         let other = entry(2, 2, 7);
         assert!(
             invariant
-                .check("b", &machine_log, &StorageEvent::Entry(other))
+                .check("b", &machine_log, &StorageEvent::EntryAppended(other))
                 .is_err()
         );
         let diverged_log = log(&[entry(1, 2, 9), second]);
         assert!(
             invariant
-                .check("b", &diverged_log, &StorageEvent::Entry(second))
+                .check("b", &diverged_log, &StorageEvent::EntryAppended(second))
                 .is_err()
         );
     }

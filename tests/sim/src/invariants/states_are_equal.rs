@@ -32,7 +32,11 @@ struct MachineProgress {
 }
 
 impl AppliedStates {
-    pub(crate) fn check(&mut self, machine: &str, event: &StorageEvent) -> Result<(), Violation> {
+    pub(crate) fn record_and_check(
+        &mut self,
+        machine: &str,
+        event: &StorageEvent,
+    ) -> Result<(), Violation> {
         match event {
             StorageEvent::Opened { applied, .. } => {
                 let applying = MachineProgress {
@@ -42,7 +46,7 @@ impl AppliedStates {
                 self.machines.insert(machine.to_owned(), applying);
                 Ok(())
             }
-            StorageEvent::Changed {
+            StorageEvent::KeyChanged {
                 revision,
                 key,
                 value,
@@ -153,7 +157,7 @@ mod tests {
     use super::*;
 
     fn changed(revision: u64, value: &'static str) -> StorageEvent {
-        StorageEvent::Changed {
+        StorageEvent::KeyChanged {
             revision,
             key: Bytes::from_static(b"k"),
             value: Some(Bytes::from_static(value.as_bytes())),
@@ -173,7 +177,7 @@ mod tests {
     fn different_states_are_found() {
         let mut invariant = AppliedStates::default();
         for event in [changed(1, "x"), changed(2, "y"), applied(5, 2, 7)] {
-            assert_eq!(invariant.check("a", &event), Ok(()));
+            assert_eq!(invariant.record_and_check("a", &event), Ok(()));
         }
         assert_eq!(
             invariant.value_at(b"k", 1).unwrap(),
@@ -183,18 +187,21 @@ mod tests {
             invariant.value_at(b"k", 9).unwrap(),
             (2, &Bytes::from_static(b"y"))
         );
-        assert_eq!(invariant.check("b", &changed(1, "other")), Ok(()));
-        assert!(invariant.check("b", &applied(4, 1, 0)).is_err());
-        assert_eq!(invariant.check("c", &changed(1, "x")), Ok(()));
-        assert_eq!(invariant.check("c", &changed(2, "y")), Ok(()));
-        assert!(invariant.check("c", &applied(5, 2, 8)).is_err());
+        assert_eq!(
+            invariant.record_and_check("b", &changed(1, "other")),
+            Ok(())
+        );
+        assert!(invariant.record_and_check("b", &applied(4, 1, 0)).is_err());
+        assert_eq!(invariant.record_and_check("c", &changed(1, "x")), Ok(()));
+        assert_eq!(invariant.record_and_check("c", &changed(2, "y")), Ok(()));
+        assert!(invariant.record_and_check("c", &applied(5, 2, 8)).is_err());
     }
 
     #[test]
     fn gaps_between_revisions_are_found() {
         let mut invariant = AppliedStates::default();
-        assert_eq!(invariant.check("a", &changed(2, "x")), Ok(()));
-        assert!(invariant.check("a", &applied(1, 2, 0)).is_err());
-        assert!(invariant.check("b", &applied(1, 1, 0)).is_err());
+        assert_eq!(invariant.record_and_check("a", &changed(2, "x")), Ok(()));
+        assert!(invariant.record_and_check("a", &applied(1, 2, 0)).is_err());
+        assert!(invariant.record_and_check("b", &applied(1, 1, 0)).is_err());
     }
 }

@@ -80,7 +80,7 @@ mod tests {
 
     fn applied() -> AppliedStates {
         let mut applied = AppliedStates::default();
-        let changed = |revision, key: &'static str| StorageEvent::Changed {
+        let changed = |revision, key: &'static str| StorageEvent::KeyChanged {
             revision,
             key: Bytes::from_static(key.as_bytes()),
             value: None,
@@ -93,7 +93,7 @@ mod tests {
         });
         for event in [changed(1, "a"), changed(1, "b"), changed(2, "c"), done] {
             applied
-                .check("m", &event)
+                .record_and_check("m", &event)
                 .expect("the revisions are consecutive");
         }
         applied

@@ -6,7 +6,7 @@ use kontiki_raft::{Op, Store, Txn};
 use parking_lot::Mutex;
 
 use super::*;
-use crate::clients::await_response;
+use crate::clients::response_unless_stopped_or_timed_out;
 use crate::cluster::SimulatedMaster;
 use crate::scenario::{Fault, Target};
 
@@ -36,7 +36,7 @@ type WriteTimes = Arc<Mutex<Vec<Duration>>>;
 fn other_masters_accept_writes_soon_after_the_leaders_network_fails() {
     for (fault, gap_max) in FAULTS {
         for seed in 1..=2 {
-            let (directory, runtime) = new_environment();
+            let (directory, runtime) = new_directory_and_runtime();
             for (name, gap) in runtime.block_on(longest_write_gaps(seed, directory.path(), &fault))
             {
                 assert!(gap < gap_max, "{fault:?}, seed {seed}: {gap:?} at {name}");
@@ -105,7 +105,9 @@ async fn write_continuously(
         let running = master.running().expect("the master runs during the test");
         let (cluster, write_times) = (Arc::clone(&cluster), Arc::clone(&write_times));
         writes.spawn(async move {
-            if let Some(Ok(_)) = await_response(&running, running.store.txn(txn)).await {
+            if let Some(Ok(_)) =
+                response_unless_stopped_or_timed_out(&running, running.store.txn(txn)).await
+            {
                 write_times.lock().push(cluster.simulation.elapsed());
             }
         });

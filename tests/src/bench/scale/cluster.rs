@@ -79,7 +79,7 @@ impl FakeNodeCluster {
     pub(super) fn start(kontiki: &Path, nodes: u64) -> Result<FakeNodeCluster> {
         let lab = TestLab::start_with_program(kontiki, 1, &["--fake-nodes", &nodes.to_string()])?;
         let (init, dir) = (
-            lab.lab().host_pid("master-1")?,
+            lab.lab().init_pid_on_host("master-1")?,
             lab.path().display().to_string(),
         );
         let master_pid =

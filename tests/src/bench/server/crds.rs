@@ -24,7 +24,7 @@ const READERS: usize = 16;
 /// # Errors
 /// A server does not start, or refuses a request.
 pub fn run(kontiki: &Path, reference: Option<&Path>, print: Print<'_>) -> Result<()> {
-    let _host = TestHost::enter()?;
+    let _host = TestHost::enter_new_network_namespace()?;
     let runtime = runtime()?;
     let servers = under_test::start(kontiki, reference, &runtime, print)?;
     let mut figures = Vec::new();

@@ -14,7 +14,7 @@ pub(super) const READ_NAMESPACE: &str = "read";
 /// The namespace that is written to. It is empty between measurements.
 pub(super) const WRITE_NAMESPACE: &str = "written";
 /// The objects of each kind in [`READ_NAMESPACE`].
-pub(super) const OBJECTS: usize = 2000;
+pub(super) const READ_OBJECT_COUNT: usize = 2000;
 pub(super) const CRDS_PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 const ROLES: usize = 1000;
@@ -181,7 +181,10 @@ pub(super) async fn create_fixtures(admin: &ApiClientConfig) -> Result<ApiClient
     for collection in [CONFIG_MAPS, WIDGETS] {
         let path = collection.path(READ_NAMESPACE);
         wait_until_served(&account, &path).await?;
-        create_many(admin, &path, OBJECTS, |n| collection.object(n, "")).await?;
+        create_many(admin, &path, READ_OBJECT_COUNT, |n| {
+            collection.object(n, "")
+        })
+        .await?;
     }
     Ok(account)
 }

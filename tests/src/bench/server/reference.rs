@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result};
-use kontiki_pki::{Ca, Profile};
+use kontiki_pki::{Ca, CertificateProfile};
 
 use crate::bench::etcd::Etcd;
 use crate::bench::http::ApiClientConfig;
@@ -36,8 +36,12 @@ impl UpstreamServer {
         let etcd = Etcd::start(&std::env::temp_dir(), 1)?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, PORT));
         let (ca, tokens) = (Ca::create("reference")?, Ca::create("tokens")?);
-        let serving = ca.issue(&Profile::server("kube-apiserver", &[], &[address.ip()]))?;
-        let admin = ca.issue(&Profile::client("admin", "system:masters"))?;
+        let serving = ca.issue(&CertificateProfile::server(
+            "kube-apiserver",
+            &[],
+            &[address.ip()],
+        ))?;
+        let admin = ca.issue(&CertificateProfile::client("admin", "system:masters"))?;
         let mut command = Command::new(program);
         for (flag, pem) in [
             ("client-ca-file", ca.cert_pem()),
@@ -54,7 +58,7 @@ impl UpstreamServer {
             .arg(format!("--etcd-servers=http://{}", etcd.endpoints()[0]))
             .arg(format!("--bind-address={}", address.ip()))
             .arg(format!("--secure-port={PORT}"))
-            .arg(format!("--advertise-address={}", host::ADDRESS))
+            .arg(format!("--advertise-address={}", host::TEST_HOST_IP))
             .arg("--service-account-issuer=https://kubernetes.default.svc.cluster.local")
             .arg("--service-cluster-ip-range=10.96.0.0/16")
             .arg("--authorization-mode=Node,RBAC")

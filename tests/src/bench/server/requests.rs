@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 use futures::future::try_join_all;
 
-use super::objects::{self, Collection, OBJECTS, READ_NAMESPACE, WRITE_NAMESPACE};
+use super::objects::{self, Collection, READ_NAMESPACE, READ_OBJECT_COUNT, WRITE_NAMESPACE};
 use super::under_test::ServerUnderTest;
 use crate::bench::http::{ApiClientConfig, Connection};
 
@@ -92,7 +92,7 @@ impl<'a> LoadClients<'a> {
         let request = |n| {
             (
                 "GET",
-                collection.object_path(READ_NAMESPACE, n % OBJECTS),
+                collection.object_path(READ_NAMESPACE, n % READ_OBJECT_COUNT),
                 Bytes::new(),
             )
         };

@@ -161,7 +161,7 @@ impl Databases {
     fn kill_all_processes(&self) -> Result<()> {
         let mut pids = Vec::new();
         for node in NODES {
-            pids.extend(descendants(self.lab.lab().host_pid(node)?));
+            pids.extend(descendants(self.lab.lab().init_pid_on_host(node)?));
         }
         for pid in pids {
             // The process may have exited with its parent.
@@ -171,8 +171,8 @@ impl Databases {
     }
 
     fn cut_power(&self, nodes: &[&str]) -> Result<()> {
-        self.lab.run("kill", nodes)?;
-        self.lab.run("heal", &[]).map(drop)
+        self.lab.run_subcommand("kill", nodes)?;
+        self.lab.run_subcommand("heal", &[]).map(drop)
     }
 
     /// During a drain, pods wait for the node that has their volumes, and the PodDisruptionBudget
@@ -221,7 +221,9 @@ impl Databases {
         let left = r#"cd /var/lib/kontiki/kubelet && find local-volumes pods -mindepth 1 -maxdepth 1 && ! grep -F " $(pwd -P)/pods/" /proc/mounts"#;
         for worker in &NODES[1..] {
             self.wait(worker, || {
-                let left = self.lab.run("exec", &[worker, "--", "sh", "-c", left])?;
+                let left = self
+                    .lab
+                    .run_subcommand("exec", &[worker, "--", "sh", "-c", left])?;
                 ensure!(left.is_empty(), "{left}");
                 Ok(())
             })?;
@@ -256,10 +258,10 @@ fn descendants(root: u32) -> Vec<u32> {
 fn postgresql_and_zookeeper_keep_their_data() -> Result<()> {
     let postgresql = process::run(IMAGE_SCRIPT, &["postgresql"])?;
     let zookeeper = process::run(IMAGE_SCRIPT, &["zookeeper"])?;
-    let lab = TestLab::start(1, &["--workers", "3"])?;
+    let lab = TestLab::start_with_masters(1, &["--workers", "3"])?;
     let imports = NODES[1..].iter().map(|worker| (*worker, &zookeeper));
     for (worker, image) in imports.chain([("worker-1", &postgresql)]) {
-        lab.run(
+        lab.run_subcommand(
             "exec",
             &[worker, "--", "kontiki", "image", "import", image.trim()],
         )?;

@@ -128,7 +128,7 @@ fn the_status_of_a_bad_pod_names_the_cause_and_another_pod_keeps_running() -> Re
     );
     for pod in node.api.objects(known::pods()) {
         let name = text(&pod, &["metadata", "name"]);
-        node.delete_pod(name, 1)?;
+        node.delete_pod_with_grace_seconds(name, 1)?;
         node.wait_for_pod_removal(name)?;
     }
     let pods_dir = node.dir.path().join("kubelet/pods");
@@ -136,6 +136,6 @@ fn the_status_of_a_bad_pod_names_the_cause_and_another_pod_keeps_running() -> Re
         ensure!(std::fs::read_dir(&pods_dir)?.next().is_none());
         Ok(())
     })?;
-    node.executor.block_on(kubelet.stop());
+    node.tokio_runtime.block_on(kubelet.stop());
     Ok(())
 }

@@ -99,7 +99,7 @@ fn a_pod_whose_volume_directories_were_removed_can_be_deleted(lab: &TestLab) -> 
 
 #[test]
 fn heavy_logging_execs_and_removed_volumes_do_not_affect_another_pod() -> Result<()> {
-    let lab = TestLab::start(1, &["--workers", "1", "--disk-size", "4096"])?;
+    let lab = TestLab::start_with_masters(1, &["--workers", "1", "--disk-size", "4096"])?;
     lab.wait_ready()?;
     import_image(&lab)?;
     run_pod(&lab, "neighbour", "exec sleep 1000")?;

@@ -59,9 +59,9 @@ fn pulls_beyond_the_limit_wait_until_the_pod_of_a_hanging_pull_is_deleted() -> R
     node.wait_for_pod("web", "became ready", is_ready)?;
     wait_for_pulls(limit)?;
     // The grace period is one second.
-    node.delete_pod("hanging-0", 1)?;
+    node.delete_pod_with_grace_seconds("hanging-0", 1)?;
     node.wait_for_pod_removal("hanging-0")?;
     wait_for_pulls(limit + 1)?;
-    node.executor.block_on(kubelet.stop());
+    node.tokio_runtime.block_on(kubelet.stop());
     Ok(())
 }

@@ -9,7 +9,7 @@ use kontiki_vm::node_vm::{self, Lan, NodeVm};
 use kontiki_vm::{ClusterConfigs, QemuProcess, print_line};
 
 use super::services::{Services, VmWorker};
-use super::{SingleNode, TIMEOUT};
+use super::{SingleNode, VM_LIFETIME_MAX};
 
 /// The timeout of operations in a running cluster.
 pub(super) const CLUSTER_TIMEOUT: Duration = Duration::from_secs(400);
@@ -59,11 +59,14 @@ fn a_failed_upgrade_is_rolled_back_and_a_reset_removes_the_state() -> Result<()>
 
     // A reset removes the cluster's state, and keeps the version and the machine config.
     let namespace = ["get", "--raw", "/api/v1/namespaces/kube-system"];
-    let before = node.configs.run(&node.kubeconfig, &namespace)?;
+    let before = node.configs.run_kontiki(&node.kubeconfig, &namespace)?;
     node.machine_command(&["reset"])?;
     node.bootstrap()?;
     node.wait_for_reboot_and_ready()?;
-    assert_ne!(node.configs.run(&node.kubeconfig, &namespace)?, before);
+    assert_ne!(
+        node.configs.run_kontiki(&node.kubeconfig, &namespace)?,
+        before
+    );
     assert!(
         node.machine_command(&["status"])?
             .contains("slot     root-b\n")
@@ -75,7 +78,7 @@ fn a_failed_upgrade_is_rolled_back_and_a_reset_removes_the_state() -> Result<()>
 /// Three masters and two workers boot the image with nothing but their machine configs.
 #[test]
 fn services_survive_the_loss_of_a_master_and_a_worker() -> Result<()> {
-    let kontiki = kontiki_vm::find_program("kontiki")?;
+    let kontiki = kontiki_vm::find_workspace_program("kontiki")?;
     let image = node_vm::build_test_image(&kontiki)?;
     let endpoints = [
         "--endpoint",
@@ -87,7 +90,7 @@ fn services_survive_the_loss_of_a_master_and_a_worker() -> Result<()> {
     ];
     let (lan, configs) = (Lan::new(), ClusterConfigs::new(&kontiki, &endpoints)?);
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts");
-    let sample = lan.run(&scripts.join("web-image"), &[])?;
+    let nginx_archive_path = lan.run(&scripts.join("web-image"), &[])?;
     let machine = |number: u8, name: &str, config: &str| -> Result<NodeVm> {
         let fields = format!(
             "node: {{name: {name}}}\ndisks: {{state: /dev/vdb}}\nnetwork: {{links: [{{addresses: [192.0.2.{number}/24], name: eth0}}]}}"
@@ -95,13 +98,13 @@ fn services_survive_the_loss_of_a_master_and_a_worker() -> Result<()> {
         let machine = lan.create_vm(number, &configs.machine_config(config, &fields)?)?;
         if config == "worker.yaml" {
             machine.preload_state_disk(&[(
-                Path::new(sample.trim()),
+                Path::new(nginx_archive_path.trim()),
                 "lib/kontiki/images/sample.tar",
             )])?;
         }
         Ok(machine)
     };
-    let start = |machine: &NodeVm| machine.start(&image, TIMEOUT);
+    let start = |machine: &NodeVm| machine.start(&image, VM_LIFETIME_MAX);
 
     let masters = [
         machine(1, MASTERS[0], "master.yaml")?,

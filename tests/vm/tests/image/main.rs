@@ -13,7 +13,7 @@ mod services;
 use long::CLUSTER_TIMEOUT;
 
 /// The tests take two to five minutes on an idle host without KVM.
-const TIMEOUT: Duration = Duration::from_secs(1000);
+const VM_LIFETIME_MAX: Duration = Duration::from_secs(1000);
 
 /// A machine that runs from its own disk, as a cluster of one node.
 struct SingleNode {
@@ -30,14 +30,14 @@ impl SingleNode {
     /// Boots the machine and waits until its node is ready. With extra kernel arguments, the
     /// machine first reboots to apply them.
     fn start(kernel_arguments: &str) -> Result<SingleNode> {
-        let kontiki = kontiki_vm::find_program("kontiki")?;
+        let kontiki = kontiki_vm::find_workspace_program("kontiki")?;
         let image = node_vm::build_test_image(&kontiki)?;
         let arguments = ["--endpoint", "10.0.2.15:6443", "--pods-on-masters"];
         let configs = ClusterConfigs::new(&kontiki, &arguments)?;
         let config = machine_config(&configs, kernel_arguments)?;
         let (disks, [machine_api_port, api_port]) = NodeVm::standalone(&config, [10_240, 6443])?;
         let mut node = SingleNode {
-            machine: disks.start_from_disk(&image, TIMEOUT)?,
+            machine: disks.start_from_disk(&image, VM_LIFETIME_MAX)?,
             kubeconfig: configs.kubeconfig_for(&format!("127.0.0.1:{api_port}"))?,
             configs,
             image,
@@ -59,7 +59,7 @@ impl SingleNode {
         let node = format!("127.0.0.1:{}", self.machine_api_port);
         let arguments = self.configs.bootstrap_args(&node);
         let arguments = arguments.each_ref().map(String::as_str);
-        let bootstrap = || self.configs.run(&self.kubeconfig, &arguments);
+        let bootstrap = || self.configs.run_kontiki(&self.kubeconfig, &arguments);
         node_vm::retry_until(CLUSTER_TIMEOUT, bootstrap, |_| true).map(drop)
     }
 
@@ -67,7 +67,8 @@ impl SingleNode {
     fn machine_command(&self, command: &[&str]) -> Result<String> {
         let address = format!("127.0.0.1:{}", self.machine_api_port);
         let arguments = [&["machine"], command, &["--nodes", &address]].concat();
-        self.configs.run(&self.configs.kubeconfig(), &arguments)
+        self.configs
+            .run_kontiki(&self.configs.kubeconfig(), &arguments)
     }
 
     fn has_kernel_argument(&self, argument: &str) -> Result<bool> {

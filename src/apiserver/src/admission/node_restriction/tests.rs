@@ -330,7 +330,7 @@ fn a_kubelet_writes_objects_of_its_own_name() {
 fn a_kubelet_requests_certificates_for_itself() {
     use base64::Engine;
     let request_certificate = |name: &str, signer: &str| {
-        let profile = kontiki_pki::Profile::client(name, "system:nodes");
+        let profile = kontiki_pki::CertificateProfile::client(name, "system:nodes");
         let pem = kontiki_pki::rotation::generate_request(&profile)
             .expect("a certificate request")
             .request_pem;

@@ -5,7 +5,9 @@ use kontiki_api::{field, names};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::pod_security_standards::{Level, LevelVersion, NamespacePolicy, Version, label_key};
+use crate::pod_security_standards::{
+    Level, LevelVersion, NamespacePolicy, Version, namespace_label_key,
+};
 
 /// `PodSecurityConfiguration` of `pod-security.admission.config.k8s.io/v1`.
 #[derive(Clone, Debug, Default)]
@@ -91,11 +93,15 @@ impl PodSecurityConfiguration {
             _ => Vec::new(),
         };
         check_names("usernames", &exemptions.usernames, &non_empty)?;
-        check_names("namespaces", &exemptions.namespaces, &names::dns1123_label)?;
+        check_names(
+            "namespaces",
+            &exemptions.namespaces,
+            &names::dns1123_label_errors,
+        )?;
         check_names(
             "runtimeClasses",
             &exemptions.runtime_classes,
-            &names::dns1123_subdomain,
+            &names::dns1123_subdomain_errors,
         )?;
         Ok(PodSecurityConfiguration {
             defaults,
@@ -112,13 +118,13 @@ impl PodSecurityConfiguration {
     }
 
     /// Whether the runtime class of a pod or pod template is exempt.
-    pub(super) fn exempts_pod(&self, pod: &Value) -> bool {
+    pub(super) fn exempts_runtime_class_of(&self, pod: &Value) -> bool {
         let class = text(pod, &["spec", "runtimeClassName"]);
         self.exemptions.runtime_classes.iter().any(|n| n == class)
     }
 
     /// The labels of an exempt namespace that have no effect, as in `enforce=baseline:latest`. `None` if there are none.
-    pub(super) fn ignored_policy(
+    pub(super) fn describe_ignored_labels(
         &self,
         namespace: &Value,
         policy: &NamespacePolicy,
@@ -130,7 +136,7 @@ impl PodSecurityConfiguration {
         let is_set = |mode: &str| {
             [mode.to_owned(), format!("{mode}-version")]
                 .iter()
-                .any(|m| labels.get(label_key(m)).is_some())
+                .any(|m| labels.get(namespace_label_key(m)).is_some())
         };
         let modes = [
             ("enforce", policy.enforce),

@@ -22,7 +22,7 @@ struct Cluster {
 fn labels(modes: &[(&str, &str)]) -> Value {
     modes
         .iter()
-        .map(|(mode, value)| (label_key(mode), Value::from(*value)))
+        .map(|(mode, value)| (namespace_label_key(mode), Value::from(*value)))
         .collect()
 }
 
@@ -65,7 +65,7 @@ impl Cluster {
         let refusal = testing::validate(&plugin, &request, &mut cx).err();
         let audit_annotations = cx.effects.audit_annotations.into_iter();
         let audit_annotations = audit_annotations
-            .map(|(key, v)| format!("{}={v}", key.trim_start_matches(&label_key(""))));
+            .map(|(key, v)| format!("{}={v}", key.trim_start_matches(&namespace_label_key(""))));
         (refusal, cx.effects.warnings, audit_annotations.collect())
     }
 }
@@ -143,8 +143,8 @@ fn updates_that_are_checked_depend_on_the_revision_of_the_namespace() {
         (request.operation, request.old_object) = (Operation::Update, Some(&old));
         let mut cx = testing::context(&objects);
         testing::validate(&plugin, &request, &mut cx).expect("allowed");
-        let unchanged = cx.effects.object_dependencies.into_iter();
-        unchanged.map(|o| o.name).collect::<Vec<_>>()
+        let dependencies = cx.effects.object_dependencies.into_iter();
+        dependencies.map(|o| o.name).collect::<Vec<_>>()
     };
     let mut new = old.clone();
     new["metadata"]["labels"] = json!({"a": "b"});

@@ -12,7 +12,7 @@ use kontiki_registry::PolicyExpressions;
 use parking_lot::RwLock;
 use serde_json::Value;
 
-use crate::admission::webhook::{GROUP, MatchCriteria, parse_selector};
+use crate::admission::webhook::{ADMISSION_REGISTRATION_GROUP, MatchCriteria, parse_selector};
 use crate::admission::{AdmissionPhase, AdmissionRequest};
 use crate::cache::{CacheFollower, Entry};
 
@@ -63,7 +63,7 @@ pub(in crate::admission) struct Binding {
     policy: String,
     /// The binding's `matchResources`; `None` matches every request that the policy matches.
     pub(super) criteria: Option<MatchCriteria>,
-    pub(super) params: Option<ParamsReference>,
+    pub(super) param_ref: Option<ParamsReference>,
     /// The `validationActions`. Bindings of mutating policies have none.
     pub(in crate::admission) actions: Vec<Value>,
     pub(in crate::admission) denies: bool,
@@ -90,7 +90,7 @@ impl Binding {
             name: name(object).to_owned(),
             policy: text(spec, &["policyName"]).to_owned(),
             criteria: (spec.get("matchResources").filter(is_set)).map(MatchCriteria::from_policy),
-            params: spec
+            param_ref: spec
                 .get("paramRef")
                 .filter(is_set)
                 .map(|r| ParamsReference {
@@ -201,16 +201,16 @@ fn is_policy(resource: &Resource) -> bool {
 /// Classifies a resource. Returns `None` if it holds neither policies nor bindings.
 fn classify_resource(group: &str, plural: &str) -> Option<(AdmissionPhase, PolicyObjectKind)> {
     match (group, plural) {
-        (GROUP, "mutatingadmissionpolicies") => {
+        (ADMISSION_REGISTRATION_GROUP, "mutatingadmissionpolicies") => {
             Some((AdmissionPhase::Mutating, PolicyObjectKind::Policy))
         }
-        (GROUP, "mutatingadmissionpolicybindings") => {
+        (ADMISSION_REGISTRATION_GROUP, "mutatingadmissionpolicybindings") => {
             Some((AdmissionPhase::Mutating, PolicyObjectKind::Binding))
         }
-        (GROUP, "validatingadmissionpolicies") => {
+        (ADMISSION_REGISTRATION_GROUP, "validatingadmissionpolicies") => {
             Some((AdmissionPhase::Validating, PolicyObjectKind::Policy))
         }
-        (GROUP, "validatingadmissionpolicybindings") => {
+        (ADMISSION_REGISTRATION_GROUP, "validatingadmissionpolicybindings") => {
             Some((AdmissionPhase::Validating, PolicyObjectKind::Binding))
         }
         _ => None,

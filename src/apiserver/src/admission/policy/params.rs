@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::definitions::{Binding, Policy};
-use crate::admission::webhook::selects;
+use crate::admission::webhook::matches_object_labels;
 use crate::admission::{AdmissionContext, AdmissionRequest};
 
 /// The maximum number of objects that a binding's selector may match. The policy is evaluated once for each.
@@ -19,11 +19,12 @@ pub(super) fn resolve(
     request: &AdmissionRequest<'_>,
     cx: &AdmissionContext<'_>,
 ) -> Result<Vec<Option<Value>>, String> {
-    let (Some((api_version, kind)), Some(reference)) = (&policy.param_kind, &binding.params) else {
+    let (Some((api_version, kind)), Some(reference)) = (&policy.param_kind, &binding.param_ref)
+    else {
         return Ok(vec![None]);
     };
     // `kind_versions` finds the served resources, and converts objects between their API versions.
-    let Some(resource) = cx.kind_versions.resource_for_kind(api_version, kind) else {
+    let Some(resource) = cx.version_converter.resource_for_kind(api_version, kind) else {
         return Err(format!(
             "paramKind kind `{api_version}, Kind={kind}` not known"
         ));
@@ -46,7 +47,7 @@ pub(super) fn resolve(
     if reference.name.is_empty() {
         let selector = reference.selector.as_ref().map_err(Clone::clone)?;
         let mut add = |object: &Value| {
-            if params.len() <= PARAMS_MAX && selects(selector, object) {
+            if params.len() <= PARAMS_MAX && matches_object_labels(selector, object) {
                 params.push(object.clone());
             }
         };
@@ -69,7 +70,10 @@ pub(super) fn resolve(
         return Err(why.to_owned());
     }
     let served = |stored: Value| {
-        let mut object = cx.kind_versions.to_served(&stored, resource).into_owned();
+        let mut object = cx
+            .version_converter
+            .to_served(&stored, resource)
+            .into_owned();
         object["apiVersion"] = api_version.as_str().into();
         object["kind"] = kind.as_str().into();
         Some(object)

@@ -153,7 +153,7 @@ impl WebhookCall<'_> {
         };
         let uid = crate::uid::random();
         let mut review = ReviewRequest::new(request, self.resource, self.kinds);
-        review.convert_by_webhook(self.kinds).await?;
+        review.call_conversion_webhook_if_needed(self.kinds).await?;
         let post = WebhookPost {
             body: review.encode(&uid, version),
             timeout: webhook.timeout.min(remaining),
@@ -161,7 +161,7 @@ impl WebhookCall<'_> {
         };
         let response = webhook.endpoint.post(self.client, self.objects, &post);
         let response = response.await.map_err(|e| match e {
-            PostError::NotUsable(why) => why,
+            PostError::InvalidClientConfig(why) => why,
             PostError::Failed(why) => format!("failed to call webhook: {why}"),
         });
         let response = response.and_then(|a| parse_response(&a, version, &uid, phase));
@@ -175,7 +175,7 @@ impl WebhookCall<'_> {
         outcome.warnings = warnings;
         let annotations = audit_annotations.into_iter();
         let annotations = annotations.map(|(k, v)| (format!("{}/{k}", webhook.name), v));
-        let valid = annotations.filter(|(k, _)| names::qualified_name(k).is_empty());
+        let valid = annotations.filter(|(k, _)| names::qualified_name_errors(k).is_empty());
         outcome.audit_annotations = valid.collect();
         if !is_allowed {
             return Err(CallError::Refused(denial_error(&webhook.name, status)));

@@ -67,13 +67,13 @@ impl MatchCriteria {
         cx: &AdmissionContext<'_>,
     ) -> Result<Option<&'static Resource>, ApiError> {
         if self
-            .resource_matched_by_rules(&self.excluded_rules, request, cx.kind_versions)
+            .resource_matched_by_rules(&self.excluded_rules, request, cx.version_converter)
             .is_some()
         {
             return Ok(None);
         }
         let resource = match &self.rules {
-            Some(rules) => self.resource_matched_by_rules(rules, request, cx.kind_versions),
+            Some(rules) => self.resource_matched_by_rules(rules, request, cx.version_converter),
             None => Some(request.resource),
         };
         let Some(resource) = resource else {
@@ -114,7 +114,9 @@ impl MatchCriteria {
         let selector = self.object_selector.as_ref().map_err(ApiError::internal)?;
         // The object of a CONNECT request is its options, such as `PodExecOptions`, which have no metadata.
         let has_metadata = request.operation != Operation::Connect;
-        let matches = |o: Option<&Value>| o.is_some_and(|o| has_metadata && selects(selector, o));
+        let matches = |o: Option<&Value>| {
+            o.is_some_and(|o| has_metadata && matches_object_labels(selector, o))
+        };
         Ok(selector.is_everything()
             || matches(request.object.as_ref())
             || matches(request.old_object))
@@ -126,7 +128,7 @@ impl MatchCriteria {
         request: &AdmissionRequest<'_>,
         namespaces: &dyn NamespaceReader,
     ) -> Result<bool, ApiError> {
-        let name = request.namespace_for_webhooks();
+        let name = request.namespace_or_name_of_namespace();
         let selector = self.namespace_selector.as_ref();
         let selector = selector.map_err(ApiError::internal)?;
         if (name.is_empty() && !request.is_for("", "namespaces")) || selector.is_everything() {
@@ -136,12 +138,12 @@ impl MatchCriteria {
             && request.subresource.is_empty()
             && matches!(request.operation, Operation::Create | Operation::Update);
         if let (true, Some(namespace)) = (writes_namespace, &request.object) {
-            return Ok(selects(selector, namespace));
+            return Ok(matches_object_labels(selector, namespace));
         }
         let namespace = namespaces.namespace(name);
         let not_found = || ApiError::not_found(catalogue::known::namespaces(), name);
         let namespace = namespace.ok_or_else(not_found)?;
-        Ok(selects(selector, &namespace))
+        Ok(matches_object_labels(selector, &namespace))
     }
 }
 
@@ -160,6 +162,6 @@ pub(in crate::admission) fn parse_selector(selector: Option<&Value>) -> Result<S
 }
 
 /// Whether a selector selects an object.
-pub(in crate::admission) fn selects(selector: &Selector, object: &Value) -> bool {
+pub(in crate::admission) fn matches_object_labels(selector: &Selector, object: &Value) -> bool {
     selector.matches(get(object, &["metadata", "labels"]).unwrap_or(&Value::Null))
 }

@@ -37,10 +37,10 @@ async fn matches_conditions(
     if conditions.is_empty() {
         return Ok(true);
     }
-    let mut review = ReviewRequest::new(request, resource, cx.kind_versions);
+    let mut review = ReviewRequest::new(request, resource, cx.version_converter);
     // As in upstream, a failed conversion is an error whatever the `failurePolicy` is.
     review
-        .convert_by_webhook(cx.kind_versions)
+        .call_conversion_webhook_if_needed(cx.version_converter)
         .await
         .map_err(ApiError::internal)?;
     let matches = conditions.matches(&ConditionVariables {
@@ -48,7 +48,7 @@ async fn matches_conditions(
         old_object: review.old_object.as_deref(),
         request: &review.to_cel_request(),
         authorize: &|check| run_authorization_check(check, cx),
-        request_resource_check: request_resource_check(request),
+        request_resource_check: authorization_check_for_request(request),
     });
     match matches {
         Ok(matches) => Ok(matches),
@@ -90,14 +90,14 @@ pub(in crate::admission) fn run_authorization_check(
 }
 
 /// The authorization check for the request's own resource, as CEL expressions refer to it.
-pub(in crate::admission) fn request_resource_check(
+pub(in crate::admission) fn authorization_check_for_request(
     request: &AdmissionRequest<'_>,
 ) -> AuthorizationCheck {
     AuthorizationCheck {
         group: request.resource.group.into(),
         resource: request.resource.plural.into(),
         subresource: request.subresource.into(),
-        namespace: request.namespace_for_webhooks().into(),
+        namespace: request.namespace_or_name_of_namespace().into(),
         name: request.name.into(),
         ..AuthorizationCheck::default()
     }

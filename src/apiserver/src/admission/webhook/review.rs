@@ -101,7 +101,7 @@ impl<'a> ReviewRequest<'a> {
     ///
     /// # Errors
     /// The conversion webhook has failed.
-    pub(in crate::admission) async fn convert_by_webhook(
+    pub(in crate::admission) async fn call_conversion_webhook_if_needed(
         &mut self,
         kinds: &dyn KindVersions,
     ) -> Result<(), ApiError> {
@@ -135,7 +135,7 @@ impl<'a> ReviewRequest<'a> {
             request_resource: resource(request.resource),
             request_sub_resource: request.subresource,
             name: request.name,
-            namespace: request.namespace_for_webhooks(),
+            namespace: request.namespace_or_name_of_namespace(),
             operation: request.operation.name(),
             user_info: request.user.to_value(),
             object: self.object.as_deref(),

@@ -7,12 +7,12 @@ use std::task::{Context, Poll};
 use futures::future::BoxFuture;
 use kontiki_api::ApiError;
 
-use crate::cache::{Delivery, Entry, Event, EventKind, Filter, FormId};
+use crate::cache::{Entry, Event, EventKind, Filter, FormId, WatcherEvent};
 use crate::conversion::Converter;
 use crate::kind::Kind;
 
 /// An event in the version of the watch; `None` if its selectors do not match.
-type Converted = Result<Option<Delivery>, ApiError>;
+type Converted = Result<Option<WatcherEvent>, ApiError>;
 
 /// Converts the objects of a watch, and then applies its selectors.
 pub(super) struct WatchConversion {
@@ -32,7 +32,10 @@ impl WatchConversion {
         kind: &Arc<Kind>,
         filter: Filter,
     ) -> Option<WatchConversion> {
-        let form = kind.form.as_ref()?.form_id(kind.resource.version);
+        let form = kind
+            .custom_resource_form
+            .as_ref()?
+            .form_id(kind.resource.version);
         Some(WatchConversion {
             converter: converter.clone(),
             kind: kind.clone(),
@@ -45,15 +48,15 @@ impl WatchConversion {
     /// Converts the initial state, all objects together.
     pub(super) async fn convert_initial_state(
         &mut self,
-        state: Vec<Delivery>,
-    ) -> Result<Vec<Delivery>, ApiError> {
+        state: Vec<WatcherEvent>,
+    ) -> Result<Vec<WatcherEvent>, ApiError> {
         let entries = state
             .into_iter()
-            .filter_map(Delivery::into_initial_entry)
+            .filter_map(WatcherEvent::into_initial_entry)
             .collect();
         let entries = self.converter.convert(&self.kind, entries).await?;
         let selected = entries.into_iter().filter(|e| self.filter.matches(e));
-        Ok(selected.map(Delivery::for_initial_state).collect())
+        Ok(selected.map(WatcherEvent::for_initial_state).collect())
     }
 
     /// Whether an event waits for its conversion.
@@ -75,7 +78,10 @@ impl WatchConversion {
     }
 
     /// Starts converting an event. Returns `None` if the conversion is pending.
-    pub(super) fn begin(&mut self, delivery: Delivery) -> Option<Option<Delivery>> {
+    pub(super) fn convert_now_or_start(
+        &mut self,
+        delivery: WatcherEvent,
+    ) -> Option<Option<WatcherEvent>> {
         let Some(event) = delivery.event().cloned() else {
             return Some(Some(delivery));
         };
@@ -115,7 +121,7 @@ fn filter_converted_event(
     event: &Arc<Event>,
     old: Option<Arc<Entry>>,
     new: Option<Arc<Entry>>,
-) -> Option<Delivery> {
+) -> Option<WatcherEvent> {
     let kind = filter.event_kind(old.as_deref(), new.as_deref())?;
     let (converted, stored) = match kind {
         EventKind::Deleted => (old?, &event.old),
@@ -124,8 +130,8 @@ fn filter_converted_event(
     let is_unchanged = stored.as_ref().is_some_and(|s| Arc::ptr_eq(s, &converted));
     Some(if is_unchanged {
         // All watchers share the encoded event.
-        Delivery::for_change(kind, event.clone())
+        WatcherEvent::for_change(kind, event.clone())
     } else {
-        Delivery::for_converted(kind, converted, event.revision)
+        WatcherEvent::for_converted(kind, converted, event.revision)
     })
 }

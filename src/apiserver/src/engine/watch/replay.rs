@@ -10,7 +10,7 @@ use std::time::Duration;
 use kontiki_raft::{Range, Revision, Store};
 use tokio::sync::Semaphore;
 
-use crate::cache::{Cache, Delivery, Filter, Subscription, WatchStart};
+use crate::cache::{Cache, Filter, Subscription, WatchStart, WatcherEvent};
 
 /// The most revisions, of all resources, that one replay scans.
 const REVISIONS_MAX: u64 = 100_000;
@@ -79,7 +79,7 @@ fn read_events(
     filter: &Filter,
     after: u64,
     until: u64,
-) -> Option<Vec<Delivery>> {
+) -> Option<Vec<WatcherEvent>> {
     let range = Range::prefix(format!("{}{}", cache.prefix(), filter.key_prefix()));
     let (mut events, mut unselected) = (Vec::new(), 0);
     let mut next = Revision(after + 1);
@@ -88,7 +88,7 @@ fn read_events(
         for change in &page.changes {
             match cache
                 .event_from_history(change)
-                .and_then(|event| filter.delivery(&event))
+                .and_then(|event| filter.event_for_watcher(&event))
             {
                 Some(delivery) => events.push(delivery),
                 None => unselected += 1,

@@ -6,11 +6,11 @@ use serde_json::Value;
 
 use super::Violation;
 use crate::pod_security_standards::pod::{
-    PodParts, SortedValues, describe_violators, noun_with_names, plural, quoted,
-    security_context_field,
+    PodMetadataAndSpec, SortedValues, describe_violators, noun_with_names, quoted,
+    security_context_field, singular_or_plural,
 };
 
-pub(super) fn namespaces(pod: PodParts<'_>) -> Option<Violation> {
+pub(super) fn namespaces(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
     let shared = ["hostNetwork", "hostPID", "hostIPC"].into_iter();
     let shared: Vec<String> = shared
         .filter(|key| is_true(pod.spec, &[key]))
@@ -22,7 +22,7 @@ pub(super) fn namespaces(pod: PodParts<'_>) -> Option<Violation> {
     })
 }
 
-pub(super) fn ports(pod: PodParts<'_>) -> Option<Violation> {
+pub(super) fn ports(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
     let mut used = std::collections::BTreeSet::new();
     let names = pod.container_names_where(|c| {
         let ports = list(c, &["ports"])
@@ -40,14 +40,14 @@ pub(super) fn ports(pod: PodParts<'_>) -> Option<Violation> {
             "{} {} {} {}",
             noun_with_names("container", &names),
             use_or_uses(names.len()),
-            plural("hostPort", ports.len()),
+            singular_or_plural("hostPort", ports.len()),
             ports.join(", ")
         ),
     })
 }
 
 /// Probes and lifecycle handlers run on the node, and could reach whatever it reaches.
-pub(super) fn probes_and_lifecycle(pod: PodParts<'_>) -> Option<Violation> {
+pub(super) fn probes_and_lifecycle(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
     const HANDLERS: [&[&str]; 5] = [
         &["livenessProbe"],
         &["readinessProbe"],
@@ -80,13 +80,13 @@ pub(super) fn probes_and_lifecycle(pod: PodParts<'_>) -> Option<Violation> {
             "{} {} {} {}",
             noun_with_names("container", &names),
             use_or_uses(names.len()),
-            plural("probe or lifecycle host", used.len()),
+            singular_or_plural("probe or lifecycle host", used.len()),
             quoted(used)
         ),
     })
 }
 
-pub(super) fn windows_process(pod: PodParts<'_>) -> Option<Violation> {
+pub(super) fn windows_process(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
     let is_set = |spec_or_container: &Value| {
         security_context_field(spec_or_container, &["windowsOptions", "hostProcess"])
             == Some(&Value::Bool(true))

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::Violation;
 use crate::pod_security_standards::pod::{
-    PodParts, SortedValues, noun_with_names, quoted, security_context_field,
+    PodMetadataAndSpec, SortedValues, noun_with_names, quoted, security_context_field,
 };
 
 /// The capabilities that `baseline` allows containers to add.
@@ -27,7 +27,7 @@ const BASELINE_CAPABILITIES: [&str; 13] = [
 /// The only capability that `restricted` allows containers to add.
 const NET_BIND_SERVICE: &str = "NET_BIND_SERVICE";
 
-pub(super) fn privileged(pod: PodParts<'_>) -> Option<Violation> {
+pub(super) fn privileged(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
     let names = pod.container_names_where(|c| {
         security_context_field(c, &["privileged"]) == Some(&Value::Bool(true))
     });
@@ -40,7 +40,7 @@ pub(super) fn privileged(pod: PodParts<'_>) -> Option<Violation> {
     })
 }
 
-pub(super) fn escalation(pod: PodParts<'_>) -> Option<Violation> {
+pub(super) fn escalation(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
     let is_off = |c: &Value| {
         security_context_field(c, &["allowPrivilegeEscalation"]) == Some(&Value::Bool(false))
     };
@@ -55,7 +55,7 @@ pub(super) fn escalation(pod: PodParts<'_>) -> Option<Violation> {
 }
 
 /// The containers that add capabilities beyond those allowed, as text.
-fn forbidden_additions(pod: PodParts<'_>, allowed: &[&str]) -> Option<String> {
+fn forbidden_additions(pod: PodMetadataAndSpec<'_>, allowed: &[&str]) -> Option<String> {
     let mut forbidden = SortedValues::new();
     let names = pod.container_names_where(|c| {
         let added =
@@ -74,7 +74,7 @@ fn forbidden_additions(pod: PodParts<'_>, allowed: &[&str]) -> Option<String> {
     })
 }
 
-pub(super) fn baseline_capabilities(pod: PodParts<'_>) -> Option<Violation> {
+pub(super) fn baseline_capabilities(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
     forbidden_additions(pod, &BASELINE_CAPABILITIES).map(|detail| Violation {
         reason: "non-default capabilities",
         detail,
@@ -82,7 +82,7 @@ pub(super) fn baseline_capabilities(pod: PodParts<'_>) -> Option<Violation> {
 }
 
 /// Checks that containers drop all capabilities, and add none but `NET_BIND_SERVICE`.
-pub(super) fn restricted_capabilities(pod: PodParts<'_>) -> Option<Violation> {
+pub(super) fn restricted_capabilities(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
     let drops_all = |c: &Value| {
         security_context_field(c, &["capabilities"])
             .is_some_and(|all| list(all, &["drop"]).iter().any(|name| name == "ALL"))
@@ -100,7 +100,7 @@ pub(super) fn restricted_capabilities(pod: PodParts<'_>) -> Option<Violation> {
     })
 }
 
-pub(super) fn proc_mount(pod: PodParts<'_>) -> Option<Violation> {
+pub(super) fn proc_mount(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
     let mut forbidden = SortedValues::new();
     let names = pod.container_names_where(|c| {
         let mount = security_context_field(c, &["procMount"]).and_then(Value::as_str);

@@ -10,8 +10,8 @@ use serde_json::{Map, Value};
 
 use super::Violation;
 use crate::pod_security_standards::pod::{
-    PodParts, SortedValues, describe_violators, noun_with_names, plural, quoted,
-    security_context_field,
+    PodMetadataAndSpec, SortedValues, describe_violators, noun_with_names, quoted,
+    security_context_field, singular_or_plural,
 };
 
 /// The allowed SELinux types. The last one is allowed since v1.31.
@@ -22,7 +22,7 @@ pub(super) const SELINUX_TYPES: [&str; 4] = [
     "container_engine_t",
 ];
 
-fn annotations(pod: PodParts<'_>) -> Option<&Map<String, Value>> {
+fn annotations(pod: PodMetadataAndSpec<'_>) -> Option<&Map<String, Value>> {
     get(pod.metadata, &["annotations"]).and_then(Value::as_object)
 }
 
@@ -36,7 +36,7 @@ fn is_confined(kind: &str) -> bool {
     matches!(kind, "RuntimeDefault" | "Localhost")
 }
 
-pub(super) fn app_armor(pod: PodParts<'_>) -> Option<Violation> {
+pub(super) fn app_armor(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
     let mut values = SortedValues::new();
     let mut is_bad = |spec_or_container| {
         let kind =
@@ -55,7 +55,8 @@ pub(super) fn app_armor(pod: PodParts<'_>) -> Option<Violation> {
     let annotated =
         annotated.filter_map(|(key, v)| Some((key, v.as_str().filter(|v| !is_allowed(v))?)));
     let annotated: BTreeSet<String> = annotated.map(|(key, v)| format!("{key}={v:?}")).collect();
-    let annotation_noun = (!annotated.is_empty()).then(|| plural("annotation", annotated.len()));
+    let annotation_noun =
+        (!annotated.is_empty()).then(|| singular_or_plural("annotation", annotated.len()));
     let violators: Vec<String> = describe_violators(is_pod_bad, &containers)
         .into_iter()
         .chain(annotation_noun)
@@ -77,7 +78,7 @@ pub(super) fn app_armor(pod: PodParts<'_>) -> Option<Violation> {
     })
 }
 
-pub(super) fn selinux(pod: PodParts<'_>, types: &[&str]) -> Option<Violation> {
+pub(super) fn selinux(pod: PodMetadataAndSpec<'_>, types: &[&str]) -> Option<Violation> {
     let (mut forbidden, mut sets_user, mut sets_role) = (SortedValues::new(), false, false);
     let mut is_bad = |spec_or_container| {
         let Some(options) = security_context_field(spec_or_container, &["seLinuxOptions"]) else {
@@ -108,7 +109,7 @@ pub(super) fn selinux(pod: PodParts<'_>, types: &[&str]) -> Option<Violation> {
 }
 
 /// Checks the annotations that held seccomp profiles before v1.19.
-pub(super) fn seccomp_annotations(pod: PodParts<'_>) -> Option<Violation> {
+pub(super) fn seccomp_annotations(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
     let is_allowed =
         |v: &str| matches!(v, "runtime/default" | "docker/default") || v.starts_with("localhost/");
     let containers = pod.containers().map(|c| {
@@ -128,7 +129,7 @@ pub(super) fn seccomp_annotations(pod: PodParts<'_>) -> Option<Violation> {
         reason: SECCOMP,
         detail: format!(
             "forbidden {} {}",
-            plural("annotation", forbidden.len()),
+            singular_or_plural("annotation", forbidden.len()),
             forbidden.into_iter().collect::<Vec<_>>().join(", ")
         ),
     })
@@ -136,7 +137,7 @@ pub(super) fn seccomp_annotations(pod: PodParts<'_>) -> Option<Violation> {
 
 const SECCOMP: &str = "seccompProfile";
 
-pub(super) fn seccomp(pod: PodParts<'_>) -> Option<Violation> {
+pub(super) fn seccomp(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
     let mut values = SortedValues::new();
     let mut is_bad = |spec_or_container| {
         let kind = profile_type(spec_or_container, SECCOMP).filter(|kind| !is_confined(kind));
@@ -156,7 +157,7 @@ pub(super) fn seccomp(pod: PodParts<'_>) -> Option<Violation> {
 }
 
 /// Every container needs a profile: its own, or that of the pod.
-pub(super) fn required_seccomp(pod: PodParts<'_>) -> Option<Violation> {
+pub(super) fn required_seccomp(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
     if let Some(violation) = seccomp(pod) {
         return Some(violation);
     }

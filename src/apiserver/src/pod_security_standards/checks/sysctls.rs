@@ -3,7 +3,7 @@
 use kontiki_api::object::{list, text};
 
 use super::Violation;
-use crate::pod_security_standards::pod::PodParts;
+use crate::pod_security_standards::pod::PodMetadataAndSpec;
 
 /// The sysctls that affect only the pod, each with the minor version of Kubernetes that first allows it.
 const SAFE_SINCE: [(&str, u32); 12] = [
@@ -21,24 +21,24 @@ const SAFE_SINCE: [(&str, u32); 12] = [
     ("net.ipv4.tcp_wmem", 32),
 ];
 
-pub(super) fn forbidden_in_v1_0(pod: PodParts<'_>) -> Option<Violation> {
-    forbidden(pod, 0)
+pub(super) fn forbidden_in_v1_0(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+    allow_only_first_safe(pod, 0)
 }
 
-pub(super) fn forbidden_in_v1_27(pod: PodParts<'_>) -> Option<Violation> {
-    forbidden(pod, 27)
+pub(super) fn forbidden_in_v1_27(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+    allow_only_first_safe(pod, 27)
 }
 
-pub(super) fn forbidden_in_v1_29(pod: PodParts<'_>) -> Option<Violation> {
-    forbidden(pod, 29)
+pub(super) fn forbidden_in_v1_29(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+    allow_only_first_safe(pod, 29)
 }
 
-pub(super) fn forbidden_in_v1_32(pod: PodParts<'_>) -> Option<Violation> {
-    forbidden(pod, 32)
+pub(super) fn forbidden_in_v1_32(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+    allow_only_first_safe(pod, 32)
 }
 
 /// Reports the sysctls that this minor version of Kubernetes does not allow.
-fn forbidden(pod: PodParts<'_>, minor_version: u32) -> Option<Violation> {
+fn allow_only_first_safe(pod: PodMetadataAndSpec<'_>, minor_version: u32) -> Option<Violation> {
     let is_safe = |name: &str| {
         SAFE_SINCE
             .iter()

@@ -128,13 +128,17 @@ fn restricted_allows_few_types_of_volumes() {
 #[test]
 fn every_replaced_check_exists() {
     for check in &CHECKS {
-        let is_sorted = check.revisions.is_sorted_by_key(|(since, _)| *since);
+        let is_sorted = check.by_minor_version.is_sorted_by_key(|(since, _)| *since);
         assert!(is_sorted, "{}", check.id);
         let replaced = |id: &str| {
             CHECKS
                 .iter()
                 .any(|c| c.id == id && c.level == Level::Baseline)
         };
-        assert!(check.replaces.is_none_or(replaced), "{}", check.id);
+        assert!(
+            check.replaced_baseline_id.is_none_or(replaced),
+            "{}",
+            check.id
+        );
     }
 }

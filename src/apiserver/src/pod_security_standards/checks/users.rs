@@ -4,11 +4,14 @@ use serde_json::Value;
 
 use super::{CheckFn, Violation};
 use crate::pod_security_standards::pod::{
-    PodParts, describe_violators, noun_with_names, security_context_field,
+    PodMetadataAndSpec, describe_violators, noun_with_names, security_context_field,
 };
 
 /// Skips a check for pods with a user namespace, whose root is an unprivileged user of the node.
-pub(super) fn skip_for_user_namespace_pods(pod: PodParts<'_>, check: CheckFn) -> Option<Violation> {
+pub(super) fn skip_for_user_namespace_pods(
+    pod: PodMetadataAndSpec<'_>,
+    check: CheckFn,
+) -> Option<Violation> {
     if pod.has_user_namespace() {
         None
     } else {
@@ -16,7 +19,7 @@ pub(super) fn skip_for_user_namespace_pods(pod: PodParts<'_>, check: CheckFn) ->
     }
 }
 
-pub(super) fn run_as_non_root(pod: PodParts<'_>) -> Option<Violation> {
+pub(super) fn run_as_non_root(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
     let setting = |spec_or_container: &Value| {
         security_context_field(spec_or_container, &["runAsNonRoot"]).and_then(Value::as_bool)
     };
@@ -43,7 +46,7 @@ pub(super) fn run_as_non_root(pod: PodParts<'_>) -> Option<Violation> {
     ))
 }
 
-pub(super) fn run_as_user(pod: PodParts<'_>) -> Option<Violation> {
+pub(super) fn run_as_user(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
     let is_root = |spec_or_container: &Value| {
         security_context_field(spec_or_container, &["runAsUser"]).and_then(Value::as_i64) == Some(0)
     };

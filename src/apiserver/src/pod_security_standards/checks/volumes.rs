@@ -5,7 +5,9 @@ use serde_json::Value;
 
 use super::Violation;
 use super::host::use_or_uses;
-use crate::pod_security_standards::pod::{PodParts, SortedValues, noun_with_names, plural, quoted};
+use crate::pod_security_standards::pod::{
+    PodMetadataAndSpec, SortedValues, noun_with_names, quoted, singular_or_plural,
+};
 
 /// The types that `restricted` allows.
 const ALLOWED: [&str; 9] = [
@@ -28,7 +30,7 @@ fn type_of(volume: &Value) -> &str {
 }
 
 fn violating_names_and_types<'a>(
-    pod: PodParts<'a>,
+    pod: PodMetadataAndSpec<'a>,
     is_bad: impl Fn(&str) -> bool,
 ) -> (Vec<&'a str>, SortedValues<'a>) {
     let all = list(pod.spec, &["volumes"]).iter();
@@ -36,7 +38,7 @@ fn violating_names_and_types<'a>(
     bad.map(|v| (text(v, &["name"]), type_of(v))).unzip()
 }
 
-pub(super) fn host_path(pod: PodParts<'_>) -> Option<Violation> {
+pub(super) fn host_path(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
     let (names, _) = violating_names_and_types(pod, |kind| kind == "hostPath");
     (!names.is_empty()).then(|| Violation {
         reason: "hostPath volumes",
@@ -44,7 +46,7 @@ pub(super) fn host_path(pod: PodParts<'_>) -> Option<Violation> {
     })
 }
 
-pub(super) fn restricted(pod: PodParts<'_>) -> Option<Violation> {
+pub(super) fn restricted(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
     let (names, types) = violating_names_and_types(pod, |kind| !ALLOWED.contains(&kind));
     (!names.is_empty()).then(|| Violation {
         reason: "restricted volume types",
@@ -52,7 +54,7 @@ pub(super) fn restricted(pod: PodParts<'_>) -> Option<Violation> {
             "{} {} {} {}",
             noun_with_names("volume", &names),
             use_or_uses(names.len()),
-            plural("restricted volume type", types.len()),
+            singular_or_plural("restricted volume type", types.len()),
             quoted(types)
         ),
     })

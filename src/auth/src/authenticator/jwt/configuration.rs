@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use http::Uri;
 use kontiki_api::field::{Error, ErrorKind, Path};
-use kontiki_api::names::dns1123_subdomain;
+use kontiki_api::names::dns1123_subdomain_errors;
 
-use super::issuer::{Issuer, IssuerSource, Mapping};
+use super::issuer::{Issuer, IssuerLocation, Mapping};
 use super::mapping::{Expression, Rule};
 use document::{
     AnonymousFields, ClaimRuleFields, Document, ExtraFields, IssuerFields, JwtFields,
@@ -216,7 +216,7 @@ impl ConfigurationValidator {
         let is_valid = self.errors.len() == errors_before;
         let username = username.filter(|_| is_valid)?;
         Some(Issuer {
-            source: IssuerSource {
+            location: IssuerLocation {
                 url: fields.issuer.url,
                 discovery_url: fields.issuer.discovery_url.filter(|u| !u.is_empty()),
                 ca_pem: fields.issuer.certificate_authority,
@@ -405,7 +405,7 @@ impl ConfigurationValidator {
             let detail = "must be a domain-prefixed path (such as \"acme.io/foo\")";
             return self.invalid(path, key, detail);
         };
-        for why in dns1123_subdomain(domain) {
+        for why in dns1123_subdomain_errors(domain) {
             self.invalid(path, domain, &why);
         }
         if key != key.to_lowercase() {

@@ -10,7 +10,7 @@ use super::mapping::{Expression, Rule, to_string_list};
 
 /// The location of an issuer's discovery document and keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct IssuerSource {
+pub(super) struct IssuerLocation {
     /// The URL, which is the `iss` of its tokens.
     pub(super) url: String,
     /// The URL of the discovery document, if it overrides the default.
@@ -21,7 +21,7 @@ pub(super) struct IssuerSource {
 
 /// A configured issuer.
 pub(super) struct Issuer {
-    pub(super) source: IssuerSource,
+    pub(super) location: IssuerLocation,
     /// The accepted audiences; a token must have one of them.
     pub(super) audiences: Vec<String>,
     pub(super) username: Mapping,

@@ -11,7 +11,7 @@ use serde_json::Value;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use super::issuer::IssuerSource;
+use super::issuer::IssuerLocation;
 use super::key_set::KeySet;
 use crate::jws::UnverifiedJwt;
 
@@ -26,7 +26,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Fetches documents over HTTPS.
 #[async_trait]
-pub trait DocumentClient: Send + Sync + 'static {
+pub trait HttpsJsonClient: Send + Sync + 'static {
     /// Fetches the JSON document at an `https` URL. `ca_pem` holds the CAs of the server; if it is empty, the system's CAs are trusted.
     ///
     /// # Errors
@@ -41,8 +41,8 @@ pub(super) struct IssuerKeys {
 }
 
 struct Fetcher {
-    source: IssuerSource,
-    client: Arc<dyn DocumentClient>,
+    source: IssuerLocation,
+    client: Arc<dyn HttpsJsonClient>,
     keys: RwLock<Option<Arc<KeySet>>>,
     /// The time of the last fetch. Locked during a fetch, so that concurrent callers share its result.
     last_fetch: Mutex<Option<Instant>>,
@@ -53,8 +53,8 @@ struct Fetcher {
 impl IssuerKeys {
     /// Starts to fetch the keys.
     pub(super) fn start(
-        source: &IssuerSource,
-        client: &Arc<dyn DocumentClient>,
+        source: &IssuerLocation,
+        client: &Arc<dyn HttpsJsonClient>,
         tasks: &Tasks,
     ) -> Arc<IssuerKeys> {
         let fetcher = Arc::new(Fetcher {
@@ -129,7 +129,7 @@ impl Fetcher {
     }
 
     async fn fetch(&self) -> Result<KeySet, String> {
-        let IssuerSource {
+        let IssuerLocation {
             url,
             discovery_url,
             ca_pem,

@@ -59,7 +59,7 @@ impl KeySet {
         };
         let (id, algorithm) = (jwt.header("kid"), jwt.header("alg"));
         let mut keys = self.0.iter().filter(|k| id.is_empty() || k.id == id);
-        keys.any(|k| k.has_signed(algorithm, jwt.message.as_bytes(), &signature))
+        keys.any(|k| k.has_signed(algorithm, jwt.signing_input.as_bytes(), &signature))
     }
 }
 

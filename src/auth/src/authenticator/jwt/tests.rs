@@ -66,7 +66,7 @@ struct FakeIssuers {
 }
 
 #[async_trait]
-impl DocumentClient for FakeIssuers {
+impl HttpsJsonClient for FakeIssuers {
     async fn get(&self, url: &str, _: &str) -> Result<Value, String> {
         self.requests.fetch_add(1, Ordering::Relaxed);
         let keys = self.keys.lock().iter().find_map(|(issuer, keys)| {
@@ -217,7 +217,7 @@ async fn new_keys_are_fetched_when_they_are_needed() {
         f.authenticate(&token).await.expect("valid").name,
         "login:jane"
     );
-    f.clock.advance(VERIFIED_TTL);
+    f.clock.advance(VERIFIED_TOKEN_CACHE_TTL);
     assert_eq!(f.authenticate(&old.token(json!({}))).await, None);
 }
 

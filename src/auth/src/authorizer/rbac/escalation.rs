@@ -11,7 +11,7 @@ use kontiki_api::user::UserInfo;
 use kontiki_api::{ApiError, Resource, catalogue};
 use serde_json::{Value, json};
 
-use super::policy_rule::{describe, go_quoted_list, uncovered};
+use super::policy_rule::{describe_rules, go_quoted_list, uncovered_rules};
 use super::{GROUP, PolicyRule, RbacAuthorizer, RoleRef};
 use crate::authorizer::Attributes;
 
@@ -115,7 +115,7 @@ fn check_covered(
         let why = "the role grants too many permissions to compare them with those of the user: it needs the verb \"escalate\" or \"bind\"";
         return Err(ApiError::forbidden(write.resource, write.name, why));
     }
-    let mut uncovered = kontiki_base::run_cpu_bound(|| uncovered(&user_rules, &requested));
+    let mut uncovered = kontiki_base::run_cpu_bound(|| uncovered_rules(&user_rules, &requested));
     if uncovered.is_empty() {
         return Ok(());
     }
@@ -124,7 +124,7 @@ fn check_covered(
         "user {:?} (groups={}) is attempting to grant RBAC permissions not currently held:\n{}",
         write.user.name,
         go_quoted_list(&write.user.groups),
-        describe(uncovered)
+        describe_rules(uncovered)
     );
     if !missing_roles.is_empty() {
         why += &format!("; resolution errors: [{missing_roles}]");

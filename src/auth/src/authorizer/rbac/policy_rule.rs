@@ -191,7 +191,7 @@ pub(super) fn go_quoted_list(list: &[String]) -> String {
 }
 
 /// The parts of the requested rules that the owned rules do not cover.
-pub(super) fn uncovered(owned: &[PolicyRule], requested: &[PolicyRule]) -> Vec<PolicyRule> {
+pub(super) fn uncovered_rules(owned: &[PolicyRule], requested: &[PolicyRule]) -> Vec<PolicyRule> {
     let parts = requested.iter().flat_map(PolicyRule::split);
     parts
         .filter(|part| !owned.iter().any(|r| r.covers(part)))
@@ -199,7 +199,7 @@ pub(super) fn uncovered(owned: &[PolicyRule], requested: &[PolicyRule]) -> Vec<P
 }
 
 /// Merges rules that differ only in their verbs.
-pub(super) fn compact(rules: Vec<PolicyRule>) -> Vec<PolicyRule> {
+pub(super) fn merge_verbs(rules: Vec<PolicyRule>) -> Vec<PolicyRule> {
     let mut out: Vec<PolicyRule> = Vec::new();
     for mut rule in rules {
         let verbs = std::mem::take(&mut rule.verbs);
@@ -217,8 +217,11 @@ pub(super) fn compact(rules: Vec<PolicyRule>) -> Vec<PolicyRule> {
 }
 
 /// The compacted rules, one a line, as upstream's messages show them.
-pub(super) fn describe(rules: Vec<PolicyRule>) -> String {
-    let lines: BTreeSet<String> = compact(rules).iter().map(PolicyRule::to_string).collect();
+pub(super) fn describe_rules(rules: Vec<PolicyRule>) -> String {
+    let lines: BTreeSet<String> = merge_verbs(rules)
+        .iter()
+        .map(PolicyRule::to_string)
+        .collect();
     lines.into_iter().collect::<Vec<_>>().join("\n")
 }
 

@@ -6,7 +6,7 @@ use kontiki_api::object::{get, list, map_mut, text};
 use serde_json::Value;
 
 use super::PolicyRule;
-use super::policy_rule::{compact, uncovered};
+use super::policy_rule::{merge_verbs, uncovered_rules};
 
 /// The annotation that enables reconciliation.
 pub(super) const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
@@ -44,11 +44,11 @@ pub fn plan(existing: &Value, expected: &Value) -> ReconcileAction {
     }
     // The ClusterRole aggregation controller writes the rules of aggregated roles.
     if get(expected, &["aggregationRule"]).is_none() {
-        let missing = uncovered(
+        let missing = uncovered_rules(
             &PolicyRule::parse_all(existing),
             &PolicyRule::parse_all(expected),
         );
-        let missing = compact(missing);
+        let missing = merge_verbs(missing);
         append_to_list(
             &mut new,
             &[],

@@ -15,7 +15,7 @@ fn pod(node: &str, hash: &str) -> Pod {
         metadata: ObjectMeta {
             name: format!("{node}-{hash}"),
             uid: format!("{node}-{hash}"),
-            labels: [(REVISION_HASH.to_owned(), hash.to_owned())].into(),
+            labels: [(REVISION_HASH_LABEL.to_owned(), hash.to_owned())].into(),
             ..ObjectMeta::default()
         },
         node_name: node.into(),

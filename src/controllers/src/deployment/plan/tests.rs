@@ -53,7 +53,7 @@ impl DeploymentModel {
 
     fn plan(&self) -> DeploymentPlan {
         let sets = self.replica_sets();
-        let running = |new: Option<&ReplicaSet>| {
+        let has_old_pods = |new: Option<&ReplicaSet>| {
             self.sets
                 .iter()
                 .any(|(n, (_, pods))| new.is_none_or(|s| s.metadata.name != *n) && !pods.is_empty())
@@ -61,7 +61,7 @@ impl DeploymentModel {
         plan(
             &self.deployment(),
             &sets,
-            running,
+            has_old_pods,
             Timestamp::from_second(self.now_seconds).expect("in range"),
         )
     }
@@ -103,7 +103,7 @@ impl DeploymentModel {
                     v["spec"]["replicas"] = replicas.into();
                     merge(v, &annotations);
                 }
-                Command::SyncReplicaSet { set, annotations } => {
+                Command::SetAnnotationsAndMinReadySeconds { set, annotations } => {
                     let min_ready = self.deployment_json["spec"]["minReadySeconds"]
                         .as_i64()
                         .unwrap_or(0);

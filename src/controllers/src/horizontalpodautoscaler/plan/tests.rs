@@ -62,7 +62,7 @@ fn decide(
         status: replicas,
     };
     let measured = Ok(TargetMeasurements { pods, metrics });
-    ScalingPlan::new(hpa, now()).decide(hpa, replicas, measured, &mut History::default())
+    ScalingPlan::new(hpa, now()).decide(hpa, replicas, measured, &mut ScalingHistory::default())
 }
 
 fn running_pods(n: usize) -> Vec<MeasuredPod> {

@@ -7,7 +7,7 @@ use kontiki_api::object::time_text;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::views::JobPod;
+use crate::views::JobPodFields;
 use crate::views::job::TRACKING_FINALIZER;
 
 fn now() -> Timestamp {
@@ -27,10 +27,10 @@ fn job(spec: Value) -> Job {
 fn pod(name: &str, phase: &str, index: Option<i32>) -> Pod {
     let mut pod = Pod {
         phase: phase.into(),
-        job: Some(Box::new(JobPod {
+        job_fields: Some(Box::new(JobPodFields {
             index,
             finished_at: now().checked_sub(jiff::SignedDuration::from_mins(1)).ok(),
-            ..JobPod::default()
+            ..JobPodFields::default()
         })),
         ..Pod::default()
     };
@@ -57,7 +57,8 @@ fn reconcile(job: &mut Job, pods: &mut Vec<Arc<Pod>>) -> usize {
             for new in new {
                 let name = format!("new-{}-{}", pods.len(), job.status.failed);
                 let mut pod = pod(&name, "Pending", new.index);
-                if let (Some(job_pods), Some(failures)) = (&mut pod.job, new.index_failures) {
+                if let (Some(job_pods), Some(failures)) = (&mut pod.job_fields, new.index_failures)
+                {
                     (job_pods.index_failures, job_pods.index_ignored_failures) =
                         (failures.counted, failures.ignored);
                 }
@@ -155,7 +156,7 @@ fn replacements_wait_longer_with_each_failure_since_the_last_success() {
     let job = job(json!({"completions": 9}));
     let finished_seconds_ago = |name: &str, phase: &str, seconds: i64| {
         let mut pod = pod(name, phase, None);
-        pod.job.as_mut().expect("facts").finished_at = now()
+        pod.job_fields.as_mut().expect("facts").finished_at = now()
             .checked_sub(jiff::SignedDuration::from_secs(seconds))
             .ok();
         Arc::new(pod)
@@ -221,7 +222,7 @@ fn each_index_has_its_own_backoff_limit() {
     assert_eq!(reconcile(&mut job, &mut pods), 1);
     let last = pods
         .last()
-        .and_then(|p| p.job.as_ref())
+        .and_then(|p| p.job_fields.as_ref())
         .expect("a replacement");
     assert_eq!((last.index, last.index_failures), (Some(0), 1));
     fail_index_0(&mut pods);
@@ -247,7 +248,7 @@ fn policies_decide_on_failures_and_success() {
         let mut job =
             job(json!({"completions": 1, "backoffLimit": 0, "podFailurePolicy": rule(action)}));
         let mut failed = pod("p", "Failed", None);
-        failed.job.as_mut().expect("facts").exit_codes = vec![("c".into(), 42)];
+        failed.job_fields.as_mut().expect("facts").exit_codes = vec![("c".into(), 42)];
         let created = reconcile(&mut job, &mut vec![Arc::new(failed)]);
         (
             created,

@@ -84,7 +84,7 @@ pub(super) fn route_to_message(route: &Route, link: Option<u32>) -> RouteMessage
 pub(super) fn route_from_message(
     message: &RouteMessage,
     family: IpFamily,
-    names: &[(u32, String)],
+    link_names_by_index: &[(u32, String)],
 ) -> Option<Route> {
     let kind = match message.header.kind {
         RouteType::Unicast => RouteKind::Unicast,
@@ -104,7 +104,7 @@ pub(super) fn route_from_message(
             RouteAttribute::Destination(d) => destination = from_route_address(d)?,
             // IPv6 reports the loopback link for unreachable routes.
             RouteAttribute::Oif(i) if kind == RouteKind::Unicast => {
-                let name = names.iter().find(|(n, _)| n == i);
+                let name = link_names_by_index.iter().find(|(n, _)| n == i);
                 route.link = name.map(|(_, name)| name.clone())?;
             }
             RouteAttribute::Gateway(g) => route.gateway = from_route_address(g),

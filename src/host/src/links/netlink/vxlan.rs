@@ -16,7 +16,7 @@ use rtnetlink::packet_route::neighbour::{
 use rtnetlink::{LinkUnspec, LinkVxlan};
 
 use super::{
-    ENODEV, ENOENT, RtLinks, address_family, has_kind, ignore_errors, kernel_error, mtu_of,
+    ENODEV, ENOENT, NetlinkLinks, address_family, has_kind, ignore_errors, kernel_error, mtu_of,
 };
 use crate::links::{LinkError, Links, Mac, Vxlan, Vxlans};
 
@@ -100,7 +100,7 @@ async fn disable_gro(link: &str) -> std::io::Result<()> {
     generic::run("ethtool", MSG_FEATURES_SET, &attributes.concat()).await
 }
 
-impl RtLinks {
+impl NetlinkLinks {
     /// The permanent entries of a link's neighbour table, or with the bridge family of its forwarding database.
     async fn permanent_entries(
         &self,
@@ -141,7 +141,7 @@ impl RtLinks {
 }
 
 #[async_trait]
-impl Vxlans for RtLinks {
+impl Vxlans for NetlinkLinks {
     async fn ensure_vxlan(&self, vxlan: &Vxlan) -> Result<(), LinkError> {
         let mut found = self.link_message(&vxlan.name).await?;
         if let Some(link) = &found {

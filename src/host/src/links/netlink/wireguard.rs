@@ -10,7 +10,7 @@ use ipvs_rs::generic::{self, attribute, attributes, find, nested, string};
 use rtnetlink::LinkWireguard;
 use rtnetlink::packet_route::link::InfoKind;
 
-use super::{ENODEV, RtLinks, has_kind, kernel_error};
+use super::{ENODEV, NetlinkLinks, has_kind, kernel_error};
 use crate::links::{LinkError, Links, WireGuard, WireGuardPeer, WireGuardPublicKey, WireGuards};
 
 const FAMILY: &str = "wireguard";
@@ -139,7 +139,7 @@ fn wireguard_error(action: &'static str, link: &str) -> impl FnOnce(io::Error) -
 }
 
 #[async_trait]
-impl WireGuards for RtLinks {
+impl WireGuards for NetlinkLinks {
     async fn has_wireguard(&self) -> Result<bool, LinkError> {
         // No link has an empty name, so a kernel with WireGuard answers `ENODEV`.
         match get_device("").await {

@@ -26,7 +26,7 @@ use servers::health::dra_resource_health_server::{DraResourceHealth, DraResource
 use servers::v1::dra_plugin_server as server_v1;
 use servers::v1beta1::dra_plugin_server as server_v1beta1;
 
-pub(super) const NAME: &str = "fake.example.com";
+pub(super) const DRIVER_NAME: &str = "fake.example.com";
 
 #[derive(Default)]
 pub(super) struct FakeDriverState {
@@ -93,7 +93,7 @@ macro_rules! implement {
                 let claims = request.into_inner().claims.into_iter().map(|claim| {
                     let devices = [("a", "0"), ("b/large", "1")].map(|(request, id)| v1::Device {
                         request_names: vec![request.into()],
-                        cdi_device_ids: vec![format!("{NAME}/gpu={}-{id}", claim.name)],
+                        cdi_device_ids: vec![format!("{DRIVER_NAME}/gpu={}-{id}", claim.name)],
                         ..v1::Device::default()
                     });
                     let (devices, error) = (devices.into(), self.record("prepare", &claim));
@@ -132,7 +132,7 @@ impl Registration for FakeDriver {
     ) -> Result<Response<registration::PluginInfo>, Status> {
         Ok(Response::new(registration::PluginInfo {
             r#type: "DRAPlugin".into(),
-            name: NAME.into(),
+            name: DRIVER_NAME.into(),
             endpoint: "/var/lib/kubelet/plugins/fake/dra.sock".into(),
             supported_versions: vec![self.service.into()],
         }))

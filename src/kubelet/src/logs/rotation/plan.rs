@@ -96,7 +96,7 @@ fn exceeds_limits_or_has_restarted(files: &ContainerFiles, limits: LogLimits) ->
 pub(super) fn plan(
     dirs: &[PodLogDir],
     all_containers: &RuntimeContainers,
-    sandboxes: &HashSet<String>,
+    pod_uids_with_sandbox: &HashSet<String>,
     pods: Option<&HashSet<String>>,
     limits: LogLimits,
 ) -> Vec<LogCommand> {
@@ -107,7 +107,7 @@ pub(super) fn plan(
         let Some((_, uid)) = dir.name.rsplit_once('_') else {
             continue;
         };
-        let exists = pods.is_none_or(|p| p.contains(uid)) || sandboxes.contains(uid);
+        let exists = pods.is_none_or(|p| p.contains(uid)) || pod_uids_with_sandbox.contains(uid);
         if !exists && dir.age >= ORPHAN_AGE_MIN {
             commands.push(LogCommand::RemoveDir {
                 dir: path.to_owned(),

@@ -17,9 +17,11 @@ fn containers_wait_for_the_post_start_hook_of_an_earlier_container() {
     let mut case = case
         .with_container("a", 0, ContainerState::Running, 0)
         .with_container("proxy", 0, ContainerState::Running, 0);
-    case.state.operations.insert(start_operation("proxy"));
+    case.state
+        .running_operations
+        .insert(start_operation("proxy"));
     assert_eq!(case.commands(), []);
-    case.state.operations.clear();
+    case.state.running_operations.clear();
     assert_eq!(case.commands(), [start_command("b", 0)]);
 }
 
@@ -31,7 +33,9 @@ fn a_shorter_grace_period_overrides_the_running_stop_of_a_sidecar() {
         .with_container("side", 0, ContainerState::Running, 0);
     case.pod.metadata.deletion_timestamp = Some("now".into());
     case.state.worker_state = PodWorkerState::Terminating { since: time_at(90) };
-    case.state.operations.insert(stop_operation("side", 25));
+    case.state
+        .running_operations
+        .insert(stop_operation("side", 25));
     assert_eq!(case.commands(), []);
     case.pod.metadata.deletion_grace_period_seconds = Some(0);
     let operations: Vec<Operation> = case.commands().iter().map(Command::operation).collect();

@@ -35,12 +35,14 @@ fn all_containers_are_killed_and_start_again_with_the_init_containers() {
         .with_container("other", 0, ContainerState::Running, 0);
     assert_eq!(commands(&mut case), ["stop other-0 in 0 s"]);
     case.observed().containers[0].state = ContainerState::Exited;
-    case.state.operations.insert(start_operation("other"));
+    case.state
+        .running_operations
+        .insert(start_operation("other"));
     assert!(
         commands(&mut case).is_empty(),
         "a start of the old round is not finished"
     );
-    case.state.operations.clear();
+    case.state.running_operations.clear();
     assert_eq!(commands(&mut case), ["start init-1 in round 1"]);
     case = case.with_container("init", 1, ContainerState::Running, 0);
     case.observed().containers[0].restart_round = 1;

@@ -28,7 +28,7 @@ impl PodWorkers {
         let (workers, mut changes) = (self.clone(), inner.dra.drivers.health.subscribe());
         let requeue_on_changes = async move {
             while changes.changed().await.is_ok() {
-                for uid in workers.inner.dra.pod_uids() {
+                for uid in workers.inner.dra.uids_of_pods_with_claims() {
                     workers.inner.queue.add(uid);
                 }
                 tokio::time::sleep(HEALTH_INTERVAL_MIN).await;
@@ -42,7 +42,7 @@ impl PodWorkers {
 
     /// Prepares the claims before each sandbox creation, because prepared devices may not survive a reboot. Returns whether the sandbox can
     /// be created.
-    pub(super) async fn prepare_claims(&self, state: &Mutex<PodState>, pod: &Pod) -> bool {
+    pub(super) async fn prepare_resource_claims(&self, state: &Mutex<PodState>, pod: &Pod) -> bool {
         if pod.spec.resource_claims.is_empty()
             && pod.status.extended_resource_claim_status.is_none()
         {
@@ -54,7 +54,7 @@ impl PodWorkers {
             return false;
         };
         if let Err(error) = &result {
-            self.record_pod_operation_result(state, &result, PREPARE_RETRY);
+            self.update_pod_operation_backoff(state, &result, PREPARE_RETRY);
             let message =
                 format!("Failed to prepare dynamic resources: prepare dynamic resources: {error}");
             let reason = "FailedPrepareDynamicResources";
@@ -67,7 +67,7 @@ impl PodWorkers {
 
     pub(super) async fn unprepare_claims(&self, state: &Mutex<PodState>, pod: &Pod) {
         let result = Box::pin(self.inner.dra.unprepare(&pod.metadata.uid)).await;
-        self.record_pod_operation_result(state, &result, PREPARE_RETRY);
+        self.update_pod_operation_backoff(state, &result, PREPARE_RETRY);
         if let Err(error) = result {
             tracing::warn!(
                 pod = pod.key(),

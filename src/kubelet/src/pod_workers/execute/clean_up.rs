@@ -14,9 +14,9 @@ use crate::pod_workers::PodWorkers;
 impl PodWorkers {
     pub(super) async fn clean_up(&self, state: &Mutex<PodState>, pod: &Pod) {
         let metadata = &pod.metadata;
-        let is_deleted = state.lock().is_deleted || metadata.is_deleting();
+        let is_deleted = state.lock().is_removed_from_api || metadata.is_deleting();
         let result = self.try_clean_up(pod, is_deleted).await;
-        self.record_pod_operation_result(state, &result, TERMINATION_RETRY);
+        self.update_pod_operation_backoff(state, &result, TERMINATION_RETRY);
         match result {
             Ok(()) => {
                 self.inner.resource_manager.release(&metadata.uid);
@@ -24,7 +24,7 @@ impl PodWorkers {
                 state.lock().setup = if is_deleted {
                     PodSetupState::Removed
                 } else {
-                    PodSetupState::Released
+                    PodSetupState::RemovedExceptLogs
                 };
             }
             Err(error) => {
@@ -40,7 +40,8 @@ impl PodWorkers {
     async fn try_clean_up(&self, pod: &Pod, is_deleted: bool) -> Result<(), String> {
         let (inner, metadata) = (&self.inner, &pod.metadata);
         // The pod's directory is removed last: a restarted kubelet finds the leftovers of a pod through its directory.
-        let groups = resources::pod_cgroup_candidates(&inner.config.cgroup_root, &metadata.uid);
+        let groups =
+            resources::pod_cgroups_for_all_qos_classes(&inner.config.cgroup_root, &metadata.uid);
         let removed = groups.iter().try_for_each(|g| inner.cgroups.remove(g));
         removed.map_err(|e| error_chain(&e))?;
         let mut dirs = Vec::new();
@@ -96,6 +97,6 @@ impl PodWorkers {
             },
         };
         // A success is recorded as a failure too, so that the deletion is not repeated before the retry delay has passed.
-        self.record_pod_operation_result(state, &Err::<(), ()>(()), retry);
+        self.update_pod_operation_backoff(state, &Err::<(), ()>(()), retry);
     }
 }

@@ -11,7 +11,7 @@ use crate::config_cache::{ConfigObjects, ConfigReferences};
 use crate::cri::{RuntimeError, v1 as cri};
 use crate::events;
 use crate::go_duration::go_duration;
-use crate::images::{ImageReference, PullPolicy, pull_failure};
+use crate::images::{ImageReference, PullPolicy, pull_failure_reason_and_message};
 use crate::pod::volume::VolumeSource;
 use crate::pod::{Container, Pod};
 use crate::pod_workers::PodWorkers;
@@ -88,7 +88,7 @@ impl PodWorkers {
             inner
                 .recorder
                 .warning(object_ref.clone(), event, message.clone());
-            StartError::new(reason, message).for_image(image)
+            StartError::new(reason, message).with_unavailable_image(image)
         };
         let parsed = ImageReference::parse(image).map_err(|e| {
             let message = format!(
@@ -99,7 +99,7 @@ impl PodWorkers {
         let name = parsed.name();
         let named = NamedImage {
             reference: image,
-            name: &name,
+            registry_and_repository: &name,
         };
         let mut found = None;
         if policy != PullPolicy::Always {
@@ -154,8 +154,9 @@ impl PodWorkers {
                 inner
                     .recorder
                     .warning(object_ref.clone(), "Failed", message);
-                let (reason, message) = pull_failure(image, &e.runtime_message, &e.grpc_errors);
-                StartError::new(reason, message).for_image(image)
+                let (reason, message) =
+                    pull_failure_reason_and_message(image, &e.runtime_message, &e.grpc_errors);
+                StartError::new(reason, message).with_unavailable_image(image)
             })
     }
 

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use crate::allocation::{ContainerResize, PodResources, ResizeDiff, container_resize};
 use crate::cri::v1 as cri;
 use crate::pod::resources::{
-    container_resources, max_limits, memory_limit_bytes, pod_cgroup, pod_limits,
+    container_resources, higher_of_each_limit, memory_limit_bytes, pod_cgroup, pod_limits,
 };
 use crate::pod::{Container, Pod};
 use crate::pod_state::{OperationFailure, PodState, RetryDelay};
@@ -62,7 +62,7 @@ impl PodWorkers {
             .collect();
         self.check_memory_usage(pod, &applied, &running, (&current, &new))
             .await?;
-        self.set_cgroup_limits(state, pod, max_limits(&current, &new))?;
+        self.set_cgroup_limits(state, pod, higher_of_each_limit(&current, &new))?;
         for (c, status) in running {
             if container_resize(pod, c, &applied) != ContainerResize::InPlace {
                 continue;
@@ -75,11 +75,11 @@ impl PodWorkers {
             };
             let updated = inner.runtime.update_container_resources(request).await;
             updated.map_err(|e| error_chain(&e))?;
-            inner.allocations.set_applied(uid, c);
+            inner.allocations.record_applied_resources(uid, c);
         }
         // Containers that have to be restarted still have their old resources.
         let applied = inner.allocations.applied_resources(uid);
-        if !ResizeDiff::new(pod, &observed, &applied, None).restart {
+        if !ResizeDiff::new(pod, &observed, &applied, None).needs_container_restart {
             self.set_cgroup_limits(state, pod, new)?;
             inner.allocations.set_pod_applied(pod);
             self.update_burstable_cgroup(pod);
@@ -125,7 +125,7 @@ impl PodWorkers {
             resources
                 .and_then(|r| r.limit("memory"))
                 .or(pod_level)
-                .map(Quantity::units)
+                .map(Quantity::to_int_rounded_up)
         };
         let memory = |l: &CgroupLimits| l.memory_max_bytes.and_then(|n| i64::try_from(n).ok());
         let pod_limit = memory(new).filter(|_| is_lower(memory(new), memory(current)));

@@ -23,12 +23,12 @@ const HOSTNAME_BYTES_MAX: usize = 64;
 impl PodWorkers {
     pub(super) async fn create_sandbox(&self, state: &Mutex<PodState>, pod: &Pod, attempt: u32) {
         let inner = &self.inner;
-        if !self.prepare_claims(state, pod).await {
+        if !self.prepare_resource_claims(state, pod).await {
             return;
         }
         let started = Instant::now();
         let result = self.try_create_sandbox(state, pod, attempt).await;
-        self.record_pod_operation_result(state, &result, SANDBOX_RETRY);
+        self.update_pod_operation_backoff(state, &result, SANDBOX_RETRY);
         match result {
             Ok(()) => {
                 inner.metrics.started_pods.inc();
@@ -60,7 +60,7 @@ impl PodWorkers {
         let inner = &self.inner;
         let resolv_conf = fs::read_to_string(&inner.config.resolv_conf).unwrap_or_default();
         let resolver = sandbox_config::node_dns(&inner.config, &resolv_conf);
-        for message in dns::limit_warnings(pod, &resolver) {
+        for message in dns::resolv_conf_limit_warnings(pod, &resolver) {
             inner
                 .recorder
                 .warning(events::pod_ref(pod), "DNSConfigForming", message);
@@ -73,7 +73,7 @@ impl PodWorkers {
                  ({HOSTNAME_BYTES_MAX} characters is the max, {length} characters requested)"
             ));
         }
-        if let Some(range) = self.user_namespace(state, pod).await? {
+        if let Some(range) = self.user_namespace_id_range(state, pod).await? {
             range.apply_to_sandbox(&mut config);
         }
         let request = cri::RunPodSandboxRequest {
@@ -93,11 +93,16 @@ impl PodWorkers {
         if result.is_ok() {
             state.lock().runtime.released_sandboxes.insert(id);
         }
-        self.record_pod_operation_result(state, &result, TERMINATION_RETRY);
+        self.update_pod_operation_backoff(state, &result, TERMINATION_RETRY);
     }
 
     /// Releases the network of a sandbox that is not ready: it can still hold its address.
-    pub(super) async fn release_sandbox(&self, state: &Mutex<PodState>, pod: &Pod, id: String) {
+    pub(super) async fn release_sandbox_network(
+        &self,
+        state: &Mutex<PodState>,
+        pod: &Pod,
+        id: String,
+    ) {
         let request = cri::StopPodSandboxRequest {
             pod_sandbox_id: id.clone(),
         };

@@ -23,7 +23,7 @@ const SET_UP_RETRY: RetryDelay = RetryDelay {
     max: Duration::from_secs(122),
 };
 /// The maximum age of the cached ConfigMaps and Secrets that new volumes are created from.
-const CONFIG_AGE_MAX: Duration = Duration::from_secs(1);
+const SET_UP_CACHE_AGE_MAX: Duration = Duration::from_secs(1);
 const CPU_SHARES_BEST_EFFORT: u64 = 2;
 
 impl PodWorkers {
@@ -33,7 +33,7 @@ impl PodWorkers {
         }
         let result = self.try_set_up(state, pod).await;
         // A failure delays the next attempt, and a success resets the delay.
-        self.record_pod_operation_result(state, &result, SET_UP_RETRY);
+        self.update_pod_operation_backoff(state, &result, SET_UP_RETRY);
         match result {
             Ok(volume_paths) => {
                 state.lock().setup = PodSetupState::Ready {
@@ -73,7 +73,7 @@ impl PodWorkers {
         let references = ConfigReferences::from_volumes(&trimmed_pod);
         let objects = inner
             .config_cache
-            .get(&metadata.namespace, &references, CONFIG_AGE_MAX)
+            .get(&metadata.namespace, &references, SET_UP_CACHE_AGE_MAX)
             .await
             .map_err(|e| error_chain(&e))?;
         let (downward, terminating) = {
@@ -83,7 +83,7 @@ impl PodWorkers {
         };
         let inputs = VolumeInputs {
             objects: &objects,
-            downward: &downward,
+            downward_api: &downward,
             terminating: &terminating,
         };
         let set_up = inner.volumes.set_up(&trimmed_pod, inputs).await;
@@ -121,7 +121,7 @@ impl PodWorkers {
                 .allocations
                 .applied_resources(&pod.metadata.uid)
                 .applied_to(pod);
-            limits = resources::max_limits(&limits, &resources::pod_limits(&applied));
+            limits = resources::higher_of_each_limit(&limits, &resources::pod_limits(&applied));
         }
         let all_limits = CgroupLimits {
             huge_pages_max_bytes: inner.machine.huge_pages.pod_limits(pod),
@@ -202,7 +202,7 @@ impl PodWorkers {
         let downward = self.downward_context(state.lock().runtime.observed.ips());
         let inputs = VolumeInputs {
             objects: &objects,
-            downward: &downward,
+            downward_api: &downward,
             terminating,
         };
         let refreshed = inner.volumes.refresh(pod, inputs).await;

@@ -71,7 +71,7 @@ impl StartError {
         }
     }
 
-    pub(super) fn for_image(self, image: &str) -> StartError {
+    pub(super) fn with_unavailable_image(self, image: &str) -> StartError {
         StartError {
             image: Some(image.to_owned()),
             ..self
@@ -172,7 +172,7 @@ impl PodWorkers {
             let observed = &locked_state.runtime.observed;
             let predecessor = observed
                 .latest_container(&container.name)
-                .filter(|p| p.state == ContainerState::Exited && p.has_crashed());
+                .filter(|p| p.state == ContainerState::Exited && p.is_subject_to_crash_backoff());
             (
                 observed.sandboxes.first().map_or(0, |s| s.attempt),
                 observed.ips().first().cloned().unwrap_or_default(),
@@ -184,16 +184,16 @@ impl PodWorkers {
         let mut inputs = self
             .container_inputs(state, pod, container, attempt, images.container_image)
             .await?;
-        let assigned = self
-            .run_container_options(state, pod, container)
+        let cpus_memory_and_devices = self
+            .options_for_assigned_resources(state, pod, container)
             .await
             .map_err(config_error)?;
-        assigned.add_to_inputs(&mut inputs, &inner.config.root_dir);
+        cpus_memory_and_devices.add_to_inputs(&mut inputs, &inner.config.root_dir);
         let mut config = container_config::config(pod, container, attempt, inputs, &inner.config)
             .map_err(|e| config_error(e.to_string()))?;
         let claimed = self.cdi_devices_from_claims(pod, container).await;
         config.cdi_devices.extend(claimed.map_err(config_error)?);
-        assigned.add_to_config(&mut config);
+        cpus_memory_and_devices.add_to_config(&mut config);
         if planned.round > 0 {
             config
                 .annotations
@@ -210,7 +210,7 @@ impl PodWorkers {
             sandbox_config: Some(sandbox),
         };
         let uid = &pod.metadata.uid;
-        inner.allocations.set_applied(uid, container);
+        inner.allocations.record_applied_resources(uid, container);
         inner.allocations.save(uid, &inner.volumes.pod_dir(uid));
         let created = inner.runtime.create_container(request).await;
         let created = created.map_err(|e| StartError::new("CreateContainerError", e.cause()))?;

@@ -9,7 +9,7 @@ use kontiki_api::catalogue::known;
 use serde_json::{Value, json};
 use tonic::Status;
 
-use crate::grpc_server::SOCKET;
+use crate::grpc_server::KUBELET_SOCKET_NAME;
 use crate::pod_resources::v1::pod_resources_lister_client::PodResourcesListerClient;
 use crate::pod_resources::{self, v1};
 use crate::testing::device_plugin::{FakePlugin, GPU};
@@ -42,7 +42,7 @@ async fn wait_for_health(kubelet: &TestKubelet, health: &str) {
 #[tokio::test]
 async fn a_container_gets_what_the_plugin_returns_and_shows_the_health_of_its_device() {
     let kubelet = TestKubelet::start();
-    let plugin = FakePlugin::start(&root_dir(&kubelet), &[0, 0]).await;
+    let plugin = FakePlugin::serve_and_register(&root_dir(&kubelet), &[0, 0]).await;
     kubelet.put_pod("p", json!({}), &container_with_gpus(1));
     wait_until_running(&kubelet, "p").await;
     let calls = ["Prefer d0,d1", "Allocate d1", "PreStart d1"];
@@ -67,7 +67,7 @@ async fn a_container_gets_what_the_plugin_returns_and_shows_the_health_of_its_de
 #[tokio::test]
 async fn a_device_is_refused_until_its_pod_is_deleted() {
     let kubelet = TestKubelet::start();
-    FakePlugin::start(&root_dir(&kubelet), &[0]).await;
+    FakePlugin::serve_and_register(&root_dir(&kubelet), &[0]).await;
     kubelet.put_pod("first", json!({}), &container_with_gpus(1));
     wait_until_running(&kubelet, "first").await;
     kubelet.put_pod("second", json!({}), &container_with_gpus(1));
@@ -88,7 +88,7 @@ async fn a_device_is_refused_until_its_pod_is_deleted() {
 #[tokio::test]
 async fn a_pod_waits_for_a_plugin_that_restarts() {
     let kubelet = TestKubelet::start();
-    let plugin = FakePlugin::start(&root_dir(&kubelet), &[0, 0]).await;
+    let plugin = FakePlugin::serve_and_register(&root_dir(&kubelet), &[0, 0]).await;
     kubelet.put_pod("p", json!({}), &container_with_gpus(1));
     wait_for_health(&kubelet, "Healthy").await;
     plugin.stop();
@@ -99,7 +99,7 @@ async fn a_pod_waits_for_a_plugin_that_restarts() {
         .api
         .wait_for(known::events(), "waited", is_recorded)
         .await;
-    let restarted = FakePlugin::start(&root_dir(&kubelet), &[0, 0]).await;
+    let restarted = FakePlugin::serve_and_register(&root_dir(&kubelet), &[0, 0]).await;
     wait_until_running(&kubelet, "waiting").await;
     assert!(restarted.calls().contains(&"Allocate d0".to_owned()));
 }
@@ -107,13 +107,13 @@ async fn a_pod_waits_for_a_plugin_that_restarts() {
 #[tokio::test]
 async fn a_plugin_that_hangs_or_fails_affects_only_its_pod() {
     let kubelet = TestKubelet::start();
-    let plugin = FakePlugin::start(&root_dir(&kubelet), &[0, 0]).await;
-    plugin.set_fault("Allocate", None);
+    let plugin = FakePlugin::serve_and_register(&root_dir(&kubelet), &[0, 0]).await;
+    plugin.fail_with_status_or_hang("Allocate", None);
     kubelet.put_pod("hangs", json!({}), &container_with_gpus(1));
     wait_until("Allocate is called", || plugin.calls().len() == 2).await;
     kubelet.put_pod("plain", json!({}), &json!({}));
     wait_until_running(&kubelet, "plain").await;
-    plugin.set_fault("Allocate", Some(Status::internal("broken")));
+    plugin.fail_with_status_or_hang("Allocate", Some(Status::internal("broken")));
     // The second pod also gets the device of the first pod, whose call to the plugin is abandoned.
     kubelet.api.remove(known::pods(), "default", "hangs");
     kubelet.put_pod("fails", json!({}), &container_with_gpus(2));
@@ -128,8 +128,8 @@ async fn a_plugin_that_hangs_or_fails_affects_only_its_pod() {
 #[tokio::test]
 async fn a_container_does_not_start_before_its_devices_are_reset() {
     let kubelet = TestKubelet::start();
-    let plugin = FakePlugin::start(&root_dir(&kubelet), &[0]).await;
-    plugin.set_fault("PreStart", Some(Status::internal("busy")));
+    let plugin = FakePlugin::serve_and_register(&root_dir(&kubelet), &[0]).await;
+    plugin.fail_with_status_or_hang("PreStart", Some(Status::internal("busy")));
     kubelet.put_pod("p", json!({}), &container_with_gpus(1));
     kubelet
         .wait_for_status("p", "waited", |s| {
@@ -138,17 +138,19 @@ async fn a_container_does_not_start_before_its_devices_are_reset() {
         })
         .await;
     assert!(kubelet.runtime.container_configs().is_empty());
-    FakePlugin::start(&root_dir(&kubelet), &[0]).await;
+    FakePlugin::serve_and_register(&root_dir(&kubelet), &[0]).await;
     wait_until_running(&kubelet, "p").await;
 }
 
 #[tokio::test]
 async fn monitoring_agents_read_the_devices_of_containers() {
     let kubelet = TestKubelet::start();
-    FakePlugin::start(&root_dir(&kubelet), &[0, 1]).await;
+    FakePlugin::serve_and_register(&root_dir(&kubelet), &[0, 1]).await;
     kubelet.put_pod("p", json!({}), &container_with_gpus(1));
     wait_until_running(&kubelet, "p").await;
-    let socket = root_dir(&kubelet).join(pod_resources::DIR).join(SOCKET);
+    let socket = root_dir(&kubelet)
+        .join(pod_resources::DIR)
+        .join(KUBELET_SOCKET_NAME);
     let connected = PodResourcesListerClient::connect(format!("unix:{}", socket.display())).await;
     let mut client = connected.expect("served");
     let list = client.list(v1::Empty {}).await.expect("listed");

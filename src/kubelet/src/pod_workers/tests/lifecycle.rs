@@ -81,7 +81,7 @@ async fn an_event_names_a_volume_that_cannot_be_updated() {
         .join("volumes/kubernetes.io~projected/v");
     std::fs::remove_dir_all(&dir).expect("removed");
     std::fs::write(&dir, []).expect("written");
-    let state = inner.states.get(&uid).expect("the pod runs");
+    let state = inner.pod_states.get(&uid).expect("the pod runs");
     let pod = state.lock().pod.clone();
     Box::pin(
         kubelet
@@ -191,7 +191,7 @@ async fn the_status_write_for_a_pod_that_is_not_found_backs_off() {
     });
     let uid = kubelet.put_pod("p", json!({}), &json!({}));
     let backs_off = || {
-        let state = kubelet.workers.inner.states.get(&uid);
+        let state = kubelet.workers.inner.pod_states.get(&uid);
         state.is_some_and(|s| s.lock().status.backoff.is_some())
     };
     wait_until("the status write backs off", backs_off).await;

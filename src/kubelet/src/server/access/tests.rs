@@ -213,10 +213,10 @@ async fn review_results_are_cached_with_the_upstream_ttls() {
 #[tokio::test]
 async fn a_certificate_expires_while_its_connection_is_open() {
     use kontiki_pki::rotation::Validity;
-    use kontiki_pki::{Ca, Profile, tls};
+    use kontiki_pki::{Ca, CertificateProfile, tls};
 
     let ca = Ca::create("test").expect("a CA");
-    let admin = ca.issue(&Profile::client("admin", "system:masters"));
+    let admin = ca.issue(&CertificateProfile::client("admin", "system:masters"));
     let pem = admin.expect("a certificate").cert_pem;
     let peer = Peer::from_certificates(Some(&tls::certificates(&pem).expect("PEM")));
     let mut fixture = Fixture::new();

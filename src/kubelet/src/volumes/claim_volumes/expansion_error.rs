@@ -15,7 +15,7 @@ const INFEASIBLE_CODES: [Code; 3] = [Code::InvalidArgument, Code::OutOfRange, Co
 /// Whether the driver refuses the new size, or any expansion of a volume in use. Pods get the volume in its old size then.
 ///
 /// Upstream's kubelet fails the mount for a refused size. The resizer requests that size again at once, so the pod would never start.
-pub(super) fn is_refusal(error: &DriverError) -> bool {
+pub(super) fn is_expansion_refused(error: &DriverError) -> bool {
     matches!(error, DriverError::Failed { code, .. } if *code == Code::FailedPrecondition || INFEASIBLE_CODES.contains(code))
 }
 
@@ -27,7 +27,8 @@ pub(super) fn status_patch(
     error: &DriverError,
     now: Timestamp,
 ) -> Option<Value> {
-    let (DriverError::Failed { code, .. }, true) = (error, error.is_final()) else {
+    let (DriverError::Failed { code, .. }, true) = (error, error.has_operation_certainly_ended())
+    else {
         return None;
     };
     let (claim, status) = (&bound.claim, &bound.claim.status);

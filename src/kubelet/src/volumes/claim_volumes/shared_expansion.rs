@@ -43,10 +43,9 @@ impl Volumes {
         else {
             return Ok(());
         };
-        let expanded = self.csi.expand(pod, &csi, size.units()).await;
+        let expanded = self.csi.expand(pod, &csi, size.to_int_rounded_up()).await;
         // A refused expansion is reported once, and other errors are retried with the next refresh.
-        let is_refused =
-            matches!(&expanded, Err(VolumeError::Driver(e)) if expansion_error::is_refusal(e));
+        let is_refused = matches!(&expanded, Err(VolumeError::Driver(e)) if expansion_error::is_expansion_refused(e));
         if expanded.is_ok() || is_refused {
             self.expanded_sizes.set(name, size);
         }

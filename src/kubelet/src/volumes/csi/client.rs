@@ -33,7 +33,7 @@ pub enum DriverError {
 
 impl DriverError {
     /// Whether the driver has certainly ended the operation (upstream's `isFinalError`).
-    pub(in crate::volumes) fn is_final(&self) -> bool {
+    pub(in crate::volumes) fn has_operation_certainly_ended(&self) -> bool {
         match self {
             DriverError::NotRegistered(_) => true,
             DriverError::Failed { code, .. } => !matches!(

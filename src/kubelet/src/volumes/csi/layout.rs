@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::volume::{CsiVolume, sha256};
-use crate::root_dir::RootDir;
+use crate::root_dir::KubeletRootDir;
 use crate::volumes::{VolumeError, dir_entry_names, file_error};
 
 const DATA_FILE: &str = "vol_data.json";
@@ -124,7 +124,7 @@ pub(super) struct PublishedPaths {
 /// The directories below the kubelet's root directory.
 #[derive(Clone, Debug)]
 pub(super) struct Layout {
-    pub(super) root: RootDir,
+    pub(super) root: KubeletRootDir,
 }
 
 impl Layout {

@@ -62,7 +62,7 @@ impl CsiPlugin {
     }
 
     /// Publishes a driver's node information for the scheduler and the driver's controllers.
-    pub(super) async fn install_driver(
+    pub(super) async fn publish_driver_node_info(
         &self,
         driver: &str,
         info: &NodeGetInfoResponse,
@@ -94,7 +94,7 @@ impl CsiPlugin {
     }
 
     /// Undoes [`CsiPlugin::publish_driver_node_info`], except for the labels, which volumes may refer to.
-    pub(super) async fn uninstall_driver(&self, driver: &str) -> Result<(), CallError> {
+    pub(super) async fn remove_driver_node_info(&self, driver: &str) -> Result<(), CallError> {
         self.set_driver(driver, None).await?;
         let node = self.node().await?;
         self.set_node_id(&node, driver, None, &BTreeMap::new())

@@ -140,7 +140,10 @@ impl CsiPlugin {
         fs::create_dir_all(parent).map_err(file_error("create", parent))?;
         if let Err(e) = driver.node_publish_volume(request).await {
             // The volume may still be mounted for running containers.
-            if e.is_final() && !was_published && !self.mounts.is_mounted(&paths.target)? {
+            if e.has_operation_certainly_ended()
+                && !was_published
+                && !self.mounts.is_mounted(&paths.target)?
+            {
                 data.published.clear();
                 data.write(&paths.data_dir)?;
                 remove_target(&paths.target)?;
@@ -214,8 +217,8 @@ impl CsiPlugin {
             volume_id: volume.source.volume_handle.clone(),
             publish_context,
             staging_target_path: staging
-                .map_or_else(String::new, |s| self.layout.root.to_pod_path(&s)),
-            target_path: self.layout.root.to_pod_path(&target),
+                .map_or_else(String::new, |s| self.layout.root.path_as_seen_by_pods(&s)),
+            target_path: self.layout.root.path_as_seen_by_pods(&target),
             volume_capability: Some(volume.capability(
                 capabilities.has(Type::SingleNodeMultiWriter),
                 fs_group.filter(|_| capabilities.has(Type::VolumeMountGroup)),
@@ -293,10 +296,10 @@ impl CsiPlugin {
         let reference = volume.source.node_expand_secret_ref.as_ref();
         let request = v1::NodeExpandVolumeRequest {
             volume_id: volume.source.volume_handle.clone(),
-            volume_path: self.layout.root.to_pod_path(&paths.target),
+            volume_path: self.layout.root.path_as_seen_by_pods(&paths.target),
             capacity_range: Some(v1::CapacityRange { required_bytes }),
             staging_target_path: staging
-                .map_or_else(String::new, |s| self.layout.root.to_pod_path(&s)),
+                .map_or_else(String::new, |s| self.layout.root.path_as_seen_by_pods(&s)),
             volume_capability: Some(
                 volume.capability(capabilities.has(Type::SingleNodeMultiWriter), None),
             ),
@@ -319,7 +322,7 @@ impl CsiPlugin {
         }
         let request = v1::NodeGetVolumeStatsRequest {
             volume_id: volume.source.volume_handle.clone(),
-            volume_path: self.layout.root.to_pod_path(path),
+            volume_path: self.layout.root.path_as_seen_by_pods(path),
             staging_target_path: String::new(),
         };
         let mut usage = VolumeUsage::default();
@@ -376,7 +379,7 @@ impl CsiPlugin {
         if data.is_published() {
             let request = v1::NodeUnpublishVolumeRequest {
                 volume_id: data.volume_handle,
-                target_path: self.layout.root.to_pod_path(&paths.target),
+                target_path: self.layout.root.path_as_seen_by_pods(&paths.target),
             };
             let driver = self.drivers.get(&data.driver_name)?;
             driver.node_unpublish_volume(request).await?;

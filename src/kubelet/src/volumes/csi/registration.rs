@@ -93,7 +93,7 @@ impl PluginHandler for CsiPlugin {
         };
         let node = driver.node_get_info(v1::NodeGetInfoRequest {}).await;
         let node = node.map_err(|e| RegistrationError::Failed(error_chain(&e)))?;
-        let installed = self.install_driver(name, &node).await;
+        let installed = self.publish_driver_node_info(name, &node).await;
         installed.map_err(|e| RegistrationError::Failed(error_chain(&e)))?;
         let registered = RegisteredDriver {
             driver,
@@ -110,7 +110,7 @@ impl PluginHandler for CsiPlugin {
     async fn unregister(&self, registration_socket: &Path) -> Result<(), CallError> {
         if let Some(driver) = self.drivers.remove(registration_socket) {
             tracing::info!(driver, "a CSI driver has unregistered");
-            self.uninstall_driver(&driver).await?;
+            self.remove_driver_node_info(&driver).await?;
         }
         Ok(())
     }

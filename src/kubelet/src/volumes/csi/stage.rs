@@ -100,7 +100,7 @@ impl CsiPlugin {
         let request = v1::NodeStageVolumeRequest {
             volume_id: volume.source.volume_handle.clone(),
             publish_context: publish_context.clone(),
-            staging_target_path: self.layout.root.to_pod_path(&paths.staging),
+            staging_target_path: self.layout.root.path_as_seen_by_pods(&paths.staging),
             volume_capability: Some(volume.capability(
                 capabilities.has(Type::SingleNodeMultiWriter),
                 fs_group.filter(|_| capabilities.has(Type::VolumeMountGroup)),
@@ -110,7 +110,7 @@ impl CsiPlugin {
         };
         if let Err(e) = driver.node_stage_volume(request).await {
             // After a restart of the kubelet, pods can be using a volume whose staging path is no mount point, such as a block device.
-            if e.is_final()
+            if e.has_operation_certainly_ended()
                 && !self.mounts.is_mounted(&paths.staging)?
                 && !self.layout.is_published(&data)
             {
@@ -215,7 +215,7 @@ impl CsiPlugin {
                 if driver.capabilities().await?.has(Type::StageUnstageVolume) {
                     let request = v1::NodeUnstageVolumeRequest {
                         volume_id: data.volume_handle,
-                        staging_target_path: self.layout.root.to_pod_path(&paths.staging),
+                        staging_target_path: self.layout.root.path_as_seen_by_pods(&paths.staging),
                     };
                     driver.node_unstage_volume(request).await?;
                 }

@@ -89,9 +89,9 @@ async fn a_disk_is_formatted_once_and_detached_after_its_last_pod() {
         mounts: FakeMounts::default(),
         calls: Mutex::default(),
     });
-    let root = RootDir::new(dir.path());
+    let root = KubeletRootDir::new(dir.path());
     let mut plugin = IscsiPlugin::new(root, host.clone(), host.clone());
-    plugin.by_path_dir = dir.path().to_owned();
+    plugin.dev_disk_by_path_dir = dir.path().to_owned();
     let source = IscsiSource {
         target_portal: "10.0.0.1".into(),
         iqn: "iqn.x".into(),
@@ -104,8 +104,8 @@ async fn a_disk_is_formatted_once_and_detached_after_its_last_pod() {
         let context = VolumeContext {
             pod: &pod,
             dir: PathBuf::new(),
-            objects: &ConfigObjects::default(),
-            downward: &DownwardContext::default(),
+            config_maps_and_secrets: &ConfigObjects::default(),
+            downward_api: &DownwardContext::default(),
             terminating: &CancellationToken::new(),
         };
         let volume = IscsiVolume {
@@ -136,7 +136,7 @@ async fn a_disk_is_formatted_once_and_detached_after_its_last_pod() {
             .expect("listed")
             .is_empty()
     );
-    assert!(plugin.records().is_empty());
+    assert!(plugin.disk_records_of_all_pods().is_empty());
 }
 
 #[tokio::test]

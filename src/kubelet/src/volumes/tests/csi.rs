@@ -72,7 +72,7 @@ impl Fixture {
     }
 
     /// Does what the resizer does after it has expanded the volume `pv`.
-    fn simulate_resizer(&self) {
+    fn simulate_external_resizer(&self) {
         let (volumes, claims) = (known::persistentvolumes(), known::persistentvolumeclaims());
         let mut volume = self.api.object(volumes, "", "pv").expect("there");
         volume["spec"]["capacity"]["storage"] = "2Gi".into();
@@ -185,7 +185,7 @@ async fn a_driver_that_hangs_delays_neither_other_volumes_nor_pod_termination() 
     let empty_inputs = (ConfigObjects::default(), DownwardContext::default());
     let inputs = VolumeInputs {
         objects: &empty_inputs.0,
-        downward: &empty_inputs.1,
+        downward_api: &empty_inputs.1,
         terminating: &terminating,
     };
     let others = async {
@@ -264,7 +264,7 @@ async fn the_driver_grows_the_file_system_of_an_expanded_volume() {
     let pod = fixture.pod_with_bound_claim("u1");
     fixture.set_up(&pod).await.expect("set up");
     assert!(!fixture.driver.has_call("expand"));
-    fixture.simulate_resizer();
+    fixture.simulate_external_resizer();
     fixture.set_up(&pod).await.expect("set up again");
     assert!(fixture.driver.has_call("expand h"));
     assert_eq!(fixture.claim_status()["capacity"]["storage"], "2Gi");
@@ -275,7 +275,7 @@ async fn the_driver_grows_the_file_system_of_an_expanded_volume() {
 async fn a_refused_expansion_shows_in_the_claim_and_does_not_block_pods_for_ever() {
     let fixture = Fixture::start().await;
     let pod = fixture.pod_with_bound_claim("u1");
-    fixture.simulate_resizer();
+    fixture.simulate_external_resizer();
     for (error, is_mounted, state, conditions) in [
         (Status::aborted("busy"), false, "NodeResizePending", 0),
         (Status::internal("broken"), false, "NodeResizePending", 1),

@@ -29,11 +29,14 @@ async fn a_view_that_is_created_after_the_tear_down_of_its_volume_is_removed() {
         .create_image_view(IMAGE, "late", &removed_dir)
         .await
         .expect("created");
-    assert_eq!(runtime.image_view_count(), 2);
+    assert_eq!(runtime.image_volume_snapshot_count(), 2);
 
     let tasks = Tasks::default();
     pod_volumes.start(&Metrics::default(), &tasks);
-    wait_until("a view is removed", || runtime.image_view_count() < 2).await;
+    wait_until("a view is removed", || {
+        runtime.image_volume_snapshot_count() < 2
+    })
+    .await;
     tasks.stop().await;
     pod_volumes
         .image

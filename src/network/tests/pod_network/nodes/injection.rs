@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, UdpSocket};
 
 use kontiki_network::{NetworkMode, TUNNEL_PORT};
 
-use super::{TestCluster, send_packet};
+use super::{TestCluster, send_packet_of_size};
 
 #[test]
 fn pods_cannot_reach_the_port_of_the_tunnel() {
@@ -17,9 +17,9 @@ fn pods_cannot_reach_the_port_of_the_tunnel() {
              add rule ip seen input udp dport {TUNNEL_PORT} counter"
         ));
     }
-    let other_pod = TestCluster::pod_ip(1);
+    let other_pod = TestCluster::pod_ip_on_node(1);
     // The first packet waits for the resolution of the neighbours, which could reorder it.
-    send_packet(&first.pod, &second.pod, other_pod, 100);
+    send_packet_of_size(&first.pod, &second.pod, other_pod, 100);
     let socket = first
         .pod
         .run_inside(|| UdpSocket::bind("0.0.0.0:0").expect("a free port"));
@@ -27,7 +27,7 @@ fn pods_cannot_reach_the_port_of_the_tunnel() {
     for to in [first.address, second.address].into_iter().chain(bridges) {
         socket.send_to(b"x", (to, TUNNEL_PORT)).expect("sent");
     }
-    send_packet(&first.pod, &second.pod, other_pod, 100);
+    send_packet_of_size(&first.pod, &second.pod, other_pod, 100);
     for node in &cluster.nodes {
         assert_eq!(node.ns.packet_count("ip seen input"), 0);
     }

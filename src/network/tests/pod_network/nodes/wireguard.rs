@@ -13,7 +13,9 @@ use kontiki_reconcile::fake::FakeApi;
 
 use super::{TestCluster, check_connectivity};
 use crate::ipv6;
-use crate::support::{TIMEOUT, node_config, run_pod_network_until, source_address_seen_by_server};
+use crate::support::{
+    TIMEOUT, node_config, run_pod_network_until_ready_and, source_address_seen_by_server,
+};
 
 /// Counts the packets that leave a node outside of the tunnel, whose UDP port is 8473.
 const CLEARTEXT_RULES: [&str; 3] = [
@@ -32,7 +34,7 @@ fn has_wireguard() -> bool {
     };
     let refusal = node.block_on(|| async {
         let tasks = Tasks::default();
-        let host = HostNetwork::system(&tasks).expect("a netlink socket");
+        let host = HostNetwork::open_in_current_namespace(&tasks).expect("a netlink socket");
         let started = PodNetwork::start(config, &FakeApi::default().api(), &host, &tasks).await;
         tasks.stop().await;
         started.err().map(|e| error_chain(&e))
@@ -70,11 +72,11 @@ fn pods_communicate_encrypted_and_nodes_change_their_mode() {
         mode: NetworkMode::Vxlan,
         ..second.config.clone()
     };
-    run_pod_network_until(&second.ns, &vxlan, &cluster.api, || public_key().is_null());
+    run_pod_network_until_ready_and(&second.ns, &vxlan, &cluster.api, || public_key().is_null());
     let links = second.ns.ip("link");
     assert!(links.contains(VXLAN_LINK) && !links.contains(WIREGUARD_LINK));
-    run_pod_network_until(&first.ns, &first.config, &cluster.api, || true);
-    for address in [TestCluster::pod_ip(1), second.address] {
+    run_pod_network_until_ready_and(&first.ns, &first.config, &cluster.api, || true);
+    for address in [TestCluster::pod_ip_on_node(1), second.address] {
         let connected = first
             .pod
             .run_inside(|| TcpStream::connect_timeout(&(address, 7000).into(), TIMEOUT));
@@ -83,14 +85,14 @@ fn pods_communicate_encrypted_and_nodes_change_their_mode() {
     }
 
     // The node changes back, with the key from its disk.
-    run_pod_network_until(&second.ns, &second.config, &cluster.api, || {
+    run_pod_network_until_ready_and(&second.ns, &second.config, &cluster.api, || {
         public_key() == key
     });
     cluster.run_pod_network(first);
-    let to_second = format!("{}:7000", TestCluster::pod_ip(1));
+    let to_second = format!("{}:7000", TestCluster::pod_ip_on_node(1));
     assert_eq!(
         source_address_seen_by_server(&first.pod, &to_second, &second.pod),
-        TestCluster::pod_ip(0).to_string()
+        TestCluster::pod_ip_on_node(0).to_string()
     );
     assert_eq!(first.ns.packet_count("ip seen cleartext"), 0);
 }
@@ -98,7 +100,7 @@ fn pods_communicate_encrypted_and_nodes_change_their_mode() {
 #[test]
 fn a_vxlan_network_changes_to_one_ipv6_tunnel_for_both_families() {
     if has_wireguard() {
-        ipv6::check_connectivity_after(&[
+        ipv6::apply_in_turn_and_check_connectivity(&[
             ("IPv6,IPv4", NetworkMode::Vxlan),
             ("IPv6,IPv4", NetworkMode::WireGuard),
         ]);

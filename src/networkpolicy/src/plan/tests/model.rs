@@ -72,7 +72,7 @@ impl Cluster {
     /// The pod with this address; the newest, if there are several.
     fn pod_with_address(&self, ip: IpAddr) -> Option<&PodView> {
         let all = self.pods.iter();
-        let at = all.filter(|(_, p)| p.has_network && p.addresses.contains(&ip));
+        let at = all.filter(|(_, p)| p.has_own_addresses && p.addresses.contains(&ip));
         let newest = at.max_by_key(|(name, p)| (p.metadata.creation_timestamp.clone(), *name));
         newest.map(|(_, p)| &**p)
     }

@@ -167,7 +167,9 @@ fn cpu_percent(metric: &Value, target_or_current: &str) -> Option<Value> {
 
 /// The sources that a metric has, each with its key.
 fn sources(metric: &Value) -> impl Iterator<Item = (&'static str, &Value)> {
-    let keys = METRIC_SOURCE_TYPES.into_iter().map(super::source_field);
+    let keys = METRIC_SOURCE_TYPES
+        .into_iter()
+        .map(super::source_key_for_metric_type);
     keys.filter_map(|key| Some((key, metric.get(key).filter(|s| s.is_object())?)))
 }
 

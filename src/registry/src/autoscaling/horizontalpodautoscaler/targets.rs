@@ -3,7 +3,7 @@
 use kontiki_api::object::{get, int, list, text};
 use serde_json::Value;
 
-use super::{conversion, source_field};
+use super::{conversion, source_key_for_metric_type};
 
 /// The number of metrics in a table row.
 const METRICS_SHOWN: usize = 2;
@@ -41,7 +41,7 @@ pub(super) fn targets_cell(object: &Value) -> String {
 /// The type of a metric, and the name of its resource or custom metric.
 fn metric_identity(metric: &Value) -> [&str; 3] {
     let metric_type = text(metric, &["type"]);
-    let key = source_field(metric_type);
+    let key = source_key_for_metric_type(metric_type);
     [
         metric_type,
         text(metric, &[key, "name"]),
@@ -50,7 +50,7 @@ fn metric_identity(metric: &Value) -> [&str; 3] {
 }
 
 fn format_metric(metric: &Value, metric_status: Option<&Value>) -> String {
-    let key = source_field(text(metric, &["type"]));
+    let key = source_key_for_metric_type(text(metric, &["type"]));
     let target = get(metric, &[key, "target"]).unwrap_or(&Value::Null);
     let current = metric_status
         .and_then(|n| get(n, &[key, "current"]))

@@ -1,7 +1,7 @@
 //! Unit tests of the API server's defaults and validation of HorizontalPodAutoscalers.
 
 use super::*;
-use crate::testing::{cx, defaulted, error_paths};
+use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
 const HPA: HorizontalPodAutoscaler = HorizontalPodAutoscaler;
 
@@ -16,7 +16,7 @@ fn metrics_and_behavior_have_defaults() {
     assert_eq!(o["spec"]["behavior"]["scaleUp"]["policies"][0]["value"], 4);
     assert_eq!(targets_cell(&o), "cpu: <unknown>/80%");
     assert_eq!(
-        error_paths(&HPA.validate(&cx(), &o)),
+        error_paths(&HPA.validate(&empty_cluster_context(), &o)),
         ["spec.behavior.scaleDown.stabilizationWindowSeconds"]
     );
 }
@@ -25,7 +25,7 @@ fn metrics_and_behavior_have_defaults() {
 fn metrics_need_a_target() {
     let error_fields = |metric: Value| {
         error_paths(&HPA.validate(
-            &cx(),
+            &empty_cluster_context(),
             &json!({"spec": {"maxReplicas": 1, "metrics": [metric],
                 "scaleTargetRef": {"kind": "Deployment", "name": "d", "apiVersion": "apps/v1"}}}),
         ))
@@ -53,7 +53,7 @@ fn names_are_path_segments_and_targets_are_positive() {
         {"type": "Resource", "resource": {"target": {"type": "Utilization", "averageUtilization": 0}}},
     ]}});
     assert_eq!(
-        error_paths(&HPA.validate(&cx(), &autoscaler)),
+        error_paths(&HPA.validate(&empty_cluster_context(), &autoscaler)),
         [
             "spec.scaleTargetRef.name",
             "spec.metrics[0].pods.metric.name",

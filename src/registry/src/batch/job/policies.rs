@@ -5,8 +5,8 @@ use kontiki_api::names;
 use kontiki_api::object::{int, list, text};
 use serde_json::Value;
 
-use crate::fields::get_field;
-use crate::validation::{Errors, add_invalid, validate_non_negative};
+use crate::fields::get_non_null;
+use crate::validation::{Errors, add_invalid_per_message, validate_non_negative};
 
 /// The limit for the rules of a policy, and for the pod conditions of a rule.
 const RULES_MAX: usize = 20;
@@ -22,7 +22,7 @@ fn is_indexed(spec: &Value) -> bool {
 }
 
 /// Returns the items of a list of rules, and reports a list that is too long.
-pub(super) fn list_with_max_length<'a>(
+pub(super) fn list_reporting_too_many<'a>(
     errors: &mut Errors,
     at: &Path,
     parent: &'a Value,
@@ -80,17 +80,17 @@ pub(super) fn validate_index_limits(errors: &mut Errors, at: &Path, spec: &Value
 
 /// Validates `onPodConditions` of a rule of the failure policy.
 pub(super) fn validate_pod_conditions(errors: &mut Errors, at: &Path, rule: &Value) {
-    for (i, pattern) in list_with_max_length(errors, at, rule, "onPodConditions")
+    for (i, pattern) in list_reporting_too_many(errors, at, rule, "onPodConditions")
         .iter()
         .enumerate()
     {
         let at = at.child("onPodConditions").index(i);
         let (condition, status) = (text(pattern, &["type"]), text(pattern, &["status"]));
-        add_invalid(
+        add_invalid_per_message(
             errors,
             &at.child("type"),
             condition,
-            names::qualified_name(condition),
+            names::qualified_name_errors(condition),
         );
         // The pod failure policy of a CronJob's template gets no defaults.
         let statuses = ["False", "True", "Unknown"];
@@ -101,7 +101,7 @@ pub(super) fn validate_pod_conditions(errors: &mut Errors, at: &Path, rule: &Val
 }
 
 pub(super) fn validate_success_policy(errors: &mut Errors, at: &Path, spec: &Value) {
-    let Some(policy) = get_field(spec, "successPolicy") else {
+    let Some(policy) = get_non_null(spec, "successPolicy") else {
         return;
     };
     if !is_indexed(spec) {
@@ -111,7 +111,7 @@ pub(super) fn validate_success_policy(errors: &mut Errors, at: &Path, spec: &Val
             NEEDS_INDEXED_MODE_MESSAGE,
         ));
     }
-    let rules = list_with_max_length(errors, at, policy, "rules");
+    let rules = list_reporting_too_many(errors, at, policy, "rules");
     if rules.is_empty() {
         let why = "at least one rules must be specified when the successPolicy is specified";
         errors.push(Error::required(&at.child("rules"), why));
@@ -124,7 +124,7 @@ pub(super) fn validate_success_policy(errors: &mut Errors, at: &Path, spec: &Val
 
 fn validate_success_rule(errors: &mut Errors, at: &Path, rule: &Value, completions: i64) {
     let count = int(rule, &["succeededCount"]);
-    let indexes = get_field(rule, "succeededIndexes").and_then(Value::as_str);
+    let indexes = get_non_null(rule, "succeededIndexes").and_then(Value::as_str);
     if count.is_none() && indexes.is_none() {
         let why = "at least one of succeededCount or succeededIndexes must be specified";
         errors.push(Error::required(at, why));

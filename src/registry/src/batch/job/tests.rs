@@ -1,7 +1,7 @@
 //! Unit tests of the API server's defaults, validation and table row of Jobs.
 
 use super::*;
-use crate::testing::{cx, defaulted, error_paths};
+use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
 fn job(spec: Value) -> Value {
     let mut o = json!({"metadata": {"name": "j", "uid": "u"}, "spec": {"template": {"metadata": {"labels": {"app": "x"}},
@@ -11,7 +11,7 @@ fn job(spec: Value) -> Value {
         .expect("an object")
         .extend(spec.as_object().expect("an object").clone());
     let mut o = defaulted(&Job, o);
-    Job.prepare_for_create(&cx(), &mut o);
+    Job.prepare_for_create(&empty_cluster_context(), &mut o);
     o
 }
 
@@ -27,7 +27,7 @@ fn minimal_jobs_run_one_pod_once() {
         json!({"matchLabels": {CONTROLLER_UID_LABEL: "u"}})
     );
     assert_eq!(o["spec"]["template"]["metadata"]["labels"]["job-name"], "j");
-    assert!(Job.validate(&cx(), &o).is_empty());
+    assert!(Job.validate(&empty_cluster_context(), &o).is_empty());
     assert_eq!(
         job(json!({"parallelism": 2}))["spec"].get("completions"),
         None
@@ -40,7 +40,8 @@ fn minimal_jobs_run_one_pod_once() {
 
 #[test]
 fn invalid_fields_are_reported() {
-    let error_fields = |spec: Value| error_paths(&Job.validate(&cx(), &job(spec)));
+    let error_fields =
+        |spec: Value| error_paths(&Job.validate(&empty_cluster_context(), &job(spec)));
     assert_eq!(
         error_fields(json!({"parallelism": -1})),
         ["spec.parallelism"]
@@ -65,7 +66,7 @@ fn invalid_fields_are_reported() {
     let mut always = job(json!({}));
     always["spec"]["template"]["spec"]["restartPolicy"] = "Always".into();
     assert_eq!(
-        error_paths(&Job.validate(&cx(), &always)),
+        error_paths(&Job.validate(&empty_cluster_context(), &always)),
         ["spec.template.spec.restartPolicy"]
     );
 }
@@ -122,12 +123,12 @@ fn policies_that_cannot_take_effect_are_refused() {
         (replaced_early, "podReplacementPolicy"),
     ] {
         assert_eq!(
-            error_paths(&Job.validate(&cx(), &job(spec))),
+            error_paths(&Job.validate(&empty_cluster_context(), &job(spec))),
             [format!("spec.{field}")]
         );
     }
     let valid = success(json!({"succeededIndexes": "0,2-4", "succeededCount": 4}));
-    assert_eq!(Job.validate(&cx(), &job(valid)), []);
+    assert_eq!(Job.validate(&empty_cluster_context(), &job(valid)), []);
 }
 
 #[test]
@@ -140,7 +141,7 @@ fn a_suspended_job_without_pods_can_change_its_node_selector_and_resources() {
         pod["nodeSelector"] = json!({"a": "b"});
         pod["containers"][0]["resources"] = json!({"requests": {"cpu": "1"}});
         pod["containers"][0]["image"] = image.into();
-        error_paths(&Job.validate_update(&cx(), &new, &old))
+        error_paths(&Job.validate_update(&empty_cluster_context(), &new, &old))
     };
     let suspended = |active: i64| json!({"startTime": crate::testing::NOW, "active": active, "conditions": [{"type": "Suspended", "status": "True"}]});
     assert_eq!(error_fields(json!({}), "i:1"), [""; 0]);

@@ -9,10 +9,10 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{CONTROLLER_UID_LABEL, JOB_NAME_LABEL, policies, true_condition};
-use crate::fields::{get_field, items_mut, remove_field, semantically_equal};
+use crate::fields::{get_non_null, items_mut, remove_field, semantically_equal};
 use crate::pod_spec::{PodTemplateRules, validate_pod_template};
 use crate::validation::{
-    Errors, not_supported_unsorted, validate_immutable, validate_label_selector,
+    Errors, not_supported_in_given_order, validate_immutable, validate_label_selector,
     validate_non_negative,
 };
 use crate::workload::validate_template_labels;
@@ -37,7 +37,7 @@ pub(super) fn validate(object: &Value) -> Errors {
     );
     if text(spec, &["completionMode"]) == "Indexed" && last_index >= 0 && !job_name.is_empty() {
         let pod = format!("{job_name}-{last_index}");
-        if !kontiki_api::names::dns1123_label(&pod).is_empty() {
+        if !kontiki_api::names::dns1123_label_errors(&pod).is_empty() {
             let why = format!("will not able to create pod with invalid DNS label: {pod}");
             errors.push(Error::invalid(
                 &Path::new("metadata").child("name"),
@@ -52,7 +52,7 @@ pub(super) fn validate(object: &Value) -> Errors {
 /// Validates the selector, which is generated unless `manualSelector` is set.
 fn validate_selector(errors: &mut Errors, at: &Path, object: &Value, spec: &Value) {
     let path = at.child("selector");
-    let Some(selector) = get_field(spec, "selector") else {
+    let Some(selector) = get_non_null(spec, "selector") else {
         return errors.push(Error::required(&path, ""));
     };
     validate_label_selector(errors, &path, selector);
@@ -111,14 +111,14 @@ pub(crate) fn validate_spec(errors: &mut Errors, at: &Path, spec: &Value) {
     }
     let mode = text(spec, &["completionMode"]);
     if !mode.is_empty() && !MODES.contains(&mode) {
-        errors.push(not_supported_unsorted(
+        errors.push(not_supported_in_given_order(
             &at.child("completionMode"),
             mode,
             &MODES,
         ));
     }
     if mode == "Indexed" {
-        if get_field(spec, "completions").is_none() {
+        if get_non_null(spec, "completions").is_none() {
             errors.push(Error::required(
                 &at.child("completions"),
                 "when completion mode is Indexed",
@@ -136,12 +136,12 @@ pub(crate) fn validate_spec(errors: &mut Errors, at: &Path, spec: &Value) {
     policies::validate_success_policy(errors, &at.child("successPolicy"), spec);
     let replacement = text(spec, &["podReplacementPolicy"]);
     // A failure policy needs the exit codes of a pod before the pod is replaced.
-    let replacements: &[&str] = match get_field(spec, "podFailurePolicy") {
+    let replacements: &[&str] = match get_non_null(spec, "podFailurePolicy") {
         Some(_) => &["Failed"],
         None => &["Failed", "TerminatingOrFailed"],
     };
     if !replacement.is_empty() && !replacements.contains(&replacement) {
-        errors.push(not_supported_unsorted(
+        errors.push(not_supported_in_given_order(
             &at.child("podReplacementPolicy"),
             replacement,
             replacements,
@@ -164,7 +164,7 @@ pub(crate) fn validate_spec(errors: &mut Errors, at: &Path, spec: &Value) {
             &path,
             "valid values: \"OnFailure\", \"Never\"",
         ));
-    } else if get_field(spec, "podFailurePolicy").is_some() && policy == "OnFailure" {
+    } else if get_non_null(spec, "podFailurePolicy").is_some() && policy == "OnFailure" {
         errors.push(Error::invalid(
             &path,
             policy,
@@ -174,10 +174,10 @@ pub(crate) fn validate_spec(errors: &mut Errors, at: &Path, spec: &Value) {
 }
 
 fn validate_failure_policy(errors: &mut Errors, at: &Path, spec: &Value) {
-    let Some(policy) = get_field(spec, "podFailurePolicy") else {
+    let Some(policy) = get_non_null(spec, "podFailurePolicy") else {
         return;
     };
-    for (i, rule) in policies::list_with_max_length(errors, at, policy, "rules")
+    for (i, rule) in policies::list_reporting_too_many(errors, at, policy, "rules")
         .iter()
         .enumerate()
     {
@@ -190,11 +190,11 @@ fn validate_failure_policy(errors: &mut Errors, at: &Path, spec: &Value) {
             ));
         } else if !ACTIONS.contains(&action) {
             errors.push(Error::not_supported(&at.child("action"), action, &ACTIONS));
-        } else if action == "FailIndex" && get_field(spec, "backoffLimitPerIndex").is_none() {
+        } else if action == "FailIndex" && get_non_null(spec, "backoffLimitPerIndex").is_none() {
             let why = "requires the backoffLimitPerIndex to be set";
             errors.push(Error::invalid(&at.child("action"), action, why));
         }
-        let codes = get_field(rule, "onExitCodes");
+        let codes = get_non_null(rule, "onExitCodes");
         let conditions = list(rule, &["onPodConditions"]);
         match (codes, conditions.is_empty()) {
             (None, true) => {
@@ -228,7 +228,7 @@ fn validate_exit_codes(errors: &mut Errors, at: &Path, codes: &Value, spec: &Val
     }
     let lists = ["containers", "initContainers"].into_iter();
     let mut containers = lists.flat_map(|key| list(spec, &["template", "spec", key]));
-    if let Some(name) = get_field(codes, "containerName")
+    if let Some(name) = get_non_null(codes, "containerName")
         && !containers.any(|c| c["name"] == *name)
     {
         let why = "must be one of the container or initContainer names in the pod template";

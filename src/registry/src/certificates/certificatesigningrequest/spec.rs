@@ -11,7 +11,7 @@ use kontiki_api::object::{int, list, text};
 use kontiki_pki::csr;
 use serde_json::Value;
 
-use crate::validation::{Errors, not_supported_unsorted};
+use crate::validation::{Errors, not_supported_in_given_order};
 
 /// A signer of `v1beta1` that `v1` does not allow.
 const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";
@@ -94,7 +94,7 @@ fn validate_usages(errors: &mut Errors, at: &Path, usages: &[Value]) {
     for (i, usage) in usages.iter().enumerate() {
         let usage = usage.as_str().unwrap_or_default();
         if !USAGES.contains(&usage) {
-            errors.push(not_supported_unsorted(&at.index(i), usage, &USAGES));
+            errors.push(not_supported_in_given_order(&at.index(i), usage, &USAGES));
         }
     }
     let mut seen = HashSet::new();
@@ -120,12 +120,12 @@ fn validate_signer_name(errors: &mut Errors, at: &Path, signer: &str) {
     if domain.len() > names::DNS_SUBDOMAIN_BYTES_MAX {
         errors.push(Error::too_long(at, names::DNS_SUBDOMAIN_BYTES_MAX));
     }
-    report_first_invalid_label(errors, at, domain, names::dns1123_label);
+    report_first_invalid_label(errors, at, domain, names::dns1123_label_errors);
     if !domain.contains('.') {
         let why = "should be a domain with at least two segments separated by dots";
         errors.push(Error::invalid(at, domain, why));
     }
-    report_first_invalid_label(errors, at, path, names::dns1123_subdomain);
+    report_first_invalid_label(errors, at, path, names::dns1123_subdomain_errors);
     if signer.len() > SIGNER_BYTES_MAX {
         errors.push(Error::too_long(at, SIGNER_BYTES_MAX));
     }

@@ -7,8 +7,8 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{list, text};
 use serde_json::Value;
 
-use crate::fields::{default_text, items_mut, object_mut};
-use crate::validation::{Errors, not_supported_unsorted};
+use crate::fields::{default_if_empty, existing_object_mut, items_mut};
+use crate::validation::{Errors, not_supported_in_given_order};
 
 /// Conditions that only the subresource `approval` may set.
 const APPROVAL_CONDITIONS: [&str; 2] = ["Approved", "Denied"];
@@ -24,7 +24,7 @@ fn conditions_of_type<'a>(conditions: &'a [Value], kind: &str) -> Vec<&'a Value>
 
 /// Restores the `Approved` and `Denied` conditions from the old object. Validation refuses adding or removing them.
 pub(super) fn restore_approval_conditions(new: &mut Value, old_status: &Value) {
-    let Some(status) = object_mut(new, "status") else {
+    let Some(status) = existing_object_mut(new, "status") else {
         return;
     };
     for kind in APPROVAL_CONDITIONS {
@@ -40,7 +40,7 @@ pub(super) fn restore_approval_conditions(new: &mut Value, old_status: &Value) {
 
 /// Sets the missing times of conditions.
 pub(super) fn default_condition_times(new: &mut Value, old_status: &Value, now: &str) {
-    let Some(status) = object_mut(new, "status") else {
+    let Some(status) = existing_object_mut(new, "status") else {
         return;
     };
     for c in items_mut(status, "conditions") {
@@ -50,8 +50,8 @@ pub(super) fn default_condition_times(new: &mut Value, old_status: &Value, now: 
             .filter(same)
             .map(|o| text(o, &["lastTransitionTime"]))
             .find(|t| !t.is_empty());
-        default_text(c, "lastTransitionTime", since.unwrap_or(now));
-        default_text(c, "lastUpdateTime", now);
+        default_if_empty(c, "lastTransitionTime", since.unwrap_or(now));
+        default_if_empty(c, "lastUpdateTime", now);
     }
 }
 
@@ -106,7 +106,11 @@ fn validate_conditions(errors: &mut Errors, at: &Path, conditions: &[Value]) {
         if status.is_empty() {
             errors.push(Error::required(&at.child("status"), ""));
         } else if !allowed.contains(&status) {
-            errors.push(not_supported_unsorted(&at.child("status"), status, allowed));
+            errors.push(not_supported_in_given_order(
+                &at.child("status"),
+                status,
+                allowed,
+            ));
         }
         let earlier = |kind| !conditions_of_type(&conditions[..i], kind).is_empty();
         if (kind == "Approved" && earlier("Denied")) || (kind == "Denied" && earlier("Approved")) {

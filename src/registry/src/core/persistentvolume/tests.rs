@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::core::persistentvolumeclaim::PersistentVolumeClaim;
-use crate::testing::{cx, defaulted, error_paths};
+use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
 fn volume() -> Value {
     defaulted(
@@ -13,12 +13,16 @@ fn volume() -> Value {
 
 #[test]
 fn volumes_need_one_source_and_a_capacity() {
-    assert!(PersistentVolume.validate(&cx(), &volume()).is_empty());
+    assert!(
+        PersistentVolume
+            .validate(&empty_cluster_context(), &volume())
+            .is_empty()
+    );
     let mut o = volume();
     o["spec"]["csi"] = json!({"driver": "d", "volumeHandle": "h"});
     o["spec"]["capacity"] = json!({});
     assert_eq!(
-        error_paths(&PersistentVolume.validate(&cx(), &o)),
+        error_paths(&PersistentVolume.validate(&empty_cluster_context(), &o)),
         ["spec.capacity", "spec.capacity", "spec.csi"]
     );
 }
@@ -43,7 +47,7 @@ fn the_source_is_immutable() {
     let (old, mut new) = (volume(), volume());
     new["spec"]["hostPath"]["path"] = "/y".into();
     assert_eq!(
-        error_paths(&PersistentVolume.validate_update(&cx(), &new, &old)),
+        error_paths(&PersistentVolume.validate_update(&empty_cluster_context(), &new, &old)),
         ["spec.persistentvolumesource"]
     );
 }
@@ -84,7 +88,8 @@ fn a_node_affinity_can_only_be_added_or_moved_to_ga_labels() {
         ),
         (with_affinity(ga, "a"), volume(), &["nodeAffinity"]),
     ] {
-        let errors: Vec<String> = error_paths(&PersistentVolume.validate_update(&cx(), &new, &old));
+        let errors: Vec<String> =
+            error_paths(&PersistentVolume.validate_update(&empty_cluster_context(), &new, &old));
         let errors: Vec<&str> = errors.iter().map(String::as_str).collect();
         assert_eq!(errors, expected, "{old} to {new}");
     }

@@ -5,7 +5,7 @@ use kontiki_api::object::{list, text};
 use serde_json::Value;
 
 use super::VOLUME_SOURCES;
-use crate::fields::{get_field, object_mut, remove_field, semantically_equal};
+use crate::fields::{existing_object_mut, get_non_null, remove_field, semantically_equal};
 use crate::validation::{Errors, validate_immutable};
 
 const EXPAND_SECRET: &str = "controllerExpandSecretRef";
@@ -42,7 +42,7 @@ pub(super) fn validate(errors: &mut Errors, spec: &Value, old: &Value) {
         old.get("volumeMode"),
     );
     // Upstream's feature gate `MutablePVNodeAffinity` is alpha, and off by default.
-    if let Some(old_affinity) = get_field(old, "nodeAffinity")
+    if let Some(old_affinity) = get_non_null(old, "nodeAffinity")
         && !is_same_affinity(&spec["nodeAffinity"], old_affinity)
     {
         let why = "field is immutable, except for updating from beta label to GA";
@@ -52,7 +52,9 @@ pub(super) fn validate(errors: &mut Errors, spec: &Value, old: &Value) {
             why,
         ));
     }
-    if get_field(old, ATTRIBUTES_CLASS).is_some() && get_field(spec, ATTRIBUTES_CLASS).is_none() {
+    if get_non_null(old, ATTRIBUTES_CLASS).is_some()
+        && get_non_null(spec, ATTRIBUTES_CLASS).is_none()
+    {
         let why = "update from non-nil value to nil is forbidden";
         errors.push(Error::forbidden(&at.child(ATTRIBUTES_CLASS), why));
     }
@@ -61,8 +63,8 @@ pub(super) fn validate(errors: &mut Errors, spec: &Value, old: &Value) {
 /// Whether the source differs. A CSI volume without a secret for expansion can get one.
 fn has_source_changed(spec: &Value, old: &Value) -> bool {
     let mut spec = spec.clone();
-    if get_field(&old["csi"], EXPAND_SECRET).is_none()
-        && let Some(csi) = object_mut(&mut spec, "csi")
+    if get_non_null(&old["csi"], EXPAND_SECRET).is_none()
+        && let Some(csi) = existing_object_mut(&mut spec, "csi")
     {
         remove_field(csi, EXPAND_SECRET);
     }

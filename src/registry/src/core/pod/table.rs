@@ -6,7 +6,7 @@ use kontiki_api::object::{get, int, list, name, text};
 use serde_json::Value;
 
 use crate::printers::{
-    AGE, Column, NAME, age, human_duration, string_column, text_or_none, wide_column,
+    AGE, Column, NAME, age, human_duration, string_column, text_or_none_cell, wide_column,
 };
 
 pub(super) static COLUMNS: [Column; 9] = [
@@ -85,9 +85,9 @@ pub(super) fn row(pod: &Value, now: Timestamp) -> Vec<Value> {
         pod_summary.reason.into(),
         restarts.into(),
         age(pod, now),
-        text_or_none(text(pod, &["status", "podIP"])),
-        text_or_none(text(pod, &["spec", "nodeName"])),
-        text_or_none(text(pod, &["status", "nominatedNodeName"])),
+        text_or_none_cell(text(pod, &["status", "podIP"])),
+        text_or_none_cell(text(pod, &["spec", "nodeName"])),
+        text_or_none_cell(text(pod, &["status", "nominatedNodeName"])),
         readiness_gates_cell(pod),
     ]
 }

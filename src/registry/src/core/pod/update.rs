@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::remove_fields;
 use crate::fields::{items_mut, semantically_equal};
 use crate::pod_spec::{validate_annotation_changes, validate_pod_spec};
-use crate::validation::{Errors, add_invalid, validate_ip};
+use crate::validation::{Errors, add_invalid_per_message, validate_ip};
 
 const MUTABLE_FIELDS_MESSAGE: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
@@ -250,11 +250,11 @@ pub(super) fn validate_status(new: &Value, old: &Value) -> Errors {
     let at = Path::new("status");
     let nominated = text(new, &["status", "nominatedNodeName"]);
     if !nominated.is_empty() {
-        add_invalid(
+        add_invalid_per_message(
             &mut errors,
             &at.child("nominatedNodeName"),
             nominated,
-            kontiki_api::names::dns1123_subdomain(nominated),
+            kontiki_api::names::dns1123_subdomain_errors(nominated),
         );
     }
     let is_bound = !text(new, &["spec", "nodeName"]).is_empty();
@@ -281,11 +281,11 @@ pub(super) fn validate_status(new: &Value, old: &Value) -> Errors {
     }
     for (i, c) in list(new, &["status", "conditions"]).iter().enumerate() {
         let kind = text(c, &["type"]);
-        add_invalid(
+        add_invalid_per_message(
             &mut errors,
             &at.child("conditions").index(i).child("type"),
             kind,
-            kontiki_api::names::qualified_name(kind),
+            kontiki_api::names::qualified_name_errors(kind),
         );
     }
     errors

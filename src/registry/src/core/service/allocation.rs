@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::ip_families::{self, ServiceRanges};
 use super::node_ports::{self, needs_health_check_port, needs_node_ports};
 use super::{is_externally_accessible, is_headless, is_load_balancer, needs_cluster_ip};
-use crate::fields::{object_mut, remove_field, restore_field, semantically_equal};
+use crate::fields::{copy_field_from_old, existing_object_mut, remove_field, semantically_equal};
 use crate::strategy::Context;
 use crate::validation::Errors;
 
@@ -31,14 +31,19 @@ struct AllocatedIpsAndPorts {
 pub(super) fn allocate(cx: &Context<'_>, object: &mut Value, old: Option<&Value>) -> Errors {
     let mut errors = Errors::new();
     let name_and_namespace = (name(object).to_owned(), namespace_of(cx, object).to_owned());
-    let Some(spec) = object_mut(object, "spec") else {
+    let Some(spec) = existing_object_mut(object, "spec") else {
         return errors;
     };
     if !needs_cluster_ip(spec) {
         return errors;
     }
     let ServiceRanges { families, ranges } = ServiceRanges::from_service_cidrs(cx);
-    ip_families::assign(&mut errors, families, spec, old.and_then(|o| o.get("spec")));
+    ip_families::set_policy_and_families(
+        &mut errors,
+        families,
+        spec,
+        old.and_then(|o| o.get("spec")),
+    );
     if !errors.is_empty() {
         return errors;
     }
@@ -102,7 +107,7 @@ fn needs_no_allocation(spec: &Value, old: &Value) -> bool {
 }
 
 /// Whether an IPAddress object reserves its address. The objects for cluster IPs do not: they only show which Service has the address.
-pub(crate) fn reserves_address(object: &Value) -> bool {
+pub(crate) fn ipaddress_reserves_its_address(object: &Value) -> bool {
     let managed_by = text(
         object,
         &["metadata", "labels", "ipaddress.kubernetes.io/managed-by"],
@@ -127,7 +132,8 @@ fn allocate_cluster_ips(
             let (group, name) = ("networking.k8s.io", ip.to_string());
             cx.objects.get(group, "ipaddresses", "", &name)
         };
-        !allocated.ips.contains(&ip) && !object().is_some_and(|o| reserves_address(&o))
+        !allocated.ips.contains(&ip)
+            && !object().is_some_and(|o| ipaddress_reserves_its_address(&o))
     };
     let requested = list(spec, &["clusterIPs"]).to_vec();
     let refuse = |why: String| {
@@ -208,7 +214,7 @@ const TYPE_SPECIFIC_FIELDS: [(&str, HasField); 8] = [
 
 /// Restores allocations that the update omits, and releases allocations that the new type does not need.
 pub(super) fn restore_allocations(new: &mut Value, old: &Value) {
-    let (Some(spec), Some(old_spec)) = (object_mut(new, "spec"), old.get("spec")) else {
+    let (Some(spec), Some(old_spec)) = (existing_object_mut(new, "spec"), old.get("spec")) else {
         return;
     };
     // Clients may change the type alone: fields that the new type does not have are removed, unless they were changed as well.
@@ -230,7 +236,7 @@ pub(super) fn restore_allocations(new: &mut Value, old: &Value) {
     }
     if needs_health_check_port(spec) && int(spec, &["healthCheckNodePort"]).unwrap_or_default() == 0
     {
-        restore_field(spec, old_spec, "healthCheckNodePort");
+        copy_field_from_old(spec, old_spec, "healthCheckNodePort");
     }
     if !is_load_balancer(spec) {
         map_mut(new, &["status"]).insert("loadBalancer".into(), json!({}));
@@ -248,9 +254,9 @@ fn restore_cluster_ips(spec: &mut Value, old_spec: &Value) {
     }
     let old_ip = text(old_spec, &["clusterIP"]);
     if ip.is_empty() {
-        restore_field(spec, old_spec, "clusterIP");
+        copy_field_from_old(spec, old_spec, "clusterIP");
         if list(spec, &["clusterIPs"]).is_empty() {
-            restore_field(spec, old_spec, "clusterIPs");
+            copy_field_from_old(spec, old_spec, "clusterIPs");
         }
     } else if list(spec, &["clusterIPs"]).is_empty()
         || (ip != old_ip && semantically_equal(spec.get("clusterIPs"), old_spec.get("clusterIPs")))
@@ -264,7 +270,7 @@ fn restore_cluster_ips(spec: &mut Value, old_spec: &Value) {
     }
     for key in ["ipFamilies", "ipFamilyPolicy"] {
         if semantically_equal(spec.get(key), None) {
-            restore_field(spec, old_spec, key);
+            copy_field_from_old(spec, old_spec, key);
         }
     }
 }

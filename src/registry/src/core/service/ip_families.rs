@@ -43,7 +43,8 @@ impl ServiceRanges {
             });
         cidrs.sort_by_key(|(name, ..)| (name != "kubernetes", name.clone()));
         let default_ranges = cidrs.iter().take_while(|(name, ..)| *name == cidrs[0].0);
-        let Some(families) = DualStack::first_of_each(default_ranges.map(|(.., n)| n.family()))
+        let Some(families) =
+            DualStack::first_of_each_family(default_ranges.map(|(.., n)| n.family()))
         else {
             return ServiceRanges {
                 families: DEFAULT_RANGE.family().into(),
@@ -65,7 +66,7 @@ pub(super) fn from_spec(spec: &Value) -> Vec<IpFamily> {
 }
 
 /// Sets `ipFamilyPolicy` and `ipFamilies` of a valid spec in a cluster with these families. `old_spec` is the spec before an update.
-pub(super) fn assign(
+pub(super) fn set_policy_and_families(
     errors: &mut Errors,
     cluster_families: DualStack<IpFamily>,
     spec: &mut Value,
@@ -272,7 +273,7 @@ mod tests {
                 from_spec(spec)
             );
         }
-        DualStack::first_of_each(from_spec(spec))
+        DualStack::first_of_each_family(from_spec(spec))
             .expect("a family")
             .to_string()
     }

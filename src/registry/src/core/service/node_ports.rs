@@ -132,7 +132,7 @@ struct Allocator<'a> {
 impl Allocator<'_> {
     /// Allocates a requested port, or records an error.
     fn allocate_requested(&mut self, path: &Path, port: i64) {
-        let range = self.cx.objects.node_ports();
+        let range = self.cx.objects.node_port_range();
         if !range.contains(&port) {
             let (from, to) = (range.start(), range.end());
             let why = format!(
@@ -151,7 +151,7 @@ impl Allocator<'_> {
             self.last_dry_run_port += 1;
             return Some(self.last_dry_run_port);
         }
-        let range = self.cx.objects.node_ports();
+        let range = self.cx.objects.node_port_range();
         let (low, high) = (*range.start(), *range.end());
         // The lowest ports of the range are allocated last, so that they stay free for clients that request a specific port.
         let dynamic = (low + ((high - low + 1) / 32).clamp(16, 128)).min(high);
@@ -199,7 +199,7 @@ mod tests {
 
     use super::super::allocation::allocation_keys;
     use super::*;
-    use crate::testing::{cx, error_paths};
+    use crate::testing::{empty_cluster_context, error_paths};
 
     /// A spec with ports of the form `(port, protocol, nodePort)`.
     fn spec(ports: &[(i64, &str, i64)]) -> Value {
@@ -210,7 +210,12 @@ mod tests {
     #[test]
     fn a_port_belongs_to_one_service_in_all_protocols() {
         let (tcp, mut udp) = (spec(&[(53, "TCP", 30053)]), spec(&[(53, "UDP", 30053)]));
-        let errors = allocate(&cx(), &mut udp, None, all_node_ports(&tcp).collect());
+        let errors = allocate(
+            &empty_cluster_context(),
+            &mut udp,
+            None,
+            all_node_ports(&tcp).collect(),
+        );
         assert_eq!(error_paths(&errors), ["spec.ports[0].nodePort"]);
         assert_eq!(
             allocation_keys(&json!({"spec": tcp})),
@@ -222,7 +227,10 @@ mod tests {
     fn the_protocols_of_a_port_share_a_node_port() {
         for (first, second) in [(0, 0), (0, 30053), (30053, 0), (30053, 30053)] {
             let mut dns = spec(&[(53, "TCP", first), (53, "UDP", second), (80, "TCP", 0)]);
-            assert_eq!(allocate(&cx(), &mut dns, None, HashSet::new()), []);
+            assert_eq!(
+                allocate(&empty_cluster_context(), &mut dns, None, HashSet::new()),
+                []
+            );
             let ports: Vec<i64> = all_node_ports(&dns).collect();
             assert!(ports[0] == ports[1] && ports[1] != ports[2], "{ports:?}");
         }
@@ -232,7 +240,10 @@ mod tests {
     fn a_random_port_is_never_a_requested_one() {
         let mut new = spec(&[(80, "TCP", 0), (81, "TCP", 32767)]);
         let taken = (30001..32767).collect();
-        assert_eq!(allocate(&cx(), &mut new, None, taken), []);
+        assert_eq!(
+            allocate(&empty_cluster_context(), &mut new, None, taken),
+            []
+        );
         assert_eq!(all_node_ports(&new).collect::<Vec<_>>(), [30000, 32767]);
     }
 
@@ -240,7 +251,15 @@ mod tests {
     fn an_update_keeps_ports_that_would_be_refused_now() {
         let old = spec(&[(53, "UDP", 30053), (80, "TCP", 80)]);
         let mut new = spec(&[(53, "UDP", 30053), (80, "TCP", 80), (81, "TCP", 0)]);
-        assert_eq!(allocate(&cx(), &mut new, Some(&old), [30053].into()), []);
+        assert_eq!(
+            allocate(
+                &empty_cluster_context(),
+                &mut new,
+                Some(&old),
+                [30053].into()
+            ),
+            []
+        );
     }
 
     #[test]
@@ -251,9 +270,14 @@ mod tests {
         };
         let (old, mut new) = (balancer(30002), balancer(30001));
         assert!(are_allocated(&old, &old) && !are_allocated(&new, &old));
-        let updated = allocate(&cx(), &mut new, Some(&old), HashSet::new());
+        let updated = allocate(
+            &empty_cluster_context(),
+            &mut new,
+            Some(&old),
+            HashSet::new(),
+        );
         assert_eq!(error_paths(&updated), ["spec.ports[0].nodePort"]);
-        let created = allocate(&cx(), &mut new, None, HashSet::new());
+        let created = allocate(&empty_cluster_context(), &mut new, None, HashSet::new());
         assert_eq!(error_paths(&created), ["spec.healthCheckNodePort"]);
     }
 

@@ -11,10 +11,10 @@ use super::node_ports::needs_health_check_port;
 use super::{
     HEADLESS_CLUSTER_IP, ip_families, is_externally_accessible, is_headless, needs_cluster_ip,
 };
-use crate::fields::{get_field, semantically_equal};
+use crate::fields::{get_non_null, semantically_equal};
 use crate::validation::{
-    Errors, PORT_RANGE_MESSAGE, add_invalid, is_valid_port, port_name_errors, validate_cidr,
-    validate_ip, validate_labels,
+    Errors, PORT_RANGE_MESSAGE, add_invalid_per_message, is_valid_port, port_name_errors,
+    validate_cidr, validate_ip, validate_labels,
 };
 
 const TYPES: [&str; 4] = ["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
@@ -105,11 +105,11 @@ fn validate_type_fields(errors: &mut Errors, at: &Path, spec: &Value, kind: &str
                 errors.push(Error::required(&at.child("externalName"), ""));
             } else {
                 let without_dot = target.strip_suffix('.').unwrap_or(target);
-                add_invalid(
+                add_invalid_per_message(
                     errors,
                     &at.child("externalName"),
                     target,
-                    names::dns1123_subdomain(without_dot),
+                    names::dns1123_subdomain_errors(without_dot),
                 );
             }
         }
@@ -131,7 +131,12 @@ fn validate_port(
             errors.push(Error::required(&at.child("name"), ""));
         }
     } else {
-        add_invalid(errors, &at.child("name"), name, names::dns1123_label(name));
+        add_invalid_per_message(
+            errors,
+            &at.child("name"),
+            name,
+            names::dns1123_label_errors(name),
+        );
         if is_duplicate_name {
             errors.push(Error::duplicate(&at.child("name"), name));
         }
@@ -156,7 +161,7 @@ fn validate_port(
     }
     match port.get("targetPort") {
         Some(Value::String(s)) => {
-            add_invalid(errors, &at.child("targetPort"), s, port_name_errors(s));
+            add_invalid_per_message(errors, &at.child("targetPort"), s, port_name_errors(s));
         }
         Some(Value::Number(n)) if !n.as_i64().is_some_and(is_valid_port) => {
             errors.push(Error::invalid(
@@ -169,11 +174,11 @@ fn validate_port(
     }
     let app = text(port, &["appProtocol"]);
     if !app.is_empty() {
-        add_invalid(
+        add_invalid_per_message(
             errors,
             &at.child("appProtocol"),
             app,
-            names::qualified_name(app),
+            names::qualified_name_errors(app),
         );
     }
 }
@@ -198,7 +203,7 @@ fn validate_session_affinity(errors: &mut Errors, at: &Path, spec: &Value) {
             }
         }
         "None" => {
-            if get_field(spec, "sessionAffinityConfig").is_some() {
+            if get_non_null(spec, "sessionAffinityConfig").is_some() {
                 let why = "must not be set when session affinity is None";
                 errors.push(Error::forbidden(&at.child("sessionAffinityConfig"), why));
             }
@@ -244,7 +249,7 @@ fn validate_cluster_ips(errors: &mut Errors, at: &Path, spec: &Value, kind: &str
     }
     ip_families::validate(errors, spec);
     let policies = ["PreferDualStack", "RequireDualStack", "SingleStack"];
-    if let Some(p) = get_field(spec, "ipFamilyPolicy").and_then(Value::as_str)
+    if let Some(p) = get_non_null(spec, "ipFamilyPolicy").and_then(Value::as_str)
         && !policies.contains(&p)
     {
         errors.push(Error::not_supported(
@@ -287,14 +292,14 @@ fn validate_load_balancer(errors: &mut Errors, at: &Path, spec: &Value, kind: &s
         errors.push(Error::forbidden(&at.child("loadBalancerSourceRanges"), why));
     }
     for key in ["allocateLoadBalancerNodePorts", "loadBalancerClass"] {
-        if !is_balancer && get_field(spec, key).is_some() {
+        if !is_balancer && get_non_null(spec, key).is_some() {
             errors.push(Error::forbidden(
                 &at.child(key),
                 "may only be used when `type` is 'LoadBalancer'",
             ));
         }
     }
-    if is_balancer && get_field(spec, "allocateLoadBalancerNodePorts").is_none() {
+    if is_balancer && get_non_null(spec, "allocateLoadBalancerNodePorts").is_none() {
         errors.push(Error::required(
             &at.child("allocateLoadBalancerNodePorts"),
             "",
@@ -354,7 +359,7 @@ fn validate_traffic_policies(errors: &mut Errors, at: &Path, spec: &Value) {
         errors.push(Error::invalid(&at.child("healthCheckNodePort"), n, why));
     }
     let distributions = ["PreferClose", "PreferSameNode", "PreferSameZone"];
-    if let Some(distribution) = get_field(spec, "trafficDistribution").and_then(Value::as_str)
+    if let Some(distribution) = get_non_null(spec, "trafficDistribution").and_then(Value::as_str)
         && !distributions.contains(&distribution)
     {
         errors.push(Error::not_supported(
@@ -364,7 +369,7 @@ fn validate_traffic_policies(errors: &mut Errors, at: &Path, spec: &Value) {
         ));
     }
     let path = at.child("internalTrafficPolicy");
-    match get_field(spec, "internalTrafficPolicy").and_then(Value::as_str) {
+    match get_non_null(spec, "internalTrafficPolicy").and_then(Value::as_str) {
         None if needs_cluster_ip(spec) => errors.push(Error::required(&path, "")),
         Some(p) if !policies.contains(&p) => errors.push(Error::not_supported(&path, p, &policies)),
         _ => {}
@@ -411,7 +416,7 @@ pub(super) fn validate_update(new: &Value, old: &Value) -> Errors {
             "field is immutable",
         ));
     }
-    let class = |v: &Value| get_field(v, "loadBalancerClass").cloned();
+    let class = |v: &Value| get_non_null(v, "loadBalancerClass").cloned();
     if text(old_spec, &["type"]) == "LoadBalancer"
         && text(spec, &["type"]) == "LoadBalancer"
         && class(old_spec) != class(spec)
@@ -433,11 +438,11 @@ pub(crate) fn validate_load_balancer_ingress(errors: &mut Errors, at: &Path, ing
         validate_ip(errors, &at.child("ip"), address);
     }
     if !host.is_empty() {
-        add_invalid(
+        add_invalid_per_message(
             errors,
             &at.child("hostname"),
             host,
-            names::dns1123_subdomain(host),
+            names::dns1123_subdomain_errors(host),
         );
         if host.parse::<std::net::IpAddr>().is_ok() {
             errors.push(Error::invalid(

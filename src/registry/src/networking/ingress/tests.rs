@@ -1,10 +1,13 @@
 //! Unit tests of the API server's validation and table row of Ingresses.
 
 use super::*;
-use crate::testing::{cx, error_paths};
+use crate::testing::{empty_cluster_context, error_paths};
 
 fn error_fields(rule: Value) -> Vec<String> {
-    error_paths(&Ingress.validate(&cx(), &json!({"spec": {"rules": [rule]}})))
+    error_paths(&Ingress.validate(
+        &empty_cluster_context(),
+        &json!({"spec": {"rules": [rule]}}),
+    ))
 }
 
 #[test]
@@ -28,7 +31,7 @@ fn rules_are_validated() {
     assert_eq!(error_fields(json!({"host": "A_b"})), ["spec.rules[0].host"]);
     assert!(error_fields(json!({"host": "*.example.com"})).is_empty());
     assert_eq!(
-        error_paths(&Ingress.validate(&cx(), &json!({"spec": {}}))),
+        error_paths(&Ingress.validate(&empty_cluster_context(), &json!({"spec": {}}))),
         ["spec"]
     );
 }
@@ -49,13 +52,16 @@ fn the_row_shows_hosts_and_ports() {
 #[test]
 fn the_class_annotation_has_to_match_the_field_only_on_creation() {
     let ingress = |class: &str| json!({"metadata": {"annotations": {INGRESS_CLASS_ANNOTATION: "a"}}, "spec": {"ingressClassName": class, "rules": [{}]}});
-    assert_eq!(Ingress.validate(&cx(), &ingress("a")), []);
     assert_eq!(
-        error_paths(&Ingress.validate(&cx(), &ingress("b"))),
+        Ingress.validate(&empty_cluster_context(), &ingress("a")),
+        []
+    );
+    assert_eq!(
+        error_paths(&Ingress.validate(&empty_cluster_context(), &ingress("b"))),
         ["annotations.kubernetes.io/ingress.class"]
     );
     assert_eq!(
-        Ingress.validate_update(&cx(), &ingress("b"), &ingress("a")),
+        Ingress.validate_update(&empty_cluster_context(), &ingress("b"), &ingress("a")),
         []
     );
 }

@@ -7,14 +7,14 @@ use kontiki_api::names;
 use kontiki_api::object::{list, name, text};
 use serde_json::Value;
 
-use crate::fields::{get_field, semantically_equal};
+use crate::fields::{get_non_null, semantically_equal};
 use crate::pvc_spec::validate_claim_spec;
 use crate::validation::{Errors, validate_template_metadata};
 
 /// Validates the claim template, whose metadata can have only labels and annotations.
 pub(super) fn validate(errors: &mut Errors, at: &Path, source: &Value) {
     let at = at.child("volumeClaimTemplate");
-    let Some(template) = get_field(source, "volumeClaimTemplate") else {
+    let Some(template) = get_non_null(source, "volumeClaimTemplate") else {
         return errors.push(Error::required(&at, ""));
     };
     let metadata_at = at.child("metadata");
@@ -30,20 +30,20 @@ pub(super) fn validate(errors: &mut Errors, at: &Path, source: &Value) {
 }
 
 /// Validates that the claims of a pod's ephemeral volumes get valid names, and that no other volume of the pod refers to them.
-pub(crate) fn validate_claim_names(errors: &mut Errors, pod: &Value) {
+pub(crate) fn validate_ephemeral_pvc_names(errors: &mut Errors, pod: &Value) {
     let volumes = list(pod, &["spec", "volumes"]);
     let at = |i: usize| Path::new("spec").child("volumes").index(i);
     let mut claims = HashSet::new();
     for (i, volume) in volumes.iter().enumerate() {
         let volume_name = text(volume, &["name"]);
-        if get_field(volume, "ephemeral").is_none()
+        if get_non_null(volume, "ephemeral").is_none()
             || volume_name.is_empty()
             || name(pod).is_empty()
         {
             continue;
         }
         let claim = format!("{}-{volume_name}", name(pod));
-        for why in names::dns1123_subdomain(&claim) {
+        for why in names::dns1123_subdomain_errors(&claim) {
             let why = format!("PVC name {claim:?}: {why}");
             errors.push(Error::invalid(&at(i).child("name"), volume_name, why));
         }
@@ -65,14 +65,14 @@ mod tests {
 
     use crate::core::pod::Pod;
     use crate::strategy::Strategy;
-    use crate::testing::{cx, defaulted, error_paths};
+    use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     fn error_fields(pod_name: &str, template: &serde_json::Value, claim: &str) -> Vec<String> {
         let pod = json!({"metadata": {"name": pod_name}, "spec": {
             "containers": [{"name": "c", "image": "i"}],
             "volumes": [{"name": "v", "ephemeral": {"volumeClaimTemplate": template}},
                 {"name": "w", "persistentVolumeClaim": {"claimName": claim}}]}});
-        error_paths(&Pod.validate(&cx(), &defaulted(&Pod, pod)))
+        error_paths(&Pod.validate(&empty_cluster_context(), &defaulted(&Pod, pod)))
     }
 
     fn template() -> serde_json::Value {

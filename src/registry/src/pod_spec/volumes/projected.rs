@@ -7,7 +7,7 @@ use kontiki_api::object::{int, list, text};
 use serde_json::Value;
 
 use super::{validate_downward_api, validate_file_mode, validate_file_path, validate_key_to_path};
-use crate::fields::get_field;
+use crate::fields::get_non_null;
 use crate::validation::Errors;
 
 /// The minimum lifetime of a projected token.
@@ -29,7 +29,7 @@ pub(super) fn validate(errors: &mut Errors, at: &Path, volume: &Value) {
             "clusterTrustBundle",
             "podCertificate",
         ] {
-            let Some(projection) = get_field(source, key) else {
+            let Some(projection) = get_non_null(source, key) else {
                 continue;
             };
             found += 1;

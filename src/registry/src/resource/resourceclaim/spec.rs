@@ -5,13 +5,13 @@ use kontiki_api::names;
 use kontiki_api::object::{int, is_true, list, text};
 use serde_json::Value;
 
-use crate::fields::get_field;
+use crate::fields::get_non_null;
 use crate::resource::validation::{
-    ITEMS_MAX, TAINT_EFFECTS, attribute_name_errors, checked_items, checked_unique_items,
+    ITEMS_MAX, TAINT_EFFECTS, attribute_name_errors, items_within_limit, unique_items_within_limit,
     validate_opaque_config, validate_required_name, validate_selectors,
 };
 use crate::strategy::Context;
-use crate::validation::{Errors, add_invalid};
+use crate::validation::{Errors, add_invalid_per_message};
 
 const SUBREQUESTS_MAX: usize = 8;
 const TOLERATIONS_MAX: usize = 16;
@@ -27,11 +27,11 @@ pub(in crate::resource) fn validate_spec(
 ) {
     let (at, devices) = (at.child("devices"), &spec["devices"]);
     for (at, request) in
-        checked_unique_items(errors, &at, (devices, "requests"), ITEMS_MAX, &["name"])
+        unique_items_within_limit(errors, &at, (devices, "requests"), ITEMS_MAX, &["name"])
     {
-        validate_required_name(errors, &at, (request, "name"), names::dns1123_label);
+        validate_required_name(errors, &at, (request, "name"), names::dns1123_label_errors);
         match (
-            get_field(request, "exactly"),
+            get_non_null(request, "exactly"),
             list(request, &["firstAvailable"]),
         ) {
             (None, []) => {
@@ -49,19 +49,19 @@ pub(in crate::resource) fn validate_spec(
             (None, _) => {
                 let subrequests = (request, "firstAvailable");
                 for (at, sub) in
-                    checked_unique_items(errors, &at, subrequests, SUBREQUESTS_MAX, &["name"])
+                    unique_items_within_limit(errors, &at, subrequests, SUBREQUESTS_MAX, &["name"])
                 {
-                    validate_required_name(errors, &at, (sub, "name"), names::dns1123_label);
+                    validate_required_name(errors, &at, (sub, "name"), names::dns1123_label_errors);
                     validate_request(errors, &at, sub);
                 }
             }
         }
     }
-    for (at, constraint) in checked_items(errors, &at, (devices, "constraints"), ITEMS_MAX) {
+    for (at, constraint) in items_within_limit(errors, &at, (devices, "constraints"), ITEMS_MAX) {
         validate_request_references(errors, &at, constraint, spec);
         let keys = ["matchAttribute", "distinctAttribute"].into_iter();
         let keys: Vec<&str> = keys
-            .filter(|k| get_field(constraint, k).is_some())
+            .filter(|k| get_non_null(constraint, k).is_some())
             .collect();
         let [key] = keys[..] else {
             let why = r#"exactly one of "matchAttribute" or "distinctAttribute" is required"#;
@@ -69,13 +69,13 @@ pub(in crate::resource) fn validate_spec(
             continue;
         };
         let (at, name) = (at.child(key), text(constraint, &[key]));
-        add_invalid(errors, &at, name, attribute_name_errors(name));
+        add_invalid_per_message(errors, &at, name, attribute_name_errors(name));
         if !name.contains('/') {
             let why = "a fully qualified name must be a domain and a name separated by a slash";
             errors.push(Error::invalid(&at, name, why));
         }
     }
-    for (at, configuration) in checked_items(errors, &at, (devices, "config"), ITEMS_MAX) {
+    for (at, configuration) in items_within_limit(errors, &at, (devices, "config"), ITEMS_MAX) {
         validate_request_references(errors, &at, configuration, spec);
         validate_opaque_config(errors, &at, configuration);
     }
@@ -107,7 +107,7 @@ pub(super) fn validate_request_references(
     parent: &Value,
     spec: &Value,
 ) {
-    for (at, name) in checked_unique_items(errors, at, (parent, "requests"), ITEMS_MAX, &[]) {
+    for (at, name) in unique_items_within_limit(errors, at, (parent, "requests"), ITEMS_MAX, &[]) {
         validate_request_reference(errors, &at, text(name, &[]), spec);
     }
 }
@@ -136,7 +136,7 @@ fn validate_request(errors: &mut Errors, at: &Path, request: &Value) {
         errors,
         at,
         (request, "deviceClassName"),
-        names::dns1123_subdomain,
+        names::dns1123_subdomain_errors,
     );
     validate_selectors(errors, at, request);
     let count = int(request, &["count"]).unwrap_or(0);
@@ -159,11 +159,18 @@ fn validate_request(errors: &mut Errors, at: &Path, request: &Value) {
             &["All", "ExactCount"],
         )),
     }
-    for (at, toleration) in checked_items(errors, at, (request, "tolerations"), TOLERATIONS_MAX) {
+    for (at, toleration) in
+        items_within_limit(errors, at, (request, "tolerations"), TOLERATIONS_MAX)
+    {
         let [key, operator, value, effect] =
             ["key", "operator", "value", "effect"].map(|k| text(toleration, &[k]));
         if !key.is_empty() {
-            add_invalid(errors, &at.child("key"), key, names::qualified_name(key));
+            add_invalid_per_message(
+                errors,
+                &at.child("key"),
+                key,
+                names::qualified_name_errors(key),
+            );
         }
         match operator {
             "Exists" if !value.is_empty() => {
@@ -174,7 +181,12 @@ fn validate_request(errors: &mut Errors, at: &Path, request: &Value) {
                 ));
             }
             "Exists" | "Equal" => {
-                add_invalid(errors, &at.child("value"), value, names::label_value(value));
+                add_invalid_per_message(
+                    errors,
+                    &at.child("value"),
+                    value,
+                    names::label_value_errors(value),
+                );
             }
             _ => errors.push(Error::not_supported(
                 &at.child("operator"),

@@ -9,11 +9,11 @@ use serde_json::Value;
 
 use super::spec::{validate_admin_access, validate_request_reference, validate_request_references};
 use crate::conditions::validate_conditions;
-use crate::fields::get_field;
+use crate::fields::get_non_null;
 use crate::pod_spec::affinity::validate_node_selector;
 use crate::resource::validation::{
-    ITEMS_MAX, checked_items, checked_unique_items, driver_name_errors, pool_name_errors,
-    validate_binding_conditions, validate_driver_data, validate_opaque_config,
+    ITEMS_MAX, driver_name_errors, items_within_limit, pool_name_errors, unique_items_within_limit,
+    validate_binding_conditions, validate_opaque_config, validate_opaque_json,
     validate_required_name,
 };
 use crate::strategy::Context;
@@ -53,7 +53,7 @@ pub(super) fn drop_status_of_deallocated_devices(new: &mut Value, old: &Value) {
 pub(super) fn validate_status(cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
     let (mut all_errors, at, status) = (Errors::new(), Path::new("status"), &new["status"]);
     let errors = &mut all_errors;
-    let consumers = checked_unique_items(
+    let consumers = unique_items_within_limit(
         errors,
         &at,
         (status, "reservedFor"),
@@ -65,7 +65,7 @@ pub(super) fn validate_status(cx: &Context<'_>, new: &Value, old: &Value) -> Err
             validate_required_name(errors, at, (consumer, key), |_| Vec::new());
         }
     }
-    let allocation = get_field(status, "allocation");
+    let allocation = get_non_null(status, "allocation");
     let is_deleted = get(new, &["metadata", "deletionTimestamp"]).is_some_and(|t| !t.is_null());
     let old_consumers = list(old, &["status", "reservedFor"]);
     if !consumers.is_empty() && allocation.is_none() {
@@ -79,7 +79,7 @@ pub(super) fn validate_status(cx: &Context<'_>, new: &Value, old: &Value) -> Err
         let why = "new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set";
         errors.push(Error::forbidden(&at.child("reservedFor"), why));
     }
-    match (allocation, get_field(&old["status"], "allocation")) {
+    match (allocation, get_non_null(&old["status"], "allocation")) {
         (Some(a), Some(old)) => {
             validate_immutable(errors, &at.child("allocation"), Some(a), Some(old));
         }
@@ -89,7 +89,7 @@ pub(super) fn validate_status(cx: &Context<'_>, new: &Value, old: &Value) -> Err
         (None, _) => {}
     }
     let (allocated, mut seen) = (allocated_device_ids(new), HashSet::new());
-    for (at, device) in checked_items(errors, &at, (status, "devices"), ITEMS_MAX) {
+    for (at, device) in items_within_limit(errors, &at, (status, "devices"), ITEMS_MAX) {
         let id = device_id(device);
         let id_text = id.join("/").trim_end_matches('/').to_owned();
         if !allocated.contains(&id) {
@@ -113,11 +113,11 @@ fn validate_allocation(
     allocation: &Value,
     spec: &Value,
 ) {
-    if let Some(selector) = get_field(allocation, "nodeSelector") {
+    if let Some(selector) = get_non_null(allocation, "nodeSelector") {
         validate_node_selector(errors, &at.child("nodeSelector"), selector);
     }
     let (at, devices) = (at.child("devices"), &allocation["devices"]);
-    for (at, result) in checked_items(errors, &at, (devices, "results"), ITEMS_MAX) {
+    for (at, result) in items_within_limit(errors, &at, (devices, "results"), ITEMS_MAX) {
         validate_request_reference(
             errors,
             &at.child("request"),
@@ -126,15 +126,15 @@ fn validate_allocation(
         );
         validate_required_name(errors, &at, (result, "driver"), driver_name_errors);
         validate_required_name(errors, &at, (result, "pool"), pool_name_errors);
-        validate_required_name(errors, &at, (result, "device"), names::dns1123_label);
+        validate_required_name(errors, &at, (result, "device"), names::dns1123_label_errors);
         validate_binding_conditions(errors, &at, result);
         validate_admin_access(errors, cx, &at, result);
-        if get_field(result, "shareID").is_some() {
+        if get_non_null(result, "shareID").is_some() {
             validate_required_name(errors, &at, (result, "shareID"), uuid_errors);
         }
     }
     // The limit is doubled: the list has the configuration of both the DeviceClasses and the claim.
-    for (at, configuration) in checked_items(errors, &at, (devices, "config"), 2 * ITEMS_MAX) {
+    for (at, configuration) in items_within_limit(errors, &at, (devices, "config"), 2 * ITEMS_MAX) {
         let (sources, source) = (["FromClaim", "FromClass"], text(configuration, &["source"]));
         if !sources.contains(&source) {
             errors.push(Error::not_supported(&at.child("source"), source, &sources));
@@ -154,15 +154,15 @@ fn uuid_errors(uid: &str) -> Vec<String> {
 }
 
 fn validate_device_status(errors: &mut Errors, at: &Path, device: &Value) {
-    if !checked_items(errors, at, (device, "conditions"), CONDITIONS_MAX).is_empty() {
+    if !items_within_limit(errors, at, (device, "conditions"), CONDITIONS_MAX).is_empty() {
         validate_conditions(
             errors,
             &at.child("conditions"),
             list(device, &["conditions"]),
         );
     }
-    if let Some(data) = get_field(device, "data") {
-        validate_driver_data(errors, &at.child("data"), data);
+    if let Some(data) = get_non_null(device, "data") {
+        validate_opaque_json(errors, &at.child("data"), data);
     }
     let (at, network) = (at.child("networkData"), &device["networkData"]);
     for (key, bytes_max) in NETWORK_DATA_BYTES_MAX {
@@ -170,7 +170,9 @@ fn validate_device_status(errors: &mut Errors, at: &Path, device: &Value) {
             errors.push(Error::too_long(&at.child(key), bytes_max));
         }
     }
-    for (at, address) in checked_unique_items(errors, &at, (network, "ips"), ADDRESSES_MAX, &[]) {
+    for (at, address) in
+        unique_items_within_limit(errors, &at, (network, "ips"), ADDRESSES_MAX, &[])
+    {
         let address = text(address, &[]);
         if address.parse::<ipnet::IpNet>().is_err() {
             let why = "must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)";

@@ -5,13 +5,14 @@ use kontiki_api::object::{int, is_true, list, text};
 use kontiki_api::{Quantity, names};
 use serde_json::{Map, Value};
 
-use crate::fields::get_field;
+use crate::fields::get_non_null;
 use crate::pod_spec::affinity::validate_node_selector;
 use crate::resource::validation::{
-    ITEMS_MAX, TAINT_EFFECTS, attribute_name_errors, checked_items, checked_unique_items,
-    driver_name_errors, pool_name_errors, validate_binding_conditions, validate_required_name,
+    ITEMS_MAX, TAINT_EFFECTS, attribute_name_errors, driver_name_errors, items_within_limit,
+    pool_name_errors, unique_items_within_limit, validate_binding_conditions,
+    validate_required_name,
 };
-use crate::validation::{Errors, add_invalid};
+use crate::validation::{Errors, add_invalid_per_message};
 
 const DEVICES_MAX: usize = 128;
 /// The maximum number of devices in a slice with taints or counters.
@@ -65,21 +66,21 @@ pub(super) fn validate_spec(errors: &mut Errors, at: &Path, spec: &Value) {
     } else {
         DEVICES_MAX
     };
-    for (at, device) in checked_unique_items(errors, at, (spec, "devices"), max, &["name"]) {
+    for (at, device) in unique_items_within_limit(errors, at, (spec, "devices"), max, &["name"]) {
         validate_device(errors, &at, device);
         let device_keys = &NODE_SELECTIONS[..3];
         if is_true(spec, &["perDeviceNodeSelection"]) {
             validate_node_selection(errors, &at, device, device_keys);
         } else if device_keys
             .iter()
-            .any(|key| get_field(device, key).is_some())
+            .any(|key| get_non_null(device, key).is_some())
         {
             let why = "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is set to true in the \
                        ResourceSlice spec";
             errors.push(Error::invalid(&at, Value::Null, why));
         }
     }
-    for (at, set) in checked_unique_items(
+    for (at, set) in unique_items_within_limit(
         errors,
         at,
         (spec, "sharedCounters"),
@@ -93,7 +94,7 @@ pub(super) fn validate_spec(errors: &mut Errors, at: &Path, spec: &Value) {
 fn validate_node_selection(errors: &mut Errors, at: &Path, parent: &Value, keys: &[&str]) {
     let set: Vec<(&str, &Value)> = keys
         .iter()
-        .filter_map(|k| Some((*k, get_field(parent, k)?)))
+        .filter_map(|k| Some((*k, get_non_null(parent, k)?)))
         .collect();
     for (key, value) in &set {
         let at = at.child(key);
@@ -103,7 +104,9 @@ fn validate_node_selection(errors: &mut Errors, at: &Path, parent: &Value, keys:
                 false,
                 "must be either unset or set to true",
             )),
-            Value::String(name) => add_invalid(errors, &at, name, names::dns1123_subdomain(name)),
+            Value::String(name) => {
+                add_invalid_per_message(errors, &at, name, names::dns1123_subdomain_errors(name))
+            }
             Value::Object(_) => {
                 validate_node_selector(errors, &at, value);
                 let terms = list(value, &["nodeSelectorTerms"]);
@@ -134,7 +137,7 @@ fn validate_node_selection(errors: &mut Errors, at: &Path, parent: &Value, keys:
 
 /// Validates a counter set, or a device's consumption of one. `name` is the field that names the set.
 fn validate_counters(errors: &mut Errors, at: &Path, set: &Value, name: &str) {
-    validate_required_name(errors, at, (set, name), names::dns1123_label);
+    validate_required_name(errors, at, (set, name), names::dns1123_label_errors);
     let at = at.child("counters");
     match entries(set, "counters").count() {
         0 => errors.push(Error::required(&at, "")),
@@ -142,7 +145,7 @@ fn validate_counters(errors: &mut Errors, at: &Path, set: &Value, name: &str) {
         _ => {}
     }
     for (name, counter) in entries(set, "counters") {
-        add_invalid(errors, &at, name, names::dns1123_label(name));
+        add_invalid_per_message(errors, &at, name, names::dns1123_label_errors(name));
         if quantity(&counter["value"]).is_none() {
             errors.push(Error::required(&at.key(name).child("value"), ""));
         }
@@ -150,7 +153,7 @@ fn validate_counters(errors: &mut Errors, at: &Path, set: &Value, name: &str) {
 }
 
 fn validate_device(errors: &mut Errors, at: &Path, device: &Value) {
-    validate_required_name(errors, at, (device, "name"), names::dns1123_label);
+    validate_required_name(errors, at, (device, "name"), names::dns1123_label_errors);
     let count = entries(device, "attributes").count() + entries(device, "capacity").count();
     if count > ITEMS_MAX {
         let why =
@@ -158,7 +161,7 @@ fn validate_device(errors: &mut Errors, at: &Path, device: &Value) {
         return errors.push(Error::invalid(at, count, why));
     }
     for (name, attribute) in entries(device, "attributes") {
-        add_invalid(
+        add_invalid_per_message(
             errors,
             &at.child("attributes"),
             name,
@@ -167,7 +170,7 @@ fn validate_device(errors: &mut Errors, at: &Path, device: &Value) {
         validate_attribute(errors, &at.child("attributes").key(name), attribute);
     }
     for (name, capacity) in entries(device, "capacity") {
-        add_invalid(
+        add_invalid_per_message(
             errors,
             &at.child("capacity"),
             name,
@@ -177,7 +180,7 @@ fn validate_device(errors: &mut Errors, at: &Path, device: &Value) {
         let policy_at = at.child("requestPolicy");
         match (
             quantity(&capacity["value"]),
-            get_field(capacity, "requestPolicy"),
+            get_non_null(capacity, "requestPolicy"),
         ) {
             (None, _) => errors.push(Error::required(&at.child("value"), "")),
             (_, None) => {}
@@ -190,10 +193,15 @@ fn validate_device(errors: &mut Errors, at: &Path, device: &Value) {
             )),
         }
     }
-    for (at, taint) in checked_items(errors, at, (device, "taints"), TAINTS_MAX) {
-        validate_required_name(errors, &at, (taint, "key"), names::qualified_name);
+    for (at, taint) in items_within_limit(errors, at, (device, "taints"), TAINTS_MAX) {
+        validate_required_name(errors, &at, (taint, "key"), names::qualified_name_errors);
         let (value, effect) = (text(taint, &["value"]), text(taint, &["effect"]));
-        add_invalid(errors, &at.child("value"), value, names::label_value(value));
+        add_invalid_per_message(
+            errors,
+            &at.child("value"),
+            value,
+            names::label_value_errors(value),
+        );
         if !TAINT_EFFECTS.contains(&effect) {
             errors.push(Error::not_supported(
                 &at.child("effect"),
@@ -202,7 +210,7 @@ fn validate_device(errors: &mut Errors, at: &Path, device: &Value) {
             ));
         }
     }
-    for (at, set) in checked_unique_items(
+    for (at, set) in unique_items_within_limit(
         errors,
         at,
         (device, "consumesCounters"),
@@ -217,7 +225,7 @@ fn validate_device(errors: &mut Errors, at: &Path, device: &Value) {
 fn validate_attribute(errors: &mut Errors, at: &Path, attribute: &Value) {
     let values = ["bool", "int", "string", "version"].into_iter();
     if values
-        .filter(|key| get_field(attribute, key).is_some())
+        .filter(|key| get_non_null(attribute, key).is_some())
         .count()
         != 1
     {
@@ -250,8 +258,9 @@ fn quantity(value: &Value) -> Option<Quantity> {
 }
 
 fn validate_request_policy(errors: &mut Errors, at: &Path, policy: &Value, capacity: Quantity) {
-    let values = checked_unique_items(errors, at, (policy, "validValues"), VALID_VALUES_MAX, &[]);
-    let range = get_field(policy, "validRange");
+    let values =
+        unique_items_within_limit(errors, at, (policy, "validValues"), VALID_VALUES_MAX, &[]);
+    let range = get_non_null(policy, "validRange");
     let key = match (values.is_empty(), range) {
         (true, None) => return,
         (true, Some(_)) => "validRange",
@@ -332,7 +341,7 @@ fn validate_request_policy(errors: &mut Errors, at: &Path, policy: &Value, capac
     }
     if let Some(step) = quantity(&range["step"]) {
         check(
-            step.units() > 0,
+            step.to_int_rounded_up() > 0,
             &step_at,
             step,
             "must be greater than zero".into(),
@@ -345,7 +354,9 @@ fn validate_request_policy(errors: &mut Errors, at: &Path, policy: &Value, capac
             format!("one step {first} is larger than capacity value: {capacity}"),
         );
         for value in max.into_iter().chain([default]) {
-            let rest = (value - min).units().checked_rem(step.units());
+            let rest = (value - min)
+                .to_int_rounded_up()
+                .checked_rem(step.to_int_rounded_up());
             let why = format!("value is not a multiple of a given step ({step}) from ({min})");
             check(rest.is_none_or(|r| r == 0), &step_at, value, why);
         }

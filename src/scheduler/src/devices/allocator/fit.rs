@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use kontiki_api::Quantity;
 use kontiki_api::taints::{NO_EXECUTE, NO_SCHEDULE, is_tolerated};
-use kontiki_reconcile::devices::{Amount, Device, DeviceCapacity, ExactDeviceRequest};
+use kontiki_reconcile::devices::{Device, DeviceCapacity, ExactDeviceRequest, SerdeQuantity};
 
 use super::{Pick, PoolDevice, Search, SearchResult};
 
@@ -19,7 +19,10 @@ pub(super) fn applies_to_request(requests: &[String], name: &str) -> bool {
 }
 
 /// The amount of a capacity that a request consumes, rounded up by the request policy. `None` if the policy allows no such amount.
-fn capacity_consumption(requested: Option<Amount>, capacity: &DeviceCapacity) -> Option<Amount> {
+fn capacity_consumption(
+    requested: Option<SerdeQuantity>,
+    capacity: &DeviceCapacity,
+) -> Option<SerdeQuantity> {
     let policy = &capacity.request_policy;
     let Some(requested) = requested else {
         return Some(policy.default.unwrap_or(capacity.value));
@@ -35,20 +38,26 @@ fn capacity_consumption(requested: Option<Amount>, capacity: &DeviceCapacity) ->
         return Some(requested);
     };
     let min = range.min.map_or(Quantity::ZERO, |m| m.0);
-    let step = range.step.map(|s| s.0.units()).filter(|s| *s > 0);
+    let step = range
+        .step
+        .map(|s| s.0.to_int_rounded_up())
+        .filter(|s| *s > 0);
     let rounded = match step {
         _ if requested.0 <= min => min,
         None => requested.0,
         Some(step) => {
-            let above = requested.0.units().checked_sub(min.units())?;
+            let above = requested
+                .0
+                .to_int_rounded_up()
+                .checked_sub(min.to_int_rounded_up())?;
             let missing = (step - above % step) % step;
-            Quantity::from_bytes(requested.0.units().checked_add(missing)?)
+            Quantity::from_bytes(requested.0.to_int_rounded_up().checked_add(missing)?)
         }
     };
     range
         .max
         .is_none_or(|max| rounded <= max.0)
-        .then_some(Amount(rounded))
+        .then_some(SerdeQuantity(rounded))
 }
 
 /// The amount of a counter that a device consumes.
@@ -72,7 +81,7 @@ impl Search<'_> {
         let (spec, device) = (a.spec, self.candidates[candidate].device.spec());
         let constraints = self.claims[a.claim_index].spec.devices.constraints.len();
         let comparisons = 1 + constraints + device.capacity.len() + device.taints.len();
-        self.spend_budget(1 + (self.picks.len() + 1) * comparisons / 8)?;
+        self.spend_work_budget(1 + (self.picks.len() + 1) * comparisons / 8)?;
         if !self.is_free(alternative, candidate)
             || !self.matches_selectors(alternative, candidate)?
         {
@@ -127,10 +136,10 @@ impl Search<'_> {
         &self,
         spec: &ExactDeviceRequest,
         candidate: usize,
-    ) -> Option<BTreeMap<String, Amount>> {
+    ) -> Option<BTreeMap<String, SerdeQuantity>> {
         let (c, requested) = (&self.candidates[candidate], &spec.capacity.requests);
         let device = c.device.spec();
-        let has_capacity = |(name, amount): (&String, &Amount)| {
+        let has_capacity = |(name, amount): (&String, &SerdeQuantity)| {
             let capacity = device.capacity.get(name);
             !amount.0.is_negative() && capacity.is_some_and(|c| amount.0 <= c.value.0)
         };
@@ -165,7 +174,8 @@ impl Search<'_> {
     /// Whether the counters of its pool suffice for a device. A device that is already in use consumes no further counters.
     fn counters_suffice(&mut self, candidate: usize) -> SearchResult {
         let c = &self.candidates[candidate];
-        let (pool, content, usage, device) = (c.pool, c.content, c.pool_usage, c.device.spec());
+        let (pool, content, usage, device) =
+            (c.pool, c.pool_content, c.pool_usage, c.device.spec());
         let is_counted =
             c.usage_by_other_claims.is_some() || self.picks_of(candidate).next().is_some();
         if is_counted || device.consumes_counters.is_empty() {
@@ -182,7 +192,7 @@ impl Search<'_> {
             for (name, counter) in &consumption.counters {
                 let key = (pool, set, name.as_str());
                 let is_known = self.counters_left.contains_key(&key);
-                self.spend_budget(
+                self.spend_work_budget(
                     1 + picked.len()
                         + if is_known {
                             0

@@ -257,7 +257,7 @@ fn shares_are_rounded_up_and_never_exceed_the_capacity() {
         Some(
             claim.allocated_devices()[0].consumed_capacity["rate"]
                 .0
-                .units(),
+                .to_int_rounded_up(),
         )
     };
     assert_eq!(share(json!({"rate": "7"})), None);

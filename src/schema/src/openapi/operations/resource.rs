@@ -7,8 +7,8 @@ use kontiki_api::catalogue::Subresource;
 use super::super::parameters::{self as p, Parameter};
 use super::super::{GroupVersionKind, ServedApi};
 use super::{
-    Body, META, OK, Operation, PathItem, Paths, Response, camel_case, capitalize, meta_response,
-    tag,
+    Body, META_V1_PACKAGE, OK, Operation, PathItem, Paths, Response, capitalize, group_version_id,
+    meta_response, operation_tag,
 };
 use crate::builtin::{definition_name, is_built_in_group};
 
@@ -25,9 +25,9 @@ struct OperationBuilder<'a> {
 pub(super) fn add_operations(api: &ServedApi<'_>, resource: &Resource, paths: &mut Paths) {
     let builder = OperationBuilder {
         resource,
-        returns_deleted_object: (api.returns_deleted_object)(resource),
-        group_version_id: camel_case(resource.group, resource.version),
-        tag: tag(resource.group, resource.version),
+        returns_deleted_object: (api.deletion_returns_object)(resource),
+        group_version_id: group_version_id(resource.group, resource.version),
+        tag: operation_tag(resource.group, resource.version),
         definition: definition_name(resource.group, resource.version, resource.kind),
     };
     builder.add_collection_paths(paths);
@@ -109,13 +109,14 @@ impl OperationBuilder<'_> {
             body,
             response: answer,
             success_codes: codes,
-            is_custom: !is_built_in_group(self.resource.group),
+            is_for_custom_resource: !is_built_in_group(self.resource.group),
         }
     }
 
     fn add_collection_paths(&self, paths: &mut Paths) {
-        let (resource, camel_case, scope) = (self.resource, &self.group_version_id, self.scope());
-        let list = || Response::List(format!("{}List", self.definition));
+        let (resource, group_version, scope) =
+            (self.resource, &self.group_version_id, self.scope());
+        let list = || Response::Watchable(format!("{}List", self.definition));
         let kind = resource.kind;
         let mut item = PathItem {
             parameters: self.path_parameters(false),
@@ -123,7 +124,7 @@ impl OperationBuilder<'_> {
         };
         if resource.has_verb("list") {
             let description = format!("list or watch objects of kind {kind}");
-            let id = format!("list{camel_case}{scope}{kind}");
+            let id = format!("list{group_version}{scope}{kind}");
             item.operations.push(self.operation(
                 "get",
                 id,
@@ -135,7 +136,7 @@ impl OperationBuilder<'_> {
                 OK,
             ));
             if resource.namespaced {
-                let id = format!("list{camel_case}{kind}ForAllNamespaces");
+                let id = format!("list{group_version}{kind}ForAllNamespaces");
                 let list_all =
                     self.operation("get", id, "list", description, p::LIST, None, list(), OK);
                 let path = format!("{}/{}", self.base(), resource.plural);
@@ -149,13 +150,13 @@ impl OperationBuilder<'_> {
             }
         }
         if resource.has_verb("create") {
-            let id = format!("create{camel_case}{scope}{kind}");
+            let id = format!("create{group_version}{scope}{kind}");
             let description = format!("create {} {kind}", article(kind));
             item.operations
                 .push(self.create_operation(id, description, self.definition.clone()));
         }
         if resource.has_verb("deletecollection") {
-            let id = format!("delete{camel_case}Collection{scope}{kind}");
+            let id = format!("delete{group_version}Collection{scope}{kind}");
             let description = format!("delete collection of {kind}");
             let status = meta_response("Status");
             let parameters = p::DELETE_COLLECTION;
@@ -165,7 +166,7 @@ impl OperationBuilder<'_> {
                 "deletecollection",
                 description,
                 parameters,
-                Some(Body::Optional(format!("{META}.DeleteOptions"))),
+                Some(Body::Optional(format!("{META_V1_PACKAGE}.DeleteOptions"))),
                 status,
                 OK,
             ));
@@ -198,11 +199,12 @@ impl OperationBuilder<'_> {
         part_of: &str,
         definition: &str,
     ) -> Vec<Operation> {
-        let (camel_case, scope, kind) = (&self.group_version_id, self.scope(), self.resource.kind);
+        let (group_version, scope, kind) =
+            (&self.group_version_id, self.scope(), self.resource.kind);
         let answer = || Response::Object(definition.to_owned());
         let mut operations = Vec::new();
         for verb in verbs {
-            let id = |word: &str| format!("{word}{camel_case}{scope}{kind}{suffix}");
+            let id = |word: &str| format!("{word}{group_version}{scope}{kind}{suffix}");
             operations.push(match *verb {
                 "get" => {
                     let description = format!("read {part_of}the specified {kind}");
@@ -247,7 +249,7 @@ impl OperationBuilder<'_> {
                 }
                 "delete" => {
                     let description = format!("delete {} {kind}", article(kind));
-                    let body = Some(Body::Optional(format!("{META}.DeleteOptions")));
+                    let body = Some(Body::Optional(format!("{META_V1_PACKAGE}.DeleteOptions")));
                     let answer = if self.returns_deleted_object {
                         answer()
                     } else {
@@ -301,8 +303,9 @@ impl OperationBuilder<'_> {
         if !self.resource.has_verb("watch") || !is_built_in_group(self.resource.group) {
             return;
         }
-        let (camel_case, scope, kind) = (&self.group_version_id, self.scope(), self.resource.kind);
-        let event = || Response::List(format!("{META}.WatchEvent"));
+        let (group_version, scope, kind) =
+            (&self.group_version_id, self.scope(), self.resource.kind);
+        let event = || Response::Watchable(format!("{META_V1_PACKAGE}.WatchEvent"));
         let watch = |id: String, action, subject: &str| {
             let description = format!(
                 "watch {subject}. deprecated: use the 'watch' parameter with a list operation instead"
@@ -315,7 +318,7 @@ impl OperationBuilder<'_> {
             operations: vec![operation],
         };
         let list = format!("individual changes to a list of {kind}");
-        let id = format!("watch{camel_case}{scope}{kind}");
+        let id = format!("watch{group_version}{scope}{kind}");
         let watch_object = watch(
             id.clone(),
             "watch",
@@ -334,7 +337,7 @@ impl OperationBuilder<'_> {
         );
         if self.resource.namespaced {
             let watch_all = watch(
-                format!("watch{camel_case}{kind}ListForAllNamespaces"),
+                format!("watch{group_version}{kind}ListForAllNamespaces"),
                 "watchlist",
                 &list,
             );
@@ -352,7 +355,7 @@ impl OperationBuilder<'_> {
             parameters: self.path_parameters(true),
             operations: Vec::new(),
         };
-        if sub.connect {
+        if sub.is_connection {
             item.operations = self.connect_operations(sub, "");
             if sub.name == "proxy" {
                 let mut below = PathItem {

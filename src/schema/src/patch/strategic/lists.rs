@@ -5,11 +5,11 @@ use std::collections::{HashMap, HashSet};
 use serde_json::Value;
 
 use super::{
-    DIRECTIVE, bad_directive, bad_type, discard_nulls, merge_map, no_merge_key, strategic_error,
-    without_directives,
+    PATCH_DIRECTIVE, bad_directive, bad_type, discard_nulls, merge_map, no_merge_key,
+    strategic_error, without_directives,
 };
 use crate::cursor::SchemaCursor;
-use crate::patch::{PatchError, go_value};
+use crate::patch::{PatchError, format_like_go};
 
 /// Merges or replaces a list according to its patch strategy; with `is_deletion`, the patch lists scalars to delete.
 pub(super) fn merge(
@@ -129,7 +129,7 @@ fn merge_unordered(
         let Value::Object(map) = &item else {
             return Err(bad_type("map", &item));
         };
-        match map.get(DIRECTIVE).map(|d| (d, d.as_str())) {
+        match map.get(PATCH_DIRECTIVE).map(|d| (d, d.as_str())) {
             None => items.push(item),
             Some((_, Some("delete"))) => {
                 let value = map.get(key).ok_or_else(|| no_merge_key(map, key))?;
@@ -252,7 +252,7 @@ fn validate_order(patch: &[Value], order: &[Value], key: Option<&str>) -> Result
         return Ok(());
     }
     let mut wanted = order.iter();
-    for item in patch.iter().filter(|i| i.get(DIRECTIVE).is_none()) {
+    for item in patch.iter().filter(|i| i.get(PATCH_DIRECTIVE).is_none()) {
         if let (Some(key), Some(map)) = (key, item.as_object())
             && !map.contains_key(key)
         {
@@ -263,7 +263,7 @@ fn validate_order(patch: &[Value], order: &[Value], key: Option<&str>) -> Result
             None => w == item,
         };
         if !wanted.any(same) {
-            let text = |list: &[Value]| go_value(&Value::Array(list.to_vec()));
+            let text = |list: &[Value]| format_like_go(&Value::Array(list.to_vec()));
             return Err(strategic_error(format!(
                 "The order in patch list:\n{}\n doesn't match $setElementOrder list:\n{}\n",
                 text(patch),

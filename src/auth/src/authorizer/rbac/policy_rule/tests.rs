@@ -126,7 +126,7 @@ fn non_resource_urls_match_paths() {
 fn uncovered_rules_are_described_as_upstream_does() {
     let own = [rule(&[""], &["pods", "*/log"], &["get", "list"])];
     assert_eq!(
-        uncovered(&own, &[rule(&[""], &["pods", "pods/log"], &["get"])]),
+        uncovered_rules(&own, &[rule(&[""], &["pods", "pods/log"], &["get"])]),
         []
     );
     let requested = [
@@ -135,13 +135,13 @@ fn uncovered_rules_are_described_as_upstream_does() {
         PolicyRule::parse(&json!({"nonResourceURLs": ["/metrics"], "verbs": ["get"]})),
     ];
     assert_eq!(
-        describe(uncovered(&own, &requested)),
+        describe_rules(uncovered_rules(&own, &requested)),
         "{APIGroups:[\"\"], Resources:[\"pods\"], Verbs:[\"create\" \"delete\"]}\n\
          {APIGroups:[\"apps\"], Resources:[\"deployments\"], Verbs:[\"*\"]}\n\
          {NonResourceURLs:[\"/metrics\"], Verbs:[\"get\"]}"
     );
     let everything = [rule(&["*"], &["*"], &["*"])];
-    assert_eq!(uncovered(&everything, &requested[..2]), []);
+    assert_eq!(uncovered_rules(&everything, &requested[..2]), []);
 }
 
 #[test]
@@ -151,8 +151,14 @@ fn rules_with_resource_names_do_not_cover_all_objects() {
         PolicyRule::parse(&v)
     };
     let all = rule(&[""], &["secrets"], &["get"]);
-    assert_eq!(uncovered(&[named(&["a", "b"])], &[named(&["b"])]), []);
-    assert_eq!(uncovered(std::slice::from_ref(&all), &[named(&["b"])]), []);
-    assert_eq!(uncovered(&[named(&["a"])], &[named(&["a", "b"])]).len(), 1);
-    assert_eq!(uncovered(&[named(&["a"])], &[all]).len(), 1);
+    assert_eq!(uncovered_rules(&[named(&["a", "b"])], &[named(&["b"])]), []);
+    assert_eq!(
+        uncovered_rules(std::slice::from_ref(&all), &[named(&["b"])]),
+        []
+    );
+    assert_eq!(
+        uncovered_rules(&[named(&["a"])], &[named(&["a", "b"])]).len(),
+        1
+    );
+    assert_eq!(uncovered_rules(&[named(&["a"])], &[all]).len(), 1);
 }

@@ -7,7 +7,7 @@ use super::*;
 async fn refresh(fixture: &Fixture, pod: &Pod) -> Vec<String> {
     let inputs = VolumeInputs {
         objects: &ConfigObjects::default(),
-        downward: &DownwardContext::default(),
+        downward_api: &DownwardContext::default(),
         terminating: &CancellationToken::new(),
     };
     fixture.driver.take_calls();
@@ -37,7 +37,7 @@ async fn a_shared_volume_is_expanded_once_after_another_node_has_updated_the_cla
         let fixture = Fixture::start().await;
         let pod = fixture.pod_with_bound_claim("u1");
         fixture.set_up(&pod).await.expect("set up");
-        fixture.simulate_resizer();
+        fixture.simulate_external_resizer();
         update_claim(&fixture, |claim| {
             claim["metadata"]["annotations"] = annotations;
             claim["spec"]["accessModes"] = json!([mode]);
@@ -57,7 +57,7 @@ async fn the_node_that_updates_the_claim_does_not_expand_a_shared_volume_again()
         claim["spec"]["accessModes"] = json!(["ReadWriteMany"]);
     });
     fixture.set_up(&pod).await.expect("set up");
-    fixture.simulate_resizer();
+    fixture.simulate_external_resizer();
     assert_eq!(refresh(&fixture, &pod).await, ["expand h"]);
     assert!(refresh(&fixture, &pod).await.is_empty());
     fixture.tasks.stop().await;
