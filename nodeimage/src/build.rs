@@ -130,6 +130,7 @@ fn build_files(
         report(name, step_start.elapsed().as_millis());
         step_start = Instant::now();
     };
+    // A file lock against concurrent builds. `inputs.lock` is unrelated: it pins the versions of the packages.
     let _guard = lock::lock_dir(&inputs.out)?;
     let (image, fingerprint) = (Image::in_dir(&inputs.out), fingerprint(inputs, scope)?);
     let fingerprint_file = inputs.out.join(FINGERPRINT_FILE);
@@ -183,6 +184,7 @@ fn build_files(
 /// The files of the EFI system partition (ESP): the boot loader, whose menu is hidden unless a key is held, and the kernel of slot A, the
 /// first of the two A/B slots that upgrades alternate between.
 fn esp_files(boot_loader: &[u8], image: &Image) -> Result<BTreeMap<String, Vec<u8>>> {
+    // The boot loader's entry without additional kernel arguments, as the text of the file named `DEFAULT_ENTRY`.
     let entry = BootEntry::new(Slot::A, &[]).render(DEFAULT_ENTRY);
     Ok(BTreeMap::from([
         ("EFI/BOOT/BOOTX64.EFI".into(), boot_loader.to_vec()),

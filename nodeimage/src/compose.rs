@@ -84,6 +84,7 @@ pub(crate) fn compose(
     let (mut root, mut library_files) = (FileTree::default(), FileTree::default());
     for (recipe, package) in PACKAGES.iter().zip(packages) {
         let copyright = format!("/usr/share/doc/{}/copyright", recipe.name);
+        // A package for which the recipe lists no files only provides shared libraries.
         let is_library = |p: &Path| recipe.files.is_empty() && is_library(p);
         let is_wanted = |p: &Path| {
             let selects = |f: &&str| p == Path::new(f) || f.ends_with('/') && p.starts_with(f);

@@ -5,14 +5,17 @@
 //! Invariants: builds are reproducible. Nothing is installed, mounted or run as root; packages are only unpacked. The image
 //! contains the files of the recipe and the libraries that they need, and neither a shell nor a package manager.
 
+// Runs external programs on the build machine.
 pub mod command;
 pub mod cpio;
 pub mod deb;
 pub mod lock;
 pub mod recipe;
+// An in-memory file tree of an image.
 pub mod tree;
 
 mod build;
+// Assembles the root file system and the initramfs.
 mod compose;
 mod disk;
 mod libraries;

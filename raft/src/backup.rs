@@ -15,7 +15,9 @@
 mod frame;
 mod read;
 pub(crate) mod restore;
+// Takes a backup of a running or stopped store; `write` encodes it.
 pub(crate) mod save;
+// Builds a data directory in a staging directory, and moves it into place with one rename.
 pub(crate) mod staging;
 mod write;
 

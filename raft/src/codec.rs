@@ -121,6 +121,7 @@ mod tests {
             value: Bytes::from_static(b"value"),
         };
         assert_golden(&record, "0101fb2c01fd0068e5cf8b0100000576616c7565");
+        // A row of the history; `put` is false for a deletion.
         let row = ChangeRow {
             key: Bytes::from_static(b"k"),
             put: true,
@@ -170,6 +171,7 @@ mod tests {
             keys_max: 6,
         });
         assert_golden(&entry(EntryPayload::Normal(expire)), "01020301020506");
+        // Skips revisions, as the recovery from a lost quorum does.
         let advance = Arc::new(Command::Advance { revisions: 7 });
         assert_golden(&entry(EntryPayload::Normal(advance)), "010203010307");
         assert_golden(&entry(EntryPayload::Blank), "01020300");

@@ -7,21 +7,26 @@
 //! the members, [`leadership`] publishes the current leader, [`election_guard`] delays elections on
 //! overloaded machines, and [`maintenance`] expires keys, compacts history and purges the log.
 
+// Announces this member's new name or address after a restart.
 mod address_change;
+// Lists and removes members, and transfers the leadership.
 pub(crate) mod admin;
 mod election_guard;
 pub(crate) mod grpc;
 pub(crate) mod leader_client;
 mod leadership;
 pub(crate) mod log;
+// The thread that writes and syncs the log.
 mod log_thread;
 pub(crate) mod maintenance;
 mod membership;
+// Starts, runs and stops this member's Raft thread.
 pub(crate) mod node;
 pub(crate) mod peer_handler;
 pub(crate) mod propose;
 pub(crate) mod read_index;
 pub(crate) mod state_machine;
+// The state that the store's threads share.
 pub(crate) mod store_core;
 pub(crate) mod transport;
 

@@ -26,6 +26,7 @@
 
 pub mod backup;
 mod codec;
+// The payload of Raft entries.
 mod command;
 mod config;
 pub mod conformance;
@@ -37,8 +38,10 @@ mod members;
 mod memory;
 mod metrics;
 mod observers;
+// Clock, randomness, tasks and threads: real or simulated.
 mod platform;
 mod raft_store;
+// The stored form of a key's value.
 mod record;
 pub mod recover;
 #[cfg(feature = "simulation")]
@@ -47,6 +50,7 @@ mod snapshot;
 mod storage;
 mod store;
 mod transaction;
+// The types with which openraft is configured.
 mod type_config;
 mod types;
 

@@ -197,6 +197,7 @@ impl History for MemoryInner {
     fn scan(&self, range: &Range, scan: &mut ScanCallback<'_>) -> Result<(), StoreError> {
         let state = self.state.read();
         let kvs = state.records(range, state.revision);
+        // The callback takes the state as a list of parts, which it may read in parallel. This store passes a single part.
         scan(vec![Box::new(kvs)], state.revision);
         Ok(())
     }

@@ -4,6 +4,7 @@
 //! module of this crate may get them from the operating system.
 
 #[cfg(feature = "simulation")]
+// A watch channel that wakes its waiters in FIFO order; tokio's order is random.
 mod ordered_watch;
 #[cfg(feature = "simulation")]
 mod runtime;

@@ -10,6 +10,7 @@
 //! after the last of them.
 
 mod engine;
+// Deletes compacted history in the background.
 mod gc;
 mod history;
 pub(crate) mod keys;
@@ -17,6 +18,7 @@ mod rocksdb;
 #[cfg(feature = "simulation")]
 mod simulated;
 pub(crate) mod state;
+// Column families in memory, for simulated disks.
 #[cfg(feature = "simulation")]
 mod tables;
 

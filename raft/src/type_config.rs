@@ -29,6 +29,7 @@ impl RaftTypeConfig for TypeConfig {
     type Payload = openraft::EntryPayload<Self::D, Self::NodeId, Self::Node>;
     type Entry =
         openraft::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
+    // Tokio, which is made deterministic in the simulation.
     type AsyncRuntime = Runtime;
     type Responder<T>
         = CallbackResponder<T>

@@ -39,6 +39,7 @@ async fn open(path: &Path, bootstrap: Bootstrap) -> RaftStore {
         cluster: None,
         bootstrap,
         member: member("a"),
+        // The empty cluster id is unused: `cluster: None` accepts the directory's id, or generates one.
         ..StoreConfig::new(path, "")
     })
     .await
@@ -92,6 +93,7 @@ async fn store_with_history(path: &Path) -> RaftStore {
 }
 
 fn all_kvs(store: &RaftStore) -> Vec<KeyValue> {
+    // Reads at the newest revision (`None`), without a limit (0).
     store.range(Range::all(), None, 0).unwrap().kvs
 }
 
@@ -105,12 +107,14 @@ fn long_lived_kvs(store: &RaftStore) -> Vec<KeyValue> {
 fn options() -> BackupOptions {
     BackupOptions {
         program: "test".to_owned(),
+        // Opaque bytes that are stored before the records. Kontiki stores the cluster's private keys there.
         section: Some("the keys".into()),
     }
 }
 
 fn back_up(store: &RaftStore) -> (Vec<u8>, BackupSummary) {
     let mut bytes = Vec::new();
+    // The closure receives the backup's header, and returns the writer.
     let summary = store.back_up(&options(), |_| &mut bytes).unwrap();
     assert_eq!(
         BackupReader::open(bytes.as_slice())
@@ -122,7 +126,7 @@ fn back_up(store: &RaftStore) -> (Vec<u8>, BackupSummary) {
     (bytes, summary)
 }
 
-/// Checks that revisions from before the restore are compacted.
+/// Checks that revisions from before the restore are compacted. A restore or recovery advances the revision by `REVISIONS_SKIPPED`.
 async fn check_compacted(store: &RaftStore, before: Revision) {
     let begin = Revision(before.0 + REVISIONS_SKIPPED_ON_RESTORE);
     assert!(store.applied_revision() >= begin);
@@ -377,6 +381,7 @@ fn child_that_is_killed() {
     };
     let directory = std::path::PathBuf::from(std::env::var(DIRECTORY_ENV).unwrap());
     let point = std::env::var(FAIL_POINT_ENV).unwrap();
+    // Kills this process at the first hit of the fail point.
     fail_point::kill_at(&point, 1);
     let store = directory.join("store");
     match task.as_str() {

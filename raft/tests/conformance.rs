@@ -15,6 +15,7 @@ async fn the_replicated_store_conforms() {
     let count = AtomicUsize::new(0);
     conformance::run_all(|| async {
         let name = count.fetch_add(1, Ordering::Relaxed).to_string();
+        // `test` identifies the cluster.
         let config = StoreConfig::new(directory.path().join(name), "test");
         RaftStore::open(config).await.unwrap()
     })

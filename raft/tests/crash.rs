@@ -34,6 +34,7 @@ const WRITERS: u64 = 8;
 const CHILD_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn config(path: &Path) -> StoreConfig {
+    // The second argument identifies the cluster.
     StoreConfig::new(path, "crash")
 }
 
@@ -325,6 +326,7 @@ fn killed_at_every_durable_write() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("data");
     let mut output = ChildOutput::default();
+    // `log`: the Raft log; `state`: the applied state; `collect`: garbage collection of compacted history; `purge`: removal of old log entries.
     for (point, hit, value_bytes) in [
         ("log-before-write", 20, 100),
         ("log-before-sync", 21, 100),
@@ -344,6 +346,7 @@ fn killed_at_every_durable_write() {
 
 #[test]
 fn killed_during_the_first_start() {
+    // `marker`: the file that records the member, cluster and format of the data directory.
     for (point, hits) in [
         ("marker-before-rename", 1..=2),
         ("marker-after-rename", 1..=2),

@@ -1,4 +1,6 @@
 //! Tests that foreign, damaged and newer data directories are refused and left unchanged.
+//!
+//! The *marker* is the file `KONTIKI`, which records the directory's format version, cluster, member and state.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,6 +24,7 @@ fn contents(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     files
 }
 
+/// The default configuration, for the cluster with the id `mine`.
 fn config(path: &Path) -> StoreConfig {
     StoreConfig::new(path, "mine")
 }

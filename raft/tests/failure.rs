@@ -34,6 +34,7 @@ fn put(key: &str) -> Txn {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_log_write_stops_the_store() {
     let directory = tempfile::tempdir().unwrap();
+    // "failure" is the id of the cluster.
     let config = StoreConfig::new(directory.path().join("data"), "failure");
     let store = RaftStore::open(config.clone()).await.unwrap();
     store.txn(put("before")).await.unwrap();

@@ -14,6 +14,7 @@ use histogram::count_and_sum;
 
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
+/// The default configuration of a store below `path`, in a cluster with the id `upkeep`.
 fn config(path: &Path) -> StoreConfig {
     StoreConfig::new(path.join("data"), "upkeep")
 }
@@ -111,12 +112,14 @@ async fn the_log_is_purged_and_the_state_is_kept() {
     drop(store);
     let store = RaftStore::open(config).await.unwrap();
     assert_eq!(store.applied_revision(), Revision(120));
+    // All keys at the current revision; the limit 0 means no limit.
     let page = store.range(kontiki_raft::Range::all(), None, 0).unwrap();
     assert_eq!(page.kvs.len(), 120);
     put(&store, "again", "x".into(), None).await;
     let metrics = store.metrics();
     assert_eq!((metrics.applied_revision, metrics.txns_total), (121, 1));
     let (fsyncs, _) = count_and_sum(&metrics.fsync_seconds);
+    // `batch_txns` has one sample for each Raft entry: the number of its transactions.
     let (batches, _) = count_and_sum(&metrics.txns_per_entry);
     assert!(fsyncs >= 1 && batches == 1, "{fsyncs} {batches}");
 }

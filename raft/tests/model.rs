@@ -81,6 +81,7 @@ impl Model {
         let last = self.states.len() as u64 - 1;
         assert_eq!(store.applied_revision(), Revision(last));
         for at in 0..=last {
+            // The last argument limits the number of keys; 0 is no limit.
             let read = store.range(Range::all(), Some(Revision(at)), 0);
             if at < self.compacted {
                 assert!(
@@ -201,6 +202,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 async fn open(path: &Path) -> Arc<dyn Store> {
+    // `model` identifies the cluster.
     let mut config = StoreConfig::new(path, "model");
     config.fsync = false;
     Arc::new(RaftStore::open(config).await.unwrap())

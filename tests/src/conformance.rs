@@ -5,9 +5,11 @@
 //! in the network namespace of the lab's first master, which has no route out of the machine.
 //! Serial specs run alone, after all the others.
 
+// Formats the results as Markdown and as a summary.
 mod document;
 mod outcome;
 mod suite;
+// An image registry on each worker, from which the specs' images are pulled.
 mod worker_registry;
 
 use std::collections::VecDeque;

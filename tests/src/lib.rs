@@ -11,16 +11,21 @@
 pub mod bench;
 pub mod conformance;
 pub mod faults;
+// The calls, responses and watch events that clients record during faults, and their consistency checks.
 pub mod history;
 pub mod host;
 pub mod lab;
 pub mod linearizability;
+// One `kontiki` process with its own address and directories; `master` and `worker` run it in these roles.
 pub mod machine;
 pub mod master;
+// Enters the network namespace of a node or a pod.
 pub mod network_handle;
 pub mod node;
 pub mod process;
+// A read-only container image registry.
 pub mod registry;
 pub mod wait;
 pub mod worker;
+// The API clients that write, read and watch during faults.
 pub mod workload;

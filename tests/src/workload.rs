@@ -277,6 +277,7 @@ impl WorkloadState {
         *self.stop.borrow() >= at
     }
 
+    /// The random generator of the `n`th client of a kind: 1 for readers, 2 for writers, 3 for watchers.
     fn new_rng(&self, kind: u64, n: usize) -> StdRng {
         StdRng::seed_from_u64(self.seed ^ (kind << 32) ^ n as u64)
     }
@@ -546,6 +547,7 @@ impl WorkloadState {
         false
     }
 
+    /// Updates the current segment of a watcher: the events since its last list, with the revisions that they span.
     fn update_segment(&self, n: usize, update: impl FnOnce(&mut WatchSegment)) {
         if let Some(segment) = self.watch_histories[n].lock().segments.last_mut() {
             update(segment);

@@ -2,6 +2,7 @@
 //! `docs/operating-access.md`, and a worker's certificate gives access only to that worker's
 //! objects.
 
+// Tests RBAC, quotas and Pod Security with two teams that have a namespace each.
 #[path = "access/teams.rs"]
 mod teams;
 

@@ -89,6 +89,7 @@ impl Clients {
 fn no_look_up_fails_while_the_agent_restarts_and_without_masters() -> Result<()> {
     let _host = TestHost::enter_new_network_namespace()?;
     let program = process::kontiki_path()?;
+    // The 1 is the machine's number, from which its name and address are derived.
     let mut master = TestMaster::new(&program, 1)?;
     master.start(&["server", "--controllers", "*"])?;
     let line = master.run_kontiki(&["token", "create", "--print-join-command"])?;
@@ -111,6 +112,7 @@ fn no_look_up_fails_while_the_agent_restarts_and_without_masters() -> Result<()>
     let clients = Clients::start();
     master.kill()?;
     worker.kill()?;
+    // Unlike `start`, `spawn` does not wait until the node is Ready, which needs a master.
     worker.spawn(&["agent"])?;
     wait::until("the node's DNS answers without a master", DEADLINE, || {
         look_up(NAME)

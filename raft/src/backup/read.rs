@@ -1,4 +1,7 @@
 //! Reads a backup from a byte stream and verifies its structure, key order, counts and checksums.
+//!
+//! A backup is a sequence of frames: a header, an optional *section* (opaque bytes in which Kontiki
+//! stores the cluster's private keys), the records, and a trailer.
 
 use std::io::Read;
 

@@ -74,6 +74,7 @@ pub struct Restored {
 /// # Errors
 /// Fails if the directory holds a member or cannot be used.
 pub fn check_data_dir_is_empty(data_dir: &Path) -> Result<(), RestoreError> {
+    // `None`: the directory may belong to any cluster.
     match DataDir::open(data_dir, None, &Bootstrap::RefuseEmptyDirectory) {
         Err(OpenError::Empty { .. }) => Ok(()),
         Err(error) => Err(error.into()),

@@ -96,6 +96,7 @@ impl StoppedStore {
     /// # Errors
     /// Fails if the directory holds no member, is in use, or is damaged.
     pub fn open(data_dir: &Path) -> Result<StoppedStore, OpenError> {
+        // `None`: the directory may belong to any cluster.
         let dir = DataDir::open(data_dir, None, &Bootstrap::RefuseEmptyDirectory)?;
         if !dir.is_database_complete() {
             return Err(OpenError::Empty {

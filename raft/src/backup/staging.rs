@@ -25,8 +25,9 @@ pub(crate) fn sibling_path(path: &Path, suffix: &str) -> Result<PathBuf, OpenErr
 /// # Errors
 /// Fails if another process uses the directory, or it is not a data directory.
 pub(crate) fn remove_or_move_aside(staged: &Path) -> Result<Option<PathBuf>, OpenError> {
+    // The owner is the Raft member whose data the directory holds.
     if let Some(owner) = directory_owner(staged)? {
-        // Fails while another process has locked the directory.
+        // Fails while another process has locked the directory. `None` accepts a directory of any cluster.
         drop(DataDir::open(
             staged,
             None,

@@ -24,12 +24,14 @@ pub(super) async fn announce_address_change(
             membership.update_member(raft, own_id, member.clone()).await;
         }
         for target in others {
+            // Asks the leader to record this member's new name and address in the membership.
             let request = PeerRequest::Relocate(member.clone());
             let response = leader
                 .transport
                 .call(&target, request, MEMBER_CHANGE_TIMEOUT);
             match response.await {
                 Ok(PeerResponse::Done) => break,
+                // This member was removed from the cluster, so its store is marked as failed.
                 Ok(PeerResponse::NotMember) => {
                     leader.core.health.mark_store_failed(REMOVED_MEMBER_MESSAGE)
                 }

@@ -125,10 +125,12 @@ impl LeaderClient {
                             last_failure = format!("{} is no longer the leader", target.address);
                         }
                         Ok(PeerResponse::Unavailable(reason)) => last_failure = reason,
+                        // This member, the sender, is not in the cluster (any more).
                         Ok(PeerResponse::NotMember) => {
                             self.core.health.mark_store_failed(REMOVED_MEMBER_MESSAGE);
                             return Err(unavailable(REMOVED_MEMBER_MESSAGE));
                         }
+                        // The leader does not know whether the request takes effect, or its response was lost.
                         Ok(PeerResponse::Unknown(reason))
                         | Err(PeerCallError::OutcomeUnknown(reason)) => {
                             return Err(StoreError::OutcomeUnknown { reason });

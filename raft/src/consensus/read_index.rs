@@ -51,6 +51,7 @@ impl ReadIndexer {
                 .map_err(|_| StoreError::Closed)?;
             confirmed.await.unwrap_or(Err(StoreError::Closed))?;
         }
+        // The newest applied revision whose changes have also been delivered to the observers, such as the watch cache.
         Ok(self.core.observers.published_revision())
     }
 }

@@ -102,6 +102,7 @@ impl Applier {
                 progress.compacted = (*to).min(progress.revision).max(progress.compacted);
                 Ok(CommandResult::Compacted(progress.compacted))
             }
+            // After a recovery from a lost quorum: skips the revisions that clients may have seen before.
             Command::Advance { revisions } => {
                 let progress = &mut self.applied.progress;
                 progress.revision = Revision(progress.revision.0 + revisions);

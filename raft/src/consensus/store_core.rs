@@ -22,7 +22,7 @@ use crate::storage::{Db, keys};
 pub(crate) struct StoreCore {
     pub(crate) identity: MemberIdentity,
     pub(crate) state: StoredState,
-    /// An observer's registration may outlive the store. It keeps this alive, but not the store's files.
+    /// The receivers of applied changes, such as the watch cache. A registration may outlive the store: it keeps this alive, but not the store's files.
     pub(crate) observers: Arc<Observers>,
     pub(crate) snapshots: SnapshotTransfers,
     pub(crate) maintenance: MaintenanceSignals,
@@ -49,6 +49,7 @@ impl StoreCore {
         let state = StoredState::new(db, applied.progress.compacted).map_err(io::Error::other)?;
         let deadline_ms = state.earliest_expiry_ms().map_err(io::Error::other)?;
         let observers = Arc::new(Observers::default());
+        // Sets the published revision, without any changes to deliver.
         observers.publish(&[], applied.progress.revision);
         let core = StoreCore {
             identity,

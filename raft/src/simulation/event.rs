@@ -97,7 +97,7 @@ pub(super) fn emit_writes(machine: &SimulatedMachine, writes: &[TableWrite]) {
     let mut put: Option<&TableWrite> = None;
     for write in writes {
         match write {
-            // The new value of a key is written right before the row that records the change in the history.
+            // The new value of a key (in `Current`) is written right before the row that records the change in the history (in `Changes`).
             TableWrite::Put(ColumnFamily::Current, ..) => put = Some(write),
             TableWrite::Put(ColumnFamily::Changes, key, row) => {
                 machine.emit(changed_event(key, row, put.take()));
@@ -135,6 +135,7 @@ pub(super) fn emit_writes(machine: &SimulatedMachine, writes: &[TableWrite]) {
 }
 
 fn changed_event(key: &[u8], row: &[u8], put: Option<&TableWrite>) -> StorageEvent {
+    // The row holds the key, and whether the change is a put or a deletion.
     let row: ChangeRow = decode(row);
     let value = match put {
         Some(TableWrite::Put(_, key, record)) if row.put => {

@@ -153,6 +153,7 @@ impl FileReader {
             };
             return Ok(Some((codec::encode(&chunk).into(), self)));
         }
+        // After a complete transfer, the log is kept for a while longer, so that the receiver can install the snapshot.
         self.transfer.complete = true;
         Ok(None)
     }

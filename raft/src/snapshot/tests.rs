@@ -111,10 +111,12 @@ impl Observer for RecordingObserver {
 
 impl TestMember {
     fn open(path: &Path) -> TestMember {
+        // "c" is the id of the cluster.
         let mut data_dir = DataDir::open(path, Some("c"), &crate::Bootstrap::NewCluster).unwrap();
         let db = Db::open(&data_dir.database_path(), data_dir.if_database_missing()).unwrap();
         data_dir.mark_database_complete().unwrap();
         let identity = data_dir.member_identity().clone();
+        // The number is the maximum of revisions in the history, which these tests never reach.
         let (core, applied) = StoreCore::new(identity, db, path, 1_000_000).unwrap();
         let log = RaftLog::open(Arc::clone(&core), true).unwrap();
         TestMember {
@@ -166,6 +168,7 @@ impl TestMember {
     }
 
     fn contents(&self) -> Vec<KeyValue> {
+        // At the newest revision (`None`), and without a limit (0).
         let page = self.core.state.range(&Range::all(), None, 0).unwrap();
         page.kvs
     }
@@ -278,6 +281,7 @@ async fn an_installed_snapshot_with_a_shorter_history_replaces_the_state_of_obse
     let directory = tempfile::tempdir().unwrap();
     let mut sender = TestMember::with_writes(&directory.path().join("a"), 400).await;
     sender.append_and_apply(vec![compact_entry(401, 300)]).await;
+    // Each call removes about 64 rows of compacted history, and returns whether there may be more.
     while sender.core.state.collect_garbage(64).unwrap() {}
     let mut receiver = TestMember::with_writes(&directory.path().join("b"), 100).await;
     let (observer, _registration) = receiver.observe();

@@ -76,7 +76,7 @@ pub(crate) trait Engine: Sized + Send + Sync + 'static {
     /// Opens another database on the same disk.
     fn open_on_same_disk(&self, path: &Path) -> Result<Self, DbError>;
 
-    /// Called when the database becomes the store's.
+    /// Called when the store begins to use this database: at its start, or in place of the old one when a snapshot is installed.
     fn on_activated(&self) {}
 
     /// Sets whether the database's directory is removed when it is closed.

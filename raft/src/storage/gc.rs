@@ -19,6 +19,7 @@ impl StoredState {
         let mut batch = self.db.batch();
         let db = self.db.pin_current_database();
         let mut rows = db.rows(ColumnFamily::Changes, None);
+        // The key of a change is its revision and its position in the transaction.
         rows.seek(keys::change(collected.next(), 0));
         let mut rows_read = 0;
         let mut upto = compacted;

@@ -5,6 +5,7 @@
 pub(crate) const META_VOTE: &[u8] = b"vote";
 pub(crate) const META_APPLIED: &[u8] = b"applied";
 pub(crate) const META_PURGED: &[u8] = b"purged";
+/// The row with the revision up to which the compacted history has been deleted.
 pub(crate) const META_GARBAGE_COLLECTED_REVISION: &[u8] = b"collected";
 
 use crate::Revision;

@@ -118,6 +118,7 @@ impl Engine for RocksDb {
         })
     }
 
+    /// Opens another existing database. All RocksDBs are on the real file system, so `self` is not needed.
     fn open_on_same_disk(&self, path: &Path) -> Result<RocksDb, DbError> {
         RocksDb::open(path, IfMissing::Fail)
     }
@@ -270,7 +271,8 @@ impl RowIterator for RocksRows<'_> {
     }
 }
 
-/// The name of a column family on disk.
+/// The name of a column family on disk. `Current` has the newest record of each key, `Undo` the overwritten records, and `Changes` the keys
+/// that each revision changed.
 fn name(family: ColumnFamily) -> &'static str {
     match family {
         ColumnFamily::Meta => rocksdb::DEFAULT_COLUMN_FAMILY_NAME,

@@ -79,6 +79,7 @@ pub fn numbered_member_config(
 ) -> StoreConfig {
     let listen = kontiki_base::testing::reserve_tcp_port().unwrap();
     let mut config = StoreConfig::new(directory.join("store"), "unused");
+    // Discards the cluster id "unused": the id is read from the data directory, or generated for a new cluster.
     config.cluster = None;
     config.member = Member {
         name: format!("m{number}"),

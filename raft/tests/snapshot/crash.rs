@@ -14,7 +14,7 @@ use super::support::{TestCluster, numbered_member_config, wait_until};
 
 /// The environment variable with the directory of a child's settings, one file for each.
 const SETTINGS_DIR_ENV: &str = "KONTIKI_SNAPSHOT_CRASH_SETTINGS";
-/// The fail point at which the child is killed.
+/// The fail point at which the child is killed, as `NAME HIT`: the kill happens when the point is reached for the HIT-th time.
 const FAIL_POINT_ENV: &str = "KONTIKI_SNAPSHOT_CRASH_POINT";
 /// The test that a child runs.
 const CHILD_TEST_NAME: &str = "crash::child_that_joins_until_it_is_killed";
@@ -121,6 +121,7 @@ async fn a_member_recovers_from_a_kill_at_every_step_of_a_snapshot() {
     cluster.start_member(Bootstrap::NewCluster).await;
     let store = cluster.store(0);
     super::write_until_purged(&store).await;
+    // Reads the applied state (`None`), without a limit (0).
     let page = store.range(Range::all(), None, 0).unwrap();
     let expected = state_digest_line(&page.kvs);
     for (number, point) in [
@@ -151,6 +152,7 @@ async fn a_member_recovers_from_a_kill_at_every_step_of_a_snapshot() {
         .unwrap();
         assert_eq!(arrived.as_ref(), Some(&expected), "{point}");
         let left = super::data_dir_entries(&directory.path().join("store"));
+        // One database remains, and the file `ACTIVE` that names it.
         assert_eq!(left.len(), 2, "{point}: {left:?}");
 
         // The next fail point gets a new member.

@@ -6,6 +6,7 @@ mod fail_point;
 #[path = "../cluster/support.rs"]
 mod support;
 
+// Members that are killed while they receive or install a snapshot.
 mod crash;
 
 use std::path::Path;
@@ -73,6 +74,7 @@ async fn assert_same(one: &RaftStore, other: &RaftStore, from: Revision) {
         (other.applied_revision() >= upto).then_some(())
     })
     .await;
+    // A limit of 0 reads all keys.
     let kvs = |store: &RaftStore| store.range(Range::all(), Some(upto), 0).unwrap().kvs;
     assert!(kvs(one) == kvs(other), "their keys differ");
     let (mut next, mut last) = (from, None);
@@ -93,6 +95,7 @@ async fn a_new_member_receives_a_snapshot_if_the_log_is_purged() {
     cluster.join_new_member().await;
     let (one, two) = (cluster.store(0), cluster.store(1));
     assert_same(&one, &two, Revision(1)).await;
+    // A snapshot is installed as a new database directory, which the file `ACTIVE` names. The first database is `db`, and needs no such file.
     let names = data_dir_entries(&cluster.data_dir(1));
     assert_eq!(names.len(), 2, "{names:?}");
     assert!(names.contains(&"ACTIVE".to_owned()), "{names:?}");

@@ -7,11 +7,14 @@
 //! transport, and it never decodes an object into a typed struct that would drop fields it does not know.
 
 pub mod catalogue;
+// Finds the PersistentVolumeClaim that a volume of a pod uses.
 pub mod claim_volume;
 pub mod cron;
+// The `DisruptionAllowed` condition of PodDisruptionBudgets.
 pub mod disruption;
 pub mod field;
 pub mod field_selector;
+// The names of custom resources as `&'static str`.
 pub mod interned;
 pub mod labels;
 pub mod local_volumes;
@@ -20,6 +23,7 @@ pub mod names;
 pub mod node_labels;
 pub mod node_selector;
 pub mod object;
+// Translates Go's regular expressions to the syntax of the `regex` crate.
 pub mod pattern;
 pub mod pod_references;
 pub mod quantity;
@@ -29,6 +33,7 @@ pub mod resource_list;
 pub mod status;
 pub mod taints;
 pub mod user;
+// Orders API versions by preference.
 pub mod versions;
 pub mod well_known;
 

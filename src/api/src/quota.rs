@@ -9,6 +9,7 @@ use crate::resource_list::{self, HUGE_PAGES_PREFIX, ResourceField, ResourceList}
 use crate::well_known::{DEVICE_CLASS_RESOURCE_PREFIX, STORAGE_CLASS_ANNOTATION};
 use crate::{Quantity, Resource};
 
+// Charges the devices of a ResourceClaim as the extended resource of their DeviceClass, so that claims cannot bypass a quota on it.
 mod extended_devices;
 
 pub use extended_devices::{ExtendedResourceUsageInputs, owner_of_extended_resource_claim};

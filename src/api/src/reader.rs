@@ -96,6 +96,7 @@ impl ObjectReader for FakeObjectReader {
             predicate(&PodReferences {
                 namespace: object::namespace(o),
                 name: object::name(o),
+                // One `plural/name` per line.
                 reference_lines: &referenced_objects(o).join("\n"),
             })
         })

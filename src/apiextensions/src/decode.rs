@@ -31,7 +31,7 @@ pub fn decode_value(
 ) -> Result<Decoded, ApiError> {
     let is_text = |key: &str| value.get(key).is_none_or(|v| v.is_string() || v.is_null());
     if !(value.is_object() || value.is_null()) || !is_text("apiVersion") || !is_text("kind") {
-        // These errors are the same for all kinds.
+        // These errors are the same for all kinds, so the decoder of built-in kinds reports them, with the schema converted to its type.
         let builtin = schema.as_builtin_schema();
         return kontiki_schema::decode_value(
             value, duplicates, body, builtin, expected, strictness,
@@ -60,6 +60,7 @@ pub fn decode_value(
             "{kind} in version {version:?} cannot be handled as a {kind}: {why}"
         ))
     };
+    // `coerce` prunes the object, and returns the paths of the unknown fields.
     let pruned = schema.coerce(&mut value, MalformedMetadata::Refused);
     let unknown = pruned.map_err(|e| refuse(&e))?;
     let warnings = warnings(duplicates, &unknown, strictness);

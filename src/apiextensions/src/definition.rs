@@ -1,16 +1,20 @@
 //! [`Definition`]: a stored CustomResourceDefinition (CRD), parsed into plain data. The submodules
 //! default and validate CRDs and compute their status. No I/O.
 
+// The annotation `api-approved.kubernetes.io`.
 mod approval;
 mod ca_bundle;
 mod conversion_rules;
+// Validates the `default` values in a CRD's schema. `defaults` sets the defaults of the CRD itself.
 mod default_rules;
 mod defaults;
 mod errors;
 mod field_path;
+// Warnings about `format` values in a schema that are not validated.
 mod formats;
 mod list_rules;
 pub mod names;
+// Read access to the nodes of a raw JSON schema.
 mod node;
 mod schema_rules;
 mod structural_rules;

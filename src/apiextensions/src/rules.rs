@@ -2,10 +2,12 @@
 //! (`x-kubernetes-validations`). No I/O.
 
 mod compile;
+// Pairs the values of an updated object with their old values.
 mod correlation;
 mod evaluate;
 #[cfg(test)]
 mod tests;
+// The field path of the value that is being validated.
 mod value_path;
 
 use std::collections::BTreeMap;

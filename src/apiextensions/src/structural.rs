@@ -9,9 +9,12 @@ use serde_json::Value;
 
 use crate::rules::Rules;
 
+// `anyOf`, `oneOf`, `allOf` and `not`.
 mod alternatives;
+// Converts to the `Schema` type that built-in kinds use.
 mod builtin_schema;
 mod constraints;
+// Matches the values of an updated object with their old values, for ratcheting.
 mod correlation;
 mod default;
 mod encoded_default;
@@ -23,6 +26,7 @@ mod numbers;
 mod pattern;
 mod prune;
 mod scalars;
+// Holds the schema as compact JSON until it is first used.
 mod source;
 mod validate;
 mod validation_result;

@@ -63,6 +63,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let server = format!("https://{}", running.local_addresses[0]);
     std::fs::write(
         kubeconfig,
+        // The cluster is named `kontiki` in the file.
         kontiki_pki::kubeconfig::with_identity(
             "kontiki",
             &server,

@@ -27,6 +27,7 @@ use crate::service_endpoints::EndpointDialer;
 mod availability;
 mod client;
 mod documents;
+// Sets the `X-Remote-*` headers with the user of a forwarded request.
 mod identity;
 mod proxy;
 

@@ -19,6 +19,7 @@ use crate::keys;
 
 mod documents;
 mod interned_resources;
+// The discovery entry of the API group `metrics.k8s.io`.
 mod metrics;
 
 pub(crate) use documents::{ExtensionDocuments, to_aggregated_discovery};

@@ -3,6 +3,7 @@
 //! Independent objects are created concurrently, so that the store commits them in few log entries.
 
 mod apiservices;
+// The ConfigMap `extension-apiserver-authentication`, with which extension API servers authenticate users and this server.
 mod extension_authentication;
 
 use std::net::SocketAddr;
@@ -55,7 +56,7 @@ pub(crate) async fn run(
     config: &Config,
     port: u16,
 ) -> Result<(), ApiError> {
-    // The error can be dropped: the periodic calls of `restore` get the same one, and report it.
+    // The error can be dropped: the periodic calls of `ensure_essential_objects` get the same one, and report it.
     drop(ensure_essential_objects(engine, config, port).await?);
     let policy = bootstrap_policy::objects().into_iter();
     let mut objects: Vec<BootstrapObject> = policy

@@ -31,7 +31,8 @@ impl CacheFeed {
         }
     }
 
-    /// Returns the cache for a storage key, and the rest of the key. Custom resources may be loaded before their definition.
+    /// Returns the cache for a storage key, and the rest of the key. Custom resources may be loaded before their definition; a cache
+    /// that is created for them has all events after `revision`.
     fn cache_for_key<'a>(&self, key: &'a [u8], revision: u64) -> Option<(Arc<Cache>, &'a str)> {
         // `object_key` is `NAMESPACE/NAME`, or `NAME` if the object is cluster-scoped.
         let (prefix, object_key) = keys::split(key)?;

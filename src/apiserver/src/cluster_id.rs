@@ -29,6 +29,7 @@ impl ClusterId {
         };
         let local_id = self.get(engine);
         match &local_id {
+            // The client does not know the ID yet, and learns it from the response.
             _ if requested_id.is_empty() => {}
             Some(local_id) if local_id == requested_id => {}
             Some(_) => {

@@ -185,7 +185,7 @@ impl CustomKinds {
         }
         let mut inner = self.inner.write();
         let new = || {
-            // Until the definition is known, the objects have no selectable fields.
+            // Until the definition is known, the objects have no selectable fields: an empty group and plural select the default strategy.
             let strategy = SharedStrategy::BuiltIn(strategy("", ""));
             Arc::new(Cache::with_history_after(
                 prefix.to_owned(),
@@ -325,6 +325,7 @@ fn resource(definition: &Definition, version: &Version) -> &'static Resource {
     };
     let scale = version.scale.is_some();
     let scale = scale.then(|| subresource("scale", "autoscaling", "v1", "Scale"));
+    // The empty group and version stand for those of the resource.
     let status = version.has_status;
     let status = status.then(|| subresource("status", "", "", kind));
     interned::resource(Resource {

@@ -7,9 +7,12 @@
 //! encrypted write.
 
 mod keyring;
+// Creates and rotates the keys, and re-encrypts Secrets.
 mod maintenance;
 mod observer;
+// Reports how many Secrets each key encrypts, and deletes undecryptable ones on request.
 mod status;
+// The stored format of an encrypted object.
 mod value;
 
 use std::path::PathBuf;
@@ -86,6 +89,7 @@ impl EncryptedStore {
         config: EncryptionConfig,
         tasks: &Tasks,
     ) -> Result<Arc<EncryptedStore>, StartError> {
+        // The text is the purpose label of the key derivation: another label gives another key.
         let key_encryption_key = EncryptionKey::derive(&config.peer_ca_key_pem, "data at rest")?;
         let keyring = Arc::new(Keyring::new(store.clone(), key_encryption_key));
         keyring.reload()?;

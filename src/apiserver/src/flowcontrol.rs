@@ -26,6 +26,7 @@ use crate::respond::{self, TerminatedByServer};
 
 mod body_budget;
 mod configuration;
+// The tables under `/debug/api_priority_and_fairness/`.
 mod debug;
 mod estimate;
 mod metrics;
@@ -330,6 +331,7 @@ impl FlowControlRequest {
                 response = respond::text(StatusCode::TOO_MANY_REQUESTS, message);
                 let seconds = HeaderValue::from(rejection.retry_after_seconds);
                 response.headers_mut().insert(RETRY_AFTER, seconds);
+                // Marks the request as rejected by the server to protect itself.
                 response.extensions_mut().insert(TerminatedByServer);
             }
             None => {}
@@ -341,6 +343,7 @@ impl FlowControlRequest {
     }
 }
 
+/// The error 429, which tells the client to retry after one second.
 fn too_many_requests() -> ApiError {
     ApiError::too_many_requests("Too many requests, please try again later.", 1)
 }

@@ -75,6 +75,7 @@ impl Kind {
     pub(crate) fn schema(&self) -> &Schema {
         match self.custom_resource() {
             None => schemas::for_resource(self.resource),
+            // The definition's schema, converted to the representation that the schemas of built-in kinds have.
             Some(custom) => custom.version().schema.as_builtin_schema(),
         }
     }

@@ -14,14 +14,17 @@ mod api_services;
 mod audit;
 mod authentication_config;
 mod body;
+// Creates the system namespaces, default roles and other initial objects.
 mod bootstrap;
 mod cache;
+// Passes the store's state and changes to the watch caches.
 mod cache_feed;
 mod cluster_id;
 mod config;
 mod connections;
 mod conversion;
 mod crd_controllers;
+// Kontiki's own HTTP endpoints under `/kontiki/v1/`.
 pub mod custom_endpoints;
 mod custom_kinds;
 mod discovery;
@@ -31,18 +34,23 @@ mod engine;
 mod flowcontrol;
 mod health;
 mod in_process;
+// Fetches the OpenID discovery documents and key sets of JWT issuers.
 mod issuer_documents;
+// The keys of objects in the store, `/registry/...`.
 mod keys;
 mod kind;
 mod managed_fields;
 pub mod masters;
 mod metrics;
 mod negotiate;
+// The parts of a CustomResourceDefinition that determine how its objects are served: schemas and conversion.
 mod object_form;
 mod openapi;
+// The options of writes and deletions, such as `dryRun`.
 mod options;
 mod patches;
 mod pod_security_standards;
+// Updates the RBAC authorizer's index when roles and bindings change.
 mod rbac_follower;
 mod request;
 mod resource_metrics;
@@ -55,7 +63,9 @@ pub mod service_account_keys;
 mod service_endpoints;
 mod start;
 mod store_error;
+// The stored format of objects.
 mod stored;
+// Proxies logs, exec, attach, port-forward and the `proxy` subresources.
 mod streams;
 mod table;
 mod tls;

@@ -128,7 +128,8 @@ pub(crate) fn apply(
             ApplyError::SchemaMismatch { .. } => ApiError::new(Reason::Unknown, e.to_string()),
         },
     )?;
-    // Apply configurations lack the zero values of fields that upstream always serializes.
+    // Apply configurations lack the zero values of fields that upstream always serializes. Both checks also bring the object into
+    // canonical form, and drop unknown fields without reporting them.
     match kind.custom_resource() {
         None => {
             kontiki_schema::check(kind.schema(), &mut applied, Strictness::Ignore)
@@ -147,6 +148,7 @@ pub(crate) fn apply(
             )?;
         }
     }
+    // Converts from the version of the request to the version in which the REST engine processes the kind.
     kind.to_engine_version_with_defaults(&mut applied);
     Ok(applied)
 }

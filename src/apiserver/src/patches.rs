@@ -57,11 +57,12 @@ pub(crate) fn apply(
             warnings.extend(checked?);
         }
     }
+    // The REST engine has built-in kinds in their storage version, and custom resources in the version of the request.
     kind.to_engine_version_with_defaults(&mut new);
     Ok((new, warnings))
 }
 
-/// Applies a patch to an object that is never stored, such as a Scale.
+/// Applies a patch to a virtual object: one that is never stored, such as a Scale.
 pub(crate) fn apply_to_virtual_object(
     schema: &Schema,
     expected: ExpectedKind<'_>,
@@ -114,6 +115,7 @@ fn check_patched_object(
 ) -> Result<Vec<String>, ApiError> {
     let managed = object.pointer("/metadata/managedFields");
     let resets_managed_fields = managed.and_then(Value::as_array).is_some_and(Vec::is_empty);
+    // A patched value has no duplicate fields (`&[]`), and no request body that errors could quote (`b""`).
     let patched = std::mem::take(object);
     let checked =
         kontiki_schema::decode_value(patched, &[], b"", schema, expected, validation.into());

@@ -18,6 +18,7 @@ use crate::engine::Engine;
 use crate::streams::StreamProxy;
 
 mod kubelets;
+// Builds the responses: NodeMetrics, PodMetrics, and their lists and tables.
 mod objects;
 mod samples;
 mod usage;
@@ -115,6 +116,7 @@ impl ResourceMetrics {
     fn start_cleanup_task(&self) {
         let (last, kubelets) = (self.last_measurement.clone(), self.kubelets.clone());
         let token = self.tasks.token().clone();
+        // A transient task may end without stopping its task group.
         self.tasks.spawn_transient("resource metrics", async move {
             loop {
                 tokio::select! {

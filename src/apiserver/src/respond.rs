@@ -1,4 +1,5 @@
-//! Builds HTTP responses: encodes and compresses objects and lists, sets headers, and turns API errors into a `Status`.
+//! Builds HTTP responses: encodes and compresses objects and lists, sets headers, and turns API errors into a `Status`. A *transform* is
+//! another representation of the objects that the client requests: a Table, or only their metadata.
 
 use bytes::Bytes;
 use http::header::{

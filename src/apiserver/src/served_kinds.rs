@@ -35,6 +35,7 @@ impl ServedKinds {
     ) -> ServedKinds {
         let custom = Arc::new(CustomKinds::default());
         let api_services = Arc::new(ApiServices::default());
+        // A follower receives every change of a watch cache, and keeps state that is derived from its objects up to date.
         let follower = |r: &Resource| -> Option<Box<dyn CacheFollower>> {
             if (r.group, r.plural) == ("apiextensions.k8s.io", "customresourcedefinitions") {
                 return Some(Box::new(DefinitionFollower(custom.clone())));

@@ -147,7 +147,7 @@ impl RunningApiServer {
         self.health.set_shutting_down();
     }
 
-    /// Waits until the server is [ready](Self::ready) or has stopped.
+    /// Waits until the server is [ready](Self::is_ready) or has stopped.
     pub async fn wait_ready(&self) {
         const POLL: Duration = Duration::from_millis(2);
         while !self.is_ready() && !self.tasks.token().is_cancelled() {
@@ -176,6 +176,7 @@ impl ApiServer {
         tasks: &Tasks,
     ) -> Result<RunningApiServer, StartError> {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+        // The connections that nodes have opened to this master. With `tunnels_only`, a node that has one is never dialled directly.
         let tunnels = Tunnels::default();
         let dialer = Arc::new(PodDialer {
             tunnels: tunnels.clone(),

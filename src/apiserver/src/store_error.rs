@@ -9,6 +9,7 @@ pub(crate) fn store_api_error(e: &StoreError) -> ApiError {
         StoreError::Compacted { .. } => {
             ApiError::expired("The resourceVersion for the provided list is too old.")
         }
+        // The client may retry after one second.
         StoreError::Overloaded { .. } => ApiError::too_many_requests(e.to_string(), 1),
         StoreError::Invalid { .. } => ApiError::bad_request(e.to_string()),
         // The store has waited for a quorum already; retries would wait as long.

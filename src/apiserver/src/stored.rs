@@ -38,7 +38,7 @@ pub(crate) fn encode(object: &Value) -> Bytes {
     encode_with_defaults(object, &[])
 }
 
-/// Encodes an object, inserting these defaults for fields that it lacks. No default may be in its metadata.
+/// Encodes an object, inserting these defaults of its CRD's schema (already JSON text) for fields that it lacks. No default may be in its metadata.
 pub(crate) fn encode_with_defaults(object: &Value, defaults: &[EncodedDefault<'_>]) -> Bytes {
     let map = object.as_object().expect("an object is a JSON object");
     let bytes: usize = defaults.iter().map(|d| d.json.len()).sum();

@@ -25,9 +25,11 @@ use crate::respond;
 use crate::tunnels::Tunnels;
 
 mod dial;
+// Rewrites the links in HTML pages, for the `proxy` subresources.
 mod html;
 mod link_rewriter;
 mod locate;
+// Streams the log of a container to a WebSocket client.
 mod log_socket;
 
 pub(crate) use dial::PodDialer;

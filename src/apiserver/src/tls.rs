@@ -6,7 +6,8 @@ use kontiki_auth::authenticator::ClientCertificateVerifier;
 use kontiki_pki::tls::ReloadableCertificate;
 use rustls::{ClientConfig, ServerConfig};
 
-/// A configuration with this serving certificate and optional client certificates.
+/// A configuration with this serving certificate and optional client certificates. The handshake accepts any client certificate;
+/// authentication verifies it later.
 ///
 /// # Errors
 /// rustls refuses the configuration.
@@ -24,7 +25,8 @@ pub(crate) fn server(
     Ok(config)
 }
 
-/// The configuration of a client that trusts the CAs in this PEM text, or those of the system if it is empty.
+/// The configuration of a client that trusts the CAs in this PEM text, or those of the system if it is empty. A self-signed server
+/// certificate is accepted if it is itself in the text.
 ///
 /// # Errors
 /// The text has no valid certificates.

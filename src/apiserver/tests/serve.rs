@@ -6,32 +6,39 @@
     reason = "tests pass literals by value"
 )]
 
+// Allocation of cluster IPs.
 #[path = "serve/addresses.rs"]
 mod addresses;
 #[path = "serve/audit.rs"]
 mod audit;
 #[path = "serve/authorization.rs"]
 mod authorization;
+// Details of kube-apiserver's behaviour that clients rely on.
 #[path = "serve/compatibility.rs"]
 mod compatibility;
 #[path = "serve/conversion.rs"]
 mod conversion;
 #[path = "serve/custom_resources.rs"]
 mod custom_resources;
+// The controller of CustomResourceDefinitions.
 #[path = "serve/definitions.rs"]
 mod definitions;
 #[path = "serve/encryption.rs"]
 mod encryption;
+// API aggregation.
 #[path = "serve/extensions.rs"]
 mod extensions;
 #[path = "serve/flowcontrol.rs"]
 mod flowcontrol;
+// Authentication with the JWTs of an external issuer.
 #[path = "serve/issuers.rs"]
 mod issuers;
 #[path = "serve/join.rs"]
 mod join;
+// Refusal of writes by the controllers of earlier leaders.
 #[path = "serve/leader.rs"]
 mod leader;
+// Several API servers on one store.
 #[path = "serve/masters.rs"]
 mod masters;
 #[path = "serve/policies.rs"]
@@ -610,6 +617,7 @@ async fn failed_handshakes_leave_no_connections() {
 #[tokio::test]
 async fn in_process_watches_see_writes() {
     let c = start_apiserver().await;
+    // `loop` is the field manager of the client's writes.
     let client = Client::new(c.server.in_process.clone(), "loop");
     let page = c
         .server

@@ -12,6 +12,7 @@ use kontiki_pki::bootstrap::{BOOTSTRAPPERS_GROUP as BOOTSTRAPPERS, MASTER_JOIN_G
 
 use crate::ConsistentReader;
 
+// The Secrets and ConfigMaps that every node may read, because its built-in gateway needs them.
 mod gateway_references;
 pub mod node;
 pub mod rbac;

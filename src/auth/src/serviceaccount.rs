@@ -191,6 +191,7 @@ impl ServiceAccountTokens {
     ) -> Result<(UserInfo, Vec<String>), String> {
         const INVALID: &str = "invalid bearer token";
         let claims = self.verify(token).ok_or(INVALID)?;
+        // The accepted issuer URLs are also the audiences of this API server.
         let api_audiences: Vec<&str> = self.issuer.urls().collect();
         let requested = if audiences.is_empty() {
             &api_audiences[..]
@@ -265,7 +266,7 @@ impl TokenAuthenticator for ServiceAccountAuthenticator {
             Some((tokens.user_of(token, &claims)?, revisions))
         };
         let mut found = read_user();
-        // Another master may have created the bound objects a moment ago.
+        // Another master may have created the bound objects a moment ago. `read_index` waits until the cache has the newest state.
         if found.is_none() && tokens.objects.read_index().await.is_ok() {
             found = read_user();
         }

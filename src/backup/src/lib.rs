@@ -16,9 +16,11 @@ mod credentials;
 mod destination;
 mod directory;
 mod name;
+// In-memory pipes between blocking threads and asynchronous tasks.
 mod pipe;
 pub mod retention;
 pub mod schedule;
+// The HTTP client for buckets.
 mod transport;
 
 pub use destination::{BucketOptions, Destination, SnapshotEntry, Upload};

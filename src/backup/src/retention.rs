@@ -36,6 +36,7 @@ mod tests {
     use super::*;
 
     fn name(cluster: &str, second: i64) -> SnapshotName {
+        // All snapshots have the revision 7, so their time alone orders them.
         SnapshotName::new(cluster, Timestamp::from_second(second).expect("a time"), 7)
     }
 

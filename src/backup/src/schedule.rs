@@ -34,6 +34,7 @@ mod tests {
     #[test]
     fn a_snapshot_is_due_an_interval_after_the_newest_of_its_cluster() {
         let at = |s| Timestamp::from_second(s).expect("a time");
+        // Each name has a cluster, a time in seconds, and the store revision 1.
         let names: Vec<String> = [("c", 100), ("c", 200), ("d", 290), ("c", 900)]
             .map(|(cluster, s)| SnapshotName::new(cluster, at(s), 1).to_string())
             .to_vec();

@@ -199,6 +199,7 @@ async fn serve(s3: Arc<FakeS3>) -> String {
     format!("http://{address}")
 }
 
+/// The name of a snapshot of the cluster `c1` at revision 7, taken at this Unix time.
 fn snapshot_name_at(second: i64) -> SnapshotName {
     SnapshotName::new(
         "c1",

@@ -24,6 +24,7 @@ const ATTRIBUTE_BYTES_MAX: u64 = 64;
 const PATTERNS_BYTES_MAX: usize = 512 << 10;
 
 static DEVICE_DECLARATION: LazyLock<Arc<Declaration>> = LazyLock::new(|| {
+    // `elements_max` bounds the entries or bytes of a value, for the cost estimate. `decoding` selects how its JSON becomes a CEL value.
     let bounded = |kind, elements_max, decoding| Declaration {
         elements_max,
         decoding,

@@ -1,4 +1,6 @@
 //! Evaluates the syntax tree of a type-checked CEL expression, charging a cost budget. No I/O.
+//!
+//! *Cost* is in cel-go's units. *Work* counts the steps actually performed, such as reading text, and bounds what cel-go's costs underestimate.
 
 use std::collections::HashMap;
 

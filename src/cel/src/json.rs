@@ -21,7 +21,7 @@ impl Value<'_> {
         json.ok().flatten()
     }
 
-    /// Converts the value to JSON; `None` for types and library values such as URLs.
+    /// Converts the value to JSON; `None` for types, library values such as URLs (`Opaque`), and values of the authorizer library.
     pub(crate) fn to_json_with_budget(
         &self,
         budget: &mut Budget<'_>,

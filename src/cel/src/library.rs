@@ -2,12 +2,15 @@
 //! Kubernetes' libraries.
 
 mod authorizer;
+// Type conversions, unary operators and `in`.
 mod convert;
+// Kubernetes' named formats, as in `format.dns1123Label().validate(name)`.
 mod format;
 mod lists;
 mod net;
 mod operators;
 pub(crate) mod optional;
+// `string.format(list)`, with clauses such as `%s`.
 mod printf;
 mod quantity;
 mod regex;

@@ -44,7 +44,7 @@ impl Parser {
         target: Expr,
         args: Vec<Expr>,
     ) -> ParseResult<Expr> {
-        // The last argument of `expand_quantifier` and `transform` is the number of loop variables.
+        // The last argument of `expand_quantifier` and `expand_transform` is the number of loop variables.
         match (name, args.len()) {
             ("all" | "exists" | "exists_one" | "existsOne", 2) => {
                 self.expand_quantifier(position, name, target, args, 1)

@@ -313,7 +313,9 @@ fn expressions_call_the_authorizer() {
     assert!(Program::compile(&environment, "authorizer.check('get')").is_err());
 }
 
+// Tests that the cost limit stops expressions that would take very long or exhaust memory.
 mod limits;
+// Tests of expressions that construct apply configurations and JSON patches.
 mod patches;
 
 mod properties {

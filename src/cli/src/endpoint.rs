@@ -18,6 +18,7 @@ pub(crate) async fn request(
     failure: impl Into<String>,
 ) -> Result<Bytes> {
     let failure: String = failure.into();
+    // Without a body, the content type is empty.
     let answer = client.request_raw(method, path, "", Bytes::new()).await;
     Ok(answer.context(failure)?.body)
 }

@@ -8,6 +8,7 @@
 
 pub mod apply;
 pub mod duration;
+// Requests to Kontiki's own HTTP endpoints below `/kontiki/v1`.
 mod endpoint;
 pub mod members;
 pub mod raw;

@@ -66,6 +66,7 @@ pub async fn rotate_key(
     };
     let failure =
         "the key rotation failed, or its outcome is unknown: see `kontiki service-accounts status`";
+    // The empty string is the content type.
     let answer = client.request_raw(http::Method::POST, &path, "", key).await;
     let body = answer.context(failure)?.body;
     let response: SigningKeys = endpoint::parse_response(&body)?;

@@ -87,6 +87,7 @@ impl NodeView {
 pub async fn run(client: &RestClient, server_only: bool, out: &mut dyn Write) -> Result<()> {
     let now = check_server(client).await?;
     writeln!(out, "API server   ok")?;
+    // `kontiki` is the field manager, which only writes would use.
     let api = kontiki_reconcile::Client::new(std::sync::Arc::new(client.clone()), "kontiki");
     for (component, lease) in LEADER_COMPONENTS {
         let lease = api.get(known::leases(), "kube-system", lease).await;
@@ -133,6 +134,7 @@ pub async fn run(client: &RestClient, server_only: bool, out: &mut dyn Write) ->
 
 /// Checks `/readyz`, and returns the time of the server.
 async fn check_server(client: &RestClient) -> Result<Timestamp> {
+    // The content type is empty, because there is no body.
     let get = async |path: String| {
         client
             .request_raw(http::Method::GET, &path, "", Bytes::new())

@@ -60,6 +60,7 @@ pub fn parse_ttl(text: &str) -> Result<Option<Duration>, String> {
     Ok((!ttl.is_zero()).then_some(ttl))
 }
 
+/// A client whose writes have the field manager `kontiki`.
 fn client(rest_client: &RestClient) -> Client {
     Client::new(Arc::new(rest_client.clone()), "kontiki")
 }

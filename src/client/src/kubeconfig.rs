@@ -187,6 +187,7 @@ mod tests {
 
     #[test]
     fn written_kubeconfigs_are_parsed() {
+        // The cluster is named `kontiki`, and the user `admin`.
         let id = Identity {
             cert_pem: "CERT".into(),
             key_pem: "KEY".into(),

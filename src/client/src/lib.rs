@@ -10,11 +10,13 @@
 mod connect;
 pub mod discovery;
 pub mod kubeconfig;
+// The list of known masters, and the watch that keeps it current.
 mod masters;
 mod metrics;
 mod request;
 mod response;
 mod rest_client;
+// Connections from a node to each master, through which a master without a route can reach the node.
 mod tunnels;
 
 pub use kubeconfig::Kubeconfig;

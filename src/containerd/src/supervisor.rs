@@ -111,6 +111,7 @@ impl Containerd {
         for file in [&config.socket, &config.log_file, &config.config_file] {
             create_dir(file.parent().unwrap_or(Path::new("/")))?;
         }
+        // The configuration depends on what the host supports, such as AppArmor, SELinux and overlayfs.
         let settings = containerd_toml(&config, HostRestrictions::detect(&config.root_dir));
         if fs::read_to_string(&config.config_file).ok() != Some(settings) {
             // A running containerd does not reload its configuration. Containers keep running without it.

@@ -40,6 +40,7 @@ const BY_VOLUME: &str = "volume";
 /// The controller's in-memory state for one node.
 #[derive(Default)]
 struct NodeState {
+    /// The time since which no pod has needed each VolumeAttachment, by its name.
     unneeded_since: BTreeMap<String, Timestamp>,
     /// The last event about each volume that is not attached.
     last_warnings: BTreeMap<String, String>,

@@ -83,6 +83,7 @@ fn plan<'a>(
     let Some(kubeconfig) = data.get(CLUSTER_INFO_KUBECONFIG) else {
         return Map::new();
     };
+    // Only Secrets whose token may sign now have a signing token.
     let signatures: BTreeMap<String, String> = tokens
         .filter_map(|t| t.signing_token(now))
         .map(|t| (format!("{SIGNATURE_PREFIX}{}", t.id()), t.sign(kubeconfig)))

@@ -63,7 +63,7 @@ impl ControllerContext {
         Client::new(self.api.clone(), field_manager)
     }
 
-    /// A recorder for the events of a controller.
+    /// A recorder for the events of a controller. Their source host is empty.
     pub fn recorder(&self, component: &'static str) -> EventRecorder {
         EventRecorder::start(
             &self.tasks,

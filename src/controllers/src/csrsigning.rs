@@ -173,6 +173,7 @@ mod tests {
 
     fn approved_csr(usages: &[&str]) -> CertificateSigningRequest {
         let profile = CertificateProfile::client("system:node:n1", "system:nodes");
+        // A request of the user `u` to the signer `kubernetes.io/kube-apiserver-client-kubelet`.
         let mut csr = csr("kube-apiserver-client-kubelet", "u", &profile, usages);
         csr.status.conditions = vec![Condition {
             kind: "Approved".into(),

@@ -205,6 +205,7 @@ impl DaemonSetController {
     /// Reports a terminated pod that is replaced, and starts the backoff of its node if it has failed.
     fn report_terminated(&self, set: &DaemonSet, pod: &Pod) {
         let object_ref = Owner::new(daemonsets(), &set.metadata).object_ref();
+        // `target_node` is the pod's node or, before the pod is bound, the only node that its affinity allows.
         let (m, node) = (&pod.metadata, &pod.target_node);
         if pod.phase == "Succeeded" {
             let text = format!(

@@ -2,6 +2,7 @@
 //! revision annotation of Deployments.
 
 mod annotations;
+// The sizes of ReplicaSets that `maxSurge` and `maxUnavailable` allow.
 mod limits;
 mod plan;
 mod revision;

@@ -110,7 +110,7 @@ pub fn plan(device: &AllocatedDevice, slices: &[Arc<ResourceSlice>], now: Timest
         tolerations,
         ..Pod::default()
     };
-    // The API server sets `timeAdded` of each taint.
+    // The closure gives the time of a taint without `timeAdded`. It is not needed, because the API server sets that field.
     taint_eviction::plan(&stand_in_pod, &published.taints, |_| now, now)
 }
 

@@ -1,6 +1,7 @@
 //! The disruption controller: writes the status of PodDisruptionBudgets, which states how many pods may be evicted.
 
 mod plan;
+// Removes the `DisruptionTarget` condition of pods that were not deleted after all.
 mod stale_pods;
 
 use std::collections::HashMap;

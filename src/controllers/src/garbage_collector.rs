@@ -220,6 +220,7 @@ impl Reconciler<String> for GarbageCollector {
                 // Both commands apply to the dependents that exist now. A dependent that is missing from the graph would later be deleted,
                 // because its owner no longer exists.
                 Command::OrphanDependents(_) | Command::RemoveFinalizer(_) if !is_graph_current => {
+                    // Requests a bookmark on every watch. The revision includes all writes that were acknowledged before this call.
                     let revision = self.client.api().request_watch_progress().await?;
                     for informer in self.informers() {
                         informer.wait_for_revision(revision).await;

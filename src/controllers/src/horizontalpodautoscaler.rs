@@ -4,7 +4,9 @@
 mod behavior;
 mod measurements;
 mod plan;
+// Computes the desired replicas from a per-pod metric.
 mod pods;
+// Computes the number of replicas that one metric proposes.
 mod proposal;
 pub(crate) mod scale_target;
 

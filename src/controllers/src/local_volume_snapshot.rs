@@ -358,6 +358,7 @@ impl SnapshotController {
         Ok(())
     }
 
+    /// Syncs the contents of a node. Annotations of the Node carry the requests to copy and remove directories, and the kubelet's results.
     async fn sync_node(&self, name: &str) -> Result<(), CallError> {
         let caches = &self.informers;
         let node = caches.nodes.get("", name);

@@ -1,4 +1,5 @@
-//! [`ManagedEndpointSlices`]: reads and writes the EndpointSlices of one controller.
+//! [`ManagedEndpointSlices`]: reads and writes the EndpointSlices of one controller. `observe_write` puts the response of a write into the
+//! informer's cache, so that the next read does not wait for the watch.
 
 use std::sync::Arc;
 

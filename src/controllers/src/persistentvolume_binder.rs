@@ -3,6 +3,7 @@
 
 mod external_provisioner;
 mod local_provisioner;
+// Finds the node and directory from which a new local volume is copied, for a claim with a data source.
 mod local_source;
 mod matching;
 mod reclaim;
@@ -373,6 +374,7 @@ impl VolumeBinder {
         Ok(())
     }
 
+    /// Returns the written volume, or `None` if it does not exist any more.
     async fn patch_volume(
         &self,
         volume: &PersistentVolume,

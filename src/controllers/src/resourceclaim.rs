@@ -183,6 +183,7 @@ impl ResourceClaimController {
                 let claim = self.claims.get(&pod.metadata.namespace, name);
                 claim.is_some_and(|c| entry.check_owner(&pod.metadata, &c.metadata).is_ok())
             };
+            // `has_status`: the pod's `status.resourceClaimStatuses` lists the entry. Without a name there, it needs no claim.
             if entry.has_status && entry.resource_claim_name.as_ref().is_none_or(is_usable) {
                 continue;
             }

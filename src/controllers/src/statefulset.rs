@@ -1,8 +1,10 @@
 //! The StatefulSet controller: keeps pods with stable names and volumes, and updates them in the order of their ordinals. Writes pods,
 //! PersistentVolumeClaims, ControllerRevisions and the status of StatefulSets.
 
+// The ordinals, names, labels and claims of the pods.
 mod identity;
 mod plan;
+// The owner references of claims that implement `persistentVolumeClaimRetentionPolicy`.
 mod retention;
 
 use std::collections::BTreeSet;

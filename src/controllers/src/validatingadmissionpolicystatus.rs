@@ -121,6 +121,7 @@ impl Reconciler<String> for PolicyStatusController {
         let definitions = self.fetch_definitions(&object).await?;
         let status = kontiki_base::run_cpu_bound(|| plan(generation, &object, &definitions));
         let (client, patch) = (&self.client, json!({"status": status}));
+        // The written object is also recorded in the informer's cache.
         patch_if_unchanged(client, &self.policies, *POLICIES, &*policy, "status", patch).await?;
         Ok(Action::AwaitChange)
     }

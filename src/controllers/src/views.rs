@@ -6,13 +6,16 @@ mod daemonset;
 pub(crate) mod job;
 mod node;
 mod pod;
+// PodDisruptionBudgets and ResourceQuotas.
 mod policy;
 mod revision;
 mod service;
 mod statefulset;
+// The Secrets of bootstrap tokens.
 pub(crate) mod token;
 mod volume;
 mod volume_snapshot;
+// Deployments and ReplicaSets.
 mod workload;
 
 pub use autoscaling::{

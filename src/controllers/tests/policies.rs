@@ -20,6 +20,7 @@ fn start(fake: &FakeApi, controller: &str) -> Tasks {
     let config = Config {
         root_ca_pem: "CA".into(),
         token_signer: Some(Arc::new(|t| {
+            // The fake token has the names of the Secret and the ServiceAccount, and the account's UID.
             Ok(format!("{}/{}/{}", t.secret, t.account, t.account_uid))
         })),
         ..Config::default()
@@ -34,6 +35,7 @@ fn resource(group: &str, plural: &str) -> &'static Resource {
 /// A custom resource.
 fn custom_things_resource() -> &'static Resource {
     let verbs = ["create", "delete", "get", "list", "patch", "watch"];
+    // Interning gives the value a static lifetime.
     interned::resource(Resource {
         group: "example.com",
         version: "v1",

@@ -16,6 +16,7 @@ fn start(fake: &FakeApi, pool: Option<&str>) -> Tasks {
     let config = Config {
         load_balancers: LoadBalancerConfig {
             pool: pool.map(|p| p.parse().expect("a range")),
+            // The TCP ports that processes of the nodes listen on. No Service can use them on node addresses.
             host_ports: vec![6443],
         },
         ..Config::default()

@@ -110,6 +110,7 @@ impl ForwarderConfigurator {
         }
         active.settings = settings.unwrap_or_else(|| std::mem::take(&mut active.settings));
         active.host_resolvers = host_resolvers;
+        // Resolvers that are also in the old routes keep their health.
         let old_routes = self.forwarder.routes();
         let routes = ForwardRoutes::new(&active.settings, &active.host_resolvers, &old_routes);
         tracing::info!(routes = %routes, "resolvers of names outside of the cluster");

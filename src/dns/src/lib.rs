@@ -13,12 +13,16 @@
 //! - No request can make the server panic, hang or grow without bound: requests in flight, connections and the cache have limits.
 //! - The server never queries itself, nor a resolver that forwards to it. The caller assigns its addresses to the node.
 
+// The cache of answers from upstream resolvers.
 mod cache;
+// The watch caches of Services, EndpointSlices, Namespaces and the ConfigMap `kube-dns`.
 mod cluster_cache;
 mod config;
+// Sets the upstream resolvers from the ConfigMap `kube-dns` and the host's `resolv.conf`.
 mod configurator;
 mod dns;
 mod forward;
+// Maps stub domains and all other external names to their upstream resolvers.
 mod forward_routes;
 mod listen;
 mod message;
@@ -26,8 +30,10 @@ mod metrics;
 mod records;
 mod resolv_conf;
 mod resolver;
+// Saves the watch caches to a file, for a start while no master is reachable.
 mod saved_state;
 mod server;
+// Parses the ConfigMap `kube-dns`.
 mod settings;
 mod static_hosts;
 #[cfg(test)]

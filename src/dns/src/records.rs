@@ -1,5 +1,6 @@
 //! Computes the DNS records of the cluster's zone from the watch caches. No I/O.
 
+// The records of a Service, its ports and its endpoints.
 mod service;
 
 use std::net::IpAddr;

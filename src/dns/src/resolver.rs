@@ -79,6 +79,7 @@ impl Resolver {
         limit_bytes: u16,
     ) -> Option<Message> {
         let name = request.query().name();
+        // If this server's own health check of an upstream resolver arrives here, that resolver forwards back to this server: a loop.
         if upstream::is_health_check_name(name) && self.forwarder.routes().detect_loop(name) {
             return Some(message::empty_response(
                 &request.message,

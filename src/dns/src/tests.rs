@@ -3,7 +3,9 @@
 mod forwarding;
 mod names;
 mod packets;
+// Changes of the ConfigMap `kube-dns`.
 mod settings;
+// The examples of the Kubernetes DNS specification.
 mod specification;
 mod start;
 mod transport;

@@ -3,6 +3,8 @@
 //!
 //! Queues are served by start-time fair queueing. Each has a virtual time, which advances by the seat-seconds that its requests use, and
 //! the queue that has used least is served next. A queue that was idle starts at the level's virtual time, so it cannot save up credit.
+//!
+//! Points in time, such as `now`, are `Duration`s since a fixed start that the caller chooses.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -19,8 +19,10 @@ mod scheduler;
 mod shuffle_sharding;
 
 pub use classifier::Classifier;
+// A `Level` is a priority level with its requests; a `PriorityLevel` is only its configuration.
 pub use level::{Level, LevelCounts, QueueCounts, ScheduledRequest, SeatLimits};
 pub use objects::{FlowSchema, LimitResponse, PriorityLevel};
 pub use rejection::{Rejection, RejectionReason};
 pub use rules::{RequestAttributes, RequestTarget};
+// A `Ticket` is the handle of an admitted request in the scheduler.
 pub use scheduler::{AdmittedRequest, Scheduler, Ticket};

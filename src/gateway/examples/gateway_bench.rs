@@ -5,6 +5,7 @@
 
 #![allow(clippy::print_stdout, reason = "it prints its results")]
 
+// Measures the time from a change of a route to the first response that shows it.
 #[path = "gateway_bench/route_changes.rs"]
 mod route_changes;
 
@@ -94,6 +95,7 @@ async fn measure() -> Result<(), Error> {
         "--root".into(),
         root.into(),
     ]);
+    // The proxy runs without a metrics address and without an access log.
     let options = GatewayProxyOptions {
         command: command.collect(),
         ..GatewayProxyOptions::new(&dir)

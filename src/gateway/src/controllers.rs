@@ -2,6 +2,7 @@
 //! the Gateway API CRDs and the default classes, write the status of Ingresses, Gateways and routes, and record Events for Ingress settings
 //! that have no effect.
 
+// Creates the Gateway API CRDs and the GatewayClass `kontiki`.
 mod definitions;
 mod events;
 mod gateway_class;
@@ -57,6 +58,7 @@ impl GatewayControllers {
         });
         nodes.run(tasks, api, known::nodes(), Selection::default());
         let client = Client::new(api.clone(), COMPONENT);
+        // The empty string is `source.host` of the Events, which these controllers do not set.
         let recorder = EventRecorder::start(tasks, client.clone(), COMPONENT, "", clock.clone());
         let options = PlanOptions {
             http_port,

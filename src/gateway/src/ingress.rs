@@ -205,6 +205,7 @@ impl Translation<'_> {
     /// The filters that restrict access.
     fn access_filters(&mut self) -> Vec<Filter> {
         let mut out = Vec::new();
+        // Fails closed: an annotation that restricts access is invalid or unsupported.
         if self.settings.denies_all_requests {
             out.push(Filter::Respond(503));
         }
@@ -237,6 +238,7 @@ impl Translation<'_> {
         let ReferencedObjectState::Found(secret) = state else {
             return Err(format!("Secret {name} does not exist"));
         };
+        // With the Secret type `auth-map`, each key is a user and its value the password hash.
         if auth.is_auth_map {
             let users = secret.data.keys();
             let lines = users.filter_map(|u| Some(format!("{u}:{}", secret_text(&secret, u)?)));

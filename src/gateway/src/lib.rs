@@ -15,12 +15,17 @@ mod controllers;
 mod gateway;
 pub mod gateway_api;
 pub mod ingress;
+// The fields of Nodes that determine the addresses in the status of Ingresses and Gateways.
 mod node;
+// Read access to the cached API objects.
 pub mod objects;
 pub mod plan;
 mod plan_updater;
+// Publishes the ports that the gateway serves as an annotation of its Node.
 mod ports_annotation;
+// Orders the routes of a hostname.
 pub mod precedence;
+// Configuration errors in objects, which are reported as Events.
 pub mod problem;
 pub mod proxy;
 mod referenced_objects;

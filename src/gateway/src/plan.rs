@@ -3,6 +3,7 @@
 
 #[cfg(test)]
 mod bad_input_tests;
+// Test helpers: API objects in memory, and a simulation of how the proxy routes a request.
 #[cfg(test)]
 pub(crate) mod fake;
 #[cfg(test)]

@@ -64,6 +64,7 @@ async fn sync_annotation(
             let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
             let text = (!ports.is_empty()).then(|| ports.join(","));
             let patch = json!({"metadata": {"annotations": {PORTS_ANNOTATION: text}}});
+            // The empty strings are the namespace and the subresource.
             let (r, node_key) = (known::nodes(), ("", node));
             match client
                 .patch(r, node_key, "", PatchKind::Merge, &patch)

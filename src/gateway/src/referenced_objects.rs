@@ -25,6 +25,7 @@ pub(crate) struct ReferencedObjects {
     to_change: fn(ObjectName) -> Change,
     api: Arc<dyn Api>,
     tasks: Tasks,
+    /// The set of changed objects that the plan has not processed yet.
     changes: Arc<ChangeTracker<Change>>,
     watched: BTreeMap<ObjectName, (Informer<SecretOrConfigMapView>, Tasks)>,
     /// The last state of the objects beyond `WATCHES_MAX`, which are polled instead of watched.

@@ -312,7 +312,7 @@ fn ingress_metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Object
     Ok(metadata)
 }
 
-/// The metadata without annotations, which can be as large as the object.
+/// The metadata without annotations, which can be as large as the object. The only label that is kept names a slice's Service.
 fn metadata_without_annotations<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<ObjectMeta, D::Error> {

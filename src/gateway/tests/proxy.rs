@@ -57,6 +57,7 @@ impl ProxyUnderTest {
         proxies: TrustedProxies,
         protocol: ListenerProtocol,
     ) -> ProxyUnderTest {
+        // `None`: no access log.
         let proxy = Proxy::new(None, proxies, &Tasks::default());
         let (socket, port) = if protocol == ListenerProtocol::Udp {
             let socket = std::net::UdpSocket::bind("127.0.0.1:0").expect("bound");

@@ -175,6 +175,7 @@ impl Nft for NftProgram {
         add: &[Element],
     ) -> Result<(), NftError> {
         let socket = self.socket.as_ref();
+        // `change` returns `None` if the elements do not fit into one netlink batch.
         match socket.and_then(|s| s.change(family, name, delete, add)) {
             Some(result) => result.map_err(NftError::Elements),
             None => {

@@ -268,6 +268,7 @@ mod tests {
             KernelProjectQuotas.set_project(dir, project).expect("set");
         }
         assert!(try_write_unprivileged(&source.join("old"), "3000000").expect("started"));
+        // `None`: no deadline.
         reflink_tree(&source, &copy, None).expect("copied");
         KernelProjectQuotas
             .set_limit(&copy, 8, 4 << 20)

@@ -220,6 +220,7 @@ mod tests {
 
     #[test]
     fn a_copy_has_all_attributes_needs_no_space_and_is_independent() {
+        // No mount options.
         let disk = LoopDisk::xfs("").expect("the kernel has XFS");
         let (source, target) = directories(&disk);
         let file = source.join("a/b/file");
@@ -270,6 +271,7 @@ mod tests {
 
     #[test]
     fn time_and_depth_are_limited_and_ext4_is_refused() {
+        // No `mkfs` arguments and no mount options.
         let disk = LoopDisk::ext4(&[], "").expect("the kernel has ext4");
         let (source, target) = directories(&disk);
         let late = reflink_tree(&source, &target, Some(Instant::now()));

@@ -23,6 +23,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         ipvs.run(&Command::RemoveService(key)).await?;
         return Ok(());
     }
+    // The `Set` commands create the object, or update it if it exists.
     ipvs.run(&Command::SetService(service)).await?;
     let desired: BTreeSet<SocketAddr> = servers.iter().copied().collect();
     let current = ipvs.destinations(&key).await?;

@@ -1,4 +1,6 @@
 //! Encodes IPVS commands as netlink messages, and records for each message the errors that count as success. No I/O.
+//!
+//! `Create`, `Update` and `Delete` are the kernel's own commands. `Set` (create or update) and `Remove` (delete if present) are idempotent.
 
 use rustix::io::Errno;
 
@@ -117,6 +119,7 @@ impl Batch {
                     });
                 });
             }
+            // Resets the counters of one service, or of all.
             Command::Zero(Some(k)) => push(ids::ZERO, position, NONE, &|writer| {
                 write_service_key(writer, k);
             }),

@@ -1,4 +1,4 @@
-//! [`Ipvs`]: the client that reads and changes the kernel's IPVS table over generic netlink.
+//! [`Ipvs`]: the client that reads and changes the kernel's IPVS table over generic netlink. `wire::observed` decodes the kernel's answers.
 
 use std::collections::HashSet;
 use std::fmt::Display;

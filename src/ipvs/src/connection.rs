@@ -132,6 +132,7 @@ impl Connection {
             control::GET_FAMILY,
             |w| w.text(control::ATTR_FAMILY_NAME, name),
             |answer| match answer.find(control::ATTR_FAMILY_ID)? {
+                // The text is the error if the attribute has another length.
                 Some(id) => id.u16("a family's ID"),
                 None => Err(Malformed("a family has no ID")),
             },
@@ -158,6 +159,7 @@ impl Connection {
     ) -> Result<(), ExchangeError> {
         let first = requests.first_sequence;
         self.transact(&requests, |sequence, _, body| {
+            // `Body::End` ends the reply to one request, with success or an errno.
             if let Body::End(Err(errno)) = body {
                 on_refusal(sequence.wrapping_sub(first) as usize, errno);
             }

@@ -97,6 +97,7 @@ impl Reason {
         match Errno::from_raw_os_error(errno) {
             Errno::EXIST => Reason::AlreadyExists,
             Errno::SRCH => Reason::NoSuchService,
+            // `SetService` creates or updates a service.
             Errno::NOENT => match command {
                 Some(
                     Command::CreateService(s) | Command::UpdateService(s) | Command::SetService(s),

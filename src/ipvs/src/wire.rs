@@ -3,7 +3,9 @@
 //! Numbers are in native byte order, except for addresses, ports and IPv4 netmasks, which are in network byte order.
 
 pub(crate) mod destination;
+// The constants of `linux/ip_vs.h`.
 pub(crate) mod ids;
+// What the kernel reports: services and destinations with their counters, and the global settings.
 pub(crate) mod observed;
 pub(crate) mod service;
 

@@ -130,6 +130,7 @@ fn roles() -> Vec<BootstrapObject> {
         json!([rule])
     };
     let get_nodes = json!([rule("", "nodes", &["get"])]);
+    // With an empty namespace, `role` and `binding` build a ClusterRole and a ClusterRoleBinding.
     let mut objects = vec![role("", "kubeadm:get-nodes", &get_nodes)];
     for (name, role, subject) in [
         (

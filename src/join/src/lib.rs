@@ -15,6 +15,7 @@ pub mod drain;
 pub mod kubeadm;
 pub mod node_agent_rbac;
 pub mod preflight;
+// Builders of roles and bindings.
 mod rbac;
 pub mod rotation;
 

@@ -155,6 +155,7 @@ async fn renew(
     client: &Client,
 ) -> Result<Identity, CertificateError> {
     let (purpose, profile) = (certificate.purpose, &certificate.profile);
+    // Waits for the certificate without a timeout.
     let identity = certificate::request(client, purpose, profile, None).await?;
     (certificate.install)(&identity).map_err(|e| kontiki_pki::Error::Parse {
         what: "certificate",

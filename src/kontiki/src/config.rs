@@ -6,6 +6,7 @@ mod node_resources;
 mod parse;
 mod snapshots;
 mod token_issuer;
+// The options for placing CPUs and memory on NUMA nodes.
 mod topology;
 mod virtual_ip;
 
@@ -105,6 +106,7 @@ pub(crate) struct Config {
     pub(crate) max_pods: u32,
     pub(crate) resources: NodeResources,
     pub(crate) runtime_endpoint: Option<PathBuf>,
+    /// The path of the containerd binary; `None` searches `PATH`.
     pub(crate) containerd: Option<PathBuf>,
     pub(crate) cni_bin_dir: PathBuf,
     /// `None` with `--cni none`: the administrator installs a CNI plugin.
@@ -494,6 +496,7 @@ mod tests {
     #[test]
     fn defaults_are_those_of_kubeadm() {
         let resolved = resolve("").expect("valid");
+        // The fake host is named `Raft-1` and has the address 192.0.2.1.
         assert_eq!(resolved.node_name, "raft-1");
         assert_eq!(resolved.cluster_dns.to_string(), "10.96.0.10");
         assert_eq!(resolved.api_service_ip().to_string(), "10.96.0.1");

@@ -41,6 +41,7 @@ pub(crate) struct ControlPlane {
 pub(crate) struct ControlLoops {
     pub(crate) scheduler: kontiki_scheduler::Config,
     pub(crate) controllers: kontiki_controllers::Config,
+    /// The API objects that a cluster has from its first start.
     pub(crate) bootstrap_objects: Vec<BootstrapObject>,
     /// `None` if Ingresses are left to an add-on.
     pub(crate) gateway: Option<GatewaySettings>,
@@ -92,12 +93,14 @@ impl LeaderCallbacks for ControlPlane {
                 GatewayControllers::start_cleanup_of_disabled_gateway(&api, group);
             }
             let objects = loops.bootstrap_objects.clone();
+            // The ConfigMap `kubeadm-config` is the marker: once it exists, the cluster counts as initialized.
             bootstrap_object::apply(objects, kubeadm::KUBEADM_CONFIG, &api, group);
         }
         Ok(())
     }
 
     fn report_start_failure(&self, failure: Option<String>) {
+        // `/readyz` reports the failure; `None` clears it.
         self.apiserver.set_controllers_failure(failure);
     }
 

@@ -57,6 +57,7 @@ pub(crate) async fn run(args: &FakeNodesArgs) -> Result<()> {
     let data_dir = args.data_dir.join("data");
     std::fs::create_dir_all(&data_dir)
         .with_context(|| format!("cannot create {}", data_dir.display()))?;
+    // Mounts a tmpfs with the kernel's default size limit and no owning group.
     KernelMounts.tmpfs(&data_dir, None, None)?;
     // Masters do not connect to these kubelets, which need no certificate.
     let certificate = ReloadableCertificate::default();

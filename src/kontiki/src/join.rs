@@ -2,6 +2,7 @@
 //! [`worker`] as a worker.
 
 pub(crate) mod master;
+// `--wait`: waits until a master answers.
 mod waiting;
 pub(crate) mod worker;
 
@@ -158,6 +159,7 @@ async fn with_cluster_settings(
     settings: &ClusterSettings,
     config: Config,
 ) -> Result<Config> {
+    // `HostFacts::read` takes the name of the pod bridge in order to ignore its addresses.
     let host = HostFacts {
         name: Some(config.node_name),
         cni_bin_dir: config.cni_bin_dir,

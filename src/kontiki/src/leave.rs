@@ -33,6 +33,7 @@ pub(crate) async fn leave(args: &args::LeaveArgs, config: &Config) -> Result<()>
             config.data_dir.display()
         );
     };
+    // `kontiki` is the field manager of the client's writes.
     let client = Client::new(Arc::new(joined.rest_client()?), "kontiki");
     let options = DrainOptions {
         timeout,

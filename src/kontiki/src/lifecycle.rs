@@ -40,6 +40,7 @@ pub(crate) async fn run_up(config: &Config, _lock: RunDirLock) -> Result<()> {
     )?;
     running.kubelet.set(worker.kubelet).ok();
     // Other masters may not have a route to this node and its pods, so the node opens reverse tunnels to them.
+    // `node_client` is an API client with the node's identity; the destinations are the addresses that masters may reach through a tunnel.
     let node_client = &master.certificates.node_client;
     node_client.maintain_tunnels(&master.api, worker.tunnel_destinations, &tasks);
     wait_and_shut_down(&tasks, Some(master)).await

@@ -105,6 +105,7 @@ pub(crate) fn parse_and_validate(text: &str) -> Result<MachineConfig> {
     if let Some(pair) = config.cluster.init.as_ref().and_then(|i| i.ca.as_ref()) {
         check_ca(pair, config.cluster.ca_pin.as_deref())?;
     }
+    // The options with which the machine would run `kontiki`: the config's `options`, and those that its other fields imply.
     Config::resolve(config.program_options(), &placeholder_host_facts(&config))
         .context("options")?;
     Ok(config)

@@ -106,6 +106,7 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
     let opened = cluster::open(config, tasks.token()).await?;
     let (store, certificates) = (opened.store, Arc::new(opened.certificates));
     certificates.start_renewal(config, tasks);
+    // The peer CA's key is a secret that only masters have. The key that encrypts the cluster's encryption keys is derived from it.
     let encryption = EncryptionConfig {
         peer_ca_key_pem: certificates.pki.peer_ca().key_pem().to_owned(),
         key_file: certificates::encryption_key_file(config),

@@ -33,6 +33,7 @@ pub(crate) async fn start(
     host: &HostNetwork,
     tasks: &Tasks,
 ) -> Result<Option<Arc<dyn NetworkAdmission>>> {
+    // `pod_network` is `None` with `--cni none`, where the administrator installs a CNI plugin.
     if config.pod_network.is_none() || config.network_policies == NetworkPolicyMode::Off {
         kontiki_networkpolicy::cleanup(&*host.nft)
             .await

@@ -5,6 +5,7 @@
 
 pub(crate) mod restore;
 pub(crate) mod schedule;
+// The section of a snapshot that holds the cluster's keys and settings.
 mod section;
 mod source;
 mod transfer;

@@ -4,7 +4,9 @@
 //! other host on the link responds to a probe for it. The address has a short lifetime, so the kernel removes it when a hung or killed
 //! master stops renewing it.
 
+// Transfers the Raft leadership when this master's API server stops responding.
 mod health;
+// The state machine. Its state, a `Claim`, is this master's progress from probing for the address to holding it.
 mod plan;
 
 use std::net::IpAddr;
@@ -158,6 +160,7 @@ impl VirtualIp {
         };
         match result {
             Ok(claim) => {
+                // A conflict is confirmed when another host has answered probes for longer than a handover between leaders takes.
                 if let Some(owner) = claim.confirmed_conflict() {
                     self.report_conflict(owner);
                 }

@@ -10,6 +10,7 @@ use crate::pod::{ContainerPort, Pod, resources};
 use crate::pod_state::StatusReason;
 use crate::preemption::{self, Requirement};
 
+// Checks a new pod against the labels and taints of the Node.
 pub(crate) mod placement;
 
 /// The host address of a port that is open on all addresses of the node.

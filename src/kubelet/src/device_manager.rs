@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use crate::topology_manager::NumaMask;
 
 mod plugin;
+// Selects the devices of a resource for the containers of a pod.
 mod pool;
 mod registration;
 

@@ -153,6 +153,7 @@ fn the_node_converges_after_faults_and_leaks_nothing() {
     run_seeds(0..3);
 }
 
+// Tests in a module `long` take minutes; `make test-all` runs them.
 mod long {
     #[test]
     fn the_node_converges_with_many_seeds() {

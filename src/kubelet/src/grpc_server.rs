@@ -17,6 +17,7 @@ use tokio::sync::Semaphore;
 use tonic::body::Body;
 use tonic::codegen::Service;
 
+// Overwrites the HTTP/2 `:authority` of clients that send the socket path in it, which hyper would refuse as malformed.
 mod authority;
 
 use authority::AuthorityRewritingStream;

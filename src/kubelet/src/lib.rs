@@ -18,7 +18,9 @@ use kontiki_base::{CancellationToken, Metrics, Tasks};
 use kontiki_reconcile::Api;
 
 pub mod admission;
+// The resources that the node has allocated to pods, and those that the runtime has applied.
 pub mod allocation;
+// Waits for file operations on tokio's blocking threads.
 mod blocking;
 pub mod config;
 pub mod config_cache;
@@ -36,10 +38,11 @@ pub mod events;
 pub mod eviction;
 pub mod fake_runtime;
 #[cfg(test)]
-mod fault_tests;
+mod fault_tests; // A whole kubelet under random faults.
 mod generated;
 mod go_duration;
 mod grpc_server;
+// The kernel interfaces, as traits with fakes.
 mod host;
 pub mod host_stats;
 pub mod hosts_file;
@@ -49,10 +52,12 @@ pub mod images;
 pub mod labels;
 mod local_volumes;
 pub mod logs;
+// Containers that the runtime no longer has and that must not run again.
 mod lost_containers;
 pub mod machine_info;
 mod memory_manager;
 pub mod metrics;
+// Delays a pod's containers until its network is ready for them.
 mod network_admission;
 pub mod node_health;
 mod node_lease;
@@ -66,11 +71,14 @@ mod pod_resources;
 pub mod pod_state;
 pub mod pod_workers;
 mod preemption;
+// `probe` runs a probe or lifecycle hook once; `prober` repeats the probes of running containers.
 pub mod probe;
 pub mod prober;
+// Which pods may use an image that was pulled with a Secret.
 mod pulled_images;
 pub mod registry_credentials;
 mod resource_manager;
+// The restart rule action `RestartAllContainers`.
 mod restart_rounds;
 pub mod root_dir;
 mod runtime_class;

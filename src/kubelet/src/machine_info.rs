@@ -53,7 +53,7 @@ fn read_trimmed(path: &str) -> String {
 }
 
 impl MachineInfo {
-    /// Reads the facts of this machine.
+    /// Reads the facts of this machine. `root_dir` is the kubelet's directory for the pods' files; it need not exist yet.
     pub fn detect(root_dir: &Path) -> MachineInfo {
         let existing = root_dir
             .ancestors()

@@ -104,6 +104,7 @@ mod tests {
     #[tokio::test]
     async fn pods_terminate_with_upstreams_reason_and_new_pods_are_rejected() {
         let kubelet = TestKubelet::start_with(|c| c.shutdown_groups = groups(&[(0, 20)]));
+        // The empty objects are extra fields for the pod's spec and for its only container.
         kubelet.put_pod("p", json!({}), &json!({}));
         kubelet
             .wait_for_status("p", "ran", |s| s["phase"] == "Running")

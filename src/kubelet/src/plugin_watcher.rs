@@ -199,6 +199,7 @@ impl Registrations {
             endpoint: if info.endpoint.is_empty() {
                 socket.to_owned()
             } else {
+                // Plugins assume that the kubelet's root directory is `/var/lib/kubelet`; that prefix is replaced by the actual one.
                 self.root.to_host_path(Path::new(&info.endpoint))
             },
             supported_versions: info.supported_versions,

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 mod affinity;
 mod container;
+// Probes and lifecycle hooks.
 mod handler;
 mod lister;
 pub mod resources;

@@ -157,6 +157,7 @@ impl PodResourcesLister for PodResourcesService {
             );
         }
         let cpus = manager.cpu_manager.as_ref().map(CpuManager::allocatable);
+        // The bytes of each NUMA node that containers can be bound to; only the static memory policy has any.
         let nodes = manager.bindable_memory.iter().flatten();
         let nodes = nodes.filter(|(_, bytes)| **bytes > 0);
         Ok(Response::new(v1::AllocatableResourcesResponse {

@@ -61,11 +61,13 @@ const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(1);
 
 mod admit;
 mod execute;
+// Eviction, preemption and node shutdown.
 pub(crate) mod forced_termination;
 mod mirror_pods;
 mod resize;
 mod resource_assignment;
 mod runtime_features;
+// Updates the cpusets of running containers when the pool of non-exclusive CPUs changes.
 mod shared_cpus;
 mod static_pods;
 mod status_writer;
@@ -112,6 +114,7 @@ pub(crate) struct PodWorkersInner {
     tasks: Tasks,
     pub(crate) metrics: KubeletMetrics,
     pod_states: PodStates,
+    /// The resources that the node has granted to each pod, and those that the runtime has applied. They differ during a resize.
     allocations: Allocations,
     /// Whether the scan for directories of pods that were deleted while the kubelet was down has been done.
     orphaned_dirs_listed: AtomicBool,
@@ -509,6 +512,7 @@ impl PodWorkers {
         let applied = inner.allocations.applied_resources(&pod.metadata.uid);
         self.back_off_image_pulls(&mut locked_state, &pod, now);
         if locked_state.worker_state == PodWorkerState::Sync {
+            // A round begins each time the restart rule action `RestartAllContainers` restarts the pod's containers.
             restart_rounds::mark_containers_of_earlier_rounds(
                 &pod,
                 &mut locked_state.runtime.observed,

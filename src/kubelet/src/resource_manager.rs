@@ -26,6 +26,7 @@ use crate::topology_manager::{NUMA_NODES_MAX, NumaMask};
 
 mod assign;
 mod checkpoint;
+// Applies the assignments to the CRI configuration of containers, and reports the health of their devices.
 mod containers;
 
 pub(crate) use assign::AssignError;
@@ -117,6 +118,7 @@ impl ResourceManager {
         let online_cpus = cpus.as_ref().map(|c| c.shared_pool_without(&CpuSet::new()));
         let bindable = memory.as_ref().map(|_| numa_nodes).unwrap_or_default();
         saved.drop_stale_assignments(&machine.boot_id, &online_cpus.unwrap_or_default(), bindable);
+        // `saved.resources` has the resource names of the device plugins from before the restart.
         let devices = DeviceManager::new(&config.root_dir, saved.resources, tasks);
         ResourceManager {
             topology,

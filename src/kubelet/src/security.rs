@@ -6,6 +6,7 @@ use crate::cri::v1 as cri;
 use crate::machine_info::MachineInfo;
 use crate::pod::{Container, Pod, SeLinuxOptions, SecurityContext, SecurityProfile};
 
+// Rejects pods whose security context the node does not allow or cannot enforce.
 pub(crate) mod admission;
 mod proc_mount;
 

@@ -179,6 +179,7 @@ fn write(pod_dir: &Path, ids: IdRange) -> io::Result<()> {
 mod tests {
     use super::*;
 
+    /// The usual number of IDs of a pod. The arguments of `IdPool::new` are the first host ID, the number of IDs, and the IDs per pod.
     const IDS: u32 = 65_536;
 
     fn pods_dir() -> tempfile::TempDir {

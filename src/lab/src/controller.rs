@@ -23,6 +23,7 @@ pub(crate) struct LabController {
     dir: LabDir,
     config: LabConfig,
     nodes: Vec<LabNode>,
+    /// The network partitions: pairs of bridge ports (from, to) between which Ethernet frames are dropped.
     dropped_frames: DroppedFrames,
     credentials: Option<ClusterCredentials>,
     /// API clients by the name of their master.
@@ -153,6 +154,7 @@ impl LabController {
         let mut masters = self.nodes.iter().filter(|n| n.is_master());
         let has_cluster = masters.any(|n| n.config.has_joined);
         let creates_cluster = node.role == NodeRole::Master && !has_cluster;
+        // The node's program gets `first_args` until the node belongs to a cluster, and `run_args` from then on.
         let first_args = if creates_cluster || node.has_joined {
             run_args.clone()
         } else {
@@ -412,6 +414,7 @@ impl LabController {
                     url(config.port)
                 },
                 leader: member.is_some_and(|m| m.leader),
+                // The role of a master in Raft.
                 vote: if removed.contains(&config.name) {
                     "removed".to_owned()
                 } else {

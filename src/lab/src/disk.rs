@@ -37,7 +37,7 @@ pub(crate) async fn create(image: &Path, mib: u64) -> Result<(), Error> {
         .and_then(|f| f.set_len(mib << 20))
         .map_err(Error::file("create the disk image", &temporary))?;
     let path = temporary.display().to_string();
-    // A small journal, lazy initialization, no blocks reserved for root.
+    // A small journal, lazy initialization, no blocks reserved for root. The standard input is empty.
     let options = "nodiscard,lazy_itable_init=1,lazy_journal_init=1";
     MKFS.run(
         &["-q", "-F", "-m", "0", "-J", "size=16", "-E", options, &path],

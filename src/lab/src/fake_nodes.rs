@@ -95,6 +95,7 @@ struct NodeListView {
 /// The number of fake nodes that are ready.
 async fn count_ready(client: &RestClient) -> u32 {
     let path = format!("/api/v1/nodes?labelSelector={FAKE_NODE_LABEL}");
+    // The request has no content type and no body.
     let Ok(response) = client
         .request_raw(Method::GET, &path, "", Bytes::new())
         .await

@@ -33,9 +33,11 @@ pub(crate) struct LabConfig {
     pub(crate) nodes: Vec<NodeConfig>,
     /// The port on 127.0.0.1 that is forwarded to any running master; 0 until it is assigned.
     pub(crate) port: u16,
+    /// The size of each node's disk.
     pub(crate) disk_mib: u64,
     pub(crate) log_level: Option<String>,
     #[serde(default)]
+    /// The number of nodes that only run a kubelet over a container runtime in memory.
     pub(crate) fake_nodes: u32,
     #[serde(default)]
     pub(crate) api_virtual_ip: Option<IpAddr>,
@@ -209,6 +211,7 @@ mod tests {
         let tmp = tempfile::tempdir().expect("a directory");
         let dir = LabDir::new(tmp.path()).expect("usable");
         assert_eq!(dir.config().expect("readable"), None);
+        // Three masters and two workers.
         let nodes = topology::node_configs(3, 2, DualStack::default()).expect("valid");
         let mut config = LabConfig::new(nodes, 100, 4096, None);
         dir.write_config(&config).expect("written");

@@ -32,6 +32,7 @@ const PAUSE_ROUNDS_MAX: u32 = 20;
 /// A node of the lab.
 pub(crate) struct LabNode {
     pub(crate) config: NodeConfig,
+    /// The node as a target of the port forwarding from the machine's 127.0.0.1, which has to know whether the node is up.
     pub(crate) forward_backend: Arc<Backend>,
     log_path: PathBuf,
     disk_image: PathBuf,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Error;
 
-/// The host part of the supervisor's address in the lab's networks.
+/// The host part of the address of the supervisor (the process that runs the nodes) in the lab's networks.
 pub(crate) const SUPERVISOR_HOST_NUMBER: u8 = 1;
 /// The host parts of the addresses of the first master and the first worker.
 const FIRST_MASTER_HOST_NUMBER: u8 = 11;

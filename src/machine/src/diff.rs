@@ -157,6 +157,7 @@ fn compare(path: &str, old: Option<&Value>, new: Option<&Value>, report: &mut On
 
 /// Whether a cluster-wide address range gains a second IP family, which is the only change that it allows.
 fn adds_ip_family(path: &str, old: Option<&Value>, new: Option<&Value>) -> bool {
+    // The first default range is the IPv4 one.
     let default = match path {
         "options.serviceClusterIpRange" => crate::options::DEFAULT_SERVICE_RANGES[0],
         "options.clusterCidr" => crate::options::DEFAULT_POD_RANGES[0],
@@ -183,7 +184,7 @@ fn required_action(path: &str) -> RequiredAction {
     known.map_or(RequiredAction::Restart, |(_, action)| *action)
 }
 
-/// The value as text without secrets, truncated to one line.
+/// The value as text without secrets, truncated to one line. Taints are exempt: their field `key` is no secret.
 fn redacted(path: &str, value: &Value) -> String {
     let text = value.to_string();
     let is_secret = |name: &str| path.ends_with(name) || text.contains(&format!("\"{name}\":"));

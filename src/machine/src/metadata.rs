@@ -114,6 +114,7 @@ impl MetadataService {
             return Ok(None);
         };
         let name = send_request(connect()?, &self.host_name, &session)?.unwrap_or_default();
+        // The user data is only a candidate for the machine config, because it is not parsed yet.
         Ok(Some(ConfigCandidate {
             source: ConfigSource::Metadata,
             text,

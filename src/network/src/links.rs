@@ -134,6 +134,7 @@ async fn enable_bridge_filter(sysctls: &dyn Sysctls, family: IpFamily) -> Result
         IpFamily::V6 => "net/bridge/bridge-nf-call-ip6tables",
     };
     match sysctls.set(name, "1") {
+        // The sysctl exists only once the module is loaded. `b""` is the standard input of modprobe.
         Err(e) if e.is_missing() => {
             MODPROBE
                 .run(&["br_netfilter"], b"")

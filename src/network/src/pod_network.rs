@@ -76,6 +76,7 @@ impl PodNetwork {
             }
         });
         nodes.run(tasks, api, known::nodes(), Selection::default());
+        // The masters' addresses are needed because packets to them never use the pod network: a master that runs no pods is not part of it.
         let (masters, notify) = (Informer::<MasterEndpoints>::default(), changed.clone());
         masters.add_event_handler(move |_| notify.notify_one());
         let selection = Selection {

@@ -41,7 +41,7 @@ pub(crate) async fn find_underlays(
         underlays.push(underlay);
     }
     for underlay in &underlays {
-        // The link of one family can be too small for the minimum of the other.
+        // Checks the common MTU as if it were requested: the link of one family can be too small for the minimum of the other.
         underlay.pod_mtu_bytes(config.mode, tunnel_family, Some(mtu_bytes))?;
     }
     Ok((underlays, mtu_bytes))

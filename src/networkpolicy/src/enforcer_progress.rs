@@ -22,7 +22,7 @@ pub(crate) enum ChangedObject {
 /// The current phase of the enforcer.
 #[derive(Clone, Default)]
 pub(crate) enum EnforcerPhase {
-    /// It is not known yet whether there are policies, or the table is not written yet.
+    /// It is not known yet whether there are policies, or the nftables table is not written yet.
     #[default]
     Starting,
     /// There are no policies.

@@ -15,10 +15,12 @@
 
 mod config;
 pub mod enforcer;
+// The state that the enforcer shares with callers that wait for policies to take effect.
 mod enforcer_progress;
 mod network_policies;
 pub mod plan;
 mod policy;
+// Sets of IP addresses or ports, as sorted ranges of numbers.
 mod ranges;
 pub mod views;
 

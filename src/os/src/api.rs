@@ -216,6 +216,7 @@ impl MachineService {
                 UpgradePart::Kernel => &mut upgrade.kernel,
                 UpgradePart::Root => &mut upgrade.root,
             };
+            // `sha256` is empty, except in the last chunk of a part, where it is the checksum of the whole part.
             let written = part.write(&chunk.data, &chunk.sha256).await;
             written.map_err(failed)?;
         }

@@ -10,7 +10,9 @@
 pub mod api;
 pub mod bootloader;
 pub mod clock;
+// Writes the files that the machine config lists, and generated options and keys.
 pub mod config_files;
+// Keeps a copy of the machine config, for boots at which its source is not available.
 pub mod config_store;
 pub mod config_volumes;
 pub mod console;

@@ -14,7 +14,9 @@ pub mod encryption;
 pub mod files;
 pub mod kubeconfig;
 mod master_pki;
+// Renewal of a certificate: when it is due, and the key and signing request for its replacement.
 pub mod rotation;
+// Issues certificates for certificate signing requests.
 pub mod sign;
 pub mod subject;
 pub mod tls;

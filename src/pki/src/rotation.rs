@@ -108,6 +108,7 @@ impl PendingIdentity {
             cert_pem: cert_pem.to_owned(),
             key_pem: self.key_pem,
         };
+        // Fails unless the certificate and the key belong together.
         tls::certified_key(&identity)?;
         Ok(identity)
     }

@@ -113,7 +113,8 @@ fn on_slice_event(recorder: &ChangeRecorder, event: &Event<EndpointSliceView>) {
     }
 }
 
-/// Endpoints depend on the zone of the node, and announcements on its exclusion from load balancers: a change affects all Services.
+/// The choice of endpoints depends on the node's zone, and whether the node announces the addresses of LoadBalancer Services to the network
+/// depends on its exclusion from load balancers. A change of either affects all Services.
 fn on_node_event(
     recorder: &ChangeRecorder,
     services: &Informer<ServiceView>,

@@ -19,7 +19,7 @@ use crate::service_interface::{self, ServiceRange};
 pub(crate) struct FamilyState {
     host: HostNetwork,
     pub(crate) service_range: ServiceRange,
-    /// The Service addresses that the node itself listens on.
+    /// The Service addresses that the node itself listens on, such as the cluster DNS address.
     local_vips: BTreeSet<IpAddr>,
     pub(crate) backend: Box<dyn Backend>,
     pub(crate) plan: ProxyPlan,

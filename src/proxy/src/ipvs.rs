@@ -21,6 +21,7 @@ use crate::backend::{Backend, BackendError};
 use crate::nftables::{NftablesBackend, is_balanced_by_ipvs};
 use crate::plan::{ProxyPlan, RouteChanges, Scheduler, ServiceRoute};
 
+// Plans the entries of IPVS's table: the desired virtual service of a frontend, and the commands that update the current one to it.
 mod table;
 
 use table::{CurrentService, DesiredService, ServiceUpdate};

@@ -19,7 +19,9 @@ mod cluster_state;
 mod config;
 mod conntrack_cleaner;
 mod error;
+// The routes and the backend of one IP family.
 mod family_state;
+// A minimal HTTP server for health checks and metrics.
 pub mod http;
 pub mod ipvs;
 mod load_balancer_ips;
@@ -27,13 +29,17 @@ mod metrics;
 pub mod nftables;
 mod node_annotation;
 pub mod plan;
+// The sync loop, which passes changed routes to the backend.
 mod proxier;
+// Starts the sync loop and the servers, and removes rules and links on cleanup.
 pub mod proxy;
 mod proxy_health;
 mod selected_backend;
 mod service_health;
+// The bridge without ports that holds the Service addresses. A `LocalVip` is such an address, with a port that the node itself listens on.
 mod service_interface;
 mod service_name;
+// Finds the UDP conntrack entries that changes of Services have made stale; `conntrack_cleaner` deletes them.
 mod stale_flows;
 pub mod views;
 

@@ -14,6 +14,7 @@ pub use crate::service_name::ServiceName;
 
 mod conflicts;
 mod endpoints;
+// The schedulers of IPVS: the algorithms that choose the endpoint of a new connection.
 mod scheduler;
 mod service;
 

@@ -65,6 +65,7 @@ impl Proxier {
             self.metrics.reset_no_local_endpoints_gauge(f.family());
         }
         for s in self.state.services.list() {
+            // `None`: the change has no trigger time for the metric of the programming latency.
             self.state.changes.add(ServiceName::of(&s.metadata), None);
         }
         let changed = self.state.changes.take();
@@ -166,7 +167,7 @@ impl Proxier {
         changes
     }
 
-    /// Records Events for a scheduler that is not supported, and for addresses that another Service uses.
+    /// Records Events for an IPVS scheduler (load balancing algorithm) that is not supported, and for addresses that another Service uses.
     fn warn_about_conflicts(&self, service: &ServiceView, name: &Arc<ServiceName>) {
         if let Some(scheduler) = service.metadata.annotations.get(SCHEDULER_ANNOTATION) {
             let reason = match Scheduler::parse(scheduler) {
@@ -334,6 +335,7 @@ impl Proxier {
         for f in &mut self.families {
             f.update_load_balancer_ips(is_synced).await;
         }
+        // The load balancer addresses that are currently assigned to this node; `desired()` has the addresses that should be.
         let assigned = self
             .families
             .iter()

@@ -35,7 +35,8 @@ pub struct Proxy {
 
 impl Proxy {
     /// Starts the proxy. When this returns, packets to unknown Services are rejected, Services that an earlier process has programmed still
-    /// work, and the addresses in `local_vips` are assigned. Everything else is programmed once the API server responds.
+    /// work, and the Service addresses that the node itself listens on (`config.local_vips`) are assigned. Everything else is programmed once the
+    /// API server responds.
     ///
     /// # Errors
     /// A listen address is in use, and nothing was changed; or rules or links cannot be changed.
@@ -77,6 +78,7 @@ impl Proxy {
 
         let client = Client::new(api.clone(), COMPONENT);
         let state = ClusterState::watch(&config, api, tasks, &health, &proxy_metrics);
+        // Publishes the name of the backend in an annotation of this Node.
         node_annotation::start(tasks, &state.nodes, &client, &config.node_name, mode);
         let recorder = EventRecorder::start(tasks, client, COMPONENT, &*config.node_name, clock);
         let conntrack_cleaner = ConntrackCleaner::start(tasks, host.conntrack.clone());

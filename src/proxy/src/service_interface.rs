@@ -103,7 +103,7 @@ pub(crate) async fn assign_ipv6_to_node_link(
         return Ok(());
     };
     for ip in addresses {
-        // Such an address is never the source of the node's own connections.
+        // A temporary address is never the source of the node's own connections. With `Duration::MAX` it does not expire.
         links
             .ensure_temporary_address(&link, *ip, Duration::MAX)
             .await?;

@@ -1,5 +1,6 @@
 //! Finds the UDP conntrack flows that changes of Services have made stale, because the kernel would keep translating them to the old
 //! endpoint. No I/O. The plan has a route (forwarding rule) for each frontend (address and port of a Service).
+//! The address `None` stands for all addresses of the node, as for a node port.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -102,6 +103,7 @@ mod tests {
         for ips in [old, new] {
             changes.clear();
             let routes = ips.map(|ips| (frontend, route(ips))).into_iter().collect();
+            // 0 is the Service's creation time in seconds.
             plan.set_routes(&service, 0, routes, &mut changes);
         }
         from_changes(IpFamily::V4, &changes)

@@ -45,6 +45,7 @@ async fn failed_updates_are_retried_and_removed_rules_restored() {
     let proxy = Proxy::start(config(), &api.api(), &host, &tasks, &metrics)
         .await
         .expect("it starts");
+    // The Services have no endpoints, so programming one adds its external IP to the set of addresses whose packets are rejected.
     let refused = |ip: &str| {
         let table = fakes.nft.table("ip", "kontiki-proxy");
         table.is_some_and(|t| t.sets["refused-ips"].contains(&format!("{ip} . tcp . 80")))

@@ -137,7 +137,7 @@ impl EventRecorder {
                 while waiting.recv_many(&mut events, WRITES_MAX).await > 0 {
                     writer.write(std::mem::take(&mut events)).await;
                 }
-                // All recorders have been dropped. The task waits for the end of its group, because an essential task must not exit
+                // All recorders have been dropped. The task waits for the end of its group, because the group fails if a supervised task exits
                 // earlier.
                 std::future::pending::<()>().await;
             };

@@ -9,7 +9,9 @@
 //! counted and left out; other objects are not affected. This crate depends on no transport and no store.
 
 pub mod api;
+// The CustomResourceDefinitions that Kontiki installs itself.
 pub mod builtin_crds;
+// Collects the changes that informers report, for a consumer that processes them in batches.
 mod change_tracker;
 pub mod client;
 pub mod controller;

@@ -159,6 +159,7 @@ pub fn unsupported_feature_warnings(
     unsupported::warnings(
         r.kind,
         unsupported_of(r.group, r.plural),
+        // The unsupported features of pods also apply to the object's pod template.
         unsupported_of("", "pods"),
         object,
     )
@@ -262,6 +263,7 @@ mod tests {
                 s.default(&mut o);
                 assert_eq!(o, once, "{} of {raw}", r.plural);
                 s.prepare_for_create(&cx, &mut o);
+                // Upstream's `BeginCreate`: allocates values such as addresses.
                 s.begin_create(&cx, &mut o);
                 s.validate(&cx, &o);
                 s.prepare_for_update(&cx, &mut o, &once);

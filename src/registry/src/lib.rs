@@ -26,25 +26,31 @@ mod conversion;
 mod coordination;
 mod core;
 mod discovery;
+// Helpers that read, default and restore fields of JSON objects.
 mod fields;
 mod flowcontrol;
+// Maps each built-in kind to its strategy.
 mod kinds;
 mod networking;
 mod node;
+// Warnings about deprecated node labels.
 mod node_labels;
 mod pod_spec;
 mod policy;
 mod printers;
 mod pvc_spec;
 mod rbac;
+// The API group `resource.k8s.io`.
 mod resource;
 mod scheduling;
 mod storage;
 mod strategy;
 #[cfg(test)]
 mod testing;
+// Kinds and fields that the API accepts but that have no effect yet.
 mod unsupported;
 mod validation;
+// Validation that the workload kinds share.
 mod workload;
 
 pub use admissionregistration::match_conditions::{ConditionVariables, MatchConditions};

@@ -57,6 +57,7 @@ pub(crate) fn validate_immutable(
     new: Option<&Value>,
     old: Option<&Value>,
 ) {
+    // Missing, null and empty values count as equal.
     if !semantically_equal(new, old) {
         errors.push(Error::invalid(
             path,

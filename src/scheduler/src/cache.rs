@@ -118,7 +118,7 @@ pub struct SchedulerCache {
     namespaces: HashMap<String, BTreeMap<String, String>>,
     /// Pods with a nominated node, by the node's name. They count as on this node for pods of the same or a lower priority.
     nominated_pods: HashMap<String, Vec<Arc<Pod>>>,
-    /// The nominated node of each pod in `nominated`, by uid.
+    /// The nominated node of each pod in `nominated_pods`, by uid.
     nominated_node_by_pod: HashMap<String, String>,
     /// The number of nodes that have an image, by the image's hash.
     images: HashMap<u64, i64>,

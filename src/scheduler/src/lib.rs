@@ -10,8 +10,10 @@
 pub mod cache;
 pub mod cluster_event;
 pub mod configuration;
+// A pod's node affinity, pod affinity and topology spread.
 pub mod constraints;
 pub mod devices;
+// A container's request for an extended resource, which may need a ResourceClaim.
 mod extended_request;
 mod metrics;
 pub mod node;
@@ -22,7 +24,9 @@ pub mod resources;
 mod schedule_one;
 pub mod scheduling_queue;
 pub mod select_node;
+// The cache of PersistentVolumeClaims, PersistentVolumes, StorageClasses and CSI objects.
 pub mod storage;
+// The claims, network disks and images among a pod's volumes.
 pub mod volumes;
 
 use std::sync::Arc;

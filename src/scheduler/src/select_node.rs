@@ -137,6 +137,7 @@ pub fn schedule_pod(
         node_affinity::node_names(pod).filter(|_| profile.filters.contains(&Plugin::NodeAffinity));
     let named: Option<Vec<usize>> = named.map(|names| {
         let existing = names.into_iter().filter_map(|n| cache.node(n));
+        // The cache also has entries without a Node object, for pods that are assigned to a missing node.
         let existing = existing.filter(|i| i.node.is_some());
         existing.map(|i| i.index).collect()
     });
@@ -162,6 +163,7 @@ pub fn schedule_pod(
     }
     let searched = feasible.len() + error.rejections.len() + skipped.len();
     search.next_start_index = (search.next_start_index + searched) % order.len();
+    // A device selector that failed on one of the filtered nodes rejects the pod itself.
     if let Some(failure) = state.pod_rejection() {
         (error.pod_rejection, error.rejections) = (Some(failure), Vec::new());
         return Err(error);

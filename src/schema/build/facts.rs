@@ -18,6 +18,7 @@ pub(crate) struct ListFact {
 pub(crate) struct GoFact {
     /// How Go encodes the field: `pointer`, `value`, `always`, or empty for the predicted way.
     pub(crate) encoding: String,
+    /// `yes` or `no` overrides whether the schema requires the property; empty does not.
     pub(crate) required: String,
     pub(crate) default: String,
     pub(crate) enum_values: String,
@@ -35,6 +36,7 @@ pub(crate) struct BuiltinKind {
 pub(crate) struct Facts {
     pub(crate) lists: HashMap<(String, String), ListFact>,
     pub(crate) go_field_facts: HashMap<(String, String), GoFact>,
+    /// The union of each definition that has one (fields of which only one may be set), as `DISCRIMINATOR;FIELDS`.
     pub(crate) unions: HashMap<String, String>,
     pub(crate) kinds: Vec<BuiltinKind>,
     /// The index of a field in its Go struct, by message and lower-case field name.
@@ -72,6 +74,7 @@ impl Facts {
         let unions = rows("facts/unions.tsv")
             .into_iter()
             .map(|r| (r[0].clone(), format!("{};{}", r[1], r[2])));
+        // The columns are group, version, resource, subresource, kind, namespaced and verbs. Subresources are skipped.
         let kinds = rows("../api/resources.tsv")
             .into_iter()
             .filter(|r| r[3].is_empty())

@@ -1,4 +1,6 @@
 //! The schemas of the built-in kinds, from a table that is generated at build time. Definitions are parsed on first use.
+//!
+//! The columns of the table, and its letters for types, are described in `build/table.rs`.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -124,6 +126,7 @@ fn parse(name: &'static str, text: &'static str) -> Schema {
         .split('\t');
     let mut schema = parse_type(next_column(&mut columns));
     schema.map_type = map_type(next_column(&mut columns));
+    // The discriminator and the mutually exclusive fields, if the type is a union.
     schema.union = Cow::Borrowed(next_column(&mut columns));
     schema.description = description(next_column(&mut columns));
     schema.name = Cow::Borrowed(name);
@@ -140,6 +143,7 @@ fn property(line: &'static str) -> Property {
     let mut columns = line.split('\t');
     let name = Cow::Borrowed(next_column(&mut columns));
     let schema = schema_ref(next_column(&mut columns));
+    // The flags say when Go omits the property (`a`, `v`); `rN` is its position in the schema's list `required`.
     let flags = next_column(&mut columns);
     let omit = match flags.as_bytes().first() {
         Some(b'a') => Omit::Never,

@@ -31,7 +31,7 @@ impl<'a> SchemaCursor<'a> {
 
     /// The field `name` of an object: a declared property or a value of a map.
     pub(crate) fn field(self, name: &str) -> Option<Self> {
-        // For `PropsOr`, `additional` is the schema of the whole object, not of its values.
+        // For a `JsonSchemaUnion` (upstream's `JSONSchemaPropsOr…`), `additional` is the schema of the whole object, not of its values.
         let additional = self.schema.additional_properties.as_deref();
         let additional = additional.filter(|_| self.ty() != Type::JsonSchemaUnion);
         self.declared_property(name)
@@ -108,7 +108,7 @@ impl<'a> SchemaCursor<'a> {
         self.schema.nullable || matches!(self.schema.ty, Type::Any | Type::Json | Type::RawObject)
     }
 
-    /// The properties that are never omitted, with their empty values.
+    /// The properties that Go's JSON encoding writes even if they are empty, with their empty values.
     pub(crate) fn never_omitted_fields(
         self,
     ) -> impl Iterator<Item = (&'a str, SchemaCursor<'a>, &'a Value)> {

@@ -11,9 +11,11 @@
 //! This crate does not depend on storage, requests or users, and knows nothing about a kind beyond
 //! its schema.
 
+// Depth and memory limits for decoded documents.
 mod budget;
 pub mod builtin;
 pub mod check;
+// A position in a schema, for patches and server-side apply.
 mod cursor;
 pub mod decode;
 mod default;
@@ -22,6 +24,7 @@ pub mod managed;
 pub mod openapi;
 pub mod patch;
 pub mod protobuf;
+// The canonical forms of times, quantities and base64 strings.
 mod scalar;
 pub mod schema;
 pub mod yaml;

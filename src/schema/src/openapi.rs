@@ -13,6 +13,7 @@ use kontiki_api::Resource;
 use serde_json::{Value, json};
 
 mod aggregated;
+// Encodes the v2 document in the protobuf format of Google's gnostic.
 mod gnostic;
 mod operations;
 mod parameters;

@@ -89,6 +89,7 @@ pub fn encode(api_version: &str, kind: &str, object: &Value) -> Result<Vec<u8>, 
         field: kind.to_owned(),
         wanted: "an object",
     })?;
+    // The last argument is the nesting depth.
     write::message(message, fields, &mut raw, 0)?;
     Ok(envelope(api_version, kind, &raw))
 }
@@ -103,6 +104,7 @@ pub fn encode_list(
     let message = message_of_kind(api_version, kind)?;
     let mut raw = Vec::new();
     let fields = Map::from_iter([("metadata".to_owned(), metadata)]);
+    // The last argument, here and for the items, is the nesting depth.
     write::message(message, &fields, &mut raw, 0)?;
     let field = message.fields.iter().find(|f| f.name == "items");
     let field = field.ok_or_else(|| ProtobufError::WrongType {
@@ -165,6 +167,7 @@ fn decode_with_budget(body: &[u8], budget: &mut Budget) -> Result<Decoded, Proto
         return Err(ProtobufError::ContentType(content_type));
     }
     let mut fields = Map::new();
+    // Counts one level of nesting. The argument is the length of the field's name, and the root has none.
     budget.enter(0)?;
     read::message(
         message_of_kind(&api_version, &kind)?,

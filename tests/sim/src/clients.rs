@@ -103,6 +103,7 @@ impl Client {
         while !stop.is_cancelled() {
             let pause = self.rng.random_range(0..=self.pause_max.as_micros() as u64);
             tokio::time::sleep(Duration::from_micros(pause)).await;
+            // The number decides which of the running masters gets the request.
             let target = Target::Any(self.rng.random_range(0..100));
             let Some(master) = self.cluster.choose_running(target) else {
                 tokio::time::sleep(RETRY_INTERVAL).await;
@@ -274,6 +275,7 @@ impl Client {
         else {
             return false;
         };
+        // At the newest applied revision (`None`), and without a limit (0).
         let page = match master.store.range(Range::all(), None, 0) {
             Ok(page) if page.revision >= revision => page,
             other => {
@@ -314,7 +316,8 @@ impl Client {
     }
 }
 
-/// Waits for an answer until a timeout, or until the machine stops.
+/// Waits for an answer until a timeout, or until the machine stops. The request uses the machine's simulated clock and randomness, but is not
+/// one of the tasks that a crash of the machine aborts.
 pub(crate) async fn response_unless_stopped_or_timed_out<T>(
     master: &RunningMaster,
     request: impl Future<Output = T>,

@@ -237,6 +237,7 @@ fn for_each_peer(cluster: &SimulatedCluster, one: &SimulatedMaster, cut: impl Fn
     }
 }
 
+/// Splits the members into two groups. Bit `n` of `sides` is the group of member `n`.
 fn partition(cluster: &SimulatedCluster, sides: u64) {
     let members = cluster.unremoved_masters();
     let side = |number: usize| sides >> number & 1;
@@ -363,6 +364,7 @@ async fn remove_member(
     RemovalOutcome::Unknown
 }
 
+/// Compacts the history at a running master. `revisions_kept` also serves as the arbitrary number that chooses the master.
 fn compact(cluster: &Arc<SimulatedCluster>, revisions_kept: u64, pending: &mut DelayedTasks) {
     let Some(running) = cluster.choose_running(Target::Any(revisions_kept as usize)) else {
         return;

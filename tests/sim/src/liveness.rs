@@ -32,6 +32,7 @@ pub(crate) async fn check(
     history: &Arc<ClientHistory>,
     positions: &[Arc<Mutex<WatchPosition>>],
 ) -> Result<(), Violation> {
+    // 999 is the client's number, for its name and its random seed.
     let mut probe = Client::new(
         999,
         seed,
@@ -155,6 +156,7 @@ fn check_states(cluster: &SimulatedCluster, running: &[RunningMaster]) -> Result
         let newest = applied.newest_revision();
         let expected: Vec<_> = applied.key_values_at(newest).collect();
         for RunningMaster { machine, store, .. } in running {
+            // At the newest applied revision (`None`), and without a limit (0).
             let page = store
                 .range(Range::all(), None, 0)
                 .map_err(|error| format!("{} does not list: {error}", machine.name()))?;

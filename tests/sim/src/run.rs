@@ -26,6 +26,7 @@ use crate::trace::Trace;
 use crate::watchers::Watcher;
 
 #[cfg(test)]
+// Tests how long writes fail after a network fault of the leader.
 mod failover;
 
 /// How long forming the cluster may take, without faults.

@@ -58,6 +58,7 @@ impl Watcher {
     /// Watches until it is stopped.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         while !stop.is_cancelled() {
+            // The number, modulo the count of running masters, selects one of them.
             let target = Target::Any(self.rng.random_range(0..100));
             if let Some(master) = self.cluster.choose_running(target) {
                 let time = Duration::from_millis(self.rng.random_range(10..6000));
@@ -70,6 +71,7 @@ impl Watcher {
 
     /// Watches one master until the watch fails.
     async fn watch(&self, master: &RunningMaster) {
+        // The first revision to receive. A partly received transaction is received again.
         let from = self.position.lock().resume();
         self.cluster
             .trace(&self.name, &("watches", master.name(), from));
@@ -139,6 +141,7 @@ impl Watcher {
                 self.name
             ));
         }
+        // Reads the newest state, without a limit, for its revision.
         if let Ok(page) = master.store.range(Range::all(), None, 0)
             && page.revision.0 >= next
         {

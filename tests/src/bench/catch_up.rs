@@ -53,6 +53,7 @@ fn measure_catch_up(
     let wiped = (leader + 1) % MEMBERS;
     load::start(members.child(leader), LoadOperation::Put, WRITERS)?;
     load::sleep(WARM_UP);
+    // The empty list: the CPU time of no further processes is counted.
     let before = load::measure_running(&mut [members.child(leader)], &[], BASELINE)?;
 
     members.kill(wiped)?;

@@ -33,6 +33,7 @@ const CLASS_IN: u16 = 1;
 pub fn run(span: Duration, print: &mut dyn FnMut(&str)) -> Result<()> {
     let host = TestHost::enter_new_network_namespace()?;
     let upstream = FixedResolver::start()?;
+    // The server runs in a child process. `KIND` selects what that process runs, and `Specific` wraps a request that only this kind supports.
     let mut child = Child::start(dns_server::KIND, "the DNS server")?;
     let start = ChildRequest::Specific(DnsServerRequest::Start {
         upstream: upstream.address,

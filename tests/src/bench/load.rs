@@ -246,6 +246,7 @@ fn request_load<A: serde::de::DeserializeOwned>(
     child: &mut Child,
     request: LoadRequest,
 ) -> Result<A> {
+    // `()` stands in for the requests that only one kind of child supports.
     child.request(&ChildRequest::<()>::Load(request))
 }
 

@@ -1,5 +1,5 @@
 //! Benchmark of joining: starts master processes, and measures the time from `kontiki join
-//! --server` to Raft membership.
+//! --server` to Raft membership. Masters are numbered from 0 in the order of their start.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

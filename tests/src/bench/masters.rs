@@ -134,6 +134,7 @@ impl Masters {
         let n = self.processes.len();
         let ip = format!("{}/24", address(n));
         if n > 0 {
+            // `uplink` is the bridge in the test host's network namespace.
             process::run("ip", &["addr", "replace", &ip, "dev", "uplink"])?;
         }
         let args = [
@@ -297,6 +298,7 @@ impl Masters {
         let log = File::options().create(true).append(true).open(log)?;
         let mut command = Command::new(&self.program);
         command.args(args);
+        // Each option such as `--data-dir`, with the name of its subdirectory.
         for (flag, what) in process::DIRECTORY_OPTIONS {
             command.arg(flag).arg(self.path(n, what));
         }

@@ -1,5 +1,7 @@
 //! Measures how long a change of a NetworkPolicy takes among 1,000 policies and 1,000 pods, from the write of the object to the first packet
 //! that it allows. The API is in memory; nftables is that of the kernel, in a network namespace.
+//!
+//! The *members* of the node's bridge are the network namespaces of two pods: 0 is the client, 1 is the server.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::sync::Arc;

@@ -36,6 +36,7 @@ pub fn run(
 ) -> Result<()> {
     let objects = usize::try_from(megabytes)? * 1_000_000 / VALUE_BYTES;
     let host = TestHost::enter_new_network_namespace()?;
+    // Starts a single master, which has the index 0.
     let mut masters = Masters::start(kontiki, parent_dir)?;
     let access = masters.client_config(0)?;
     let begun = Instant::now();

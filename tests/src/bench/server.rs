@@ -17,11 +17,13 @@ use under_test::ServerUnderTest;
 mod admission;
 mod crds;
 mod objects;
+// Runs upstream's `kube-apiserver` and etcd, for comparison.
 mod reference;
 mod requests;
 mod under_test;
 mod watchers;
 
+// The benchmark with 1,000 CustomResourceDefinitions.
 pub use crds::run as run_definitions;
 
 /// Each figure is the median of this many rounds. The servers alternate, so that changes in machine
@@ -68,6 +70,7 @@ fn runtime() -> Result<tokio::runtime::Runtime> {
 }
 
 async fn measure(servers: &[ServerUnderTest], print: Print<'_>) -> Result<()> {
+    // For each server, a client configuration with the token of a service account.
     let mut tokens = Vec::new();
     for server in servers {
         tokens.push(objects::create_fixtures(&server.admin).await?);

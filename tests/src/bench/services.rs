@@ -144,6 +144,7 @@ impl ProxiedNode {
                 let _ = stream.and_then(|mut s| std::io::Write::write_all(&mut s, b"x"));
             }
         });
+        // `KIND` selects what the child process runs. `ChildRequest::Specific` carries the requests that only this kind supports.
         let proxy = node.run_inside(|| Child::start(service_proxy::KIND, "the service proxy"))?;
         Ok(ProxiedNode {
             node,

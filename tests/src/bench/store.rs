@@ -17,6 +17,7 @@ use super::store_cluster::Members;
 const MEMBERS: usize = 3;
 /// Workers, and the connections that etcd's client has for them.
 const SIZES: [(usize, usize); 2] = [(64, 64), (1000, 100)];
+/// The target for Kontiki's operations per second, as a multiple of etcd's.
 const GOAL: f64 = 3.0;
 
 /// One measurement.

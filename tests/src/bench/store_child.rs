@@ -158,6 +158,7 @@ impl StoreChild {
 
 /// Opens the store. A member with a wiped disk retries until the cluster considers its predecessor lost (see [`REPLACE_WAIT`]).
 async fn open_store(settings: &StoreSettings) -> Result<RaftStore> {
+    // The empty cluster id is replaced in the next line.
     let mut config = StoreConfig::new(&settings.data_dir, "");
     config.cluster.clone_from(&settings.cluster);
     config.member = Member {

@@ -1,5 +1,8 @@
 //! Runs a cluster of Raft stores for benchmarks: each in a child process, connected over loopback
 //! by gRPC with mutual TLS, as masters are.
+//!
+//! Benchmarks have several kinds of child process. `store_child::KIND` selects the kind that runs a store, and a `MemberRequest` is a
+//! request that is specific to this kind.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};

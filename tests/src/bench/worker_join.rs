@@ -28,6 +28,7 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 /// A worker does not join, or runs no pod.
 pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
     let host = TestHost::enter_new_network_namespace()?;
+    // The number determines the master's name and address.
     let mut master = TestMaster::new(kontiki, 1)?;
     master.start(&["server", "--controllers", "*"])?;
     let cluster = JoinedCluster {

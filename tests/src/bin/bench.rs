@@ -136,9 +136,11 @@ fn measure(part: &str, o: &Options) -> Result<()> {
     let print = &mut |line: &str| print(line);
     match part {
         "server" => server::run(&o.kontiki, o.upstream_apiserver.as_deref(), print),
+        // An API server with 1,000 CustomResourceDefinitions.
         "definitions" => {
             server::run_definitions(&o.kontiki, o.upstream_apiserver.as_deref(), print)
         }
+        // Single steps of an API request (RBAC, encryption); unrelated to the option `--steps`.
         "steps" => run_example("step_costs"),
         "scheduler" => run_example("scheduling_throughput"),
         "scale" => scale::run(&o.kontiki, &o.steps, o.nodes, o.measurement_duration, print),
@@ -173,7 +175,7 @@ fn run_example(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// The main function of a child process.
+/// The main function of a child process: a benchmark starts this program again to run a server or client of this kind.
 fn run_child(kind: &str) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)

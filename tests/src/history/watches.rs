@@ -1,5 +1,8 @@
 //! Checks the watch events of a fault run against each other, against the writes and against the
 //! final objects. In a fault run, clients use a cluster while faults are injected. No I/O.
+//!
+//! In a [`History`], `watched` has the events of each watcher, and `last` the final objects. In a [`Call`], `from` is the value that the
+//! write expects, and `Outcome::Done` has the revision of the write if the response contains one.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -76,6 +76,7 @@ fn restricted_pod_command(name: &str, memory_limit: &str) -> String {
 #[test]
 fn each_team_stays_within_its_namespace_quota_limits_and_security_level() -> Result<()> {
     let _host = TestHost::enter_new_network_namespace()?;
+    // The master's number determines its name (`m1`) and its address.
     let mut master = TestMaster::new(&process::kontiki_path()?, 1)?;
     master.start(&["server", "--controllers", "*"])?;
     let blue = Team::create(&master, "blue", "baseline")?;

@@ -1,7 +1,11 @@
 //! Tests of `kontiki lab`, which runs a multi-node cluster in namespaces: it starts with three and
 //! five masters, each injected fault has its effect, and `lab down` removes everything.
+//!
+//! `lab heal` removes the faults of one node or of all nodes, and starts killed nodes. The `vote` of a node is its Raft role.
 
+// A lab whose kubelets have an in-memory container runtime.
 mod fake_nodes;
+// A long-running test: workloads of every kind while the leader is killed.
 mod long;
 
 use std::path::Path;

@@ -67,6 +67,7 @@ const EXPIRED_TOKEN: &str = "expire.0123456789abcdef";
 #[test]
 fn refused_joins_say_why_and_leave_nothing_behind() -> Result<()> {
     let _host = TestHost::enter_new_network_namespace()?;
+    // A machine's number gives its name and address: master 1 is `m1` at 192.0.2.101, and worker 1 is `w1`.
     let m = start_master(1, &[])?;
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "type": "bootstrap.kubernetes.io/token",
         "metadata": {"name": "bootstrap-token-expire", "namespace": "kube-system"},

@@ -50,6 +50,7 @@ fn wait_for_pull_failure(node: &KubeletFixture, image: &str, name: &str) -> Resu
 
 pub(super) fn images_are_pulled(node: &KubeletFixture) -> Result<()> {
     // containerd does not fetch layers that it already has, so this image gets a unique layer.
+    // `build_busybox_image` packs `image/root` as the image's file system.
     let dir = node.dir.path().join("registry");
     std::fs::create_dir_all(dir.join("image/root"))?;
     std::fs::write(dir.join("image/root/pulled"), "from the registry")?;

@@ -2,7 +2,9 @@
 //! server.
 
 mod image_pulls;
+// A long-running test of eviction from a worker whose disk fills up.
 mod long;
+// Snapshots and clones of local volumes.
 mod snapshots;
 mod user_namespaces;
 
@@ -81,6 +83,7 @@ impl KubeletFixture {
         let mut config = Config::new(
             "node1",
             TEST_HOST_IP.into(),
+            // Client certificates are verified with the same CA. No ALPN protocols are offered.
             Arc::new(tls::server(&identity, ca.cert_pem(), &[])?),
         );
         config.root_dir = self.dir.path().join("kubelet");
@@ -367,7 +370,7 @@ fn exit_codes_and_termination_messages_are_reported(node: &KubeletFixture) -> Re
 }
 
 /// Without containerd's events each exit would be noticed by the periodic relist, up to 15 seconds later: six such delays exceed
-/// `WAIT_MAX`.
+/// `WAIT_TIMEOUT`.
 fn exits_are_noticed_by_events(node: &KubeletFixture) -> Result<()> {
     let step = |name: String| json!({"name": name, "image": IMAGE, "imagePullPolicy": "Never", "command": ["test", "1"]});
     let steps: Vec<Value> = (0..5).map(|n| step(format!("step{n}"))).collect();

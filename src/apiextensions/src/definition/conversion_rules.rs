@@ -1,4 +1,4 @@
-//! Validates `spec.conversion` of a CRD. No I/O.
+//! Validates `spec.conversion` of a CRD. No I/O. [`SchemaNode`] serves here as a reader of JSON objects that are not schemas.
 
 use std::collections::BTreeSet;
 

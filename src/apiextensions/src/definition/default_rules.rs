@@ -37,6 +37,7 @@ fn validate_default(
     if has_fields {
         let wrapper = json!({"type": "object", "properties": {"default": schema.0}});
         let mut object = json!({"default": value});
+        // `coerce` prunes the unknown fields, and returns their paths.
         match StructuralSchema::parse(&wrapper).coerce(&mut object, MalformedMetadata::Refused) {
             Ok(unknown) if unknown.is_empty() => {}
             Ok(_) => errors.invalid(at, value, "must not have unknown fields"),
@@ -47,6 +48,7 @@ fn validate_default(
             }
         }
     }
+    // `None`: there is no old value, as on a create.
     for error in StructuralSchema::parse(schema.0).validate(value, None) {
         let is_top_level = matches!(error.field.as_str(), "" | "<nil>");
         // Errors about a null default itself are not reported here.

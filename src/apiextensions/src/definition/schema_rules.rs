@@ -94,6 +94,7 @@ fn validate_schema(
         let at = at.child("x-kubernetes-preserve-unknown-fields");
         errors.invalid(&at, false, "must be true or undefined");
     }
+    // The rules for `x-kubernetes-list-type` and `x-kubernetes-map-type`.
     list_rules::validate(errors, at, schema);
     for (i, rule) in schema.schemas("x-kubernetes-validations").enumerate() {
         let at = at.child("x-kubernetes-validations");

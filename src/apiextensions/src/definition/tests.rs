@@ -362,6 +362,7 @@ fn malformed_definitions_do_not_panic() {
             validate(&defaulted);
             validate_update(&v, &defaulted);
             warnings(&v, Some(&defaulted));
+            // The last two arguments are the other CRDs and the current time.
             super::names::updated_status(&v, &[&defaulted], "");
         }
         let schema = json!({"type": value, "properties": value, "items": value, "allOf": value, "anyOf": [value], "not": value,

@@ -28,9 +28,11 @@ const ERROR_BYTES_MAX: usize = 256 * 1024;
 /// The position of a subschema, and the bounds that its ancestors put on its values.
 #[derive(Clone, Copy)]
 struct SchemaContext<'a> {
+    /// The field path of the subschema, as a linked list; `path()` turns it into a [`Path`].
     value_path: &'a ValuePath<'a>,
     /// The CEL type of the values, if this schema or one above it has rules.
     declaration: Option<&'a Declaration>,
+    /// Whether the values are Kubernetes objects: the root, or an embedded resource.
     is_resource: bool,
     /// How many such values an object can have; `None` if nothing limits them.
     cardinality: Option<u64>,

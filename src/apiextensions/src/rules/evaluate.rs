@@ -65,6 +65,7 @@ impl Evaluation {
         value_path: &ValuePath<'_>,
     ) -> Result<(), Stopped> {
         let pair = old.map(|old| NewAndOldValue::new(new, old));
+        // A correlation pairs a value with its old value. A value without one counts as unchanged if its nearest paired ancestor is.
         let correlation = Correlation {
             pair: pair.as_ref(),
             ancestor_pair: None,

@@ -40,6 +40,7 @@ impl StructuralNode {
 }
 
 fn encode(node: &StructuralNode, declared: &DefaultValue) -> Option<Encoded> {
+    // The size includes the memory that the nested defaults add.
     let mut value = declared.value.clone();
     let bytes = declared.bytes + apply_defaults(node, &mut value);
     prune_value(node, &mut value);

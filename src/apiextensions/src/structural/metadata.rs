@@ -29,6 +29,7 @@ pub(super) fn is_type_or_object_meta_field(name: &str) -> bool {
 /// # Errors
 /// A field has the wrong type.
 pub(super) fn prune_metadata(metadata: &mut Value) -> Result<Vec<String>, DecodeError> {
+    // `check` also rewrites the value in canonical form.
     check(OBJECT_META.schema(), metadata, Strictness::Warn).map(|checked| checked.unknown_fields)
 }
 

@@ -109,6 +109,7 @@ fn embedded_resources_have_valid_metadata() {
     let schema = schema_with_spec(
         &json!({"e": {"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true}}),
     );
+    // `coerce` is `prune` with a choice of how to handle metadata of the wrong type.
     let refused = |e: Value| {
         let mut v = json!({"spec": {"e": e}});
         schema
@@ -342,6 +343,7 @@ fn deep_schemas_and_objects_do_not_overflow_the_stack() {
         assert_eq!(parsed.validate(&object, None).len(), found);
         parsed.prune(&mut object);
         parsed.apply_defaults(&mut object);
+        // Converts it to the schema type of built-in kinds, which patches and field ownership use.
         let _ = parsed.as_builtin_schema();
     }
 }

@@ -57,7 +57,8 @@ impl AdmissionPlugin for MutatingAdmissionPolicy {
     }
 }
 
-/// Evaluates the policies in order. Each receives the output of the previous one.
+/// Evaluates the policies in order. Each receives the output of the previous one. An `Invocation` is a matching policy with one of its
+/// bindings and one parameter object; a `RequestView` is the request with its objects in the version that the policy has matched.
 async fn apply(
     found: Vec<Result<Invocation, ConfigurationError>>,
     request: &mut AdmissionRequest<'_>,
@@ -90,7 +91,7 @@ async fn apply(
         view.review
             .call_conversion_webhook_if_needed(cx.version_converter)
             .await?;
-        // `compute` keeps a slow expression from blocking other requests.
+        // `run_cpu_bound` keeps a slow expression from blocking other requests.
         let is_match = run_cpu_bound(|| matches_conditions(&view, &invocation, request, cx));
         drop(view);
         match is_match {

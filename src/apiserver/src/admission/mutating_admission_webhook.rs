@@ -1,5 +1,5 @@
 //! The `MutatingAdmissionWebhook` admission plugin: calls the webhooks of MutatingWebhookConfigurations in order. Each receives the object
-//! as the previous one has patched it.
+//! as the previous one has patched it. `cx.reinvocation` tracks which webhooks are called again in a second round, after a later change.
 
 use std::sync::Arc;
 

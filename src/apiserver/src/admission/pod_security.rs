@@ -19,6 +19,7 @@ use crate::version;
 pub(crate) use configuration::PodSecurityConfiguration;
 
 mod configuration;
+// Warns of the existing pods that violate a namespace's stricter `enforce` level.
 mod existing_pods;
 
 /// The time for checking the existing pods of a namespace.
@@ -126,6 +127,7 @@ fn metric_labels(request: &AdmissionRequest<'_>) -> PodSecurityRequest {
     }
 }
 
+/// Adds the audit annotation `pod-security.kubernetes.io/KEY`.
 fn annotate(cx: &mut AdmissionContext<'_>, key: &str, value: impl Into<String>) {
     cx.effects
         .add_audit_annotation(namespace_label_key(key), value);

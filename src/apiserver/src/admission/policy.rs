@@ -1,8 +1,10 @@
 //! Code shared by the plugins `MutatingAdmissionPolicy` and `ValidatingAdmissionPolicy`: tracks the policies that have bindings, and
 //! matches requests to policies and parameters (upstream's `apiserver/pkg/admission/plugin/policy/generic`).
 //!
-//! Entry points: [`AdmissionPolicies`], which the watch caches of policies and bindings keep up to date, and [`invocations`].
+//! Entry points: [`AdmissionPolicies`], which the watch caches of policies and bindings keep up to date, and [`matching_invocations`].
+//! An [`Invocation`] is one evaluation to run: a matching policy, with one of its bindings and one parameter object, if it has any.
 
+// The index of the parsed policies and their bindings.
 mod definitions;
 mod invocations;
 mod params;
@@ -33,6 +35,7 @@ impl<'a> RequestView<'a> {
         request: &'a AdmissionRequest<'_>,
         cx: &AdmissionContext<'_>,
     ) -> RequestView<'a> {
+        // `kind_versions` converts the objects between the versions of their kind.
         let review = ReviewRequest::new(request, invocation.resource, cx.version_converter);
         RequestView {
             cel_request: review.to_cel_request(),

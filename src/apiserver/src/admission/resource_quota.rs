@@ -66,7 +66,7 @@ impl AdmissionPlugin for ResourceQuota {
         if read().is_empty() {
             return Ok(());
         }
-        // Lock before reading the quotas, so that concurrent writes on this master are counted.
+        // Lock before reading the quotas, so that concurrent writes on this master are counted. The lock is held until the write has completed.
         cx.effects.locks.push(self.locks.lock(namespace).await);
         let quotas = read();
         let resource = catalogue::by_name("", "v1", "resourcequotas").expect("in the catalogue");
@@ -116,6 +116,7 @@ fn is_exempt_update(request: &AdmissionRequest<'_>, new: &Value, old: &Value) ->
     let is_removed = get(new, &["metadata", "deletionTimestamp"]).is_some()
         && list(new, &["metadata", "finalizers"]).is_empty();
     let is_pod = request.resource.plural == "pods" && request.subresource.is_empty();
+    // `activeDeadlineSeconds` decides between the quota scopes `Terminating` and `NotTerminating`.
     let keeps_scope = is_pod && quota::has_active_deadline(new) == quota::has_active_deadline(old);
     new == old || is_removed || keeps_scope
 }

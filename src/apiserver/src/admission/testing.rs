@@ -72,7 +72,7 @@ impl EndpointDialer for UnreachableDialer {
     }
 }
 
-/// All plugins, without webhooks.
+/// All plugins, with empty sets of webhook configurations and admission policies.
 pub(super) fn chain() -> AdmissionChain {
     let client = WebhookClient {
         dialer: Arc::new(UnreachableDialer),

@@ -58,7 +58,7 @@ impl AdmissionPlugin for ValidatingAdmissionPolicy {
                 views.push((invocation.resource, view));
             }
         }
-        // `compute` keeps a slow expression from blocking other requests.
+        // `run_cpu_bound` keeps a slow expression from blocking other requests.
         kontiki_base::run_cpu_bound(|| evaluate_policies(found, &views, request, cx))
     }
 }
@@ -105,7 +105,7 @@ fn evaluate_policies(
         annotations.add(&policy.name, found);
         for violation in refusals {
             let (policy, name) = (&policy.name, &binding.name);
-            // `is_enforced` marks failures that reject the request whatever the binding's `validationActions` say.
+            // An audit annotation that cannot be evaluated rejects the request whatever the binding's `validationActions` say.
             if binding.warns && !violation.ignores_validation_actions {
                 let message = &violation.message;
                 cx.effects.warnings.push(format!("Validation failed for ValidatingAdmissionPolicy '{policy}' with binding '{name}': {message}"));

@@ -15,9 +15,13 @@ use super::{AdmissionPhase, AdmissionRequest};
 use crate::cache::{CacheFollower, Entry};
 
 mod call;
+// One entry of a webhook configuration, parsed, with its HTTPS client.
 mod compiled;
+// Matches a request against the resource rules and label selectors of a webhook or an admission policy.
 mod criteria;
+// The trait that converts objects to the API version that a rule names.
 mod kind_versions;
+// Decides whether a webhook is called, by its criteria and its `matchConditions`.
 mod matching;
 mod response;
 mod review;

@@ -66,6 +66,7 @@ impl Reconciler<String> for DocumentController {
             self.backoffs.lock().remove(name);
             return Ok(Action::AwaitChange);
         };
+        // The default documents are empty and marked as stale.
         if !service.is_available {
             services.set_documents(&service, ExtensionDocuments::default());
             return Ok(Action::AwaitChange);

@@ -301,6 +301,7 @@ fn parse(content_type: &str, body: &Bytes) -> Option<Value> {
     serde_json::from_slice(body).ok()
 }
 
+/// A stored object as JSON text, converted to the API version that `kind` serves.
 fn stored_text(kind: &Kind, bytes: &Bytes, omits_managed_fields: bool) -> String {
     if omits_managed_fields {
         return object_text(kind.decode_served(bytes), true);

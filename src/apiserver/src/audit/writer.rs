@@ -79,6 +79,7 @@ impl EventQueue {
 }
 
 impl Log {
+    /// `plugin` is the metric's label, with upstream's names of audit backends: `buffered` for the queue, `log` for the file.
     fn record_dropped_events(&self, plugin: &'static str, count: u64, error: &str) {
         self.metrics.count_dropped_events(plugin, count);
         if !self.is_dropping.swap(true, Ordering::Relaxed) {

@@ -42,6 +42,7 @@ pub(super) fn objects(discovery: &Discovery) -> Vec<BootstrapObject> {
         .collect()
 }
 
+/// The `versionPriority` of an APIService. Within a group, discovery lists the version with the highest number first.
 fn version_priority(group: &str, version: &str) -> i64 {
     match (group, version) {
         ("", _) => 1,

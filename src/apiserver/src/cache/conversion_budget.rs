@@ -1,4 +1,4 @@
-//! [`ConversionMemoryBudget`]: limits the memory that custom resources gain when they are converted and defaulted for serving (into a *form*, see
+//! [`ConversionMemoryBudget`]: limits the memory that custom resources gain when they are converted to an API version and defaulted for serving (see
 //! `forms.rs`). No I/O.
 //!
 //! A CustomResourceDefinition can give small objects large defaults. Stored objects lack them, so each object grows when it is served. The

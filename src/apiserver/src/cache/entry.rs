@@ -124,6 +124,7 @@ impl Entry {
         let served = ServedJson::new(stored, self.revision);
         let served = served.expect("it was just encoded");
         let is_same = served.bytes == self.served_json.bytes;
+        // If the conversion has made the object much larger, the growth counts against the budget while the new entry exists.
         let growth = memory.reserve(self.served_json.bytes.len(), served.bytes.len());
         Arc::new(Entry {
             namespace: self.namespace.clone(),

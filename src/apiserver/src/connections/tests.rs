@@ -11,6 +11,7 @@ fn limits() -> ConnectionLimits {
     }
 }
 
+/// The connections of a server, and the server's shutdown token.
 struct TestConnections(Arc<Connections>, CancellationToken);
 
 impl TestConnections {

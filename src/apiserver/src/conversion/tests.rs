@@ -1,4 +1,5 @@
-//! Unit tests of the defaulting of cached custom resources, and of its memory limit. No I/O.
+//! Unit tests of the defaulting of cached custom resources, and of its memory limit. A *form* of an object is the object in one API version,
+//! under one revision of its CustomResourceDefinition. No I/O.
 
 use async_trait::async_trait;
 use kontiki_base::{Metrics, Tasks};
@@ -61,6 +62,7 @@ struct Caches {
 
 impl Caches {
     fn new() -> Caches {
+        // Without RBAC roles, admission webhooks and admission policies.
         let kinds = ServedKinds::new(&Arc::default(), &Arc::default(), &Arc::default());
         let feed = CacheFeed::new(kinds.built_in_caches(), kinds.custom_kinds().clone());
         let client = WebhookClient {
@@ -158,6 +160,7 @@ async fn large_defaults_take_a_limited_amount_of_memory() {
         .expect("it is a custom resource");
     let id = form.form_id("v1");
     let (mut entries, all) = (caches.stored_entries(), [0, 1, 2]);
+    // `all` holds indexes into `entries`. The result is the number of them that the first batch converts.
     let batch = caches
         .converter
         .convert_batch(&mut entries, &all, id, (custom, form));

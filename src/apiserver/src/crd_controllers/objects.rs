@@ -72,6 +72,7 @@ impl DispatcherDeleter {
             content_type: "",
             user_agent: crate::engine::SERVER_FIELD_MANAGER,
             body: RequestBody::Full(Bytes::new()),
+            // No fencing token: the request does not depend on this master being the leader.
             fence: None,
             audit: None,
         });

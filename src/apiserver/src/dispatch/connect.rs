@@ -12,7 +12,7 @@ use crate::options::WriteOptions;
 use crate::request::{Query, ResourcePath};
 
 impl Dispatcher {
-    /// Runs admission for a connection. Reading a log does not count as one.
+    /// Runs admission if the subresource is an upgraded or proxied connection. Reading a log does not count as one.
     pub(super) async fn admit_connection(
         &self,
         kind: &Arc<Kind>,

@@ -36,6 +36,7 @@ pub(super) fn decode(
             kontiki_schema::decode(bytes, schema, expected, validation.into())?
         }
         "application/yaml" => {
+            // Here and for protobuf, `&[]` is the list of duplicate fields.
             let v = parse_yaml(bytes)?;
             kontiki_schema::decode_value(v, &[], bytes, schema, expected, validation.into())?
         }
@@ -65,6 +66,7 @@ pub(super) fn object(
         None => decode(content_type, bytes, kind.schema(), expected, validation)?,
         Some(custom) => decode_custom(custom, content_type, bytes, expected, validation)?,
     };
+    // The engine version is the API version in which the REST engine handles objects of this kind; it can differ from the served one.
     kind.to_engine_version_with_defaults(&mut decoded);
     if resets_managed_fields(bytes) {
         kontiki_api::object::map_mut(&mut decoded, &["metadata"])

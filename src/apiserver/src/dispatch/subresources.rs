@@ -107,7 +107,7 @@ impl Operation<'_> {
         self.decode(&self.read_body(body).await?, expected, expected)
     }
 
-    /// Checks and defaults a body that has already been read, using the schema of `kind`.
+    /// Checks and defaults a body that has already been read, using the schema of `kind`. The body's `apiVersion` and `kind` have to match `expected`.
     fn decode(
         &self,
         bytes: &Bytes,
@@ -162,6 +162,7 @@ impl Operation<'_> {
             .engine
             .admit_subresource(target, "token", request, &self.context)
             .await?;
+        // Without a minimum revision, the newest state is read.
         let account = self.engine.get(target, None).await?.decode();
         let (manager, now) = (&self.context.options.field_manager, self.engine.now());
         let context = WriteContext {

@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 use super::has_encrypted_value;
 use super::keyring::Keyring;
 
-/// Decrypts changes before it passes them to another observer.
+/// Decrypts changes before it passes them to another observer. A whole state arrives as `StatePart`s, which are iterators over key-value pairs.
 pub(super) struct DecryptingObserver {
     pub(super) keyring: Arc<Keyring>,
     pub(super) observer: Arc<dyn Observer>,

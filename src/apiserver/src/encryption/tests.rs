@@ -136,6 +136,7 @@ async fn secrets_are_encrypted_in_the_store_and_plain_for_its_readers() {
     put(&*master, SECRET, "\x01three").await;
     let values = ["\x01two", "\x01one", "\x01one", "\x01three"];
     assert_eq!(*observed.0.lock(), values);
+    // Reads the current state, without a limit on the number of keys.
     let page = master.range(range.clone(), None, 0).expect("readable");
     let values: Vec<_> = page.kvs.iter().map(|kv| &kv.value[..]).collect();
     assert_eq!(values, [b"\x01two", &b"\x01three"[..]]);
@@ -339,6 +340,7 @@ async fn neither_the_disk_nor_a_backup_contains_a_plaintext_secret() {
         let mut out = Vec::new();
         let options = BackupOptions {
             program: "test".into(),
+            // The backup gets no section with the cluster's private keys.
             section: None,
         };
         let saved = store.back_up(&options, |_| &mut out);

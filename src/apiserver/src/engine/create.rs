@@ -157,6 +157,7 @@ impl Engine {
         request.name = &name;
         metadata::set_system_fields(&mut new, kind, now);
         kind.strategy.prepare_for_create(&cx, &mut new);
+        // `begin_create` allocates values such as cluster IPs.
         let mut errors = kind.strategy.begin_create(&cx, &mut new);
         if errors.is_empty() {
             errors = metadata::validate(&new, kind);

@@ -140,6 +140,7 @@ impl Engine {
                     let mut revision = entry.revision;
                     if sets_deletion_timestamp(&new, &old) {
                         // Watchers get the deletionTimestamp before the `DELETED` event.
+                        // `put_existing` returns the new revision, or `None` after a conflict.
                         let marked = self
                             .put_if_revision_matches(kind, object_key, &new, revision, call)
                             .await?;
@@ -266,6 +267,7 @@ pub(super) fn check_preconditions(
             object::name(old)
         );
         let kind_options = &kind.options;
+        // This is `details.kind` of the `Status`: the plural for Namespaces and CustomResourceDefinitions.
         e.0.kind = if kind_options.has_spec_finalizers || kind_options.deletion_finalizer.is_some()
         {
             resource.plural
@@ -297,6 +299,7 @@ fn plan_delete(
     now: jiff::Timestamp,
 ) -> DeletePlan {
     let mut new = without_resource_version(old);
+    // Only Namespaces have `spec.finalizers`.
     if kind.options.has_spec_finalizers {
         return super::namespaces::plan_deletion(new, options, now).map_or(
             DeletePlan::Unchanged,

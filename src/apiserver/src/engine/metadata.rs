@@ -280,7 +280,7 @@ pub(super) fn validate_update(new: &Value, old: &Value, kind: &Kind) -> Vec<Erro
             ));
         }
     }
-    // Upstream validates the metadata of some kinds twice, and reports each error twice.
+    // Upstream reports the errors above twice for the kinds whose labels and annotations it validates more than twice.
     if kind.options.label_and_annotation_validations_per_update > 2 {
         errors.extend(errors.clone());
     }

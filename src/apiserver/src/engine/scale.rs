@@ -110,6 +110,7 @@ impl Engine {
     }
 
     /// Runs both admission phases on the `Scale` of a workload that is updated. Plugins see only the `Scale`, not the workload.
+    /// Returns the preconditions, operations and locks that the plugins add to the workload's transaction.
     pub(super) async fn admit_scale(
         &self,
         kind: &Kind,

@@ -161,6 +161,7 @@ impl Engine {
                     }
                 }
             }
+            // The write met a conflict or a failed precondition: the cache catches up before the next attempt.
             self.wait_for_read_index().await?;
         }
         Err(ApiError::conflict(

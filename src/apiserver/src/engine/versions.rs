@@ -1,4 +1,5 @@
 //! Converts objects between API versions for admission (the engine's `KindVersions`) and for managed fields. May call conversion webhooks.
+//! The *engine's version* is the storage version for built-in kinds, and the version of the request for custom resources.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -184,6 +185,7 @@ fn check_against_schema(
     expected: ExpectedKind<'_>,
     strictness: Strictness,
 ) -> Result<Value, String> {
+    // The value is parsed already, so there are no duplicate fields to report and no request body to quote in errors.
     let decoded = kontiki_schema::decode_value(v, &[], b"", schema, expected, strictness);
     let mut value = decoded.map_err(message)?.value;
     drop_empty_lists(schema, &mut value);

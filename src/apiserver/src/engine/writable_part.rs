@@ -149,6 +149,7 @@ mod tests {
 
     #[test]
     fn a_subresource_changes_its_own_fields_only() {
+        // The built-in kinds, without RBAC rules, webhooks or admission policies.
         let kinds = ServedKinds::new(
             &std::sync::Arc::new(RbacAuthorizer::default()),
             &std::sync::Arc::default(),

@@ -28,6 +28,7 @@ fn single_seat_flow_control(metrics: &Metrics) -> Arc<FlowControl> {
     control
 }
 
+/// A request of this user for `/version`, which needs one seat.
 fn classified_request(control: &Arc<FlowControl>, user: &str) -> FlowControlRequest {
     let user = UserInfo {
         name: user.into(),

@@ -63,6 +63,7 @@ impl Registration {
         clock: Arc<dyn Clock>,
         tasks: &Tasks,
     ) -> Registration {
+        // `MANAGER` is the field manager of the writes.
         let client = Client::new(api.clone(), MANAGER);
         let (lease, renewal) = (lease_name_for_host(&master.name), tasks.child());
         let written: Arc<Mutex<Option<String>>> = Arc::default();

@@ -47,6 +47,7 @@ pub(crate) async fn locate_upstream(
         namespace: &path.namespace,
         name,
     };
+    // Without a minimum revision, this reads the newest object.
     let stored = engine.get(target, None).await?.decode();
     let rest = if path.trailing_path.is_empty() {
         "/"

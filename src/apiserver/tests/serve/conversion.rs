@@ -337,6 +337,7 @@ async fn objects_are_migrated_by_updates_that_change_nothing() {
     }
     let stored = async || {
         let store = kontiki_raft::Range::prefix("/registry/example.com/hosts/");
+        // Reads the current state, without a limit on the number of keys.
         let page = c.store.range(store, None, 0).expect("it is readable");
         let first = String::from_utf8_lossy(&page.kvs[0].value).into_owned();
         (

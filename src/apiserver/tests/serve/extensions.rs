@@ -167,6 +167,7 @@ impl FakeExtensionServer {
 
     /// Installs the server: its Service, and its APIService.
     async fn install(&self, c: &TestApiServer, tasks: &Tasks) {
+        // The node `n1` and the pod `web`. The kubelet port is 0, as no kubelet is called.
         c.create_node_and_pod(0).await;
         c.open_tunnel(tasks).await;
         let create = async |path: &str, object: Value| {

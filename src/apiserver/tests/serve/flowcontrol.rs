@@ -220,6 +220,7 @@ async fn idle_connections_of_one_address_do_not_block_other_clients() {
             .lines()
             .find_map(|l| l.strip_prefix("apiserver_connections_over_limit_total "));
         let over_limit: usize = over_limit.expect("a metric").parse().expect("a number");
+        // The server allows 256 unauthenticated connections per address.
         if over_limit >= 300 - 256 {
             break;
         }

@@ -1,5 +1,5 @@
 //! Tests authentication with the JWTs of an external issuer, configured in a temporary file. The issuer is a second API server, whose
-//! service accounts log in to the first one.
+//! service accounts log in to the first one. A first argument `None` of `send` and `send_with_token` means no client certificate.
 
 use std::path::Path;
 

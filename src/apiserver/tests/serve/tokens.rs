@@ -20,7 +20,7 @@ const RSA_KEY: &str = include_str!("tokens/test_only_rsa.key");
 const DISCOVERY: &str = "/.well-known/openid-configuration";
 
 impl TestApiServer {
-    /// The status code of a list of pods with this token: 403 for a valid one, as its user has no rights.
+    /// The status code of a list of pods with this token and no client certificate: 403 for a valid one, as its user has no rights.
     async fn status_with_token(&self, token: &str) -> u16 {
         let pods = "/api/v1/pods";
         let response = self.send_with_token(None, Some(token), Method::GET, pods, "");
@@ -90,6 +90,7 @@ async fn tokens_in_secrets_are_valid_and_their_use_is_recorded() {
     c.tasks.stop().await;
 }
 
+/// The Raft members 1 and 2, which have not responded to the leader yet.
 struct TwoMembers;
 
 #[async_trait]
@@ -136,7 +137,7 @@ async fn a_new_key_signs_at_all_masters_and_earlier_tokens_stay_valid() {
     let old = a.robot_token().await;
 
     let rotated = async {
-        // Each master registers in the background that it reads rotated keys. Until all have, a rotation is refused.
+        // `rotate(None)` generates a key. It is refused until each master has registered, in the background, that it reads rotated keys.
         while let Err(e) = keys.rotate(None).await {
             assert!(e.to_string().contains("has not registered"), "{e}");
             tokio::task::yield_now().await;
@@ -355,6 +356,7 @@ async fn streams_with_a_token_do_not_count_as_unauthenticated_connections() {
             .header("host", "localhost")
             .header("authorization", format!("Bearer {token}"))
             .body(Full::default());
+        // The connection has no client certificate.
         let mut sender = c.connect(None).await;
         let response = sender.send_request(log.expect("a request")).await;
         let body = response.expect("an answer").into_body();

@@ -20,6 +20,7 @@ async fn unread_watch(cluster: &TestApiServer, count: usize) -> WatchStream {
         ..WatchParams::default()
     };
     let watch = api.watch(r, params).await.expect("a watch");
+    // `loop` is the field manager of the writes.
     let client = Client::new(api, "loop");
     for n in 0..count {
         let object = configmap(&format!("c{n}"));

@@ -503,6 +503,7 @@ async fn a_webhook_that_forbids_deletions_does_not_stop_evictions() {
         start_apiserver().await,
         FakeWebhookServer::start_with_alpn(&["h2"]).await,
     );
+    // The node `n1` and the pod `web`. The kubelet port is 0, as no kubelet is called.
     c.create_node_and_pod(0).await;
     c.configure_validating_webhooks("v", vec![hooks.webhook_entry("deny", "pods", json!({}))])
         .await;

@@ -18,6 +18,7 @@ mod binding;
 pub mod bootstrap_policy;
 pub mod escalation;
 mod policy_rule;
+// Plans the updates that add missing default rules and subjects to existing roles and bindings.
 pub mod reconcile;
 
 pub use binding::{Binding, RoleRef};

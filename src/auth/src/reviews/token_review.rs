@@ -33,6 +33,7 @@ pub(super) async fn status(
         Err(error) => error,
     };
     // Tokens of other kinds, such as those of OIDC issuers, have no audience of their own: they are for this API server.
+    // Its audiences are the accepted URLs of the service account issuer.
     let is_requested = |url: &&str| audiences.is_empty() || audiences.contains(url);
     let api_audiences: Vec<&str> = tokens.issuer().urls().filter(is_requested).collect();
     if !api_audiences.is_empty()

@@ -56,7 +56,7 @@ struct VerifiedToken {
     revisions: DependencyRevisions,
 }
 
-/// The users of recently verified tokens.
+/// The users of recently verified tokens, by the hash of the token.
 pub(super) struct VerifiedTokens(ExpiringCache<CacheKey, Arc<VerifiedToken>>);
 
 impl VerifiedTokens {

@@ -7,6 +7,7 @@ use crate::authorization::{
 use crate::budget::Budget;
 use crate::value::{EvaluationResult, Value};
 
+/// Calls a function; `None` if this library has none with this name and these argument types.
 pub(super) fn call<'a>(
     budget: &mut Budget<'_>,
     function: &str,

@@ -7,6 +7,7 @@ use crate::opaque::Opaque;
 use crate::time;
 use crate::value::{EvaluationResult, Text, Value};
 
+/// Calls a function, charging its cost to `budget`. Returns `None` if this library does not implement it, so that the next library is tried.
 pub(super) fn call<'a>(
     budget: &mut Budget<'_>,
     function: &str,
@@ -54,6 +55,7 @@ fn is_in<'a>(
         return lists::contains(budget, &items, item).map(Value::Bool);
     }
     match container {
+        // `Map` was built by an expression; `Json` is a map or object of a variable.
         Value::Map(_) | Value::Json(_) => {
             let found = item.as_key().and_then(|key| container.get(&key));
             Ok(Value::Bool(found.is_some()))

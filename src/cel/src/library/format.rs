@@ -5,6 +5,7 @@ use crate::opaque::Opaque;
 use crate::opaque::format::Format;
 use crate::value::{EvaluationResult, Value};
 
+/// Calls a function. Returns `None` if this library does not implement it for these arguments, so that the next library is tried.
 pub(super) fn call<'a>(
     _: &mut Budget<'_>,
     function: &str,

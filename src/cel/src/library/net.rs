@@ -8,6 +8,7 @@ use crate::opaque::Opaque;
 use crate::opaque::net::{Cidr, masked, parse_cidr, parse_ip};
 use crate::value::{EvaluationResult, Value};
 
+/// Calls a function; `None` if this library does not implement it for these argument types.
 pub(super) fn call<'a>(
     _: &mut Budget<'_>,
     function: &str,

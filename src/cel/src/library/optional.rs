@@ -5,6 +5,7 @@ use crate::error::EvaluationError;
 use crate::time::TIMESTAMP_SECONDS_RANGE;
 use crate::value::{EvaluationResult, Key, Value};
 
+/// Calls a function of optional values; `None` if there is none with this name and these arguments.
 pub(super) fn call<'a>(
     budget: &mut Budget<'_>,
     function: &str,

@@ -6,6 +6,7 @@ use crate::budget::Budget;
 use crate::error::EvaluationError;
 use crate::value::{EvaluationResult, Value};
 
+/// Calls one of these functions. `None` if the name or the types of the first two arguments do not belong to this library.
 pub(super) fn call<'a>(
     budget: &mut Budget<'_>,
     function: &str,

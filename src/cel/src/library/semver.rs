@@ -5,6 +5,7 @@ use crate::opaque::Opaque;
 use crate::opaque::semver::{Version, normalize_and_parse, parse};
 use crate::value::{EvaluationResult, Value};
 
+/// Calls a function of this library; `None` if it has none with this name and these argument types.
 pub(super) fn call<'a>(
     _: &mut Budget<'_>,
     function: &str,

@@ -8,6 +8,7 @@ use crate::error::EvaluationError;
 use crate::time::{TIMESTAMP_SECONDS_RANGE, parse_duration, parse_timestamp};
 use crate::value::{EvaluationResult, Value};
 
+/// Calls a function of this library; `None` if it has none with this name and these argument types.
 pub(super) fn call<'a>(
     _: &mut Budget<'_>,
     function: &str,

@@ -23,6 +23,7 @@ fn evaluate_patch(
     let program = compile(source)?;
     let object = json!({"spec": {"replicas": 3}, "list": ["a", "b"]});
     let resolve = |_: &str| Some(Value::from_dynamic_json(&object));
+    // The number is the cost limit.
     let value = program.evaluate(&resolve, 1_000_000).value;
     read(&value.map_err(|e| e.to_string())?)
 }

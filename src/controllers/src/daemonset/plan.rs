@@ -45,7 +45,7 @@ struct Planner<'a> {
     observed: &'a ObservedDaemonSet<'a>,
     now: Timestamp,
     fit_by_node: BTreeMap<&'a str, NodeFit>,
-    /// Pods by node, sorted: scheduled pods first, then the oldest.
+    /// Pods by `target_node`: their node, or before scheduling the only node that their affinity allows. Scheduled pods come first, then the oldest.
     pods_by_node: BTreeMap<&'a str, Vec<&'a Arc<Pod>>>,
     plan: DaemonSetPlan,
 }

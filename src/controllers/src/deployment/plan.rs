@@ -242,6 +242,7 @@ impl Rollout<'_> {
     }
 
     fn create_new_replica_set(&mut self, revision_number: i64) {
+        // The ReplicaSet does not exist yet, so its current size is 0.
         let replicas = new_replica_set_size(self.deployment, self.total_replicas(), 0);
         let max = max_replicas(self.deployment);
         let mut annotations =

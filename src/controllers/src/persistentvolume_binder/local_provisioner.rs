@@ -57,6 +57,7 @@ impl VolumeBinder {
             return Ok(());
         }
         let source = match (claim.source_to_copy(), &spec.data_source) {
+            // The source is a claim or a snapshot. It is returned only once the scheduler has selected the node that has its data.
             (Some(source), _) => match self.locate_source(claim, source).await? {
                 None if claim.selected_node().is_some() => return Ok(()),
                 source => source,

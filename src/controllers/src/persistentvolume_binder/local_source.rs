@@ -111,6 +111,7 @@ impl VolumeBinder {
         if snapshot.metadata.is_deleting() && content.metadata.is_deleting() {
             return Ok(Err("is being deleted".to_owned()));
         }
+        // A local snapshot is a directory on a node, from the built-in provisioner. Its handle is `NODE/DIRECTORY`.
         let is_usable = content.is_local() && content.is_bound_to(&snapshot);
         let handle = content
             .status

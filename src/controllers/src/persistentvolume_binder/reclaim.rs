@@ -24,6 +24,7 @@ fn plan(volume: &PersistentVolume) -> Reclaim {
             "VolumeFailedRecycle",
             "No recycler plugin found for the volume!",
         ),
+        // Kontiki's built-in provisioner, whose volumes are directories on a node.
         ("Delete", Some(p)) if p == local_volumes::PROVISIONER => Reclaim::Delete,
         ("Delete", None) if volume.spec.csi.is_none() => {
             Reclaim::Fail("VolumeFailedDelete", "no deletable volume plugin matched")

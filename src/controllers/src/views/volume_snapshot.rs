@@ -109,6 +109,7 @@ pub struct SnapshotContentSpec {
     pub driver: String,
     pub deletion_policy: String,
     pub source: SnapshotContentSource,
+    /// The namespace, name and uid of the VolumeSnapshot. The type is shared with the `claimRef` of PersistentVolumes.
     pub volume_snapshot_ref: ClaimReference,
 }
 
@@ -135,7 +136,8 @@ pub struct SnapshotContentStatus {
     pub error: Option<SnapshotError>,
 }
 
-/// The node and the directory in the handle of a local volume or snapshot.
+/// The node and the directory in the handle of a local volume or snapshot. `None` unless the directory is named as the built-in
+/// provisioner names its directories.
 pub(crate) fn node_and_directory_of_local_handle(handle: &str) -> Option<(&str, &str)> {
     let parts = handle.split_once('/');
     parts.filter(|(node, directory)| !node.is_empty() && is_volume_or_snapshot_name(directory))

@@ -2,6 +2,7 @@
 
 #[path = "../support/fixture.rs"]
 mod fixture;
+// Workloads with many pods.
 mod large_sets;
 mod leader_changes;
 mod lost_nodes;

@@ -15,7 +15,7 @@ use crate::message;
 /// A resolver on loopback.
 pub(super) struct FakeUpstream {
     pub(super) address: SocketAddr,
-    /// The names that were queried, without health checks.
+    /// The names that were queried, without the server's health checks, whose names end in `kontiki-dns-check`.
     queries: Arc<Mutex<Vec<String>>>,
     task: tokio::task::JoinHandle<()>,
 }

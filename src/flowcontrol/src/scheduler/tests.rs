@@ -1,4 +1,7 @@
 //! Unit tests of the flow control scheduler: fair queueing, lending of seats (units of concurrency), rejections and deleted levels. No I/O.
+//!
+//! `admit` takes the current time, the priority level, the hash of the flow, the number of seats and the request, here a label. The
+//! closure that other methods take is called with each waiting request that starts.
 
 use serde_json::{Value, json};
 
@@ -165,6 +168,7 @@ fn seats_of_requests_that_run_too_long_are_reclaimed() {
     let mut s = scheduler(vec![level("l", 1, &json!({}))]);
     let all = admit_many(&mut s, "l", HEAVY_FLOW, 150);
     let mut started = 0;
+    // The arguments are the current time, and how long a request may run.
     s.reclaim_seats(HALF_SECOND, HALF_SECOND, &mut |_| started += 1);
     assert_eq!(started, 0);
     s.reclaim_seats(HALF_SECOND * 3, HALF_SECOND, &mut |_| started += 1);

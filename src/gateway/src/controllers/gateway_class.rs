@@ -36,9 +36,11 @@ pub(super) fn start(api: &Arc<dyn Api>, clock: &Arc<dyn Clock>, tasks: &Tasks) {
     classes.run(tasks, api, gateway_classes(), Selection::default());
     let controller = ClassController {
         classes,
+        // `COMPONENT` is the field manager.
         client: Client::new(api.clone(), COMPONENT),
         clock: clock.clone(),
     };
+    // One worker.
     run(tasks, &queue, 1, Arc::new(controller));
 }
 
@@ -57,6 +59,7 @@ impl Reconciler<String> for ClassController {
         let meta = &class.metadata;
         let current = class.status.get("conditions").and_then(Value::as_array);
         let current = current.map(Vec::as_slice).unwrap_or_default();
+        // The type and the reason. `to_json` keeps the `lastTransitionTime` of `current` if the status is unchanged.
         let accepted = Condition::new_true("Accepted", "Accepted");
         let accepted = accepted.to_json(current, meta.generation, self.clock.now());
         if current.contains(&accepted) {

@@ -62,6 +62,7 @@ impl GatewayStatusWriter {
                 .await;
             }
         }
+        // The empty namespace selects all namespaces.
         for policy in objects.tls_policies("") {
             let status = policy_status(&policy, plan, objects, now);
             let resource = backend_tls_policies();
@@ -137,6 +138,7 @@ fn policy_status(
     let gateways: BTreeSet<&ObjectName> = routes
         .flat_map(|r| r.listeners.iter().map(|(gateway, _)| gateway))
         .collect();
+    // The arguments are the condition's type (its field `kind`) and its reason.
     let mut conditions = [
         Condition::new_true("Accepted", "Accepted"),
         Condition::new_true("ResolvedRefs", "ResolvedRefs"),

@@ -24,6 +24,7 @@ pub struct IngressVirtualHosts {
     pub https: Vec<RankedRoute>,
     /// The certificate; `None` selects the default certificate.
     pub certificate: Option<TlsCertificate>,
+    /// Whether the `spec.tls` of an Ingress lists the hostname, even if its certificate is missing or expired.
     has_tls: bool,
     /// The canaries that have no matching main route, with their Ingress. A canary (`canary.rs`) takes a part of the requests of another
     /// Ingress's route, its main route.

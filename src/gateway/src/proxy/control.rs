@@ -69,7 +69,7 @@ pub(crate) fn send(
 pub(crate) struct Receiver {
     connection: UnixStream,
     buffer: BytesMut,
-    /// The length of the prefix of `read` that is known to contain no newline.
+    /// The length of the prefix of `buffer` that is known to contain no newline.
     searched_bytes: usize,
     sockets: VecDeque<OwnedFd>,
 }

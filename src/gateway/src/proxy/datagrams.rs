@@ -77,7 +77,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// The endpoints of all backends of a port.
+/// The endpoints of all backends of a port. `stream_backends` has those of UDP ports as well as TCP ports.
 fn endpoint_addresses(shared: &ProxyState, port: u16) -> HashSet<SocketAddr> {
     let mut addresses = HashSet::new();
     if let Some(backends) = shared.tcp_udp_backends_by_port.read().get(&port) {
@@ -117,6 +117,7 @@ async fn open_session(
     };
     let (listener, cancel) = (listener.clone(), session.cancel.clone());
     shared.tasks.spawn_transient("UDP client", async move {
+        // While this guard lives, the session counts as load of its endpoint.
         let _in_flight = in_flight;
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         loop {

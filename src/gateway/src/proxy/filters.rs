@@ -67,6 +67,7 @@ impl From<StatusCode> for LocalResponse {
 #[derive(Debug)]
 pub(crate) struct FilteredRequest<'r> {
     pub(crate) head: Parts,
+    /// The downstream connection on which the request has arrived.
     pub(crate) client: &'r Client,
     /// The address of the client, which a trusted proxy can have reported.
     pub(crate) client_address: IpAddr,
@@ -90,6 +91,7 @@ fn status(code: u16) -> StatusCode {
 }
 
 impl Filters {
+    /// `source` names the object that defines the route, for logs: `Ingress shop/web`.
     pub(crate) fn new(source: &str, filters: &[config::Filter], backends: &Backends) -> Filters {
         let mut compiled = Filters::default();
         for filter in filters {
@@ -230,6 +232,7 @@ fn rewritten_path(
     pattern: &PathPattern,
 ) -> String {
     let groups = match rewrite {
+        // A template refers to the groups (`$1`) of the route's regular expression.
         PathRewrite::Template(_) => pattern.captures(request.path),
         _ => None,
     };

@@ -61,6 +61,7 @@ pub(crate) async fn respond(
     mut request: Request<Incoming>,
 ) -> Response<ResponseBody> {
     if shared.is_draining.load(Ordering::Relaxed) {
+        // The process is shutting down: this makes the connection close after the request.
         client.request_received.notify_one();
     }
     let protocol =
@@ -372,6 +373,7 @@ async fn read_body(
     }
     let length = body.size_hint().exact();
     let is_short = length.is_some_and(|length| length <= REPLAY_BYTES_MAX);
+    // The last argument enables the idle timeout. An HTTP/2 body of unknown length has none, as it can be a long-lived stream.
     let stream = RequestStream::new(body, bytes_max, !is_http2 || length.is_some());
     if !is_short || !may_be_resent {
         return Ok(RequestBody::Stream(stream));

@@ -56,7 +56,7 @@ pub(crate) const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The maximum memory of a compiled regular expression.
 pub(crate) const REGEX_BYTES_MAX: usize = 1 << 20;
-/// The size of each filter's cache of verified passwords, which exists because bcrypt takes milliseconds.
+/// The size of each basic authentication filter's cache of verified passwords, which exists because bcrypt takes milliseconds.
 pub(crate) const VERIFIED_PASSWORDS_MAX: usize = 1024;
 /// The longest password of basic authentication, as in `htpasswd`. The time to verify an MD5 hash grows with the length.
 pub(crate) const PASSWORD_BYTES_MAX: usize = 255;

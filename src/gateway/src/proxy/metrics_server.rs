@@ -36,6 +36,7 @@ pub(crate) async fn serve(listener: TcpListener, metrics: Metrics, tasks: Tasks)
             continue;
         };
         let (metrics, token) = (metrics.clone(), tasks.token().clone());
+        // A transient task may end at any time, and its panic is only logged.
         tasks.spawn_transient("metrics connection", async move {
             token
                 .run_until_cancelled(serve_connection(stream, metrics))

@@ -78,7 +78,7 @@ impl PathPattern {
         }
     }
 
-    /// The groups of the regular expression, for a template.
+    /// The groups of the regular expression, which a path rewrite inserts into its template.
     pub(crate) fn captures<'p>(&self, path: &'p str) -> Option<Captures<'p>> {
         match self {
             PathPattern::Regex(r) => r.get()?.captures(path),

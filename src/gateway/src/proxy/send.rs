@@ -27,7 +27,9 @@ use crate::config::BackendProtocol;
 pub(crate) struct BackendResponse {
     pub(crate) response: Response<Incoming>,
     pub(crate) connection: Option<Box<Http1Connection>>,
+    /// Counts this request on its shared HTTP/2 connection, through the reference count.
     pub(crate) http2_stream_guard: Option<Arc<()>>,
+    /// Counts this request as active at the endpoint that it wraps.
     pub(crate) in_flight: InFlightGuard,
     /// The `Set-Cookie` value that binds the client to this endpoint, if one is needed.
     pub(crate) affinity_cookie: Option<HeaderValue>,

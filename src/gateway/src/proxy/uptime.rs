@@ -1,4 +1,4 @@
-//! The time since the start of the process, as a number that fits into an atomic.
+//! A monotonic clock that starts at its first use, as a number that fits into an atomic.
 
 use std::sync::LazyLock;
 use std::time::Instant;

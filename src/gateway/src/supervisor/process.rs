@@ -89,6 +89,7 @@ impl Process {
         }
         for change in changes {
             match control::send(&self.connection, &Message::Change(change), None) {
+                // The change exceeds the size limit of a message.
                 Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
                     tracing::error!(
                         error = error_chain(&error),

@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 use crate::{backend_with_endpoints, echo_server, exchange, refs_to_web_backend, status_code};
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: shop\r\nconnection: close\r\n\r\n";
-/// The environment variable that makes the test binary run the proxy. Its value is the root directory.
+/// The environment variable that makes the test binary run the proxy. Its value is the proxy's chroot directory.
 const ROOT_VARIABLE: &str = "KONTIKI_TEST_GATEWAY_ROOT";
 const DEADLINE: Duration = Duration::from_secs(30);
 

@@ -53,6 +53,7 @@ impl Freezer for KernelCgroups {
     }
 }
 
+// A fake cgroup exists if `limits` returns `Some` for its path.
 impl Freezer for FakeCgroups {
     fn set_frozen(&self, path: &str, is_frozen: bool) -> Result<(), CgroupError> {
         let mut frozen = self.frozen.lock();

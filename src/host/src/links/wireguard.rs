@@ -1,5 +1,5 @@
 //! The trait and types for WireGuard links, which encrypt IP packets and send them to peers in UDP packets
-//! (<https://www.wireguard.com/protocol/>). `rt/wireguard.rs` implements the trait with netlink.
+//! (<https://www.wireguard.com/protocol/>). `netlink/wireguard.rs` implements the trait.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -141,6 +141,7 @@ impl Socket {
         match id {
             ids::GET_SERVICE => self.get_service(frame, &key.ok_or(Errno::INVAL)?),
             ids::GET_CONFIG => {
+                // The module `observed` has the wire format of what the kernel reports: counters and global settings.
                 let timeouts = self.kernel.0.lock().table.timeouts;
                 self.reply(frame, FAMILY, ids::SET_CONFIG, |w| {
                     observed::write_timeouts(w, &timeouts);

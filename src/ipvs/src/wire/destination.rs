@@ -1,4 +1,6 @@
 //! Encodes and decodes IPVS destinations as netlink attributes. No I/O.
+//!
+//! The string in a call such as `value.u32("a weight")` names the attribute in the error if it has the wrong length.
 
 use std::net::SocketAddr;
 

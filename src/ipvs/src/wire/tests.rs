@@ -46,6 +46,7 @@ fn a_service_has_these_bytes() {
         ..Service::new((Protocol::Tcp, address("10.96.0.20:80")), Scheduler::SH)
     };
     let bytes = encode(|w| {
+        // The netlink header has a message type (the family id), flags and a sequence number. The command is followed by its version.
         w.frame(0x1c, 5, 7, |w| {
             w.generic_netlink_header(command::NEW_SERVICE, 1);
             w.nested(command_attr::SERVICE, |w| service::write(w, &service));

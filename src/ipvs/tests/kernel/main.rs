@@ -6,6 +6,7 @@ use std::time::Instant;
 use ipvs_rs::{Command, Ipvs, Service};
 
 mod network;
+// The bodies of the tests that also run on the in-memory kernel.
 mod rules;
 mod traffic;
 

@@ -49,6 +49,7 @@ fn parse_pair(text: &str) -> Option<(String, String)> {
 }
 
 fn parse_thresholds(flag: &str, texts: Option<&Vec<String>>) -> Result<ThresholdTexts> {
+    // The last argument is the example that an error message shows.
     let all = parse_list(flag, texts.cloned(), parse_pair, "memory.available<100Mi")?;
     Ok(all.into_iter().collect())
 }

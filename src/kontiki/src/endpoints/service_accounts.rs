@@ -19,6 +19,7 @@ pub(super) async fn answer(
     match (call.method.as_str(), path) {
         ("GET", "service-accounts") => {}
         ("POST", "service-accounts/rotate-key") => {
+            // Without a given key, a new one is generated.
             keys.rotate(None).await?;
             tracing::info!(by = call.user, "rotating the service account signing key");
         }

@@ -57,6 +57,7 @@ pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) 
         Err(PreflightError::Call(CallError::Refused(e)))
             if e.reason() == Reason::Unauthorized && e.to_string() == "Unauthorized" =>
         {
+            // The suggested `kontiki token create` needs no `--role` option for a worker.
             bail!(target.unknown_token_message(""))
         }
         Err(e) => return Err(e.into()),
@@ -135,6 +136,7 @@ fn write(
     let stage = MembershipStage::Worker {
         node: config.node_name.clone(),
         masters: target.masters.clone(),
+        // The masters that the cluster publishes are not known yet.
         known: Vec::new(),
         cluster: remote.cluster_id(),
     };

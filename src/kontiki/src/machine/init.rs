@@ -48,6 +48,7 @@ impl Secrets {
     /// `api_lifetime` is the lifetime of the certificate in the machine configs. Machines that have joined get certificates from the
     /// cluster.
     fn create(api_lifetime: Lifetime) -> Result<Secrets> {
+        // The argument is the common name of the CA.
         let ca = Ca::create("kubernetes")?;
         Ok(Secrets {
             api_identity: ca.issue(&CertificateProfile::machine_api(api_lifetime))?,
@@ -57,7 +58,7 @@ impl Secrets {
         })
     }
 
-    /// The administrator's kubeconfig.
+    /// The administrator's kubeconfig, in which the cluster has the name `kontiki`.
     fn admin_kubeconfig(&self, server: &str) -> Result<String> {
         let user = "kubernetes-admin";
         let identity = self
@@ -151,6 +152,7 @@ pub(super) fn run(args: &MachineInit) -> Result<String> {
     } else {
         let configs = secrets.machine_configs(&args.endpoint, args.pods_on_masters)?;
         let [master, worker] = configs.map(|c| c.to_yaml());
+        // Validates the endpoints before any file is written.
         kontiki_machine::parse(&worker)?;
         let outputs = vec![
             ("master.yaml", "each master", master),

@@ -104,6 +104,7 @@ async fn ensure_cluster_is_down(config: &Config) -> Result<()> {
         return Ok(());
     }
     let remote = RestClient::from_kubeconfig(&path)?;
+    // The request has no content type and no body.
     let request = remote.request_raw(http::Method::GET, "/readyz", "", Bytes::new());
     if let Ok(Ok(answer)) = tokio::time::timeout(HEALTH_TIMEOUT, request).await
         && answer.status.is_success()

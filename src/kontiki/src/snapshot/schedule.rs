@@ -174,6 +174,7 @@ impl SnapshotSchedule {
         }
         upload.finish().await?;
         let written = self.destination.read(&name.to_string()).await?;
+        // The closure receives the section with the cluster's keys and settings, which is not needed here.
         let summary = transfer::verify(written, |_| Ok(()))
             .await
             .with_context(|| format!("the snapshot {name} was written, but failed verification"))?;

@@ -54,6 +54,7 @@ where
     S: Stream<Item = io::Result<Bytes>> + Send + Unpin,
     T: Send + 'static,
 {
+    // `input` is the reading end of a pipe, and `feed` is the future that writes the chunks into it.
     let (input, feed) = blocking_reader(chunks);
     let reading = tokio::task::spawn_blocking(move || read(Box::new(input)));
     let ((), result) = tokio::join!(feed, reading);

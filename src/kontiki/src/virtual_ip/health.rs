@@ -39,6 +39,7 @@ pub(super) async fn resign_if_unresponsive(api_server: &RestClient, store: &Raft
 
 /// Whether there is any response, even an error.
 async fn responds(api_server: &RestClient) -> bool {
+    // The request has no content type and no body.
     let request = api_server.request_raw(http::Method::GET, "/livez", "", Bytes::new());
     match tokio::time::timeout(ANSWER_TIMEOUT, request).await {
         Ok(Ok(_) | Err(CallError::Refused(_))) => true,

@@ -1,5 +1,5 @@
 //! Exposes the layers of an image as host directories, through read-only containerd snapshots (views). Also reads the disk usage of
-//! writable layers.
+//! writable layers. `v1` has the generated messages of CRI, and `snapshots` has the messages of containerd's snapshot service.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};

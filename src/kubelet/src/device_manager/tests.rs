@@ -11,6 +11,7 @@ use crate::testing::device_plugin::{FakePlugin, GPU};
 use crate::testing::plugin::wait_until;
 
 fn serve(root_dir: &Path) -> Arc<DeviceManager> {
+    // The empty set: there are no resources from before a restart of the kubelet.
     let manager = DeviceManager::new(root_dir, BTreeSet::new(), &Tasks::default());
     let manager = Arc::new(manager);
     manager.serve_plugin_registration();

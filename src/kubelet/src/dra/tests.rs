@@ -116,6 +116,7 @@ async fn a_shared_claim_is_unprepared_after_its_last_pod_also_by_the_next_kubele
     assert_eq!(fixture.driver.take_calls(), ["prepare shared"]);
 
     let manager = fixture.start_manager().await;
+    // The fake driver returns two CDI devices for each claim: `CLAIM-0` for the request `a`, and `CLAIM-1` for `b`.
     let devices = ["0", "1"].map(|id| format!("{DRIVER_NAME}/gpu=shared-{id}"));
     assert_eq!(
         manager.cdi_devices(&b, &b.spec.containers[0]),
@@ -177,6 +178,7 @@ async fn resource_slices_are_deleted_when_their_driver_stays_absent() {
         fixture.api.put(known::resourceslices(), slice);
     }
     let (client, tasks) = (Client::new(fixture.api.api(), "kubelet"), Tasks::default());
+    // The ResourceSlices of a driver are deleted when it has been absent for 30 ms.
     let drivers = Arc::new(DraDrivers::new("node1", client, Duration::from_millis(30)));
     register(&fixture.driver, fixture.dir.path(), &drivers, &tasks).await;
     drivers.start(&tasks);

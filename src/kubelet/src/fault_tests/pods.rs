@@ -76,6 +76,7 @@ pub(super) fn random_pod(name: &str, random: &mut StdRng) -> Value {
     let chosen = choices.into_iter().filter(|_| random.random_bool(0.5));
     let (volumes, mounts): (Vec<Value>, Vec<Value>) = chosen.unzip();
     let container = |name: &str, command: &[&str]| json!({"name": name, "image": "example/i:1", "command": command, "volumeMounts": mounts});
+    // In the fake runtime, a container without a command runs until it is stopped, and `exit 0` ends it with that code.
     let mut sidecar = container("sidecar", &[]);
     sidecar["restartPolicy"] = "Always".into();
     let init = [container("init", &["exit", "0"]), sidecar].into_iter();

@@ -1,5 +1,7 @@
 //! [`Directories`]: copies and removes the directories of local volumes and snapshots, and freezes the cgroups of pods during a copy. A
 //! directory under its final name is complete; the names of unfinished directories begin with two dots.
+//!
+//! An *existence marker* is a file that records that a volume's directory has existed, so that a lost one is not replaced by an empty one.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};

@@ -74,6 +74,7 @@ impl TestNode {
             Client::new(self.api.api(), "kubelet"),
             &self.tasks,
         );
+        // The kubelet writes this annotation, the directory of its volumes, together with the results.
         let has_answer =
             |n: &[Value]| n[0]["metadata"]["annotations"][VOLUMES_ROOT_ANNOTATION].is_string();
         self.api
@@ -100,6 +101,7 @@ fn copy_file(
 #[tokio::test]
 async fn only_directories_of_volumes_and_snapshots_are_removed() {
     let node = TestNode::new();
+    // `..NAME` is the temporary directory of an unfinished copy.
     for path in ["snapshot-1/a", "..snapshot-1/b", "other", "../pvc-2"] {
         fs::create_dir_all(node.path(path)).expect("created");
     }
@@ -179,6 +181,7 @@ async fn a_kubelet_that_starts_thaws_the_pods_of_an_interrupted_copy() {
     let node = TestNode::new();
     let user = node.run_pod("user", "data");
     node.cgroups.set_frozen(&user, true).expect("frozen");
+    // During a copy, the kubelet lists the frozen cgroups in this file.
     fs::write(node.path("..frozen"), &user).expect("written");
     node.handle_requests(json!({}), Box::new(copy_file)).await;
     assert!(node.cgroups.exists_and_is_not_frozen(&user));

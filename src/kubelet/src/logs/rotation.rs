@@ -119,6 +119,7 @@ async fn list_runtime(
     ))
 }
 
+/// The uids of the node's pods; `None` until they have been listed from the API server once.
 fn uids(pods: &dyn PodLister) -> Option<HashSet<String>> {
     Some(
         pods.list()?

@@ -14,6 +14,7 @@ use crate::runtime_status::SandboxStatus;
 use crate::volumes::VolumePaths;
 
 mod clock_rollback;
+// The order in which containers start, and the last steps of a termination.
 mod order;
 mod restart_all;
 

@@ -13,12 +13,14 @@ use crate::plan::Command;
 use crate::pod::Pod;
 use crate::pod_state::{OperationFailure, PodState, RetryDelay, SharedPodState};
 
+// Prepares and unprepares ResourceClaims through DRA drivers.
 mod claims;
 mod clean_up;
 mod hooks;
 mod images;
 mod resize;
 mod sandbox;
+// Creates the pod's cgroup, directories and volumes. `clean_up` removes them.
 mod set_up;
 mod start;
 mod stop;
@@ -46,6 +48,7 @@ impl PodWorkers {
                 sandbox_id,
                 round,
             } => {
+                // `attempt` counts the earlier containers of this name, and `round` the pod's restarts by the rule `RestartAllContainers`.
                 let planned = start::PlannedStart {
                     attempt,
                     round,
@@ -78,7 +81,7 @@ impl PodWorkers {
         }
     }
 
-    /// Records the result of a pod-level step.
+    /// Records the result of a pod-level step: a failure delays the next attempt, and a success clears the backoff.
     fn update_pod_operation_backoff<T, E>(
         &self,
         state: &Mutex<PodState>,

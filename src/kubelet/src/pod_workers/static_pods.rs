@@ -66,6 +66,7 @@ impl PodWorkers {
             inner.clock.now(),
         );
         let read = tokio::task::spawn_blocking(move || {
+            // Updates `files` from the directory, and returns the manifests that are invalid.
             let invalid = files.read(&path, &node, now);
             (files, invalid)
         });

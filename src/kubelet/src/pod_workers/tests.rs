@@ -389,6 +389,7 @@ async fn the_periodic_update_of_volumes_does_not_read_the_runtime() {
             runtime.observed.sandboxes = vec![runtime_status::SandboxStatus::default()];
             runtime.observed_at = Some(tokio::time::Instant::now() - 2 * OBSERVATION_AGE_MAX);
         }
+        // Dropping the guard ends the operation. Any other operation would discard the observation of the runtime.
         drop(OperationGuard {
             state: state.clone(),
             operation: Operation::RefreshVolumes,
@@ -398,6 +399,7 @@ async fn the_periodic_update_of_volumes_does_not_read_the_runtime() {
         assert!(kubelet.workers.observe(&pod, &state).await);
         !state.lock().runtime.observed.sandboxes.is_empty()
     };
+    // The argument is the time of the last update of the volumes: the next one is due only in the first case.
     assert!(is_observation_kept(Timestamp::UNIX_EPOCH).await);
     assert!(!is_observation_kept(Timestamp::now()).await);
 }

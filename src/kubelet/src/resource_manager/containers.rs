@@ -138,6 +138,7 @@ impl ResourceManager {
             };
             responses.push(devices.response.ok_or_else(unprepared)?);
         }
+        // The NUMA nodes of the container's memory.
         let nodes = assignment.memory.iter().flat_map(|m| m.nodes.nodes());
         Ok(RunContainerOptions {
             responses,

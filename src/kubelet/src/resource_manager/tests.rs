@@ -1,6 +1,6 @@
 //! Tests of assigning exclusive CPUs, memory and devices, with a fake sysfs tree, fake device plugins and a temporary checkpoint file.
 //!
-//! An assignment is written as `CPUS/NUMA NODES/DEVICES`, as in `4-5/1/d1`.
+//! An assignment is written as `CPUS/NUMA NODES/DEVICES`, as in `4-5/1/d1`. The devices of a plugin are named `d0`, `d1` and so on.
 
 use std::fs;
 use std::time::Duration;
@@ -178,6 +178,7 @@ async fn a_rejected_pod_holds_nothing_and_reserved_memory_is_not_bound() {
         cpuset: "0-3".to_owned(),
         is_shared: true,
     };
+    // The container `c` of the pod `c` runs on the shared CPUs, which now include the released ones.
     assert_eq!(manager.cpus_of("c", "c"), shared_pool);
 }
 
@@ -216,6 +217,7 @@ async fn assignments_survive_a_restart_and_devices_are_prepared_again_after_a_re
 
     let manager = node.open_manager();
     tokio::time::pause();
+    // The time for which pods wait for a stopped plugin.
     tokio::time::advance(Duration::from_secs(300)).await;
     let late = assign_and_describe(&manager, &pod("c", "1", "1Gi", 1)).await;
     assert_eq!(late, "OutOfexample.com/gpu");

@@ -155,6 +155,7 @@ pub(super) async fn handle(
 ) -> Result<Response<Body>, ApiError> {
     let options = options(query, Timestamp::now())?;
     let previous = query.flag("previous");
+    // `None` until the pods have been listed from the API server once.
     let pods = state.pods.list();
     let (namespace, name) = (container_ref.namespace, container_ref.pod);
     let is_named = |p: &&Arc<Pod>| p.metadata.namespace == namespace && p.metadata.name == name;

@@ -218,6 +218,7 @@ async fn forward_output(
     } else {
         status.freeze()
     };
+    // Older protocols send nothing on success.
     match protocol.encode_status(status) {
         Some(result) => to
             .send(protocol.encode(channels::ERROR, &result))

@@ -140,7 +140,7 @@ impl<'a> Route<'a> {
     }
 }
 
-/// Handles a request. Sets `has_access` once the client is authorized.
+/// Handles a request. Sets `has_access` once the client is authorized, which exempts its connection from the timeout for anonymous clients.
 pub(super) async fn handle(
     state: &Arc<ServerState>,
     peer: &Peer,

@@ -262,6 +262,7 @@ pub(super) async fn handle(
     } else {
         requested_streams(query)?
     };
+    // The client may retry after 1 second.
     let too_many = || ApiError::too_many_requests("too many streams are open on this node", 1);
     let permit = state
         .stream_permits

@@ -102,7 +102,7 @@ impl ManifestFiles {
 }
 
 impl ManifestFile {
-    /// Replaces the pod unless it is unchanged, in which case it keeps the time when it was first read.
+    /// Replaces the pod unless it is unchanged, in which case it keeps the time when it was first read. The uid is a hash of the manifest.
     fn replace(&mut self, new: StaticPod, path: &Path) {
         if self.pod.as_ref().is_some_and(|old| old.uid() == new.uid()) {
             return;
@@ -182,6 +182,7 @@ mod tests {
             let names: Vec<String> = pods.into_keys().map(|(_, name)| name).collect();
             (names, uids, invalid)
         };
+        // The name of a static pod ends with the name of its node, here `n`.
         write("a.yaml", &manifest("a", "i"));
         write("b.json", &manifest("b", "i"));
         write(".c.yaml.swp", "no manifest");

@@ -13,7 +13,7 @@ pub(super) fn vanished_state(container_id: &str) -> Value {
     }})
 }
 
-/// The last state of a container whose predecessor has vanished.
+/// The last state of a container whose predecessor has vanished. `latest` is the newest container of this name in the runtime.
 pub(super) fn last_state(latest: Option<&ContainerStatus>, written: &ContainerStatusView) -> Value {
     let is_predecessor = latest.is_none_or(|s| s.attempt > written.restart_count);
     let id = written.container_id.as_deref().unwrap_or_default();

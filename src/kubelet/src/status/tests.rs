@@ -40,12 +40,14 @@ fn with_sandbox(containers: Vec<ContainerStatus>) -> PodRuntimeStatus {
     }
 }
 
-/// The inputs of the status computation other than the pod and its state.
+/// The inputs of the status computation other than the pod and what the container runtime reports.
 #[derive(Default)]
 struct ExtraInputs {
     state: PodState,
     probes: HashMap<String, ProbeResults>,
+    /// When the crash backoff of each container ends, by its name.
     restart_at: HashMap<String, Timestamp>,
+    /// The resources that the running containers have.
     applied: PodResources,
     resize: Option<ResizeProgress>,
 }

@@ -40,6 +40,7 @@ impl TestKubelet {
         config.root_dir = dir.path().join("kubelet");
         config.pod_logs_dir = dir.path().join("logs");
         configure(&mut config);
+        // The fake runtime gives pods addresses in 10.244.0.0/24.
         let runtime =
             FakeRuntime::serve(&config.cri_socket, [10, 244, 0, 0].into()).expect("a free socket");
         let cgroups = Arc::new(FakeCgroups::default());

@@ -21,8 +21,10 @@ use super::token::TokenCache;
 use crate::root_dir::KubeletRootDir;
 
 mod client;
+// Reads a driver's options from its CSIDriver object.
 mod driver_object;
 mod layout;
+// Publishes the node's drivers in the CSINode and the Node.
 mod node_info;
 mod publish;
 mod registration;
@@ -93,6 +95,7 @@ impl CsiPlugin {
         }
         let unstage = Arc::new(stage::UnstageReconciler(self.clone()));
         run(tasks, &self.unstage_queue, UNSTAGE_WORKERS, unstage);
+        // The plugin itself is the reconciler of this queue: it updates the CSINode and the Node's `volumesInUse` once after startup.
         let csi_node_queue: WorkQueue<()> = WorkQueue::default();
         csi_node_queue.add(());
         run(tasks, &csi_node_queue, 1, self.clone());

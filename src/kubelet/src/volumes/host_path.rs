@@ -27,6 +27,7 @@ impl VolumePlugin for HostPathPlugin {
         _: &VolumeContext<'_>,
         source: &HostPathSource,
     ) -> Result<PathBuf, VolumeError> {
+        // Paths below upstream's `/var/lib/kubelet` are mapped into this kubelet's root directory. Others stay as they are.
         let path = self.root.to_host_path(Path::new(&source.path));
         check(&path, source.kind.as_deref().unwrap_or_default())?;
         Ok(path)

@@ -17,6 +17,7 @@ pub(super) struct InstalledTools;
 #[async_trait]
 impl HostTools for InstalledTools {
     async fn run(&self, program: Program, args: &[&str]) -> Result<String, CommandError> {
+        // The standard input is empty.
         let output = program.run(args, &[]).await?;
         Ok(String::from_utf8_lossy(&output).into_owned())
     }

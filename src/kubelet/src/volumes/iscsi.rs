@@ -157,6 +157,7 @@ impl IscsiPlugin {
             self.mounts.bind(&global, &dir)?;
         }
         if !volume.read_only {
+            // `dir` is both the directory to change and the mount point, beside which a marker records the change.
             ownership::apply_fs_group_once(context.pod, &dir, &dir).await?;
         }
         Ok(dir)

@@ -129,6 +129,7 @@ impl LocalVolumes {
             }
         }
         if !read_only {
+            // Changes the group of `path`. A marker beside `mount_point` records that this was done for the pod.
             ownership::apply_fs_group_once(context.pod, &path, &mount_point).await?;
         }
         let (options, unsupported_mount_options) = BindOptions::parse(&volume.spec.mount_options);

@@ -15,6 +15,7 @@ use super::locks::PathLocks;
 use super::{VolumeError, file_error};
 use crate::pod::volume::NfsSource;
 
+// Mounts without `mount.nfs`. A `MountPlan` has the NFS versions to try, and the options for the kernel.
 mod kernel;
 
 use kernel::MountPlan;
@@ -61,6 +62,7 @@ impl NfsPlugin {
         let mounted = if Path::new(MOUNT_HELPER).exists() {
             let args = arguments(source, options, &dir);
             let args: Vec<&str> = args.iter().map(String::as_str).collect();
+            // The standard input is empty.
             let output = MOUNT.run(&args, &[]).await;
             output.map(drop).map_err(|e| failure_message(&e, &args))
         } else {
@@ -82,6 +84,7 @@ impl NfsPlugin {
         options: &[String],
     ) -> Result<(), String> {
         let options = with_read_only(source, options);
+        // Separates the generic mount flags, such as `noexec`, from the options of NFS.
         let (flags, mut nfs_options) = BindOptions::parse(&options);
         let mut each_option = options.iter().flat_map(|o| o.split(','));
         // `ro` is also set on the file system itself, which then stays read-only in every bind mount of the container runtime.

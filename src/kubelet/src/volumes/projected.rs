@@ -107,6 +107,7 @@ impl VolumePlugin for ProjectedPlugin {
     ) -> Result<PathBuf, VolumeError> {
         let files = self.files(context, source).await?;
         if source.in_memory {
+            // Neither the size nor the group of the tmpfs is set.
             ensure_tmpfs(&*self.mounts, &context.dir, None, None)?;
         }
         let (dir, group) = (context.dir.clone(), fs_group(context.pod)?);
@@ -120,6 +121,7 @@ impl VolumePlugin for ProjectedPlugin {
         blocking::join(written).await
     }
 
+    /// Only waits until a write of the volume that is still running has ended.
     async fn tear_down(&self, pod_uid: &str, volume: &str) -> Result<(), VolumeError> {
         drop(
             self.write_locks

@@ -158,6 +158,7 @@ fn usage_of_directory(path: &Path, size_bytes: Option<u64>) -> std::io::Result<V
     let Some((size_bytes, parent)) = size_bytes.zip(path.parent()) else {
         return Ok(usage);
     };
+    // A capacity other than the parent's means that the directory has a quota or a file system of its own.
     if usage.capacity_bytes != usage_of_file_system(parent)?.capacity_bytes {
         return Ok(usage);
     }

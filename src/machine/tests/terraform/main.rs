@@ -1,6 +1,8 @@
 //! Tests of the terraform modules without terraform: all references resolve, and the rendered machine configs are valid.
 
+// Evaluates terraform modules far enough to render their machine configs.
 mod evaluate;
+// Parses a terraform module, and checks its declarations and references.
 mod module;
 
 use std::collections::BTreeSet;
@@ -71,6 +73,7 @@ fn the_machine_configs_of_all_examples_are_valid() {
             assert!(!config.cluster.endpoints.is_empty());
             // User data is readable on the machine and must not contain the CA's key.
             assert_eq!(config.cluster.init, None, "{}", dir.display());
+            // How the machine starts `kontiki`; the first argument is the subcommand.
             let launch = config.launch_spec();
             assert_eq!(launch.arguments[0], "join", "{}", dir.display());
         }

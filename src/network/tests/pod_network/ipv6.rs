@@ -74,6 +74,7 @@ pub(crate) fn apply_in_turn_and_check_connectivity(configurations: &[(&str, Netw
     }
     for i in [0, 1] {
         pods[i].enable_ipv6();
+        // The pod has no port mappings (`Value::Null`).
         run_cni_plugins(&configs[i], &nodes[i], &pods[i], "ADD", &Value::Null);
     }
     for family in configs[0].families.families() {
@@ -94,6 +95,7 @@ pub(crate) fn apply_in_turn_and_check_connectivity(configurations: &[(&str, Netw
     }
     assert!(
         nodes[0]
+            // 107 is the protocol number that marks Kontiki's routes.
             .ip("-6 route show proto 107")
             .contains("unreachable fd00:10:244::/56")
     );

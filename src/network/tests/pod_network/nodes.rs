@@ -1,5 +1,6 @@
 //! Tests the pod network of three nodes in network namespaces: two share a link, and the third is behind a router without routes to pods.
 
+// Tests that pods cannot send encapsulated packets to a node's tunnel.
 mod injection;
 mod wireguard;
 
@@ -121,6 +122,7 @@ impl TestCluster {
             }
         }
         for test_node in &cluster.nodes {
+            // The pod, which is added next, has no port mappings (`Value::Null`).
             cluster.run_pod_network(test_node);
             run_cni_plugins(
                 &test_node.config,
@@ -137,6 +139,7 @@ impl TestCluster {
     fn run_pod_network(&self, test_node: &TestNode) {
         let others = self.nodes.len() - 1;
         run_pod_network_until_ready_and(&test_node.ns, &test_node.config, &self.api, || {
+            // 107 is the protocol number that marks Kontiki's routes.
             let routes = test_node.ns.ip("route show proto 107");
             let to_nodes = routes.lines().filter(|l| {
                 l.starts_with("10.244.") && (l.contains(" via ") || l.contains(WIREGUARD_LINK))
@@ -413,6 +416,7 @@ fn routes_follow_address_changes_and_removed_nodes() {
         first
             .ns
             .ip("neigh show 10.244.3.0 dev kontiki-vxlan")
+            // A node's MAC address on the VXLAN link is 0a:6b and the four bytes of its address.
             .contains("0a:6b:c6:33:64:21")
     });
     assert_eq!(

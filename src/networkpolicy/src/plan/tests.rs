@@ -1,5 +1,6 @@
 //! Property tests that compare the generated NetworkPolicy table with a simple reference model, for random changes and all packets.
 
+// Evaluates the generated nftables rules for a packet.
 mod interpreter;
 mod model;
 
@@ -151,6 +152,7 @@ fn apply(change: Change, plan: &mut PolicyPlan, cluster: &mut Cluster) {
         }
         Change::Pod(name, object) => {
             let view = parse::<PodView>(object.as_ref()).map(Arc::new);
+            // `None`: the kubelet has reported no addresses that are newer than the pod's status.
             plan.set_pod(&name, view.as_ref(), None);
             cluster.set_pod(name, view);
         }

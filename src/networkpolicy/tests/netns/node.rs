@@ -221,6 +221,7 @@ impl Enforcement {
                 loop {
                     match requests.try_recv() {
                         Ok((pod, ips, answer)) => {
+                            // Waits until the policies are enforced for the pod. Its name is also its uid.
                             let admitted = policies.admit_pod("ns", &pod, &pod, &ips).await;
                             answer.send(admitted).expect("the test waits");
                         }

@@ -171,7 +171,7 @@ impl MachineClient {
         Ok(self.0.apply_config(request).await?.into_inner().changes)
     }
 
-    /// Bootstraps a new cluster on the machine. Missing fields of `init` are sent empty, and refused.
+    /// Bootstraps a new cluster on the machine. `init` has its CA and join tokens; missing ones are sent empty, and refused.
     ///
     /// # Errors
     /// See [`MachineClient::status`].

@@ -29,6 +29,7 @@ pub(super) type LogStream = BoxStream<'static, Result<LogsResponse, Status>>;
 /// Streams the last lines and, with `follow`, all later ones. The log is read only while the client polls the stream.
 pub(super) fn read(source: LogSource, lines: usize, follow: bool) -> io::Result<LogStream> {
     let path = match source {
+        // The output of the supervised Kontiki node process.
         LogSource::Node => supervisor::LOG_FILE,
         LogSource::Kernel => KERNEL_LOG,
         LogSource::Containerd => CONTAINERD_LOG_FILE,

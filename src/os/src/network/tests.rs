@@ -93,6 +93,7 @@ async fn the_mtu_of_the_config_takes_precedence_over_a_lease() {
             links: host.links.clone(),
             status: Arc::new(watch::Sender::new(LinkStatuses::new())),
         };
+        // There is no previous lease.
         manager.apply_lease(&lease, None).await.expect("applied");
         let link = host.links.link("eth0").await.expect("read");
         assert_eq!(link.map(|l| l.mtu_bytes), Some(want));

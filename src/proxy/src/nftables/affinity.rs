@@ -41,6 +41,7 @@ pub(super) fn rules(
     route: &ServiceRoute,
 ) -> AffinityRules {
     let mut out = AffinityRules::default();
+    // With a scheduler that only IPVS supports, nftables merely forwards to the cluster IP, without affinity.
     let route = &*config.effective_route(route);
     let Some(seconds) = route.affinity_seconds.filter(|_| !config.uses_ipvs(route)) else {
         return out;

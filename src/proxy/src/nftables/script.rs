@@ -39,6 +39,7 @@ impl NftScript {
     }
 
     pub(super) fn add_elements(&mut self, add: &[Element]) {
+        // No elements are deleted.
         self.text += &nft::elements::to_commands(&self.table, &[], add);
     }
 }

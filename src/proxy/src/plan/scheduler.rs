@@ -8,7 +8,7 @@ pub const SCHEDULER_ANNOTATION: &str = "kontiki.dev/ipvs-scheduler";
 /// Chooses the endpoint of a new connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Scheduler {
-    /// The default of the backend: `rr` with IPVS, random with nftables.
+    /// The default: `rr` if the proxy programs IPVS, random if it programs nftables.
     #[default]
     Default,
     /// Round robin.

@@ -145,7 +145,7 @@ pub(crate) const NODE_IP: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 pub(crate) const EXTERNAL_IP: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
 
 impl TestNode {
-    /// Creates the namespaces and links. There are no Services yet.
+    /// Creates the namespaces and links. `a` and `b` become part of the names of the pods' namespaces. There are no Services yet.
     pub(crate) fn new() -> TestNode {
         TestNode::from_host(BridgedHost::new(&["a", "b"]))
     }

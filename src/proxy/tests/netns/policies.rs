@@ -1,6 +1,7 @@
 //! Tests how the service proxy selects endpoints, in network namespaces: traffic policies, terminating pods and topology hints.
 //!
 //! The node `n1` has the pods `a` and `b`, with the indexes 0 and 1. Servers respond with their name and the client's address.
+//! `test_node.node` and `test_node.pods` are the network namespaces that requests are sent from.
 
 use std::io::ErrorKind;
 use std::net::TcpStream;
@@ -42,6 +43,7 @@ fn the_internal_traffic_policy_local_uses_only_local_endpoints() {
 
 #[test]
 fn a_terminating_endpoint_gets_new_connections_only_if_it_is_the_last() {
+    // The Service `s` has no further spec fields, and pod 0 as its only endpoint.
     let (test_node, api, _proxy) = node_with_service(&json!({}), &[0]);
     let mut old = connect(&test_node.pods[1], SERVICE_ADDRESS);
     let exchange_old = |s: &mut TcpStream| send_byte_and_read_line(s, TIMEOUT).expect("an answer");

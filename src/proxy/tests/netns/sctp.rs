@@ -48,6 +48,7 @@ fn sctp_packets_are_forwarded() {
     let (test_node, api) = node_with_pods();
     let ports = json!({"ports": [{"name": "s", "protocol": "SCTP", "port": 80}]});
     put_service_with_ip(&api, "s", "10.96.0.20", &ports);
+    // The EndpointSlice has the target port 8080. The proxy runs on the node `n1`.
     put_slice(&api, "s", &[endpoint(pod_ip(0), "n1")]);
     let _proxy = TestProxy::start(&test_node, &api);
     let server = test_node.pods[0].run_inside(raw_sctp_socket);

@@ -2,6 +2,7 @@
 //! (policy Local and remote endpoints) is in `external`, for #89358 in `affinity`, and the tests for scalability bugs are in `scale`.
 //!
 //! They run in network namespaces. The node `n1` has the pods `a` and `b`, with the indexes 0 and 1, which respond with their name.
+//! `node_with_service` creates the Service `s`, with the pods of the given indexes as its endpoints.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Keeps an informer current: lists the resource, and then watches it (client-go's `Reflector`).
+//!
+//! A revision is *delivered* when the event handlers have been called for every change up to it; `advance_to` records that. A caller that
+//! waits for a revision notifies `retry_now`, which ends the delay after a failure.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

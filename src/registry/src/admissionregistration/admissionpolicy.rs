@@ -69,6 +69,7 @@ impl Strategy for AdmissionPolicy {
             categories: &["api-extensions"],
             has_generation: true,
             allow_unconditional_update: false,
+            // The version that upstream stores, for `storageVersionHash` in discovery.
             storage_version_for_hash: self.mutating.then_some("v1beta1"),
             // Validation compiles the CEL expressions.
             has_costly_validation: true,

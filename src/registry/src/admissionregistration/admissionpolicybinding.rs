@@ -44,6 +44,7 @@ impl Strategy for AdmissionPolicyBinding {
             categories: &["api-extensions"],
             has_generation: true,
             allow_unconditional_update: false,
+            // Discovery's `storageVersionHash` is computed from the version that upstream stores.
             storage_version_for_hash: self.mutating.then_some("v1beta1"),
             ..KindOptions::default()
         }

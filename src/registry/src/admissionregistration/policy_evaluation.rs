@@ -313,6 +313,7 @@ mod tests {
                 is_allowed: check.verb == "get",
                 reason: String::new(),
             },
+            // The value of `authorizer.requestResource`.
             request_resource_check: AuthorizationCheck::default(),
         };
         evaluate(&policy, &variables)

@@ -145,6 +145,7 @@ fn object_declaration(
             let found = definitions.find(|d| d.group == *group && d.names.kind == *kind)?;
             let mut versions = found.versions.iter();
             let version = versions.find(|v| v.name == *version && v.served)?;
+            // The CRD's schema in the `Schema` type that built-in kinds use, with `apiVersion`, `kind` and `metadata`.
             to_structural_schema(version.schema.as_builtin_schema(), &mut Vec::new())
         }
     };

@@ -19,7 +19,9 @@ impl Strategy for CustomResourceDefinition {
             // The cleanup finalizer that a deletion adds has no domain prefix.
             allow_unqualified_finalizers: true,
             deletion_finalizer: Some(names::CLEANUP_FINALIZER),
+            // Upstream stores this older version, so discovery's `storageVersionHash` is computed from it.
             storage_version_for_hash: Some("v1beta1"),
+            // The validation then runs as CPU-bound work that does not block other requests.
             has_costly_validation: true,
             ..KindOptions::default()
         }

@@ -86,6 +86,7 @@ impl Strategy for HorizontalPodAutoscaler {
     }
 
     fn annotations_not_in_partial_metadata(&self) -> &'static [&'static str] {
+        // These carry the fields of `v2` in `v1`. Upstream adds them only to whole objects, and not to a `PartialObjectMetadata`.
         &conversion::V1_ANNOTATIONS
     }
 

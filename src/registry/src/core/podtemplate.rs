@@ -45,6 +45,7 @@ impl Strategy for PodTemplate {
             &Path::new("template"),
             template,
             PodTemplateRules {
+                // An empty list allows every policy.
                 restart_policies: &[],
             },
         );

@@ -21,6 +21,7 @@ impl Strategy for DeviceClass {
             has_generation: true,
             returns_deleted_object: true,
             label_and_annotation_validations_per_update: 4,
+            // Validation compiles the CEL selectors, so the server keeps it from blocking other requests.
             has_costly_validation: true,
             ..KindOptions::default()
         }

@@ -34,6 +34,7 @@ impl Strategy for ResourceClaim {
         KindOptions {
             returns_deleted_object: true,
             label_and_annotation_validations_per_update: 4,
+            // Validation compiles CEL selectors, so it runs as CPU-bound work.
             has_costly_validation: true,
             ..KindOptions::default()
         }

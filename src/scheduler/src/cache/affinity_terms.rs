@@ -101,7 +101,7 @@ impl AssignedPodTerm {
 #[derive(Debug, Default)]
 pub(super) struct AffinityTerms {
     ids: HashMap<Arc<AssignedPodTerm>, usize>,
-    /// By id: a term, and the number of pods on each node that have it. `None` for the ids in `free`.
+    /// By id: a term, and the number of pods on each node that have it. `None` for the ids in `free_ids`.
     terms: Vec<Option<(Arc<AssignedPodTerm>, NodeCounts)>>,
     free_ids: Vec<usize>,
     index: SelectorIndex,

@@ -99,7 +99,7 @@ impl Pool {
         self.slices.len()
     }
 
-    /// Whether a slice or a device is for this node.
+    /// Whether a slice or a device is for this node. Their `nodes` stands for the API fields `nodeName`, `nodeSelector` and `allNodes`.
     pub(super) fn is_available_on(&self, node: &ObjectMeta) -> bool {
         self.newest_generation()
             .slices

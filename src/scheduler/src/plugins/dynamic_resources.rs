@@ -16,7 +16,8 @@ use crate::devices::extended::{self, ExtendedClaim};
 use crate::node::SchedulerNode;
 use crate::pod::Pod;
 
-/// The allocator's work budget for one node. No other pod is scheduled meanwhile.
+/// The allocator's work budget for one node: about one for each device that it tries, plus the CEL cost of selectors. No other pod is
+/// scheduled meanwhile.
 const NODE_WORK_MAX: u64 = 500_000;
 /// The work budget for all nodes. After it is used up, each further node gets only [`NODE_WORK_MIN`].
 const POD_WORK_MAX: u64 = 2_000_000;
@@ -94,6 +95,7 @@ impl PreFilterState {
         let reject =
             |reason: String| Rejection::unresolvable_on_all_nodes(Plugin::DynamicResources, reason);
         let claims = claims_of(pod, objects).map_err(reject)?;
+        // A claim for extended resources from an earlier, failed attempt has to be deleted first.
         if objects.leftover_extended_claim(pod).is_some() {
             return Err(reject("cannot schedule extended resource claim".into()));
         }

@@ -96,6 +96,7 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
 mod tests {
     use serde_json::{Value, json};
 
+    // Both take a name, labels and a spec.
     use super::super::testing::{node, pod};
     use super::*;
 

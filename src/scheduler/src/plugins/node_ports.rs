@@ -35,6 +35,7 @@ mod tests {
     use super::super::testing::{node, node_without_pods, pod};
     use super::*;
 
+    // The JSON arguments of `pod` and `node` are the labels and the spec.
     fn pod_with_port(port: &Value) -> Pod {
         pod("p", &json!({}), &json!({"containers": [{"ports": [port]}]}))
     }

@@ -40,6 +40,7 @@ mod tests {
 
     #[test]
     fn a_cordoned_node_only_accepts_tolerant_pods() {
+        // `node` and `pod` take a name, labels and a spec.
         let n = node("n", &json!({}), &json!({"unschedulable": true}));
         assert!(filter(&pod("p", &json!({}), &json!({})), &n).is_err());
         let tolerating = json!({"tolerations": [{"key": UNSCHEDULABLE, "operator": "Exists"}]});

@@ -39,7 +39,7 @@ impl DelayedClaim {
         if matches!(provisioner, "" | NO_PROVISIONER) || !self.class.allows_node(&node.metadata) {
             return Some(BIND_CONFLICT);
         }
-        // A copy of a local volume can only be made on the node of its source.
+        // A copy of a local volume can only be made on the node of its source, which the claim's annotation `SOURCE_NODE` names.
         let is_copy =
             provisioner == local_volumes::PROVISIONER && self.claim.source_to_copy().is_some();
         if is_copy
@@ -273,6 +273,7 @@ mod tests {
     fn reasons_for(claims: &[&str], storage: &StorageObjects) -> [String; 2] {
         let volume = |c: &&str| json!({"name": c, "persistentVolumeClaim": {"claimName": c}});
         let volumes: Vec<Value> = claims.iter().map(volume).collect();
+        // `pod` and `node` take a name, labels and a spec.
         let pod = pod("p", &json!({}), &json!({ "volumes": volumes }));
         ["a", "b"].map(|name| {
             let node = node(name, &json!({}), &json!({}));

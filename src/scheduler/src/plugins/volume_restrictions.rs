@@ -106,6 +106,7 @@ mod tests {
     use super::*;
     use crate::cache::CacheUpdate;
 
+    /// A pod with one volume. The helpers `pod` and `node` take a name, labels and a spec.
     fn using(name: &str, volume: &Value) -> Pod {
         pod(name, &json!({}), &json!({"volumes": [volume]}))
     }

@@ -1,6 +1,7 @@
 //! Writes the allocations and reservations of a pod's ResourceClaims before the pod is bound (upstream's `Reserve`, `PreBind` and
 //! `PostFilter` of the plugin `DynamicResources`). An allocation is *assumed* while it is only in the scheduler's cache; its *writer* is the pod
-//! whose binding will write it to the API.
+//! whose binding will write it to the API. An *extended claim* is the ResourceClaim that the scheduler creates for the extended resources
+//! of a pod that a DeviceClass provides.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -372,6 +373,7 @@ impl SchedulingLoop {
                 Err(e) => {
                     let (claim, error) = (claim.metadata.key(), error_chain(&e));
                     tracing::debug!(claim, error, "cannot deallocate a claim");
+                    // The set of plugins that rejected the pod is empty, because it failed with an error.
                     self.requeue(pod, BTreeSet::new());
                 }
             }

@@ -42,6 +42,7 @@ impl SchedulingLoop {
             let exists = devices
                 .claim(&metadata.namespace, name)
                 .is_some_and(|c| c.metadata.uid == uid);
+            // Until the claim was created, its assumed allocation was stored under the uid of the pod.
             let Some(assumed) = devices.forget_assumed(&metadata.uid).filter(|_| exists) else {
                 return Err(BindDevicesError::Unusable(format!(
                     "claim {name} got deleted in the meantime"
@@ -77,6 +78,7 @@ impl SchedulingLoop {
     }
 
     /// Deletes the claim of an earlier attempt, which was for another node. The ResourceClaim controller removes its finalizer.
+    /// Returns `false`, and keeps the claim, if it could not be deallocated.
     pub(super) async fn delete_extended_claim(
         &self,
         pod: &Pod,

@@ -30,6 +30,7 @@ fn after_write(old: Option<&Value>, new: &Value, ctx: &WriteContext<'_>) -> Valu
     new
 }
 
+/// Gives the object a uid, which marks it as stored. Updates of a stored object without managed fields are not tracked.
 fn with_uid(mut object: Value) -> Value {
     object["metadata"]["uid"] = "u".into();
     object

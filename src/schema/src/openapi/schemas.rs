@@ -150,7 +150,7 @@ fn visit(
     }
     let schema = definition.schema();
     if schema.ty == Type::JsonSchemaUnion {
-        // OpenAPI documents these types as arbitrary values.
+        // OpenAPI documents these types (upstream's `JSONSchemaPropsOr…`) as arbitrary values.
         return;
     }
     for property in &schema.properties {
@@ -240,6 +240,7 @@ pub(super) fn definition(
         let list = gvks.iter().map(GroupVersionKind::to_value).collect();
         out.insert("x-kubernetes-group-version-kind".into(), list);
     }
+    // `union` has the form `discriminator;field=Name,…`, or is empty.
     if let Some((discriminator, fields)) = schema.union.split_once(';') {
         let fields: Map<String, Value> = fields
             .split(',')

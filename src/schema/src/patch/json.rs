@@ -100,6 +100,7 @@ impl PatchBudget {
         let names = pointer_segments(path).unwrap_or_default();
         let mut lengths: Vec<usize> = names.iter().map(String::len).collect();
         let last = lengths.pop().unwrap_or_default();
+        // The budget descends through the parents of the value, because it limits the depth and charges for the length of the path.
         let entered = lengths.iter().try_for_each(|n| self.values.enter(*n));
         let placed = entered.and_then(|()| self.values.charge_copy(last, value));
         placed.map_err(|e| limit_exceeded(operation, &e))?;

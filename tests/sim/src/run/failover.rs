@@ -70,6 +70,7 @@ async fn longest_write_gaps(seed: u64, directory: &Path, fault: &Fault) -> Vec<(
     }
     tokio::time::sleep(Duration::from_millis(300)).await;
     let from = cluster.simulation.elapsed();
+    // `DelayedTasks` collects the later parts of a fault, such as a restart.
     faults::inject(&cluster, fault, &mut DelayedTasks::new());
     tokio::time::sleep(FAULT_TIME).await;
     writers.shutdown().await;

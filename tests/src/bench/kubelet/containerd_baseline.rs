@@ -37,6 +37,7 @@ pub(super) async fn measure(
 
 /// Returns the id of the sandbox, and the time until its container ran.
 async fn start(runtime: &Runtime, worker: &TestWorker, n: usize) -> Result<(String, Duration)> {
+    // `alone` marks the pods of containerd alone, without a kubelet.
     let name = format!("alone-{n}");
     let logs = worker.path(&name);
     std::fs::create_dir(&logs)?;

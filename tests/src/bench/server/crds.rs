@@ -29,7 +29,7 @@ pub fn run(kontiki: &Path, reference: Option<&Path>, print: Print<'_>) -> Result
     let servers = under_test::start(kontiki, reference, &runtime, print)?;
     let mut figures = Vec::new();
     for (i, mut server) in servers.into_iter().enumerate() {
-        // Upstream's server is restarted only once, because it takes long.
+        // The first server is Kontiki. Upstream's server is restarted only once, because it takes long.
         let restarts = if i == 0 { ROUNDS } else { 1 };
         figures.push(runtime.block_on(measure(&mut server, restarts))?);
     }
@@ -63,6 +63,7 @@ async fn measure(server: &mut ServerUnderTest, restarts: usize) -> Result<[f64; 
     let installed_mib = server.memory_mib()? - empty_mib;
     let mut times = Vec::new();
     for _ in 0..restarts {
+        // The time until the restarted server is ready and serves the last kind.
         times.push(server.restart(&path(COUNT - 1)).await?);
     }
     list_each(server).await?;

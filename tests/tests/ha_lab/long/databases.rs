@@ -170,6 +170,7 @@ impl Databases {
         self.lab.wait_ready()
     }
 
+    /// Kills the nodes with `kontiki lab kill`, and starts them again with `kontiki lab heal`.
     fn cut_power(&self, nodes: &[&str]) -> Result<()> {
         self.lab.run_subcommand("kill", nodes)?;
         self.lab.run_subcommand("heal", &[]).map(drop)

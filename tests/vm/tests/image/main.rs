@@ -7,7 +7,9 @@ use kontiki_image::Image;
 use kontiki_vm::node_vm::{self, NodeVm};
 use kontiki_vm::{ClusterConfigs, QemuProcess, print_line};
 
+// Tests with many boots or many virtual machines.
 mod long;
+// Tests that call every type of Kubernetes Service.
 mod services;
 
 use long::CLUSTER_TIMEOUT;
@@ -23,6 +25,7 @@ struct SingleNode {
     machine_api_port: u16,
     /// The path of a kubeconfig for the forwarded port of the API server.
     kubeconfig: String,
+    /// Owns the temporary directory with the disks of the virtual machine.
     _disks: NodeVm,
 }
 
@@ -35,6 +38,7 @@ impl SingleNode {
         let arguments = ["--endpoint", "10.0.2.15:6443", "--pods-on-masters"];
         let configs = ClusterConfigs::new(&kontiki, &arguments)?;
         let config = machine_config(&configs, kernel_arguments)?;
+        // Ports of the host are forwarded to the guest's machine API (10240) and API server (6443).
         let (disks, [machine_api_port, api_port]) = NodeVm::standalone(&config, [10_240, 6443])?;
         let mut node = SingleNode {
             machine: disks.start_from_disk(&image, VM_LIFETIME_MAX)?,
@@ -60,6 +64,7 @@ impl SingleNode {
         let arguments = self.configs.bootstrap_args(&node);
         let arguments = arguments.each_ref().map(String::as_str);
         let bootstrap = || self.configs.run_kontiki(&self.kubeconfig, &arguments);
+        // Any output is accepted, so the first success ends the retries.
         node_vm::retry_until(CLUSTER_TIMEOUT, bootstrap, |_| true).map(drop)
     }
 
@@ -73,6 +78,7 @@ impl SingleNode {
 
     fn has_kernel_argument(&self, argument: &str) -> Result<bool> {
         let kernel = self.machine_command(&["logs", "--of", "kernel", "--tail", "10000"])?;
+        // `no_timer_check` is the last of the image's own arguments; the configured ones follow it.
         Ok(kernel.contains(&format!("no_timer_check {argument}")))
     }
 

@@ -34,6 +34,7 @@ pub(crate) struct Services<'a> {
 impl<'a> Services<'a> {
     /// Creates the Services without pods.
     pub(crate) fn create(lan: &'a Lan, kubeconfig: &str) -> Result<Services<'a>> {
+        // The endpoint outside of the cluster responds with the line `elsewhere`.
         lan.serve_http(EXTERNAL_ENDPOINT, 8080, "elsewhere");
         let services = Services {
             lan,
@@ -81,11 +82,13 @@ impl<'a> Services<'a> {
 
     /// Connects to all Services from outside, from nodes and from pods until exactly these workers respond.
     pub(crate) fn wait_for_endpoints(&self, workers: &[VmWorker]) -> Result<()> {
+        // The Services in the manifests have the ports 8082 (external IP), 30080 (node port) and 8081 (load balancer).
         let mut outside = vec![format!("{EXTERNAL_IP}:8082")];
         for VmWorker { address, .. } in workers {
             outside.push(format!("{address}:30080"));
             outside.push(format!("{address}:8081"));
         }
+        // The Service `cluster` by address, by name and through an ExternalName; a headless Service; the Service of `EXTERNAL_ENDPOINT`.
         let inside = [
             "10.96.7.1",
             "cluster",

@@ -3,6 +3,7 @@
 use super::matches_shape;
 
 pub(super) fn is_date(text: &str) -> bool {
+    // In a shape, `d` matches a digit, and `-` a dash or a space.
     if !matches_shape(text, "dddd-dd-dd") || text.contains(' ') {
         return false;
     }

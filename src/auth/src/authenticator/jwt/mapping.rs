@@ -11,6 +11,7 @@ const COST_MAX: u64 = 1_000_000;
 
 /// The variable `claims`: a map of values of any type.
 static CLAIMS: LazyLock<Declaration> = LazyLock::new(|| {
+    // This schema is declared as CEL's `dyn`, so it admits every type.
     let any = json!({"x-kubernetes-int-or-string": true});
     declare(&json!({"type": "object", "additionalProperties": any}))
 });

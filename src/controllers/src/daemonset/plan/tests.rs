@@ -19,6 +19,7 @@ fn pod(node: &str, hash: &str) -> Pod {
             ..ObjectMeta::default()
         },
         node_name: node.into(),
+        // Until a pod is scheduled, this is the only node that its node affinity allows.
         target_node: node.into(),
         phase: "Running".into(),
         ready: true,

@@ -18,6 +18,7 @@ fn planned_sizes(replicas: i32, old: (i32, i32), new: (i32, i32)) -> Vec<(String
             json!({"metadata": metadata, "spec": spec, "status": {"availableReplicas": available}});
         Arc::new(serde_json::from_value(set).expect("a ReplicaSet"))
     });
+    // The closure reports that the old ReplicaSet still has pods.
     let commands = plan(&deployment, &sets, |_| true, Timestamp::UNIX_EPOCH).commands;
     let scaling = |command: Command| match command {
         Command::Scale { set, replicas, .. } => Some((set.metadata.name.clone(), replicas)),

@@ -1,4 +1,5 @@
-//! Unit tests of the HorizontalPodAutoscaler plan: replicas, conditions and events for given metrics.
+//! Unit tests of the HorizontalPodAutoscaler plan: replicas, conditions and events for given metrics. The numbers in a `Measurement` are
+//! thousandths of the metric's unit.
 
 use jiff::SignedDuration;
 

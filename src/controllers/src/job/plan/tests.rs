@@ -41,7 +41,7 @@ fn pod(name: &str, phase: &str, index: Option<i32>) -> Pod {
     pod
 }
 
-/// Plans, applies the plan to the pods, and counts until the status does not change any more. Returns the number of pods that were created.
+/// Plans, applies the plan to the pods, and updates the status until it is stable. Returns the number of pods that were created.
 fn reconcile(job: &mut Job, pods: &mut Vec<Arc<Pod>>) -> usize {
     let no_expected_deletions = HashSet::new();
     if outcome(&JobPods::new(job, pods, &no_expected_deletions), now()).is_some() {
@@ -74,7 +74,7 @@ fn reconcile(job: &mut Job, pods: &mut Vec<Arc<Pod>>) -> usize {
     created
 }
 
-/// Counts until the status does not change any more.
+/// Counts the finished pods in the Job's status and removes their finalizers, until none is left to count.
 fn update_status_until_stable(job: &mut Job, pods: &mut [Arc<Pod>]) {
     let no_expected_deletions = HashSet::new();
     loop {

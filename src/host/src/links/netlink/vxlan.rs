@@ -97,6 +97,7 @@ async fn disable_gro(link: &str) -> std::io::Result<()> {
         nested(FEATURES_HEADER, &[string(HEADER_DEV_NAME, link)]),
         nested(FEATURES_WANTED, &[bits]),
     ];
+    // Sends the command to the generic netlink family `ethtool`.
     generic::run("ethtool", MSG_FEATURES_SET, &attributes.concat()).await
 }
 

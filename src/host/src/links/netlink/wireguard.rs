@@ -1,4 +1,6 @@
 //! Implements WireGuard links: rtnetlink creates them, and the generic netlink family of `linux/wireguard.h` configures them.
+//!
+//! `ipvs_rs::generic` is a client for any generic netlink family; IPVS is not involved.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -15,7 +15,7 @@ use crate::plugin_watcher::v1 as registration;
 use crate::testing::plugin::registration_server::{Registration, RegistrationServer};
 use crate::testing::plugin::serve;
 
-/// The generated servers.
+/// The gRPC servers that are generated at build time. Each string names the generated file that the module includes.
 mod servers {
     crate::generated::generated_module! { pub(super) mod health = "servers/v1alpha1"; }
     crate::generated::generated_module! { pub(super) mod v1 = "servers/k8s.io.kubelet.pkg.apis.dra.v1"; }

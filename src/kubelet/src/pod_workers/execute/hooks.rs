@@ -15,6 +15,7 @@ const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) async fn wait_for_termination(state: &Mutex<PodState>, id: &str) {
     let terminating = state.lock().terminating.clone();
     terminating.cancelled().await;
+    // `observed` is what the container runtime reported at the last sync of the pod.
     let is_running = || {
         state
             .lock()
@@ -41,6 +42,7 @@ pub(super) async fn run_hook(
         &handler.sleep,
     ) {
         (Some(e), ..) => ProbeAction::Exec(e),
+        // Unlike an HTTP probe, a hook succeeds with any status code.
         (_, Some(g), ..) => ProbeAction::HttpHook(g),
         (_, _, Some(s), _) => ProbeAction::TcpSocket(s),
         (_, _, _, Some(s)) => {

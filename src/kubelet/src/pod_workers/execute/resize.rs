@@ -77,7 +77,7 @@ impl PodWorkers {
             updated.map_err(|e| error_chain(&e))?;
             inner.allocations.record_applied_resources(uid, c);
         }
-        // Containers that have to be restarted still have their old resources.
+        // Containers that have to be restarted still have their old resources. With `None`, the limits of the pod's cgroup are not compared.
         let applied = inner.allocations.applied_resources(uid);
         if !ResizeDiff::new(pod, &observed, &applied, None).needs_container_restart {
             self.set_cgroup_limits(state, pod, new)?;

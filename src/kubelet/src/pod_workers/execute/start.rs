@@ -201,6 +201,7 @@ impl PodWorkers {
         }
         let resolv_conf = fs::read_to_string(&inner.config.resolv_conf).unwrap_or_default();
         let mut sandbox = sandbox_config::config(pod, sandbox_attempt, &inner.config, &resolv_conf);
+        // The features that depend on the runtime: user namespaces, recursive read-only mounts and swap.
         let completed =
             self.apply_runtime_features(state, pod, container, &mut config, &mut sandbox);
         completed.await.map_err(config_error)?;

@@ -44,7 +44,7 @@ impl Volumes {
             return Ok(());
         };
         let expanded = self.csi.expand(pod, &csi, size.to_int_rounded_up()).await;
-        // A refused expansion is reported once, and other errors are retried with the next refresh.
+        // A refused expansion is reported once, and other errors are retried with the next periodic refresh of the pod's volumes.
         let is_refused = matches!(&expanded, Err(VolumeError::Driver(e)) if expansion_error::is_expansion_refused(e));
         if expanded.is_ok() || is_refused {
             self.expanded_sizes.set(name, size);

@@ -95,6 +95,7 @@ impl CsiPlugin {
         {
             return Ok(publish_context);
         }
+        // There is no default namespace: the reference names its own.
         let secrets = self.read_secret(volume.source.node_stage_secret_ref.as_ref(), "");
         fs::create_dir_all(&paths.staging).map_err(file_error("create", &paths.staging))?;
         let request = v1::NodeStageVolumeRequest {

@@ -148,6 +148,7 @@ async fn a_disk_with_unknown_data_is_not_formatted() {
         calls: Mutex::default(),
     };
     fs::write(&host.device, b"data").expect("written");
+    // With the default file system type, and without mount options.
     let refused = disk_mount::mount(&host, &host.device, dir.path(), "", &[]).await;
     let message = refused.expect_err("it has data").to_string();
     assert!(message.contains("refusing to format it"), "{message}");

@@ -10,6 +10,7 @@ const IMAGE: &str = "example/data:1";
 async fn a_view_that_is_created_after_the_tear_down_of_its_volume_is_removed() {
     let dir = tempfile::tempdir().expect("a directory");
     let socket = dir.path().join(RUNTIME_SOCKET);
+    // The address is the start of the pod range.
     let runtime = FakeRuntime::serve(&socket, [10, 244, 0, 0].into()).expect("a free socket");
     let pod_volumes = new_volumes(dir.path(), Arc::new(FakeMounts::default()));
     let running = pod(json!({"volumes": [{"name": "v", "image": {"reference": IMAGE}}]}));
@@ -22,7 +23,7 @@ async fn a_view_that_is_created_after_the_tear_down_of_its_volume_is_removed() {
         .await
         .expect("mounted");
 
-    // The runtime completes a call that has timed out, for a pod whose directory is gone.
+    // The runtime completes a call that has timed out, for a pod whose directory is gone. `late` is the key of the snapshot.
     let removed_dir = pod_volumes.plugin_dir::<ImagePlugin>("gone").join("v");
     let client = Runtime::new(&socket);
     client

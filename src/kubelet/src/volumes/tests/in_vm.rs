@@ -1,4 +1,5 @@
 //! Volumes with real servers, tools and kernel drivers. These tests change their machine, so only `tests/vm` runs them, in a virtual one.
+//! The *helper* is the program `/sbin/mount.nfs`.
 
 use std::process::Command;
 
@@ -66,6 +67,7 @@ async fn mount(volumes: &Volumes, uid: &str, mut volume: Value) -> Result<PathBu
 }
 
 async fn unmount(volumes: &Volumes, uid: &str) {
+    // The list has the directories to unmount and remove.
     let torn_down = volumes.tear_down(uid, vec![volumes.pod_dir(uid)]).await;
     torn_down.expect("torn down");
 }
@@ -210,6 +212,7 @@ async fn a_control_group_limits_the_huge_pages_of_a_volume() {
     )
     .await;
     let limits = CgroupLimits {
+        // The limit in bytes by page size: one page of 2 MiB.
         huge_pages_max_bytes: [(2 << 20, 2 << 20)].into(),
         ..CgroupLimits::default()
     };

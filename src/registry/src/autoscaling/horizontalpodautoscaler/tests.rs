@@ -14,6 +14,7 @@ fn metrics_and_behavior_have_defaults() {
     );
     assert_eq!(o["spec"]["minReplicas"], 1);
     assert_eq!(o["spec"]["behavior"]["scaleUp"]["policies"][0]["value"], 4);
+    // The column `Targets` of `kubectl get` shows the default metric.
     assert_eq!(targets_cell(&o), "cpu: <unknown>/80%");
     assert_eq!(
         error_paths(&HPA.validate(&empty_cluster_context(), &o)),

@@ -154,6 +154,7 @@ pub(crate) fn validate_spec(errors: &mut Errors, at: &Path, spec: &Value) {
         &path,
         template,
         PodTemplateRules {
+            // Empty allows any policy. It is checked below, with the messages for Jobs.
             restart_policies: &[],
         },
     );

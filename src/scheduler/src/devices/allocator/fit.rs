@@ -3,6 +3,7 @@
 //!
 //! An *alternative* is one way to satisfy a request (its `exactly`, or a subrequest), a *candidate* is a device that the node can access,
 //! and a *pick* assigns a candidate to an alternative. Both are passed as indexes into the lists of the search.
+//! The *work budget* bounds the time of a search; about eight comparisons count as one unit.
 
 use std::collections::BTreeMap;
 

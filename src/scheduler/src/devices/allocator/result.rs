@@ -40,6 +40,7 @@ impl Search<'_> {
             tolerations: a.spec.tolerations.clone(),
             binding_conditions: device.binding_conditions.clone(),
             binding_failure_conditions: device.binding_failure_conditions.clone(),
+            // The empty id is a placeholder, which `bind_devices` replaces with a random UUID.
             share_id: device.allow_multiple_allocations.then(String::new),
             consumed_capacity: pick.consumed_capacity.clone(),
         }

@@ -66,6 +66,7 @@ impl DeviceCluster {
         let claim = json!({"metadata": {"namespace": "ns", "name": name, "uid": name}, "spec": {"devices": devices}});
         let mut claim = Arc::unwrap_or_clone(view::<ResourceClaim>(&claim));
         let node = view::<ObjectMeta>(&json!({"name": "n", "labels": {"rack": "a"}}));
+        // The last argument is the budget of the search: about one for each device that is tried, and the cost of selectors.
         let mut results = allocate(&self.objects, &node, &[&claim], &mut 100_000)?;
         claim.status.allocation = results.pop();
         let claim = Arc::new(claim);
