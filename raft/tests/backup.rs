@@ -126,7 +126,7 @@ fn back_up(store: &RaftStore) -> (Vec<u8>, BackupSummary) {
     (bytes, summary)
 }
 
-/// Checks that revisions from before the restore are compacted. A restore or recovery advances the revision by `REVISIONS_SKIPPED`.
+/// Checks that revisions from before the restore are compacted. A restore or recovery advances the revision by `REVISIONS_SKIPPED_ON_RESTORE`.
 async fn check_compacted(store: &RaftStore, before: Revision) {
     let begin = Revision(before.0 + REVISIONS_SKIPPED_ON_RESTORE);
     assert!(store.applied_revision() >= begin);

@@ -1,6 +1,6 @@
 //! Shared code of the workload controllers, as in upstream's `pkg/controller`.
 //!
-//! Each workload controller has its own `plan`, and executes it with these parts: [`plan_claims`] and [`ControllerRefManager`] decide which
+//! Each workload controller has its own `plan`, and executes it with these parts: [`plan_ownership`] and [`ControllerRefManager`] decide which
 //! objects belong to a workload, [`PodControl`] creates and deletes its pods, [`DeletionExpectations`] keep it from counting a pod that it
 //! has just deleted, and [`sort_for_deletion`] decides which pods are deleted first.
 

@@ -62,7 +62,7 @@ pub(crate) fn format_like_go(value: &Value) -> String {
         Value::Null => "<nil>".into(),
         Value::String(s) => s.clone(),
         Value::Array(items) => {
-            let items: Vec<String> = items.iter().map(go_value).collect();
+            let items: Vec<String> = items.iter().map(format_like_go).collect();
             format!("[{}]", items.join(" "))
         }
         Value::Object(map) => {

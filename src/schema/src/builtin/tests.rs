@@ -82,21 +82,27 @@ fn properties_have_the_types_and_strategies_of_kubernetes() {
         ),
         (
             "api.core.v1.PodSpec/volumes",
-            "Array Map [name] mergeretain name  Zero",
+            "Array Map [name] mergeretain name  IfZero",
         ),
-        ("api.core.v1.PodSpec/tolerations", "Array Atomic []    Zero"),
+        (
+            "api.core.v1.PodSpec/tolerations",
+            "Array Atomic []    IfZero",
+        ),
         (
             "api.core.v1.PodSpec/restartPolicy",
-            "String Unset []    Zero",
+            "String Unset []    IfZero",
         ),
-        ("api.core.v1.PodSpec/hostUsers", "Boolean Unset []    Null"),
+        (
+            "api.core.v1.PodSpec/hostUsers",
+            "Boolean Unset []    IfNull",
+        ),
         (
             "api.core.v1.Container/ports",
-            "Array Map [containerPort,protocol] merge containerPort  Zero",
+            "Array Map [containerPort,protocol] merge containerPort  IfZero",
         ),
         (
             "api.core.v1.Container/env",
-            "Array Map [name] merge name  Zero",
+            "Array Map [name] merge name  IfZero",
         ),
         (
             "api.core.v1.Container/resources",
@@ -104,20 +110,20 @@ fn properties_have_the_types_and_strategies_of_kubernetes() {
         ),
         (
             "api.core.v1.ContainerPort/protocol",
-            "String Unset []   \"TCP\" Zero",
+            "String Unset []   \"TCP\" IfZero",
         ),
         (
             "api.core.v1.ServiceSpec/ports",
-            "Array Map [port,protocol] merge port  Zero",
+            "Array Map [port,protocol] merge port  IfZero",
         ),
         (
             "api.core.v1.ServicePort/targetPort",
             "IntOrString Unset []    Never",
         ),
-        ("api.core.v1.Secret/data", "Map Unset []    Zero"),
+        ("api.core.v1.Secret/data", "Map Unset []    IfZero"),
         (
             "api.core.v1.PodStatus/conditions",
-            "Array Map [type] merge type  Zero",
+            "Array Map [type] merge type  IfZero",
         ),
         (
             "api.apps.v1.DeploymentSpec/strategy",
@@ -125,23 +131,23 @@ fn properties_have_the_types_and_strategies_of_kubernetes() {
         ),
         (
             "api.apps.v1.DeploymentSpec/replicas",
-            "Int32 Unset []    Null",
+            "Int32 Unset []    IfNull",
         ),
         (
             "api.resource.v1beta1.DeviceConstraint/matchAttribute",
-            "String Unset []    Null",
+            "String Unset []    IfNull",
         ),
         (
             "apimachinery.pkg.apis.meta.v1.ObjectMeta/finalizers",
-            "Array Set [] merge   Zero",
+            "Array Set [] merge   IfZero",
         ),
         (
             "apimachinery.pkg.apis.meta.v1.ObjectMeta/ownerReferences",
-            "Array Map [uid] merge uid  Zero",
+            "Array Map [uid] merge uid  IfZero",
         ),
         (
             "apimachinery.pkg.apis.meta.v1.ObjectMeta/creationTimestamp",
-            "Time Unset []    Null",
+            "Time Unset []    IfNull",
         ),
     ] {
         assert_eq!(property_summary(path), expected, "{path}");

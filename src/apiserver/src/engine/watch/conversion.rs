@@ -1,7 +1,7 @@
 //! [`WatchConversion`]: converts the events of a custom resource watch to the requested version, possibly by webhook, and then applies the
 //! watch's selectors.
 //!
-//! A [`Delivery`] is an event as one watcher receives it. A *form* is an API version at one revision of the CustomResourceDefinition; an
+//! A [`WatcherEvent`] is an event as one watcher receives it. A *form* is an API version at one revision of the CustomResourceDefinition; an
 //! [`Entry`] of the watch cache keeps the forms to which it has been converted.
 
 use std::sync::Arc;
