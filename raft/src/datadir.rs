@@ -14,7 +14,6 @@ use std::path::{Path, PathBuf};
 use kontiki_base::private_dir;
 
 use crate::platform;
-use crate::storage::IfMissing;
 use crate::{Bootstrap, OpenError};
 
 /// The file that marks a data directory.
@@ -208,15 +207,6 @@ impl DataDir {
     /// Whether the database was complete when the directory was opened.
     pub(crate) fn is_database_complete(&self) -> bool {
         self.ready
-    }
-
-    /// A directory that is ready has had a database, so a missing one is lost and must not be created again.
-    pub(crate) fn if_database_missing(&self) -> IfMissing {
-        if self.is_database_complete() {
-            IfMissing::Fail
-        } else {
-            IfMissing::Create
-        }
     }
 
     /// Records that the database is complete.

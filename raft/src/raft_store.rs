@@ -168,7 +168,13 @@ impl OpenedFiles {
         let data_dir = DataDir::open(&config.data_dir, cluster, &config.bootstrap)?;
         let path = data_dir.database_path();
         let corrupt = |error: io::Error| database_error(&path, error.to_string());
-        let db = open_database(&path, data_dir.if_database_missing())
+        // A database that was complete and is missing now is lost, and must not be created again.
+        let if_missing = if data_dir.is_database_complete() {
+            IfMissing::Fail
+        } else {
+            IfMissing::Create
+        };
+        let db = open_database(&path, if_missing)
             .map_err(|error| database_error(&path, error.to_string()))?;
         let identity = data_dir.member_identity().clone();
         let history_revisions_max = config.history_revisions_max;

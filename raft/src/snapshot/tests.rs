@@ -24,6 +24,7 @@ use crate::consensus::store_core::StoreCore;
 use crate::datadir::{CHECKPOINT_PREFIX, DataDir, RECEIVED_PREFIX};
 use crate::observers::{History, ObserverRegistration};
 use crate::platform::now_ms;
+use crate::storage::IfMissing;
 use crate::type_config::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, Vote};
 use crate::{Change, KeyValue, Observer, Op, Range, Revision, StatePart, StoreError, Txn};
 
@@ -113,7 +114,12 @@ impl TestMember {
     fn open(path: &Path) -> TestMember {
         // "c" is the id of the cluster.
         let mut data_dir = DataDir::open(path, Some("c"), &crate::Bootstrap::NewCluster).unwrap();
-        let db = Db::open(&data_dir.database_path(), data_dir.if_database_missing()).unwrap();
+        let if_missing = if data_dir.is_database_complete() {
+            IfMissing::Fail
+        } else {
+            IfMissing::Create
+        };
+        let db = Db::open(&data_dir.database_path(), if_missing).unwrap();
         data_dir.mark_database_complete().unwrap();
         let identity = data_dir.member_identity().clone();
         // The number is the maximum of revisions in the history, which these tests never reach.

@@ -17,6 +17,7 @@ use serde_json::Value;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
+use crate::admission_phase::AdmissionPhase;
 use crate::metrics::AdmissionStepMetrics;
 use crate::options::{DeleteOptions, WriteOptions};
 use crate::webhook_client::WebhookClient;
@@ -66,15 +67,6 @@ mod testing;
 mod validating_admission_policy;
 mod validating_admission_webhook;
 pub(crate) mod webhook;
-
-/// The phases of admission, in the order in which they run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AdmissionPhase {
-    /// Plugins may change the object.
-    Mutating,
-    /// Plugins may only admit or reject the request.
-    Validating,
-}
 
 /// The operation of an admission request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

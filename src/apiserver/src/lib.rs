@@ -9,6 +9,7 @@
 //! structs, which would drop unknown fields. This crate knows nothing of containers, networks or the machine.
 
 mod admission;
+mod admission_phase;
 mod aggregator;
 mod api_services;
 mod audit;

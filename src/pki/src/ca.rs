@@ -9,7 +9,8 @@ use rcgen::{
 use sha2::{Digest, Sha256};
 use x509_parser::certificate::X509Certificate;
 
-use crate::{Error, csr, sign, tls};
+use crate::pem::encode_pem;
+use crate::{Error, csr, tls};
 
 /// kubeadm's default.
 const CA_DAYS: i64 = 3650;
@@ -321,7 +322,7 @@ pub fn public_key_pin(cert_pem: &str) -> Result<String, Error> {
 /// The text has no certificate, or a malformed block.
 pub fn first_certificate(pem: &str) -> Result<String, Error> {
     let certificates = tls::certificates(pem)?;
-    Ok(sign::encode_pem("CERTIFICATE", &certificates[0]))
+    Ok(encode_pem("CERTIFICATE", &certificates[0]))
 }
 
 /// The names and addresses of a server certificate.

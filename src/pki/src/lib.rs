@@ -15,6 +15,7 @@ pub mod files;
 pub mod kubeconfig;
 mod master_pki;
 // Renewal of a certificate: when it is due, and the key and signing request for its replacement.
+mod pem;
 pub mod rotation;
 // Issues certificates for certificate signing requests.
 pub mod sign;

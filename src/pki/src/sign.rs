@@ -1,7 +1,5 @@
 //! Issues certificates for certificate signing requests, signed by a CA. No I/O.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use rcgen::{
     CertificateParams, CustomExtension, ExtendedKeyUsagePurpose, KeyUsagePurpose, SanType,
@@ -12,12 +10,12 @@ use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::pem::Pem;
 use x509_parser::prelude::FromDer;
 
+use crate::pem::encode_pem;
 use crate::rotation::Validity;
 use crate::{Ca, Error, csr};
 
 /// The length of serial numbers. RFC 5280 allows up to 20 bytes.
 const SERIAL_BYTES: usize = 16;
-const PEM_LINE_CHARS: usize = 64;
 /// The object identifier of the basic constraints extension.
 const BASIC_CONSTRAINTS: [u64; 4] = [2, 5, 29, 19];
 /// An empty DER sequence, which means that the certificate is not a CA.
@@ -203,17 +201,6 @@ fn subject_alt_names(request: &csr::Pkcs10Request) -> Result<Vec<SanType>, rcgen
         .chain(addresses)
         .chain(uris.map(|n| n.map(SanType::URI)))
         .collect()
-}
-
-/// Encodes DER as one PEM block.
-pub(crate) fn encode_pem(label: &str, der: &[u8]) -> String {
-    let text = STANDARD.encode(der);
-    let mut out = format!("-----BEGIN {label}-----\n");
-    for line in text.as_bytes().chunks(PEM_LINE_CHARS) {
-        out.extend(line.iter().map(|b| char::from(*b)));
-        out.push('\n');
-    }
-    out + &format!("-----END {label}-----\n")
 }
 
 #[cfg(test)]

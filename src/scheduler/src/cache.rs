@@ -28,15 +28,6 @@ use crate::pod::{HostPort, Pod};
 use crate::resources::Resources;
 use crate::storage::StorageObjects;
 
-/// What the cache does with an object that it is given.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CacheUpdate {
-    /// The object was added or has changed.
-    Store,
-    /// The object was deleted.
-    Remove,
-}
-
 /// The maximum number of topology keys whose domains are cached. At the limit the cache is cleared and refilled on demand.
 const TOPOLOGY_KEYS_MAX: usize = 64;
 /// The labels that identify the zone of a node.

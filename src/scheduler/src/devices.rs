@@ -16,7 +16,7 @@ use kontiki_cel::DeviceSelector;
 use kontiki_reconcile::devices::{AllocationResult, DeviceClass, ResourceClaim, ResourceSlice};
 use parking_lot::Mutex;
 
-use crate::cache::CacheUpdate;
+use crate::cache_update::CacheUpdate;
 use extended::ExtendedClaim;
 use pool::{Pool, PoolId};
 use usage::DeviceUsage;

@@ -8,6 +8,7 @@
 //! allocatable resources, in whatever order bindings and watch events arrive. This crate depends on no transport.
 
 pub mod cache;
+pub mod cache_update;
 pub mod cluster_event;
 pub mod configuration;
 // A pod's node affinity, pod affinity and topology spread.

@@ -10,7 +10,7 @@ use kontiki_reconcile::volumes::{
     ClaimReference, PersistentVolume, PersistentVolumeClaim, StorageClass, find_matching_volumes,
 };
 
-use crate::cache::CacheUpdate;
+use crate::cache_update::CacheUpdate;
 
 /// Claims by namespace and name, volumes and classes by name.
 #[derive(Clone, Debug, Default)]

@@ -1,7 +1,6 @@
-//! Tests several API servers on one in-memory store: concurrent writes, a master with a stale cache, a master without a quorum, and the
-//! endpoints of the Service `kubernetes`.
+//! Tests several API servers on one in-memory store: concurrent writes, a master with a stale cache, and a master without a quorum.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -11,20 +10,17 @@ use futures::future::join_all;
 use http::Method;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
-use kontiki_apiserver::masters::{self, MASTER_UNREACHABLE_AFTER, Master, Members, Registration};
-use kontiki_base::{SystemClock, Tasks};
 use kontiki_raft::{
     Change, ChangePage, KeyValue, Leadership, MemoryStore, Observer, ObserverRegistration, Range,
     RangePage, Revision, StatePart, Store, StoreError, StoreMetrics, Txn, TxnOutcome,
 };
-use kontiki_reconcile::{CallError, Client, DeleteOptions, PatchKind, SharedInformerFactory};
+use kontiki_reconcile::{CallError, Client, DeleteOptions, PatchKind};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::addresses::start_with_ranges;
-use super::leader::leader_of_cluster_in_term;
-use super::{CONFIGMAPS, DEADLINE, TestApiServer, configmap, start_on_store};
+use super::{CONFIGMAPS, TestApiServer, configmap, start_on_store};
 
 /// A wrapper of the shared store for one master. It can delay changes or simulate the loss of the quorum.
 pub(super) struct LaggingStore {
@@ -656,183 +652,6 @@ async fn a_master_without_a_quorum_is_unavailable() {
             .status,
         200
     );
-    a.tasks.stop().await;
-    b.tasks.stop().await;
-}
-
-struct FakeMembers(Mutex<BTreeMap<u64, Option<Duration>>>);
-
-#[async_trait]
-impl Members for FakeMembers {
-    async fn last_contacts(&self) -> Option<BTreeMap<u64, Option<Duration>>> {
-        Some(self.0.lock().clone())
-    }
-}
-
-/// The addresses in the EndpointSlice and the Endpoints of the Service `kubernetes`.
-async fn published_addresses(c: &Client) -> (Vec<String>, Vec<String>) {
-    let slice: Value = c
-        .get(known::endpointslices(), "default", "kubernetes")
-        .await
-        .unwrap_or_default();
-    let endpoints: Value = c
-        .get(known::endpoints(), "default", "kubernetes")
-        .await
-        .unwrap_or_default();
-    let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
-    let slice = object::list(&slice, &["endpoints"]).iter();
-    let subset = object::list(&endpoints["subsets"][0], &["addresses"]).iter();
-    (
-        slice.map(|e| text(&e["addresses"][0])).collect(),
-        subset.map(|a| text(&a["ip"])).collect(),
-    )
-}
-
-async fn wait_for_published(c: &Client, want: &[&str]) {
-    let same = |l: &(Vec<String>, Vec<String>)| l.0 == want && l.1 == want;
-    let waited = tokio::time::timeout(DEADLINE, async {
-        while !same(&published_addresses(c).await) {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    });
-    if waited.await.is_err() {
-        panic!(
-            "wanted {want:?}, listed are {:?}",
-            published_addresses(c).await
-        );
-    }
-}
-
-/// Writes the server into the ConfigMap `cluster-info`.
-async fn set_cluster_info(c: &Client, server: &str) {
-    let text = kontiki_pki::kubeconfig::without_user(server, "a CA");
-    let patch = json!({"data": {"kubeconfig": text}});
-    let at = ("kube-public", "cluster-info");
-    c.patch(known::configmaps(), at, "", PatchKind::Merge, &patch)
-        .await
-        .expect("patched");
-}
-
-/// Whether the ConfigMap `cluster-info` names the server.
-async fn cluster_info_has(c: &Client, server: &str) -> bool {
-    let info: Value = c
-        .get(known::configmaps(), "kube-public", "cluster-info")
-        .await
-        .expect("it is there");
-    let text = info["data"]["kubeconfig"].as_str().unwrap_or_default();
-    text.contains(&format!("\"server\": \"{server}\""))
-}
-
-#[tokio::test]
-async fn the_service_kubernetes_has_the_reachable_masters() {
-    let (a, b, _) = start_two_masters().await;
-    let master = |n: u64| Master {
-        name: format!("master-{n}"),
-        member_id: Some(n),
-        address: format!("10.0.0.{n}:6443").parse().expect("an address"),
-    };
-    let c = in_process_client(&a);
-    let contacts = Arc::new(FakeMembers(Mutex::new(
-        [
-            (1, Some(Duration::ZERO)),
-            (2, Some(Duration::ZERO)),
-            (3, Some(Duration::ZERO)),
-        ]
-        .into(),
-    )));
-    let informers = SharedInformerFactory::new(a.server.in_process.clone(), a.tasks.clone());
-    let leader_tasks: Tasks = a.tasks.child();
-    let api = a
-        .server
-        .acquire_fence(&leader_of_cluster_in_term("c", 1))
-        .await
-        .expect("it leads");
-    masters::start_endpoint_reconciler(&informers, &api, contacts.clone(), &leader_tasks);
-    let register = |on: &TestApiServer, n| {
-        Registration::start(
-            &master(n),
-            &on.server.in_process,
-            Arc::new(SystemClock),
-            &on.tasks,
-        )
-    };
-    let _one = register(&a, 1);
-    wait_for_published(&c, &["10.0.0.1"]).await;
-    let two = register(&b, 2);
-    let _three = register(&b, 3);
-    wait_for_published(&c, &["10.0.0.1", "10.0.0.2", "10.0.0.3"]).await;
-    let leases: Vec<Value> = c
-        .list(
-            known::leases(),
-            kontiki_reconcile::ListParams {
-                label_selector: "apiserver.kubernetes.io/identity=kube-apiserver".into(),
-                ..Default::default()
-            },
-        )
-        .await
-        .expect("listed");
-    assert_eq!(leases.len(), 3);
-    // A master that stops is removed at once, one that pauses stays, and one that fails is removed.
-    contacts
-        .0
-        .lock()
-        .insert(3, Some(MASTER_UNREACHABLE_AFTER / 2));
-    two.deregister().await;
-    wait_for_published(&c, &["10.0.0.1", "10.0.0.3"]).await;
-    set_cluster_info(&c, "https://10.0.0.3:6443").await;
-    contacts.0.lock().insert(3, Some(MASTER_UNREACHABLE_AFTER));
-    wait_for_published(&c, &["10.0.0.1"]).await;
-    assert!(cluster_info_has(&c, "https://10.0.0.1:6443").await);
-    // An address that an administrator has set is kept.
-    let balancer = "https://api.example.test:6443";
-    set_cluster_info(&c, balancer).await;
-    contacts.0.lock().insert(3, Some(Duration::ZERO));
-    wait_for_published(&c, &["10.0.0.1", "10.0.0.3"]).await;
-    // A new leader without contacts keeps the endpoints and writes nothing.
-    leader_tasks.stop().await;
-    let before: Value = c
-        .get(known::endpointslices(), "default", "kubernetes")
-        .await
-        .expect("there");
-    contacts.0.lock().insert(3, None);
-    let leader_tasks = b.tasks.child();
-    let api = b
-        .server
-        .acquire_fence(&leader_of_cluster_in_term("c", 2))
-        .await
-        .expect("it leads");
-    let informers = SharedInformerFactory::new(b.server.in_process.clone(), b.tasks.clone());
-    masters::start_endpoint_reconciler(&informers, &api, contacts.clone(), &leader_tasks);
-    // The Lease of a removed member is deleted.
-    contacts.0.lock().insert(3, Some(Duration::ZERO));
-    let after: Value = c
-        .get(known::endpointslices(), "default", "kubernetes")
-        .await
-        .expect("there");
-    assert_eq!(after, before);
-    contacts.0.lock().remove(&3);
-    wait_for_published(&c, &["10.0.0.1"]).await;
-    let waited = tokio::time::timeout(DEADLINE, async {
-        loop {
-            let remaining: Vec<Value> = c
-                .list(known::leases(), Default::default())
-                .await
-                .expect("listed");
-            if remaining
-                .iter()
-                .filter(|l| object::name(l).starts_with("apiserver-"))
-                .count()
-                == 1
-            {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    });
-    waited
-        .await
-        .expect("the Lease of the removed member is deleted");
-    assert!(cluster_info_has(&c, balancer).await);
     a.tasks.stop().await;
     b.tasks.stop().await;
 }

@@ -8,8 +8,8 @@ use kontiki_api::meta::null_is_default;
 use kontiki_reconcile::View;
 use serde::Deserialize;
 
-use super::CacheUpdate;
 use super::selectors::SelectorIndex;
+use crate::cache_update::CacheUpdate;
 use crate::pod::Pod;
 
 /// A Service.

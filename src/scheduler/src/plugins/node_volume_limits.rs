@@ -80,7 +80,7 @@ mod tests {
     use serde_json::json;
 
     use super::super::testing::{cache_with, fits_by_node, node, pod};
-    use crate::cache::CacheUpdate;
+    use crate::cache_update::CacheUpdate;
 
     #[test]
     fn volumes_are_counted_once_for_each_driver() {

@@ -460,7 +460,7 @@ mod tests {
 
     use super::super::testing::{cache_with, fits_by_node, node, pod};
     use super::*;
-    use crate::cache::CacheUpdate;
+    use crate::cache_update::CacheUpdate;
 
     fn node_in_zone(name: &str, zone: &str) -> SchedulerNode {
         node(

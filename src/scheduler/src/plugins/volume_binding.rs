@@ -242,7 +242,7 @@ mod tests {
 
     use super::super::testing::{node, pod};
     use super::*;
-    use crate::cache::CacheUpdate;
+    use crate::cache_update::CacheUpdate;
 
     fn storage(claim: &Value, provisioner: &str, mode: &str) -> StorageObjects {
         let mut all = StorageObjects::default();

@@ -104,7 +104,7 @@ mod tests {
 
     use super::super::testing::{cache_with, fits_by_node, node, pod};
     use super::*;
-    use crate::cache::CacheUpdate;
+    use crate::cache_update::CacheUpdate;
 
     /// A pod with one volume. The helpers `pod` and `node` take a name, labels and a spec.
     fn using(name: &str, volume: &Value) -> Pod {

@@ -115,7 +115,7 @@ mod tests {
 
     use super::super::testing::{cache_with, fits_by_node, node, pod};
     use super::*;
-    use crate::cache::CacheUpdate;
+    use crate::cache_update::CacheUpdate;
 
     #[test]
     fn a_pod_runs_in_a_zone_of_its_volume() {

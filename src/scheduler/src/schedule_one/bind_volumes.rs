@@ -14,7 +14,8 @@ use serde_json::json;
 use tokio::time::{Instant, timeout_at};
 
 use super::SchedulingLoop;
-use crate::cache::{CacheUpdate, SchedulerCache};
+use crate::cache::SchedulerCache;
+use crate::cache_update::CacheUpdate;
 use crate::plugins::Plugin;
 use crate::plugins::volume_binding::{can_provision, volumes_to_bind};
 use crate::pod::Pod;

@@ -6,7 +6,8 @@ use kontiki_reconcile::{Event, Informer, View};
 use tokio::time::Instant;
 
 use super::{Namespace, SchedulingLoop};
-use crate::cache::{CacheUpdate, SchedulerCache};
+use crate::cache::SchedulerCache;
+use crate::cache_update::CacheUpdate;
 use crate::cluster_event::ClusterEvent;
 use crate::node::SchedulerNode;
 use crate::pod::Pod;

@@ -9,7 +9,7 @@ use kontiki_api::{ObjectMeta, Quantity};
 use kontiki_reconcile::View;
 use serde::Deserialize;
 
-use crate::cache::CacheUpdate;
+use crate::cache_update::CacheUpdate;
 
 /// A CSINode: the drivers of a node.
 #[derive(Clone, Debug, Default, Deserialize)]

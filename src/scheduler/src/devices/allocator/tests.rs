@@ -5,7 +5,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::cache::CacheUpdate;
+use crate::cache_update::CacheUpdate;
 
 fn view<T: DeserializeOwned>(object: &Value) -> Arc<T> {
     Arc::new(T::deserialize(object).expect("a valid object"))
