@@ -19,8 +19,8 @@ use kontiki_registry::CustomResource;
 use serde_json::Value;
 
 use crate::cache::{Cache, ConversionClaim, ConversionMemoryBudget, Entry, FormId};
+use crate::crd_converter::CrdConverter;
 use crate::kind::Kind;
-use crate::object_form::ObjectForm;
 use crate::stored;
 use crate::webhook_client::WebhookClient;
 
@@ -116,7 +116,7 @@ impl Converter {
         kind: &Kind,
         entry: Arc<Entry>,
     ) -> Result<Arc<Entry>, ApiError> {
-        if kind.custom_resource_form.is_none() {
+        if kind.crd_converter.is_none() {
             return Ok(entry);
         }
         let mut converted = self.convert(kind, vec![entry]).await?;
@@ -131,7 +131,7 @@ impl Converter {
         entries: &mut [Arc<Entry>],
         rest: &[usize],
         id: FormId,
-        (custom, form): (&CustomResource, &ObjectForm),
+        (custom, form): (&CustomResource, &CrdConverter),
     ) -> Result<usize, ApiError> {
         let (mut objects, defaults): (Vec<Value>, Vec<_>) = run_cpu_bound(|| {
             let mut bytes = 0;
@@ -244,7 +244,7 @@ impl Converter {
     /// Converts the objects that have another version, and prunes all.
     async fn change_version(
         &self,
-        form: &ObjectForm,
+        form: &CrdConverter,
         custom: &CustomResource,
         version: &Version,
         objects: &mut [Value],

@@ -19,9 +19,9 @@ use parking_lot::RwLock;
 use serde_json::Value;
 
 use crate::cache::{Cache, CacheFollower, Entry};
+use crate::crd_converter::CrdConverter;
 use crate::keys;
 use crate::kind::{Kind, names_built_in_resource};
-use crate::object_form::ObjectForm;
 
 /// The verbs of custom resources, in upstream's order.
 const VERBS: [&str; 8] = [
@@ -67,7 +67,7 @@ struct ServedDefinition {
     hashes: DefinitionHashes,
     /// Empty if the definition cannot be read.
     kinds: Vec<Arc<Kind>>,
-    form: Option<Arc<ObjectForm>>,
+    form: Option<Arc<CrdConverter>>,
 }
 
 /// The effect of a changed definition on the served kinds.
@@ -275,8 +275,8 @@ impl CustomKinds {
         name: &str,
         definition: Definition,
         revision: u64,
-        form: Option<Arc<ObjectForm>>,
-    ) -> (Vec<Arc<Kind>>, Arc<ObjectForm>) {
+        form: Option<Arc<CrdConverter>>,
+    ) -> (Vec<Arc<Kind>>, Arc<CrdConverter>) {
         let definition = Arc::new(definition);
         let prefix = keys::resource_prefix(&definition.group, &definition.names.plural);
         let cache = self.get_or_create_cache(&prefix, revision);
@@ -291,7 +291,7 @@ impl CustomKinds {
         let (_, storage, strategy) =
             storage.expect("a definition is parsed only with a storage version");
         let form = form.unwrap_or_else(|| {
-            let form = ObjectForm::new(name, &definition.conversion, revision);
+            let form = CrdConverter::new(name, &definition.conversion, revision);
             let strategy = SharedStrategy::Custom(strategy.clone());
             cache.set_form(strategy, form.form_id(storage.version));
             Arc::new(form)
@@ -304,7 +304,7 @@ impl CustomKinds {
                 options: strategy.options(),
                 strategy: SharedStrategy::Custom(strategy.clone()),
                 cache: cache.clone(),
-                custom_resource_form: Some(form.clone()),
+                crd_converter: Some(form.clone()),
             })
         });
         (kinds.collect(), form)

@@ -11,7 +11,7 @@ use kontiki_schema::Schema;
 use serde_json::Value;
 
 use crate::cache::Cache;
-use crate::object_form::ObjectForm;
+use crate::crd_converter::CrdConverter;
 use crate::schemas;
 
 /// The built-in resources that are served. Alpha and beta versions are disabled, as by default in Kubernetes.
@@ -40,7 +40,7 @@ pub(crate) struct Kind {
     /// The watch cache, which all versions of a kind share.
     pub(crate) cache: Arc<Cache>,
     /// How the objects of a custom resource are converted; `None` for built-in kinds.
-    pub(crate) custom_resource_form: Option<Arc<ObjectForm>>,
+    pub(crate) crd_converter: Option<Arc<CrdConverter>>,
 }
 
 impl Kind {
@@ -57,12 +57,9 @@ impl Kind {
         }
     }
 
-    /// The custom resource with its `ObjectForm` (the schemas and conversion settings of its definition); `None` for built-in kinds.
-    pub(crate) fn custom_resource_and_form(&self) -> Option<(&CustomResource, &ObjectForm)> {
-        Some((
-            self.custom_resource()?,
-            self.custom_resource_form.as_deref()?,
-        ))
+    /// The custom resource with its `CrdConverter` (the schemas and conversion settings of its definition); `None` for built-in kinds.
+    pub(crate) fn custom_resource_and_form(&self) -> Option<(&CustomResource, &CrdConverter)> {
+        Some((self.custom_resource()?, self.crd_converter.as_deref()?))
     }
 
     /// Whether the engine has the objects in another version than the one that is served. Custom resources come from the engine in the

@@ -45,7 +45,7 @@ pub mod masters;
 mod metrics;
 mod negotiate;
 // The parts of a CustomResourceDefinition that determine how its objects are served: schemas and conversion.
-mod object_form;
+mod crd_converter;
 mod openapi;
 // The options of writes and deletions, such as `dryRun`.
 mod options;

@@ -62,7 +62,7 @@ impl ServedKinds {
                 strategy: SharedStrategy::BuiltIn(strategy_of(resource)),
                 options: strategy_of(resource).options(),
                 cache: cache.clone(),
-                custom_resource_form: None,
+                crd_converter: None,
             });
             let same_plural = by_plural.entry(resource.plural).or_default();
             same_plural.push(kind.clone());

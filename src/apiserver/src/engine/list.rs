@@ -351,8 +351,7 @@ impl Engine {
         limit: usize,
     ) -> Result<(Vec<Arc<Entry>>, usize, u64), ApiError> {
         // Only custom resources have a `form`. Their labels and fields can differ between versions: all are converted before they are selected.
-        let selects_after_conversion =
-            kind.custom_resource_form.is_some() && filter.has_selectors();
+        let selects_after_conversion = kind.crd_converter.is_some() && filter.has_selectors();
         let snapshot = if selects_after_conversion {
             kind.cache.snapshot(&filter.namespace_and_name_only())
         } else {

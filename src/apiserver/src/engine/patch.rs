@@ -88,7 +88,7 @@ impl Engine {
         // A kind's `form` holds the schemas and conversion settings of its CRD; built-in kinds have none.
         let has_webhook = target
             .kind
-            .custom_resource_form
+            .crd_converter
             .as_ref()
             .is_some_and(|f| f.webhook.is_some());
         let (live, versions) = if has_webhook {

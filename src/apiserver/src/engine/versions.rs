@@ -142,7 +142,7 @@ impl Engine {
     ) -> Result<Vec<VersionChanges>, ApiError> {
         let mut found = Vec::new();
         if kind
-            .custom_resource_form
+            .crd_converter
             .as_ref()
             .is_none_or(|form| form.webhook.is_none())
         {

@@ -150,7 +150,7 @@ impl Engine {
         value: &Value,
     ) -> Result<bool, ApiError> {
         // Only custom resources have a form: their shape in one version at one revision of their CustomResourceDefinition.
-        let Some(form) = &kind.custom_resource_form else {
+        let Some(form) = &kind.crd_converter else {
             return Ok(false);
         };
         let entry = kind.cache.get(object_key.0, object_key.1);
@@ -203,7 +203,7 @@ impl Engine {
         preconditions.extend(call.fence.map(fence_unchanged));
         let extras_start = preconditions.len();
         preconditions.extend(extras.preconditions);
-        if let (Some(form), Some(_)) = (&kind.custom_resource_form, &value) {
+        if let (Some(form), Some(_)) = (&kind.crd_converter, &value) {
             preconditions.push(form.crd_unchanged_precondition()?);
         }
         let (ops, _locks) = (extras.ops, extras.locks);

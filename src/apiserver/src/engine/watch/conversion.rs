@@ -35,10 +35,7 @@ impl WatchConversion {
         kind: &Arc<Kind>,
         filter: Filter,
     ) -> Option<WatchConversion> {
-        let form = kind
-            .custom_resource_form
-            .as_ref()?
-            .form_id(kind.resource.version);
+        let form = kind.crd_converter.as_ref()?.form_id(kind.resource.version);
         Some(WatchConversion {
             converter: converter.clone(),
             kind: kind.clone(),

@@ -22,23 +22,26 @@ const SAFE_SINCE: [(&str, u32); 12] = [
 ];
 
 pub(super) fn forbidden_in_v1_0(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
-    allow_only_first_safe(pod, 0)
+    forbidden_in_minor_version(pod, 0)
 }
 
 pub(super) fn forbidden_in_v1_27(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
-    allow_only_first_safe(pod, 27)
+    forbidden_in_minor_version(pod, 27)
 }
 
 pub(super) fn forbidden_in_v1_29(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
-    allow_only_first_safe(pod, 29)
+    forbidden_in_minor_version(pod, 29)
 }
 
 pub(super) fn forbidden_in_v1_32(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
-    allow_only_first_safe(pod, 32)
+    forbidden_in_minor_version(pod, 32)
 }
 
 /// Reports the sysctls that this minor version of Kubernetes does not allow.
-fn allow_only_first_safe(pod: PodMetadataAndSpec<'_>, minor_version: u32) -> Option<Violation> {
+fn forbidden_in_minor_version(
+    pod: PodMetadataAndSpec<'_>,
+    minor_version: u32,
+) -> Option<Violation> {
     let is_safe = |name: &str| {
         SAFE_SINCE
             .iter()

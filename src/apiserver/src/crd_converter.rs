@@ -1,4 +1,4 @@
-//! [`ObjectForm`]: the parts of a CustomResourceDefinition that determine the *form* of its served objects, that is, their schemas (for
+//! [`CrdConverter`]: the parts of a CustomResourceDefinition that determine the *form* of its served objects, that is, their schemas (for
 //! defaulting and pruning) and their conversion. No I/O.
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,7 +18,7 @@ mod webhook;
 use webhook::ConversionWebhook;
 
 /// The schemas and conversion settings of a definition, shared by the kinds of all its versions.
-pub(crate) struct ObjectForm {
+pub(crate) struct CrdConverter {
     /// The revision of the definition that introduced this form; it identifies the form.
     introduced_revision: u64,
     definition_key: Bytes,
@@ -28,11 +28,11 @@ pub(crate) struct ObjectForm {
     pub(crate) webhook: Option<ConversionWebhook>,
 }
 
-impl ObjectForm {
-    pub(crate) fn new(definition: &str, conversion: &Conversion, revision: u64) -> ObjectForm {
+impl CrdConverter {
+    pub(crate) fn new(definition: &str, conversion: &Conversion, revision: u64) -> CrdConverter {
         let definitions =
             keys::resource_prefix("apiextensions.k8s.io", "customresourcedefinitions");
-        ObjectForm {
+        CrdConverter {
             introduced_revision: revision,
             // The storage key of the definition, which has no namespace.
             definition_key: keys::object(&definitions, "", definition),
