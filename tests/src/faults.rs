@@ -117,7 +117,7 @@ impl Fault {
         };
         match self {
             Fault::KillLeader | Fault::KillFollower => {
-                cluster.kill(std::slice::from_ref(&target))?
+                cluster.kill(std::slice::from_ref(&target))?;
             }
             Fault::RestartLeader => cluster.restart(&target)?,
             Fault::PauseLeader => cluster.pause(&target)?,

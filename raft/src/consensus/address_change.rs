@@ -33,7 +33,7 @@ pub(super) async fn announce_address_change(
                 Ok(PeerResponse::Done) => break,
                 // This member was removed from the cluster, so its store is marked as failed.
                 Ok(PeerResponse::NotMember) => {
-                    leader.core.health.mark_store_failed(REMOVED_MEMBER_MESSAGE)
+                    leader.core.health.mark_store_failed(REMOVED_MEMBER_MESSAGE);
                 }
                 // Another member may be the leader.
                 Ok(_) | Err(_) => {}

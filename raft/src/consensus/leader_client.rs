@@ -47,7 +47,7 @@ impl LeaderWait {
         match result {
             Ok(_) => self.last_wait_failed.store(false, Ordering::Relaxed),
             Err(StoreError::Unavailable { .. }) => {
-                self.last_wait_failed.store(true, Ordering::Relaxed)
+                self.last_wait_failed.store(true, Ordering::Relaxed);
             }
             Err(_) => {}
         }

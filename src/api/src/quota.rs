@@ -207,7 +207,7 @@ pub fn usage(resource: &Resource, object: &Value, now: Timestamp) -> ResourceLis
         ("", "services") => out.extend(service_usage(object)),
         ("", "persistentvolumeclaims") => out.extend(pvc_usage(object)),
         ("resource.k8s.io", "resourceclaims") => {
-            resource_list::add(&mut out, &device_usage(object))
+            resource_list::add(&mut out, &device_usage(object));
         }
         ("", plural) if LEGACY_COUNT_RESOURCES.contains(&plural) => {
             out.insert(plural.into(), one);

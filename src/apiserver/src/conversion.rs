@@ -82,7 +82,7 @@ impl Converter {
                 match entry.claim_form(id, &token) {
                     ConversionClaim::Ready(ready) => *entry = ready,
                     ConversionClaim::InProgress(other) if waits_for_other_requests => {
-                        in_progress.push(other)
+                        in_progress.push(other);
                     }
                     ConversionClaim::InProgress(_) | ConversionClaim::Granted => claimed.push(i),
                 }

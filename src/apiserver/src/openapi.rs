@@ -183,10 +183,6 @@ impl OpenApi {
     }
 
     /// `/openapi/v2`.
-    #[expect(
-        clippy::redundant_closure_for_method_calls,
-        reason = "a method of `ServedApi` is not general over its lifetime"
-    )]
     pub(crate) fn v2(&self, kinds: &ServedKinds, headers: &HeaderMap) -> Response<Body> {
         let accept = headers
             .get(http::header::ACCEPT)

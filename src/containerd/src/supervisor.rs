@@ -168,7 +168,7 @@ async fn supervise(config: &ContainerdConfig, mut running: ContainerdProcess) {
             match spawn(config) {
                 Ok(child) => break ContainerdProcess::Child(child),
                 Err(e) => {
-                    tracing::error!(error = error_chain(&e), "cannot start containerd, retrying")
+                    tracing::error!(error = error_chain(&e), "cannot start containerd, retrying");
                 }
             }
         };

@@ -206,7 +206,7 @@ impl VolumeBinder {
                 self.provision_local_volume(claim, &class).await?;
             }
             Some(_) if binds_late && claim.selected_node().is_none() => {
-                self.record_waiting_for_consumer(claim)
+                self.record_waiting_for_consumer(claim);
             }
             Some(class) if class.provisioner == NO_PROVISIONER => {
                 let text = "no volume plugin matched name: kubernetes.io/no-provisioner";
@@ -214,7 +214,7 @@ impl VolumeBinder {
             }
             Some(class) => {
                 self.request_external_provisioning(claim, &class.provisioner)
-                    .await?
+                    .await?;
             }
         }
         Ok(())

@@ -269,7 +269,7 @@ impl GatewayPlan {
                     affected_routes.insert(id.clone());
                 }
                 Change::Service(name) => {
-                    affected_routes.extend(self.gateway_api_state.routes_to_service(name))
+                    affected_routes.extend(self.gateway_api_state.routes_to_service(name));
                 }
                 _ => {}
             }

@@ -59,7 +59,7 @@ async fn published_mode(client: &Client) -> Option<NetworkMode> {
             tracing::debug!(
                 error = error_chain(e),
                 "the mode of the masters is not known"
-            )
+            );
         })
         .ok()?;
     kubeadm::pod_network(&config_map).ok()?.mode?.parse().ok()

@@ -32,10 +32,10 @@ pub(crate) fn inject(cluster: &Arc<SimulatedCluster>, fault: &Fault, pending: &m
     let network = cluster.simulation.network();
     match fault {
         Fault::Kill(target, downtime) => {
-            crash(cluster, *target, Crash::ProcessKill, *downtime, pending)
+            crash(cluster, *target, Crash::ProcessKill, *downtime, pending);
         }
         Fault::PowerLoss(target, downtime) => {
-            crash(cluster, *target, Crash::PowerLoss, *downtime, pending)
+            crash(cluster, *target, Crash::PowerLoss, *downtime, pending);
         }
         Fault::PowerLossOfAll(downtime) => {
             for (master, times) in cluster.unremoved_masters().into_iter().zip(1..) {

@@ -128,7 +128,7 @@ impl Pruning {
                     let value_path = ValuePath { parent, step };
                     match node.items.as_deref() {
                         Some(node) => {
-                            self.prune_nested_value(node, item, &value_path, preserves_unknown)?
+                            self.prune_nested_value(node, item, &value_path, preserves_unknown)?;
                         }
                         None if preserves_unknown => numbers::canonicalize_all(item),
                         None => self.prune_without_schema(item, &value_path),
@@ -176,7 +176,7 @@ impl Pruning {
                     result = self.prune_nested_value(field_schema, value, &value_path, false);
                 }
                 (None, AdditionalProperties::Allowed) => {
-                    self.prune_without_schema(value, &value_path)
+                    self.prune_without_schema(value, &value_path);
                 }
                 (None, _) if preserves_unknown => numbers::canonicalize_all(value),
                 (None, _) => {

@@ -84,7 +84,7 @@ pub fn attach(
     match kind {
         RouteKind::Http | RouteKind::Grpc => plan.http_routes = rules.http_routes(view),
         RouteKind::Tls | RouteKind::Tcp | RouteKind::Udp => {
-            plan.stream_backends = rules.stream_backends(view)
+            plan.stream_backends = rules.stream_backends(view);
         }
     }
     for (raw_parent, reference, gateway) in parents {

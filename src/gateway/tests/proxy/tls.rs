@@ -106,7 +106,7 @@ async fn a_new_certificate_serves_new_connections_and_interrupts_none() {
             config
                 .backends
                 .insert("web".into(), backend_with_endpoints(&[echo])),
-        )
+        );
     });
     serve(&old);
     let mut early = connect(gateway.port, "shop.example.com", &[&old])

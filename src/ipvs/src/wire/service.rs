@@ -136,7 +136,7 @@ pub(crate) fn read_key(attributes: Value<'_>) -> Result<ServiceKey, Malformed> {
         match kind {
             ids::AF => af = Some(family_from_number(value.u16("a service's family")?)?),
             ids::PROTOCOL => {
-                proto = Some(protocol_from_number(value.u16("a service's protocol")?)?)
+                proto = Some(protocol_from_number(value.u16("a service's protocol")?)?);
             }
             ids::ADDR => addr = Some(value.array("a service's address")?),
             ids::PORT => port = Some(u16::from_be_bytes(value.array("a service's port")?)),

@@ -70,7 +70,7 @@ impl WritableLayerUsage {
                 Ok(usage) => layers.0.extend([(c.id.clone(), usage)]),
                 Err(e) if e.is_timeout() => break,
                 Err(e) => {
-                    tracing::debug!(error = error_chain(&e), "cannot measure a writable layer")
+                    tracing::debug!(error = error_chain(&e), "cannot measure a writable layer");
                 }
             }
         }

@@ -39,7 +39,7 @@ impl PodWorkers {
             Command::CreateSandbox { attempt } => self.create_sandbox(state, pod, attempt).await,
             Command::StopSandbox { id } => self.stop_sandbox(state, pod, id).await,
             Command::ReleaseSandboxNetwork { id } => {
-                self.release_sandbox_network(state, pod, id).await
+                self.release_sandbox_network(state, pod, id).await;
             }
             Command::RemoveSandbox { id } => self.remove_sandbox(pod, id).await,
             Command::StartContainer {

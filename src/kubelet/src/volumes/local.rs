@@ -106,7 +106,7 @@ impl LocalVolumes {
             }
             let dir = path.clone();
             blocking::join(tokio::task::spawn_blocking(move || {
-                existence_marker::write(&dir)
+                existence_marker::write(&dir);
             }))
             .await;
             limit = Some(self.apply_size_limit(volume, source).await?);

@@ -243,7 +243,7 @@ pub(crate) fn assert_no_connection_fails(
 ) {
     let before = retransmitted_syns(client);
     repeat_while_running(act, || {
-        drop(tcp_request(client, to, TIMEOUT).expect("an answer"))
+        drop(tcp_request(client, to, TIMEOUT).expect("an answer"));
     });
     let lost = retransmitted_syns(client) - before;
     assert_eq!(lost, 0, "SYN packets were lost");

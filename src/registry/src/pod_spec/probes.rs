@@ -135,7 +135,7 @@ fn validate_http_get(errors: &mut Errors, at: &Path, http_get: &Value) {
 fn validate_port(errors: &mut Errors, at: &Path, port: Option<&Value>) {
     match port {
         Some(Value::String(name)) => {
-            add_invalid_per_message(errors, at, name, port_name_errors(name))
+            add_invalid_per_message(errors, at, name, port_name_errors(name));
         }
         other => validate_port_number(
             errors,

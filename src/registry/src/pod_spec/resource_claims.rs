@@ -38,7 +38,7 @@ pub(super) fn validate_resource_claims(errors: &mut Errors, at: &Path, spec: &Va
         match text(entry, &["name"]) {
             "" => errors.push(Error::required(&at.child("name"), "")),
             name if !claim_names.insert(name) => {
-                errors.push(Error::duplicate(&at.child("name"), name))
+                errors.push(Error::duplicate(&at.child("name"), name));
             }
             name => add_invalid_per_message(
                 errors,

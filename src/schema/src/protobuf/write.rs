@@ -182,7 +182,7 @@ pub(super) fn single_value(
             }
         },
         FieldType::RawExtension | FieldType::Json => {
-            put_bytes(&mut inner, 1, value.to_string().as_bytes())
+            put_bytes(&mut inner, 1, value.to_string().as_bytes());
         }
         FieldType::JsonSchemaPropsOrArray => match value {
             Value::Array(items) => items

@@ -38,7 +38,7 @@ fn pulls_beyond_the_limit_wait_until_the_pod_of_a_hanging_pull_is_deleted() -> R
     };
     // Creates a pod with an image of its own and no pull secret.
     let pull = |name: &str| {
-        put_pod_with_image(&node, &format!("{address}/{name}:1"), name, "Always", None)
+        put_pod_with_image(&node, &format!("{address}/{name}:1"), name, "Always", None);
     };
     let limit = IMAGE_PULLS_MAX_DEFAULT as usize;
     for n in 0..limit {

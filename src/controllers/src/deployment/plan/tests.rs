@@ -113,7 +113,7 @@ impl DeploymentModel {
                 }
                 Command::DeleteReplicaSet(set) => drop(self.sets.remove(&set.metadata.name)),
                 Command::SetRevision(r) => {
-                    self.deployment_json["metadata"]["annotations"][REVISION] = r.into()
+                    self.deployment_json["metadata"]["annotations"][REVISION] = r.into();
                 }
                 Command::SetStatus(s) => self.deployment_json["status"] = json!(s),
             }

@@ -105,7 +105,7 @@ fn validate_node_selection(errors: &mut Errors, at: &Path, parent: &Value, keys:
                 "must be either unset or set to true",
             )),
             Value::String(name) => {
-                add_invalid_per_message(errors, &at, name, names::dns1123_subdomain_errors(name))
+                add_invalid_per_message(errors, &at, name, names::dns1123_subdomain_errors(name));
             }
             Value::Object(_) => {
                 validate_node_selector(errors, &at, value);
