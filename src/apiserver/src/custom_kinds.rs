@@ -325,8 +325,8 @@ fn resource(definition: &Definition, version: &Version) -> &'static Resource {
     };
     let scale = version.scale.is_some();
     let scale = scale.then(|| subresource("scale", "autoscaling", "v1", "Scale"));
-    // The empty group and version stand for those of the resource.
     let status = version.has_status;
+    // The empty group and version stand for those of the resource.
     let status = status.then(|| subresource("status", "", "", kind));
     interned::resource(Resource {
         group: interned::text(&definition.group),

@@ -51,7 +51,6 @@ impl Discovery {
         let services = kinds.api_services();
         let built_in_metrics_api = services.built_in_metrics_api();
         let serves_metrics = built_in_metrics_api.is_some();
-        // An extension is a group version that an extension API server serves through an APIService.
         let extensions: Vec<_> = services
             .extension_server_apis()
             .into_iter()

@@ -44,7 +44,6 @@ mod managed_fields;
 pub mod masters;
 mod metrics;
 mod negotiate;
-// The parts of a CustomResourceDefinition that determine how its objects are served: schemas and conversion.
 mod crd_converter;
 mod openapi;
 // The options of writes and deletions, such as `dryRun`.

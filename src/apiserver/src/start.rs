@@ -176,7 +176,7 @@ impl ApiServer {
         tasks: &Tasks,
     ) -> Result<RunningApiServer, StartError> {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-        // The connections that nodes have opened to this master. With `tunnels_only`, a node that has one is never dialled directly.
+        // The connections that nodes have opened to this master.
         let tunnels = Tunnels::default();
         let dialer = Arc::new(PodDialer {
             tunnels: tunnels.clone(),

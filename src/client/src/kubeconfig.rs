@@ -187,11 +187,11 @@ mod tests {
 
     #[test]
     fn written_kubeconfigs_are_parsed() {
-        // The cluster is named `kontiki`, and the user `admin`.
         let id = Identity {
             cert_pem: "CERT".into(),
             key_pem: "KEY".into(),
         };
+        // The cluster is named `kontiki`, and the user `admin`.
         let text =
             kontiki_pki::kubeconfig::with_identity("kontiki", "https://h:6443", "CA", "admin", &id);
         let k = Kubeconfig::parse(&text, Path::new("/nowhere/k")).expect("a kubeconfig");

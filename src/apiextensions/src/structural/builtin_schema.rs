@@ -39,7 +39,7 @@ fn with_metadata(schema: Schema) -> Schema {
     schema.with_properties(properties)
 }
 
-/// An optional property without a default. `omit` and `empty_value` describe how Go encodes an empty field of a built-in kind.
+/// An optional property without a default. `omit` and `json_when_empty` describe how Go encodes an empty field of a built-in kind.
 fn property(name: &str, schema: SchemaRef) -> Property {
     Property {
         name: Cow::Owned(name.to_owned()),

@@ -40,8 +40,8 @@ impl StructuralNode {
 }
 
 fn encode(node: &StructuralNode, declared: &DefaultValue) -> Option<Encoded> {
-    // The size includes the memory that the nested defaults add.
     let mut value = declared.value.clone();
+    // The size includes the memory that the nested defaults add.
     let bytes = declared.bytes + apply_defaults(node, &mut value);
     prune_value(node, &mut value);
     let json = value.to_string();

@@ -35,7 +35,6 @@ impl<'a> RequestView<'a> {
         request: &'a AdmissionRequest<'_>,
         cx: &AdmissionContext<'_>,
     ) -> RequestView<'a> {
-        // `kind_versions` converts the objects between the versions of their kind.
         let review = ReviewRequest::new(request, invocation.resource, cx.version_converter);
         RequestView {
             cel_request: review.to_cel_request(),

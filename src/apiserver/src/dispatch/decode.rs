@@ -36,8 +36,8 @@ pub(super) fn decode(
             kontiki_schema::decode(bytes, schema, expected, validation.into())?
         }
         "application/yaml" => {
-            // Here and for protobuf, `&[]` is the list of duplicate fields.
             let v = parse_yaml(bytes)?;
+            // Here and for protobuf, `&[]` is the list of duplicate fields.
             kontiki_schema::decode_value(v, &[], bytes, schema, expected, validation.into())?
         }
         protobuf::MEDIA_TYPE => {

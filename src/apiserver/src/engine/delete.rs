@@ -140,7 +140,6 @@ impl Engine {
                     let mut revision = entry.revision;
                     if sets_deletion_timestamp(&new, &old) {
                         // Watchers get the deletionTimestamp before the `DELETED` event.
-                        // `put_if_revision_matches` returns the new revision, or `None` after a conflict.
                         let marked = self
                             .put_if_revision_matches(kind, object_key, &new, revision, call)
                             .await?;

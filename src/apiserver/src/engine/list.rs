@@ -350,7 +350,7 @@ impl Engine {
         filter: &Filter,
         limit: usize,
     ) -> Result<(Vec<Arc<Entry>>, usize, u64), ApiError> {
-        // Only custom resources have a `form`. Their labels and fields can differ between versions: all are converted before they are selected.
+        // Labels and fields of custom resources can differ between versions: all are converted before they are selected.
         let selects_after_conversion = kind.crd_converter.is_some() && filter.has_selectors();
         let snapshot = if selects_after_conversion {
             kind.cache.snapshot(&filter.namespace_and_name_only())

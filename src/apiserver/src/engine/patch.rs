@@ -85,7 +85,6 @@ impl Engine {
         }
         // Field managers may own fields in other API versions. With a conversion webhook, the changes in those versions have to be computed
         // before conflicts can be detected.
-        // A kind's `form` holds the schemas and conversion settings of its CRD; built-in kinds have none.
         let has_webhook = target
             .kind
             .crd_converter

@@ -149,7 +149,6 @@ impl Engine {
         object_key: ObjectName<'_>,
         value: &Value,
     ) -> Result<bool, ApiError> {
-        // Only custom resources have a form: their shape in one version at one revision of their CustomResourceDefinition.
         let Some(form) = &kind.crd_converter else {
             return Ok(false);
         };

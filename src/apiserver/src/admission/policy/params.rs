@@ -23,7 +23,6 @@ pub(super) fn resolve(
     else {
         return Ok(vec![None]);
     };
-    // `kind_versions` finds the served resources, and converts objects between their API versions.
     let Some(resource) = cx.version_converter.resource_for_kind(api_version, kind) else {
         return Err(format!(
             "paramKind kind `{api_version}, Kind={kind}` not known"
