@@ -100,8 +100,8 @@ fn names<'a>(pods: impl Iterator<Item = &'a PodView>) -> String {
 /// [`DrainError`]; the node stays cordoned.
 pub async fn drain(client: &Client, node: &str, options: DrainOptions) -> Result<(), DrainError> {
     let cordon = json!({"spec": {"unschedulable": true}});
-    // The empty strings are the namespace and the subresource.
     let nodes = known::nodes();
+    // The empty strings are the namespace and the subresource.
     match client
         .patch(nodes, ("", node), "", PatchKind::Merge, &cordon)
         .await

@@ -404,7 +404,7 @@ pub(crate) enum ImageCommand {
 /// Options of `init`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct InitArgs {
-    /// Runs as the child of process 1, which does the actual work and is restarted if it exits
+    /// Runs as the child of process 1; the child does the actual work and is restarted if it exits
     #[arg(long, hide = true)]
     pub(crate) worker: bool,
 }

@@ -36,8 +36,8 @@ pub(crate) struct LabConfig {
     /// The size of each node's disk.
     pub(crate) disk_mib: u64,
     pub(crate) log_level: Option<String>,
-    #[serde(default)]
     /// The number of nodes that only run a kubelet over a container runtime in memory.
+    #[serde(default)]
     pub(crate) fake_nodes: u32,
     #[serde(default)]
     pub(crate) api_virtual_ip: Option<IpAddr>,

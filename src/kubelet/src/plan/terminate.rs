@@ -1,7 +1,6 @@
 //! Plans the commands for a terminating or terminated pod: stopping containers, cleanup and deletion. No I/O.
 //!
-//! `since` is when the termination began. `state.operations` are the commands that still run. `state.is_deleted` means that the pod object
-//! is gone from the API, and `is_deleting()` that it has a deletion timestamp.
+//! `since` is when the termination began. `is_deleting()` means that the pod object has a deletion timestamp.
 
 use std::time::Duration;
 
@@ -49,7 +48,6 @@ pub(super) fn sync_terminated_pod(
     }
     let is_deleted = input.state.is_removed_from_api;
     if !is_deleted && !input.pod.metadata.is_deleting() {
-        // `Released`: the cgroup and the volumes are gone. `Removed`: the logs are gone too.
         let is_released = matches!(
             input.state.setup,
             PodSetupState::RemovedExceptLogs | PodSetupState::Removed

@@ -21,8 +21,8 @@ impl PodWorkers {
     /// node has capacity for them.
     pub(super) fn allocate(&self, state: &mut PodState, pod: &Arc<Pod>) -> Arc<Pod> {
         let inner = &self.inner;
-        // `state.failure` is set if the kubelet itself has failed the pod, for example at its deadline.
         let is_terminating = state.is_removed_from_api || pod.metadata.is_deleting();
+        // `state.failure` is set if the kubelet itself has failed the pod, for example at its deadline.
         if is_terminating || state.failure.is_some() || pod.is_terminal() {
             state.resize = ResizeState::default();
             return inner.allocations.with_allocated_resources(pod);

@@ -32,7 +32,6 @@ impl PodWorkers {
             return;
         }
         let result = self.try_set_up(state, pod).await;
-        // A failure delays the next attempt, and a success resets the delay.
         self.update_pod_operation_backoff(state, &result, SET_UP_RETRY);
         match result {
             Ok(volume_paths) => {
