@@ -1,7 +1,7 @@
 //! The CEL type checker. It follows cel-go's, so that the same expressions are refused with the
 //! same errors. No I/O.
 //!
-//! A `Comprehension` is a CEL comprehension. *Patch types* are the messages, such as `JSONPatch`, that MutatingAdmissionPolicies construct.
+//! *Patch types* are the messages, such as `JSONPatch`, that MutatingAdmissionPolicies construct.
 
 use std::collections::{BTreeSet, HashMap};
 

@@ -149,7 +149,6 @@ impl Reconciler<String> for IpAddressController {
             None => {}
             Some(Command::Create(body)) => {
                 match self.client.create(self.resource, "", &body).await {
-                    // The informer's cache gets the new object now, before its watch event arrives.
                     Ok(created) => self.addresses.cache_write_response(&created),
                     // The informer will show the object soon.
                     Err(e) if e.is_already_exists() => {}

@@ -1,5 +1,4 @@
-//! [`ManagedEndpointSlices`]: reads and writes the EndpointSlices of one controller. `cache_write_response` puts the response of a write into the
-//! informer's cache, so that the next read does not wait for the watch.
+//! [`ManagedEndpointSlices`]: reads and writes the EndpointSlices of one controller.
 
 use std::sync::Arc;
 

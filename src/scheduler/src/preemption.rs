@@ -232,7 +232,7 @@ fn select_victims(
     let lower = lower.filter(|p| p.spec.priority < pod.spec.priority);
     let mut lower: Vec<Arc<Pod>> = lower.cloned().collect();
     lower.sort_by_cached_key(importance);
-    // The deletions are simulated on copies: `adjust_for_pod` takes a pod out of the plugins' counts with -1, and puts it back with 1.
+    // The deletions are simulated on copies.
     let (mut state, mut info) = (state.clone(), info.clone());
     for p in &lower {
         info.remove(&p.metadata.uid);

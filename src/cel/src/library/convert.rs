@@ -7,7 +7,7 @@ use crate::opaque::Opaque;
 use crate::time;
 use crate::value::{EvaluationResult, Text, Value};
 
-/// Calls a function, charging its cost to `budget`. Returns `None` if this library does not implement it, so that the next library is tried.
+/// Calls a function. Returns `None` if this library does not implement it, so that the next library is tried.
 pub(super) fn call<'a>(
     budget: &mut Budget<'_>,
     function: &str,

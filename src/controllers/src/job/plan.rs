@@ -224,12 +224,12 @@ pub(super) fn plan_pods(pods: &JobPods<'_>, outcome: Option<&Outcome>, now: Time
 
 /// The active pods to delete: pods without a valid index, pods with a duplicate index, and further pods up to `surplus`.
 fn surplus_pods(pods: &JobPods<'_>, surplus: usize, now: Timestamp) -> Vec<Arc<Pod>> {
-    // The empty list for `sort_for_deletion` is the pods of sibling ReplicaSets, which a Job does not have.
     let mut ranked = pods.active.clone();
     let (mut discarded, mut kept) = (Vec::new(), Vec::new());
     if pods.job.is_indexed() {
         let indexes: HashSet<_> = ranked.iter().map(|p| completion_index(p)).collect();
         if surplus > 0 || indexes.len() < ranked.len() {
+            // The empty list for `sort_for_deletion` is the pods of sibling ReplicaSets, which a Job does not have.
             sort_for_deletion(&mut ranked, &[], now);
         }
         let mut seen = HashSet::new();

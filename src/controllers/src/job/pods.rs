@@ -1,6 +1,4 @@
 //! [`JobPods`]: classifies the pods of a Job as active, terminating, succeeded or failed, and computes the backoff of replacements. No I/O.
-//!
-//! `pod.job` is not the Job: it holds the fields of the pod that only this controller reads, such as its completion index.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

@@ -19,7 +19,6 @@ pub(super) enum FailureEffect {
 
 /// Applies the first rule that matches a failed pod.
 pub(super) fn match_failure_policy(policy: Option<&PodFailurePolicy>, pod: &Pod) -> FailureEffect {
-    // `pod.job` has the fields of the pod that only the Job controller reads.
     let (Some(policy), Some(job_pod)) = (policy, pod.job_fields.as_deref()) else {
         return FailureEffect::Counted;
     };

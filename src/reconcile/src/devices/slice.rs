@@ -1,4 +1,4 @@
-//! [`ResourceSlice`]: a typed view of the devices that a driver publishes. An [`SerdeQuantity`] is a Kubernetes quantity that serde can read and write.
+//! [`ResourceSlice`]: a typed view of the devices that a driver publishes.
 
 use std::collections::BTreeMap;
 

@@ -39,7 +39,7 @@ impl DelayedClaim {
         if matches!(provisioner, "" | NO_PROVISIONER) || !self.class.allows_node(&node.metadata) {
             return Some(BIND_CONFLICT);
         }
-        // A copy of a local volume can only be made on the node of its source, which the claim's annotation `DATA_SOURCE_NODE_ANNOTATION` names.
+        // A copy of a local volume can only be made on the node of its source.
         let is_copy =
             provisioner == local_volumes::PROVISIONER && self.claim.source_to_copy().is_some();
         if is_copy

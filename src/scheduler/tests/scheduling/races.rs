@@ -1,6 +1,4 @@
 //! Tests of the scheduler against the in-memory `FakeApi`, with objects that change while a pod is being scheduled or is pending.
-//!
-//! `node` takes a name and the allocatable CPUs; `pod` takes a name and the requested CPUs, and is in the namespace `ns`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 

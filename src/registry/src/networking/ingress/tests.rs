@@ -1,4 +1,4 @@
-//! Unit tests of the API server's validation and table row of Ingresses. `cx()` is the context of a request in an empty cluster.
+//! Unit tests of the API server's validation and table row of Ingresses.
 
 use super::*;
 use crate::testing::{empty_cluster_context, error_paths};
