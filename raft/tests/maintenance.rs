@@ -119,7 +119,6 @@ async fn the_log_is_purged_and_the_state_is_kept() {
     let metrics = store.metrics();
     assert_eq!((metrics.applied_revision, metrics.txns_total), (121, 1));
     let (fsyncs, _) = count_and_sum(&metrics.fsync_seconds);
-    // `batch_txns` has one sample for each Raft entry: the number of its transactions.
     let (batches, _) = count_and_sum(&metrics.txns_per_entry);
     assert!(fsyncs >= 1 && batches == 1, "{fsyncs} {batches}");
 }

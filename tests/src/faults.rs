@@ -244,8 +244,8 @@ fn run_in(lab: &TestLab, plan: &FaultPlan, progress: &mut dyn FnMut(&str)) -> Re
         } else {
             std::thread::park_timeout(fault_duration);
         }
-        // `heal(None)` ends the faults of all nodes.
         let heal_started = Instant::now();
+        // `heal(None)` ends the faults of all nodes.
         lab.lab()
             .heal(None)
             .with_context(|| format!("heal after {fault:?} of {target}"))?;

@@ -64,7 +64,6 @@ struct KubeletServerFixture {
 
 impl KubeletServerFixture {
     fn start() -> Result<KubeletServerFixture> {
-        // Moves this thread into a new network namespace, whose address is `ADDRESS`.
         let host = TestHost::enter_new_network_namespace()?;
         let executor = tokio::runtime::Builder::new_multi_thread()
             .enable_all()

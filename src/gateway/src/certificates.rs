@@ -59,8 +59,8 @@ impl NamedCertificate {
             let text = secret_text(secret, key);
             text.ok_or_else(|| format!("has no text in its key {key}"))
         };
-        // The view caches the result of `check_key`, which takes a millisecond with RSA.
         let (chain_pem, key_pem) = (text("tls.crt")?, text("tls.key")?);
+        // The view caches the result of `check_key`, which takes a millisecond with RSA.
         secret
             .key_pair_check
             .get_or_init(|| check_key(&chain_pem, &key_pem))

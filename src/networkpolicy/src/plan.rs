@@ -295,7 +295,6 @@ impl PolicyPlan {
                     }
                     None => rules::UNRESTRICTED_CHAIN.into(),
                 };
-                // The value for `put`: `None` removes an element, `Some(None)` adds one to a set, and `Some(Some(chain))` one to a map.
                 let element = ElementKey::Address(ip);
                 self.table.elements.map_to_chain(&map, element, chain);
             }

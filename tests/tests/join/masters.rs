@@ -1,7 +1,7 @@
 //! Cluster tests: masters join, are replaced and leave, as real processes in a network namespace.
 //!
-//! `TestHost::enter` creates that namespace and moves the test into it. Master number N has the name `mN`. `start` and `run_failing` run a
-//! master's own process; `kontiki` and `kontiki_failing` run an operator command against it. The role `server` means master.
+//! Master number N has the name `mN`. `start` and `run_failing` run a
+//! master's own process; `run_kontiki` and `kontiki_failing` run an operator command against it. The role `server` means master.
 
 use std::time::Duration;
 

@@ -74,7 +74,6 @@ fn file_sizes(node: &TestNode, claim: &str) -> Result<Vec<u64>> {
 
 #[test]
 fn snapshots_and_clones_are_point_in_time_copies() -> Result<()> {
-    // Moves this thread, and the processes that it starts, into a new network namespace.
     let _host = TestHost::enter_new_network_namespace()?;
     let node = TestNode::start(&process::kontiki_path()?, Role::SingleNode)?;
     let disk = XfsMount::new(&node)?;

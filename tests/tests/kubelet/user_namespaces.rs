@@ -37,7 +37,6 @@ pub(super) fn root_of_a_pod_is_not_root_of_the_node(node: &KubeletFixture) -> Re
         })?;
         ensure!(node.pod("isolated")["status"]["phase"] == "Pending");
     }
-    // The grace period is one second.
     node.delete_pod_with_grace_seconds("isolated", 1)?;
     node.wait_for_pod_removal("isolated")
 }

@@ -25,7 +25,6 @@ struct Extent {
 
 impl Extent {
     fn is_full(&self, now: Instant) -> bool {
-        // The limit is scaled down only on a simulated machine.
         self.bytes >= platform::byte_limit_scaled_in_simulation(LOG_EXTENT_BYTES)
             || now - self.first_appended >= LOG_EXTENT_AGE_MAX
     }

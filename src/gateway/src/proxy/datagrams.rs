@@ -77,7 +77,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// The endpoints of all backends of a port. `stream_backends` has those of UDP ports as well as TCP ports.
+/// The endpoints of all backends of a port.
 fn endpoint_addresses(shared: &ProxyState, port: u16) -> HashSet<SocketAddr> {
     let mut addresses = HashSet::new();
     if let Some(backends) = shared.tcp_udp_backends_by_port.read().get(&port) {

@@ -1,5 +1,5 @@
-//! Tests which route the proxy selects for a request, and the effect of route filters. `ProxyUnderTest::serve` names its backend `web`, and
-//! puts its routes under the empty hostname, which matches all hosts.
+//! Tests which route the proxy selects for a request, and the effect of route filters.
+//! `set_routes_and_web_backend` puts its routes under the empty hostname, which matches all hosts.
 
 use kontiki_gateway::config::{
     Filter, HeaderChanges, HttpRoute, ListenerProtocol, PathMatch, PathRewrite, Redirect,

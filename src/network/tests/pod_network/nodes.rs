@@ -122,8 +122,8 @@ impl TestCluster {
             }
         }
         for test_node in &cluster.nodes {
-            // The pod, which is added next, has no port mappings (`Value::Null`).
             cluster.run_pod_network(test_node);
+            // The pod has no port mappings (`Value::Null`).
             run_cni_plugins(
                 &test_node.config,
                 &test_node.ns,

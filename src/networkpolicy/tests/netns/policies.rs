@@ -1,8 +1,8 @@
 //! Tests which connections NetworkPolicies allow, with real packets in network namespaces. The node has the pods `a`, `b` and `c` at
 //! 10.244.0.5 to 10.244.0.7, each with its name as the label `app`, and an external host at 192.0.2.2.
 //!
-//! `put_policy(name, app, spec)` writes a policy for the pod with that label. `put_pod(index, ips)` writes a Pod with these addresses in its
-//! status. `Enforcement::admit` is the kubelet's call before it starts the containers of a new pod.
+//! `put_pod(index, ips)` writes a Pod with these addresses in its status.
+//! `Enforcement::admit` is the kubelet's call before it starts the containers of a new pod.
 
 use std::net::UdpSocket;
 

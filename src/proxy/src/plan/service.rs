@@ -184,7 +184,8 @@ impl PortRoutes<'_> {
             route
         } else {
             let mut route = self.route(TrafficPolicy::Cluster, Masquerade::All);
-            // The scheduler is the algorithm that chooses an endpoint. A backend that has it only for cluster IPs forwards to `cluster_address_for_scheduler`.
+            // The scheduler is the algorithm that chooses an endpoint.
+            // A backend that has it only for cluster IPs forwards to `cluster_address_for_scheduler`.
             let has_scheduler =
                 route.scheduler != Scheduler::Default && route.target != Target::Reject;
             let first = cluster_ips.first().filter(|_| has_scheduler);

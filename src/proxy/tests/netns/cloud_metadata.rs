@@ -20,7 +20,7 @@ fn the_metadata_service_is_blocked_for_pods_by_default() {
     test_node
         .external_host
         .ip("route add 10.244.0.0/24 via 192.0.2.1");
-    // `external` is the namespace of a machine outside the cluster. "cloud" is the name that the server puts in its responses.
+    // "cloud" is the name that the server puts in its responses.
     for port in [53, 80] {
         start_server(&test_node.external_host, "cloud", METADATA, port);
     }

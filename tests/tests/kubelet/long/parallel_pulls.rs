@@ -58,7 +58,6 @@ fn pulls_beyond_the_limit_wait_until_the_pod_of_a_hanging_pull_is_deleted() -> R
     node.put_pod("web", &web_pod_spec());
     node.wait_for_pod("web", "became ready", is_ready)?;
     wait_for_pulls(limit)?;
-    // The grace period is one second.
     node.delete_pod_with_grace_seconds("hanging-0", 1)?;
     node.wait_for_pod_removal("hanging-0")?;
     wait_for_pulls(limit + 1)?;
