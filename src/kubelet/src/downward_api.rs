@@ -98,7 +98,11 @@ pub fn resource_value(
     };
     let value = match kind {
         "limits" => {
-            let pod_limit = || pod.spec.resources.as_ref()?.limit(name);
+            // As upstream, a container without a limit for huge pages reports 0, whatever the pod's limit.
+            let pod_limit = || match name {
+                "cpu" | "memory" => pod.spec.resources.as_ref()?.limit(name),
+                _ => None,
+            };
             let limit = container.resources.limit(name).or_else(pod_limit);
             limit.unwrap_or(node_allocatable)
         }
@@ -190,7 +194,7 @@ mod tests {
     #[test]
     fn a_missing_limit_defaults_to_the_pod_level_limit() {
         let pod: Pod = serde_json::from_value(json!({"spec": {
-            "resources": {"limits": {"memory": "300"}},
+            "resources": {"limits": {"memory": "300", "hugepages-2Mi": "4Mi"}},
             "containers": [{"name": "unlimited"}, {"name": "limited", "resources": {"limits": {"memory": "100"}}}],
         }})).expect("a pod");
         let context = DownwardContext {
@@ -202,6 +206,7 @@ mod tests {
             ("unlimited", "limits.memory", "300"),
             ("limited", "limits.memory", "100"),
             ("unlimited", "limits.cpu", "4"),
+            ("unlimited", "limits.hugepages-2Mi", "0"),
         ] {
             let container = pod.container(container).expect("a container");
             let value = resource_value(&pod, container, resource, Quantity::ZERO, &context);
