@@ -6,7 +6,7 @@
 //! log resumes after the applied position. Only the log thread syncs.
 //!
 //! An [`Engine`] stores the rows: [RocksDB](rocksdb), or a simulated disk. The database can be
-//! replaced as a whole: readers that have [pinned](Db::pin) the old one finish on it, and it closes
+//! replaced as a whole: readers that have [pinned](Db::pin_current_database) the old one finish on it, and it closes
 //! after the last of them.
 
 mod engine;

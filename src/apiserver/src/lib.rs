@@ -38,13 +38,13 @@ mod in_process;
 // Fetches the OpenID discovery documents and key sets of JWT issuers.
 mod issuer_documents;
 // The keys of objects in the store, `/registry/...`.
+mod crd_converter;
 mod keys;
 mod kind;
 mod managed_fields;
 pub mod masters;
 mod metrics;
 mod negotiate;
-mod crd_converter;
 mod openapi;
 // The options of writes and deletions, such as `dryRun`.
 mod options;

@@ -3,7 +3,7 @@
 //! Entry point: [`ResourceMetrics::serve`]. Each master scrapes the kubelets itself, and only while clients request metrics: a request
 //! gets the measurement of the last [`RESOLUTION`], or waits for a new one. The first request after a pause waits for two scrapes, because
 //! CPU usage is the difference of two counters. An APIService that names a server replaces this implementation
-//! ([`crate::api_services::ApiServices::extension`]).
+//! ([`crate::api_services::ApiServices::served_by_extension_server`]).
 
 use std::sync::Arc;
 use std::time::Duration;
