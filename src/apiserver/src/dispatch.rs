@@ -469,9 +469,6 @@ impl Operation<'_> {
     }
 
     async fn get(&self) -> Result<Reply, ApiError> {
-        if self.kind.resource.plural == "componentstatuses" {
-            return Err(ApiError::not_found(self.kind.resource, &self.path.name));
-        }
         let revision = self.query.get("resourceVersion").parse().ok();
         let entry = self.engine.get(self.target(), revision).await?;
         let object = entry.bytes().clone();
@@ -537,7 +534,7 @@ impl Operation<'_> {
             let review = review.await?;
             return Ok(Reply::Value(StatusCode::CREATED, review));
         }
-        if resource.plural == "bindings" {
+        if self.kind.options.binds_pod_on_create {
             let pod = kontiki_api::object::name(&object).to_owned();
             return self.bind(&pod, &object).await;
         }

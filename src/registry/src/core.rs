@@ -1,5 +1,6 @@
 //! The API server's strategies (defaults, validation, table columns) for the kinds of the core API group, in submodules.
 
+pub(crate) mod binding;
 pub(crate) mod componentstatus;
 pub(crate) mod configmap;
 pub(crate) mod endpoints;

@@ -44,6 +44,7 @@ impl Strategy for DefaultStrategy {}
 /// The strategy of a resource. Kinds that are not listed get the default strategy, which has no rules of its own.
 pub fn strategy(group: &str, plural: &str) -> &'static dyn Strategy {
     match (group, plural) {
+        ("", "bindings") => &core::binding::Binding,
         ("", "componentstatuses") => &core::componentstatus::ComponentStatus,
         ("", "configmaps") => &core::configmap::ConfigMap,
         ("", "endpoints") => &core::endpoints::Endpoints,

@@ -52,6 +52,8 @@ pub struct KindOptions {
     pub has_generation: bool,
     /// Whether a PUT creates the object if it does not exist.
     pub allow_create_on_update: bool,
+    /// Whether a create stores no object, and binds the pod of that name to a node instead (Bindings).
+    pub binds_pod_on_create: bool,
     /// Whether an update may leave out the resourceVersion.
     pub allow_unconditional_update: bool,
     /// Whether finalizers without a domain are allowed. Built-in kinds accept only the standard finalizers without a domain.
@@ -86,6 +88,7 @@ impl Default for KindOptions {
             categories: &[],
             has_generation: false,
             allow_create_on_update: false,
+            binds_pod_on_create: false,
             allow_unconditional_update: true,
             allow_unqualified_finalizers: false,
             deletion_finalizer: None,

@@ -149,6 +149,42 @@ async fn subresources_are_validated() {
 }
 
 #[tokio::test]
+async fn a_binding_assigns_its_pod_and_no_component_status_exists() {
+    let c = start_apiserver().await;
+    let namespace = "/api/v1/namespaces/default";
+    let account = json!({"metadata": {"name": "default"}});
+    c.send_as_admin(
+        Method::POST,
+        &format!("{namespace}/serviceaccounts"),
+        account,
+    )
+    .await;
+    let pod =
+        json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    let binding = json!({"metadata": {"name": "p"}, "target": {"name": "node-1"}});
+    for (plural, object) in [("pods", pod), ("bindings", binding)] {
+        let created = c
+            .send_as_admin(Method::POST, &format!("{namespace}/{plural}"), object)
+            .await;
+        assert_eq!(created.status, 201, "{:?}", created.body);
+    }
+    let bound = c
+        .send_as_admin(Method::GET, &format!("{namespace}/pods/p"), Value::Null)
+        .await;
+    assert_eq!(bound.json()["spec"]["nodeName"], "node-1");
+
+    let status = c
+        .send_as_admin(
+            Method::GET,
+            "/api/v1/componentstatuses/scheduler",
+            Value::Null,
+        )
+        .await;
+    assert_eq!(status.json()["reason"], "NotFound");
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
 async fn pages_of_a_list_show_one_snapshot() {
     let c = start_apiserver().await;
     let names = ["a", "b", "c", "d", "e"];

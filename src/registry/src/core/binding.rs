@@ -1,0 +1,14 @@
+//! The API server's strategy for Bindings, which assign a pod to a node and are never stored. No I/O.
+
+use crate::strategy::{KindOptions, Strategy};
+
+pub(crate) struct Binding;
+
+impl Strategy for Binding {
+    fn options(&self) -> KindOptions {
+        KindOptions {
+            binds_pod_on_create: true,
+            ..KindOptions::default()
+        }
+    }
+}
