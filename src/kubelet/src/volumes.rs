@@ -1,7 +1,8 @@
 //! Volumes of pods: a plugin for each kind of source, which creates a directory or uses a path of the node.
 //!
 //! Entry points: [`Volumes::set_up`], [`Volumes::refresh`], [`Volumes::mounts`], [`Volumes::tear_down`]. A new kind of
-//! volume is a variant of [`VolumeSource`] and a [`VolumePlugin`].
+//! volume is a variant of [`VolumeSource`] and a [`VolumePlugin`]. A claim has no plugin of its own: it resolves to the plugin of its
+//! PersistentVolume (CSI, `hostPath`, local, NFS or iSCSI).
 
 use std::fs;
 use std::io;
@@ -21,7 +22,7 @@ use crate::config::Config;
 use crate::config_cache::ConfigObjects;
 use crate::cri::{Runtime, RuntimeError, v1 as cri};
 use crate::downward_api::DownwardContext;
-use crate::pod::volume::{Volume, VolumeSource};
+use crate::pod::volume::{IscsiSource, Volume, VolumeSource};
 use crate::pod::{Container, Pod};
 use crate::root_dir::KubeletRootDir;
 
@@ -67,7 +68,7 @@ use image::ImagePlugin;
 use iscsi::{IscsiPlugin, IscsiVolume};
 use local::LocalVolumes;
 pub(crate) use locks::PathLocks;
-use nfs::NfsPlugin;
+use nfs::{NfsPlugin, NfsVolume};
 use projected::{ProjectedPlugin, ProjectedVolume};
 use size_limits::SizeLimits;
 use token::TokenCache;
@@ -154,10 +155,10 @@ pub(crate) fn file_error(
 }
 
 impl<'a> VolumeInputs<'a> {
-    fn context(self, pod: &'a Pod, dir: PathBuf) -> VolumeContext<'a> {
+    fn context(self, pod: &'a Pod, volumes_dir: PathBuf) -> VolumeContext<'a> {
         VolumeContext {
             pod,
-            dir,
+            volumes_dir,
             config_maps_and_secrets: self.objects,
             downward_api: self.downward_api,
             terminating: self.terminating,
@@ -165,12 +166,12 @@ impl<'a> VolumeInputs<'a> {
     }
 }
 
-/// The inputs for setting up a volume, in addition to its source.
+/// The inputs for setting up a volume, in addition to its name and source. They are the same for all volumes of a pod.
 pub struct VolumeContext<'a> {
     /// The pod.
     pub pod: &'a Pod,
-    /// The volume's own directory. The plugin creates it if it needs one. Empty for CSI, iSCSI and claims, which choose their paths.
-    pub dir: PathBuf,
+    /// The directory `volumes` of the pod.
+    pub volumes_dir: PathBuf,
     /// The ConfigMaps and Secrets that the pod refers to.
     pub config_maps_and_secrets: &'a ConfigObjects,
     /// Values of the downward API that the pod object does not have.
@@ -179,27 +180,39 @@ pub struct VolumeContext<'a> {
     pub terminating: &'a CancellationToken,
 }
 
+impl VolumeContext<'_> {
+    /// The directory of a volume of the plugin `P`. The plugin creates it if it needs one.
+    fn volume_dir<P: VolumePlugin>(&self, name: &str) -> PathBuf {
+        self.volumes_dir.join(P::DIR_NAME).join(name)
+    }
+}
+
 /// A kind of volume.
 #[async_trait]
 pub trait VolumePlugin: Send + Sync + 'static {
-    /// The volume's source in the pod's spec.
+    /// The description of a volume, from the pod's spec or from a PersistentVolume.
     type Source: Send + Sync;
+
+    /// The path that containers mount, with anything else that the caller has to report.
+    type Output;
 
     /// The directory of the plugin's volumes below `volumes` of each pod, as `kubernetes.io~empty-dir`. It must not change:
     /// volumes are found by it after a restart.
     const DIR_NAME: &'static str;
 
-    /// Sets the volume up, owned by the pod's `fsGroup` if it has one, and returns the path that containers mount. Must be idempotent: it
-    /// is called again after failures, kubelet restarts and reboots, and when API objects change.
+    /// Sets a volume up, owned by the pod's `fsGroup` if the kind supports it. `name` is that of the PersistentVolume, or of an inline
+    /// volume in the pod. Must be idempotent: it is called again after failures, kubelet restarts and reboots, and when API objects change.
     async fn set_up(
         &self,
         context: &VolumeContext<'_>,
+        name: &str,
         source: &Self::Source,
-    ) -> Result<PathBuf, VolumeError>;
+    ) -> Result<Self::Output, VolumeError>;
 
-    /// Releases the volume's resources outside the pod's directory, such as snapshots or attachments. Mounts and files in that directory
-    /// are removed afterwards for all volume types. The pod object may no longer exist.
-    async fn tear_down(&self, _pod_uid: &str, _volume: &str) -> Result<(), VolumeError> {
+    /// Releases what the plugin's volumes of one pod hold outside the pod's directory, such as snapshots or attachments. Mounts and files
+    /// in that directory are removed afterwards for all volume types. The pod object may no longer exist, so the plugin finds its volumes
+    /// on disk: below the pod's `volumes_dir`, or in its own records.
+    async fn tear_down(&self, _pod_uid: &str, _volumes_dir: &Path) -> Result<(), VolumeError> {
         Ok(())
     }
 }
@@ -364,7 +377,7 @@ impl Volumes {
         if pod_volume.source.projects_api_objects() {
             return self.set_up_volume(pod, pod_volume, inputs).await.map(drop);
         }
-        let context = inputs.context(pod, PathBuf::new());
+        let context = inputs.context(pod, self.volumes_dir(&pod.metadata.uid));
         match &pod_volume.source {
             VolumeSource::Csi(s) => {
                 let volume = CsiVolume::inline(&pod.metadata.uid, &pod_volume.name, s);
@@ -380,49 +393,41 @@ impl Volumes {
         pod_volume: &Volume,
         inputs: VolumeInputs<'_>,
     ) -> Result<PathBuf, VolumeError> {
-        let uid = &pod.metadata.uid;
-        let context = |plugin_dir: PathBuf| inputs.context(pod, plugin_dir.join(&pod_volume.name));
+        let (uid, name) = (&pod.metadata.uid, &pod_volume.name);
+        let context = inputs.context(pod, self.volumes_dir(uid));
         let projected = match &pod_volume.source {
-            VolumeSource::EmptyDir(s) => {
-                let volume_context = context(self.plugin_dir::<EmptyDirPlugin>(uid));
-                return self.empty_dir.set_up(&volume_context, s).await;
-            }
-            VolumeSource::HostPath(s) => {
-                let volume_context = context(self.plugin_dir::<HostPathPlugin>(uid));
-                return self.host_path.set_up(&volume_context, s).await;
-            }
-            VolumeSource::Image(s) => {
-                let volume_context = context(self.plugin_dir::<ImagePlugin>(uid));
-                return self.image.set_up(&volume_context, s).await;
-            }
+            VolumeSource::EmptyDir(s) => return self.empty_dir.set_up(&context, name, s).await,
+            VolumeSource::HostPath(s) => return self.host_path.set_up(&context, name, s).await,
+            VolumeSource::Image(s) => return self.image.set_up(&context, name, s).await,
             VolumeSource::Nfs(s) => {
-                let dir = self.volumes_dir(uid).join(NfsPlugin::DIR_NAME);
-                // An inline volume has no mount options.
-                return self.nfs.set_up(dir.join(&pod_volume.name), s, &[]).await;
+                let volume = NfsVolume {
+                    source: s.clone(),
+                    options: Vec::new(),
+                };
+                return self.nfs.set_up(&context, name, &volume).await;
             }
             VolumeSource::Iscsi(s) => {
-                self.report_ignored_iscsi_fields(pod, &pod_volume.name, s);
+                self.report_ignored_iscsi_fields(pod, name, s);
                 let namespace = &pod.metadata.namespace;
+                let secret = self
+                    .csi
+                    .read_secret(s.secret_ref.as_ref(), namespace)
+                    .await?;
                 let volume = IscsiVolume {
-                    name: &pod_volume.name,
-                    source: s,
-                    options: &[],
+                    source: IscsiSource::clone(s),
+                    options: Vec::new(),
                     read_only: s.read_only,
                     is_block: false,
-                    secret: self
-                        .csi
-                        .read_secret(s.secret_ref.as_ref(), namespace)
-                        .await?,
+                    secret,
                 };
-                return self.iscsi.set_up(&context(PathBuf::new()), volume).await;
+                return self.iscsi.set_up(&context, name, &volume).await;
             }
             VolumeSource::Csi(s) => {
-                let volume = CsiVolume::inline(uid, &pod_volume.name, s);
-                return self.csi.set_up(&context(PathBuf::new()), &volume).await;
+                let volume = CsiVolume::inline(uid, name, s);
+                return self.csi.set_up(&context, name, &volume).await;
             }
             VolumeSource::Claim(_) | VolumeSource::Ephemeral => {
-                let volume_context = context(PathBuf::new());
-                return self.set_up_claim(&volume_context, pod_volume).await;
+                return self.set_up_claim(&context, pod_volume).await;
             }
             VolumeSource::Unsupported(kind) => {
                 return Err(VolumeError::Invalid(format!(
@@ -435,8 +440,7 @@ impl Volumes {
             VolumeSource::DownwardApi(s) => ProjectedVolume::from(s),
             VolumeSource::Projected(s) => ProjectedVolume::from(s),
         };
-        let volume_context = context(self.plugin_dir::<ProjectedPlugin>(uid));
-        self.projected.set_up(&volume_context, &projected).await
+        self.projected.set_up(&context, name, &projected).await
     }
 
     /// Mounts the image of an image volume before a container that uses it starts; see [`image`].
@@ -506,12 +510,15 @@ impl Volumes {
                 tokio::task::spawn_blocking(move || unmount_all(&*mounts, &subpath_dir));
             blocking::join(unmounted).await?;
         }
-        self.tear_down_plugin_volumes(&self.empty_dir, uid).await?;
-        self.tear_down_plugin_volumes(&self.host_path, uid).await?;
-        self.tear_down_plugin_volumes(&self.projected, uid).await?;
-        self.tear_down_plugin_volumes(&*self.image, uid).await?;
-        self.csi.tear_down(uid).await?;
-        self.iscsi.tear_down(uid).await?;
+        let volumes_dir = self.volumes_dir(uid);
+        self.empty_dir.tear_down(uid, &volumes_dir).await?;
+        self.host_path.tear_down(uid, &volumes_dir).await?;
+        self.projected.tear_down(uid, &volumes_dir).await?;
+        self.image.tear_down(uid, &volumes_dir).await?;
+        self.csi.tear_down(uid, &volumes_dir).await?;
+        self.iscsi.tear_down(uid, &volumes_dir).await?;
+        self.nfs.tear_down(uid, &volumes_dir).await?;
+        self.local.tear_down(uid, &volumes_dir).await?;
         self.used_claims.remove(uid);
         self.expanded_sizes.remove_pod(uid);
         let (mounts, pod_dir) = (self.mounts.clone(), self.pod_dir(uid));
@@ -534,17 +541,6 @@ impl Volumes {
             Ok(())
         });
         blocking::join(removal).await
-    }
-
-    async fn tear_down_plugin_volumes<P: VolumePlugin>(
-        &self,
-        plugin: &P,
-        uid: &str,
-    ) -> Result<(), VolumeError> {
-        for volume in dir_entry_names(&self.plugin_dir::<P>(uid)) {
-            plugin.tear_down(uid, &volume).await?;
-        }
-        Ok(())
     }
 
     /// Drops the cached tokens and the SELinux relabelling rules of a finished pod.

@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 
 use super::claims::{self, BoundClaim, PersistentVolume, storage_quantity};
 use super::iscsi::IscsiVolume;
-use super::nfs::NfsPlugin;
+use super::local::LocalVolume;
+use super::nfs::NfsVolume;
 use super::size_limits::SizeLimit;
 use super::usage::{ClaimLabels, UsedClaim};
 use super::{VolumeContext, VolumeError, VolumePlugin, Volumes};
@@ -160,19 +161,23 @@ impl Volumes {
         let volume = &bound.volume;
         let (name, spec) = (&volume.metadata.name, &volume.spec);
         if let Some(csi) = volume.csi_volume(read_only) {
-            return self.csi.set_up(context, &csi).await;
+            return self.csi.set_up(context, name, &csi).await;
         }
         if let Some(path) = &spec.host_path {
             self.report_ignored_options(context.pod, name, &spec.mount_options.join(","));
-            return self.host_path.set_up(context, path).await;
+            return self.host_path.set_up(context, name, path).await;
         }
         if let Some(local) = &spec.local {
-            let dir = self.volumes_dir(&context.pod.metadata.uid);
-            let dir = dir.join(super::local::DIR_NAME).join(name);
-            let prepared = self
-                .local
-                .set_up(context, volume, local, dir, read_only)
-                .await?;
+            let source = LocalVolume {
+                source: local.clone(),
+                options: spec.mount_options.clone(),
+                read_only,
+                is_block: volume.is_block(),
+                provisioned_bytes: volume
+                    .is_provisioned_by_kontiki()
+                    .then(|| volume.size_bytes()),
+            };
+            let prepared = self.local.set_up(context, name, &source).await?;
             if prepared.size_limit == Some(SizeLimit::Unsupported) {
                 self.report_size_not_enforced(bound, &local.path);
             }
@@ -188,23 +193,24 @@ impl Volumes {
                 read_only: read_only || nfs.read_only,
                 ..nfs.clone()
             };
-            let dir = self.volumes_dir(&context.pod.metadata.uid);
-            let dir = dir.join(NfsPlugin::DIR_NAME).join(name);
-            return self.nfs.set_up(dir, &source, &spec.mount_options).await;
+            let volume = NfsVolume {
+                source,
+                options: spec.mount_options.clone(),
+            };
+            return self.nfs.set_up(context, name, &volume).await;
         }
         if let Some(iscsi) = &spec.iscsi {
             self.report_ignored_iscsi_fields(context.pod, name, iscsi);
             let namespace = &context.pod.metadata.namespace;
             let secret = self.csi.read_secret(iscsi.secret_ref.as_ref(), namespace);
             let volume = IscsiVolume {
-                name,
-                source: iscsi,
-                options: &spec.mount_options,
+                source: iscsi.clone(),
+                options: spec.mount_options.clone(),
                 read_only: read_only || iscsi.read_only,
                 is_block: volume.is_block(),
                 secret: secret.await?,
             };
-            return self.iscsi.set_up(context, volume).await;
+            return self.iscsi.set_up(context, name, &volume).await;
         }
         Err(VolumeError::Invalid(format!(
             "PV {name:?} is of a kind that this node cannot mount"
@@ -359,7 +365,8 @@ impl Volumes {
         }
         match &volume.spec.local {
             Some(local) if volume.is_provisioned_by_kontiki() => {
-                self.local.apply_size_limit(volume, local).await.map(drop)
+                let limited = self.local.apply_size_limit(local, volume.size_bytes());
+                limited.await.map(drop)
             }
             _ => Ok(()),
         }

@@ -88,7 +88,7 @@ struct ClaimReference {
 }
 
 /// `local` of a PersistentVolume.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct LocalSource {
     pub(super) path: PathBuf,

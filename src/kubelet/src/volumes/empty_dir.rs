@@ -28,34 +28,32 @@ impl EmptyDirPlugin {
 #[async_trait]
 impl VolumePlugin for EmptyDirPlugin {
     type Source = EmptyDirSource;
+    type Output = PathBuf;
 
     const DIR_NAME: &'static str = "kubernetes.io~empty-dir";
 
     async fn set_up(
         &self,
         context: &VolumeContext<'_>,
+        name: &str,
         source: &EmptyDirSource,
     ) -> Result<PathBuf, VolumeError> {
+        let dir = context.volume_dir::<Self>(name);
         let group = fs_group(context.pod)?;
         match source.medium.as_deref().unwrap_or_default() {
-            "" if context.dir.is_dir() => {}
-            "" => create(&context.dir, group)?,
-            "Memory" => ensure_tmpfs(
-                &*self.mounts,
-                &context.dir,
-                tmpfs_bytes(context, source),
-                group,
-            )?,
+            "" if dir.is_dir() => {}
+            "" => create(&dir, group)?,
+            "Memory" => ensure_tmpfs(&*self.mounts, &dir, tmpfs_bytes(context, source), group)?,
             medium => {
                 let page_bytes = huge_pages::volume_page_bytes(context.pod, medium);
                 let page_bytes = page_bytes.map_err(VolumeError::Invalid)?;
-                fs::create_dir_all(&context.dir).map_err(file_error("create", &context.dir))?;
-                if !self.mounts.is_mounted(&context.dir)? {
-                    self.mounts.hugetlbfs(&context.dir, page_bytes, group)?;
+                fs::create_dir_all(&dir).map_err(file_error("create", &dir))?;
+                if !self.mounts.is_mounted(&dir)? {
+                    self.mounts.hugetlbfs(&dir, page_bytes, group)?;
                 }
             }
         }
-        Ok(context.dir.clone())
+        Ok(dir)
     }
 }
 

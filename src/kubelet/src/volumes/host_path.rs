@@ -19,12 +19,14 @@ pub struct HostPathPlugin {
 #[async_trait]
 impl VolumePlugin for HostPathPlugin {
     type Source = HostPathSource;
+    type Output = PathBuf;
 
     const DIR_NAME: &'static str = "kubernetes.io~host-path";
 
     async fn set_up(
         &self,
         _: &VolumeContext<'_>,
+        _: &str,
         source: &HostPathSource,
     ) -> Result<PathBuf, VolumeError> {
         // Paths below upstream's `/var/lib/kubelet` are mapped into this kubelet's root directory. Others stay as they are.

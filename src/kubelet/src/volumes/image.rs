@@ -14,7 +14,7 @@ use async_trait::async_trait;
 use kontiki_base::{Tasks, error_chain};
 use kontiki_host::mounts::Mounts;
 
-use super::{VolumeContext, VolumeError, VolumePlugin, file_error};
+use super::{VolumeContext, VolumeError, VolumePlugin, dir_entry_names, file_error};
 use crate::cri::Runtime;
 use crate::pod::volume::ImageSource;
 
@@ -101,20 +101,26 @@ impl ImagePlugin {
 #[async_trait]
 impl VolumePlugin for ImagePlugin {
     type Source = ImageSource;
+    type Output = PathBuf;
 
     const DIR_NAME: &'static str = "kubernetes.io~image";
 
     async fn set_up(
         &self,
         context: &VolumeContext<'_>,
+        name: &str,
         _: &ImageSource,
     ) -> Result<PathBuf, VolumeError> {
-        fs::create_dir_all(&context.dir).map_err(file_error("create", &context.dir))?;
-        Ok(context.dir.clone())
+        let dir = context.volume_dir::<Self>(name);
+        fs::create_dir_all(&dir).map_err(file_error("create", &dir))?;
+        Ok(dir)
     }
 
-    async fn tear_down(&self, pod_uid: &str, volume: &str) -> Result<(), VolumeError> {
-        let key = snapshot_key(pod_uid, volume);
-        Ok(self.runtime.remove_image_view(&key).await?)
+    async fn tear_down(&self, pod_uid: &str, volumes_dir: &Path) -> Result<(), VolumeError> {
+        for volume in dir_entry_names(&volumes_dir.join(Self::DIR_NAME)) {
+            let key = snapshot_key(pod_uid, &volume);
+            self.runtime.remove_image_view(&key).await?;
+        }
+        Ok(())
     }
 }

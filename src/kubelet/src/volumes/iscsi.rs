@@ -8,12 +8,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use kontiki_host::mounts::Mounts;
 
 use super::disk_mount;
 use super::host_tools::HostTools;
 use super::locks::PathLocks;
-use super::{VolumeContext, VolumeError, Volumes, dir_entry_names, file_error, ownership};
+use super::{
+    VolumeContext, VolumeError, VolumePlugin, Volumes, dir_entry_names, file_error, ownership,
+};
 use crate::events;
 use crate::pod::Pod;
 use crate::pod::volume::IscsiSource;
@@ -23,16 +26,13 @@ mod session;
 
 use session::IscsiDisk;
 
-const DIR_NAME: &str = "kubernetes.io~iscsi";
 /// The directory in which udev names disks by their targets.
 const DEVICES_BY_PATH: &str = "/dev/disk/by-path";
 
 /// An iSCSI volume of a pod or of a PersistentVolume.
-pub(super) struct IscsiVolume<'a> {
-    /// The name of the volume's directory.
-    pub(super) name: &'a str,
-    pub(super) source: &'a IscsiSource,
-    pub(super) options: &'a [String],
+pub(super) struct IscsiVolume {
+    pub(super) source: IscsiSource,
+    pub(super) options: Vec<String>,
     pub(super) read_only: bool,
     pub(super) is_block: bool,
     /// The credentials for CHAP.
@@ -98,7 +98,7 @@ impl IscsiPlugin {
     /// The directory with the records of a pod.
     fn records_dir(&self, pod_uid: &str) -> PathBuf {
         let pod = self.root.join("pods").join(pod_uid);
-        pod.join("plugins").join(DIR_NAME)
+        pod.join("plugins").join(Self::DIR_NAME)
     }
 
     /// The records of all pods, with their paths.
@@ -115,19 +115,28 @@ impl IscsiPlugin {
         });
         records.collect()
     }
+}
+
+#[async_trait]
+impl VolumePlugin for IscsiPlugin {
+    type Source = IscsiVolume;
+    type Output = PathBuf;
+
+    const DIR_NAME: &'static str = "kubernetes.io~iscsi";
 
     /// Attaches a disk and mounts it for a pod. Returns the path of the file system or of the block device.
-    pub(super) async fn set_up(
+    async fn set_up(
         &self,
         context: &VolumeContext<'_>,
-        volume: IscsiVolume<'_>,
+        name: &str,
+        volume: &IscsiVolume,
     ) -> Result<PathBuf, VolumeError> {
-        let disk = IscsiDisk::new(volume.source)?;
+        let disk = IscsiDisk::new(&volume.source)?;
         let _locked = self.locks.lock(Path::new(&disk.iqn)).await;
         let uid = &context.pod.metadata.uid;
         let records = self.records_dir(uid);
         fs::create_dir_all(&records).map_err(file_error("create", &records))?;
-        let record = records.join(volume.name);
+        let record = records.join(name);
         let text = serde_json::to_vec(&disk).expect("strings are valid JSON");
         fs::write(&record, text).map_err(file_error("write", &record))?;
         let tools = &*self.tools;
@@ -135,7 +144,7 @@ impl IscsiPlugin {
             .attach(
                 tools,
                 &self.dev_disk_by_path_dir,
-                volume.source,
+                &volume.source,
                 &volume.secret,
             )
             .await?;
@@ -145,13 +154,13 @@ impl IscsiPlugin {
         let global = self.global_dir(&disk);
         if !self.mounts.is_mounted(&global)? {
             fs::create_dir_all(&global).map_err(file_error("create", &global))?;
-            let mut options = volume.options.to_vec();
+            let mut options = volume.options.clone();
             if volume.read_only {
                 options.push("ro".into());
             }
             disk_mount::mount(tools, &device, &global, &volume.source.fs_type, &options).await?;
         }
-        let dir = self.pod_dir(uid, volume.name);
+        let dir = context.volume_dir::<Self>(name);
         if !self.mounts.is_mounted(&dir)? {
             fs::create_dir_all(&dir).map_err(file_error("create", &dir))?;
             self.mounts.bind(&global, &dir)?;
@@ -163,13 +172,8 @@ impl IscsiPlugin {
         Ok(dir)
     }
 
-    fn pod_dir(&self, pod_uid: &str, volume: &str) -> PathBuf {
-        let pod = self.root.join("pods").join(pod_uid);
-        pod.join("volumes").join(DIR_NAME).join(volume)
-    }
-
     /// Unmounts the disks of a pod, and detaches the disks that no other pod uses.
-    pub(super) async fn tear_down(&self, pod_uid: &str) -> Result<(), VolumeError> {
+    async fn tear_down(&self, pod_uid: &str, volumes_dir: &Path) -> Result<(), VolumeError> {
         let dir = self.records_dir(pod_uid);
         if !dir.exists() {
             return Ok(());
@@ -177,8 +181,9 @@ impl IscsiPlugin {
         let records = self.disk_records_of_all_pods().into_iter();
         for (record, disk) in records.filter(|(path, _)| path.starts_with(&dir)) {
             let _locked = self.locks.lock(Path::new(&disk.iqn)).await;
-            let name = record.file_name().unwrap_or_default().to_string_lossy();
-            self.mounts.unmount(&self.pod_dir(pod_uid, &name))?;
+            let name = record.file_name().unwrap_or_default();
+            self.mounts
+                .unmount(&volumes_dir.join(Self::DIR_NAME).join(name))?;
             let others = self.disk_records_of_all_pods().into_iter();
             let others: Vec<IscsiDisk> = others
                 .filter(|(path, _)| *path != record)

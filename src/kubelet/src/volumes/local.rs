@@ -10,6 +10,7 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use kontiki_api::local_volumes::PROVISIONER;
 use kontiki_host::mounts::{BindOptions, Mounts};
 
@@ -18,11 +19,20 @@ use super::host_tools::HostTools;
 use super::locks::PathLocks;
 use super::ownership::{self, fs_group};
 use super::size_limits::{SizeLimit, SizeLimits};
-use super::{VolumeContext, VolumeError, disk_mount, empty_dir, existence_marker, file_error};
+use super::{
+    VolumeContext, VolumeError, VolumePlugin, disk_mount, empty_dir, existence_marker, file_error,
+};
 use crate::blocking;
 
-/// The directory below `volumes` of a pod in which disks, and directories with mount options, are mounted.
-pub(super) const DIR_NAME: &str = "kubernetes.io~local-volume";
+/// A local PersistentVolume as one pod uses it.
+pub(super) struct LocalVolume {
+    pub(super) source: LocalSource,
+    pub(super) options: Vec<String>,
+    pub(super) read_only: bool,
+    pub(super) is_block: bool,
+    /// The size of a volume that Kontiki has provisioned; `None` for one that an administrator has prepared.
+    pub(super) provisioned_bytes: Option<u64>,
+}
 
 /// The local volumes of this node.
 pub(super) struct LocalVolumes {
@@ -33,15 +43,15 @@ pub(super) struct LocalVolumes {
 }
 
 /// A local volume that containers can mount.
-pub(super) struct PreparedVolume<'a> {
+pub(super) struct PreparedVolume {
     pub(super) path: PathBuf,
     /// Whether the size of a provisioned volume is enforced.
     pub(super) size_limit: Option<SizeLimit>,
     /// The mount options that a directory cannot have.
-    pub(super) unsupported_mount_options: Vec<&'a str>,
+    pub(super) unsupported_mount_options: Vec<String>,
 }
 
-impl PreparedVolume<'_> {
+impl PreparedVolume {
     fn from_path(path: PathBuf) -> Self {
         PreparedVolume {
             path,
@@ -67,33 +77,26 @@ impl PersistentVolume {
     }
 }
 
-impl LocalVolumes {
-    pub(super) fn new(
-        limits: SizeLimits,
-        mounts: Arc<dyn Mounts>,
-        tools: Arc<dyn HostTools>,
-    ) -> LocalVolumes {
-        LocalVolumes {
-            size_limits: Arc::new(limits),
-            mounts,
-            tools,
-            locks: PathLocks::default(),
-        }
-    }
+#[async_trait]
+impl VolumePlugin for LocalVolumes {
+    type Source = LocalVolume;
+    type Output = PreparedVolume;
 
-    /// Prepares a volume for a pod. A disk, or a directory with mount options, is mounted on `mount_point`.
-    pub(super) async fn set_up<'a>(
+    const DIR_NAME: &'static str = "kubernetes.io~local-volume";
+
+    /// Prepares a volume for a pod. Only a disk, or a directory with mount options, is mounted in the pod's directory.
+    async fn set_up(
         &self,
         context: &VolumeContext<'_>,
-        volume: &'a PersistentVolume,
-        source: &LocalSource,
-        mount_point: PathBuf,
-        read_only: bool,
-    ) -> Result<PreparedVolume<'a>, VolumeError> {
+        name: &str,
+        volume: &LocalVolume,
+    ) -> Result<PreparedVolume, VolumeError> {
+        let (source, read_only) = (&volume.source, volume.read_only);
+        let mount_point = context.volume_dir::<Self>(name);
         let path = source.path.clone();
         let _locked = self.locks.lock(&source.path).await;
         let mut limit = None;
-        if volume.is_provisioned_by_kontiki() {
+        if let Some(size_bytes) = volume.provisioned_bytes {
             if !path.is_dir() {
                 existence_marker::check_never_existed(&path)?;
                 let (limits, dir, group) = (
@@ -109,14 +112,14 @@ impl LocalVolumes {
                 existence_marker::write(&dir);
             }))
             .await;
-            limit = Some(self.apply_size_limit(volume, source).await?);
+            limit = Some(self.apply_size_limit(source, size_bytes).await?);
         } else {
             // The path must exist: the runtime would create a missing directory, on a different disk than intended.
             let found = fs::metadata(&path).map_err(file_error("find", &path))?;
-            match (found.file_type().is_block_device(), volume.is_block()) {
+            match (found.file_type().is_block_device(), volume.is_block) {
                 (true, true) => return Ok(PreparedVolume::from_path(path)),
                 (true, false) => {
-                    self.mount_disk(source, &mount_point, &volume.spec.mount_options)
+                    self.mount_disk(source, &mount_point, &volume.options)
                         .await?;
                     if !read_only {
                         ownership::apply_fs_group_once(context.pod, &mount_point, &mount_point)
@@ -132,7 +135,7 @@ impl LocalVolumes {
             // Changes the group of `path`. A marker beside `mount_point` records that this was done for the pod.
             ownership::apply_fs_group_once(context.pod, &path, &mount_point).await?;
         }
-        let (options, unsupported_mount_options) = BindOptions::parse(&volume.spec.mount_options);
+        let (options, unsupported) = BindOptions::parse(&volume.options);
         let path = if options.is_empty() {
             path
         } else {
@@ -142,8 +145,23 @@ impl LocalVolumes {
         Ok(PreparedVolume {
             path,
             size_limit: limit,
-            unsupported_mount_options,
+            unsupported_mount_options: unsupported.into_iter().map(str::to_owned).collect(),
         })
+    }
+}
+
+impl LocalVolumes {
+    pub(super) fn new(
+        limits: SizeLimits,
+        mounts: Arc<dyn Mounts>,
+        tools: Arc<dyn HostTools>,
+    ) -> LocalVolumes {
+        LocalVolumes {
+            size_limits: Arc::new(limits),
+            mounts,
+            tools,
+            locks: PathLocks::default(),
+        }
     }
 
     fn bind(&self, source: &Path, dir: &Path, options: BindOptions) -> Result<(), VolumeError> {
@@ -169,18 +187,14 @@ impl LocalVolumes {
         disk_mount::mount(&*self.tools, &source.path, dir, &source.fs_type, options).await
     }
 
-    /// Limits a provisioned volume to its current size.
+    /// Limits a provisioned volume to a size.
     pub(super) async fn apply_size_limit(
         &self,
-        volume: &PersistentVolume,
         source: &LocalSource,
+        size_bytes: u64,
     ) -> Result<SizeLimit, VolumeError> {
-        let (limits, dir, size) = (
-            self.size_limits.clone(),
-            source.path.clone(),
-            volume.size_bytes(),
-        );
-        let limited = tokio::task::spawn_blocking(move || limits.set_limit(&dir, size));
+        let (limits, dir) = (self.size_limits.clone(), source.path.clone());
+        let limited = tokio::task::spawn_blocking(move || limits.set_limit(&dir, size_bytes));
         blocking::join(limited).await
     }
 }

@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use kontiki_host::command::{CommandError, Program};
 use kontiki_host::mounts::{BindOptions, Mounts};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 
 use super::locks::PathLocks;
-use super::{VolumeError, file_error};
+use super::{VolumeContext, VolumeError, VolumePlugin, file_error};
 use crate::pod::volume::NfsSource;
 
 // Mounts without `mount.nfs`. A `MountPlan` has the NFS versions to try, and the options for the kernel.
@@ -29,6 +30,13 @@ const MOUNT_HELPER: &str = "/sbin/mount.nfs";
 /// The time for a mount without the helper. After it the attempt counts as failed, and its result is discarded.
 const KERNEL_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// An NFS volume of a pod or of a PersistentVolume.
+pub(super) struct NfsVolume {
+    pub(super) source: NfsSource,
+    /// The mount options. An inline volume has none.
+    pub(super) options: Vec<String>,
+}
+
 /// The plugin.
 pub(super) struct NfsPlugin {
     mounts: Arc<dyn Mounts>,
@@ -36,25 +44,22 @@ pub(super) struct NfsPlugin {
     attempt_locks: PathLocks,
 }
 
-impl NfsPlugin {
-    /// The directory of the plugin's volumes below `volumes` of each pod.
-    pub(super) const DIR_NAME: &'static str = "kubernetes.io~nfs";
+#[async_trait]
+impl VolumePlugin for NfsPlugin {
+    type Source = NfsVolume;
+    type Output = PathBuf;
 
-    pub(super) fn new(mounts: Arc<dyn Mounts>) -> NfsPlugin {
-        let attempts = PathLocks::default();
-        NfsPlugin {
-            mounts,
-            attempt_locks: attempts,
-        }
-    }
+    const DIR_NAME: &'static str = "kubernetes.io~nfs";
 
-    /// Mounts a volume on a directory, unless it is mounted. It is unmounted with all other mounts of its pod.
-    pub(super) async fn set_up(
+    /// Mounts a volume on its directory, unless it is mounted. It is unmounted with all other mounts of its pod.
+    async fn set_up(
         &self,
-        dir: PathBuf,
-        source: &NfsSource,
-        options: &[String],
+        context: &VolumeContext<'_>,
+        name: &str,
+        volume: &NfsVolume,
     ) -> Result<PathBuf, VolumeError> {
+        let NfsVolume { source, options } = volume;
+        let dir = context.volume_dir::<Self>(name);
         if self.mounts.is_mounted(&dir)? {
             return Ok(dir);
         }
@@ -75,6 +80,16 @@ impl NfsPlugin {
             return Err(VolumeError::Invalid(message));
         }
         Ok(dir)
+    }
+}
+
+impl NfsPlugin {
+    pub(super) fn new(mounts: Arc<dyn Mounts>) -> NfsPlugin {
+        let attempts = PathLocks::default();
+        NfsPlugin {
+            mounts,
+            attempt_locks: attempts,
+        }
     }
 
     async fn mount_without_helper(
@@ -176,9 +191,13 @@ fn failure_message(e: &CommandError, args: &[&str]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::CancellationToken;
     use kontiki_host::mounts::FakeMounts;
 
     use super::*;
+    use crate::config_cache::ConfigObjects;
+    use crate::downward_api::DownwardContext;
+    use crate::pod::Pod;
 
     #[test]
     fn mount_gets_the_options_of_the_volume() {
@@ -198,7 +217,14 @@ mod tests {
     #[tokio::test]
     async fn a_failed_mount_removes_its_directory_and_reports_the_cause() {
         let dir = tempfile::tempdir().expect("a directory");
-        let target = dir.path().join("volume");
+        let context = VolumeContext {
+            pod: &Pod::default(),
+            volumes_dir: dir.path().to_owned(),
+            config_maps_and_secrets: &ConfigObjects::default(),
+            downward_api: &DownwardContext::default(),
+            terminating: &CancellationToken::new(),
+        };
+        let target = context.volume_dir::<NfsPlugin>("volume");
         let plugin = NfsPlugin::new(Arc::new(FakeMounts::default()));
         let source = NfsSource {
             // The resolver refuses this name without a query.
@@ -206,7 +232,11 @@ mod tests {
             path: "/".into(),
             read_only: false,
         };
-        let refused = plugin.set_up(target.clone(), &source, &[]).await;
+        let volume = NfsVolume {
+            source,
+            options: Vec::new(),
+        };
+        let refused = plugin.set_up(&context, "volume", &volume).await;
         let message = refused.expect_err("there is no such server").to_string();
         assert!(message.contains("resolve"), "{message}");
         assert!(!target.exists());

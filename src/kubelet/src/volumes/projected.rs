@@ -12,7 +12,7 @@ use super::atomic_writer::{self, VolumeFile, VolumeFiles};
 use super::locks::PathLocks;
 use super::ownership::{common_run_as_user, fs_group};
 use super::token::TokenCache;
-use super::{VolumeContext, VolumeError, VolumePlugin, ensure_tmpfs};
+use super::{VolumeContext, VolumeError, VolumePlugin, dir_entry_names, ensure_tmpfs};
 use crate::blocking;
 use crate::config_cache::ConfigData;
 use crate::downward_api::{field_value, resource_value};
@@ -97,21 +97,24 @@ pub struct ProjectedPlugin {
 #[async_trait]
 impl VolumePlugin for ProjectedPlugin {
     type Source = ProjectedVolume;
+    type Output = PathBuf;
 
     const DIR_NAME: &'static str = "kubernetes.io~projected";
 
     async fn set_up(
         &self,
         context: &VolumeContext<'_>,
+        name: &str,
         source: &ProjectedVolume,
     ) -> Result<PathBuf, VolumeError> {
         let files = self.files(context, source).await?;
+        let dir = context.volume_dir::<Self>(name);
         if source.in_memory {
             // Neither the size nor the group of the tmpfs is set.
-            ensure_tmpfs(&*self.mounts, &context.dir, None, None)?;
+            ensure_tmpfs(&*self.mounts, &dir, None, None)?;
         }
-        let (dir, group) = (context.dir.clone(), fs_group(context.pod)?);
-        let key = Path::new(&context.pod.metadata.uid).join(dir.file_name().unwrap_or_default());
+        let group = fs_group(context.pod)?;
+        let key = Path::new(&context.pod.metadata.uid).join(name);
         let locked = self.write_locks.lock(&key).await;
         // A ConfigMap can have ten thousand keys, so this must not run on a thread of the async runtime.
         let written = tokio::task::spawn_blocking(move || {
@@ -121,13 +124,12 @@ impl VolumePlugin for ProjectedPlugin {
         blocking::join(written).await
     }
 
-    /// Only waits until a write of the volume that is still running has ended.
-    async fn tear_down(&self, pod_uid: &str, volume: &str) -> Result<(), VolumeError> {
-        drop(
-            self.write_locks
-                .lock(&Path::new(pod_uid).join(volume))
-                .await,
-        );
+    /// Only waits until the writes that are still running have ended.
+    async fn tear_down(&self, pod_uid: &str, volumes_dir: &Path) -> Result<(), VolumeError> {
+        for volume in dir_entry_names(&volumes_dir.join(Self::DIR_NAME)) {
+            let key = Path::new(pod_uid).join(volume);
+            drop(self.write_locks.lock(&key).await);
+        }
         Ok(())
     }
 }

@@ -22,7 +22,7 @@ use crate::volumes::{VolumeError, dir_entry_names, file_error};
 const DATA_FILE: &str = "vol_data.json";
 const TEMPORARY_DATA_FILE: &str = "..vol_data.json";
 /// The directory of the plugin's volumes in the directory of a pod.
-const POD_PLUGIN_DIR: &str = "kubernetes.io~csi";
+pub(super) const POD_PLUGIN_DIR: &str = "kubernetes.io~csi";
 const DEVICES_DIR: &str = "volumeDevices";
 
 /// Describes a volume on disk: one that is staged for the node, or published to a pod.

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use async_trait::async_trait;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_api::catalogue::known;
@@ -12,7 +13,7 @@ use serde::Deserialize;
 
 use super::client::{Capabilities, CsiDriverClient};
 use super::driver_object::DriverOptions;
-use super::layout::{PublishedPaths, VolumeData};
+use super::layout::{POD_PLUGIN_DIR, PublishedPaths, VolumeData};
 use super::stage::remove_target;
 use super::v1::node_service_capability::rpc::Type;
 use super::v1::volume_usage::Unit;
@@ -20,7 +21,7 @@ use super::volume::CsiVolume;
 use super::{CsiPlugin, v1};
 use crate::pod::Pod;
 use crate::pod::volume::{CsiSource, SecretReference};
-use crate::volumes::{VolumeContext, VolumeError, file_error, ownership};
+use crate::volumes::{VolumeContext, VolumeError, VolumePlugin, file_error, ownership};
 
 /// The lifetime of tokens for drivers that do not specify one.
 const TOKEN_SECONDS_DEFAULT: i64 = 3600;
@@ -44,13 +45,24 @@ struct Secret {
     data: HashMap<String, String>,
 }
 
-impl CsiPlugin {
+#[async_trait]
+impl VolumePlugin for CsiPlugin {
+    type Source = CsiVolume;
+    type Output = PathBuf;
+
+    const DIR_NAME: &'static str = POD_PLUGIN_DIR;
+
     /// Attaches, stages and publishes a volume. Returns the path that containers mount, or that of their block device.
-    pub(in crate::volumes) async fn set_up(
+    async fn set_up(
         &self,
         context: &VolumeContext<'_>,
+        name: &str,
         volume: &CsiVolume,
     ) -> Result<PathBuf, VolumeError> {
+        debug_assert_eq!(
+            name, volume.name,
+            "a CSI volume is set up under its own name"
+        );
         let set_up = async {
             let driver = self.drivers.get(&volume.source.driver).map_err(|e| {
                 let caller = if volume.is_ephemeral {
@@ -83,6 +95,18 @@ impl CsiPlugin {
         }
     }
 
+    /// Unpublishes the volumes of a pod. The pod object may no longer exist.
+    async fn tear_down(&self, pod_uid: &str, _: &Path) -> Result<(), VolumeError> {
+        for is_block in [false, true] {
+            for name in self.layout.pod_volume_names(pod_uid, is_block) {
+                self.unpublish(pod_uid, &name, is_block).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl CsiPlugin {
     /// Returns the path that keys a volume's lock. All pods on the node share the lock of a PersistentVolume.
     fn lock_path(&self, volume: &CsiVolume, paths: &PublishedPaths) -> PathBuf {
         if volume.is_ephemeral {
@@ -270,7 +294,7 @@ impl CsiPlugin {
                 .published_paths(&context.pod.metadata.uid, &volume.name, volume.is_block);
         let is_republished = self.targets_to_republish.lock().contains(&paths.target);
         if is_republished {
-            self.set_up(context, volume).await?;
+            self.set_up(context, &volume.name, volume).await?;
         }
         Ok(())
     }
@@ -342,16 +366,6 @@ impl CsiPlugin {
             }
         }
         Ok(Some(usage))
-    }
-
-    /// Unpublishes the volumes of a pod. The pod object may no longer exist.
-    pub(in crate::volumes) async fn tear_down(&self, pod_uid: &str) -> Result<(), VolumeError> {
-        for is_block in [false, true] {
-            for name in self.layout.pod_volume_names(pod_uid, is_block) {
-                self.unpublish(pod_uid, &name, is_block).await?;
-            }
-        }
-        Ok(())
     }
 
     async fn unpublish(

@@ -98,25 +98,25 @@ async fn a_disk_is_formatted_once_and_detached_after_its_last_pod() {
         lun: 1,
         ..IscsiSource::default()
     };
+    let volumes_dir = |uid: &str| dir.path().join("pods").join(uid).join("volumes");
     let set_up = async |uid: &str| {
         let mut pod = Pod::default();
         pod.metadata.uid = uid.to_owned();
         let context = VolumeContext {
             pod: &pod,
-            dir: PathBuf::new(),
+            volumes_dir: volumes_dir(uid),
             config_maps_and_secrets: &ConfigObjects::default(),
             downward_api: &DownwardContext::default(),
             terminating: &CancellationToken::new(),
         };
         let volume = IscsiVolume {
-            name: "v",
-            source: &source,
-            options: &[],
+            source: source.clone(),
+            options: Vec::new(),
             read_only: false,
             is_block: false,
             secret: HashMap::new(),
         };
-        plugin.set_up(&context, volume).await.expect("set up")
+        plugin.set_up(&context, "v", &volume).await.expect("set up")
     };
     let first = set_up("a").await;
     assert!(host.mounts.is_mounted(&first).expect("listed"));
@@ -126,9 +126,15 @@ async fn a_disk_is_formatted_once_and_detached_after_its_last_pod() {
         calls.iter().filter(|c| c.contains(what)).count()
     };
     assert_eq!((count("--login"), count("mkfs.ext4")), (1, 1));
-    plugin.tear_down("a").await.expect("torn down");
+    plugin
+        .tear_down("a", &volumes_dir("a"))
+        .await
+        .expect("torn down");
     assert_eq!(count("--logout"), 0, "another pod uses the disk");
-    plugin.tear_down("b").await.expect("torn down");
+    plugin
+        .tear_down("b", &volumes_dir("b"))
+        .await
+        .expect("torn down");
     assert_eq!(count("--logout"), 1);
     assert!(
         host.mounts

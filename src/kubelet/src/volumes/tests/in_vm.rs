@@ -84,10 +84,20 @@ async fn an_nfs_export_is_shared_and_keeps_its_files_with_and_without_the_helper
 async fn mount_nfs_with_options_and_without_the_helper() {
     let dir = tempfile::tempdir().expect("a directory");
     let plugin = NfsPlugin::new(Arc::new(KernelMounts));
+    let context = VolumeContext {
+        pod: &Pod::default(),
+        volumes_dir: dir.path().to_owned(),
+        config_maps_and_secrets: &ConfigObjects::default(),
+        downward_api: &DownwardContext::default(),
+        terminating: &CancellationToken::new(),
+    };
     let mounted_with = async |server: &str, path: &str, options: &str| {
         let source = serde_json::from_value(json!({"server": server, "path": path}));
-        let (source, options) = (source.expect("a source"), [options.to_owned()]);
-        let target = plugin.set_up(dir.path().join("v"), &source, &options).await;
+        let volume = NfsVolume {
+            source: source.expect("a source"),
+            options: vec![options.to_owned()],
+        };
+        let target = plugin.set_up(&context, "v", &volume).await;
         let target = target.map_err(|e| e.to_string())?;
         assert_eq!(fs::read(target.join("file")).expect("read"), b"shared");
         let mounts = fs::read_to_string("/proc/self/mounts").expect("read");
