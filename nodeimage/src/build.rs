@@ -24,7 +24,7 @@ pub const ZSTD_LEVEL_RELEASE: u32 = 12;
 pub const ZSTD_LEVEL_FAST: u32 = 1;
 /// The file with the fingerprint of the inputs of an image directory.
 const FINGERPRINT_FILE: &str = "inputs";
-/// The number of leading [`Image::files`] that a machine boots from.
+/// The number of leading [`NodeImageFiles::files`] that a machine boots from.
 const BOOT_FILES: usize = 5;
 
 /// The inputs of a build, and its output directory.
@@ -46,7 +46,7 @@ pub struct BuildInputs {
 
 /// The files of an image.
 #[derive(Clone, Debug)]
-pub struct Image {
+pub struct NodeImageFiles {
     /// The kernel, for direct boot.
     pub kernel: PathBuf,
     /// The initramfs.
@@ -65,10 +65,10 @@ pub struct Image {
     pub checksums: PathBuf,
 }
 
-impl Image {
+impl NodeImageFiles {
     /// The paths of the image's files in a directory.
-    pub fn in_dir(dir: &Path) -> Image {
-        Image {
+    pub fn in_dir(dir: &Path) -> NodeImageFiles {
+        NodeImageFiles {
             kernel: dir.join("vmlinuz"),
             initrd: dir.join("initrd"),
             root: dir.join(ROOT_FILE),
@@ -99,21 +99,24 @@ impl Image {
 ///
 /// # Errors
 /// A package cannot be downloaded or lacks a file that [`crate::recipe`] lists, or a tool is missing.
-pub fn build(inputs: &BuildInputs, report: impl FnMut(&str, u128)) -> Result<Image> {
-    build_files(inputs, Scope::Release, report)
+pub fn build(inputs: &BuildInputs, report: impl FnMut(&str, u128)) -> Result<NodeImageFiles> {
+    build_files(inputs, BuildScope::Release, report)
 }
 
 /// As [`build`], but only the files that a machine boots from: no compressed disk, bill of materials and checksums.
 ///
 /// # Errors
 /// See [`build`].
-pub fn build_boot_files(inputs: &BuildInputs, report: impl FnMut(&str, u128)) -> Result<Image> {
-    build_files(inputs, Scope::Disk, report)
+pub fn build_boot_files(
+    inputs: &BuildInputs,
+    report: impl FnMut(&str, u128),
+) -> Result<NodeImageFiles> {
+    build_files(inputs, BuildScope::Disk, report)
 }
 
 /// The files that are built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Scope {
+enum BuildScope {
     /// Only the files that a machine boots from.
     Disk,
     /// All files.
@@ -122,9 +125,9 @@ enum Scope {
 
 fn build_files(
     inputs: &BuildInputs,
-    scope: Scope,
+    scope: BuildScope,
     mut report: impl FnMut(&str, u128),
-) -> Result<Image> {
+) -> Result<NodeImageFiles> {
     let mut step_start = Instant::now();
     let mut step = |name: &str| {
         report(name, step_start.elapsed().as_millis());
@@ -132,13 +135,18 @@ fn build_files(
     };
     // A file lock against concurrent builds. `inputs.lock` is unrelated: it pins the versions of the packages.
     let _guard = lock::lock_dir(&inputs.out)?;
-    let (image, fingerprint) = (Image::in_dir(&inputs.out), fingerprint(inputs, scope)?);
+    let (image, fingerprint) = (
+        NodeImageFiles::in_dir(&inputs.out),
+        fingerprint(inputs, scope)?,
+    );
     let fingerprint_file = inputs.out.join(FINGERPRINT_FILE);
     let is_current = fs::read_to_string(&fingerprint_file).is_ok_and(|f| f == fingerprint);
     let files = image.files();
     let (boot_files, other_files) = files.split_at(BOOT_FILES);
     let are_complete = |files: &[&Path]| files.iter().all(|f| f.exists());
-    if is_current && are_complete(boot_files) && (scope == Scope::Disk || are_complete(other_files))
+    if is_current
+        && are_complete(boot_files)
+        && (scope == BuildScope::Disk || are_complete(other_files))
     {
         step("up to date");
         return Ok(image);
@@ -159,7 +167,7 @@ fn build_files(
     let boot_loader = contents.efi.contents(Path::new("/systemd-bootx64.efi"))?;
     disk::write(&image.disk, &esp_files(boot_loader, &image)?, &image.root)?;
     step("disk");
-    if scope == Scope::Release {
+    if scope == BuildScope::Release {
         let mut convert = Command::new("qemu-img");
         convert.args([
             "convert",
@@ -183,7 +191,7 @@ fn build_files(
 
 /// The files of the EFI system partition (ESP): the boot loader, whose menu is hidden unless a key is held, and the kernel of slot A, the
 /// first of the two A/B slots that upgrades alternate between.
-fn esp_files(boot_loader: &[u8], image: &Image) -> Result<BTreeMap<String, Vec<u8>>> {
+fn esp_files(boot_loader: &[u8], image: &NodeImageFiles) -> Result<BTreeMap<String, Vec<u8>>> {
     // The boot loader's entry without additional kernel arguments, as the text of the file named `DEFAULT_ENTRY`.
     let entry = BootEntry::new(Slot::A, &[]).render(DEFAULT_ENTRY);
     Ok(BTreeMap::from([
@@ -205,7 +213,7 @@ fn checksums(files: &[&Path]) -> Result<String> {
 }
 
 /// The checksum of everything that affects the image.
-fn fingerprint(inputs: &BuildInputs, scope: Scope) -> Result<String> {
+fn fingerprint(inputs: &BuildInputs, scope: BuildScope) -> Result<String> {
     let builder = std::env::current_exe()?;
     let programs = checksums(&[&builder, &inputs.initramfs_init, &inputs.program])?;
     let options = format!("{scope:?} {}\n", inputs.compression_level);

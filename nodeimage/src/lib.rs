@@ -22,7 +22,9 @@ mod libraries;
 mod sbom;
 mod uki;
 
-pub use build::{BuildInputs, Image, ZSTD_LEVEL_FAST, ZSTD_LEVEL_RELEASE, build, build_boot_files};
+pub use build::{
+    BuildInputs, NodeImageFiles, ZSTD_LEVEL_FAST, ZSTD_LEVEL_RELEASE, build, build_boot_files,
+};
 pub use compose::strip_debug_info;
 pub use disk::nocloud_volume;
 pub use tree::{FileEntry, FileTree};

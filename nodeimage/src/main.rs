@@ -13,7 +13,7 @@ use kontiki_image::{BuildInputs, ZSTD_LEVEL_RELEASE, build, nocloud_volume, reci
 /// Builds the node image: a disk that boots into Kontiki and nothing else.
 #[derive(Debug, Parser)]
 #[command(name = "kontiki-image", disable_help_subcommand = true)]
-enum Args {
+enum NodeImageArgs {
     /// Builds the image from the locked versions of Debian packages
     Build {
         /// The `kontiki` binary [default: the one in the directory of this program]
@@ -47,7 +47,7 @@ enum Args {
 }
 
 fn main() -> ExitCode {
-    match run(Args::parse()) {
+    match run(NodeImageArgs::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(e) => {
             print(&format!("kontiki-image: {e:#}"));
@@ -56,9 +56,9 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(args: Args) -> Result<()> {
+fn run(args: NodeImageArgs) -> Result<()> {
     match args {
-        Args::Build {
+        NodeImageArgs::Build {
             program,
             out,
             cache,
@@ -80,13 +80,13 @@ fn run(args: Args) -> Result<()> {
             }
             Ok(())
         }
-        Args::Seed { document, output } => {
+        NodeImageArgs::Seed { document, output } => {
             let text = std::fs::read_to_string(&document)
                 .with_context(|| format!("cannot read {}", document.display()))?;
             std::fs::write(&output, nocloud_volume(&text)?)
                 .with_context(|| format!("cannot write {}", output.display()))
         }
-        Args::Lock { kernel, cache } => {
+        NodeImageArgs::Lock { kernel, cache } => {
             let lock = lock::resolve_newest(&cache.join("packages"), &kernel)?;
             std::fs::write(lock::FILE, lock.text())
                 .with_context(|| format!("cannot write {}", lock::FILE))?;

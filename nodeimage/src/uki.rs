@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::Image;
+use crate::NodeImageFiles;
 use crate::command::run;
 
 /// The alignment of sections.
@@ -19,7 +19,7 @@ const FIRST_SECTION_ADDRESS: u64 = 0x10_0000;
 ///
 /// # Errors
 /// `objcopy` is not installed, or cannot read the stub.
-pub(crate) fn pack(stub: &[u8], image: &Image) -> Result<()> {
+pub(crate) fn pack(stub: &[u8], image: &NodeImageFiles) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let file = |name: &str, contents: &[u8]| -> Result<_> {
         let path = dir.path().join(name);

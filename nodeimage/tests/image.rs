@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 use kontiki_image::lock::{self, PackageLock};
-use kontiki_image::{BuildInputs, Image, ZSTD_LEVEL_FAST, build};
+use kontiki_image::{BuildInputs, NodeImageFiles, ZSTD_LEVEL_FAST, build};
 
 fn inputs(out: &Path) -> Result<BuildInputs> {
     let cache = std::env::var_os("KONTIKI_CACHE").map(PathBuf::from);
@@ -24,7 +24,7 @@ fn inputs(out: &Path) -> Result<BuildInputs> {
     })
 }
 
-fn build_with_steps(inputs: &BuildInputs) -> Result<(Image, Vec<String>)> {
+fn build_with_steps(inputs: &BuildInputs) -> Result<(NodeImageFiles, Vec<String>)> {
     let mut steps = Vec::new();
     let image = build(inputs, |step, _| steps.push(step.to_owned()))?;
     Ok((image, steps))

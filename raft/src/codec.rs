@@ -72,9 +72,9 @@ mod tests {
     use openraft::vote::{RaftLeaderId, RaftVote};
 
     use super::*;
-    use crate::command::Command;
+    use crate::command::RaftCommand;
     use crate::record::Record;
-    use crate::storage::state::{AppliedState, ChangeRow, Progress};
+    use crate::storage::state::{AppliedState, ChangeRow, StoreProgress};
     use crate::type_config::{Entry, LogId, StoredMembership, Vote};
     use crate::{Member, Op, Precondition, Revision, Txn};
 
@@ -154,7 +154,7 @@ mod tests {
             log_id: log_id(2, 3),
             payload,
         };
-        let txns = Arc::new(Command::Txns {
+        let txns = Arc::new(RaftCommand::Txns {
             time_ms: 5,
             txns: vec![txn],
         });
@@ -164,15 +164,15 @@ mod tests {
                 .replace(' ', "")
                 .as_str(),
         );
-        let compact = Arc::new(Command::Compact { to: Revision(4) });
+        let compact = Arc::new(RaftCommand::Compact { to: Revision(4) });
         assert_golden(&entry(EntryPayload::Normal(compact)), "010203010104");
-        let expire = Arc::new(Command::Expire {
+        let expire = Arc::new(RaftCommand::Expire {
             time_ms: 5,
             keys_max: 6,
         });
         assert_golden(&entry(EntryPayload::Normal(expire)), "01020301020506");
         // Skips revisions, as the recovery from a lost quorum does.
-        let advance = Arc::new(Command::Advance { revisions: 7 });
+        let advance = Arc::new(RaftCommand::Advance { revisions: 7 });
         assert_golden(&entry(EntryPayload::Normal(advance)), "010203010307");
         assert_golden(&entry(EntryPayload::Blank), "01020300");
         let members = membership().membership().clone();
@@ -196,7 +196,7 @@ mod tests {
         let applied = AppliedState {
             last: Some(log_id(2, 3)),
             membership: membership(),
-            progress: Progress {
+            progress: StoreProgress {
                 revision: Revision(5),
                 compacted: Revision(4),
                 time_ms: 6,

@@ -9,7 +9,7 @@ use crate::{Revision, Txn, TxnOutcome};
 
 /// The contents of one Raft entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Command {
+pub(crate) enum RaftCommand {
     /// Transactions, applied in order, each with its own revision and outcome.
     Txns {
         /// The proposer's clock.
@@ -36,13 +36,13 @@ pub(crate) enum Command {
     },
 }
 
-impl fmt::Display for Command {
+impl fmt::Display for RaftCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Command::Txns { txns, .. } => write!(f, "{} transactions", txns.len()),
-            Command::Compact { to } => write!(f, "compaction to {to}"),
-            Command::Expire { time_ms, .. } => write!(f, "expiry at {time_ms}"),
-            Command::Advance { revisions } => write!(f, "an advance by {revisions} revisions"),
+            RaftCommand::Txns { txns, .. } => write!(f, "{} transactions", txns.len()),
+            RaftCommand::Compact { to } => write!(f, "compaction to {to}"),
+            RaftCommand::Expire { time_ms, .. } => write!(f, "expiry at {time_ms}"),
+            RaftCommand::Advance { revisions } => write!(f, "an advance by {revisions} revisions"),
         }
     }
 }

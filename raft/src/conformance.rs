@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::{Change, KeyValue, Op, Range, Revision, Store, StoreError, Txn, TxnOutcome};
+use crate::{KeyValue, Op, Range, Revision, Store, StoreChange, StoreError, Txn, TxnOutcome};
 
 mod history;
 mod observers;
@@ -48,7 +48,7 @@ pub fn read_changes(
     store: &(impl Store + ?Sized),
     range: &Range,
     from: Revision,
-) -> Result<Vec<Arc<Change>>, StoreError> {
+) -> Result<Vec<Arc<StoreChange>>, StoreError> {
     let to = store.applied_revision();
     let (mut changes, mut next) = (Vec::new(), from);
     while next <= to {

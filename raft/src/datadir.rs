@@ -68,14 +68,14 @@ pub fn directory_owner(path: &Path) -> Result<Option<DirectoryOwner>, OpenError>
         DirectoryContents::Marker(marker) => Some(DirectoryOwner {
             cluster: marker.owner.cluster,
             node_id: marker.owner.node_id,
-            has_complete_database: marker.stage == Stage::Ready,
+            has_complete_database: marker.stage == InitializationStage::Ready,
         }),
     })
 }
 
 /// The initialization progress of a directory's member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum InitializationStage {
     /// The member is creating a cluster and has not served yet. After a crash the incomplete
     /// database is created again.
     New,
@@ -86,15 +86,15 @@ enum Stage {
     Ready,
 }
 
-impl Stage {
-    const ALL: [(Stage, &'static str); 3] = [
-        (Stage::New, "empty"),
-        (Stage::Joining, "joining"),
-        (Stage::Ready, "ready"),
+impl InitializationStage {
+    const ALL: [(InitializationStage, &'static str); 3] = [
+        (InitializationStage::New, "empty"),
+        (InitializationStage::Joining, "joining"),
+        (InitializationStage::Ready, "ready"),
     ];
 
     fn name(self) -> &'static str {
-        let (_, name) = Stage::ALL[self as usize];
+        let (_, name) = InitializationStage::ALL[self as usize];
         name
     }
 }
@@ -103,7 +103,7 @@ impl Stage {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Marker {
     owner: MemberIdentity,
-    stage: Stage,
+    stage: InitializationStage,
 }
 
 /// A data directory that is locked by this process.
@@ -143,9 +143,9 @@ impl DataDir {
                 let marker = Marker {
                     owner: MemberIdentity::new(cluster),
                     stage: if matches!(bootstrap, Bootstrap::Join(_)) {
-                        Stage::Joining
+                        InitializationStage::Joining
                     } else {
-                        Stage::New
+                        InitializationStage::New
                     },
                 };
                 (marker.write(path)?, false, marker.owner)
@@ -158,13 +158,15 @@ impl DataDir {
                         expected: cluster.to_owned(),
                     });
                 }
-                if marker.stage == Stage::Joining && !matches!(bootstrap, Bootstrap::Join(_)) {
+                if marker.stage == InitializationStage::Joining
+                    && !matches!(bootstrap, Bootstrap::Join(_))
+                {
                     return Err(OpenError::Joining {
                         path: path.to_owned(),
                         cluster: marker.owner.cluster,
                     });
                 }
-                let ready = marker.stage == Stage::Ready;
+                let ready = marker.stage == InitializationStage::Ready;
                 let file = path.join(MARKER_FILE);
                 let file = File::open(&file).map_err(|error| io_error("open", &file, error))?;
                 lock(path, &file)?;
@@ -216,7 +218,7 @@ impl DataDir {
         }
         let marker = Marker {
             owner: self.member_identity.clone(),
-            stage: Stage::Ready,
+            stage: InitializationStage::Ready,
         };
         self.lock = marker.write(&self.path)?;
         self.ready = true;
@@ -452,7 +454,7 @@ fn parse_marker(bytes: &[u8]) -> Result<Marker, MarkerError> {
         .parse()
         .map_err(|_| corrupt("its node id is not a number"))?;
     let state = field(lines.next(), "state")?;
-    let (stage, _) = Stage::ALL
+    let (stage, _) = InitializationStage::ALL
         .into_iter()
         .find(|(_, name)| *name == state)
         .ok_or_else(|| corrupt("its state is unknown"))?;

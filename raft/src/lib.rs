@@ -57,12 +57,13 @@ mod types;
 pub use config::{Bootstrap, PEER_SERVER_NAME, PeerConfig, StoreConfig};
 pub use datadir::{DirectoryOwner, directory_owner};
 pub use error::{OpenError, StoreError, WriteCertainty};
-pub use members::{ClusterError, Leadership, Member, MemberStatus, Role};
+pub use members::{ClusterError, Leadership, Member, MemberRole, MemberStatus};
 pub use memory::{MemoryStore, memory};
 pub use metrics::StoreMetrics;
 pub use observers::{Observer, ObserverRegistration, StatePart};
 pub use raft_store::RaftStore;
 pub use store::Store;
 pub use types::{
-    Change, ChangePage, KeyValue, Op, Precondition, Range, RangePage, Revision, Txn, TxnOutcome,
+    ChangePage, KeyValue, Op, Precondition, Range, RangePage, Revision, StoreChange, Txn,
+    TxnOutcome,
 };

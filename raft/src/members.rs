@@ -19,7 +19,7 @@ pub struct Member {
 
 /// The role of a member in Raft.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
+pub enum MemberRole {
     /// A member that votes and counts for the quorum.
     Voter,
     /// A member that replicates the log and serves clients, but does not vote.
@@ -34,7 +34,7 @@ pub struct MemberStatus {
     /// Its name and address.
     pub member: Member,
     /// Its role.
-    pub role: Role,
+    pub role: MemberRole,
     /// Whether the member is the leader.
     pub leader: bool,
     /// The number of log entries that the member has not confirmed; `None` if it has never

@@ -19,7 +19,7 @@ use crate::platform::now_ms;
 use crate::record::Record;
 use crate::transaction::{self, Effect, StateView, evaluate};
 use crate::{
-    Change, ChangePage, KeyValue, Leadership, Range, RangePage, Revision, Store, StoreError,
+    ChangePage, KeyValue, Leadership, Range, RangePage, Revision, Store, StoreChange, StoreError,
     StoreMetrics, Txn, TxnOutcome,
 };
 
@@ -74,7 +74,7 @@ struct MemoryState {
     compacted: Revision,
     /// The versions of each key, oldest first; `None` is a deletion.
     keys: BTreeMap<Bytes, Vec<(Revision, Option<Record>)>>,
-    changes: BTreeMap<Revision, Vec<Arc<Change>>>,
+    changes: BTreeMap<Revision, Vec<Arc<StoreChange>>>,
     expiry_index: BTreeSet<(u64, Bytes)>,
 }
 
@@ -112,13 +112,13 @@ impl MemoryState {
             })
     }
 
-    fn write(&mut self, effects: Vec<Effect>) -> Vec<Arc<Change>> {
+    fn write(&mut self, effects: Vec<Effect>) -> Vec<Arc<StoreChange>> {
         if effects.is_empty() {
             return Vec::new();
         }
         let revision = self.revision.next();
         self.revision = revision;
-        let changes: Vec<Arc<Change>> = effects
+        let changes: Vec<Arc<StoreChange>> = effects
             .iter()
             .map(|effect| Arc::new(effect.to_change(revision)))
             .collect();

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use crate::limits::HISTORY_PAGE_ROWS_MAX;
-use crate::{Change, ChangePage, KeyValue, Range, Revision, StoreError};
+use crate::{ChangePage, KeyValue, Range, Revision, StoreChange, StoreError};
 
 /// A part of a state, in key order.
 pub type StatePart<'a> = Box<dyn Iterator<Item = KeyValue> + Send + 'a>;
@@ -33,7 +33,7 @@ pub trait Observer: Send + Sync + 'static {
     fn replace_state(&self, parts: Vec<StatePart<'_>>, revision: Revision);
 
     /// Applies changes of the range, in the order of their revisions. One call has all changes of a transaction.
-    fn apply_changes(&self, changes: &[Arc<Change>]);
+    fn apply_changes(&self, changes: &[Arc<StoreChange>]);
 }
 
 /// Receives all key-values of a range and their revision.
@@ -55,7 +55,7 @@ pub(crate) trait History {
     ) -> Result<ChangePage, StoreError>;
 }
 
-struct Registration {
+struct RegisteredObserver {
     id: u64,
     range: Range,
     /// The first revision to deliver. Earlier changes are in the observer's initial state, even if
@@ -65,19 +65,19 @@ struct Registration {
 }
 
 #[derive(Default)]
-struct Registrations {
+struct RegisteredObservers {
     closed: bool,
     next_id: u64,
     /// The history can be read up to this revision. It is ahead of the published revision only
     /// while observers catch up with a snapshot.
     readable_revision: Revision,
-    entries: Vec<Registration>,
+    entries: Vec<RegisteredObserver>,
 }
 
 /// The observers of a store.
 #[derive(Default)]
 pub(crate) struct Observers {
-    registrations: Mutex<Registrations>,
+    registrations: Mutex<RegisteredObservers>,
     /// All observers have the changes up to this revision.
     published_revision: AtomicU64,
 }
@@ -89,7 +89,7 @@ impl Observers {
 
     /// Delivers changes that can already be read from the store. `upto` is the revision of the last of them, or a later
     /// one without changes.
-    pub(crate) fn publish(&self, changes: &[Arc<Change>], upto: Revision) {
+    pub(crate) fn publish(&self, changes: &[Arc<StoreChange>], upto: Revision) {
         let registrations = self.registrations.lock();
         for registration in &registrations.entries {
             registration.deliver(changes);
@@ -201,7 +201,7 @@ impl Observers {
         }
         registrations.next_id += 1;
         let id = registrations.next_id;
-        registrations.entries.push(Registration {
+        registrations.entries.push(RegisteredObserver {
             id,
             range,
             from: next,
@@ -215,9 +215,9 @@ impl Observers {
     }
 }
 
-impl Registration {
-    fn deliver(&self, changes: &[Arc<Change>]) {
-        let matches = |change: &&Arc<Change>| {
+impl RegisteredObserver {
+    fn deliver(&self, changes: &[Arc<StoreChange>]) {
+        let matches = |change: &&Arc<StoreChange>| {
             change.revision >= self.from && self.range.contains(&change.key)
         };
         let count = changes.iter().filter(matches).count();
@@ -227,7 +227,7 @@ impl Registration {
         if count == changes.len() {
             self.observer.apply_changes(changes);
         } else {
-            let matching: Vec<Arc<Change>> =
+            let matching: Vec<Arc<StoreChange>> =
                 changes.iter().filter(matches).map(Arc::clone).collect();
             self.observer.apply_changes(&matching);
         }

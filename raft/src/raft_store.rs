@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::command::{Command, CommandResult};
+use crate::command::{CommandResult, RaftCommand};
 use crate::consensus::admin;
 use crate::consensus::log::RaftLog;
 use crate::consensus::maintenance::Maintenance;
@@ -370,7 +370,7 @@ impl Store for RaftStore {
         }
         let result = self
             .on_raft_thread(move |node| async move {
-                propose::propose_via_leader(&node.leader_client, Command::Compact { to }).await
+                propose::propose_via_leader(&node.leader_client, RaftCommand::Compact { to }).await
             })
             .await??;
         debug_assert!(matches!(result, CommandResult::Compacted(compacted) if compacted >= to));

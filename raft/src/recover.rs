@@ -30,7 +30,7 @@ use crate::backup::save::{
 };
 use crate::backup::staging;
 use crate::codec;
-use crate::command::Command;
+use crate::command::RaftCommand;
 use crate::consensus::grpc::GrpcTransport;
 use crate::consensus::transport::{
     PeerCallError, PeerRequest, PeerResponse, PeerTarget, PeerTransport,
@@ -40,7 +40,7 @@ use crate::snapshot::SnapshotTransfers;
 use crate::storage::state::AppliedState;
 use crate::storage::{ColumnFamily, Db, IfMissing, RowIterator, keys};
 use crate::type_config::{Entry, LogId, Vote};
-use crate::{Bootstrap, Member, OpenError, PeerConfig, Revision, Role};
+use crate::{Bootstrap, Member, MemberRole, OpenError, PeerConfig, Revision};
 
 /// How long another member may take to respond.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -132,15 +132,15 @@ impl Recovery {
     }
 
     /// The cluster's members, as this one last knew them.
-    pub fn members(&self) -> Vec<(u64, Member, Role)> {
+    pub fn members(&self) -> Vec<(u64, Member, MemberRole)> {
         let voters: Vec<u64> = self.membership.voter_ids().collect();
         self.membership
             .nodes()
             .map(|(id, member)| {
                 let role = if voters.contains(id) {
-                    Role::Voter
+                    MemberRole::Voter
                 } else {
-                    Role::Learner
+                    MemberRole::Learner
                 };
                 (*id, member.clone(), role)
             })
@@ -228,7 +228,7 @@ impl Recovery {
         };
         // `true`: the vote is committed, as after a won election.
         let vote = <Vote as RaftVote>::from_leader_id(leader, true);
-        let advance = Command::Advance {
+        let advance = RaftCommand::Advance {
             revisions: REVISIONS_SKIPPED_ON_RESTORE,
         };
         let payloads = [

@@ -177,7 +177,7 @@ impl SimulatedMachine {
         let open_database = move |path: &Path, if_missing: IfMissing| {
             disk::open(machine, path, if_missing).map(Db::simulated)
         };
-        let connector = Box::new(network::Connector(self));
+        let connector = Box::new(network::SimulatedConnector(self));
         RaftStore::open_with(config, open_database, connector).await
     }
 

@@ -5,7 +5,7 @@
 //! applied before its local log row is written: if a crash loses the row and keeps the effects, the
 //! log resumes after the applied position. Only the log thread syncs.
 //!
-//! An [`Engine`] stores the rows: [RocksDB](rocksdb), or a simulated disk. The database can be
+//! An [`StorageEngine`] stores the rows: [RocksDB](rocksdb), or a simulated disk. The database can be
 //! replaced as a whole: readers that have [pinned](Db::pin_current_database) the old one finish on it, and it closes
 //! after the last of them.
 
@@ -35,16 +35,16 @@ use self::rocksdb::RocksDb as ActiveEngine;
 use self::simulated::AnyEngine as ActiveEngine;
 use crate::codec;
 
-pub(crate) use engine::{ColumnFamily, DbError, Engine, IfMissing, ReadView, RowIterator};
+pub(crate) use engine::{ColumnFamily, DbError, IfMissing, ReadView, RowIterator, StorageEngine};
 #[cfg(feature = "simulation")]
 pub(crate) use simulated::SimulatedDatabase;
 #[cfg(feature = "simulation")]
-pub(crate) use tables::{TableContents, TableWrite, Tables};
+pub(crate) use tables::{ColumnFamilies, TableContents, TableWrite};
 
 /// An iterator over rows of the database.
-pub(crate) type Rows<'a> = <ActiveEngine as Engine>::Rows<'a>;
+pub(crate) type Rows<'a> = <ActiveEngine as StorageEngine>::Rows<'a>;
 /// A consistent view of the whole database.
-pub(crate) type DbView<'a> = <ActiveEngine as Engine>::View<'a>;
+pub(crate) type DbView<'a> = <ActiveEngine as StorageEngine>::View<'a>;
 
 /// The store's database, which a snapshot can replace at run time.
 pub(crate) struct Db {
@@ -174,11 +174,11 @@ impl PinnedDb {
 /// Writes that become readable and durable together.
 pub(crate) struct WriteBatch {
     db: Arc<Db>,
-    writes: Option<(Arc<ActiveEngine>, <ActiveEngine as Engine>::Batch)>,
+    writes: Option<(Arc<ActiveEngine>, <ActiveEngine as StorageEngine>::Batch)>,
 }
 
 impl WriteBatch {
-    fn writes(&mut self) -> (&ActiveEngine, &mut <ActiveEngine as Engine>::Batch) {
+    fn writes(&mut self) -> (&ActiveEngine, &mut <ActiveEngine as StorageEngine>::Batch) {
         let (engine, writes) = self.writes.get_or_insert_with(|| {
             let PinnedDb(engine) = self.db.pin_current_database();
             let writes = engine.batch();

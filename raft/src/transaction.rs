@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::record::Record;
-use crate::{Change, KeyValue, Op, Precondition, Revision, StoreError, Txn, TxnOutcome};
+use crate::{KeyValue, Op, Precondition, Revision, StoreChange, StoreError, Txn, TxnOutcome};
 
 /// The state against which a transaction is evaluated.
 pub(crate) trait StateView {
@@ -23,13 +23,13 @@ pub(crate) struct Effect {
 
 impl Effect {
     /// The change as observers see it.
-    pub(crate) fn to_change(&self, revision: Revision) -> Change {
+    pub(crate) fn to_change(&self, revision: Revision) -> StoreChange {
         let create_revision = self
             .new
             .as_ref()
             .or(self.old.as_ref())
             .map_or(Revision::ZERO, |record| record.create_revision);
-        Change {
+        StoreChange {
             revision,
             key: self.key.clone(),
             value: self.new.as_ref().map(|record| record.value.clone()),

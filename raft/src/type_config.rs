@@ -8,7 +8,7 @@ use openraft::type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf, StoredMembe
 use openraft::{OptionalSend, RaftTypeConfig};
 
 use crate::Member;
-use crate::command::{Command, CommandResult};
+use crate::command::{CommandResult, RaftCommand};
 use crate::platform::Runtime;
 
 /// openraft's parameters.
@@ -19,7 +19,7 @@ use crate::platform::Runtime;
 pub(crate) struct TypeConfig;
 
 impl RaftTypeConfig for TypeConfig {
-    type D = Arc<Command>;
+    type D = Arc<RaftCommand>;
     type R = CommandResult;
     type NodeId = u64;
     type Node = Member;

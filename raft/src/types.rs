@@ -136,7 +136,7 @@ pub enum TxnOutcome {
 
 /// A change of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Change {
+pub struct StoreChange {
     /// The revision of the transaction.
     pub revision: Revision,
     /// The key.
@@ -230,7 +230,7 @@ pub struct RangePage {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangePage {
     /// The changes in the order of their revisions. A page contains all changes of a transaction.
-    pub changes: Vec<Arc<Change>>,
+    pub changes: Vec<Arc<StoreChange>>,
     /// The first revision of the next page.
     pub next: Revision,
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_raft::{
-    Change, Observer, Op, RaftStore, Range, Revision, StatePart, Store, StoreConfig, StoreError,
-    Txn, WriteCertainty,
+    Observer, Op, RaftStore, Range, Revision, StatePart, Store, StoreChange, StoreConfig,
+    StoreError, Txn, WriteCertainty,
 };
 
 /// How long the store may take to drop its observers.
@@ -17,7 +17,7 @@ struct NoObserver;
 impl Observer for NoObserver {
     fn replace_state(&self, _parts: Vec<StatePart<'_>>, _revision: Revision) {}
 
-    fn apply_changes(&self, _changes: &[Arc<Change>]) {}
+    fn apply_changes(&self, _changes: &[Arc<StoreChange>]) {}
 }
 
 fn put(key: &str) -> Txn {

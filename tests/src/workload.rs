@@ -15,7 +15,7 @@ use futures::StreamExt;
 use http::Method;
 use kontiki_api::Reason;
 use kontiki_api::catalogue::known;
-use kontiki_client::{Config, Kubeconfig, RestClient};
+use kontiki_client::{Kubeconfig, RestClient, RestClientConfig};
 use kontiki_reconcile::{Api, CallError, ListParams, WatchEvent, WatchParams};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -135,9 +135,9 @@ impl Workload {
     ) -> Result<Workload> {
         let access = Kubeconfig::read(kubeconfig)?;
         let remote = |m: &MasterAddress| {
-            let config = Config {
+            let config = RestClientConfig {
                 masters: vec![m.server.clone()],
-                ..Config::from(access.clone())
+                ..RestClientConfig::from(access.clone())
             };
             Ok((m.name.clone(), RestClient::new(&config)?))
         };

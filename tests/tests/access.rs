@@ -14,7 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::Method;
 use kontiki_api::Reason;
-use kontiki_client::{Config, RestClient};
+use kontiki_client::{RestClient, RestClientConfig};
 use kontiki_containerd::pause;
 use kontiki_pki::{CertificateProfile, Identity};
 use kontiki_reconcile::CallError;
@@ -328,11 +328,11 @@ fn a_worker_reaches_its_own_objects_and_no_others() -> Result<()> {
 
     // The credentials that are on a worker's disk.
     let certificate = std::fs::read_to_string(w.path("config/pki/kubelet-client.pem"))?;
-    let worker = RestClient::new(&Config {
+    let worker = RestClient::new(&RestClientConfig {
         masters: vec![format!("https://{}", master.endpoint())],
         ca_pem: std::fs::read_to_string(master.path("config/pki/ca.crt"))?,
         identity: Identity::from_pem(&certificate),
-        ..Config::default()
+        ..RestClientConfig::default()
     })?;
     let runtime = tokio::runtime::Runtime::new()?;
     let is_allowed = |method: Method, path: &str, body: &Value| {

@@ -20,7 +20,7 @@ use kontiki_kubelet::host_stats::KernelStats;
 use kontiki_kubelet::machine_info::MachineInfo;
 use kontiki_kubelet::pod::{Pod, PodLister};
 use kontiki_kubelet::server::ServerSources;
-use kontiki_kubelet::{Config, labels, logs, server};
+use kontiki_kubelet::{KubeletConfig, labels, logs, server};
 use kontiki_pki::{Ca, Identity, ca::CertificateProfile, tls};
 use kontiki_reconcile::fake::FakeApi;
 use kontiki_tests::host::{TEST_HOST_IP, TestHost};
@@ -99,7 +99,7 @@ impl KubeletServerFixture {
                 &[TEST_HOST_IP.into()],
             ))?;
             let tls = tls::server(&identity, node.ca.cert_pem(), &["http/1.1"])?;
-            let mut config = Config::new(NODE_NAME, TEST_HOST_IP.into(), Arc::new(tls));
+            let mut config = KubeletConfig::new(NODE_NAME, TEST_HOST_IP.into(), Arc::new(tls));
             config.listen = (TEST_HOST_IP, 0).into();
             config.root_dir = node.dir.path().to_owned();
             config.pod_logs_dir = node.dir.path().join("logs");

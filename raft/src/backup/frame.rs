@@ -86,7 +86,7 @@ const LZ4: u8 = 1;
 
 /// A frame that was read and checked.
 #[derive(Debug)]
-pub(super) struct Frame {
+pub(super) struct BackupFrame {
     pub(super) kind: FrameKind,
     /// The byte offset of the frame in the backup.
     pub(super) offset: u64,
@@ -254,7 +254,7 @@ impl<R: Read> FrameReader<R> {
     }
 
     /// The next frame. The end of the input is an error.
-    pub(super) fn read_frame(&mut self) -> Result<Frame, BackupError> {
+    pub(super) fn read_frame(&mut self) -> Result<BackupFrame, BackupError> {
         let (offset, number) = (self.offset, self.next_frame_number);
         let part = format!("frame {number}");
         let damaged = |problem: String| BackupError::Damaged {
@@ -316,7 +316,7 @@ impl<R: Read> FrameReader<R> {
         }
         self.stored = stored;
         self.next_frame_number += 1;
-        Ok(Frame {
+        Ok(BackupFrame {
             kind,
             offset,
             contents,

@@ -8,7 +8,7 @@ use std::io::Read;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
-use super::frame::{Frame, FrameKind, FrameReader, checksum_mismatch_error};
+use super::frame::{BackupFrame, FrameKind, FrameReader, checksum_mismatch_error};
 use super::{BackupError, BackupHeader, BackupRecord, BackupSummary, Trailer, hex};
 use crate::Revision;
 use crate::codec;
@@ -24,7 +24,7 @@ pub struct BackupReader<R> {
     header: BackupHeader,
     section: Option<Vec<u8>>,
     /// The first frame after the section, which `open` has read ahead.
-    peeked_frame: Option<Frame>,
+    peeked_frame: Option<BackupFrame>,
     last_key: Option<Bytes>,
     records: u64,
     data_bytes: u64,
@@ -119,7 +119,7 @@ impl<R: Read> BackupReader<R> {
         }
     }
 
-    fn records(&mut self, frame: &Frame) -> Result<Vec<BackupRecord>, BackupError> {
+    fn records(&mut self, frame: &BackupFrame) -> Result<Vec<BackupRecord>, BackupError> {
         let rows: Vec<BackupRecord> = decode(frame)?;
         for row in &rows {
             let record = &row.record;
@@ -157,7 +157,7 @@ impl<R: Read> BackupReader<R> {
         Ok(rows)
     }
 
-    fn verify_trailer(&mut self, frame: &Frame) -> Result<BackupSummary, BackupError> {
+    fn verify_trailer(&mut self, frame: &BackupFrame) -> Result<BackupSummary, BackupError> {
         let trailer: Trailer = decode(frame)?;
         if (trailer.records, trailer.data_bytes) != (self.records, self.data_bytes) {
             return Err(BackupError::Inconsistent {
@@ -196,16 +196,16 @@ pub fn read_header(input: impl Read) -> Result<BackupHeader, BackupError> {
     decode(&first)
 }
 
-fn decode<T: DeserializeOwned>(frame: &Frame) -> Result<T, BackupError> {
+fn decode<T: DeserializeOwned>(frame: &BackupFrame) -> Result<T, BackupError> {
     codec::decode(&frame.contents)
         .map_err(|error| damaged_frame_error(frame, format!("cannot be decoded: {error}")))
 }
 
-fn misplaced_frame_error(frame: &Frame) -> BackupError {
+fn misplaced_frame_error(frame: &BackupFrame) -> BackupError {
     damaged_frame_error(frame, "is not at its expected position".to_owned())
 }
 
-fn damaged_frame_error(frame: &Frame, problem: String) -> BackupError {
+fn damaged_frame_error(frame: &BackupFrame, problem: String) -> BackupError {
     BackupError::Damaged {
         part: frame.kind.name().to_owned(),
         offset: frame.offset,

@@ -21,7 +21,7 @@ use super::{BackupError, BackupReader, BackupRecord, BackupSummary, staging};
 use crate::codec;
 use crate::datadir::{DataDir, MemberIdentity};
 use crate::limits::APPLY_BATCH_BYTES_MAX;
-use crate::storage::state::{AppliedState, Progress};
+use crate::storage::state::{AppliedState, StoreProgress};
 use crate::storage::{ColumnFamily, Db, IfMissing, WriteBatch, keys};
 use crate::type_config::{LogId, StoredMembership, Vote};
 use crate::{Bootstrap, Member, OpenError, Revision};
@@ -208,7 +208,7 @@ fn put_raft_state(
             Some(first),
             single_voter_membership(owner.node_id, member),
         ),
-        progress: Progress {
+        progress: StoreProgress {
             revision,
             compacted: revision,
             time_ms,

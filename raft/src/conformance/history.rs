@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{commit, delete, put, read_changes, string_pairs, value};
 use crate::limits::{HISTORY_PAGE_ROWS_MAX, TXN_OPS_MAX};
-use crate::{Change, KeyValue, Range, Revision, Store, StoreError};
+use crate::{KeyValue, Range, Revision, Store, StoreChange, StoreError};
 
 /// All revisions since the last compaction can be read.
 pub(super) async fn earlier_revisions_can_be_read(store: &impl Store) {
@@ -124,7 +124,7 @@ pub(super) async fn changes_are_read_in_pages(store: &impl Store) {
     let changes = read_changes(store, &Range::prefix("/a/"), Revision(2)).unwrap();
     assert_eq!(
         *changes[0],
-        Change {
+        StoreChange {
             revision: Revision(2),
             key: "/a/1".into(),
             value: Some("2".into()),

@@ -6,13 +6,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::{commit, delete, put, read_changes, string_pairs, with_timeout};
-use crate::{Change, KeyValue, Observer, Range, Revision, StatePart, Store};
+use crate::{KeyValue, Observer, Range, Revision, StatePart, Store, StoreChange};
 
 #[derive(Default)]
 struct RecordingObserver {
     state: Mutex<Vec<KeyValue>>,
     state_revision: Mutex<Option<Revision>>,
-    changes: Mutex<Vec<Arc<Change>>>,
+    changes: Mutex<Vec<Arc<StoreChange>>>,
 }
 
 impl Observer for RecordingObserver {
@@ -22,7 +22,7 @@ impl Observer for RecordingObserver {
         self.state.lock().extend(parts.into_iter().flatten());
     }
 
-    fn apply_changes(&self, changes: &[Arc<Change>]) {
+    fn apply_changes(&self, changes: &[Arc<StoreChange>]) {
         assert!(!changes.is_empty());
         self.changes.lock().extend(changes.iter().cloned());
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::{commit, delete, put, read_changes, txn, value, wait_for_revision, with_timeout};
 use crate::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::{
-    Change, Observer, Op, Precondition, Range, Revision, StatePart, Store, StoreError, Txn,
+    Observer, Op, Precondition, Range, Revision, StatePart, Store, StoreChange, StoreError, Txn,
     TxnOutcome, WriteCertainty,
 };
 
@@ -258,7 +258,7 @@ struct NoObserver;
 impl Observer for NoObserver {
     fn replace_state(&self, _parts: Vec<StatePart<'_>>, _revision: Revision) {}
 
-    fn apply_changes(&self, _changes: &[Arc<Change>]) {}
+    fn apply_changes(&self, _changes: &[Arc<StoreChange>]) {}
 }
 
 /// After the shutdown nothing is written, and requests get an error.

@@ -11,7 +11,7 @@ use super::membership::{current_leader_id, member_reports};
 use super::node::NodeHandle;
 use super::transport::{MemberReport, PeerRequest, PeerResponse};
 use crate::limits::{LEADER_RETRY_INTERVAL, LEADERSHIP_TRANSFER_TIMEOUT, MEMBER_CHANGE_TIMEOUT};
-use crate::{ClusterError, MemberStatus, Role, StoreError};
+use crate::{ClusterError, MemberRole, MemberStatus, StoreError};
 
 /// The interval at which a leadership transfer is requested again.
 const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_millis(300);
@@ -122,9 +122,9 @@ fn member_status(report: MemberReport) -> MemberStatus {
         id: report.id,
         member: report.member,
         role: if report.voter {
-            Role::Voter
+            MemberRole::Voter
         } else {
-            Role::Learner
+            MemberRole::Learner
         },
         leader: report.leader,
         lag: report.lag,

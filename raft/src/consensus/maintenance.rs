@@ -20,7 +20,7 @@ use super::log::{RaftLog, Retention};
 use super::state_machine::{has_other_members, log_bytes_max};
 use super::store_core::StoreCore;
 use super::{Raft, propose};
-use crate::command::Command;
+use crate::command::RaftCommand;
 use crate::limits::{
     EXPIRE_INTERVAL_MIN, EXPIRE_KEYS_MAX, GC_ROWS_MAX, LOG_BYTES_DURING_SNAPSHOT_MAX,
     LOG_EXTENT_AGE_MAX, LOG_RETENTION_SILENCE_MAX,
@@ -131,7 +131,7 @@ impl Maintenance {
     async fn propose(&self, raft: &Raft, round: &MaintenanceRound) -> Result<(), StoreError> {
         let signals = &self.core.maintenance;
         if round.may_expire && signals.next_expiry_ms.load(Ordering::Acquire) <= now_ms() {
-            let command = Command::Expire {
+            let command = RaftCommand::Expire {
                 time_ms: now_ms(),
                 keys_max: EXPIRE_KEYS_MAX,
             };
@@ -145,7 +145,7 @@ impl Maintenance {
             signals.history_revisions_max,
         );
         if let Some(to) = target {
-            propose::propose_locally(raft, Command::Compact { to }).await?;
+            propose::propose_locally(raft, RaftCommand::Compact { to }).await?;
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ use super::membership::{self, MembershipController};
 use super::store_core::StoreCore;
 use super::transport::{PeerRequest, PeerResponse};
 use super::{Raft, read_index};
-use crate::command::Command;
+use crate::command::RaftCommand;
 use crate::platform::now_ms;
 use crate::snapshot::IncomingSnapshot;
 use crate::type_config::{TypeConfig, Vote};
@@ -142,10 +142,10 @@ impl PeerHandler {
         })
     }
 
-    async fn propose(&self, command: Arc<Command>) -> PeerResponse {
+    async fn propose(&self, command: Arc<RaftCommand>) -> PeerResponse {
         // The leader's clock replaces the sender's.
         let command = match Arc::try_unwrap(command).unwrap_or_else(|shared| (*shared).clone()) {
-            Command::Txns { txns, .. } => Command::Txns {
+            RaftCommand::Txns { txns, .. } => RaftCommand::Txns {
                 time_ms: now_ms(),
                 txns,
             },

@@ -21,7 +21,7 @@ use super::Raft;
 use super::leader_client::{LeaderClient, LeaderReply};
 use super::store_core::StoreCore;
 use super::transport::{PeerRequest, PeerResponse};
-use crate::command::{Command, CommandResult};
+use crate::command::{CommandResult, RaftCommand};
 use crate::limits::{
     BATCH_BYTES_MAX, BATCH_TXNS_MAX, ENTRIES_IN_FLIGHT_MAX, LEADER_RETRY_INTERVAL, QUEUE_KIB_MAX,
     QUEUE_TXNS_MAX, QUEUE_WAIT_MAX, WRITE_TIMEOUT, check_txn,
@@ -134,7 +134,7 @@ impl WriteQueue {
 
 /// Transactions that share an entry.
 struct ProposalBatch {
-    command: Arc<Command>,
+    command: Arc<RaftCommand>,
     writers: Vec<(oneshot::Sender<TxnResult>, OwnedSemaphorePermit)>,
     /// The deadline for finding a leader.
     deadline: Instant,
@@ -196,7 +196,7 @@ impl Batcher<'_> {
             writers.push((queued.result, queued.permit));
         }
         Some(ProposalBatch {
-            command: Arc::new(Command::Txns {
+            command: Arc::new(RaftCommand::Txns {
                 time_ms: now_ms(),
                 txns,
             }),
@@ -382,7 +382,7 @@ fn outcome_unknown_error(error: &ClientWriteError<TypeConfig>) -> StoreError {
 /// Proposes a maintenance command to this member's Raft, and waits until it is applied.
 pub(super) async fn propose_locally(
     raft: &Raft,
-    command: Command,
+    command: RaftCommand,
 ) -> Result<CommandResult, StoreError> {
     match raft.client_write(Arc::new(command)).await {
         Ok(response) => Ok(response.data),
@@ -401,7 +401,7 @@ pub(super) async fn propose_locally(
 /// Proposes a command to the leader, and waits until it is applied here.
 pub(crate) async fn propose_via_leader(
     leader: &LeaderClient,
-    command: Command,
+    command: RaftCommand,
 ) -> Result<CommandResult, StoreError> {
     let shared = Arc::new(command);
     let deadline = leader.leader_wait_deadline();

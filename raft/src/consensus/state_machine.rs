@@ -21,14 +21,14 @@ use parking_lot::Mutex;
 
 use super::log::RaftLog;
 use super::store_core::StoreCore;
-use crate::command::{Command, CommandResult};
+use crate::command::{CommandResult, RaftCommand};
 use crate::limits::{APPLY_BATCH_BYTES_MAX, LOG_BYTES_MAX, LOG_BYTES_SINGLE_MEMBER_MAX};
 use crate::platform;
 use crate::snapshot::{ReceivedSnapshot, SnapshotData};
-use crate::storage::state::{AppliedState, PendingWrites, Progress};
+use crate::storage::state::{AppliedState, PendingWrites, StoreProgress};
 use crate::transaction::{self, Effect, evaluate};
 use crate::type_config::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::{Change, Revision, StoreError, Txn, TxnOutcome};
+use crate::{Revision, StoreChange, StoreError, Txn, TxnOutcome};
 
 /// The state machine, as Raft drives it.
 pub(crate) struct StateMachine {
@@ -58,7 +58,7 @@ struct Applier {
     log: RaftLog,
     applied: AppliedState,
     pending_writes: PendingWrites,
-    changes: Vec<Arc<Change>>,
+    changes: Vec<Arc<StoreChange>>,
     results: Vec<(ApplyResponder<TypeConfig>, CommandResult)>,
 }
 
@@ -89,27 +89,27 @@ impl Applier {
         self.flush()
     }
 
-    fn apply_command(&mut self, command: &Command) -> Result<CommandResult, StoreError> {
+    fn apply_command(&mut self, command: &RaftCommand) -> Result<CommandResult, StoreError> {
         match command {
-            Command::Txns { time_ms, txns } => {
+            RaftCommand::Txns { time_ms, txns } => {
                 let now_ms = self.advance_clock(*time_ms);
                 let outcomes: Result<Vec<TxnOutcome>, StoreError> =
                     txns.iter().map(|txn| self.apply_txn(txn, now_ms)).collect();
                 outcomes.map(CommandResult::Txns)
             }
-            Command::Compact { to } => {
+            RaftCommand::Compact { to } => {
                 let progress = &mut self.applied.progress;
                 progress.compacted = (*to).min(progress.revision).max(progress.compacted);
                 Ok(CommandResult::Compacted(progress.compacted))
             }
             // After a recovery from a lost quorum: skips the revisions that clients may have seen before.
-            Command::Advance { revisions } => {
+            RaftCommand::Advance { revisions } => {
                 let progress = &mut self.applied.progress;
                 progress.revision = Revision(progress.revision.0 + revisions);
                 progress.compacted = progress.revision;
                 Ok(CommandResult::Compacted(progress.compacted))
             }
-            Command::Expire { time_ms, keys_max } => {
+            RaftCommand::Expire { time_ms, keys_max } => {
                 // Expiry times are read from the database, so pending writes of earlier entries are
                 // flushed first.
                 self.flush()?;
@@ -165,7 +165,7 @@ impl Applier {
     /// Writes the pending effects, notifies the observers, and then responds to the writers.
     fn flush(&mut self) -> Result<(), StoreError> {
         let earliest_expiry_ms = self.pending_writes.write(&self.core.state, &self.applied)?;
-        let Progress {
+        let StoreProgress {
             revision,
             compacted,
             ..

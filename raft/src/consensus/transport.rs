@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::peer_handler::PeerHandlerOnceLock;
 use super::store_core::StoreCore;
-use crate::command::{Command, CommandResult};
+use crate::command::{CommandResult, RaftCommand};
 use crate::limits::{APPEND_TIMEOUT, PEER_RETRY_INTERVAL};
 use crate::snapshot::SnapshotData;
 use crate::type_config::{LogId, TypeConfig, Vote};
@@ -45,7 +45,7 @@ pub(crate) enum PeerRequest {
     /// Take over the leadership.
     TransferLeader(TransferLeaderRequest<TypeConfig>),
     /// To the leader: propose a command, and respond when it is applied.
-    Propose(Arc<Command>),
+    Propose(Arc<RaftCommand>),
     /// To the leader: the position up to which a new read must have applied the log.
     ReadIndex,
     /// To the leader: list the members with their health.

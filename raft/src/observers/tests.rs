@@ -12,8 +12,8 @@ struct FakeHistory {
     compacted: RwLock<Revision>,
 }
 
-fn change(revision: u64) -> Arc<Change> {
-    Arc::new(Change {
+fn change(revision: u64) -> Arc<StoreChange> {
+    Arc::new(StoreChange {
         revision: Revision(revision),
         key: key(revision),
         value: Some(Bytes::from_static(b"x")),
@@ -85,7 +85,7 @@ impl Observer for RecordingObserver {
         self.states.lock().push((count, revision));
     }
 
-    fn apply_changes(&self, changes: &[Arc<Change>]) {
+    fn apply_changes(&self, changes: &[Arc<StoreChange>]) {
         let revisions = changes.iter().map(|change| change.revision.0);
         self.changes.lock().extend(revisions);
     }
@@ -186,7 +186,7 @@ impl Observer for BlockingObserver {
         }
     }
 
-    fn apply_changes(&self, _changes: &[Arc<Change>]) {}
+    fn apply_changes(&self, _changes: &[Arc<StoreChange>]) {}
 }
 
 #[test]

@@ -14,7 +14,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{Crash, SimulatedMachine, Simulation, event};
-use crate::storage::{DbError, IfMissing, SimulatedDatabase, TableContents, TableWrite, Tables};
+use crate::storage::{
+    ColumnFamilies, DbError, IfMissing, SimulatedDatabase, TableContents, TableWrite,
+};
 use crate::{codec, datadir};
 
 /// The real file with the id of the database in a directory.
@@ -112,9 +114,9 @@ fn disk_failure() -> DbError {
 #[derive(Default)]
 struct DatabaseFiles {
     /// The rows that can be read.
-    current: Tables,
+    current: ColumnFamilies,
     /// The rows that survive every crash.
-    synced: Tables,
+    synced: ColumnFamilies,
     /// Batches that are written and not synced.
     unsynced: Vec<Vec<TableWrite>>,
     /// How many batches have been synced.
@@ -186,7 +188,7 @@ pub(super) fn open(
 }
 
 impl SimulatedDatabase for OpenDatabase {
-    fn tables(&self) -> Tables {
+    fn tables(&self) -> ColumnFamilies {
         self.files.lock().current.clone()
     }
 
@@ -279,9 +281,9 @@ fn find_or_create_database(
         Ok(contents) => {
             let contents: TableContents = codec::decode(&contents)
                 .map_err(|error| DbError::new(format!("a damaged checkpoint: {error}")))?;
-            Tables::from(contents)
+            ColumnFamilies::from(contents)
         }
-        Err(_) if if_missing == IfMissing::Create => Tables::default(),
+        Err(_) if if_missing == IfMissing::Create => ColumnFamilies::default(),
         Err(error) => return Err(file_error(error)),
     };
     let id = databases.last_key_value().map_or(1, |(id, _)| id + 1);

@@ -10,7 +10,7 @@ use super::SimulatedMachine;
 use crate::codec;
 use crate::record::Record;
 use crate::storage::state::{AppliedState, ChangeRow};
-use crate::storage::{ColumnFamily, TableWrite, Tables, keys};
+use crate::storage::{ColumnFamilies, ColumnFamily, TableWrite, keys};
 use crate::type_config::{Entry, LogId, Vote};
 
 /// The position of an entry in a log.
@@ -162,7 +162,7 @@ fn is_purge(write: &TableWrite) -> bool {
 }
 
 /// Emits the contents of a database that has become active.
-pub(super) fn emit_opened(machine: &SimulatedMachine, tables: &Tables) {
+pub(super) fn emit_opened(machine: &SimulatedMachine, tables: &ColumnFamilies) {
     let meta = tables.family(ColumnFamily::Meta);
     let purged: Option<LogId> = meta.get(keys::META_PURGED).map(|row| decode(row));
     machine.emit(StorageEvent::Opened {

@@ -70,14 +70,14 @@ impl Default for NetworkBehavior {
 #[derive(Default)]
 pub struct SimulatedNetwork {
     behavior: Mutex<NetworkBehavior>,
-    listeners: Mutex<BTreeMap<String, Listener>>,
+    listeners: Mutex<BTreeMap<String, SimulatedListener>>,
     /// Directions that are cut, as pairs of sender and receiver.
     cut_links: Mutex<BTreeSet<(String, String)>>,
 }
 
 /// A machine whose store accepts requests.
 #[derive(Clone)]
-struct Listener {
+struct SimulatedListener {
     machine: Arc<SimulatedMachine>,
     handler: Arc<PeerHandlerOnceLock>,
 }
@@ -104,7 +104,7 @@ impl SimulatedNetwork {
         self.listeners.lock().remove(address);
     }
 
-    fn listener(&self, address: &str) -> Option<Listener> {
+    fn listener(&self, address: &str) -> Option<SimulatedListener> {
         self.listeners.lock().get(address).cloned()
     }
 
@@ -132,18 +132,18 @@ impl SimulatedNetwork {
 }
 
 /// Connects a machine's store to the simulated network.
-pub(super) struct Connector(pub(super) Arc<SimulatedMachine>);
+pub(super) struct SimulatedConnector(pub(super) Arc<SimulatedMachine>);
 
 #[async_trait]
-impl PeerConnector for Connector {
+impl PeerConnector for SimulatedConnector {
     async fn connect(
         self: Box<Self>,
         core: &Arc<StoreCore>,
         handler: Arc<PeerHandlerOnceLock>,
         _stop: CancellationToken,
     ) -> Result<PeerConnections, OpenError> {
-        let Connector(machine) = *self;
-        let listener = Listener {
+        let SimulatedConnector(machine) = *self;
+        let listener = SimulatedListener {
             machine: Arc::clone(&machine),
             handler,
         };
@@ -168,7 +168,7 @@ struct SimulatedTransport {
     snapshots: SnapshotTransfers,
 }
 
-enum Payload {
+enum SimulatedPayload {
     Request(PeerRequest),
     /// A snapshot, whose chunks follow one by one.
     Snapshot(Vote, mpsc::Receiver<Bytes>),
@@ -179,7 +179,7 @@ struct Envelope {
     sender: Arc<SimulatedMachine>,
     identity: MemberIdentity,
     target: PeerTarget,
-    payload: Payload,
+    payload: SimulatedPayload,
 }
 
 type CallResult = Result<PeerResponse, PeerCallError>;
@@ -203,7 +203,7 @@ async fn handle(
     handler: Arc<PeerHandlerOnceLock>,
     sender: MemberIdentity,
     to: u64,
-    payload: Payload,
+    payload: SimulatedPayload,
 ) -> CallResult {
     let Some(handler) = handler.get().cloned() else {
         return Err(PeerCallError::NotSent("it is still starting".to_owned()));
@@ -212,8 +212,8 @@ async fn handle(
         .check_recipient(&sender.cluster, to)
         .map_err(PeerCallError::Rejected)?;
     match payload {
-        Payload::Request(request) => Ok(handler.handle(sender.node_id, request).await),
-        Payload::Snapshot(vote, mut chunks) => {
+        SimulatedPayload::Request(request) => Ok(handler.handle(sender.node_id, request).await),
+        SimulatedPayload::Snapshot(vote, mut chunks) => {
             let chunks = poll_fn(move |cx| chunks.poll_recv(cx)).map(Ok);
             handler
                 .install_snapshot(vote, chunks)
@@ -236,7 +236,8 @@ impl Envelope {
             payload,
         } = self;
         let simulation = Arc::clone(&sender.simulation);
-        let Some(Listener { machine, handler }) = simulation.network.listener(&target.address)
+        let Some(SimulatedListener { machine, handler }) =
+            simulation.network.listener(&target.address)
         else {
             if let Some(result) = result {
                 let refused = format!("{} refuses the connection", target.address);
@@ -261,7 +262,7 @@ impl Envelope {
 }
 
 impl SimulatedTransport {
-    fn envelope(&self, target: &PeerTarget, payload: Payload) -> Envelope {
+    fn envelope(&self, target: &PeerTarget, payload: SimulatedPayload) -> Envelope {
         Envelope {
             sender: Arc::clone(&self.machine),
             identity: self.identity.clone(),
@@ -300,7 +301,7 @@ impl PeerTransport for SimulatedTransport {
             && simulation.network.should_duplicate(simulation)
             && let Some(delay) = self.delay_to(target)
         {
-            let duplicate = self.envelope(target, Payload::Request(request.clone()));
+            let duplicate = self.envelope(target, SimulatedPayload::Request(request.clone()));
             drop(tokio::spawn(duplicate.deliver(delay, None)));
         }
         let Some(delay) = self.delay_to(target) else {
@@ -309,7 +310,7 @@ impl PeerTransport for SimulatedTransport {
             return Err(error);
         };
         let (sender, result) = oneshot::channel();
-        let envelope = self.envelope(target, Payload::Request(request));
+        let envelope = self.envelope(target, SimulatedPayload::Request(request));
         let waiting = async {
             drop(tokio::spawn(envelope.deliver(delay, Some(sender))));
             match result.await {
@@ -333,7 +334,7 @@ impl PeerTransport for SimulatedTransport {
             .map_err(|error| PeerCallError::NotSent(format!("taking a snapshot: {error}")))?;
         let (sending, chunks) = mpsc::channel(SNAPSHOT_CHUNKS_MAX);
         let (sender, result) = oneshot::channel();
-        let envelope = self.envelope(target, Payload::Snapshot(vote, chunks));
+        let envelope = self.envelope(target, SimulatedPayload::Snapshot(vote, chunks));
         drop(tokio::spawn(envelope.deliver(Duration::ZERO, Some(sender))));
         let mut stream = std::pin::pin!(outgoing.into_stream());
         while let Some(chunk) = stream.next().await {

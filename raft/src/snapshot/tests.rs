@@ -17,7 +17,7 @@ use openraft::{RaftLogReader, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 
 use super::*;
-use crate::command::Command;
+use crate::command::RaftCommand;
 use crate::consensus::log::RaftLog;
 use crate::consensus::state_machine::StateMachine;
 use crate::consensus::store_core::StoreCore;
@@ -26,7 +26,7 @@ use crate::observers::{History, ObserverRegistration};
 use crate::platform::now_ms;
 use crate::storage::IfMissing;
 use crate::type_config::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, Vote};
-use crate::{Change, KeyValue, Observer, Op, Range, Revision, StatePart, StoreError, Txn};
+use crate::{KeyValue, Observer, Op, Range, Revision, StatePart, StoreChange, StoreError, Txn};
 
 const TERM: u64 = 3;
 
@@ -46,7 +46,7 @@ fn vote(term: u64) -> Vote {
     Vote::from_leader_id(leader, true)
 }
 
-fn entry(index: u64, payload: EntryPayload<Arc<Command>, u64, crate::Member>) -> Entry {
+fn entry(index: u64, payload: EntryPayload<Arc<RaftCommand>, u64, crate::Member>) -> Entry {
     <Entry as openraft::entry::RaftEntry>::new(log_id(index), payload)
 }
 
@@ -69,7 +69,7 @@ fn put_entry(index: u64) -> Entry {
                 .then_some(Duration::from_secs(3600)),
         }],
     };
-    let command = Command::Txns {
+    let command = RaftCommand::Txns {
         time_ms: now_ms(),
         txns: vec![txn],
     };
@@ -80,7 +80,7 @@ fn compact_entry(index: u64, to: u64) -> Entry {
     let to = Revision(to);
     entry(
         index,
-        EntryPayload::Normal(Arc::new(Command::Compact { to })),
+        EntryPayload::Normal(Arc::new(RaftCommand::Compact { to })),
     )
 }
 
@@ -104,7 +104,7 @@ impl Observer for RecordingObserver {
         self.states.lock().push(revision);
     }
 
-    fn apply_changes(&self, changes: &[Arc<Change>]) {
+    fn apply_changes(&self, changes: &[Arc<StoreChange>]) {
         let revisions = changes.iter().map(|change| change.revision.0);
         self.changes.lock().extend(revisions);
     }

@@ -58,7 +58,7 @@ impl DbError {
 }
 
 /// A storage engine with column families, one write-ahead log and consistent views.
-pub(crate) trait Engine: Sized + Send + Sync + 'static {
+pub(crate) trait StorageEngine: Sized + Send + Sync + 'static {
     /// Writes that are applied together.
     type Batch: Send;
     /// An iterator over rows.
@@ -128,7 +128,7 @@ pub(crate) trait Engine: Sized + Send + Sync + 'static {
 }
 
 /// A consistent view of all column families of an engine.
-pub(crate) trait ReadView<E: Engine> {
+pub(crate) trait ReadView<E: StorageEngine> {
     /// Reads one value without copying it.
     fn get<T>(
         &self,

@@ -13,13 +13,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::state::{
-    AppliedState, ChangeRow, Progress, StoredState, corruption_error, decode_record,
+    AppliedState, ChangeRow, StoreProgress, StoredState, corruption_error, decode_record,
 };
 use super::{ColumnFamily, DbView, PinnedDb, ReadView, RowIterator, Rows, keys};
 use crate::codec;
 use crate::observers::{History, ScanCallback, StatePart};
 use crate::record::Record;
-use crate::{Change, ChangePage, KeyValue, Range, RangePage, Revision, StoreError};
+use crate::{ChangePage, KeyValue, Range, RangePage, Revision, StoreChange, StoreError};
 
 impl StoredState {
     pub(crate) fn get_at(&self, key: &[u8], at: Revision) -> Result<Option<Record>, StoreError> {
@@ -62,7 +62,7 @@ impl StoredState {
     /// applied entry.
     fn view<'a>(&self, db: &'a PinnedDb) -> Result<RevisionView<'a>, StoreError> {
         let snapshot = db.view();
-        let Progress {
+        let StoreProgress {
             revision,
             compacted,
             ..
@@ -75,7 +75,7 @@ impl StoredState {
             .map_err(|error| StoreError::storage("reading the revision", error))?
             .transpose()
             .map_err(|error| corruption_error("the applied state", &error))?
-            .map_or_else(Progress::default, |applied| applied.progress);
+            .map_or_else(StoreProgress::default, |applied| applied.progress);
         Ok(RevisionView {
             snapshot,
             revision,
@@ -209,7 +209,7 @@ impl RevisionView<'_> {
         check_status(&undo)
     }
 
-    fn change(&self, revision: Revision, row: ChangeRow) -> Result<Change, StoreError> {
+    fn change(&self, revision: Revision, row: ChangeRow) -> Result<StoreChange, StoreError> {
         let previous = self
             .snapshot
             .get(
@@ -237,7 +237,7 @@ impl RevisionView<'_> {
             .as_ref()
             .or(previous.as_ref())
             .map_or(Revision::ZERO, |record| record.create_revision);
-        Ok(Change {
+        Ok(StoreChange {
             revision,
             value: new.map(|record| record.value),
             previous: previous.map(|record| record.into_key_value(row.key.clone())),

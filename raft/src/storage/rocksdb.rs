@@ -9,7 +9,7 @@ use rocksdb::{
     DBRecoveryMode, InfoLogger, LogLevel, Options, ReadOptions, Snapshot, WriteBatch,
 };
 
-use super::engine::{ColumnFamily, DbError, Engine, IfMissing, ReadView, RowIterator};
+use super::engine::{ColumnFamily, DbError, IfMissing, ReadView, RowIterator, StorageEngine};
 use crate::datadir;
 
 /// Memory for blocks read from files, shared by all column families.
@@ -69,7 +69,7 @@ impl RocksDb {
     }
 }
 
-impl Engine for RocksDb {
+impl StorageEngine for RocksDb {
     type Batch = WriteBatch;
     type Rows<'a> = RocksRows<'a>;
     type View<'a> = RocksView<'a>;

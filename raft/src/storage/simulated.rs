@@ -6,14 +6,14 @@ use std::path::Path;
 use futures::future::BoxFuture;
 
 use super::Db;
-use super::engine::{ColumnFamily, DbError, Engine, IfMissing, ReadView, RowIterator};
+use super::engine::{ColumnFamily, DbError, IfMissing, ReadView, RowIterator, StorageEngine};
 use super::rocksdb::{RocksDb, RocksRows, RocksView};
-use super::tables::{TableRows, TableWrite, Tables};
+use super::tables::{ColumnFamilies, TableRows, TableWrite};
 
 /// A database on the disk of a simulated machine.
 pub(crate) trait SimulatedDatabase: Send + Sync + 'static {
     /// The current rows of all column families, in memory. Later writes do not change them.
-    fn tables(&self) -> Tables;
+    fn tables(&self) -> ColumnFamilies;
 
     /// Makes writes readable, all together.
     fn write(&self, writes: Vec<TableWrite>) -> Result<(), DbError>;
@@ -52,7 +52,7 @@ pub(crate) enum AnyBatch {
 /// A view of either engine.
 pub(crate) enum AnyView<'a> {
     Rocks(RocksView<'a>),
-    Simulated(Tables),
+    Simulated(ColumnFamilies),
 }
 
 /// A row iterator of either engine.
@@ -84,7 +84,7 @@ impl AnyEngine {
     }
 }
 
-impl Engine for AnyEngine {
+impl StorageEngine for AnyEngine {
     type Batch = AnyBatch;
     type Rows<'a> = AnyRows<'a>;
     type View<'a> = AnyView<'a>;

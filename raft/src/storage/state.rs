@@ -23,7 +23,7 @@ use crate::{Revision, StoreError};
 pub(crate) struct AppliedState {
     pub(crate) last: Option<LogId>,
     pub(crate) membership: StoredMembership,
-    pub(crate) progress: Progress,
+    pub(crate) progress: StoreProgress,
 }
 
 impl AppliedState {
@@ -38,7 +38,7 @@ impl AppliedState {
 
 /// The store's revisions and clock.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(crate) struct Progress {
+pub(crate) struct StoreProgress {
     /// The newest revision.
     pub(crate) revision: Revision,
     /// The newest compacted revision.

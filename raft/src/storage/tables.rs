@@ -30,17 +30,17 @@ impl TableWrite {
     }
 }
 
-type Table = BTreeMap<Bytes, Bytes>;
+type ColumnFamilyRows = BTreeMap<Bytes, Bytes>;
 
 /// All column families. Clones share their rows until one is written to.
 #[derive(Clone, Default)]
-pub(crate) struct Tables([Arc<Table>; ColumnFamily::ALL.len()]);
+pub(crate) struct ColumnFamilies([Arc<ColumnFamilyRows>; ColumnFamily::ALL.len()]);
 
 /// All rows, as they are stored in a checkpoint.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct TableContents(Vec<Vec<(Bytes, Bytes)>>);
 
-impl Tables {
+impl ColumnFamilies {
     pub(crate) fn family(&self, family: ColumnFamily) -> &BTreeMap<Bytes, Bytes> {
         &self.0[family as usize]
     }
@@ -78,12 +78,12 @@ impl Tables {
         }
     }
 
-    fn table(&mut self, family: ColumnFamily) -> &mut Table {
+    fn table(&mut self, family: ColumnFamily) -> &mut ColumnFamilyRows {
         Arc::make_mut(&mut self.0[family as usize])
     }
 
     pub(crate) fn contents(&self) -> TableContents {
-        let rows = |table: &Arc<Table>| {
+        let rows = |table: &Arc<ColumnFamilyRows>| {
             table
                 .iter()
                 .map(|(key, value)| (key.clone(), value.clone()))
@@ -93,9 +93,9 @@ impl Tables {
     }
 }
 
-impl From<TableContents> for Tables {
-    fn from(contents: TableContents) -> Tables {
-        let mut tables = Tables::default();
+impl From<TableContents> for ColumnFamilies {
+    fn from(contents: TableContents) -> ColumnFamilies {
+        let mut tables = ColumnFamilies::default();
         for (table, rows) in tables.0.iter_mut().zip(contents.0) {
             *table = Arc::new(rows.into_iter().collect());
         }
@@ -105,7 +105,7 @@ impl From<TableContents> for Tables {
 
 /// Iterates over the rows of one column family.
 pub(crate) struct TableRows {
-    table: Arc<Table>,
+    table: Arc<ColumnFamilyRows>,
     end: Option<Vec<u8>>,
     row: Option<(Bytes, Bytes)>,
 }

@@ -5,7 +5,9 @@ mod support;
 
 use std::time::Duration;
 
-use kontiki_raft::{Bootstrap, ClusterError, OpenError, Precondition, Role, Store, TxnOutcome};
+use kontiki_raft::{
+    Bootstrap, ClusterError, MemberRole, OpenError, Precondition, Store, TxnOutcome,
+};
 
 use support::{TestAuthority, TestCluster, numbered_member_config, put, wait_until};
 
@@ -15,13 +17,19 @@ async fn a_second_member_is_a_learner_and_a_third_makes_three_voters() {
     cluster.start_member(Bootstrap::NewCluster).await;
     cluster.put(0, "a", "1").await;
     cluster.join_new_member().await;
-    assert_eq!(cluster.roles(0).await, [Role::Voter, Role::Learner]);
+    assert_eq!(
+        cluster.roles(0).await,
+        [MemberRole::Voter, MemberRole::Learner]
+    );
     // The learner has the earlier writes, and serves clients.
     assert_eq!(cluster.read(1, "a").await.as_deref(), Some("1"));
     cluster.put(1, "b", "2").await;
     assert_eq!(cluster.read(0, "b").await.as_deref(), Some("2"));
     tokio::time::sleep(Duration::from_millis(600)).await;
-    assert_eq!(cluster.roles(1).await, [Role::Voter, Role::Learner]);
+    assert_eq!(
+        cluster.roles(1).await,
+        [MemberRole::Voter, MemberRole::Learner]
+    );
 
     cluster.join_new_member().await;
     cluster.wait_for_voters(3).await;
@@ -139,7 +147,10 @@ async fn members_can_be_removed_while_the_rest_has_a_quorum() {
         .unwrap();
     let rest = cluster.store((leader + 1) % 3).members().await.unwrap();
     assert_eq!(rest.len(), 2);
-    assert_eq!(rest.iter().filter(|m| m.role == Role::Voter).count(), 1);
+    assert_eq!(
+        rest.iter().filter(|m| m.role == MemberRole::Voter).count(),
+        1
+    );
     // The removed member learns of its removal with its next request.
     let removed = cluster.store(leader);
     let reason = wait_until("the removed member refuses reads", || async {
@@ -154,8 +165,16 @@ async fn members_can_be_removed_while_the_rest_has_a_quorum() {
     cluster.stop(leader).await;
 
     let at = (leader + 1) % 3;
-    let voter = rest.iter().find(|m| m.role == Role::Voter).unwrap().id;
-    let learner = rest.iter().find(|m| m.role == Role::Learner).unwrap().id;
+    let voter = rest
+        .iter()
+        .find(|m| m.role == MemberRole::Voter)
+        .unwrap()
+        .id;
+    let learner = rest
+        .iter()
+        .find(|m| m.role == MemberRole::Learner)
+        .unwrap()
+        .id;
     cluster.store(at).remove_member(learner).await.ok();
     let last = if cluster.store(at).node_id() == voter {
         at
@@ -187,7 +206,7 @@ async fn the_leader_of_two_can_be_removed_and_the_learner_leads() {
     assert_eq!(remaining.len(), 1);
     assert_eq!(
         (remaining[0].role, remaining[0].leader),
-        (Role::Voter, true)
+        (MemberRole::Voter, true)
     );
     cluster.stop(0).await;
     assert_eq!(cluster.read(1, "kept").await.as_deref(), Some("1"));
@@ -209,7 +228,10 @@ async fn a_member_without_its_disk_is_replaced_with_the_same_name_and_address() 
         "the replacement votes and the old member is removed",
         || async {
             let members = cluster.store(leader).members().await.ok()?;
-            let voters = members.iter().filter(|m| m.role == Role::Voter).count();
+            let voters = members
+                .iter()
+                .filter(|m| m.role == MemberRole::Voter)
+                .count();
             (members.len() == 3 && voters == 3 && !members.iter().any(|m| m.id == old))
                 .then_some(())
         },

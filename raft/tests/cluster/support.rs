@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kontiki_raft::{
-    Bootstrap, Member, Op, PEER_SERVER_NAME, PeerConfig, RaftStore, Role, Store, StoreConfig, Txn,
-    TxnOutcome,
+    Bootstrap, Member, MemberRole, Op, PEER_SERVER_NAME, PeerConfig, RaftStore, Store, StoreConfig,
+    Txn, TxnOutcome,
 };
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
@@ -282,9 +282,9 @@ impl TestCluster {
     }
 
     /// The roles of all members, voters first.
-    pub async fn roles(&self, index: usize) -> Vec<Role> {
+    pub async fn roles(&self, index: usize) -> Vec<MemberRole> {
         let members = self.store(index).members().await.unwrap();
-        let mut roles: Vec<Role> = members.iter().map(|member| member.role).collect();
+        let mut roles: Vec<MemberRole> = members.iter().map(|member| member.role).collect();
         roles.sort_unstable();
         roles
     }
@@ -292,7 +292,10 @@ impl TestCluster {
     pub async fn wait_for_voters(&self, count: usize) {
         wait_until("enough members vote", || async {
             let members = self.running_stores().next()?.members().await.ok()?;
-            let voters = members.iter().filter(|m| m.role == Role::Voter).count();
+            let voters = members
+                .iter()
+                .filter(|m| m.role == MemberRole::Voter)
+                .count();
             (voters == count).then_some(())
         })
         .await;

@@ -7,41 +7,41 @@ use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp, ToSpan, Zoned};
 
 /// A field of a schedule.
-struct Field {
+struct CronField {
     min: u32,
     max: u32,
     /// The names of the values, from the smallest.
     names: &'static [&'static str],
 }
 
-const MINUTE: Field = Field {
+const MINUTE: CronField = CronField {
     min: 0,
     max: 59,
     names: &[],
 };
-const HOUR: Field = Field {
+const HOUR: CronField = CronField {
     min: 0,
     max: 23,
     names: &[],
 };
-const DAY_OF_MONTH: Field = Field {
+const DAY_OF_MONTH: CronField = CronField {
     min: 1,
     max: 31,
     names: &[],
 };
-const MONTH: Field = Field {
+const MONTH: CronField = CronField {
     min: 1,
     max: 12,
     names: &[
         "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
     ],
 };
-const DAY_OF_WEEK: Field = Field {
+const DAY_OF_WEEK: CronField = CronField {
     min: 0,
     max: 6,
     names: &["sun", "mon", "tue", "wed", "thu", "fri", "sat"],
 };
-const FIELDS: [Field; 5] = [MINUTE, HOUR, DAY_OF_MONTH, MONTH, DAY_OF_WEEK];
+const FIELDS: [CronField; 5] = [MINUTE, HOUR, DAY_OF_MONTH, MONTH, DAY_OF_WEEK];
 
 const DESCRIPTORS: [(&str, &str); 7] = [
     ("@yearly", "0 0 1 1 *"),
@@ -199,8 +199,8 @@ fn parse_go_duration(text: &str) -> Option<Duration> {
 }
 
 /// One of `*`, `n`, `n-m`, each with an optional `/step`.
-fn parse_range(part: &str, field: &Field) -> Result<Values, String> {
-    let Field { min, max, names } = *field;
+fn parse_range(part: &str, field: &CronField) -> Result<Values, String> {
+    let CronField { min, max, names } = *field;
     let number = |s: &str| {
         let named = names
             .iter()

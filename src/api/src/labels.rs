@@ -14,7 +14,7 @@ pub const REQUIREMENTS_MAX: usize = 256;
 /// How a requirement compares a label with its values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the operators are upstream's")]
-pub enum Operator {
+pub enum LabelOperator {
     Equals,
     NotEquals,
     In,
@@ -31,7 +31,7 @@ pub struct Requirement {
     /// The label's key.
     pub key: String,
     /// How it is compared.
-    pub operator: Operator,
+    pub operator: LabelOperator,
     /// The values, sorted.
     pub values: Vec<String>,
 }
@@ -76,15 +76,15 @@ impl Requirement {
         let number = |v: &str| v.parse::<i64>().ok();
         let bound = || self.values.first().and_then(|b| number(b));
         match self.operator {
-            Operator::Equals | Operator::In => value.is_some_and(listed),
-            Operator::NotEquals | Operator::NotIn => !value.is_some_and(listed),
-            Operator::Exists => value.is_some(),
-            Operator::DoesNotExist => value.is_none(),
-            Operator::GreaterThan => value
+            LabelOperator::Equals | LabelOperator::In => value.is_some_and(listed),
+            LabelOperator::NotEquals | LabelOperator::NotIn => !value.is_some_and(listed),
+            LabelOperator::Exists => value.is_some(),
+            LabelOperator::DoesNotExist => value.is_none(),
+            LabelOperator::GreaterThan => value
                 .and_then(number)
                 .zip(bound())
                 .is_some_and(|(v, b)| v > b),
-            Operator::LessThan => value
+            LabelOperator::LessThan => value
                 .and_then(number)
                 .zip(bound())
                 .is_some_and(|(v, b)| v < b),
@@ -130,7 +130,7 @@ impl Selector {
             m.iter()
                 .map(|(k, v)| Requirement {
                     key: k.clone(),
-                    operator: Operator::Equals,
+                    operator: LabelOperator::Equals,
                     values: vec![v.clone()],
                 })
                 .collect(),
@@ -148,21 +148,22 @@ impl Selector {
     /// The message of upstream.
     pub fn parse(text: &str) -> Result<Selector, String> {
         let tokens = lex(text);
-        let mut parser = Parser {
+        let mut parser = SelectorParser {
             tokens: &tokens,
             position: 0,
         };
         let mut requirements = Vec::new();
         loop {
             match parser.peek() {
-                Token::End if requirements.is_empty() => break,
-                Token::Word(_) | Token::Not => {
+                SelectorToken::End if requirements.is_empty() => break,
+                SelectorToken::Word(_) | SelectorToken::Not => {
                     requirements.push(parser.requirement()?);
                     check_count(requirements.len())?;
                     match parser.next() {
-                        Token::End => break,
-                        Token::Comma => {
-                            if !matches!(parser.peek(), Token::Word(_) | Token::Not) {
+                        SelectorToken::End => break,
+                        SelectorToken::Comma => {
+                            if !matches!(parser.peek(), SelectorToken::Word(_) | SelectorToken::Not)
+                            {
                                 return Err(format!(
                                     "found '{}', expected: identifier after ','",
                                     parser.peek()
@@ -192,14 +193,14 @@ impl fmt::Display for Selector {
             }
             let list = r.values.join(",");
             match r.operator {
-                Operator::Equals => write!(f, "{}={list}", r.key)?,
-                Operator::NotEquals => write!(f, "{}!={list}", r.key)?,
-                Operator::In => write!(f, "{} in ({list})", r.key)?,
-                Operator::NotIn => write!(f, "{} notin ({list})", r.key)?,
-                Operator::Exists => f.write_str(&r.key)?,
-                Operator::DoesNotExist => write!(f, "!{}", r.key)?,
-                Operator::GreaterThan => write!(f, "{}>{list}", r.key)?,
-                Operator::LessThan => write!(f, "{}<{list}", r.key)?,
+                LabelOperator::Equals => write!(f, "{}={list}", r.key)?,
+                LabelOperator::NotEquals => write!(f, "{}!={list}", r.key)?,
+                LabelOperator::In => write!(f, "{} in ({list})", r.key)?,
+                LabelOperator::NotIn => write!(f, "{} notin ({list})", r.key)?,
+                LabelOperator::Exists => f.write_str(&r.key)?,
+                LabelOperator::DoesNotExist => write!(f, "!{}", r.key)?,
+                LabelOperator::GreaterThan => write!(f, "{}>{list}", r.key)?,
+                LabelOperator::LessThan => write!(f, "{}<{list}", r.key)?,
             }
         }
         Ok(())
@@ -216,7 +217,7 @@ fn check_count(requirements: usize) -> Result<(), String> {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Token {
+enum SelectorToken {
     Word(String),
     Not,
     Equals,
@@ -230,78 +231,78 @@ enum Token {
     End,
 }
 
-impl fmt::Display for Token {
+impl fmt::Display for SelectorToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Token::Word(w) => w,
-            Token::Not => "!",
-            Token::Equals => "=",
-            Token::DoubleEquals => "==",
-            Token::NotEquals => "!=",
-            Token::Greater => ">",
-            Token::Less => "<",
-            Token::Open => "(",
-            Token::Close => ")",
-            Token::Comma => ",",
-            Token::End => "",
+            SelectorToken::Word(w) => w,
+            SelectorToken::Not => "!",
+            SelectorToken::Equals => "=",
+            SelectorToken::DoubleEquals => "==",
+            SelectorToken::NotEquals => "!=",
+            SelectorToken::Greater => ">",
+            SelectorToken::Less => "<",
+            SelectorToken::Open => "(",
+            SelectorToken::Close => ")",
+            SelectorToken::Comma => ",",
+            SelectorToken::End => "",
         })
     }
 }
 
-fn lex(text: &str) -> Vec<Token> {
+fn lex(text: &str) -> Vec<SelectorToken> {
     let mut out = Vec::new();
     let mut chars = text.chars().peekable();
     while let Some(&c) = chars.peek() {
         chars.next();
         match c {
             ' ' | '\t' | '\r' | '\n' => {}
-            '(' => out.push(Token::Open),
-            ')' => out.push(Token::Close),
-            ',' => out.push(Token::Comma),
-            '>' => out.push(Token::Greater),
-            '<' => out.push(Token::Less),
-            '!' if chars.next_if_eq(&'=').is_some() => out.push(Token::NotEquals),
-            '!' => out.push(Token::Not),
-            '=' if chars.next_if_eq(&'=').is_some() => out.push(Token::DoubleEquals),
-            '=' => out.push(Token::Equals),
+            '(' => out.push(SelectorToken::Open),
+            ')' => out.push(SelectorToken::Close),
+            ',' => out.push(SelectorToken::Comma),
+            '>' => out.push(SelectorToken::Greater),
+            '<' => out.push(SelectorToken::Less),
+            '!' if chars.next_if_eq(&'=').is_some() => out.push(SelectorToken::NotEquals),
+            '!' => out.push(SelectorToken::Not),
+            '=' if chars.next_if_eq(&'=').is_some() => out.push(SelectorToken::DoubleEquals),
+            '=' => out.push(SelectorToken::Equals),
             _ => {
                 let mut w = c.to_string();
                 while let Some(c) = chars.next_if(|c| !" \t\r\n(),><!=".contains(*c)) {
                     w.push(c);
                 }
-                out.push(Token::Word(w));
+                out.push(SelectorToken::Word(w));
             }
         }
     }
-    out.push(Token::End);
+    out.push(SelectorToken::End);
     out
 }
 
-struct Parser<'a> {
-    tokens: &'a [Token],
+struct SelectorParser<'a> {
+    tokens: &'a [SelectorToken],
     position: usize,
 }
 
-impl Parser<'_> {
-    fn peek(&self) -> Token {
+impl SelectorParser<'_> {
+    fn peek(&self) -> SelectorToken {
         self.tokens
             .get(self.position)
             .cloned()
-            .unwrap_or(Token::End)
+            .unwrap_or(SelectorToken::End)
     }
 
-    fn next(&mut self) -> Token {
+    fn next(&mut self) -> SelectorToken {
         let t = self.peek();
         self.position += 1;
         t
     }
 
     fn requirement(&mut self) -> Result<Requirement, String> {
-        let negated = self.peek() == Token::Not;
+        let negated = self.peek() == SelectorToken::Not;
         if negated {
             self.next();
         }
-        let Token::Word(key) = self.next() else {
+        let SelectorToken::Word(key) = self.next() else {
             self.position -= 1;
             return Err(format!("found '{}', expected: identifier", self.peek()));
         };
@@ -316,27 +317,33 @@ impl Parser<'_> {
             })
         };
         if negated {
-            return with_key(Operator::DoesNotExist, vec![]);
+            return with_key(LabelOperator::DoesNotExist, vec![]);
         }
         match self.peek() {
-            Token::End | Token::Comma => return with_key(Operator::Exists, vec![]),
+            SelectorToken::End | SelectorToken::Comma => {
+                return with_key(LabelOperator::Exists, vec![]);
+            }
             _ => {}
         }
         let (operator, values) = match self.next() {
-            Token::Equals | Token::DoubleEquals => (Operator::Equals, vec![self.value()?]),
-            Token::NotEquals => (Operator::NotEquals, vec![self.value()?]),
-            Token::Greater => (Operator::GreaterThan, vec![self.value()?]),
-            Token::Less => (Operator::LessThan, vec![self.value()?]),
-            Token::Word(w) if w == "in" => (Operator::In, self.list()?),
-            Token::Word(w) if w == "notin" => (Operator::NotIn, self.list()?),
+            SelectorToken::Equals | SelectorToken::DoubleEquals => {
+                (LabelOperator::Equals, vec![self.value()?])
+            }
+            SelectorToken::NotEquals => (LabelOperator::NotEquals, vec![self.value()?]),
+            SelectorToken::Greater => (LabelOperator::GreaterThan, vec![self.value()?]),
+            SelectorToken::Less => (LabelOperator::LessThan, vec![self.value()?]),
+            SelectorToken::Word(w) if w == "in" => (LabelOperator::In, self.list()?),
+            SelectorToken::Word(w) if w == "notin" => (LabelOperator::NotIn, self.list()?),
             t => {
                 return Err(format!(
                     "found '{t}', expected: in, notin, =, ==, !=, gt, lt"
                 ));
             }
         };
-        if matches!(operator, Operator::GreaterThan | Operator::LessThan)
-            && values[0].parse::<i64>().is_err()
+        if matches!(
+            operator,
+            LabelOperator::GreaterThan | LabelOperator::LessThan
+        ) && values[0].parse::<i64>().is_err()
         {
             return Err(format!(
                 "values[0]: Invalid value: {:?}: for 'Gt', 'Lt' operators, the value must be an integer",
@@ -353,33 +360,33 @@ impl Parser<'_> {
 
     fn value(&mut self) -> Result<String, String> {
         match self.peek() {
-            Token::Word(w) => {
+            SelectorToken::Word(w) => {
                 self.next();
                 Ok(w)
             }
-            Token::End | Token::Comma => Ok(String::new()),
+            SelectorToken::End | SelectorToken::Comma => Ok(String::new()),
             t => Err(format!("found '{t}', expected: identifier")),
         }
     }
 
     fn list(&mut self) -> Result<Vec<String>, String> {
-        if self.next() != Token::Open {
+        if self.next() != SelectorToken::Open {
             self.position -= 1;
             return Err(format!("found '{}' expected: '('", self.peek()));
         }
         let mut values = Vec::new();
         loop {
             match self.next() {
-                Token::Word(w) => {
+                SelectorToken::Word(w) => {
                     values.push(w);
                     match self.next() {
-                        Token::Comma => {}
-                        Token::Close => break,
+                        SelectorToken::Comma => {}
+                        SelectorToken::Close => break,
                         t => return Err(format!("found '{t}', expected: ',' or ')'")),
                     }
                 }
-                Token::Comma => values.push(String::new()),
-                Token::Close => {
+                SelectorToken::Comma => values.push(String::new()),
+                SelectorToken::Close => {
                     // The empty value precedes the parenthesis, in `()` as in `(x,)`.
                     values.push(String::new());
                     break;
@@ -436,10 +443,10 @@ impl LabelSelector {
         let mut selector = Selector::from_map(&self.match_labels);
         for expression in &self.match_expressions {
             let operator = match expression.operator.as_str() {
-                "In" => Operator::In,
-                "NotIn" => Operator::NotIn,
-                "Exists" => Operator::Exists,
-                "DoesNotExist" => Operator::DoesNotExist,
+                "In" => LabelOperator::In,
+                "NotIn" => LabelOperator::NotIn,
+                "Exists" => LabelOperator::Exists,
+                "DoesNotExist" => LabelOperator::DoesNotExist,
                 other => return Err(format!("{other:?} is not a valid label selector operator")),
             };
             let mut values = expression.values.clone();

@@ -21,7 +21,7 @@ const POSIX_CLASSES: [&str; 14] = [
 /// # Errors
 /// Go's message for an expression that is not valid.
 pub fn translate_go_regex(expression: &str) -> Result<String, String> {
-    let mut translation = Translation {
+    let mut translation = PatternTranslation {
         expression,
         rest: expression,
         out: String::with_capacity(expression.len() + 8),
@@ -64,7 +64,7 @@ impl Group {
     }
 }
 
-struct Translation<'a> {
+struct PatternTranslation<'a> {
     expression: &'a str,
     rest: &'a str,
     out: String,
@@ -74,7 +74,7 @@ struct Translation<'a> {
     last_repeat: Option<&'a str>,
 }
 
-impl<'a> Translation<'a> {
+impl<'a> PatternTranslation<'a> {
     fn translate_token(&mut self) -> Result<(), String> {
         let token_start = self.rest;
         let repeat = self.last_repeat.take();

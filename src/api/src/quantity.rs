@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 /// The family of suffixes that a quantity is written with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
+pub enum QuantityFormat {
     /// `1.5e3`
     DecimalExponent,
     /// `1Ki`
@@ -19,7 +19,7 @@ pub enum Format {
 #[derive(Clone, Copy, Debug)]
 pub struct Quantity {
     nano: i128,
-    format: Format,
+    format: QuantityFormat,
 }
 
 /// The error for text that is not a quantity.
@@ -36,14 +36,14 @@ impl Quantity {
     /// Zero.
     pub const ZERO: Quantity = Quantity {
         nano: 0,
-        format: Format::DecimalSi,
+        format: QuantityFormat::DecimalSi,
     };
 
     /// A whole number, printed with decimal suffixes.
     pub fn from_units(units: i64) -> Quantity {
         Quantity {
             nano: i128::from(units) * NANO,
-            format: Format::DecimalSi,
+            format: QuantityFormat::DecimalSi,
         }
     }
 
@@ -51,7 +51,7 @@ impl Quantity {
     pub fn from_bytes(bytes: i64) -> Quantity {
         Quantity {
             nano: i128::from(bytes) * NANO,
-            format: Format::BinarySi,
+            format: QuantityFormat::BinarySi,
         }
     }
 
@@ -59,7 +59,7 @@ impl Quantity {
     pub fn from_millis(millis: i64) -> Quantity {
         Quantity {
             nano: i128::from(millis) * 1_000_000,
-            format: Format::DecimalSi,
+            format: QuantityFormat::DecimalSi,
         }
     }
 
@@ -107,7 +107,7 @@ impl Quantity {
     }
 
     /// The format that it is printed in.
-    pub fn format(self) -> Format {
+    pub fn format(self) -> QuantityFormat {
         self.format
     }
 }
@@ -241,7 +241,7 @@ fn to_nano_units(integer: &str, fraction: &str, base: i128, exponent: i32) -> i1
 }
 
 /// The base, the exponent and the format that a suffix stands for.
-fn parse_suffix(suffix: &str) -> Option<(i128, i32, Format)> {
+fn parse_suffix(suffix: &str) -> Option<(i128, i32, QuantityFormat)> {
     const BINARY: [&str; 6] = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
     const DECIMAL: [(&str, i32); 10] = [
         ("n", -9),
@@ -256,13 +256,13 @@ fn parse_suffix(suffix: &str) -> Option<(i128, i32, Format)> {
         ("E", 18),
     ];
     if let Some(i) = BINARY.iter().position(|b| *b == suffix) {
-        return Some((1024, i32::try_from(i).ok()? + 1, Format::BinarySi));
+        return Some((1024, i32::try_from(i).ok()? + 1, QuantityFormat::BinarySi));
     }
     if let Some((_, e)) = DECIMAL.iter().find(|(d, _)| *d == suffix) {
-        return Some((10, *e, Format::DecimalSi));
+        return Some((10, *e, QuantityFormat::DecimalSi));
     }
     let exponent = suffix.strip_prefix(['e', 'E'])?.parse::<i32>().ok()?;
-    Some((10, exponent.clamp(-64, 64), Format::DecimalExponent))
+    Some((10, exponent.clamp(-64, 64), QuantityFormat::DecimalExponent))
 }
 
 impl fmt::Display for Quantity {
@@ -271,7 +271,7 @@ impl fmt::Display for Quantity {
         if self.nano == 0 {
             return f.write_str("0");
         }
-        let binary = self.format == Format::BinarySi
+        let binary = self.format == QuantityFormat::BinarySi
             && self.nano.abs() >= 1024 * NANO
             && self.nano % NANO == 0;
         if binary {
@@ -287,7 +287,7 @@ impl fmt::Display for Quantity {
             n /= 1000;
             exponent += 3;
         }
-        if self.format == Format::DecimalExponent {
+        if self.format == QuantityFormat::DecimalExponent {
             return if exponent == 0 {
                 write!(f, "{n}")
             } else {

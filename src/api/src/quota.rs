@@ -35,25 +35,25 @@ const LEGACY_COUNT_RESOURCES: [&str; 4] = [
 
 /// A scope of a quota: a condition for the objects that it counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Scope {
+pub struct QuotaScope {
     name: String,
     operator: String,
     values: Vec<String>,
 }
 
 /// The scopes of a quota's spec.
-pub fn scopes(spec: &Value) -> Vec<Scope> {
+pub fn scopes(spec: &Value) -> Vec<QuotaScope> {
     let strings = |v: &Value, key: &str| -> Vec<String> {
         let items = list(v, &[key]).iter();
         items.filter_map(Value::as_str).map(str::to_owned).collect()
     };
-    let listed = strings(spec, "scopes").into_iter().map(|name| Scope {
+    let listed = strings(spec, "scopes").into_iter().map(|name| QuotaScope {
         name,
         operator: "Exists".into(),
         values: Vec::new(),
     });
     let selected = list(spec, &["scopeSelector", "matchExpressions"]);
-    let selected = selected.iter().map(|s| Scope {
+    let selected = selected.iter().map(|s| QuotaScope {
         name: text(s, &["scopeName"]).to_owned(),
         operator: text(s, &["operator"]).to_owned(),
         values: strings(s, "values"),
@@ -61,7 +61,7 @@ pub fn scopes(spec: &Value) -> Vec<Scope> {
     listed.chain(selected).collect()
 }
 
-impl Scope {
+impl QuotaScope {
     fn selects(&self, value: Option<&str>) -> bool {
         let listed = value.is_some_and(|v| self.values.iter().any(|x| x == v));
         match self.operator.as_str() {
@@ -112,7 +112,7 @@ impl Scope {
 }
 
 /// Whether the object matches all scopes. Objects other than pods and claims match none.
-pub fn matches_scopes(resource: &Resource, object: &Value, scopes: &[Scope]) -> bool {
+pub fn matches_scopes(resource: &Resource, object: &Value, scopes: &[QuotaScope]) -> bool {
     scopes
         .iter()
         .all(|s| match (resource.group, resource.plural) {

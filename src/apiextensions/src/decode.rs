@@ -3,7 +3,7 @@
 use kontiki_api::ApiError;
 use kontiki_api::field::{Error, ErrorKind, Path};
 use kontiki_api::object::{map_mut, name, text};
-use kontiki_schema::{Decoded, ExpectedKind, Strictness};
+use kontiki_schema::{DecodedObject, ExpectedKind, Strictness};
 use serde_json::Value;
 
 use crate::StructuralSchema;
@@ -28,7 +28,7 @@ pub fn decode_value(
     schema: &StructuralSchema,
     expected: ExpectedKind<'_>,
     strictness: Strictness,
-) -> Result<Decoded, ApiError> {
+) -> Result<DecodedObject, ApiError> {
     let is_text = |key: &str| value.get(key).is_none_or(|v| v.is_string() || v.is_null());
     if !(value.is_object() || value.is_null()) || !is_text("apiVersion") || !is_text("kind") {
         // These errors are the same for all kinds, so the decoder of built-in kinds reports them, with the schema converted to its type.
@@ -67,7 +67,7 @@ pub fn decode_value(
     if strictness == Strictness::Strict && !warnings.is_empty() {
         return Err(refuse(&strict_error(&warnings)));
     }
-    Ok(Decoded { value, warnings })
+    Ok(DecodedObject { value, warnings })
 }
 
 /// [`decode_value`] for the result of a patch or an apply. An empty list of managed fields stays, as it resets them. Returns warnings.

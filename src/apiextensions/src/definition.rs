@@ -49,11 +49,11 @@ pub struct Definition {
     /// The API group.
     pub group: String,
     /// The accepted names (`status.acceptedNames`).
-    pub names: Names,
+    pub names: CustomResourceNames,
     /// Whether the objects are namespaced.
     pub namespaced: bool,
     /// The versions, in the order of the definition.
-    pub versions: Vec<Version>,
+    pub versions: Vec<CustomResourceVersion>,
     /// How objects are converted between versions.
     pub conversion: Conversion,
     /// Whether the CRD is being deleted. New objects are refused then.
@@ -62,7 +62,7 @@ pub struct Definition {
 
 /// The names of a custom resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Names {
+pub struct CustomResourceNames {
     /// The plural name, as in paths.
     pub plural: String,
     /// The singular name.
@@ -89,7 +89,7 @@ pub enum Conversion {
 
 /// A version of a custom resource.
 #[derive(Clone, Debug)]
-pub struct Version {
+pub struct CustomResourceVersion {
     /// Its name, as in `v1`.
     pub name: String,
     /// Whether the API server serves this version.
@@ -171,7 +171,8 @@ impl Definition {
         }
         let group = text(object, &["spec", "group"]).to_owned();
         let versions = list(object, &["spec", "versions"]).iter();
-        let versions: Vec<Version> = versions.map(|v| parse_version(&group, &names, v)).collect();
+        let versions: Vec<CustomResourceVersion> =
+            versions.map(|v| parse_version(&group, &names, v)).collect();
         if !versions.iter().any(|v| v.storage) {
             return Err(ParseError("it has no storage version".to_owned()));
         }
@@ -192,7 +193,7 @@ impl Definition {
     }
 
     /// The version in which objects are stored.
-    pub fn storage_version(&self) -> &Version {
+    pub fn storage_version(&self) -> &CustomResourceVersion {
         let mut versions = self.versions.iter();
         let storage = versions.find(|v| v.storage);
         storage.expect("a definition is parsed only with a storage version")
@@ -208,8 +209,8 @@ fn string_list_field(value: &Value, key: &str) -> Vec<String> {
     items.filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
-fn parse_names(value: &Value) -> Names {
-    Names {
+fn parse_names(value: &Value) -> CustomResourceNames {
+    CustomResourceNames {
         plural: string_field(value, "plural"),
         singular: string_field(value, "singular"),
         kind: string_field(value, "kind"),
@@ -219,7 +220,7 @@ fn parse_names(value: &Value) -> Names {
     }
 }
 
-fn parse_version(group: &str, names: &Names, value: &Value) -> Version {
+fn parse_version(group: &str, names: &CustomResourceNames, value: &Value) -> CustomResourceVersion {
     let name = string_field(value, "name");
     let flag = |key: &str| value.get(key).and_then(Value::as_bool).unwrap_or(false);
     let deprecation_warning =
@@ -230,7 +231,7 @@ fn parse_version(group: &str, names: &Names, value: &Value) -> Version {
     let columns = list(value, &["additionalPrinterColumns"]).iter();
     let selectable = list(value, &["selectableFields"]).iter();
     let schema = get(value, &["schema", "openAPIV3Schema"]);
-    Version {
+    CustomResourceVersion {
         served: flag("served"),
         storage: flag("storage"),
         deprecation_warning,

@@ -13,10 +13,10 @@ const PATH_BYTES_MAX: usize = 4096;
 
 /// A parsed path.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct JsonPath(Vec<Step>);
+pub struct JsonPath(Vec<JsonPathStep>);
 
 #[derive(Clone, Debug, PartialEq)]
-enum Step {
+enum JsonPathStep {
     /// The field with this name.
     Field(String),
     /// The item at this index; negative ones count from the end.
@@ -26,18 +26,18 @@ enum Step {
     /// All fields or items.
     All,
     /// The items that match.
-    Filter(Filter),
+    Filter(JsonPathFilter),
 }
 
 /// `?(@.path op value)`; without an operator the path has to exist.
 #[derive(Clone, Debug, PartialEq)]
-struct Filter {
+struct JsonPathFilter {
     path: JsonPath,
-    comparison: Option<(Operator, Value)>,
+    comparison: Option<(JsonPathOperator, Value)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Operator {
+enum JsonPathOperator {
     Equal,
     NotEqual,
     Less,
@@ -46,13 +46,13 @@ enum Operator {
     GreaterOrEqual,
 }
 
-const OPERATORS: [(&str, Operator); 6] = [
-    ("==", Operator::Equal),
-    ("!=", Operator::NotEqual),
-    ("<=", Operator::LessOrEqual),
-    (">=", Operator::GreaterOrEqual),
-    ("<", Operator::Less),
-    (">", Operator::Greater),
+const OPERATORS: [(&str, JsonPathOperator); 6] = [
+    ("==", JsonPathOperator::Equal),
+    ("!=", JsonPathOperator::NotEqual),
+    ("<=", JsonPathOperator::LessOrEqual),
+    (">=", JsonPathOperator::GreaterOrEqual),
+    ("<", JsonPathOperator::Less),
+    (">", JsonPathOperator::Greater),
 ];
 
 impl JsonPath {
@@ -91,9 +91,9 @@ impl JsonPath {
         let mut current = value;
         for (i, step) in self.0.iter().enumerate() {
             current = match step {
-                Step::Field(name) => current.get(name)?,
-                Step::Index(index) => item(current, *index)?,
-                Step::Slice(..) | Step::All | Step::Filter(_) => {
+                JsonPathStep::Field(name) => current.get(name)?,
+                JsonPathStep::Index(index) => item(current, *index)?,
+                JsonPathStep::Slice(..) | JsonPathStep::All | JsonPathStep::Filter(_) => {
                     let rest = JsonPath(self.0[i..].to_vec());
                     return rest.find(current).into_iter().next();
                 }
@@ -107,7 +107,7 @@ impl JsonPath {
     pub fn set(&self, object: &mut Value, value: Value) -> bool {
         let mut current = object;
         for step in &self.0 {
-            let Step::Field(name) = step else {
+            let JsonPathStep::Field(name) = step else {
                 return false;
             };
             if !current.is_object() {
@@ -120,18 +120,20 @@ impl JsonPath {
     }
 }
 
-impl Step {
+impl JsonPathStep {
     fn select<'a>(&self, value: &'a Value) -> Vec<&'a Value> {
         match self {
-            Step::Field(name) => value.get(name).into_iter().collect(),
-            Step::Index(index) => item(value, *index).into_iter().collect(),
-            Step::Slice(start, end) => slice(value, *start, *end).into_iter().flatten().collect(),
-            Step::All => match value {
+            JsonPathStep::Field(name) => value.get(name).into_iter().collect(),
+            JsonPathStep::Index(index) => item(value, *index).into_iter().collect(),
+            JsonPathStep::Slice(start, end) => {
+                slice(value, *start, *end).into_iter().flatten().collect()
+            }
+            JsonPathStep::All => match value {
                 Value::Array(items) => items.iter().collect(),
                 Value::Object(fields) => fields.values().collect(),
                 _ => Vec::new(),
             },
-            Step::Filter(filter) => {
+            JsonPathStep::Filter(filter) => {
                 let items = value.as_array().into_iter().flatten();
                 items.filter(|item| filter.matches(item)).collect()
             }
@@ -161,7 +163,7 @@ fn slice(value: &Value, start: Option<i64>, end: Option<i64>) -> Option<&[Value]
     items.get(start..end)
 }
 
-impl Filter {
+impl JsonPathFilter {
     fn matches(&self, item: &Value) -> bool {
         let found = self.path.find(item);
         let Some((operator, operand)) = &self.comparison else {
@@ -179,18 +181,18 @@ impl Filter {
             (a, b) => (*a == b).then_some(Ordering::Equal),
         };
         match operator {
-            Operator::Equal => order == Some(Ordering::Equal),
-            Operator::NotEqual => order != Some(Ordering::Equal),
-            Operator::Less => order == Some(Ordering::Less),
-            Operator::LessOrEqual => order.is_some_and(Ordering::is_le),
-            Operator::Greater => order == Some(Ordering::Greater),
-            Operator::GreaterOrEqual => order.is_some_and(Ordering::is_ge),
+            JsonPathOperator::Equal => order == Some(Ordering::Equal),
+            JsonPathOperator::NotEqual => order != Some(Ordering::Equal),
+            JsonPathOperator::Less => order == Some(Ordering::Less),
+            JsonPathOperator::LessOrEqual => order.is_some_and(Ordering::is_le),
+            JsonPathOperator::Greater => order == Some(Ordering::Greater),
+            JsonPathOperator::GreaterOrEqual => order.is_some_and(Ordering::is_ge),
         }
     }
 }
 
 /// Parses a name up to the next unescaped `.` or `[`.
-fn parse_field(text: &str) -> Result<(Step, &str), String> {
+fn parse_field(text: &str) -> Result<(JsonPathStep, &str), String> {
     let mut name = String::new();
     let mut chars = text.char_indices();
     let mut end = text.len();
@@ -206,21 +208,21 @@ fn parse_field(text: &str) -> Result<(Step, &str), String> {
     }
     match name.as_str() {
         "" => Err(format!("a name is missing before {:?}", &text[end..])),
-        "*" => Ok((Step::All, &text[end..])),
-        _ => Ok((Step::Field(name), &text[end..])),
+        "*" => Ok((JsonPathStep::All, &text[end..])),
+        _ => Ok((JsonPathStep::Field(name), &text[end..])),
     }
 }
 
 /// Parses the contents of brackets; `text` begins after the opening bracket.
-fn parse_bracket(text: &str) -> Result<(Step, &str), String> {
+fn parse_bracket(text: &str) -> Result<(JsonPathStep, &str), String> {
     let end = closing_bracket(text).ok_or("a bracket is not closed")?;
     let (inner, rest) = (text[..end].trim(), &text[end + 1..]);
     let step = if inner == "*" {
-        Step::All
+        JsonPathStep::All
     } else if let Some(filter) = inner.strip_prefix("?(").and_then(|f| f.strip_suffix(')')) {
-        Step::Filter(parse_filter(filter)?)
+        JsonPathStep::Filter(parse_filter(filter)?)
     } else if let Some(name) = unquoted(inner) {
-        Step::Field(name)
+        JsonPathStep::Field(name)
     } else {
         let index = |text: &str| {
             text.parse::<i64>()
@@ -228,8 +230,8 @@ fn parse_bracket(text: &str) -> Result<(Step, &str), String> {
         };
         let bound = |text: &str| (!text.is_empty()).then(|| index(text)).transpose();
         match inner.split_once(':') {
-            Some((start, end)) => Step::Slice(bound(start)?, bound(end)?),
-            None => Step::Index(index(inner)?),
+            Some((start, end)) => JsonPathStep::Slice(bound(start)?, bound(end)?),
+            None => JsonPathStep::Index(index(inner)?),
         }
     };
     Ok((step, rest))
@@ -266,7 +268,7 @@ fn unquoted(text: &str) -> Option<String> {
     Some(out)
 }
 
-fn parse_filter(text: &str) -> Result<Filter, String> {
+fn parse_filter(text: &str) -> Result<JsonPathFilter, String> {
     // kubectl's dialect has no nested filters either, and they would need unbounded recursion.
     if text.contains("?(") {
         return Err("filters cannot be nested".into());
@@ -281,7 +283,7 @@ fn parse_filter(text: &str) -> Result<Filter, String> {
     let first = found.min_by_key(|(offset, symbol, _)| (*offset, std::cmp::Reverse(symbol.len())));
     let Some((offset, symbol, operator)) = first else {
         let path = JsonPath::parse(path.trim())?;
-        return Ok(Filter {
+        return Ok(JsonPathFilter {
             path,
             comparison: None,
         });
@@ -292,7 +294,7 @@ fn parse_filter(text: &str) -> Result<Filter, String> {
         None => serde_json::from_str(operand)
             .map_err(|_| format!("{operand:?} is neither text in quotes nor a number"))?,
     };
-    Ok(Filter {
+    Ok(JsonPathFilter {
         path: JsonPath::parse(path[..offset].trim())?,
         comparison: Some((operator, operand)),
     })

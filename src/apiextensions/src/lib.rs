@@ -19,7 +19,8 @@ mod structural;
 pub use decode::{check_patched_object, decode_value};
 pub use definition::names;
 pub use definition::{
-    Conversion, Definition, JsonPathWithText, Names, ParseError, PrinterColumn, ScalePaths, Version,
+    Conversion, CustomResourceNames, CustomResourceVersion, Definition, JsonPathWithText,
+    ParseError, PrinterColumn, ScalePaths,
 };
 pub use json_path::JsonPath;
 pub use rules::Rules;

@@ -30,7 +30,7 @@ struct SchemaRules {
     json_type: String,
     /// The CEL type of `self`; `None` if the value has no rules of its own.
     self_declaration: Option<Declaration>,
-    rules: Vec<Rule>,
+    rules: Vec<CompiledCelRule>,
     properties: BTreeMap<String, SchemaRules>,
     /// The rules of a map's values.
     map_values: Option<Box<SchemaRules>>,
@@ -41,7 +41,7 @@ struct SchemaRules {
 
 /// A compiled rule.
 #[derive(Debug)]
-struct Rule {
+struct CompiledCelRule {
     program: Program,
     text: String,
     message: String,

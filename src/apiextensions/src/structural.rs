@@ -35,7 +35,7 @@ pub use encoded_default::EncodedDefault;
 use node::StructuralNode;
 pub(crate) use prune::MalformedMetadata;
 use source::SchemaSource;
-use validation_result::{ValidationResult, ValuePath};
+use validation_result::{ValidationPath, ValidationResult};
 
 /// The schema of the objects of a version (`openAPIV3Schema`). Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -178,7 +178,7 @@ impl StructuralSchema {
 fn validate_value(node: &StructuralNode, new: &Value, old: Option<&Value>) -> Vec<Error> {
     let validate = |old: Option<&Value>| {
         let mut found = ValidationResult::default();
-        validate::validate(node, new, old, &ValuePath::ROOT, &mut found);
+        validate::validate(node, new, old, &ValidationPath::ROOT, &mut found);
         found.into_errors()
     };
     let errors = validate(None);

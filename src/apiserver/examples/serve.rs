@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use kontiki_apiserver::{AdmissionConfiguration, ApiServer, Config, TokenIssuer};
+use kontiki_apiserver::{AdmissionConfiguration, ApiServer, ApiServerConfig, TokenIssuer};
 use kontiki_base::{Metrics, Tasks};
 use kontiki_pki::tls::ReloadableCertificate;
 use kontiki_pki::{CertificateProfile, Pki};
@@ -17,7 +17,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     };
     kontiki_base::logging::init(
         &std::env::var("LOG").unwrap_or("info".into()),
-        kontiki_base::logging::Format::Text,
+        kontiki_base::logging::LogFormat::Text,
     )?;
     let address: SocketAddr = address.parse()?;
     let dir = tempfile::tempdir()?;
@@ -34,7 +34,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         &dns,
         &[address.ip()],
     ))?;
-    let config = Config {
+    let config = ApiServerConfig {
         listen: vec![address],
         advertise_address: address.ip(),
         serving_certificate: ReloadableCertificate::new(&serving)?,

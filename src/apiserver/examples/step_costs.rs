@@ -14,7 +14,7 @@ use kontiki_apiserver::masters::Members;
 use kontiki_auth::authorizer::Attributes;
 use kontiki_auth::authorizer::rbac::{PolicyResource, RbacAuthorizer};
 use kontiki_base::Tasks;
-use kontiki_raft::{Change, Observer, Op, Range, Revision, StatePart, Store, Txn};
+use kontiki_raft::{Observer, Op, Range, Revision, StatePart, Store, StoreChange, Txn};
 use serde_json::json;
 
 const WRITES: u32 = 20_000;
@@ -39,7 +39,7 @@ struct NoopObserver;
 
 impl Observer for NoopObserver {
     fn replace_state(&self, _: Vec<StatePart<'_>>, _: Revision) {}
-    fn apply_changes(&self, _: &[Arc<Change>]) {}
+    fn apply_changes(&self, _: &[Arc<StoreChange>]) {}
 }
 
 /// The time of one write.

@@ -70,7 +70,7 @@ pub(crate) mod webhook;
 
 /// The operation of an admission request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Operation {
+pub(crate) enum AdmissionOperation {
     /// Creates an object, or posts to a subresource such as `eviction`.
     Create,
     Update,
@@ -79,21 +79,21 @@ pub(crate) enum Operation {
     Connect,
 }
 
-impl Operation {
+impl AdmissionOperation {
     /// The name in the rules of webhooks.
     fn name(self) -> &'static str {
         match self {
-            Operation::Create => "CREATE",
-            Operation::Update => "UPDATE",
-            Operation::Delete => "DELETE",
-            Operation::Connect => "CONNECT",
+            AdmissionOperation::Create => "CREATE",
+            AdmissionOperation::Update => "UPDATE",
+            AdmissionOperation::Delete => "DELETE",
+            AdmissionOperation::Connect => "CONNECT",
         }
     }
 }
 
 /// A write as plugins see it; the fields are those of `AdmissionRequest` in `admission.k8s.io`.
 pub(crate) struct AdmissionRequest<'a> {
-    pub(crate) operation: Operation,
+    pub(crate) operation: AdmissionOperation,
     pub(crate) resource: &'static Resource,
     /// Empty for the object itself.
     pub(crate) subresource: &'a str,
@@ -113,7 +113,7 @@ pub(crate) struct AdmissionRequest<'a> {
 impl<'a> AdmissionRequest<'a> {
     /// A write to this resource, without name and objects.
     pub(crate) fn new(
-        operation: Operation,
+        operation: AdmissionOperation,
         resource: &'static Resource,
         namespace: &'a str,
         user: &'a UserInfo,
@@ -153,7 +153,7 @@ impl<'a> AdmissionRequest<'a> {
 
     /// Whether the write creates an object of this resource.
     fn creates(&self, group: &str, plural: &str) -> bool {
-        self.operation == Operation::Create
+        self.operation == AdmissionOperation::Create
             && self.subresource.is_empty()
             && self.is_for(group, plural)
     }
@@ -335,7 +335,7 @@ impl AdmissionChain {
             Box::new(default_storage_class::DefaultStorageClass),
             Box::new(storage_object_in_use_protection::StorageObjectInUseProtection),
             Box::new(persistent_volume_claim_resize::PersistentVolumeClaimResize),
-            Box::new(runtime_class::RuntimeClass),
+            Box::new(runtime_class::RuntimeClassAdmission),
             Box::new(certificate_approval::CertificateApproval),
             Box::new(certificate_signing::CertificateSigning),
             Box::new(certificate_subject_restriction::CertificateSubjectRestriction),
@@ -350,7 +350,7 @@ impl AdmissionChain {
             Box::new(resource_claim_status::ResourceClaimStatus),
             Box::new(validating_policies),
             Box::new(validating_webhooks),
-            Box::new(resource_quota::ResourceQuota::default()),
+            Box::new(resource_quota::ResourceQuotaAdmission::default()),
         ];
         let metrics = AdmissionStepMetrics::new(&metrics, plugins.len());
         AdmissionChain { plugins, metrics }

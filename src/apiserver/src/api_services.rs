@@ -147,7 +147,7 @@ pub(crate) struct ExtensionApi {
 /// All APIServices.
 #[derive(Default)]
 pub(crate) struct ApiServices {
-    inner: RwLock<Inner>,
+    inner: RwLock<ApiServiceTable>,
     /// The interned resources, keyed by group and version.
     interned_resources: Mutex<HashMap<(&'static str, &'static str), InternedResources>>,
     /// Incremented on every change that is visible in discovery.
@@ -159,7 +159,7 @@ pub(crate) struct ApiServices {
 }
 
 #[derive(Default)]
-struct Inner {
+struct ApiServiceTable {
     by_name: BTreeMap<Box<str>, Arc<ApiService>>,
     /// The APIServices of extension servers, keyed by group and version.
     extensions: HashMap<(&'static str, &'static str), Arc<ApiService>>,

@@ -21,12 +21,12 @@ use serde_json::{Value, json};
 
 use crate::cache::Entry;
 use crate::kind::Kind;
-use event::{Event, Outcome, Payload};
+use event::{AuditEvent, AuditPayload, AuditedOutcome};
 pub(crate) use event::{ObjectReference, RequestMetadata, source_ips, user_agent};
 pub use log_file::AuditLogConfig;
 use log_file::LogFile;
+use policy::{AuditLevel, AuditStage, Decision};
 pub use policy::{AuditPolicy, AuditPolicyError};
-use policy::{Decision, Level, Stage};
 use writer::EventQueue;
 
 mod event;
@@ -130,14 +130,14 @@ impl Auditor {
     ) -> Option<Arc<RequestAudit>> {
         let decision = self.policy.evaluate(user, attributes);
         let level = match decision.level {
-            Level::None => "None",
-            Level::Metadata => "Metadata",
-            Level::Request => "Request",
-            Level::RequestResponse => "RequestResponse",
+            AuditLevel::None => "None",
+            AuditLevel::Metadata => "Metadata",
+            AuditLevel::Request => "Request",
+            AuditLevel::RequestResponse => "RequestResponse",
         };
         let levels = &self.metrics.levels;
         levels.get_or_create(&LevelLabels { level }).inc();
-        if decision.level == Level::None {
+        if decision.level == AuditLevel::None {
             return None;
         }
         let audit = RequestAudit {
@@ -146,7 +146,7 @@ impl Auditor {
             request: Arc::new(metadata()),
             outcome: Mutex::default(),
         };
-        audit.log(Stage::RequestReceived, Outcome::default());
+        audit.log(AuditStage::RequestReceived, AuditedOutcome::default());
         Some(Arc::new(audit))
     }
 
@@ -160,19 +160,19 @@ pub(crate) struct RequestAudit {
     auditor: Arc<Auditor>,
     decision: Decision,
     request: Arc<RequestMetadata>,
-    outcome: Mutex<Outcome>,
+    outcome: Mutex<AuditedOutcome>,
 }
 
 impl RequestAudit {
-    fn log(&self, stage: Stage, outcome: Outcome) {
+    fn log(&self, stage: AuditStage, outcome: AuditedOutcome) {
         if self.decision.omits(stage) {
             return;
         }
         let time = match stage {
-            Stage::RequestReceived => self.request.received_at,
+            AuditStage::RequestReceived => self.request.received_at,
             _ => self.auditor.now(),
         };
-        self.auditor.queue.push(Event {
+        self.auditor.queue.push(AuditEvent {
             request: self.request.clone(),
             decision: self.decision,
             stage,
@@ -223,8 +223,8 @@ impl RequestAudit {
 
     /// Records the body of the request.
     pub(crate) fn record_request_body(&self, content_type: &str, body: &Bytes) {
-        if self.decision.level >= Level::Request && !body.is_empty() {
-            let body = Payload::Body(content_type.to_owned(), body.clone());
+        if self.decision.level >= AuditLevel::Request && !body.is_empty() {
+            let body = AuditPayload::Body(content_type.to_owned(), body.clone());
             self.outcome.lock().request_object = Some(body);
         }
     }
@@ -247,7 +247,7 @@ impl RequestAudit {
         code: StatusCode,
         object: impl FnOnce() -> ResponseObject,
     ) {
-        if self.decision.level == Level::RequestResponse {
+        if self.decision.level == AuditLevel::RequestResponse {
             self.outcome.lock().response_object = Some(object().0);
         }
         self.record_status_code(code);
@@ -258,15 +258,15 @@ impl RequestAudit {
         if object::text(value, &["kind"]) == "Status" {
             self.outcome.lock().status = Some(without_kind(value.clone()));
         }
-        self.record_response(code, || ResponseObject(Payload::json(value)));
+        self.record_response(code, || ResponseObject(AuditPayload::json(value)));
     }
 
     /// Records the error that the request failed with.
     pub(crate) fn record_error(&self, error: &ApiError) {
         let status = error.0.to_value();
         let mut outcome = self.outcome.lock();
-        if self.decision.level == Level::RequestResponse {
-            outcome.response_object = Some(Payload::json(&status));
+        if self.decision.level == AuditLevel::RequestResponse {
+            outcome.response_object = Some(AuditPayload::json(&status));
         }
         outcome.status = Some(without_kind(status));
     }
@@ -284,22 +284,22 @@ impl RequestAudit {
     pub(crate) fn log_response_started(&self, code: StatusCode) {
         self.record_status_code(code);
         let outcome = self.outcome.lock().clone();
-        self.log(Stage::ResponseStarted, outcome);
+        self.log(AuditStage::ResponseStarted, outcome);
     }
 }
 
 /// The object of a response. It is encoded when its event is written.
-pub(crate) struct ResponseObject(Payload);
+pub(crate) struct ResponseObject(AuditPayload);
 
 impl ResponseObject {
     /// An object as it is stored.
     pub(crate) fn stored(kind: &Arc<Kind>, object: &Bytes) -> ResponseObject {
-        ResponseObject(Payload::Stored(kind.clone(), object.clone()))
+        ResponseObject(AuditPayload::Stored(kind.clone(), object.clone()))
     }
 
     /// A list of stored objects.
     pub(crate) fn list(kind: &Arc<Kind>, revision: u64, entries: &[Arc<Entry>]) -> ResponseObject {
-        ResponseObject(Payload::List(kind.clone(), revision, entries.to_vec()))
+        ResponseObject(AuditPayload::List(kind.clone(), revision, entries.to_vec()))
     }
 }
 
@@ -318,12 +318,12 @@ impl Drop for RequestAudit {
         let stage = if std::thread::panicking() {
             let error = ApiError::internal("the request panicked");
             outcome.status = Some(without_kind(error.0.to_value()));
-            Stage::Panic
+            AuditStage::Panic
         } else {
             outcome.status.get_or_insert_with(
                 || json!({"metadata": {}, "message": "Connection closed early"}),
             );
-            Stage::ResponseComplete
+            AuditStage::ResponseComplete
         };
         self.log(stage, outcome);
     }

@@ -27,7 +27,7 @@ const FRAME_BYTES: usize = 64 * 1024;
 const LAST_ITEM_BYTES: usize = 16 * 1024;
 
 /// The seats of a request; see [`Body::hold_seats`].
-type Seats = Box<dyn Send + Sync>;
+type HeldSeats = Box<dyn Send + Sync>;
 
 /// An error that aborts a body.
 pub(crate) type BodyError = Box<dyn std::error::Error + Send + Sync>;
@@ -37,7 +37,7 @@ pub(crate) enum Body {
     /// Complete bytes.
     Full(Option<Bytes>),
     /// Complete bytes that are sent in pieces, so that a client that does not read them holds its seats.
-    Large(Box<(Bytes, Seats)>),
+    Large(Box<(Bytes, HeldSeats)>),
     /// A list of stored objects.
     List(Box<ListBody>),
     /// The events of a watch.
@@ -120,7 +120,7 @@ impl http_body::Body for Body {
         match self {
             Body::Full(b) => b.is_none(),
             Body::Large(large) => large.0.is_empty(),
-            Body::List(l) => l.stage == Stage::Done,
+            Body::List(l) => l.stage == ListBodyStage::Done,
             Body::Watch(_) => false,
             Body::Stream(s) => s.is_end_stream(),
         }
@@ -138,7 +138,7 @@ impl http_body::Body for Body {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum ListBodyStage {
     Head,
     Items,
     Done,
@@ -146,7 +146,7 @@ enum Stage {
 
 /// A list of stored objects: its items are the served bytes, without apiVersion and kind for built-in kinds.
 pub(crate) struct ListBody {
-    stage: Stage,
+    stage: ListBodyStage,
     head: Bytes,
     entries: std::vec::IntoIter<Arc<Entry>>,
     /// Whether items have apiVersion and kind.
@@ -155,7 +155,7 @@ pub(crate) struct ListBody {
     /// The uncompressed bytes that are still to be sent. It does not count down if the list is compressed.
     bytes_remaining: u64,
     gzip: Option<GzEncoder<Vec<u8>>>,
-    seats: Option<Seats>,
+    seats: Option<HeldSeats>,
 }
 
 const LIST_TAIL: &[u8] = b"]}\n";
@@ -183,7 +183,7 @@ impl ListBody {
         let commas = entries.len().saturating_sub(1);
         let bytes_remaining = (head.len() + items + commas + LIST_TAIL.len()) as u64;
         ListBody {
-            stage: Stage::Head,
+            stage: ListBodyStage::Head,
             head,
             entries: entries.into_iter(),
             items_have_type_meta,
@@ -205,14 +205,14 @@ impl ListBody {
     }
 
     fn next_chunk(&mut self) -> Option<Bytes> {
-        while self.stage != Stage::Done {
+        while self.stage != ListBodyStage::Done {
             let uncompressed = self.next_uncompressed_chunk();
             let Some(gzip) = &mut self.gzip else {
                 self.bytes_remaining -= uncompressed.len() as u64;
                 return Some(uncompressed.freeze());
             };
             gzip.write_all(&uncompressed).expect("writes to a Vec");
-            let out = if self.stage == Stage::Done {
+            let out = if self.stage == ListBodyStage::Done {
                 self.gzip
                     .take()
                     .expect("the encoder was just used")
@@ -231,14 +231,14 @@ impl ListBody {
     fn next_uncompressed_chunk(&mut self) -> BytesMut {
         let bytes_left = usize::try_from(self.bytes_remaining).unwrap_or(usize::MAX);
         let mut out = BytesMut::with_capacity(bytes_left.min(FRAME_BYTES + LAST_ITEM_BYTES));
-        if self.stage == Stage::Head {
+        if self.stage == ListBodyStage::Head {
             out.extend_from_slice(&self.head);
-            self.stage = Stage::Items;
+            self.stage = ListBodyStage::Items;
         }
         while out.len() < FRAME_BYTES {
             let Some(e) = self.entries.next() else {
                 out.extend_from_slice(LIST_TAIL);
-                self.stage = Stage::Done;
+                self.stage = ListBodyStage::Done;
                 break;
             };
             out.extend_from_slice(if std::mem::take(&mut self.is_first_item) {
@@ -262,7 +262,7 @@ pub(crate) struct WatchBody {
     metrics: WatchMetrics,
     guards: Vec<Arc<dyn Send + Sync>>,
     /// The seats of the request, until the initial events are sent.
-    seats: Option<Seats>,
+    seats: Option<HeldSeats>,
 }
 
 impl WatchBody {

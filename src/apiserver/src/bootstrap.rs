@@ -21,9 +21,9 @@ use serde_json::{Value, json};
 
 use crate::api_services::METRICS_GROUP_VERSION;
 use crate::cache::Entry;
-use crate::config::Config;
+use crate::config::ApiServerConfig;
 use crate::discovery::Discovery;
-use crate::engine::{Engine, RequestContext, Target, WritablePart};
+use crate::engine::{Engine, RequestContext, TargetObject, WritablePart};
 use crate::kind::Kind;
 use crate::masters;
 use crate::options::{DeleteOptions, WriteOptions};
@@ -53,7 +53,7 @@ struct BootstrapObject {
 pub(crate) async fn run(
     engine: &Engine,
     discovery: &Discovery,
-    config: &Config,
+    config: &ApiServerConfig,
     port: u16,
 ) -> Result<(), ApiError> {
     // The error can be dropped: the periodic calls of `ensure_essential_objects` get the same one, and report it.
@@ -105,7 +105,7 @@ pub(crate) async fn run(
 /// The store is unavailable.
 pub(crate) async fn ensure_essential_objects(
     engine: &Engine,
-    config: &Config,
+    config: &ApiServerConfig,
     port: u16,
 ) -> Result<Option<ApiError>, ApiError> {
     // The ServiceCIDR comes first, because Services get their addresses from it.
@@ -134,7 +134,7 @@ pub(crate) async fn ensure_essential_objects(
 }
 
 /// The Service `default/kubernetes`.
-fn kubernetes_service(config: &Config, port: u16) -> BootstrapObject {
+fn kubernetes_service(config: &ApiServerConfig, port: u16) -> BootstrapObject {
     let address = config.kubernetes_service_ip();
     BootstrapObject {
         group: "",
@@ -152,7 +152,7 @@ fn kubernetes_service(config: &Config, port: u16) -> BootstrapObject {
 }
 
 /// The ConfigMap `cluster-info` for machines that join. A controller signs it for each bootstrap token.
-fn cluster_info(config: &Config, port: u16) -> BootstrapObject {
+fn cluster_info(config: &ApiServerConfig, port: u16) -> BootstrapObject {
     let server = format!(
         "https://{}",
         SocketAddr::new(config.advertise_address, port)
@@ -228,7 +228,7 @@ async fn add_secondary_service_cidr(engine: &Engine, cidrs: Vec<Value>) -> Resul
         return Ok(());
     }
     object["spec"]["cidrs"] = cidrs.into();
-    let target = Target {
+    let target = TargetObject {
         kind: &kind,
         namespace: "",
         name: "kubernetes",
@@ -271,7 +271,7 @@ async fn set_service_cidr_ready(engine: &Engine) -> Result<(), ApiError> {
             "lastTransitionTime": kontiki_api::object::time_text(engine.now()),
         }]},
     });
-    let target = Target {
+    let target = TargetObject {
         kind: &kind,
         namespace: "",
         name: "kubernetes",
@@ -335,7 +335,7 @@ async fn reconcile_rbac_object(
 ) -> Result<(), ApiError> {
     let user = UserInfo::api_server();
     let call = server_request_context(&user, FIELD_MANAGER);
-    let target = Target {
+    let target = TargetObject {
         kind,
         namespace: &existing.namespace,
         name: &existing.name,

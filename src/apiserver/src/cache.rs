@@ -10,7 +10,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use kontiki_api::ApiError;
-use kontiki_raft::{Change, KeyValue};
+use kontiki_raft::{KeyValue, StoreChange};
 use parking_lot::RwLock;
 use tokio::sync::mpsc;
 
@@ -32,9 +32,9 @@ mod watchers;
 use by_node::NodeIndex;
 pub(crate) use conversion_budget::ConversionMemoryBudget;
 pub(crate) use entry::Entry;
-pub(crate) use event::{Event, EventKind, WatcherEvent};
-use filter::Scope;
-pub(crate) use filter::{Filter, ResourceScope};
+pub(crate) use event::{CacheEvent, EventKind, WatcherEvent};
+use filter::WatchScope;
+pub(crate) use filter::{CacheFilter, ResourceScope};
 pub(crate) use follower::CacheFollower;
 pub(crate) use forms::{ConversionClaim, FormId};
 use watchers::Watchers;
@@ -83,7 +83,7 @@ pub(crate) struct Cache {
     prefix: String,
     entry_format: RwLock<EntryFormat>,
     follower: Option<Box<dyn CacheFollower>>,
-    inner: RwLock<Inner>,
+    inner: RwLock<CacheContents>,
 }
 
 /// The strategy and form with which new entries are built. For custom resources they change with the CustomResourceDefinition.
@@ -93,14 +93,14 @@ struct EntryFormat {
     form: Option<FormId>,
 }
 
-struct Inner {
+struct CacheContents {
     /// Whether the cache has been loaded before.
     loaded: bool,
     entries: BTreeMap<Box<str>, Arc<Entry>>,
     by_node: NodeIndex,
     revision: u64,
     /// The recent events, oldest first, for watches from an earlier revision.
-    recent_events: VecDeque<Arc<Event>>,
+    recent_events: VecDeque<Arc<CacheEvent>>,
     recent_event_bytes: usize,
     /// The cache has all events after this revision: that of the newest dropped event, or of the last reload.
     history_starts_after: u64,
@@ -109,7 +109,7 @@ struct Inner {
 
 impl Cache {
     pub(crate) fn new(prefix: String, strategy: SharedStrategy) -> Cache {
-        let inner = Inner {
+        let inner = CacheContents {
             loaded: false,
             entries: BTreeMap::new(),
             by_node: NodeIndex::default(),
@@ -237,7 +237,7 @@ impl Cache {
     }
 
     /// Builds the event for a change from the store's history, which reaches further back than this cache's.
-    pub(crate) fn event_from_history(&self, change: &Change) -> Option<Arc<Event>> {
+    pub(crate) fn event_from_history(&self, change: &StoreChange) -> Option<Arc<CacheEvent>> {
         let (_, object_key) = keys::split(&change.key)?;
         let revision = change.revision.0;
         let old = change
@@ -255,9 +255,9 @@ impl Cache {
                 let format = self.entry_format.read();
                 let form = format.form.map(|_| FormId::STORED_AT_UNKNOWN_REVISION);
                 let format = (&*format.strategy, form);
-                Event::for_write(kind, object_key, stored, revision, old, format).ok()?
+                CacheEvent::for_write(kind, object_key, stored, revision, old, format).ok()?
             }
-            None => Event::for_deletion(old?, revision),
+            None => CacheEvent::for_deletion(old?, revision),
         };
         Some(Arc::new(event))
     }
@@ -268,7 +268,7 @@ impl Cache {
     }
 
     /// Applies a change and sends it to the watchers.
-    pub(crate) fn apply(&self, object_key: &str, change: &Change) {
+    pub(crate) fn apply(&self, object_key: &str, change: &StoreChange) {
         let revision = change.revision.0;
         let old = self.inner.read().entries.get(object_key).cloned();
         let event = match &change.value {
@@ -280,7 +280,7 @@ impl Cache {
                 };
                 let format = self.entry_format.read();
                 let format = (&*format.strategy, format.form);
-                match Event::for_write(kind, object_key, stored, revision, old, format) {
+                match CacheEvent::for_write(kind, object_key, stored, revision, old, format) {
                     Ok(e) => e,
                     Err(e) => {
                         tracing::error!(prefix = self.prefix, place = object_key, error = %e, "an object in the store cannot be read");
@@ -289,7 +289,7 @@ impl Cache {
                 }
             }
             None => match old {
-                Some(old) => Event::for_deletion(old, revision),
+                Some(old) => CacheEvent::for_deletion(old, revision),
                 None => return,
             },
         };
@@ -327,7 +327,7 @@ impl Cache {
     }
 
     /// The objects that match, in key order.
-    pub(crate) fn snapshot(&self, filter: &Filter) -> Snapshot {
+    pub(crate) fn snapshot(&self, filter: &CacheFilter) -> Snapshot {
         let inner = self.inner.read();
         Snapshot {
             entries: inner.matching_entries(filter),
@@ -350,7 +350,7 @@ impl Cache {
     /// Registers a watcher. `current_revision` is a revision up to which the cache is known to be complete.
     pub(crate) fn subscribe(
         self: &Arc<Self>,
-        filter: Filter,
+        filter: CacheFilter,
         start: WatchStart,
         current_revision: u64,
     ) -> Result<Subscription, ApiError> {
@@ -393,8 +393,8 @@ impl Cache {
     }
 }
 
-impl Inner {
-    fn matching_entries(&self, filter: &Filter) -> Vec<Arc<Entry>> {
+impl CacheContents {
+    fn matching_entries(&self, filter: &CacheFilter) -> Vec<Arc<Entry>> {
         let matches = |e: &Arc<Entry>| filter.matches(e);
         if let Some(object_key) = filter.single_object_key() {
             return self
@@ -405,7 +405,7 @@ impl Inner {
                 .into_iter()
                 .collect();
         }
-        if let Scope::Node(node) = filter.index_scope() {
+        if let WatchScope::Node(node) = filter.index_scope() {
             let on_node = self.by_node.get(&node).iter().filter(|e| matches(e));
             let mut found: Vec<_> = on_node.cloned().collect();
             found.sort_by_cached_key(|e| keys::namespaced_name(&e.namespace, &e.name));
@@ -428,7 +428,7 @@ impl Inner {
             .collect()
     }
 
-    fn push_event(&mut self, event: Arc<Event>) {
+    fn push_event(&mut self, event: Arc<CacheEvent>) {
         self.recent_event_bytes += event.estimated_bytes();
         self.recent_events.push_back(event);
         while self.recent_events.len() > RECENT_EVENTS_MAX

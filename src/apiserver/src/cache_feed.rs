@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::thread;
 
-use kontiki_raft::{Change, KeyValue, Observer, Revision, StatePart};
+use kontiki_raft::{KeyValue, Observer, Revision, StatePart, StoreChange};
 
 use crate::cache::{Cache, Entry};
 use crate::custom_kinds::CustomKinds;
@@ -99,7 +99,7 @@ impl Observer for CacheFeed {
         added.for_each(|c| load(&c));
     }
 
-    fn apply_changes(&self, changes: &[Arc<Change>]) {
+    fn apply_changes(&self, changes: &[Arc<StoreChange>]) {
         for change in changes {
             if let Some((cache, object_key)) =
                 self.cache_for_key(&change.key, change.revision.0 - 1)

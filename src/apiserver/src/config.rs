@@ -1,4 +1,4 @@
-//! [`Config`]: the addresses, credentials and options with which the API server is started. No I/O.
+//! [`ApiServerConfig`]: the addresses, credentials and options with which the API server is started. No I/O.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -11,12 +11,12 @@ use kontiki_pki::tls::ReloadableCertificate;
 
 use crate::admission::AdmissionConfiguration;
 use crate::audit::AuditConfig;
-use crate::custom_endpoints::Endpoints;
+use crate::custom_endpoints::CustomEndpoints;
 use crate::service_account_keys::ServiceAccountKeys;
 
 /// The configuration of an API server.
 #[derive(Clone)]
-pub struct Config {
+pub struct ApiServerConfig {
     /// The addresses to listen on. Port 0 selects a free port.
     pub listen: Vec<SocketAddr>,
     /// The address under which clients in the cluster reach it: the endpoint of the Service `default/kubernetes`.
@@ -46,14 +46,14 @@ pub struct Config {
     /// The configuration of the admission plugins.
     pub admission: AdmissionConfiguration,
     /// The handler for Kontiki's own endpoints under `/kontiki/v1/`; without it they return 404.
-    pub custom_endpoints: Option<Arc<dyn Endpoints>>,
+    pub custom_endpoints: Option<Arc<dyn CustomEndpoints>>,
     /// The audit log; `None` logs no requests.
     pub audit: Option<AuditConfig>,
 }
 
-impl std::fmt::Debug for Config {
+impl std::fmt::Debug for ApiServerConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Config")
+        f.debug_struct("ApiServerConfig")
             .field("listen", &self.listen)
             .field("advertise", &self.advertise_address)
             .finish_non_exhaustive()
@@ -69,7 +69,7 @@ pub struct KubeletAccess {
     pub ca_pem: String,
 }
 
-impl Config {
+impl ApiServerConfig {
     /// The address of the Service `default/kubernetes`: the first of the primary service range.
     pub fn kubernetes_service_ip(&self) -> IpAddr {
         kontiki_base::ip::nth_address(self.service_cidr.primary(), 1)

@@ -1,7 +1,7 @@
 //! Tracks the open client connections, enforces limits on them, and closes idle or stalled ones.
 //!
-//! Entry point: [`Connections::open`]. Limits apply per client address, so that one client cannot starve the others. At a limit,
-//! unauthenticated connections are closed first. [`Connections::close_idle_or_stalled`] closes idle connections, and connections whose client does
+//! Entry point: [`ServedConnections::open`]. Limits apply per client address, so that one client cannot starve the others. At a limit,
+//! unauthenticated connections are closed first. [`ServedConnections::close_idle_or_stalled`] closes idle connections, and connections whose client does
 //! not read its response.
 
 use std::collections::HashMap;
@@ -74,10 +74,10 @@ impl ConnectionLimits {
 
 /// The open connections of a server.
 #[derive(Debug)]
-pub(crate) struct Connections {
+pub(crate) struct ServedConnections {
     limits: ConnectionLimits,
     started: Instant,
-    by_address: Mutex<HashMap<IpAddr, Vec<Arc<Connection>>>>,
+    by_address: Mutex<HashMap<IpAddr, Vec<Arc<ServedConnection>>>>,
     over_limit: Counter,
 }
 
@@ -87,7 +87,7 @@ struct OverLimit;
 
 /// An open connection.
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub(crate) struct ServedConnection {
     address: IpAddr,
     /// Closes the connection.
     close_token: CancellationToken,
@@ -105,13 +105,13 @@ pub(crate) struct Connection {
 /// Removes the connection when it is dropped.
 #[derive(Debug)]
 pub(crate) struct ConnectionGuard {
-    connection: Arc<Connection>,
-    connections: Arc<Connections>,
+    connection: Arc<ServedConnection>,
+    connections: Arc<ServedConnections>,
 }
 
-impl Connections {
-    pub(crate) fn new(limits: ConnectionLimits, metrics: &Metrics) -> Arc<Connections> {
-        Arc::new(Connections {
+impl ServedConnections {
+    pub(crate) fn new(limits: ConnectionLimits, metrics: &Metrics) -> Arc<ServedConnections> {
+        Arc::new(ServedConnections {
             limits,
             started: Instant::now(),
             by_address: Mutex::default(),
@@ -141,7 +141,7 @@ impl Connections {
             evicted.close_token.cancel();
             remove(&mut by_address, &evicted);
         }
-        let connection = Arc::new(Connection {
+        let connection = Arc::new(ServedConnection {
             address,
             close_token: server.child_token(),
             is_authenticated: AtomicBool::new(false),
@@ -164,9 +164,9 @@ impl Connections {
     /// Returns the connection to evict before this client gets a new one, or `None` if no limit is reached.
     fn connection_to_evict(
         &self,
-        by_address: &HashMap<IpAddr, Vec<Arc<Connection>>>,
+        by_address: &HashMap<IpAddr, Vec<Arc<ServedConnection>>>,
         address: IpAddr,
-    ) -> Result<Option<Arc<Connection>>, OverLimit> {
+    ) -> Result<Option<Arc<ServedConnection>>, OverLimit> {
         let client_connections = by_address.get(&address).map_or(&[][..], Vec::as_slice);
         let unauthenticated = client_connections
             .iter()
@@ -221,15 +221,18 @@ fn client_key(address: IpAddr) -> IpAddr {
 }
 
 /// Returns the best candidate for eviction.
-fn best_to_evict(connections: &[Arc<Connection>]) -> Option<&Arc<Connection>> {
-    let importance = |c: &&Arc<Connection>| {
+fn best_to_evict(connections: &[Arc<ServedConnection>]) -> Option<&Arc<ServedConnection>> {
+    let importance = |c: &&Arc<ServedConnection>| {
         let has_requests = c.open_requests.load(Ordering::Relaxed) > 0;
         (c.is_authenticated(), has_requests, c.last_activity_ms())
     };
     connections.iter().min_by_key(importance)
 }
 
-fn remove(by_address: &mut HashMap<IpAddr, Vec<Arc<Connection>>>, connection: &Arc<Connection>) {
+fn remove(
+    by_address: &mut HashMap<IpAddr, Vec<Arc<ServedConnection>>>,
+    connection: &Arc<ServedConnection>,
+) {
     if let Some(client_connections) = by_address.get_mut(&connection.address) {
         client_connections.retain(|c| !Arc::ptr_eq(c, connection));
         if client_connections.is_empty() {
@@ -247,7 +250,7 @@ fn now_ms(started: Instant) -> u64 {
     ms(started.elapsed()) + 1
 }
 
-impl Connection {
+impl ServedConnection {
     fn is_authenticated(&self) -> bool {
         self.is_authenticated.load(Ordering::Relaxed)
     }
@@ -307,7 +310,7 @@ impl Connection {
 
 impl ConnectionGuard {
     /// The connection.
-    pub(crate) fn connection(&self) -> &Arc<Connection> {
+    pub(crate) fn connection(&self) -> &Arc<ServedConnection> {
         &self.connection
     }
 
@@ -325,7 +328,7 @@ impl Drop for ConnectionGuard {
 
 /// A request that is being served, or whose response is being sent.
 #[derive(Debug)]
-pub(crate) struct OpenRequest(Arc<Connection>);
+pub(crate) struct OpenRequest(Arc<ServedConnection>);
 
 impl OpenRequest {
     /// Wraps the response body, which keeps the request counted until it is dropped.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use kontiki_api::object::text;
 use kontiki_api::{ApiError, Reason};
-use kontiki_apiextensions::Version;
+use kontiki_apiextensions::CustomResourceVersion;
 use kontiki_base::{CancellationToken, run_cpu_bound};
 use kontiki_registry::CustomResource;
 use serde_json::Value;
@@ -246,7 +246,7 @@ impl Converter {
         &self,
         form: &CrdConverter,
         custom: &CustomResource,
-        version: &Version,
+        version: &CustomResourceVersion,
         objects: &mut [Value],
     ) -> Result<(), ApiError> {
         let api_version = format!("{}/{}", custom.definition().group, version.name);
@@ -273,7 +273,7 @@ impl Converter {
 }
 
 /// The last step of every conversion: sets the `apiVersion` and prunes the object.
-fn set_version_and_prune(object: &mut Value, api_version: &str, version: &Version) {
+fn set_version_and_prune(object: &mut Value, api_version: &str, version: &CustomResourceVersion) {
     object["apiVersion"] = api_version.into();
     version.schema.prune(object);
 }

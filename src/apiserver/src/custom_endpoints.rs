@@ -1,5 +1,5 @@
 //! The interface for Kontiki's own endpoints under `/kontiki/v1/`. The API server authenticates and authorizes the requests; the `kontiki`
-//! binary implements [`Endpoints`] to handle them.
+//! binary implements [`CustomEndpoints`] to handle them.
 //!
 //! A bootstrap token for masters may add a master. Everything else is for administrators only, not for components of the cluster.
 
@@ -15,7 +15,7 @@ pub use kontiki_auth::authorizer::{ENDPOINTS_PATH, JOIN_MASTER_PATH};
 
 /// Handles requests under [`ENDPOINTS_PATH`].
 #[async_trait]
-pub trait Endpoints: Send + Sync + 'static {
+pub trait CustomEndpoints: Send + Sync + 'static {
     /// Handles an authorized request.
     ///
     /// # Errors
@@ -52,11 +52,11 @@ pub struct EndpointResponse {
     /// The media type of the content.
     pub content_type: &'static str,
     /// The body.
-    pub content: Content,
+    pub content: EndpointContent,
 }
 
 /// The body of a response.
-pub enum Content {
+pub enum EndpointContent {
     /// All bytes.
     Full(Bytes),
     /// A stream.
@@ -77,7 +77,7 @@ impl EndpointResponse {
         EndpointResponse {
             status: StatusCode::OK,
             content_type: "application/json",
-            content: Content::Full(format!("{value}\n").into()),
+            content: EndpointContent::Full(format!("{value}\n").into()),
         }
     }
 
@@ -86,7 +86,7 @@ impl EndpointResponse {
         EndpointResponse {
             status: StatusCode::OK,
             content_type,
-            content: Content::Stream(body),
+            content: EndpointContent::Stream(body),
         }
     }
 }

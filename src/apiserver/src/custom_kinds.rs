@@ -13,7 +13,7 @@ use std::thread;
 use kontiki_api::catalogue::Subresource;
 use kontiki_api::object;
 use kontiki_api::{Resource, interned};
-use kontiki_apiextensions::{Definition, Version, names};
+use kontiki_apiextensions::{CustomResourceVersion, Definition, names};
 use kontiki_registry::{CustomResource, SharedStrategy, Strategy, strategy};
 use parking_lot::RwLock;
 use serde_json::Value;
@@ -39,13 +39,13 @@ const SUBRESOURCE_VERBS: [&str; 3] = ["get", "patch", "update"];
 /// The kinds of custom resources.
 #[derive(Default)]
 pub(crate) struct CustomKinds {
-    inner: RwLock<Inner>,
+    inner: RwLock<CustomKindTable>,
     /// Incremented on every change, so that discovery and OpenAPI documents can be regenerated.
     generation: AtomicU64,
 }
 
 #[derive(Default)]
-struct Inner {
+struct CustomKindTable {
     /// The caches, keyed by storage key prefix. They outlive their definitions, because the objects may.
     caches: HashMap<String, Arc<Cache>>,
     /// The served definitions, keyed by name.
@@ -71,7 +71,7 @@ struct ServedDefinition {
 }
 
 /// The effect of a changed definition on the served kinds.
-enum Change {
+enum ServedKindsChange {
     Unchanged,
     Served(ServedDefinition),
     Removed,
@@ -203,7 +203,12 @@ impl CustomKinds {
     }
 
     /// Computes the effect of a definition's new state on the kinds; `None` means that it was deleted.
-    fn plan_change(&self, name: &str, definition: Option<&Value>, revision: u64) -> Change {
+    fn plan_change(
+        &self,
+        name: &str,
+        definition: Option<&Value>,
+        revision: u64,
+    ) -> ServedKindsChange {
         let definition = definition.filter(|_| !names_built_in_resource(name));
         let hashes = definition.and_then(DefinitionHashes::from_definition);
         let (old_hashes, form) = {
@@ -220,10 +225,10 @@ impl CustomKinds {
             form.set_definition_revision(if keeps_form { revision } else { 0 });
         }
         let (Some(definition), Some(hashes)) = (definition, hashes) else {
-            return old_hashes.map_or(Change::Unchanged, |_| Change::Removed);
+            return old_hashes.map_or(ServedKindsChange::Unchanged, |_| ServedKindsChange::Removed);
         };
         if old_hashes == Some(hashes) {
-            return Change::Unchanged;
+            return ServedKindsChange::Unchanged;
         }
         let form = form.filter(|_| keeps_form);
         let (kinds, form) = match Definition::parse(definition) {
@@ -236,19 +241,19 @@ impl CustomKinds {
                 (Vec::new(), None)
             }
         };
-        Change::Served(ServedDefinition {
+        ServedKindsChange::Served(ServedDefinition {
             hashes,
             kinds,
             form,
         })
     }
 
-    fn apply(&self, name: &str, change: Change) {
+    fn apply(&self, name: &str, change: ServedKindsChange) {
         let mut inner = self.inner.write();
         let replaced = match change {
-            Change::Unchanged => return,
-            Change::Removed => inner.definitions.remove(name),
-            Change::Served(served) => {
+            ServedKindsChange::Unchanged => return,
+            ServedKindsChange::Removed => inner.definitions.remove(name),
+            ServedKindsChange::Served(served) => {
                 for kind in &served.kinds {
                     let same_plural = inner.by_plural.entry(kind.resource.plural).or_default();
                     same_plural.push(kind.clone());
@@ -312,7 +317,7 @@ impl CustomKinds {
 }
 
 /// The resource of a version.
-fn resource(definition: &Definition, version: &Version) -> &'static Resource {
+fn resource(definition: &Definition, version: &CustomResourceVersion) -> &'static Resource {
     let names = &definition.names;
     let kind = interned::text(&names.kind);
     let subresource = |name, group, version, kind| Subresource {

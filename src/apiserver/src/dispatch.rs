@@ -24,16 +24,16 @@ use crate::aggregator::Aggregator;
 use crate::api_services::{ApiService, METRICS_GROUP_VERSION};
 use crate::audit::{Auditor, RequestAudit, ResponseObject};
 use crate::engine::{
-    DeleteResponseBody, Engine, List, ListOptions, RequestContext, Target, Watch, WatchOptions,
-    WritablePart, WriteResult,
+    DeleteResponseBody, Engine, List, ListOptions, RequestContext, TargetObject, Watch,
+    WatchOptions, WritablePart, WriteResult,
 };
 use crate::flowcontrol::FlowControlRequest;
 use crate::kind::Kind;
 use crate::negotiate::{self, AcceptedMediaType, OfferedRepresentations};
 use crate::options::{DeleteOptions, WriteOptions, WriteVerb};
-use crate::request::{Query, ResourcePath};
+use crate::request::{RequestQuery, ResourcePath};
 use crate::resource_metrics::ResourceMetrics;
-use crate::streams::{self, Upstream};
+use crate::streams::{self, StreamUpstream};
 
 mod connect;
 mod decode;
@@ -61,13 +61,13 @@ pub(crate) struct ResourceRequest<'a> {
     pub(crate) user: &'a UserInfo,
     pub(crate) method: &'a Method,
     pub(crate) path: &'a ResourcePath,
-    pub(crate) query: &'a Query,
+    pub(crate) query: &'a RequestQuery,
     /// The header `Accept`; empty accepts JSON.
     pub(crate) accept: &'a str,
     /// The header `Content-Type`; empty is JSON.
     pub(crate) content_type: &'a str,
     pub(crate) user_agent: &'a str,
-    pub(crate) body: RequestBody<'a>,
+    pub(crate) body: ApiRequestBody<'a>,
     /// Set for the scheduler and the controllers: the revision at which their master wrote the store key that names the leader (see
     /// `engine/fence.rs`). Their writes are rejected once another master has written that key.
     pub(crate) fence: Option<u64>,
@@ -76,7 +76,7 @@ pub(crate) struct ResourceRequest<'a> {
 }
 
 /// The body of a request. It is read after authorization only.
-pub(crate) enum RequestBody<'a> {
+pub(crate) enum ApiRequestBody<'a> {
     Full(Bytes),
     /// An HTTP body. The request waits for its seats (its share of concurrency in API Priority and Fairness) only after the body has been
     /// read.
@@ -103,7 +103,7 @@ pub(crate) enum Reply {
     /// An object that is not stored, such as a `Status`, a `Scale` or a review.
     Value(StatusCode, Value),
     /// The request has to be forwarded, as those for logs and `exec` are.
-    Forward(Upstream),
+    Forward(StreamUpstream),
     /// An extension server serves the group version.
     Extension(Arc<ApiService>),
 }
@@ -152,11 +152,11 @@ pub(crate) fn resource_not_found() -> ApiError {
     e
 }
 
-impl RequestBody<'_> {
+impl ApiRequestBody<'_> {
     async fn read(self) -> Result<Bytes, ApiError> {
         let (incoming, flow_request) = match self {
-            RequestBody::Full(bytes) => return Ok(bytes),
-            RequestBody::Incoming(incoming, flow_request) => (incoming, flow_request),
+            ApiRequestBody::Full(bytes) => return Ok(bytes),
+            ApiRequestBody::Incoming(incoming, flow_request) => (incoming, flow_request),
         };
         flow_request.reserve_body_bytes(incoming.size_hint().exact())?;
         match Limited::new(incoming, BODY_BYTES_MAX).collect().await {
@@ -233,7 +233,7 @@ impl Dispatcher {
             has_protobuf: kind.custom_resource().is_none(),
         };
         response.accepted_media_type = negotiate::negotiate(request.accept, query, offered)?;
-        let operation = Operation {
+        let operation = AuthorizedOperation {
             engine: &self.engine,
             tokens: &self.tokens,
             authenticator: &self.authenticator,
@@ -367,24 +367,24 @@ fn write_options(request: &ResourceRequest<'_>, verb: &str) -> Result<WriteOptio
 }
 
 /// An authorized request, ready to run.
-struct Operation<'a> {
+struct AuthorizedOperation<'a> {
     engine: &'a Engine,
     tokens: &'a ServiceAccountTokens,
     authenticator: &'a RequestAuthenticator,
     kind: &'a Arc<Kind>,
     path: &'a ResourcePath,
-    query: &'a Query,
+    query: &'a RequestQuery,
     content_type: &'a str,
     accepted_media_type: AcceptedMediaType,
     context: RequestContext<'a>,
 }
 
-impl Operation<'_> {
+impl AuthorizedOperation<'_> {
     async fn run(
         &self,
         verb: &str,
         method: &Method,
-        body: RequestBody<'_>,
+        body: ApiRequestBody<'_>,
     ) -> Result<Reply, ApiError> {
         let Some(part) = WritablePart::from_subresource(&self.path.subresource) else {
             return Box::pin(self.run_subresource(method, body)).await;
@@ -402,7 +402,7 @@ impl Operation<'_> {
         &self,
         verb: &str,
         part: WritablePart,
-        body: RequestBody<'_>,
+        body: ApiRequestBody<'_>,
     ) -> Result<Reply, ApiError> {
         match verb {
             "create" => self.create(body).await,
@@ -430,8 +430,8 @@ impl Operation<'_> {
         }
     }
 
-    fn target(&self) -> Target<'_> {
-        Target {
+    fn target(&self) -> TargetObject<'_> {
+        TargetObject {
             kind: self.kind,
             namespace: &self.path.namespace,
             name: &self.path.name,
@@ -448,7 +448,7 @@ impl Operation<'_> {
         Ok(Reply::Object(status, self.kind.clone(), written.object))
     }
 
-    async fn read_body(&self, body: RequestBody<'_>) -> Result<Bytes, ApiError> {
+    async fn read_body(&self, body: ApiRequestBody<'_>) -> Result<Bytes, ApiError> {
         let bytes = body.read().await?;
         if let Some(audit) = self.context.audit() {
             audit.record_request_body(self.content_type, &bytes);
@@ -457,7 +457,7 @@ impl Operation<'_> {
     }
 
     /// The object in the body, checked, defaulted and in the version in which it is stored.
-    async fn read_object(&self, body: RequestBody<'_>) -> Result<Value, ApiError> {
+    async fn read_object(&self, body: ApiRequestBody<'_>) -> Result<Value, ApiError> {
         let bytes = self.read_body(body).await?;
         let validation = self.context.options.field_validation;
         let (object, warnings) = decode::object(self.kind, self.content_type, &bytes, validation)?;
@@ -509,7 +509,7 @@ impl Operation<'_> {
         Ok(Reply::Watch(self.kind.clone(), Box::new(watch)))
     }
 
-    async fn create(&self, body: RequestBody<'_>) -> Result<Reply, ApiError> {
+    async fn create(&self, body: ApiRequestBody<'_>) -> Result<Reply, ApiError> {
         let object = self.read_object(body).await?;
         let (resource, namespace) = (self.kind.resource, &self.path.namespace);
         if is_review(resource.group, resource.plural) {
@@ -551,7 +551,7 @@ impl Operation<'_> {
         }
     }
 
-    async fn delete(&self, body: RequestBody<'_>) -> Result<Reply, ApiError> {
+    async fn delete(&self, body: ApiRequestBody<'_>) -> Result<Reply, ApiError> {
         let options = self.delete_options(&self.read_body(body).await?)?;
         let deleted = self
             .engine
@@ -568,7 +568,7 @@ impl Operation<'_> {
         })
     }
 
-    async fn delete_collection(&self, body: RequestBody<'_>) -> Result<Reply, ApiError> {
+    async fn delete_collection(&self, body: ApiRequestBody<'_>) -> Result<Reply, ApiError> {
         let body = self.read_body(body).await?;
         let selection = ListOptions::from_query(self.query, self.kind)?;
         let options = self.delete_options(&body)?;

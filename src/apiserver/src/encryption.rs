@@ -23,14 +23,14 @@ use bytes::Bytes;
 use kontiki_base::Tasks;
 use kontiki_pki::EncryptionKey;
 use kontiki_raft::{
-    Change, ChangePage, KeyValue, Leadership, Observer, ObserverRegistration, Op, Precondition,
-    Range, RangePage, Revision, Store, StoreError, StoreMetrics, Txn, TxnOutcome,
+    ChangePage, KeyValue, Leadership, Observer, ObserverRegistration, Op, Precondition, Range,
+    RangePage, Revision, Store, StoreChange, StoreError, StoreMetrics, Txn, TxnOutcome,
 };
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use crate::StartError;
+use crate::ApiServerStartError;
 use crate::keys;
 use crate::masters::Members;
 use keyring::{CurrentKeys, Keyring};
@@ -88,7 +88,7 @@ impl EncryptedStore {
         store: Arc<dyn Store>,
         config: EncryptionConfig,
         tasks: &Tasks,
-    ) -> Result<Arc<EncryptedStore>, StartError> {
+    ) -> Result<Arc<EncryptedStore>, ApiServerStartError> {
         // The text is the purpose label of the key derivation: another label gives another key.
         let key_encryption_key = EncryptionKey::derive(&config.peer_ca_key_pem, "data at rest")?;
         let keyring = Arc::new(Keyring::new(store.clone(), key_encryption_key));
@@ -157,7 +157,7 @@ fn has_encrypted_prefix(key: &[u8]) -> bool {
 }
 
 /// Whether a change has an encrypted value.
-fn has_encrypted_value(change: &Change) -> bool {
+fn has_encrypted_value(change: &StoreChange) -> bool {
     let previous = change.previous.as_ref().map(|kv| &kv.value);
     let mut values = change.value.iter().chain(previous);
     values.any(|v| value::is_encrypted(v))
@@ -180,11 +180,11 @@ impl Keyring {
         kv
     }
 
-    fn decrypt_change(&self, change: &Arc<Change>) -> Arc<Change> {
+    fn decrypt_change(&self, change: &Arc<StoreChange>) -> Arc<StoreChange> {
         if !has_encrypted_value(change) {
             return change.clone();
         }
-        let mut change = Change::clone(change);
+        let mut change = StoreChange::clone(change);
         let value = change.value.as_ref();
         change.value = value.map(|value| self.decrypt_or_return_unchanged(&change.key, value));
         change.previous = change.previous.map(|kv| self.decrypt_kv(kv));

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use crate::admission::webhook::WebhookConfigurations;
 use crate::admission::{
-    AdmissionChain, AdmissionConfiguration, AdmissionPolicies, AdmissionRequest, Operation,
+    AdmissionChain, AdmissionConfiguration, AdmissionOperation, AdmissionPolicies, AdmissionRequest,
 };
 use crate::audit::RequestAudit;
 use crate::cache::Entry;
@@ -125,7 +125,7 @@ impl<'a> RequestContext<'a> {
     /// The admission request of a write, without name and objects.
     fn admission_request<'b>(
         &'b self,
-        operation: Operation,
+        operation: AdmissionOperation,
         kind: &Kind,
         namespace: &'b str,
     ) -> AdmissionRequest<'b> {
@@ -221,7 +221,7 @@ impl<'a> RequestContext<'a> {
 
 /// The object that a request names.
 #[derive(Clone, Copy)]
-pub(crate) struct Target<'a> {
+pub(crate) struct TargetObject<'a> {
     /// The resource, in the version of the request.
     pub(crate) kind: &'a Arc<Kind>,
     /// The namespace; empty for cluster-scoped kinds.
@@ -361,7 +361,7 @@ impl Engine {
 
     /// Whether an entry is the newest revision of its object. Rejected and no-op writes need this check, because they never reach the
     /// store, which would detect a stale entry.
-    async fn is_latest(&self, target: Target<'_>, entry: &Entry) -> Result<bool, ApiError> {
+    async fn is_latest(&self, target: TargetObject<'_>, entry: &Entry) -> Result<bool, ApiError> {
         self.wait_for_read_index().await?;
         let cached = target.kind.cache.get(&entry.namespace, &entry.name);
         Ok(cached.is_some_and(|e| e.revision == entry.revision))
@@ -370,7 +370,7 @@ impl Engine {
     /// The object in the cache. A missing one is looked up again after the cache has applied all committed writes.
     pub(crate) async fn get_cached_syncing_on_miss(
         &self,
-        target: Target<'_>,
+        target: TargetObject<'_>,
     ) -> Result<Arc<Entry>, ApiError> {
         if target
             .kind
@@ -384,14 +384,14 @@ impl Engine {
     }
 
     /// The object in the cache, in the version of the request.
-    async fn get_cached(&self, target: Target<'_>) -> Result<Arc<Entry>, ApiError> {
+    async fn get_cached(&self, target: TargetObject<'_>) -> Result<Arc<Entry>, ApiError> {
         let entry = target.kind.cache.get(target.namespace, target.name);
         let entry = entry.ok_or_else(|| self.missing_object_error(target))?;
         self.converter.convert_one(target.kind, entry).await
     }
 
     /// The error for an object that is not in the cache: it does not exist, or it is stored and cannot be decrypted.
-    fn missing_object_error(&self, target: Target<'_>) -> ApiError {
+    fn missing_object_error(&self, target: TargetObject<'_>) -> ApiError {
         let prefix = target.kind.cache.prefix();
         if encryption::is_resource_encrypted(prefix) {
             let key = keys::object(prefix, target.namespace, target.name);
@@ -475,7 +475,7 @@ impl ObjectReader for Engine {
         namespace: &str,
         visit: &mut dyn FnMut(&Value) -> bool,
     ) -> usize {
-        let filter = crate::cache::Filter::namespaced(namespace);
+        let filter = crate::cache::CacheFilter::namespaced(namespace);
         let Some(kind) = self.kinds.kind_in_storage_version(group, plural) else {
             return 0;
         };

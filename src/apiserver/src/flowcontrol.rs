@@ -14,8 +14,8 @@ use http::header::{HeaderName, HeaderValue, RETRY_AFTER};
 use http::{Response, StatusCode};
 use kontiki_api::ApiError;
 use kontiki_flowcontrol::{
-    Classifier, FlowSchema, PriorityLevel, Rejection, RequestAttributes, Scheduler, Ticket,
-    defaults,
+    Classifier, FlowSchema, PriorityLevel, RequestAttributes, RequestRejection, SeatScheduler,
+    Ticket, defaults,
 };
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
@@ -49,7 +49,7 @@ const PRIORITY_LEVEL_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-
 /// Schedules the requests of a server.
 pub(crate) struct FlowControl {
     flows: RwLock<Arc<Flows>>,
-    scheduler: Mutex<Scheduler<Arc<PendingRequest>>>,
+    scheduler: Mutex<SeatScheduler<Arc<PendingRequest>>>,
     body_budget: Arc<BodyBudget>,
     metrics: FlowControlMetrics,
     started: Instant,
@@ -58,11 +58,11 @@ pub(crate) struct FlowControl {
 /// The FlowSchemas, each with its priority level and metrics.
 struct Flows {
     classifier: Classifier,
-    flows: Vec<Arc<Flow>>,
+    flows: Vec<Arc<SchemaWithLevel>>,
 }
 
 /// A FlowSchema with its priority level.
-struct Flow {
+struct SchemaWithLevel {
     schema: Arc<FlowSchema>,
     schema_uid: HeaderValue,
     level_uid: HeaderValue,
@@ -71,7 +71,7 @@ struct Flow {
 
 /// The data of a request that the flow control scheduler keeps.
 struct PendingRequest {
-    flow: Arc<Flow>,
+    flow: Arc<SchemaWithLevel>,
     distinguisher: Box<str>,
     user: Box<str>,
     verb: Box<str>,
@@ -93,7 +93,7 @@ impl FlowControl {
         let flows = Flows::new(schemas, &levels, &metrics);
         let control = FlowControl {
             flows: RwLock::new(Arc::new(flows)),
-            scheduler: Mutex::new(Scheduler::new(SEATS, levels)),
+            scheduler: Mutex::new(SeatScheduler::new(SEATS, levels)),
             body_budget: Arc::default(),
             metrics,
             started: Instant::now(),
@@ -165,7 +165,7 @@ impl FlowControl {
     async fn acquire(
         self: &Arc<Self>,
         flow_request: &FlowControlRequest,
-    ) -> Result<Seats, Rejection> {
+    ) -> Result<Seats, RequestRejection> {
         let request = &flow_request.request;
         let series = &request.flow.series;
         let arrival = self.scheduler.lock().admit(
@@ -224,7 +224,7 @@ impl Flows {
         let header = |uid: &str| HeaderValue::from_str(uid).unwrap_or(HeaderValue::from_static(""));
         let flows = classifier.schemas().iter().map(|schema| {
             let level_uid = level_uids.get(&*schema.level_name).copied();
-            Arc::new(Flow {
+            Arc::new(SchemaWithLevel {
                 schema: schema.clone(),
                 schema_uid: header(&schema.uid),
                 level_uid: header(level_uid.unwrap_or_default()),
@@ -236,7 +236,7 @@ impl Flows {
     }
 
     /// Whether the metrics of this flow are still in use.
-    fn has_same_labels(&self, flow: &Flow) -> bool {
+    fn has_same_labels(&self, flow: &SchemaWithLevel) -> bool {
         let (name, level) = (&flow.schema.name, &flow.schema.level_name);
         let mut flows = self.flows.iter();
         flows.any(|f| f.schema.name == *name && f.schema.level_name == *level)
@@ -270,7 +270,7 @@ pub(crate) struct FlowControlRequest {
     flow_hash: u64,
     seats: u32,
     /// The seats or the rejection. The seats are taken out when the request is forwarded to another server.
-    outcome: OnceLock<Result<Mutex<Option<Seats>>, Rejection>>,
+    outcome: OnceLock<Result<Mutex<Option<Seats>>, RequestRejection>>,
     /// How long it waited for its seats, if it did.
     wait_time: OnceLock<Duration>,
     body: OnceLock<BodyReservation>,

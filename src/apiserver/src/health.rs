@@ -14,7 +14,7 @@ use prometheus_client::metrics::gauge::Gauge;
 
 use crate::body::Body;
 use crate::engine::Engine;
-use crate::request::Query;
+use crate::request::RequestQuery;
 use crate::respond;
 
 /// The checks of `/healthz` and `/livez`, with upstream's names. `etcd` checks this master's own store. The last one always passes:
@@ -86,7 +86,7 @@ struct CheckLabels {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct ResultLabels {
+struct HealthResultLabels {
     #[prometheus(flatten)]
     check: CheckLabels,
     status: &'static str,
@@ -96,7 +96,7 @@ struct ResultLabels {
 struct CheckMetrics {
     registry: Metrics,
     states: Family<CheckLabels, Gauge>,
-    counts: Family<ResultLabels, Counter>,
+    counts: Family<HealthResultLabels, Counter>,
 }
 
 impl Default for CheckMetrics {
@@ -126,7 +126,7 @@ impl CheckMetrics {
         };
         self.states.get_or_create(&check).set(passes.into());
         let status = if passes { "success" } else { "error" };
-        let result = ResultLabels { check, status };
+        let result = HealthResultLabels { check, status };
         self.counts.get_or_create(&result).inc();
     }
 }
@@ -223,7 +223,7 @@ pub(crate) fn paths() -> impl Iterator<Item = String> {
 /// Serves a health endpoint; `None` if the check does not exist.
 pub(crate) async fn serve(
     path: &str,
-    query: &Query,
+    query: &RequestQuery,
     engine: &Engine,
     health: &Health,
 ) -> Option<Response<Body>> {

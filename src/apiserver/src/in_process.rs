@@ -18,10 +18,10 @@ use kontiki_reconcile::{
 
 use crate::audit::{ObjectReference, RequestAudit, RequestMetadata};
 use crate::cache::EventKind;
-use crate::dispatch::{Dispatcher, Reply, RequestBody, ResourceRequest, method_not_allowed};
+use crate::dispatch::{ApiRequestBody, Dispatcher, Reply, ResourceRequest, method_not_allowed};
 use crate::engine::WatchItem;
 use crate::kind::Kind;
-use crate::request::{Query, ResourcePath};
+use crate::request::{RequestQuery, ResourcePath};
 
 // Sends requests for aggregated APIs to their extension API servers.
 mod extensions;
@@ -59,7 +59,7 @@ impl InProcessApi {
         &self,
         method: &Method,
         path: &ResourcePath,
-        query: &Query,
+        query: &RequestQuery,
     ) -> Option<Arc<RequestAudit>> {
         let auditor = self.dispatcher.auditor.as_ref()?;
         let verb = path.verb(method, query);
@@ -82,7 +82,7 @@ impl InProcessApi {
         &self,
         method: &Method,
         path: &ResourcePath,
-        query: &Query,
+        query: &RequestQuery,
         content_type: &str,
         body: Bytes,
     ) -> Result<(Reply, Option<Arc<RequestAudit>>), CallError> {
@@ -95,7 +95,7 @@ impl InProcessApi {
             accept: "",
             content_type,
             user_agent: USER_AGENT,
-            body: RequestBody::Full(body),
+            body: ApiRequestBody::Full(body),
             fence: self.fence,
             audit: audit.as_deref(),
         };
@@ -110,7 +110,7 @@ impl InProcessApi {
     async fn read(
         &self,
         path: &ResourcePath,
-        query: &Query,
+        query: &RequestQuery,
     ) -> Result<(Reply, Option<Arc<RequestAudit>>), CallError> {
         self.dispatch(&Method::GET, path, query, "", Bytes::new())
             .await
@@ -169,7 +169,7 @@ impl Api for InProcessApi {
         let mut query = request.query;
         // No component reads warnings.
         query.push(("fieldValidation", "Ignore".into()));
-        let query = Query::from_pairs(query);
+        let query = RequestQuery::from_pairs(query);
         let path = ResourcePath::new(
             request.resource,
             request.namespace,
@@ -202,7 +202,7 @@ impl Api for InProcessApi {
         let mut query = selectors(params.label_selector, params.field_selector);
         query.push(("limit", params.limit.to_string()));
         query.push(("continue", params.continue_token));
-        let query = Query::from_pairs(query);
+        let query = RequestQuery::from_pairs(query);
         let path = collection_path(resource, params.namespace);
         if let Some(service) = self.extension_service(resource) {
             return self.list_from_extension(&service, &path.uri(&query)).await;
@@ -229,7 +229,7 @@ impl Api for InProcessApi {
         query.push(("watch", "true".into()));
         query.push(("allowWatchBookmarks", "true".into()));
         query.push(("resourceVersion", params.resource_version));
-        let query = Query::from_pairs(query);
+        let query = RequestQuery::from_pairs(query);
         let path = collection_path(resource, params.namespace);
         if let Some(service) = self.extension_service(resource) {
             return self.watch_extension(&service, &path.uri(&query)).await;

@@ -25,6 +25,7 @@ mod config;
 mod connections;
 mod conversion;
 mod crd_controllers;
+mod crd_converter;
 // Kontiki's own HTTP endpoints under `/kontiki/v1/`.
 pub mod custom_endpoints;
 mod custom_kinds;
@@ -38,7 +39,6 @@ mod in_process;
 // Fetches the OpenID discovery documents and key sets of JWT issuers.
 mod issuer_documents;
 // The keys of objects in the store, `/registry/...`.
-mod crd_converter;
 mod keys;
 mod kind;
 mod managed_fields;
@@ -77,7 +77,7 @@ mod webhook_client;
 
 pub use admission::{AdmissionConfiguration, AdmissionConfigurationError};
 pub use audit::{AuditConfig, AuditLogConfig, AuditPolicy, AuditPolicyError};
-pub use config::{Config, KubeletAccess};
+pub use config::{ApiServerConfig, KubeletAccess};
 pub use engine::fence::Leader;
 pub use kontiki_auth::serviceaccount::TokenIssuer;
-pub use start::{ApiServer, RunningApiServer, StartError};
+pub use start::{ApiServer, ApiServerStartError, RunningApiServer};

@@ -28,7 +28,7 @@ use tokio::time::Instant;
 
 pub use plan::MASTER_UNREACHABLE_AFTER;
 use plan::{LeaderView, RegisteredMaster, plan_masters};
-pub use register::{Master, Registration};
+pub use register::{Master, MasterRegistration};
 
 /// How often the endpoints are reconciled; changes of the Leases trigger it at once.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
@@ -56,7 +56,7 @@ pub trait Members: Send + Sync + 'static {
 
 /// An identity Lease.
 #[derive(Debug, Deserialize)]
-struct Lease {
+struct IdentityLease {
     metadata: ObjectMeta,
 }
 
@@ -78,7 +78,7 @@ struct Endpoints {
     subsets: Vec<Value>,
 }
 
-impl View for Lease {
+impl View for IdentityLease {
     fn metadata(&self) -> &ObjectMeta {
         &self.metadata
     }
@@ -97,7 +97,7 @@ impl View for Endpoints {
 }
 
 struct MasterInformers {
-    leases: Informer<Lease>,
+    leases: Informer<IdentityLease>,
     slices: Informer<Slice>,
     endpoints: Informer<Endpoints>,
 }
@@ -272,7 +272,7 @@ async fn update_cluster_info(
 }
 
 /// The master of a Lease; `None` if it has no address.
-fn master_from_lease(lease: &Lease) -> Option<RegisteredMaster> {
+fn master_from_lease(lease: &IdentityLease) -> Option<RegisteredMaster> {
     let annotations = &lease.metadata.annotations;
     Some(RegisteredMaster {
         lease_name: lease.metadata.name.clone(),

@@ -30,7 +30,7 @@ use histogram::{
     AtomicHistogram, Buckets, CERTIFICATE_LIFETIME_BUCKETS, REQUEST_DURATION_BUCKETS,
     WATCH_EVENT_SIZE_BUCKETS,
 };
-pub(crate) use labels::{RequestLabels, dry_run_label};
+pub(crate) use labels::{ApiRequestLabels, dry_run_label};
 pub(crate) use pod_security::{PodSecurityDecision, PodSecurityMetrics, PodSecurityRequest};
 use requests::RequestMetrics;
 pub(crate) use requests::RequestObservation;
@@ -90,7 +90,7 @@ fn histogram_family<L: Clone + std::hash::Hash + Eq>(
 #[derive(Clone)]
 pub(crate) struct ServerMetrics {
     requests: RequestMetrics,
-    long_running: Family<RequestLabels, Gauge>,
+    long_running: Family<ApiRequestLabels, Gauge>,
     /// The requests in flight: reads and writes.
     in_flight: [Gauge; 2],
     watches: Gauge,
@@ -274,7 +274,7 @@ impl ServerMetrics {
     }
 
     /// Counts a watch or stream while it is served.
-    pub(crate) fn long_running(&self, labels: &RequestLabels) -> GaugeGuard {
+    pub(crate) fn long_running(&self, labels: &ApiRequestLabels) -> GaugeGuard {
         GaugeGuard::new(self.long_running.get_or_create_owned(labels))
     }
 

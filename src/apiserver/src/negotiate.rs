@@ -2,31 +2,31 @@
 
 use kontiki_api::{ApiError, Reason};
 
-use crate::request::Query;
+use crate::request::RequestQuery;
 
 /// A media type that is served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Format {
+pub(crate) enum MediaFormat {
     Json,
     Yaml,
     Protobuf,
 }
 
-impl Format {
+impl MediaFormat {
     /// The media type.
     pub(crate) fn content_type(self) -> &'static str {
         match self {
-            Format::Json => "application/json",
-            Format::Yaml => "application/yaml",
-            Format::Protobuf => kontiki_schema::protobuf::MEDIA_TYPE,
+            MediaFormat::Json => "application/json",
+            MediaFormat::Yaml => "application/yaml",
+            MediaFormat::Protobuf => kontiki_schema::protobuf::MEDIA_TYPE,
         }
     }
 
     /// The media type of a watch.
     pub(crate) fn watch_content_type(self) -> &'static str {
         match self {
-            Format::Json | Format::Yaml => "application/json",
-            Format::Protobuf => "application/vnd.kubernetes.protobuf;stream=watch",
+            MediaFormat::Json | MediaFormat::Yaml => "application/json",
+            MediaFormat::Protobuf => "application/vnd.kubernetes.protobuf;stream=watch",
         }
     }
 }
@@ -51,7 +51,7 @@ pub(crate) enum IncludeObject {
 /// The negotiated representation of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AcceptedMediaType {
-    pub(crate) format: Format,
+    pub(crate) format: MediaFormat,
     pub(crate) transform: Transform,
     /// Version of the transformed kinds in `meta.k8s.io`.
     pub(crate) meta_version: &'static str,
@@ -60,7 +60,7 @@ pub(crate) struct AcceptedMediaType {
 
 impl AcceptedMediaType {
     pub(crate) const JSON: AcceptedMediaType = AcceptedMediaType {
-        format: Format::Json,
+        format: MediaFormat::Json,
         transform: Transform::None,
         meta_version: "v1",
         include_object: IncludeObject::Metadata,
@@ -68,7 +68,7 @@ impl AcceptedMediaType {
 
     /// Whether stored bytes can be sent as they are.
     pub(crate) fn is_untransformed_json(&self) -> bool {
-        self.format == Format::Json && self.transform == Transform::None
+        self.format == MediaFormat::Json && self.transform == Transform::None
     }
 }
 
@@ -107,11 +107,11 @@ fn clauses(accept: &str) -> Vec<Clause<'_>> {
     out
 }
 
-fn format_of(media: &str) -> Option<Format> {
+fn format_of(media: &str) -> Option<MediaFormat> {
     match media {
-        "application/json" | "*/*" | "application/*" => Some(Format::Json),
-        "application/yaml" => Some(Format::Yaml),
-        kontiki_schema::protobuf::MEDIA_TYPE => Some(Format::Protobuf),
+        "application/json" | "*/*" | "application/*" => Some(MediaFormat::Json),
+        "application/yaml" => Some(MediaFormat::Yaml),
+        kontiki_schema::protobuf::MEDIA_TYPE => Some(MediaFormat::Protobuf),
         _ => None,
     }
 }
@@ -130,7 +130,7 @@ pub(crate) struct OfferedRepresentations {
 /// 406 if the client accepts no supported representation.
 pub(crate) fn negotiate(
     accept: &str,
-    query: &Query,
+    query: &RequestQuery,
     offered: OfferedRepresentations,
 ) -> Result<AcceptedMediaType, ApiError> {
     let mut accepted = AcceptedMediaType::JSON;
@@ -156,7 +156,7 @@ pub(crate) fn negotiate(
         accepted.format = format;
         let (kind, group, version) = (param("as"), param("g"), param("v"));
         accepted.transform = match kind {
-            None if format == Format::Protobuf && !offered.has_protobuf => continue,
+            None if format == MediaFormat::Protobuf && !offered.has_protobuf => continue,
             None => Transform::None,
             Some(_) if !offered.has_tables || group != Some("meta.k8s.io") => continue,
             Some("Table") => Transform::Table,
@@ -185,33 +185,33 @@ fn not_acceptable() -> ApiError {
 mod tests {
     use super::*;
 
-    fn choose(accept: &str) -> Option<(Format, Transform)> {
+    fn choose(accept: &str) -> Option<(MediaFormat, Transform)> {
         let offered = OfferedRepresentations {
             has_tables: true,
             has_protobuf: true,
         };
-        negotiate(accept, &Query::default(), offered)
+        negotiate(accept, &RequestQuery::default(), offered)
             .ok()
             .map(|a| (a.format, a.transform))
     }
 
     #[test]
     fn the_first_supported_clause_decides() {
-        assert_eq!(choose(""), Some((Format::Json, Transform::None)));
-        assert_eq!(choose("*/*"), Some((Format::Json, Transform::None)));
+        assert_eq!(choose(""), Some((MediaFormat::Json, Transform::None)));
+        assert_eq!(choose("*/*"), Some((MediaFormat::Json, Transform::None)));
         let kubectl = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json";
-        assert_eq!(choose(kubectl), Some((Format::Json, Transform::Table)));
+        assert_eq!(choose(kubectl), Some((MediaFormat::Json, Transform::Table)));
         assert_eq!(
             choose("application/vnd.kubernetes.protobuf, */*"),
-            Some((Format::Protobuf, Transform::None))
+            Some((MediaFormat::Protobuf, Transform::None))
         );
         assert_eq!(
             choose("text/html;q=1, application/yaml;q=0.2"),
-            Some((Format::Yaml, Transform::None))
+            Some((MediaFormat::Yaml, Transform::None))
         );
         assert_eq!(
             choose("application/json;as=Table;v=v9;g=meta.k8s.io,application/json"),
-            Some((Format::Json, Transform::None))
+            Some((MediaFormat::Json, Transform::None))
         );
         assert_eq!(choose("text/html"), None);
     }

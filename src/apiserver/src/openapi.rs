@@ -18,7 +18,7 @@ use sha2::{Digest, Sha512};
 
 use crate::body::Body;
 use crate::kind::Kind;
-use crate::request::Query;
+use crate::request::RequestQuery;
 use crate::respond;
 use crate::served_kinds::ServedKinds;
 use crate::version;
@@ -30,20 +30,20 @@ const PROTOBUF_V2: [&str; 2] = [
 ];
 
 #[derive(Clone)]
-struct Document {
+struct ServedOpenApiDocument {
     bytes: Bytes,
     etag: String,
 }
 
-impl Document {
-    fn new(bytes: Vec<u8>) -> Document {
+impl ServedOpenApiDocument {
+    fn new(bytes: Vec<u8>) -> ServedOpenApiDocument {
         // Cached for the lifetime of the process: without spare capacity.
         let bytes = bytes.into_boxed_slice();
         let etag = Sha512::digest(&bytes)
             .iter()
             .map(|b| format!("{b:02X}"))
             .collect();
-        Document {
+        ServedOpenApiDocument {
             bytes: bytes.into(),
             etag,
         }
@@ -58,7 +58,7 @@ struct Documents {
     /// The ETag of all documents, if it can be computed without generating them.
     etag: Option<String>,
     /// Only existing names are cached, so that clients cannot fill the map.
-    generated: Mutex<BTreeMap<String, Document>>,
+    generated: Mutex<BTreeMap<String, ServedOpenApiDocument>>,
 }
 
 impl Documents {
@@ -82,11 +82,11 @@ impl Documents {
         }
     }
 
-    fn get(&self, name: &str) -> Option<Document> {
+    fn get(&self, name: &str) -> Option<ServedOpenApiDocument> {
         if let Some(d) = self.generated.lock().get(name) {
             return Some(d.clone());
         }
-        let mut generated = Document::new(self.api().v3_json(name)?);
+        let mut generated = ServedOpenApiDocument::new(self.api().v3_json(name)?);
         if let Some(etag) = &self.etag {
             generated.etag.clone_from(etag);
         }
@@ -98,7 +98,7 @@ impl Documents {
 }
 
 /// A document of version 2 with the generation of the kinds that it describes.
-type LatestDocument = Mutex<Option<(u64, Document)>>;
+type LatestDocument = Mutex<Option<(u64, ServedOpenApiDocument)>>;
 
 /// The documents of all served resources. Generating them is slow, so callers run outside of the async runtime.
 ///
@@ -152,7 +152,7 @@ impl OpenApi {
         Some(documents)
     }
 
-    fn v3_document(&self, kinds: &ServedKinds, name: &str) -> Option<Document> {
+    fn v3_document(&self, kinds: &ServedKinds, name: &str) -> Option<ServedOpenApiDocument> {
         self.built_in.get(name).or_else(|| {
             let group = name.strip_prefix("apis/")?.split('/').next()?;
             self.custom(kinds, group)?.get(name)
@@ -164,7 +164,7 @@ impl OpenApi {
         latest: &LatestDocument,
         kinds: &ServedKinds,
         encode: impl Fn(&ServedApi<'_>, &[Arc<AggregatedApiDocument>]) -> Vec<u8>,
-    ) -> Document {
+    ) -> ServedOpenApiDocument {
         let generation = kinds.generation();
         let mut latest = latest.lock();
         if let Some((built_from, document)) = &*latest
@@ -177,7 +177,7 @@ impl OpenApi {
         let extension_documents: Vec<_> = extensions
             .filter_map(|e| e.documents.openapi_v2.clone())
             .collect();
-        let document = Document::new(encode(&all.api(), &extension_documents));
+        let document = ServedOpenApiDocument::new(encode(&all.api(), &extension_documents));
         *latest = Some((generation, document.clone()));
         document
     }
@@ -213,7 +213,9 @@ impl OpenApi {
     pub(crate) fn v3_index(&self, kinds: &ServedKinds) -> Response<Body> {
         let built_in = self.built_in_etags.get_or_init(|| {
             let names = self.built_in.api().v3_document_names().into_iter();
-            let etag = |name: &str| Some(Document::new(self.built_in.api().v3_json(name)?).etag);
+            let etag = |name: &str| {
+                Some(ServedOpenApiDocument::new(self.built_in.api().v3_json(name)?).etag)
+            };
             names.filter_map(|n| etag(&n).map(|e| (n, e))).collect()
         });
         let groups = kinds.custom_kinds().groups();
@@ -253,7 +255,7 @@ impl OpenApi {
         &self,
         kinds: &ServedKinds,
         name: &str,
-        query: &Query,
+        query: &RequestQuery,
         headers: &HeaderMap,
     ) -> Response<Body> {
         let Some(document) = self.v3_document(kinds, name) else {
@@ -293,7 +295,7 @@ impl OpenApi {
 
     fn document_response(
         &self,
-        document: &Document,
+        document: &ServedOpenApiDocument,
         content_type: &'static str,
         headers: &HeaderMap,
     ) -> Response<Body> {

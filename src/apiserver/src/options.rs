@@ -5,7 +5,7 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::{ApiError, object};
 use serde_json::Value;
 
-use crate::request::Query;
+use crate::request::RequestQuery;
 
 /// The longest field manager's name, in bytes.
 const FIELD_MANAGER_BYTES_MAX: usize = 128;
@@ -59,7 +59,7 @@ impl WriteVerb {
 impl WriteOptions {
     /// Parses the options. Without a `fieldManager` the User-Agent names it.
     pub(crate) fn from_query(
-        query: &Query,
+        query: &RequestQuery,
         verb: WriteVerb,
         user_agent: &str,
     ) -> Result<WriteOptions, ApiError> {
@@ -166,7 +166,7 @@ pub(crate) struct DeleteOptions {
 
 impl DeleteOptions {
     /// Options from the query, used where there is no body.
-    pub(crate) fn from_query(query: &Query) -> Result<DeleteOptions, ApiError> {
+    pub(crate) fn from_query(query: &RequestQuery) -> Result<DeleteOptions, ApiError> {
         let mut fields = serde_json::Map::new();
         let grace = query.get("gracePeriodSeconds");
         if !grace.is_empty() {
@@ -254,7 +254,7 @@ mod tests {
 
     #[test]
     fn the_field_manager_defaults_to_the_user_agent() {
-        let q = Query::parse(None);
+        let q = RequestQuery::parse(None);
         let o = WriteOptions::from_query(&q, WriteVerb::Create, "kubectl/v1.36 (linux)")
             .expect("valid");
         assert_eq!(o.field_manager, "kubectl");
@@ -270,7 +270,7 @@ mod tests {
             ("fieldValidation=x", WriteVerb::Update),
             ("force=true", WriteVerb::Patch),
         ] {
-            let q = Query::parse(Some(query));
+            let q = RequestQuery::parse(Some(query));
             assert_eq!(
                 WriteOptions::from_query(&q, verb, "")
                     .expect_err(query)
@@ -278,7 +278,7 @@ mod tests {
                 422
             );
         }
-        let q = Query::parse(Some("gracePeriodSeconds=x"));
+        let q = RequestQuery::parse(Some("gracePeriodSeconds=x"));
         assert_eq!(
             DeleteOptions::from_query(&q)
                 .expect_err("not a number")

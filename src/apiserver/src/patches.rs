@@ -6,7 +6,7 @@ use kontiki_api::field::{Error, ErrorKind, Path};
 use kontiki_api::object::map_mut;
 use kontiki_api::{ApiError, Reason};
 use kontiki_schema::patch::{PatchError, json, merge, strategic};
-use kontiki_schema::{Decoded, ExpectedKind, Schema};
+use kontiki_schema::{DecodedObject, ExpectedKind, Schema};
 use serde_json::Value;
 
 use crate::kind::Kind;
@@ -119,7 +119,7 @@ fn check_patched_object(
     let patched = std::mem::take(object);
     let checked =
         kontiki_schema::decode_value(patched, &[], b"", schema, expected, validation.into());
-    let Decoded { value, warnings } = checked.map_err(|e| {
+    let DecodedObject { value, warnings } = checked.map_err(|e| {
         let why = match e.0.message.split_once(": ") {
             Some((_, why)) if why.starts_with("strict decoding error") => why.to_owned(),
             _ => e.0.message.clone(),

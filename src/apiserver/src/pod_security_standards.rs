@@ -8,4 +8,6 @@ mod pod;
 mod policy;
 
 pub(crate) use checks::evaluate;
-pub(crate) use policy::{Level, LevelVersion, NamespacePolicy, Version, namespace_label_key};
+pub(crate) use policy::{
+    LevelVersion, NamespacePolicy, PodSecurityLevel, PodSecurityVersion, namespace_label_key,
+};

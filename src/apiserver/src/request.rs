@@ -111,7 +111,7 @@ impl ResourcePath {
     }
 
     /// The path and query of a request over HTTP, with the parameters that have a value.
-    pub(crate) fn uri(&self, query: &Query) -> String {
+    pub(crate) fn uri(&self, query: &RequestQuery) -> String {
         let mut uri = match &*self.group {
             "" => format!("/api/{}", self.version),
             group => format!("/apis/{group}/{}", self.version),
@@ -174,7 +174,7 @@ impl ResourcePath {
     pub(crate) fn attributes<'a>(
         &'a self,
         verb: &'a str,
-        query: &'a Query,
+        query: &'a RequestQuery,
         selected_name: Option<&'a str>,
     ) -> Attributes<'a> {
         Attributes {
@@ -190,7 +190,7 @@ impl ResourcePath {
     }
 
     /// The verb of the authorizer for this method.
-    pub(crate) fn verb(&self, method: &Method, query: &Query) -> &'static str {
+    pub(crate) fn verb(&self, method: &Method, query: &RequestQuery) -> &'static str {
         let named = !self.name.is_empty();
         match *method {
             Method::GET if self.has_legacy_watch_segment => "watch",
@@ -242,17 +242,17 @@ impl Segments<'_> {
 
 /// The decoded query.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Query(Vec<(String, String)>);
+pub(crate) struct RequestQuery(Vec<(String, String)>);
 
-impl Query {
-    pub(crate) fn parse(query: Option<&str>) -> Query {
+impl RequestQuery {
+    pub(crate) fn parse(query: Option<&str>) -> RequestQuery {
         let pairs = form_urlencoded::parse(query.unwrap_or_default().as_bytes());
-        Query(pairs.into_owned().collect())
+        RequestQuery(pairs.into_owned().collect())
     }
 
-    pub(crate) fn from_pairs(pairs: Vec<(&'static str, String)>) -> Query {
+    pub(crate) fn from_pairs(pairs: Vec<(&'static str, String)>) -> RequestQuery {
         let pairs = pairs.into_iter();
-        Query(pairs.map(|(k, v)| (k.to_owned(), v)).collect())
+        RequestQuery(pairs.map(|(k, v)| (k.to_owned(), v)).collect())
     }
 
     /// All parameters in order.
@@ -301,7 +301,7 @@ mod tests {
 
     #[test]
     fn subresources_are_read_with_get_whatever_the_query_says() {
-        let verb = |url| path(url).verb(&Method::GET, &Query::parse(Some("watch=true")));
+        let verb = |url| path(url).verb(&Method::GET, &RequestQuery::parse(Some("watch=true")));
         assert_eq!(verb("/api/v1/nodes"), "watch");
         assert_eq!(verb("/api/v1/nodes/n/proxy/pods"), "get");
         assert_eq!(verb("/api/v1/namespaces/n/pods/p/log"), "get");
@@ -312,10 +312,10 @@ mod tests {
         let pods = kontiki_api::catalogue::known::pods();
         let query = vec![("limit", String::new()), ("labelSelector", "a=b".into())];
         let all = ResourcePath::new(pods, "n".into(), String::new(), "");
-        let uri = all.uri(&Query::from_pairs(query));
+        let uri = all.uri(&RequestQuery::from_pairs(query));
         assert_eq!(uri, "/api/v1/namespaces/n/pods?labelSelector=a%3Db");
         let status = ResourcePath::new(pods, "n".into(), "p".into(), "status");
-        let uri = status.uri(&Query::from_pairs(vec![]));
+        let uri = status.uri(&RequestQuery::from_pairs(vec![]));
         assert_eq!(uri, "/api/v1/namespaces/n/pods/p/status");
     }
 
@@ -323,7 +323,7 @@ mod tests {
     fn unknown_methods_have_no_verb() {
         let verb = |m: &[u8], q| {
             let method = Method::from_bytes(m).expect("a method");
-            path("/api/v1/namespaces/a/pods/p/proxy").verb(&method, &Query::parse(Some(q)))
+            path("/api/v1/namespaces/a/pods/p/proxy").verb(&method, &RequestQuery::parse(Some(q)))
         };
         assert_eq!((verb(b"GET", ""), verb(b"HEAD", "")), ("get", "get"));
         assert_eq!((verb(b"MOVE", ""), verb(b"MOVE", "watch=1")), ("", ""));
@@ -419,10 +419,10 @@ mod tests {
 
     #[test]
     fn verbs_follow_method_name_and_watch() {
-        let none = Query::default();
+        let none = RequestQuery::default();
         assert_eq!(path("/api/v1/pods").verb(&Method::GET, &none), "list");
         assert_eq!(
-            path("/api/v1/pods").verb(&Method::GET, &Query::parse(Some("watch=1"))),
+            path("/api/v1/pods").verb(&Method::GET, &RequestQuery::parse(Some("watch=1"))),
             "watch"
         );
         assert_eq!(
@@ -433,18 +433,18 @@ mod tests {
 
     #[test]
     fn queries_are_decoded() {
-        let q = Query::parse(Some("labelSelector=a%3Db+c&watch&x=%zz&watch=0"));
+        let q = RequestQuery::parse(Some("labelSelector=a%3Db+c&watch&x=%zz&watch=0"));
         assert_eq!(q.get("labelSelector"), "a=b c");
         assert!(q.flag("watch"));
         assert_eq!(q.get("x"), "%zz");
-        assert!(!Query::parse(Some("watch=false")).flag("watch"));
+        assert!(!RequestQuery::parse(Some("watch=false")).flag("watch"));
     }
 
     #[test]
     fn the_prefix_watch_allows_nothing_but_watches() {
         let p = path("/api/v1/watch/namespaces/a/pods/p");
         assert_eq!((&*p.namespace, &*p.resource, &*p.name), ("a", "pods", "p"));
-        let query = Query::default();
+        let query = RequestQuery::default();
         assert_eq!(p.verb(&Method::GET, &query), "watch");
         assert_eq!(p.verb(&Method::DELETE, &query), "");
         assert_eq!(

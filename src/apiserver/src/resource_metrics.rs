@@ -25,7 +25,7 @@ mod usage;
 
 use kubelets::KubeletConnections;
 use samples::NodeSample;
-use usage::{Samples, Usage};
+use usage::{ClusterUsage, Samples};
 
 /// How long a measurement is served.
 const RESOLUTION: Duration = Duration::from_secs(10);
@@ -51,7 +51,7 @@ struct LastMeasurement {
     measured_at: Option<Instant>,
     requested_at: Option<Instant>,
     samples: Samples,
-    usage: Arc<Usage>,
+    usage: Arc<ClusterUsage>,
     /// Whether the task that drops unused samples is running.
     has_cleanup_task: bool,
 }
@@ -71,7 +71,7 @@ impl ResourceMetrics {
     }
 
     /// The current usage of all nodes and pods.
-    async fn usage(&self) -> Arc<Usage> {
+    async fn usage(&self) -> Arc<ClusterUsage> {
         let mut last = self.last_measurement.lock().await;
         let now = Instant::now();
         last.requested_at = Some(now);
@@ -86,7 +86,7 @@ impl ResourceMetrics {
             }
         }
         let samples = self.scrape_kubelets().await;
-        last.usage = Arc::new(Usage::between(&last.samples, &samples));
+        last.usage = Arc::new(ClusterUsage::between(&last.samples, &samples));
         last.samples = samples;
         last.measured_at = Some(Instant::now());
         if !std::mem::replace(&mut last.has_cleanup_task, true) {

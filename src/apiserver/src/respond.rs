@@ -12,8 +12,10 @@ use serde_json::{Value, json};
 use crate::body::{Body, ListBody};
 use crate::engine::List;
 use crate::kind::Kind;
-use crate::negotiate::{AcceptedMediaType, Format, OfferedRepresentations, Transform, negotiate};
-use crate::request::Query;
+use crate::negotiate::{
+    AcceptedMediaType, MediaFormat, OfferedRepresentations, Transform, negotiate,
+};
+use crate::request::RequestQuery;
 use crate::schemas;
 use crate::table;
 
@@ -83,10 +85,14 @@ pub(crate) fn negotiated_error(e: &ApiError, request: &HeaderMap) -> Response<Bo
         has_tables: false,
         has_protobuf: true,
     };
-    let accepted = negotiate(accept.unwrap_or_default(), &Query::default(), offered);
-    let format = accepted.map_or(Format::Json, |a| a.format);
+    let accepted = negotiate(
+        accept.unwrap_or_default(),
+        &RequestQuery::default(),
+        offered,
+    );
+    let format = accepted.map_or(MediaFormat::Json, |a| a.format);
     let status = e.0.to_value();
-    let body = (format != Format::Json).then(|| encode(&status, format));
+    let body = (format != MediaFormat::Json).then(|| encode(&status, format));
     let mut r = match body {
         Some(Ok(body)) => with_content_type(code, format.content_type(), body),
         _ => json_value(code, &status),
@@ -139,13 +145,13 @@ pub(crate) fn encoded(
     }
 }
 
-fn encode(value: &Value, format: Format) -> Result<Bytes, ApiError> {
+fn encode(value: &Value, format: MediaFormat) -> Result<Bytes, ApiError> {
     Ok(match format {
-        Format::Json => value.to_string().into(),
-        Format::Yaml => serde_yaml_ng::to_string(value)
+        MediaFormat::Json => value.to_string().into(),
+        MediaFormat::Yaml => serde_yaml_ng::to_string(value)
             .expect("a JSON value can be written as YAML")
             .into(),
-        Format::Protobuf => schemas::encode_protobuf(value)?.into(),
+        MediaFormat::Protobuf => schemas::encode_protobuf(value)?.into(),
     })
 }
 
@@ -211,7 +217,7 @@ pub(crate) fn list(kind: &Kind, list: List, format: &ResponseFormat) -> Response
         let objects = list.entries.iter();
         let objects = objects.map(|e| kind.decode_served(e.bytes()));
         let media = format.accepted.format;
-        if is_untransformed && media == Format::Protobuf {
+        if is_untransformed && media == MediaFormat::Protobuf {
             return match schemas::encode_protobuf_list(kind.resource, meta.clone(), objects) {
                 Ok(body) => compress_if_large(
                     with_content_type(StatusCode::OK, media.content_type(), body),

@@ -25,23 +25,23 @@ use kontiki_flowcontrol::{RequestAttributes, RequestTarget};
 use crate::audit::RequestAudit;
 use crate::body::{Body, WatchBody};
 use crate::cluster_id::ClusterId;
-use crate::custom_endpoints::{ENDPOINTS_PATH, Endpoints};
+use crate::custom_endpoints::{CustomEndpoints, ENDPOINTS_PATH};
 use crate::discovery::{Discovery, DiscoveryCache};
 use crate::dispatch::{
-    DispatchError, Dispatcher, Reply, RequestBody, ResourceRequest, ResourceResponse,
+    ApiRequestBody, DispatchError, Dispatcher, Reply, ResourceRequest, ResourceResponse,
 };
 use crate::flowcontrol::{FlowControl, FlowControlRequest, estimated_seats};
 use crate::health::Health;
-use crate::metrics::{self, RequestLabels, RequestObservation, ServerMetrics};
+use crate::metrics::{self, ApiRequestLabels, RequestObservation, ServerMetrics};
 use crate::openapi::OpenApi;
-use crate::request::{Query, ResourcePath};
+use crate::request::{RequestQuery, ResourcePath};
 use crate::respond::{self, ResponseFormat, TerminatedByServer};
 use crate::streams::StreamProxy;
 use crate::watch_encoder::{WatchEncoder, error_event};
-use audit::{AUDIT_ID, Client};
+use audit::{AUDIT_ID, AuditedClient};
 
 mod audit;
-// Kontiki's own endpoints under `/kontiki/v1/`, which the program implements through the trait `Endpoints`.
+// Kontiki's own endpoints under `/kontiki/v1/`, which the program implements through the trait `CustomEndpoints`.
 mod custom_endpoints;
 // Forwards requests for the discovery and OpenAPI documents of aggregated APIs to their extension API servers.
 mod extensions;
@@ -96,7 +96,7 @@ pub(crate) struct Router {
     pub(crate) health: Arc<Health>,
     pub(crate) metrics: ServerMetrics,
     pub(crate) streams: Arc<StreamProxy>,
-    pub(crate) endpoints: Option<Arc<dyn Endpoints>>,
+    pub(crate) endpoints: Option<Arc<dyn CustomEndpoints>>,
     pub(crate) flow_control: Arc<FlowControl>,
     pub(crate) tasks: Tasks,
     pub(crate) clock: Arc<dyn Clock>,
@@ -115,13 +115,13 @@ impl Router {
     ) -> Response<Body> {
         let started = Instant::now();
         let audit_id = audit::audit_id_or_new(req.headers());
-        let client = Client {
+        let client = AuditedClient {
             connection,
             audit_id: &audit_id,
         };
         let is_head = req.method() == Method::HEAD;
         let path = ResourcePath::parse(req.uri().path());
-        let query = Query::parse(req.uri().query());
+        let query = RequestQuery::parse(req.uri().query());
         let labels = self.metric_labels(path.as_ref().ok().and_then(Option::as_ref), &query, &req);
         let gauge_guard = labels.is_long_running().then(|| {
             let gauge_guard = Arc::new(self.metrics.long_running(&labels));
@@ -178,20 +178,20 @@ impl Router {
     fn metric_labels(
         &self,
         path: Option<&ResourcePath>,
-        query: &Query,
+        query: &RequestQuery,
         req: &Request<Incoming>,
-    ) -> RequestLabels {
+    ) -> ApiRequestLabels {
         let kinds = self.dispatcher.engine.kinds();
         let kind = path.and_then(|p| kinds.get(&p.group, &p.version, &p.resource));
         let resource = kind.map(|k| k.resource);
-        RequestLabels::new(resource, path, (req.method(), query, req.headers()))
+        ApiRequestLabels::new(resource, path, (req.method(), query, req.headers()))
     }
 
     async fn authenticate_and_serve(
         &self,
-        client: &Client<'_>,
+        client: &AuditedClient<'_>,
         path: Option<&ResourcePath>,
-        query: &Query,
+        query: &RequestQuery,
         mut req: Request<Incoming>,
     ) -> Response<Body> {
         let user = self
@@ -246,10 +246,10 @@ impl Router {
     /// Serves a request under flow control.
     async fn serve_with_flow_control(
         &self,
-        client: &Client<'_>,
+        client: &AuditedClient<'_>,
         user: &UserInfo,
         path: Option<&ResourcePath>,
-        query: &Query,
+        query: &RequestQuery,
         req: Request<Incoming>,
         audit: Option<&RequestAudit>,
     ) -> Response<Body> {
@@ -291,7 +291,7 @@ impl Router {
         &self,
         user: &UserInfo,
         path: Option<&ResourcePath>,
-        query: &Query,
+        query: &RequestQuery,
         req: &Request<Incoming>,
     ) -> FlowControlRequest {
         let url_path = req.uri().path();
@@ -325,7 +325,7 @@ impl Router {
         &self,
         user: UserInfo,
         path: Option<&ResourcePath>,
-        query: &Query,
+        query: &RequestQuery,
         req: &Request<Incoming>,
         audit: Option<&RequestAudit>,
     ) -> Result<UserInfo, ApiError> {
@@ -361,7 +361,7 @@ impl Router {
     async fn authorize_and_serve_non_resource(
         &self,
         user: &UserInfo,
-        query: &Query,
+        query: &RequestQuery,
         req: Request<Incoming>,
         guards: RequestGuards<'_>,
     ) -> Response<Body> {
@@ -405,7 +405,7 @@ impl Router {
         &self,
         user: &UserInfo,
         path: &ResourcePath,
-        query: &Query,
+        query: &RequestQuery,
         req: Request<Incoming>,
         guards: RequestGuards<'_>,
     ) -> Response<Body> {
@@ -430,7 +430,7 @@ impl Router {
         &self,
         user: &UserInfo,
         path: &ResourcePath,
-        query: &Query,
+        query: &RequestQuery,
         req: Request<Incoming>,
         guards: RequestGuards<'_>,
     ) -> Response<Body> {
@@ -447,7 +447,7 @@ impl Router {
             accept: header(ACCEPT),
             content_type: header(CONTENT_TYPE),
             user_agent: header(USER_AGENT),
-            body: RequestBody::Incoming(&mut body, guards.flow_request),
+            body: ApiRequestBody::Incoming(&mut body, guards.flow_request),
             fence: None,
             audit: guards.audit,
         };

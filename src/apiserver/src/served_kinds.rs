@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::admission::AdmissionPolicies;
 use crate::admission::webhook::WebhookConfigurations;
 use crate::api_services::ApiServices;
-use crate::cache::{Cache, CacheFollower, Filter};
+use crate::cache::{Cache, CacheFilter, CacheFollower};
 use crate::custom_kinds::{CustomKinds, DefinitionFollower};
 use crate::keys;
 use crate::kind::{Kind, built_in_resources};
@@ -109,7 +109,7 @@ impl ServedKinds {
         let definitions = definitions
             .expect("CustomResourceDefinitions are built in")
             .cache
-            .snapshot(&Filter::default());
+            .snapshot(&CacheFilter::default());
         let served = definitions.entries.iter();
         let served =
             served.filter(|e| e.name.ends_with(name_suffix) && self.custom_kinds.serves(&e.name));

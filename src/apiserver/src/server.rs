@@ -25,7 +25,7 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
 use crate::connections::{
-    CLOSE_UNUSED_INTERVAL, Connection, ConnectionGuard, Connections, HEADER_TIME_MAX,
+    CLOSE_UNUSED_INTERVAL, ConnectionGuard, HEADER_TIME_MAX, ServedConnection, ServedConnections,
 };
 use crate::metrics::ServerMetrics;
 use crate::router::{Authenticated, ClientConnection, Router};
@@ -48,18 +48,18 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Serves the connections of the listeners.
 #[derive(Clone)]
-pub(crate) struct Server {
+pub(crate) struct ConnectionServer {
     pub(crate) router: Arc<Router>,
     pub(crate) metrics: ServerMetrics,
     pub(crate) acceptor: TlsAcceptor,
     pub(crate) client_certificates: ClientCertificateVerifier,
-    pub(crate) connections: Arc<Connections>,
+    pub(crate) connections: Arc<ServedConnections>,
 }
 
-impl Server {
+impl ConnectionServer {
     /// Closes idle or stalled connections until the tasks are stopped.
     pub(crate) async fn close_idle_or_stalled(
-        connections: Arc<Connections>,
+        connections: Arc<ServedConnections>,
         token: CancellationToken,
     ) {
         loop {
@@ -229,11 +229,11 @@ where
 }
 
 /// A stream with a deadline for its first bytes, as hyper has none for the HTTP/2 preface. Later headers of HTTP/1.1 have the deadline
-/// of their [`Connection`].
+/// of their [`ServedConnection`].
 struct HeaderDeadline<S> {
     inner: S,
     /// `None` for HTTP/2.
-    http1: Option<Arc<Connection>>,
+    http1: Option<Arc<ServedConnection>>,
     /// How many of the first [`PREFACE_BYTES`] bytes have not arrived yet.
     preface_bytes_missing: usize,
     deadline: Pin<Box<tokio::time::Sleep>>,
@@ -244,7 +244,7 @@ struct HeaderDeadline<S> {
 impl<S> HeaderDeadline<S> {
     fn new(
         inner: S,
-        http1: Option<Arc<Connection>>,
+        http1: Option<Arc<ServedConnection>>,
         alive: oneshot::Sender<()>,
     ) -> HeaderDeadline<S> {
         HeaderDeadline {

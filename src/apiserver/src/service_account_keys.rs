@@ -19,8 +19,8 @@ use kontiki_auth::serviceaccount::{
 use kontiki_base::{Backoff, Clock, Tasks};
 use kontiki_pki::EncryptionKey;
 use kontiki_raft::{
-    Change, Observer, ObserverRegistration, Op, Precondition, Range, Revision, StatePart, Store,
-    StoreError, Txn, TxnOutcome,
+    Observer, ObserverRegistration, Op, Precondition, Range, Revision, StatePart, Store,
+    StoreChange, StoreError, Txn, TxnOutcome,
 };
 use serde::{Deserialize, Serialize};
 
@@ -340,7 +340,7 @@ impl Observer for KeysObserver {
         self.apply_or_log(found.as_ref().map(|kv| &*kv.value));
     }
 
-    fn apply_changes(&self, changes: &[Arc<Change>]) {
+    fn apply_changes(&self, changes: &[Arc<StoreChange>]) {
         let mut changes = changes.iter().rev();
         if let Some(change) = changes.find(|c| c.key == keys::SERVICE_ACCOUNT_KEYS) {
             self.apply_or_log(change.value.as_deref());

@@ -20,15 +20,15 @@ pub(crate) struct ServiceEndpoint {
 }
 
 /// A direct or tunnelled connection.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+pub(crate) trait EndpointStream: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> EndpointStream for S {}
 
 /// Connects to the endpoints of Services.
 #[async_trait]
 pub(crate) trait EndpointDialer: Send + Sync {
     /// # Errors
     /// The reason, as text.
-    async fn dial(&self, endpoint: &ServiceEndpoint) -> Result<Box<dyn Stream>, String>;
+    async fn dial(&self, endpoint: &ServiceEndpoint) -> Result<Box<dyn EndpointStream>, String>;
 }
 
 /// Runs the connections of a client, and hyper's tasks for them, until they are closed or the server stops.

@@ -22,8 +22,8 @@ use crate::audit::Auditor;
 use crate::authentication_config::AuthenticationFile;
 use crate::bootstrap;
 use crate::cluster_id::ClusterId;
-use crate::config::Config;
-use crate::connections::{ConnectionLimits, Connections};
+use crate::config::ApiServerConfig;
+use crate::connections::{ConnectionLimits, ServedConnections};
 use crate::crd_controllers;
 use crate::discovery::DiscoveryCache;
 use crate::dispatch::Dispatcher;
@@ -38,7 +38,7 @@ use crate::metrics::ServerMetrics;
 use crate::openapi::OpenApi;
 use crate::resource_metrics::ResourceMetrics;
 use crate::router::Router;
-use crate::server::Server;
+use crate::server::ConnectionServer;
 use crate::streams::{PodDialer, StreamProxy, TlsConnectors};
 use crate::tls;
 use crate::tunnels::Tunnels;
@@ -51,7 +51,7 @@ const RESTORE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Why the server cannot be started.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub enum ApiServerStartError {
     /// The server cannot listen on an address.
     #[error("cannot listen on {address}")]
     Listen {
@@ -168,13 +168,13 @@ impl ApiServer {
     /// Fills the caches, listens, and creates the bootstrap objects in the background. The server is ready when they exist.
     ///
     /// # Errors
-    /// [`StartError`]; the server does not run then.
+    /// [`ApiServerStartError`]; the server does not run then.
     pub async fn start(
-        config: Config,
+        config: ApiServerConfig,
         store: Arc<dyn Store>,
         metrics: &Metrics,
         tasks: &Tasks,
-    ) -> Result<RunningApiServer, StartError> {
+    ) -> Result<RunningApiServer, ApiServerStartError> {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         // The connections that nodes have opened to this master.
         let tunnels = Tunnels::default();
@@ -234,7 +234,8 @@ impl ApiServer {
                 request_authenticator: authenticator.clone(),
             };
             let text = file.load();
-            let text = text.map_err(|why| StartError::AuthenticationConfig { path, why })?;
+            let text =
+                text.map_err(|why| ApiServerStartError::AuthenticationConfig { path, why })?;
             let (metrics, stop) = (metrics.clone(), tasks.token().clone());
             tasks.spawn("authentication configuration", async move {
                 file.reload_periodically(text, &metrics, stop).await;
@@ -243,7 +244,7 @@ impl ApiServer {
         let connectors = TlsConnectors::new(config.kubelet_credentials.as_ref())?;
         let mut listeners = Vec::new();
         for address in &config.listen {
-            let refuse = |source| StartError::Listen {
+            let refuse = |source| ApiServerStartError::Listen {
                 address: *address,
                 source,
             };
@@ -269,7 +270,7 @@ impl ApiServer {
             None => None,
             Some(audit) => {
                 let auditor = Auditor::start(audit, &clock, metrics, tasks);
-                Some(auditor.map_err(|source| StartError::AuditLog {
+                Some(auditor.map_err(|source| ApiServerStartError::AuditLog {
                     path: audit.log.path.clone(),
                     source,
                 })?)
@@ -308,15 +309,17 @@ impl ApiServer {
             clock,
             address: SocketAddr::new(config.advertise_address, port).to_string(),
         });
-        let server = Server {
+        let server = ConnectionServer {
             router: router.clone(),
             metrics: server_metrics,
             acceptor: TlsAcceptor::from(Arc::new(tls_config)),
             client_certificates,
-            connections: Connections::new(ConnectionLimits::for_this_process(), metrics),
+            connections: ServedConnections::new(ConnectionLimits::for_this_process(), metrics),
         };
-        let closing =
-            Server::close_idle_or_stalled(server.connections.clone(), tasks.token().clone());
+        let closing = ConnectionServer::close_idle_or_stalled(
+            server.connections.clone(),
+            tasks.token().clone(),
+        );
         tasks.spawn("unused connections", closing);
         for listener in listeners {
             tasks.spawn("apiserver", server.clone().accept(listener, tasks.clone()));
@@ -361,7 +364,11 @@ impl ApiServer {
 }
 
 /// Periodically recreates deleted bootstrap objects. A failure to create the Service `kubernetes` is logged once.
-async fn recreate_bootstrap_objects_periodically(engine: &Engine, config: &Config, port: u16) {
+async fn recreate_bootstrap_objects_periodically(
+    engine: &Engine,
+    config: &ApiServerConfig,
+    port: u16,
+) {
     let mut is_reported = false;
     loop {
         tokio::time::sleep(RESTORE_INTERVAL).await;

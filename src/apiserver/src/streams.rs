@@ -73,7 +73,7 @@ impl TlsConnectors {
 
 /// The type of server that a request is forwarded to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Backend {
+pub(crate) enum StreamBackend {
     /// The kubelet of the node.
     Kubelet,
     /// Another port of the node.
@@ -83,10 +83,10 @@ pub(crate) enum Backend {
 }
 
 /// The server that a request is forwarded to.
-pub(crate) struct Upstream {
+pub(crate) struct StreamUpstream {
     /// The node that it runs on.
     pub(crate) node: String,
-    pub(crate) backend: Backend,
+    pub(crate) backend: StreamBackend,
     pub(crate) host: String,
     pub(crate) port: u16,
     /// The path on that server.
@@ -96,7 +96,7 @@ pub(crate) struct Upstream {
     pub(crate) tls: bool,
 }
 
-impl Upstream {
+impl StreamUpstream {
     /// Host and port as in a URL, with an IPv6 address in brackets.
     fn authority(&self) -> String {
         match self.host.parse() {
@@ -106,14 +106,14 @@ impl Upstream {
     }
 }
 
-/// An HTTP connection to an [`Upstream`].
+/// An HTTP connection to an [`StreamUpstream`].
 pub(crate) type UpstreamConnection = SendRequest<BoxBody<bytes::Bytes, BodyError>>;
 
 impl StreamProxy {
     /// Opens an HTTP connection, which lasts as long as it is held.
     pub(crate) async fn connect(
         &self,
-        upstream: &Upstream,
+        upstream: &StreamUpstream,
     ) -> Result<UpstreamConnection, ApiError> {
         let io = dial::dial(self, upstream).await?;
         let (sender, connection) = http1::handshake(TokioIo::new(io))
@@ -130,7 +130,7 @@ impl StreamProxy {
     /// Forwards a request and returns the response.
     pub(crate) async fn forward(
         &self,
-        mut upstream: Upstream,
+        mut upstream: StreamUpstream,
         path: &ResourcePath,
         req: Request<Incoming>,
     ) -> Response<Body> {
@@ -144,7 +144,7 @@ impl StreamProxy {
 
 async fn forward_by_subresource(
     proxy: &StreamProxy,
-    upstream: Upstream,
+    upstream: StreamUpstream,
     path: &ResourcePath,
     mut req: Request<Incoming>,
 ) -> Result<Response<Body>, ApiError> {
@@ -220,7 +220,7 @@ fn forwarding_error(e: hyper::Error) -> ApiError {
 
 async fn forward(
     proxy: &StreamProxy,
-    upstream: Upstream,
+    upstream: StreamUpstream,
     mut req: Request<Incoming>,
 ) -> Result<Response<Body>, ApiError> {
     let upgrade = req.headers().contains_key(UPGRADE);

@@ -16,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use jiff::Timestamp;
 use kontiki_api::{ApiError, Reason};
 use kontiki_base::{Clock, Tasks, error_chain};
-use kontiki_tunnel::{DialError, Dialer, PROTOCOL, Stream};
+use kontiki_tunnel::{DialError, Dialer, PROTOCOL, TunnelStream};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -48,7 +48,7 @@ impl Tunnel {
     ///
     /// # Errors
     /// The node refuses the connection, or the tunnel is closed.
-    pub(crate) async fn dial(&self, host: &str, port: u16) -> Result<Stream, DialError> {
+    pub(crate) async fn dial(&self, host: &str, port: u16) -> Result<TunnelStream, DialError> {
         self.dialer.dial(host, port).await
     }
 

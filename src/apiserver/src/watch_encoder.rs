@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::engine::WatchItem;
 use crate::kind::Kind;
-use crate::negotiate::{AcceptedMediaType, Format, Transform};
+use crate::negotiate::{AcceptedMediaType, MediaFormat, Transform};
 use crate::schemas;
 use crate::table::{self, ColumnDefinitions};
 
@@ -47,7 +47,7 @@ impl WatchEncoder {
                 delivery.json_frame()
             }
             WatchItem::Event(delivery) => {
-                let is_shared = self.accepted.format == Format::Protobuf
+                let is_shared = self.accepted.format == MediaFormat::Protobuf
                     && self.accepted.transform == Transform::None
                     && !self.kind.is_converted_when_served();
                 let mut encode = || {
@@ -106,10 +106,10 @@ impl WatchEncoder {
                 self.clock.now(),
             ),
         };
-        if self.accepted.format == Format::Protobuf {
+        if self.accepted.format == MediaFormat::Protobuf {
             return match schemas::encode_protobuf(&object) {
                 Ok(b) => kontiki_schema::protobuf::watch_frame(event_type, &b).into(),
-                Err(e) => error_event(&e, Format::Protobuf),
+                Err(e) => error_event(&e, MediaFormat::Protobuf),
             };
         }
         format!("{{\"type\":\"{event_type}\",\"object\":{object}}}\n").into()
@@ -117,9 +117,9 @@ impl WatchEncoder {
 }
 
 /// The last event of a watch that failed, in the format of the watch: a client decodes the whole stream by its content type.
-pub(crate) fn error_event(e: &ApiError, format: Format) -> Bytes {
+pub(crate) fn error_event(e: &ApiError, format: MediaFormat) -> Bytes {
     let status = e.0.to_value();
-    if format == Format::Protobuf {
+    if format == MediaFormat::Protobuf {
         let status = schemas::encode_protobuf(&status).expect("a Status has a protobuf encoding");
         return kontiki_schema::protobuf::watch_frame("ERROR", &status).into();
     }
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn the_error_of_a_protobuf_watch_is_a_frame_with_a_status() {
-        let event = error_event(&ApiError::expired("too old"), Format::Protobuf);
+        let event = error_event(&ApiError::expired("too old"), MediaFormat::Protobuf);
         let frame = read_watch_frame(&event).expect("a valid frame");
         let frame = frame.expect("a complete frame");
         assert_eq!(frame.event_type, "ERROR");

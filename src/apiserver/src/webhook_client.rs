@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
 use crate::metrics::AdmissionMetrics;
-use crate::service_endpoints::{self, ConnectionExecutor, EndpointDialer, Stream};
+use crate::service_endpoints::{self, ConnectionExecutor, EndpointDialer, EndpointStream};
 
 mod error_text;
 
@@ -50,8 +50,8 @@ pub(crate) struct WebhookClient {
 
 /// The server of a webhook, with its connections.
 #[derive(Debug)]
-pub(crate) struct Endpoint {
-    address: Address,
+pub(crate) struct WebhookEndpoint {
+    address: WebhookAddress,
     /// Host and port, as the header `Host` has them.
     authority: String,
     path: String,
@@ -64,7 +64,7 @@ pub(crate) struct Endpoint {
 }
 
 #[derive(Debug)]
-enum Address {
+enum WebhookAddress {
     Url {
         host: String,
         port: u16,
@@ -89,12 +89,12 @@ impl std::fmt::Debug for Tls {
 
 #[derive(Debug)]
 struct IdleConnection {
-    connection: Connection,
+    connection: WebhookConnection,
     since: Instant,
 }
 
 #[derive(Debug)]
-enum Connection {
+enum WebhookConnection {
     Http1(http1::SendRequest<Full<Bytes>>),
     Http2(http2::SendRequest<Full<Bytes>>),
 }
@@ -156,14 +156,14 @@ impl ReviewVersion {
     }
 }
 
-impl Endpoint {
+impl WebhookEndpoint {
     /// The server of a `clientConfig`.
-    pub(crate) fn new(config: &Value) -> Endpoint {
+    pub(crate) fn new(config: &Value) -> WebhookEndpoint {
         let (address, authority, path) = match (config.get("service"), text(config, &["url"])) {
             (Some(service), _) if !service.is_null() => {
                 let (namespace, name) = (text(service, &["namespace"]), text(service, &["name"]));
                 let port = int(service, &["port"]).unwrap_or(i64::from(HTTPS_PORT));
-                let address = Address::Service {
+                let address = WebhookAddress::Service {
                     namespace: namespace.to_owned(),
                     name: name.to_owned(),
                     port,
@@ -173,7 +173,7 @@ impl Endpoint {
             }
             (_, url) => match url.parse::<Uri>() {
                 Ok(uri) if uri.host().is_some() => {
-                    let address = Address::Url {
+                    let address = WebhookAddress::Url {
                         host: uri
                             .host()
                             .unwrap_or_default()
@@ -185,16 +185,20 @@ impl Endpoint {
                     (address, authority, uri.path().to_owned())
                 }
                 Ok(_) => (
-                    Address::Invalid("the URL has no host".into()),
+                    WebhookAddress::Invalid("the URL has no host".into()),
                     url.into(),
                     String::new(),
                 ),
-                Err(e) => (Address::Invalid(e.to_string()), url.into(), String::new()),
+                Err(e) => (
+                    WebhookAddress::Invalid(e.to_string()),
+                    url.into(),
+                    String::new(),
+                ),
             },
         };
         let ca_bundle = BASE64_STANDARD.decode(text(config, &["caBundle"]));
         let ca_bundle = ca_bundle.ok().filter(|b| !b.trim_ascii().is_empty());
-        Endpoint {
+        WebhookEndpoint {
             address,
             authority,
             path: format!("/{}", path.trim_matches('/')),
@@ -278,7 +282,7 @@ impl Endpoint {
 
     async fn read_response(
         &self,
-        connection: Connection,
+        connection: WebhookConnection,
         response: Response<Incoming>,
         post: &WebhookPost,
     ) -> Result<BufferedResponse, String> {
@@ -309,7 +313,7 @@ impl Endpoint {
     }
 
     /// The idle connection that was used last, as it is the most likely to be open.
-    fn idle_connection(&self) -> Option<Connection> {
+    fn idle_connection(&self) -> Option<WebhookConnection> {
         let mut idle = self.idle_connections.lock();
         idle.retain(|c| !c.connection.is_closed() && c.since.elapsed() < IDLE_TIME_MAX);
         idle.pop().map(|c| c.connection)
@@ -317,7 +321,8 @@ impl Endpoint {
 
     fn tls(&self) -> Result<Tls, String> {
         let new = || {
-            let is_local = matches!(&self.address, Address::Url { host, .. } if is_loopback(host));
+            let is_local =
+                matches!(&self.address, WebhookAddress::Url { host, .. } if is_loopback(host));
             // HTTP/2 would send all requests to one of the pods behind a Service or a load balancer.
             let alpn: &[&str] = if is_local {
                 &["h2", "http/1.1"]
@@ -339,15 +344,15 @@ impl Endpoint {
         client: &WebhookClient,
         objects: &dyn ObjectReader,
         tls: &Tls,
-    ) -> Result<Connection, String> {
-        let (stream, server_name): (Box<dyn Stream>, _) = match &self.address {
-            Address::Url { host, port } => {
+    ) -> Result<WebhookConnection, String> {
+        let (stream, server_name): (Box<dyn EndpointStream>, _) = match &self.address {
+            WebhookAddress::Url { host, port } => {
                 let stream = TcpStream::connect((host.as_str(), *port)).await;
                 let stream = stream.and_then(|s| s.set_nodelay(true).map(|()| s));
                 let stream = stream.map_err(|e| error_text::connect_error(host, *port, &e))?;
                 (Box::new(stream), host.clone())
             }
-            Address::Service {
+            WebhookAddress::Service {
                 namespace,
                 name,
                 port,
@@ -360,7 +365,7 @@ impl Endpoint {
                 })?;
                 (stream, format!("{name}.{namespace}.svc"))
             }
-            Address::Invalid(why) => return Err(format!("Unparsable URL: {why}")),
+            WebhookAddress::Invalid(why) => return Err(format!("Unparsable URL: {why}")),
         };
         let server_name = ServerName::try_from(server_name).map_err(|e| e.to_string())?;
         let stream = tls.0.connect(server_name, stream).await;
@@ -372,11 +377,11 @@ impl Endpoint {
                 .await
                 .map_err(failed)?;
             client.spawn_connection(connection);
-            Connection::Http2(sender)
+            WebhookConnection::Http2(sender)
         } else {
             let (sender, connection) = http1::handshake(io).await.map_err(failed)?;
             client.spawn_connection(connection);
-            Connection::Http1(sender)
+            WebhookConnection::Http1(sender)
         })
     }
 }
@@ -408,10 +413,10 @@ impl WebhookClient {
     }
 }
 
-impl Connection {
+impl WebhookConnection {
     async fn send(&mut self, request: Request<Full<Bytes>>) -> hyper::Result<Response<Incoming>> {
         match self {
-            Connection::Http1(sender) => {
+            WebhookConnection::Http1(sender) => {
                 sender.ready().await?;
                 // Only the path belongs into the request line.
                 let (mut head, body) = request.into_parts();
@@ -419,7 +424,7 @@ impl Connection {
                 head.uri = path.map(Uri::from).unwrap_or_default();
                 sender.send_request(Request::from_parts(head, body)).await
             }
-            Connection::Http2(sender) => {
+            WebhookConnection::Http2(sender) => {
                 sender.ready().await?;
                 let (mut head, body) = request.into_parts();
                 head.version = Version::HTTP_2;
@@ -431,8 +436,8 @@ impl Connection {
 
     fn is_closed(&self) -> bool {
         match self {
-            Connection::Http1(sender) => sender.is_closed(),
-            Connection::Http2(sender) => sender.is_closed(),
+            WebhookConnection::Http1(sender) => sender.is_closed(),
+            WebhookConnection::Http2(sender) => sender.is_closed(),
         }
     }
 }

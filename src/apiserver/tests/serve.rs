@@ -71,9 +71,10 @@ use bytes::Bytes;
 use http::{Method, Request};
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
-use kontiki_apiserver::custom_endpoints::Endpoints;
+use kontiki_apiserver::custom_endpoints::CustomEndpoints;
 use kontiki_apiserver::{
-    AdmissionConfiguration, ApiServer, Config, KubeletAccess, RunningApiServer, TokenIssuer,
+    AdmissionConfiguration, ApiServer, ApiServerConfig, KubeletAccess, RunningApiServer,
+    TokenIssuer,
 };
 use kontiki_base::{Metrics, Tasks};
 use kontiki_pki::ca::FRONT_PROXY_COMMON_NAME;
@@ -120,7 +121,7 @@ async fn start_on_store(store: Arc<dyn Store>) -> TestApiServer {
 
 async fn start_with_endpoints(
     store: Arc<dyn Store>,
-    endpoints: Option<Arc<dyn Endpoints>>,
+    endpoints: Option<Arc<dyn CustomEndpoints>>,
 ) -> TestApiServer {
     start_configured(store, |config| config.custom_endpoints = endpoints).await
 }
@@ -128,7 +129,7 @@ async fn start_with_endpoints(
 /// Starts a server with a changed configuration.
 async fn start_configured(
     store: Arc<dyn Store>,
-    change: impl FnOnce(&mut Config),
+    change: impl FnOnce(&mut ApiServerConfig),
 ) -> TestApiServer {
     let dir = tempfile::tempdir().expect("a directory");
     let pki = Pki::load_or_create(dir.path()).expect("keys");
@@ -152,7 +153,7 @@ async fn start_configured(
         .ca()
         .issue(&CertificateProfile::client(FRONT_PROXY_COMMON_NAME, ""));
     let front_proxy = front_proxy.expect("a certificate");
-    let mut config = Config {
+    let mut config = ApiServerConfig {
         listen: vec!["127.0.0.1:0".parse().expect("an address")],
         advertise_address: localhost,
         serving_certificate: ReloadableCertificate::new(&serving).expect("it is usable"),

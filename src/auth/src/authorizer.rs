@@ -17,7 +17,7 @@ mod gateway_references;
 pub mod node;
 pub mod rbac;
 
-use rbac::{Binding, RbacAuthorizer};
+use rbac::{RbacAuthorizer, RbacBinding};
 
 /// The prefix of Kontiki's own endpoints.
 pub const ENDPOINTS_PATH: &str = "/kontiki/v1/";
@@ -52,7 +52,7 @@ pub struct Attributes<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
     /// Allowed, with the RBAC binding that allows it, if any.
-    Allowed(Option<Arc<Binding>>),
+    Allowed(Option<Arc<RbacBinding>>),
     /// Denied, with a reason that may be empty.
     Denied(String),
 }

@@ -1,4 +1,4 @@
-//! [`Destination`]: the common interface for storing snapshots in a local directory or an S3 bucket.
+//! [`BackupDestination`]: the common interface for storing snapshots in a local directory or an S3 bucket.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -35,7 +35,7 @@ pub struct SnapshotEntry {
 
 /// A directory or bucket for snapshots.
 #[derive(Debug)]
-pub struct Destination {
+pub struct BackupDestination {
     /// The path or URL, for messages.
     display_name: String,
     kind: DestinationKind,
@@ -57,12 +57,12 @@ enum UploadTarget {
     Bucket(BucketUpload),
 }
 
-impl Destination {
+impl BackupDestination {
     /// Opens a directory by its path, or a bucket by `s3://BUCKET/PREFIX`. Nothing is read or written yet.
     ///
     /// # Errors
     /// The text is neither a path nor a bucket URL, or there are no credentials for the bucket.
-    pub fn open(destination: &str, options: &BucketOptions) -> Result<Destination, Error> {
+    pub fn open(destination: &str, options: &BucketOptions) -> Result<BackupDestination, Error> {
         let invalid = |reason: &str| Error::Invalid {
             destination: destination.to_owned(),
             reason: reason.to_owned(),
@@ -80,7 +80,7 @@ impl Destination {
             }
             DestinationKind::Directory(path)
         };
-        Ok(Destination {
+        Ok(BackupDestination {
             display_name: destination.trim_end_matches('/').to_owned(),
             kind,
         })
@@ -151,7 +151,7 @@ impl Destination {
     }
 }
 
-impl std::fmt::Display for Destination {
+impl std::fmt::Display for BackupDestination {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.display_name)
     }

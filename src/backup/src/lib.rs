@@ -3,7 +3,7 @@
 //! **Job.** Writes snapshots atomically, lists, reads and deletes them, and decides which ones are old ([`retention`]) and when the next
 //! one is due ([`schedule`]).
 //!
-//! **Entry point.** [`Destination::open`].
+//! **Entry point.** [`BackupDestination::open`].
 //!
 //! **Invariants.** A file or object with a [`SnapshotName`] is complete: files are written under another name, synced and renamed, and
 //! objects appear when their last part is confirmed. Only snapshots with such a name, of the right cluster, are ever deleted. Files are
@@ -23,7 +23,7 @@ pub mod schedule;
 // The HTTP client for buckets.
 mod transport;
 
-pub use destination::{BucketOptions, Destination, SnapshotEntry, Upload};
+pub use destination::{BackupDestination, BucketOptions, SnapshotEntry, Upload};
 pub use name::SnapshotName;
 pub use pipe::{ChunkStream, PipeReader, PipeWriter, blocking_reader, pipe};
 

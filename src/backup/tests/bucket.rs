@@ -10,7 +10,7 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use kontiki_backup::{BucketOptions, Destination, Error, SnapshotName};
+use kontiki_backup::{BackupDestination, BucketOptions, Error, SnapshotName};
 use parking_lot::Mutex;
 
 const KEY_ID: &str = "TESTKEYID";
@@ -208,7 +208,11 @@ fn snapshot_name_at(second: i64) -> SnapshotName {
     )
 }
 
-async fn put(destination: &Destination, name: &SnapshotName, content: &[u8]) -> Result<(), Error> {
+async fn put(
+    destination: &BackupDestination,
+    name: &SnapshotName,
+    content: &[u8],
+) -> Result<(), Error> {
     let mut upload = destination.begin_upload(name).await?;
     for piece in content.chunks(1 << 20) {
         if let Err(error) = upload.write(Bytes::copy_from_slice(piece)).await {
@@ -219,7 +223,7 @@ async fn put(destination: &Destination, name: &SnapshotName, content: &[u8]) -> 
     upload.finish().await
 }
 
-async fn get(destination: &Destination, name: &str) -> Result<Vec<u8>, Error> {
+async fn get(destination: &BackupDestination, name: &str) -> Result<Vec<u8>, Error> {
     let pieces = destination.read(name).await?;
     Ok(pieces
         .try_fold(Vec::new(), async |mut all, piece| {
@@ -231,7 +235,7 @@ async fn get(destination: &Destination, name: &str) -> Result<Vec<u8>, Error> {
 }
 
 /// The checks that every kind of destination must pass.
-async fn assert_stores_snapshots(destination: &Destination) {
+async fn assert_stores_snapshots(destination: &BackupDestination) {
     assert!(destination.list().await.expect("a list").is_empty());
     let small = b"a snapshot".to_vec();
     let large: Vec<u8> = (0..40u32 << 18).flat_map(u32::to_le_bytes).collect();
@@ -312,7 +316,7 @@ async fn a_bucket_holds_snapshots() {
         assert!(status.success());
         return;
     };
-    let open = |text: &str| Destination::open(text, &options);
+    let open = |text: &str| BackupDestination::open(text, &options);
     let destination = open("s3://bucket/some/place").expect("valid");
     assert!(!destination.is_local());
     s3.objects
@@ -370,8 +374,9 @@ async fn a_directory_holds_snapshots() {
     use std::os::unix::fs::PermissionsExt;
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("deep/snapshots");
-    let destination = Destination::open(path.to_str().expect("a path"), &BucketOptions::default())
-        .expect("valid");
+    let destination =
+        BackupDestination::open(path.to_str().expect("a path"), &BucketOptions::default())
+            .expect("valid");
     assert!(destination.is_local());
     assert_stores_snapshots(&destination).await;
     let remaining_files: Vec<_> = std::fs::read_dir(&path)
@@ -396,7 +401,7 @@ fn an_invalid_destination_is_refused_with_the_reason() {
         ("s3://", "names no bucket"),
         ("s3:///prefix", "names no bucket"),
     ] {
-        let error = Destination::open(text, &BucketOptions::default())
+        let error = BackupDestination::open(text, &BucketOptions::default())
             .expect_err(text)
             .to_string();
         assert!(error.contains(why), "{error}");
@@ -405,7 +410,7 @@ fn an_invalid_destination_is_refused_with_the_reason() {
         endpoint: Some("minio:9000".into()),
         region: None,
     };
-    let error = Destination::open("s3://bucket", &options)
+    let error = BackupDestination::open("s3://bucket", &options)
         .expect_err("no address")
         .to_string();
     assert!(error.contains("https://HOST"), "{error}");

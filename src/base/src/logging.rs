@@ -5,7 +5,7 @@ use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 /// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
+pub enum LogFormat {
     /// One readable line.
     Text,
     /// One JSON object on each line.
@@ -27,7 +27,7 @@ pub struct FilterError {
 ///
 /// # Errors
 /// The filter cannot be parsed.
-pub fn init(filter: &str, format: Format) -> Result<(), FilterError> {
+pub fn init(filter: &str, format: LogFormat) -> Result<(), FilterError> {
     let refuse = |source| FilterError {
         filter: filter.to_owned(),
         source,
@@ -51,8 +51,8 @@ pub fn init(filter: &str, format: Format) -> Result<(), FilterError> {
         .with_writer(writer);
     // A process can install only one subscriber. Tests start several nodes in one process.
     let _already_installed = match format {
-        Format::Text => builder.with_ansi(false).try_init(),
-        Format::Json => builder.json().try_init(),
+        LogFormat::Text => builder.with_ansi(false).try_init(),
+        LogFormat::Json => builder.json().try_init(),
     };
     Ok(())
 }
@@ -64,7 +64,7 @@ mod tests {
     #[test]
     fn an_invalid_filter_is_refused_with_the_valid_levels() {
         for filter in ["kontiki=loud", "loud", "info,loud", ""] {
-            let e = init(filter, Format::Text).expect_err("not a level");
+            let e = init(filter, LogFormat::Text).expect_err("not a level");
             assert!(e.to_string().contains("use error, warn, info"), "{e}");
         }
     }

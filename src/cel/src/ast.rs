@@ -24,7 +24,7 @@ pub(crate) enum ExprKind {
     List(Vec<ListElement>),
     Map(Vec<MapEntry>),
     /// `Name{field: value}`.
-    Message(Box<Message>),
+    Message(Box<MessageLiteral>),
     Comprehension(Box<Comprehension>),
     Bind(Box<Bind>),
 }
@@ -138,12 +138,12 @@ pub(crate) struct MapEntry {
 
 /// An object of a message type.
 #[derive(Clone, Debug)]
-pub(crate) struct Message {
+pub(crate) struct MessageLiteral {
     pub(crate) name: String,
     pub(crate) fields: Vec<MessageField>,
 }
 
-/// A field of a [`Message`]; `?name: value` is optional. `position` is the offset of its colon, as in cel-go.
+/// A field of a [`MessageLiteral`]; `?name: value` is optional. `position` is the offset of its colon, as in cel-go.
 #[derive(Clone, Debug)]
 pub(crate) struct MessageField {
     pub(crate) name: String,

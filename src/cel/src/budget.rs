@@ -1,4 +1,4 @@
-//! [`Budget`]: enforces the cost, memory and nesting limits of one CEL evaluation, and caches its
+//! [`CostBudget`]: enforces the cost, memory and nesting limits of one CEL evaluation, and caches its
 //! compiled regular expressions.
 //!
 //! *Cost* is measured in cel-go's units. *Work* is a finer measure of the steps actually performed,
@@ -47,7 +47,7 @@ const NESTING_MAX: usize = 150;
 /// Values share their parts, so a small expression can build a value with more parts than could
 /// ever be visited. All code that visits or builds parts of values therefore charges this budget as
 /// it runs.
-pub(crate) struct Budget<'a> {
+pub(crate) struct CostBudget<'a> {
     /// The cost by upstream's tables.
     pub(crate) cost: u64,
     cost_max: u64,
@@ -61,9 +61,12 @@ pub(crate) struct Budget<'a> {
     patterns: HashMap<String, Regex>,
 }
 
-impl<'a> Budget<'a> {
-    pub(crate) fn new(cost_max: u64, constant_patterns: &'a HashMap<String, Regex>) -> Budget<'a> {
-        Budget {
+impl<'a> CostBudget<'a> {
+    pub(crate) fn new(
+        cost_max: u64,
+        constant_patterns: &'a HashMap<String, Regex>,
+    ) -> CostBudget<'a> {
+        CostBudget {
             cost: 0,
             cost_max,
             work: 0,

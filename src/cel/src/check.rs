@@ -8,12 +8,12 @@ use std::collections::{BTreeSet, HashMap};
 use regex::Regex;
 
 use crate::ast::{
-    ACCUMULATOR, Call, Comprehension, Expr, ExprKind, ListElement, Literal, MapEntry, Message,
-    Select,
+    ACCUMULATOR, Call, Comprehension, Expr, ExprKind, ListElement, Literal, MapEntry,
+    MessageLiteral, Select,
 };
 use crate::check_literals::check_constants;
 use crate::environment::Environment;
-use crate::error::{CompileError, Errors};
+use crate::error::{CelErrorCollector, CompileError};
 use crate::messages;
 use crate::parser::qualified_name;
 use crate::signatures::{Signature, signatures};
@@ -40,11 +40,11 @@ pub(crate) fn check(
     tree: &mut Expr,
     node_count: u32,
 ) -> Result<CheckResult, CompileError> {
-    let mut checker = Checker {
+    let mut checker = TypeChecker {
         environment,
         scope: Vec::new(),
         unifier: Unifier::default(),
-        errors: Errors::default(),
+        errors: CelErrorCollector::default(),
         result: CheckResult {
             types: vec![Type::Dyn; node_count as usize],
             overloads: vec![Vec::new(); node_count as usize],
@@ -53,7 +53,7 @@ pub(crate) fn check(
         },
     };
     checker.check(tree);
-    let Checker {
+    let TypeChecker {
         unifier: types,
         mut errors,
         result: mut found,
@@ -76,17 +76,17 @@ pub(crate) fn check(
     errors.into_result(source, found)
 }
 
-struct Checker<'e> {
+struct TypeChecker<'e> {
     environment: &'e Environment,
     /// The variables of loops, the innermost last.
     scope: Vec<(String, Type)>,
     /// Binds type variables. The bool of its `substitute` makes unbound ones `dyn`, as messages and final types need.
     unifier: Unifier,
-    errors: Errors,
+    errors: CelErrorCollector,
     result: CheckResult,
 }
 
-impl Checker<'_> {
+impl TypeChecker<'_> {
     fn check(&mut self, expr: &mut Expr) -> Type {
         let mut found = match &mut expr.kind {
             ExprKind::Literal(literal) => literal.value_type(),
@@ -153,7 +153,7 @@ impl Checker<'_> {
         }
     }
 
-    fn check_message(&mut self, position: u32, message: &mut Message) -> Type {
+    fn check_message(&mut self, position: u32, message: &mut MessageLiteral) -> Type {
         let known =
             messages::message_type(&message.name).filter(|_| self.environment.allows_patch_types);
         let Some(kind) = known else {

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use regex::Regex;
 
 use crate::ast::{Call, Expr, ExprKind, Literal};
-use crate::error::Errors;
+use crate::error::CelErrorCollector;
 use crate::pattern;
 use crate::time;
 use crate::types::Type;
@@ -20,7 +20,7 @@ pub(crate) fn check_constants(
     tree: &Expr,
     types: &[Type],
     pattern_bytes_max: Option<usize>,
-    errors: &mut Errors,
+    errors: &mut CelErrorCollector,
 ) -> HashMap<String, Regex> {
     let mut constants = ConstantChecker {
         types,
@@ -34,7 +34,7 @@ pub(crate) fn check_constants(
 
 struct ConstantChecker<'a> {
     types: &'a [Type],
-    errors: &'a mut Errors,
+    errors: &'a mut CelErrorCollector,
     patterns: HashMap<String, Regex>,
     pattern_bytes_left: usize,
 }

@@ -1,11 +1,11 @@
 //! Equality and ordering of CEL values, including Kubernetes' rules for lists of type `set` and
-//! `map`. Comparisons charge their work to the evaluation's [`Budget`], which also limits the nesting depth. A declared object is JSON
+//! `map`. Comparisons charge their work to the evaluation's [`CostBudget`], which also limits the nesting depth. A declared object is JSON
 //! whose fields have types from a schema.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use crate::budget::Budget;
+use crate::budget::CostBudget;
 use crate::error::EvaluationError;
 use crate::types::ListKind;
 use crate::value::{JsonValue, Value};
@@ -13,7 +13,7 @@ use crate::value::{JsonValue, Value};
 /// Whether two values are equal. Values of different types are unequal, except that numbers are
 /// compared across types.
 pub(crate) fn equal<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     a: &Value<'a>,
     b: &Value<'a>,
 ) -> Result<bool, EvaluationError> {
@@ -21,7 +21,7 @@ pub(crate) fn equal<'a>(
 }
 
 fn equal_contents<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     a: &Value<'a>,
     b: &Value<'a>,
 ) -> Result<bool, EvaluationError> {
@@ -56,7 +56,7 @@ fn equal_contents<'a>(
 }
 
 fn equal_fields<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     a: &BTreeMap<&'a str, Value<'a>>,
     b: &BTreeMap<&'a str, Value<'a>>,
 ) -> Result<bool, EvaluationError> {
@@ -72,7 +72,7 @@ fn equal_fields<'a>(
 }
 
 fn equal_lists<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     a: &Value<'a>,
     b: &Value<'a>,
 ) -> Result<bool, EvaluationError> {
@@ -105,7 +105,7 @@ fn equal_lists<'a>(
 }
 
 fn items_by_identity<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     list: &Value<'a>,
     kind: &ListKind,
 ) -> Result<BTreeMap<String, Value<'a>>, EvaluationError> {
@@ -117,7 +117,7 @@ fn items_by_identity<'a>(
 
 /// The identity of an item in a list of type `set` or `map`: its value or its keys.
 pub(crate) fn item_identity(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     item: &Value<'_>,
     kind: &ListKind,
 ) -> Result<String, EvaluationError> {
@@ -151,7 +151,7 @@ pub(crate) fn item_identity(
 /// Compares objects with declared fields. Undeclared fields are compared as JSON, if both objects
 /// have them.
 fn equal_objects<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     a: JsonValue<'a>,
     b: JsonValue<'a>,
 ) -> Result<bool, EvaluationError> {
@@ -188,7 +188,7 @@ fn equal_objects<'a>(
 }
 
 fn equal_maps<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     a: &Value<'a>,
     b: &Value<'a>,
 ) -> Result<bool, EvaluationError> {

@@ -1,9 +1,9 @@
 //! The run-time cost of CEL function calls, following the cost tables of cel-go and Kubernetes.
 //!
-//! Computing a cost can traverse a value. The [`Budget`] limits the nesting depth of that, and is charged for it as *work*: the steps actually
+//! Computing a cost can traverse a value. The [`CostBudget`] limits the nesting depth of that, and is charged for it as *work*: the steps actually
 //! performed and the text read, which are counted apart from the cost.
 
-use crate::budget::Budget;
+use crate::budget::CostBudget;
 use crate::error::EvaluationError;
 use crate::opaque::Opaque;
 use crate::value::Value;
@@ -30,7 +30,7 @@ pub(crate) fn scaled(size: u64, factor: f64) -> u64 {
     (size as f64 * factor).ceil() as u64
 }
 
-fn traversal_cost(budget: &mut Budget<'_>, value: &Value<'_>) -> Result<u64, EvaluationError> {
+fn traversal_cost(budget: &mut CostBudget<'_>, value: &Value<'_>) -> Result<u64, EvaluationError> {
     budget.with_deeper_nesting(|budget| {
         let size = match value {
             Value::String(text) => text.len(),
@@ -52,7 +52,7 @@ fn traversal_cost(budget: &mut Budget<'_>, value: &Value<'_>) -> Result<u64, Eva
 
 /// The cost of the string that `join` builds, with a separator of this size.
 fn join_cost(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     list: &Value<'_>,
     separator: u64,
 ) -> Result<u64, EvaluationError> {
@@ -102,7 +102,7 @@ fn pairwise_comparison_cost(list: Option<&Value<'_>>) -> u64 {
 
 /// The cost of a call, computed before the call runs.
 pub(crate) fn call_cost(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     function: &str,
     args: &[Value<'_>],
 ) -> Result<u64, EvaluationError> {

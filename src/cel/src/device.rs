@@ -12,7 +12,7 @@ use crate::environment::Environment;
 use crate::error::EvaluationError;
 use crate::opaque::semver;
 use crate::program::{DEVICE_VARIABLE, Program};
-use crate::types::{Declaration, Field, JsonDecoding, Object, Type};
+use crate::types::{Declaration, JsonDecoding, ObjectField, ObjectType, Type};
 use crate::value::Value;
 
 /// The maximum number of attributes and capacities of a device.
@@ -69,13 +69,13 @@ static DEVICE_DECLARATION: LazyLock<Arc<Declaration>> = LazyLock::new(|| {
         let key = name.to_owned();
         (
             key.clone(),
-            Field {
+            ObjectField {
                 json_key: key,
                 declaration,
             },
         )
     });
-    let object = Object::new("kubernetes.DRADevice", fields.into());
+    let object = ObjectType::new("kubernetes.DRADevice", fields.into());
     Arc::new(Declaration::of_type(Type::Object(Arc::new(object))))
 });
 

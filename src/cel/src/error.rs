@@ -59,12 +59,12 @@ impl std::error::Error for EvaluationError {}
 
 /// Collects the errors of one expression.
 #[derive(Debug, Default)]
-pub(crate) struct Errors {
+pub(crate) struct CelErrorCollector {
     list: Vec<(u32, String)>,
     count: usize,
 }
 
-impl Errors {
+impl CelErrorCollector {
     /// Adds an error at a position, in characters.
     pub(crate) fn add(&mut self, position: u32, message: impl Into<String>) {
         self.count += 1;

@@ -11,7 +11,7 @@ use crate::ast::{
 };
 use crate::check::CheckResult;
 use crate::cost;
-use crate::range::Range;
+use crate::range::EstimateRange;
 use crate::types::{Declaration, JsonDecoding, Type};
 
 /// The declaration of the keys of maps. The shortest key, `""`, has 2 bytes in JSON.
@@ -53,14 +53,14 @@ enum PathStep<'s> {
 #[derive(Clone, Copy)]
 struct EntrySizes {
     is_list: bool,
-    key: Range,
-    value: Range,
+    key: EstimateRange,
+    value: EstimateRange,
 }
 
 #[derive(Clone, Copy)]
 struct LocalVariable<'a> {
     origin: Origin<'a>,
-    size: Option<Range>,
+    size: Option<EstimateRange>,
     entry_sizes: Option<EntrySizes>,
 }
 
@@ -69,7 +69,7 @@ struct CostEstimator<'a> {
     root: Option<&'a Declaration>,
     origins: HashMap<u32, Origin<'a>>,
     scope: Vec<(&'a str, LocalVariable<'a>)>,
-    sizes: HashMap<u32, Range>,
+    sizes: HashMap<u32, EstimateRange>,
     entry_sizes: HashMap<u32, EntrySizes>,
 }
 
@@ -118,7 +118,7 @@ impl<'a> CostEstimator<'a> {
         known.map_or(Origin::Undeclared, Origin::Declared)
     }
 
-    fn size(&mut self, expr: &Expr) -> Option<Range> {
+    fn size(&mut self, expr: &Expr) -> Option<EstimateRange> {
         if let Some(size) = self.sizes.get(&expr.id) {
             return Some(*size);
         }
@@ -131,10 +131,10 @@ impl<'a> CostEstimator<'a> {
             _ => None,
         };
         if let Some(length) = length {
-            return Some(Range::fixed(length as u64));
+            return Some(EstimateRange::fixed(length as u64));
         }
         if let Origin::Declared(declaration) = self.origin(expr) {
-            let size = Range {
+            let size = EstimateRange {
                 min: 0,
                 max: declaration.elements_max,
             };
@@ -142,26 +142,26 @@ impl<'a> CostEstimator<'a> {
             return Some(size);
         }
         if is_scalar(self.type_of(expr)) {
-            return Some(Range::fixed(1));
+            return Some(EstimateRange::fixed(1));
         }
         self.local(expr).and_then(|local| local.size)
     }
 
-    fn size_or_unknown(&mut self, expr: &Expr) -> Range {
-        self.size(expr).unwrap_or(Range::UNKNOWN)
+    fn size_or_unknown(&mut self, expr: &Expr) -> EstimateRange {
+        self.size(expr).unwrap_or(EstimateRange::UNKNOWN)
     }
 
     /// The size of the items of a list.
-    fn item_size(&self, list: &Expr) -> Range {
+    fn item_size(&self, list: &Expr) -> EstimateRange {
         match self.origin(list) {
             path @ Origin::Declared(_) => match self.origin_of_part(path, &PathStep::Items) {
-                Origin::Declared(item) => Range {
+                Origin::Declared(item) => EstimateRange {
                     min: 0,
                     max: item.elements_max,
                 },
-                _ => Range::UNKNOWN,
+                _ => EstimateRange::UNKNOWN,
             },
-            _ => Range::UNKNOWN,
+            _ => EstimateRange::UNKNOWN,
         }
     }
 
@@ -170,14 +170,15 @@ impl<'a> CostEstimator<'a> {
         known.or_else(|| self.local(expr)?.entry_sizes)
     }
 
-    fn cost(&mut self, expr: &'a Expr) -> Range {
+    fn cost(&mut self, expr: &'a Expr) -> EstimateRange {
         match &expr.kind {
-            ExprKind::Literal(_) => Range::fixed(0),
+            ExprKind::Literal(_) => EstimateRange::fixed(0),
             ExprKind::Message(message) => {
                 let fields = message.fields.iter();
-                fields.fold(Range::fixed(cost::MESSAGE_BASE_COST), |sum, field| {
-                    sum.add(self.cost(&field.value))
-                })
+                fields.fold(
+                    EstimateRange::fixed(cost::MESSAGE_BASE_COST),
+                    |sum, field| sum.add(self.cost(&field.value)),
+                )
             }
             ExprKind::Ident(_) => {
                 let path = match self.local(expr) {
@@ -185,7 +186,7 @@ impl<'a> CostEstimator<'a> {
                     None => self.root.map_or(Origin::Undeclared, Origin::Declared),
                 };
                 self.origins.insert(expr.id, path);
-                Range::fixed(1)
+                EstimateRange::fixed(1)
             }
             ExprKind::Select(select) => self.select(expr, select),
             ExprKind::Call(call) => self.call(expr, call),
@@ -196,7 +197,7 @@ impl<'a> CostEstimator<'a> {
         }
     }
 
-    fn select(&mut self, expr: &'a Expr, select: &'a Select) -> Range {
+    fn select(&mut self, expr: &'a Expr, select: &'a Select) -> EstimateRange {
         let mut sum = self.cost(&select.operand);
         if select.is_presence_test {
             return sum;
@@ -205,7 +206,7 @@ impl<'a> CostEstimator<'a> {
             self.type_of(&select.operand),
             Type::Map(_) | Type::Object(_) | Type::Variable(_)
         ) {
-            sum = sum.add(Range::fixed(1));
+            sum = sum.add(EstimateRange::fixed(1));
         }
         let operand = self.origin(&select.operand);
         let path = self.origin_of_part(operand, &PathStep::Field(&select.field));
@@ -213,25 +214,25 @@ impl<'a> CostEstimator<'a> {
         sum
     }
 
-    fn call(&mut self, expr: &'a Expr, call: &'a Call) -> Range {
+    fn call(&mut self, expr: &'a Expr, call: &'a Call) -> EstimateRange {
         if call.function == "dyn"
             && let [arg] = &call.args[..]
         {
-            let sum = self.cost(arg).add(Range::fixed(1));
+            let sum = self.cost(arg).add(EstimateRange::fixed(1));
             self.copy_sizes(expr, arg);
             return sum;
         }
-        let costs: Vec<Range> = call.args.iter().map(|arg| self.cost(arg)).collect();
+        let costs: Vec<EstimateRange> = call.args.iter().map(|arg| self.cost(arg)).collect();
         let overloads = &self.checked.overloads[expr.id as usize];
         if overloads.is_empty() {
-            return Range::fixed(0);
+            return EstimateRange::fixed(0);
         }
         let target = call.target.as_ref().map(|target| self.cost(target));
-        let mut call_cost = Range {
+        let mut call_cost = EstimateRange {
             min: u64::MAX,
             max: 0,
         };
-        let mut result_size: Option<Range> = None;
+        let mut result_size: Option<EstimateRange> = None;
         for overload in overloads {
             let (cost, size) = self.overload_cost(expr, call, overload, &costs);
             call_cost = call_cost.union(cost);
@@ -250,7 +251,7 @@ impl<'a> CostEstimator<'a> {
         if let Some(size) = result_size {
             self.sizes.insert(expr.id, size);
         }
-        target.unwrap_or(Range::fixed(0)).add(call_cost)
+        target.unwrap_or(EstimateRange::fixed(0)).add(call_cost)
     }
 
     fn copy_sizes(&mut self, to: &Expr, from: &Expr) {
@@ -263,31 +264,31 @@ impl<'a> CostEstimator<'a> {
     }
 
     /// The range of the sizes of some expressions.
-    fn sizes_of(&mut self, exprs: impl Iterator<Item = &'a Expr>) -> Range {
-        let mut range: Option<Range> = None;
+    fn sizes_of(&mut self, exprs: impl Iterator<Item = &'a Expr>) -> EstimateRange {
+        let mut range: Option<EstimateRange> = None;
         for expr in exprs {
             let size = self.size_or_unknown(expr);
             range = Some(range.map_or(size, |a| a.union(size)));
         }
-        range.unwrap_or(Range::fixed(0))
+        range.unwrap_or(EstimateRange::fixed(0))
     }
 
-    fn list(&mut self, expr: &'a Expr, items: &'a [ListElement]) -> Range {
-        let mut sum = Range::fixed(cost::LIST_BASE_COST);
+    fn list(&mut self, expr: &'a Expr, items: &'a [ListElement]) -> EstimateRange {
+        let mut sum = EstimateRange::fixed(cost::LIST_BASE_COST);
         for item in items {
             sum = sum.add(self.cost(&item.value));
         }
         let contents = EntrySizes {
             is_list: true,
-            key: Range::fixed(1),
+            key: EstimateRange::fixed(1),
             value: self.sizes_of(items.iter().map(|item| &item.value)),
         };
         self.entry_sizes.insert(expr.id, contents);
         sum
     }
 
-    fn map(&mut self, expr: &'a Expr, entries: &'a [MapEntry]) -> Range {
-        let mut sum = Range::fixed(cost::MAP_BASE_COST);
+    fn map(&mut self, expr: &'a Expr, entries: &'a [MapEntry]) -> EstimateRange {
+        let mut sum = EstimateRange::fixed(cost::MAP_BASE_COST);
         for entry in entries {
             sum = sum.add(self.cost(&entry.key)).add(self.cost(&entry.value));
         }
@@ -300,10 +301,10 @@ impl<'a> CostEstimator<'a> {
         sum
     }
 
-    fn bind(&mut self, expr: &'a Expr, bind: &'a Bind) -> Range {
+    fn bind(&mut self, expr: &'a Expr, bind: &'a Bind) -> EstimateRange {
         let value = self
             .cost(&bind.value)
-            .add(Range::fixed(cost::LIST_BASE_COST));
+            .add(EstimateRange::fixed(cost::LIST_BASE_COST));
         let local = LocalVariable {
             origin: self.origin(&bind.value),
             size: self.size(&bind.value),
@@ -316,7 +317,7 @@ impl<'a> CostEstimator<'a> {
         value.add(body)
     }
 
-    fn fold(&mut self, expr: &'a Expr, fold: &'a Comprehension) -> Range {
+    fn fold(&mut self, expr: &'a Expr, fold: &'a Comprehension) -> EstimateRange {
         let range = self.cost(&fold.range);
         let init = self.cost(&fold.init);
         let accumulator = LocalVariable {

@@ -6,31 +6,34 @@ use std::collections::HashMap;
 
 use crate::ast::{
     ACCUMULATOR, Bind, Call, Comprehension, Expr, ExprKind, ListElement, Literal, MapEntry,
-    Message, Select,
+    MessageLiteral, Select,
 };
-use crate::budget::Budget;
+use crate::budget::CostBudget;
 use crate::compare::equal;
 use crate::cost;
 use crate::error::EvaluationError;
 use crate::library;
 use crate::messages;
 use crate::types::Type;
-use crate::value::{EvaluationResult, Key, MessageValue, Text, Value};
+use crate::value::{CelText, EvaluationResult, MapKey, MessageValue, Value};
 
 /// Returns the value of a declared variable.
-pub(crate) type Resolver<'r, 'a> = &'r dyn Fn(&str) -> Option<EvaluationResult<'a>>;
+pub(crate) type VariableResolver<'r, 'a> = &'r dyn Fn(&str) -> Option<EvaluationResult<'a>>;
 
 /// The state of one evaluation.
 pub(crate) struct Evaluation<'a, 'r> {
-    pub(crate) budget: Budget<'a>,
-    resolve: Resolver<'r, 'a>,
+    pub(crate) budget: CostBudget<'a>,
+    resolve: VariableResolver<'r, 'a>,
     scope: Vec<(&'a str, EvaluationResult<'a>)>,
     /// The values of constant expressions, by their ids.
     constants: HashMap<u32, Value<'a>>,
 }
 
 impl<'a, 'r> Evaluation<'a, 'r> {
-    pub(crate) fn new(budget: Budget<'a>, resolve: Resolver<'r, 'a>) -> Evaluation<'a, 'r> {
+    pub(crate) fn new(
+        budget: CostBudget<'a>,
+        resolve: VariableResolver<'r, 'a>,
+    ) -> Evaluation<'a, 'r> {
         Evaluation {
             budget,
             resolve,
@@ -90,7 +93,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
             return self.charge_for_decoding(value);
         }
         match Type::from_name(name).or_else(|| messages::message_type(name)) {
-            Some(_) => Ok(Value::Type(Text::Borrowed(name))),
+            Some(_) => Ok(Value::Type(CelText::Borrowed(name))),
             None => Err(EvaluationError::new(format!(
                 "no such attribute(s): {name}"
             ))),
@@ -107,7 +110,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
 
     fn select(&mut self, select: &'a Select) -> EvaluationResult<'a> {
         let mut operand = self.evaluate(&select.operand)?;
-        let key = Key::String(Text::Borrowed(&select.field));
+        let key = MapKey::String(CelText::Borrowed(&select.field));
         let mut is_optional = false;
         if let Value::Optional(inner) = &operand {
             let Some(inner) = inner else {
@@ -185,7 +188,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         Ok(Value::Map(map.into()))
     }
 
-    fn message(&mut self, message: &'a Message) -> EvaluationResult<'a> {
+    fn message(&mut self, message: &'a MessageLiteral) -> EvaluationResult<'a> {
         self.budget.charge_item_allocation(message.fields.len())?;
         let mut fields = std::collections::BTreeMap::new();
         for field in &message.fields {
@@ -316,7 +319,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
             return Err(EvaluationError::no_overload());
         };
         self.budget.charge_cost(1)?;
-        library::optional::select(&operand, &Key::String(Text::Borrowed(name)))
+        library::optional::select(&operand, &MapKey::String(CelText::Borrowed(name)))
     }
 
     /// Takes the value of the innermost accumulator, and leaves null in its place.
@@ -407,7 +410,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         &mut self,
         fold: &'a Comprehension,
         range: &Value<'a>,
-        keys: Option<&[Key<'a>]>,
+        keys: Option<&[MapKey<'a>]>,
         index: usize,
         depth: usize,
     ) -> Result<bool, EvaluationError> {
@@ -456,7 +459,7 @@ fn literal_value(literal: &Literal) -> Value<'_> {
         Literal::Int(n) => Value::Int(*n),
         Literal::Uint(n) => Value::Uint(*n),
         Literal::Double(f) => Value::Double(*f),
-        Literal::String(text) => Value::String(Text::Borrowed(text)),
+        Literal::String(text) => Value::String(CelText::Borrowed(text)),
         Literal::Bytes(bytes) => Value::Bytes(bytes.as_slice().into()),
     }
 }

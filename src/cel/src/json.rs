@@ -4,10 +4,10 @@ use std::collections::HashMap;
 
 use serde_json::Value as Json;
 
-use crate::budget::Budget;
+use crate::budget::CostBudget;
 use crate::error::EvaluationError;
 use crate::time;
-use crate::value::{Key, Value};
+use crate::value::{MapKey, Value};
 
 /// The cost limit for converting a result to JSON.
 const JSON_COST_MAX: u64 = 1_000_000;
@@ -17,20 +17,24 @@ impl Value<'_> {
     /// are too large.
     pub fn to_json(&self) -> Option<Json> {
         let no_compiled_regexes = HashMap::new();
-        let json = self.to_json_with_budget(&mut Budget::new(JSON_COST_MAX, &no_compiled_regexes));
+        let json =
+            self.to_json_with_budget(&mut CostBudget::new(JSON_COST_MAX, &no_compiled_regexes));
         json.ok().flatten()
     }
 
     /// Converts the value to JSON; `None` for types, library values such as URLs (`Opaque`), and values of the authorizer library.
     pub(crate) fn to_json_with_budget(
         &self,
-        budget: &mut Budget<'_>,
+        budget: &mut CostBudget<'_>,
     ) -> Result<Option<Json>, EvaluationError> {
         budget.charge_byte_allocation(size_of::<Json>() + self.text_len())?;
         budget.with_deeper_nesting(|budget| self.contents_to_json(budget))
     }
 
-    fn contents_to_json(&self, budget: &mut Budget<'_>) -> Result<Option<Json>, EvaluationError> {
+    fn contents_to_json(
+        &self,
+        budget: &mut CostBudget<'_>,
+    ) -> Result<Option<Json>, EvaluationError> {
         Ok(Some(match self {
             Value::Null | Value::Optional(None) => Json::Null,
             Value::Bool(b) => Json::from(*b),
@@ -55,9 +59,9 @@ impl Value<'_> {
                 let mut object = serde_json::Map::new();
                 for (key, value) in &**entries {
                     let key = match key {
-                        Key::Bool(b) => b.to_string(),
-                        Key::Number(n) => n.to_string(),
-                        Key::String(text) => {
+                        MapKey::Bool(b) => b.to_string(),
+                        MapKey::Number(n) => n.to_string(),
+                        MapKey::String(text) => {
                             budget.charge_byte_allocation(text.len())?;
                             (**text).to_owned()
                         }

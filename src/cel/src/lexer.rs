@@ -1,9 +1,9 @@
 //! The CEL lexer: splits source text into tokens.
 
-use crate::error::Errors;
+use crate::error::CelErrorCollector;
 
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Token {
+pub(crate) enum CelToken {
     End,
     Ident(String),
     Int(String),
@@ -18,7 +18,7 @@ pub(crate) enum Token {
 /// A token with the position of its first character and its source text.
 #[derive(Clone, Debug)]
 pub(crate) struct Spanned {
-    pub(crate) token: Token,
+    pub(crate) token: CelToken,
     pub(crate) position: u32,
     pub(crate) text: String,
 }
@@ -29,8 +29,8 @@ const SYMBOLS: [&str; 24] = [
     "%", "?", ":", "!", "<", ">",
 ];
 
-/// Splits `source` into tokens; the last one is [`Token::End`].
-pub(crate) fn tokenize(source: &str, errors: &mut Errors) -> Vec<Spanned> {
+/// Splits `source` into tokens; the last one is [`CelToken::End`].
+pub(crate) fn tokenize(source: &str, errors: &mut CelErrorCollector) -> Vec<Spanned> {
     let chars: Vec<char> = source.chars().collect();
     let mut lexer = Lexer { chars, position: 0 };
     let mut spanned = Vec::new();
@@ -41,10 +41,10 @@ pub(crate) fn tokenize(source: &str, errors: &mut Errors) -> Vec<Spanned> {
         let text = lexer.chars[position..lexer.position].iter().collect();
         let position = position as u32;
         match token {
-            Some(Token::End) => {
+            Some(CelToken::End) => {
                 let text = "<EOF>".to_owned();
                 spanned.push(Spanned {
-                    token: Token::End,
+                    token: CelToken::End,
                     position,
                     text,
                 });
@@ -93,10 +93,10 @@ impl Lexer {
     }
 
     /// The next token, or `None` after a character that cannot start a token.
-    fn next(&mut self, errors: &mut Errors) -> Option<Token> {
+    fn next(&mut self, errors: &mut CelErrorCollector) -> Option<CelToken> {
         let start = self.position;
         let Some(c) = self.peek(0) else {
-            return Some(Token::End);
+            return Some(CelToken::End);
         };
         if c.is_ascii_digit() || (c == '.' && self.peek(1).is_some_and(|d| d.is_ascii_digit())) {
             return Some(self.number());
@@ -106,7 +106,7 @@ impl Lexer {
         }
         if c.is_ascii_alphabetic() || c == '_' {
             self.consume_while(|c| c.is_ascii_alphanumeric() || c == '_');
-            return Some(Token::Ident(
+            return Some(CelToken::Ident(
                 self.chars[start..self.position].iter().collect(),
             ));
         }
@@ -117,7 +117,7 @@ impl Lexer {
                 .all(|(i, s)| self.peek(i) == Some(s))
             {
                 self.position += symbol.len();
-                return Some(Token::Symbol(symbol));
+                return Some(CelToken::Symbol(symbol));
             }
         }
         self.position += 1;
@@ -128,7 +128,7 @@ impl Lexer {
         None
     }
 
-    fn number(&mut self) -> Token {
+    fn number(&mut self) -> CelToken {
         let start = self.position;
         let is_hex = self.peek(0) == Some('0')
             && matches!(self.peek(1), Some('x' | 'X'))
@@ -155,17 +155,17 @@ impl Lexer {
         }
         let text: String = self.chars[start..self.position].iter().collect();
         if is_double {
-            return Token::Double(text);
+            return CelToken::Double(text);
         }
         if matches!(self.peek(0), Some('u' | 'U')) {
             self.position += 1;
-            return Token::Uint(text);
+            return CelToken::Uint(text);
         }
-        Token::Int(text)
+        CelToken::Int(text)
     }
 
     /// Reads a string literal: `Some(None)` if it is malformed, `None` if no string starts here.
-    fn string(&mut self, errors: &mut Errors) -> Option<Option<Token>> {
+    fn string(&mut self, errors: &mut CelErrorCollector) -> Option<Option<CelToken>> {
         let start = self.position;
         let (mut is_raw, mut is_bytes, mut prefix) = (false, false, 0);
         while let Some(c) = self.peek(prefix) {
@@ -209,22 +209,22 @@ impl Lexer {
 
     fn token_or_placeholder(
         &self,
-        token: Result<Token, &str>,
+        token: Result<CelToken, &str>,
         start: usize,
-        errors: &mut Errors,
-    ) -> Option<Token> {
+        errors: &mut CelErrorCollector,
+    ) -> Option<CelToken> {
         match token {
             Ok(token) => Some(token),
             Err(why) => {
                 errors.add(start as u32, why);
-                Some(Token::String(String::new()))
+                Some(CelToken::String(String::new()))
             }
         }
     }
 }
 
 /// The value of a string literal without its quotes.
-fn unescape_literal(text: &[char], is_raw: bool, is_bytes: bool) -> Result<Token, &'static str> {
+fn unescape_literal(text: &[char], is_raw: bool, is_bytes: bool) -> Result<CelToken, &'static str> {
     let (mut string, mut bytes) = (String::new(), Vec::new());
     let mut push = |c: char, is_byte: bool| {
         if is_bytes && is_byte {
@@ -272,8 +272,8 @@ fn unescape_literal(text: &[char], is_raw: bool, is_bytes: bool) -> Result<Token
         push(c, !matches!(escape, 'u' | 'U'));
     }
     Ok(if is_bytes {
-        Token::Bytes(bytes)
+        CelToken::Bytes(bytes)
     } else {
-        Token::String(string)
+        CelToken::String(string)
     })
 }

@@ -28,7 +28,7 @@ mod json;
 mod lexer;
 mod library;
 mod macros;
-// The message types (`Object`, `JSONPatch`) with which mutating admission policies construct patches.
+// The message types (`ObjectType`, `JSONPatch`) with which mutating admission policies construct patches.
 mod messages;
 // The values of Kubernetes' libraries: URL, quantity, IP, CIDR, semver and format.
 mod opaque;
@@ -51,9 +51,9 @@ pub use environment::Environment;
 pub use error::{CompileError, EvaluationError};
 pub use escape::escape_field_name;
 pub use opaque::Opaque;
-pub use program::{Outcome, Program};
-pub use types::{Declaration, Field, Object, Type};
-pub use value::{JsonValue, Key, Text, Value};
+pub use program::{EvaluationOutcome, Program};
+pub use types::{Declaration, ObjectField, ObjectType, Type};
+pub use value::{CelText, JsonValue, MapKey, Value};
 
 #[cfg(test)]
 mod tests;

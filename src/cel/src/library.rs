@@ -19,13 +19,13 @@ mod strings;
 mod time;
 mod url;
 
-use crate::budget::Budget;
+use crate::budget::CostBudget;
 use crate::error::EvaluationError;
 use crate::value::{EvaluationResult, Value};
 
 pub(crate) use operators::call_binary_operator;
 
-type Library = for<'a> fn(&mut Budget<'_>, &str, &[Value<'a>]) -> Option<EvaluationResult<'a>>;
+type Library = for<'a> fn(&mut CostBudget<'_>, &str, &[Value<'a>]) -> Option<EvaluationResult<'a>>;
 
 /// Each library returns `None` for functions and argument types that it does not implement.
 const LIBRARIES: [Library; 12] = [
@@ -45,7 +45,7 @@ const LIBRARIES: [Library; 12] = [
 
 /// Calls a function of a library.
 pub(crate) fn call<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     function: &str,
     args: &[Value<'a>],
 ) -> EvaluationResult<'a> {

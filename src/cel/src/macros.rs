@@ -2,7 +2,7 @@
 //! tests during parsing.
 
 use crate::ast::{ACCUMULATOR, Bind, Comprehension, Expr, ExprKind, ListElement, Literal, Select};
-use crate::parser::{ParseResult, Parser};
+use crate::parser::{CelParser, ParseResult};
 
 /// The parts of a loop other than its range and its variables.
 struct Loop {
@@ -12,7 +12,7 @@ struct Loop {
     result: Expr,
 }
 
-impl Parser {
+impl CelParser {
     /// `name(args)`, which can be the macro `has`.
     pub(crate) fn global_call_or_macro(
         &mut self,

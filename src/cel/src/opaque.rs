@@ -22,7 +22,7 @@ pub enum Opaque {
     /// A semantic version.
     Semver(semver::Version),
     /// A named format of text.
-    Format(format::Format),
+    Format(format::NamedFormat),
 }
 
 impl Opaque {

@@ -1,11 +1,11 @@
 //! The CEL parser: turns source text into a syntax tree of bounded size and height.
 
 use crate::ast::{
-    Call, Expr, ExprKind, ListElement, Literal, MapEntry, Message, MessageField, Select,
+    Call, Expr, ExprKind, ListElement, Literal, MapEntry, MessageField, MessageLiteral, Select,
 };
-use crate::error::{CompileError, Errors};
+use crate::error::{CelErrorCollector, CompileError};
 use crate::escape::{is_keyword, is_reserved};
-use crate::lexer::{Spanned, Token, tokenize};
+use crate::lexer::{CelToken, Spanned, tokenize};
 
 /// The longest expression, in characters.
 const SOURCE_CHARS_MAX: usize = 100_000;
@@ -26,7 +26,7 @@ pub(crate) type ParseResult<T> = Result<T, ParseAborted>;
 
 /// Parses an expression. Returns the tree and its number of nodes. `allows_bind_macro` enables `cel.bind(name, value, expression)`.
 pub(crate) fn parse(source: &str, allows_bind_macro: bool) -> Result<(Expr, u32), CompileError> {
-    let mut errors = Errors::default();
+    let mut errors = CelErrorCollector::default();
     let length = source.chars().count();
     if length > SOURCE_CHARS_MAX {
         let limit = format!("size: {length}, limit {SOURCE_CHARS_MAX}");
@@ -37,7 +37,7 @@ pub(crate) fn parse(source: &str, allows_bind_macro: bool) -> Result<(Expr, u32)
         return Err(errors.into_result("", ()).expect_err("an error was added"));
     }
     let tokens = tokenize(source, &mut errors);
-    let mut parser = Parser {
+    let mut parser = CelParser {
         tokens,
         token_index: 0,
         nesting: 0,
@@ -47,12 +47,12 @@ pub(crate) fn parse(source: &str, allows_bind_macro: bool) -> Result<(Expr, u32)
         allows_bind_macro,
     };
     let tree = parser.expression().and_then(|tree| {
-        let end = parser.peek().token == Token::End;
+        let end = parser.peek().token == CelToken::End;
         if end {
             return Ok(tree);
         }
         let is_last =
-            (parser.tokens.get(parser.token_index + 1)).is_some_and(|t| t.token == Token::End);
+            (parser.tokens.get(parser.token_index + 1)).is_some_and(|t| t.token == CelToken::End);
         let problem = if is_last { "extraneous" } else { "mismatched" };
         Err(parser.unexpected(problem, "<EOF>"))
     });
@@ -66,18 +66,18 @@ pub(crate) fn parse(source: &str, allows_bind_macro: bool) -> Result<(Expr, u32)
     }
 }
 
-pub(crate) struct Parser {
+pub(crate) struct CelParser {
     tokens: Vec<Spanned>,
     token_index: usize,
     nesting: u16,
     node_count: u32,
     /// The number of nodes that count for [`CONTAINERS_MAX`].
     container_count: u32,
-    errors: Errors,
+    errors: CelErrorCollector,
     pub(crate) allows_bind_macro: bool,
 }
 
-impl Parser {
+impl CelParser {
     fn peek(&self) -> &Spanned {
         &self.tokens[self.token_index]
     }
@@ -89,7 +89,7 @@ impl Parser {
     }
 
     fn next_is(&self, symbol: &str) -> bool {
-        matches!(self.peek().token, Token::Symbol(s) if s == symbol)
+        matches!(self.peek().token, CelToken::Symbol(s) if s == symbol)
     }
 
     fn accept(&mut self, symbol: &str) -> bool {
@@ -105,7 +105,7 @@ impl Parser {
             return Ok(());
         }
         let found = self.peek().clone();
-        let message = if found.token == Token::End {
+        let message = if found.token == CelToken::End {
             format!("Syntax error: missing '{symbol}' at '<EOF>'")
         } else {
             format!(
@@ -222,20 +222,20 @@ impl Parser {
     /// The operator at the current position: its function and its precedence.
     fn operator(&self) -> Option<(&'static str, u8)> {
         Some(match &self.peek().token {
-            Token::Symbol("||") => ("_||_", 1),
-            Token::Symbol("&&") => ("_&&_", 2),
-            Token::Symbol("==") => ("_==_", 3),
-            Token::Symbol("!=") => ("_!=_", 3),
-            Token::Symbol("<") => ("_<_", 3),
-            Token::Symbol("<=") => ("_<=_", 3),
-            Token::Symbol(">") => ("_>_", 3),
-            Token::Symbol(">=") => ("_>=_", 3),
-            Token::Ident(name) if name == "in" => ("@in", 3),
-            Token::Symbol("+") => ("_+_", 4),
-            Token::Symbol("-") => ("_-_", 4),
-            Token::Symbol("*") => ("_*_", 5),
-            Token::Symbol("/") => ("_/_", 5),
-            Token::Symbol("%") => ("_%_", 5),
+            CelToken::Symbol("||") => ("_||_", 1),
+            CelToken::Symbol("&&") => ("_&&_", 2),
+            CelToken::Symbol("==") => ("_==_", 3),
+            CelToken::Symbol("!=") => ("_!=_", 3),
+            CelToken::Symbol("<") => ("_<_", 3),
+            CelToken::Symbol("<=") => ("_<=_", 3),
+            CelToken::Symbol(">") => ("_>_", 3),
+            CelToken::Symbol(">=") => ("_>=_", 3),
+            CelToken::Ident(name) if name == "in" => ("@in", 3),
+            CelToken::Symbol("+") => ("_+_", 4),
+            CelToken::Symbol("-") => ("_-_", 4),
+            CelToken::Symbol("*") => ("_*_", 5),
+            CelToken::Symbol("/") => ("_/_", 5),
+            CelToken::Symbol("%") => ("_%_", 5),
             _ => return None,
         })
     }
@@ -301,7 +301,7 @@ impl Parser {
 
     fn is_negative_number(&self) -> bool {
         let next = self.tokens.get(self.token_index + 1).map(|t| &t.token);
-        self.next_is("-") && matches!(next, Some(Token::Int(_) | Token::Double(_)))
+        self.next_is("-") && matches!(next, Some(CelToken::Int(_) | CelToken::Double(_)))
     }
 
     fn member(&mut self) -> ParseResult<Expr> {
@@ -321,7 +321,7 @@ impl Parser {
                 };
                 let position = self.advance().position;
                 let fields = self.message_fields()?;
-                let message = Box::new(Message { name, fields });
+                let message = Box::new(MessageLiteral { name, fields });
                 operand = self.new_node(position, ExprKind::Message(message))?;
             } else {
                 return Ok(operand);
@@ -356,8 +356,8 @@ impl Parser {
     fn field_name(&mut self) -> ParseResult<String> {
         let name = self.advance();
         let message = match name.token {
-            Token::Ident(field) if !is_keyword(&field) => return Ok(field),
-            Token::End => "Syntax error: no viable alternative at input '.'".to_owned(),
+            CelToken::Ident(field) if !is_keyword(&field) => return Ok(field),
+            CelToken::End => "Syntax error: no viable alternative at input '.'".to_owned(),
             _ => {
                 let problem = format!("mismatched input '{}'", name.text);
                 format!("Syntax error: {problem} expecting IDENTIFIER")
@@ -404,45 +404,47 @@ impl Parser {
         let token = self.peek().clone();
         let position = token.position;
         match token.token {
-            Token::Symbol("(") => {
+            CelToken::Symbol("(") => {
                 self.advance();
                 let inner = self.expression()?;
                 self.expect(")")?;
                 Ok(inner)
             }
-            Token::Symbol("[") => {
+            CelToken::Symbol("[") => {
                 self.advance();
                 let items = self.list_items()?;
                 self.new_node(position, ExprKind::List(items))
             }
-            Token::Symbol("{") => {
+            CelToken::Symbol("{") => {
                 self.advance();
                 let entries = self.map_entries()?;
                 self.new_node(position, ExprKind::Map(entries))
             }
-            Token::Symbol(".") => {
+            CelToken::Symbol(".") => {
                 self.advance();
                 self.identifier_or_call(".")
             }
-            Token::Ident(_) => self.identifier_or_call(""),
-            Token::Symbol("-") => {
+            CelToken::Ident(_) => self.identifier_or_call(""),
+            CelToken::Symbol("-") => {
                 self.advance();
                 let number = self.advance().token;
                 self.number(position, "-", number)
             }
-            Token::Int(_) | Token::Uint(_) | Token::Double(_) => {
+            CelToken::Int(_) | CelToken::Uint(_) | CelToken::Double(_) => {
                 self.advance();
                 self.number(position, "", token.token)
             }
-            Token::String(text) => {
+            CelToken::String(text) => {
                 self.advance();
                 self.literal(position, Literal::String(text))
             }
-            Token::Bytes(bytes) => {
+            CelToken::Bytes(bytes) => {
                 self.advance();
                 self.literal(position, Literal::Bytes(bytes))
             }
-            Token::End | Token::Symbol(_) => Err(self.unexpected("mismatched", EXPRESSION_START)),
+            CelToken::End | CelToken::Symbol(_) => {
+                Err(self.unexpected("mismatched", EXPRESSION_START))
+            }
         }
     }
 
@@ -450,7 +452,7 @@ impl Parser {
         let Spanned {
             token, position, ..
         } = self.peek().clone();
-        let Token::Ident(name) = token else {
+        let CelToken::Ident(name) = token else {
             return Err(self.unexpected("mismatched", "IDENTIFIER"));
         };
         if name == "in" {
@@ -475,9 +477,9 @@ impl Parser {
         self.ident(position, &name)
     }
 
-    fn number(&mut self, position: u32, sign: &str, token: Token) -> ParseResult<Expr> {
+    fn number(&mut self, position: u32, sign: &str, token: CelToken) -> ParseResult<Expr> {
         let (literal, name) = match token {
-            Token::Int(text) => {
+            CelToken::Int(text) => {
                 let hex = text.strip_prefix("0x").or_else(|| text.strip_prefix("0X"));
                 let digits = format!("{sign}{}", hex.unwrap_or(&text));
                 let radix = if hex.is_some() { 16 } else { 10 };
@@ -486,13 +488,13 @@ impl Parser {
                     "int",
                 )
             }
-            Token::Uint(text) => {
+            CelToken::Uint(text) => {
                 let hex = text.strip_prefix("0x").or_else(|| text.strip_prefix("0X"));
                 let radix = if hex.is_some() { 16 } else { 10 };
                 let value = u64::from_str_radix(hex.unwrap_or(&text), radix);
                 (value.ok().map(Literal::Uint), "uint")
             }
-            Token::Double(text) => {
+            CelToken::Double(text) => {
                 let value = format!("{sign}{text}").parse().ok();
                 let value = value.filter(|v: &f64| v.is_finite());
                 (value.map(Literal::Double), "double")

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use regex::Regex;
 
 use crate::ast::{Expr, ExprKind, Literal};
-use crate::budget::Budget;
+use crate::budget::CostBudget;
 use crate::check::check;
 use crate::environment::Environment;
 use crate::error::{CompileError, EvaluationError};
@@ -33,7 +33,7 @@ pub struct Program {
 
 /// The result and the cost of an evaluation.
 #[derive(Clone, Debug)]
-pub struct Outcome<'a> {
+pub struct EvaluationOutcome<'a> {
     /// The value of the expression.
     pub value: Result<Value<'a>, EvaluationError>,
     /// The cost in the units of cel-go. It is above the limit if the evaluation was stopped.
@@ -111,13 +111,13 @@ impl Program {
         &'a self,
         resolve: &dyn Fn(&str) -> Option<EvaluationResult<'a>>,
         cost_limit: u64,
-    ) -> Outcome<'a> {
+    ) -> EvaluationOutcome<'a> {
         let mut evaluation =
-            Evaluation::new(Budget::new(cost_limit, &self.constant_regexes), resolve);
+            Evaluation::new(CostBudget::new(cost_limit, &self.constant_regexes), resolve);
         let value = evaluation.evaluate(&self.tree);
         // The result can be a variable of further expressions, each of which could nest it deeper.
         let value = value.and_then(|v| v.check_nesting(&mut evaluation.budget).map(|()| v));
-        Outcome {
+        EvaluationOutcome {
             value,
             cost: evaluation.budget.total_cost(),
         }

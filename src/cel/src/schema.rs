@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use crate::escape::escape_field_name;
-use crate::types::{Declaration, Field, ListKind, Object, REQUEST_BYTES_MAX, Type};
+use crate::types::{Declaration, ListKind, ObjectField, ObjectType, REQUEST_BYTES_MAX, Type};
 
 /// The deepest nesting of a schema. Fields below it are not declared.
 const DEPTH_MAX: usize = 64;
@@ -138,7 +138,7 @@ fn declare_object(schema: &Value, is_resource: bool, depth: usize) -> Declaratio
             let key = key.clone();
             fields.insert(
                 name,
-                Field {
+                ObjectField {
                     json_key: key,
                     declaration,
                 },
@@ -150,7 +150,7 @@ fn declare_object(schema: &Value, is_resource: bool, depth: usize) -> Declaratio
             let key = key.to_owned();
             (
                 key.clone(),
-                Field {
+                ObjectField {
                     json_key: key,
                     declaration,
                 },
@@ -158,7 +158,7 @@ fn declare_object(schema: &Value, is_resource: bool, depth: usize) -> Declaratio
         };
         let string = || declare_string(&Value::Null);
         let names = ["name", "generateName"].map(|key| field(key, string()));
-        let metadata = Object::new("object", names.into());
+        let metadata = ObjectType::new("object", names.into());
         let metadata = Declaration::with_min_json_bytes(Type::Object(Arc::new(metadata)), 2);
         fields.extend([
             field("apiVersion", string()),
@@ -166,7 +166,7 @@ fn declare_object(schema: &Value, is_resource: bool, depth: usize) -> Declaratio
             field("metadata", metadata),
         ]);
     }
-    let object = Object::new("object", fields);
+    let object = ObjectType::new("object", fields);
     Declaration::with_min_json_bytes(Type::Object(Arc::new(object)), bytes_min)
 }
 

@@ -45,7 +45,7 @@ pub enum Type {
     /// A type as a value.
     Type(Arc<Type>),
     /// An object with declared fields.
-    Object(Arc<Object>),
+    Object(Arc<ObjectType>),
     /// A named type that expressions can construct
     /// ([`Environment::with_patch_types`](crate::Environment::with_patch_types)).
     Message(Arc<str>),
@@ -137,26 +137,26 @@ impl fmt::Display for Type {
 
 /// An object with declared fields. Two objects have the same type only if they have the same declaration.
 #[derive(Debug)]
-pub struct Object {
+pub struct ObjectType {
     name: String,
-    fields: BTreeMap<String, Field>,
+    fields: BTreeMap<String, ObjectField>,
 }
 
-impl PartialEq for Object {
-    fn eq(&self, other: &Object) -> bool {
+impl PartialEq for ObjectType {
+    fn eq(&self, other: &ObjectType) -> bool {
         std::ptr::eq(self, other)
     }
 }
 
-impl Object {
-    pub(crate) fn new(name: &str, fields: BTreeMap<String, Field>) -> Object {
+impl ObjectType {
+    pub(crate) fn new(name: &str, fields: BTreeMap<String, ObjectField>) -> ObjectType {
         let name = name.to_owned();
-        Object { name, fields }
+        ObjectType { name, fields }
     }
 
     /// The field that an expression selects by this name. Keywords and reserved words may be used
     /// unescaped.
-    pub(crate) fn field(&self, name: &str) -> Option<&Field> {
+    pub(crate) fn field(&self, name: &str) -> Option<&ObjectField> {
         let field = self.fields.get(name);
         field.or_else(|| {
             let field = self.fields.get(&escape_field_name(name)?)?;
@@ -166,14 +166,14 @@ impl Object {
     }
 
     /// The field with this key in JSON.
-    pub(crate) fn field_by_json_key(&self, key: &str) -> Option<&Field> {
+    pub(crate) fn field_by_json_key(&self, key: &str) -> Option<&ObjectField> {
         self.fields.get(&escape_field_name(key)?)
     }
 }
 
-/// A field of an [`Object`].
+/// A field of an [`ObjectType`].
 #[derive(Debug)]
-pub struct Field {
+pub struct ObjectField {
     /// The key in JSON. Expressions write it escaped.
     pub(crate) json_key: String,
     pub(crate) declaration: Declaration,

@@ -1,6 +1,6 @@
 //! The run-time values of CEL expressions. JSON objects and lists are borrowed, not copied.
 //!
-//! The *work* that is charged to a [`Budget`] counts the steps actually performed; it is finer than cel-go's cost, and limited as well.
+//! The *work* that is charged to a [`CostBudget`] counts the steps actually performed; it is finer than cel-go's cost, and limited as well.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -13,11 +13,11 @@ use serde_json::Value as Json;
 use crate::authorization::{
     AUTHORIZER, Authorization, AuthorizationCheck, AuthorizationDecision, Authorize, RESOURCE_CHECK,
 };
-use crate::budget::Budget;
+use crate::budget::CostBudget;
 use crate::error::EvaluationError;
 use crate::opaque::{Opaque, semver};
 use crate::time;
-use crate::types::{DYNAMIC, Declaration, JsonDecoding, ListKind, Object, Type};
+use crate::types::{DYNAMIC, Declaration, JsonDecoding, ListKind, ObjectType, Type};
 
 static EMPTY_MAP: LazyLock<Json> = LazyLock::new(|| Json::Object(serde_json::Map::new()));
 
@@ -35,7 +35,7 @@ pub enum Value<'a> {
     /// A floating-point number.
     Double(f64),
     /// Text.
-    String(Text<'a>),
+    String(CelText<'a>),
     /// Bytes.
     Bytes(Rc<[u8]>),
     /// A length of time, in nanoseconds.
@@ -45,7 +45,7 @@ pub enum Value<'a> {
     /// A list that an expression built.
     List(Rc<Vec<Value<'a>>>),
     /// A map that an expression built.
-    Map(Rc<BTreeMap<Key<'a>, Value<'a>>>),
+    Map(Rc<BTreeMap<MapKey<'a>, Value<'a>>>),
     /// A list, map or object of a variable.
     Json(JsonValue<'a>),
     /// An object of a message type.
@@ -53,7 +53,7 @@ pub enum Value<'a> {
     /// A value that can be absent.
     Optional(Option<Rc<Value<'a>>>),
     /// A type, by its name.
-    Type(Text<'a>),
+    Type(CelText<'a>),
     /// A value of Kubernetes' libraries.
     Opaque(Rc<Opaque>),
     /// A value of the authorizer library.
@@ -69,77 +69,77 @@ pub struct MessageValue<'a> {
 
 /// A string that is borrowed or shared.
 #[derive(Clone, Debug)]
-pub enum Text<'a> {
+pub enum CelText<'a> {
     /// Borrowed from a variable or from the expression's source.
     Borrowed(&'a str),
     /// Built by an expression.
     Shared(Rc<str>),
 }
 
-impl Deref for Text<'_> {
+impl Deref for CelText<'_> {
     type Target = str;
 
     fn deref(&self) -> &str {
         match self {
-            Text::Borrowed(text) => text,
-            Text::Shared(text) => text,
+            CelText::Borrowed(text) => text,
+            CelText::Shared(text) => text,
         }
     }
 }
 
 /// The key of a map. Signed and unsigned numbers are the same key if they are equal.
 #[derive(Clone, Debug)]
-pub enum Key<'a> {
+pub enum MapKey<'a> {
     /// A bool.
     Bool(bool),
     /// A number.
     Number(i128),
     /// Text.
-    String(Text<'a>),
+    String(CelText<'a>),
 }
 
-impl Ord for Key<'_> {
+impl Ord for MapKey<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
         match (self, other) {
-            (Key::Bool(a), Key::Bool(b)) => a.cmp(b),
-            (Key::Number(a), Key::Number(b)) => a.cmp(b),
-            (Key::String(a), Key::String(b)) => (**a).cmp(&**b),
-            (Key::Bool(_), _) | (Key::Number(_), Key::String(_)) => Ordering::Less,
+            (MapKey::Bool(a), MapKey::Bool(b)) => a.cmp(b),
+            (MapKey::Number(a), MapKey::Number(b)) => a.cmp(b),
+            (MapKey::String(a), MapKey::String(b)) => (**a).cmp(&**b),
+            (MapKey::Bool(_), _) | (MapKey::Number(_), MapKey::String(_)) => Ordering::Less,
             _ => Ordering::Greater,
         }
     }
 }
 
-impl PartialOrd for Key<'_> {
+impl PartialOrd for MapKey<'_> {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Key<'_> {
+impl PartialEq for MapKey<'_> {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl Eq for Key<'_> {}
+impl Eq for MapKey<'_> {}
 
-impl<'a> Key<'a> {
+impl<'a> MapKey<'a> {
     pub(crate) fn text_len(&self) -> usize {
         match self {
-            Key::String(text) => text.len(),
+            MapKey::String(text) => text.len(),
             _ => 0,
         }
     }
 
     pub(crate) fn to_value(&self) -> Value<'a> {
         match self {
-            Key::Bool(b) => Value::Bool(*b),
-            Key::Number(n) => match i64::try_from(*n) {
+            MapKey::Bool(b) => Value::Bool(*b),
+            MapKey::Number(n) => match i64::try_from(*n) {
                 Ok(n) => Value::Int(n),
                 Err(_) => Value::Uint(u64::try_from(*n).unwrap_or(u64::MAX)),
             },
-            Key::String(text) => Value::String(text.clone()),
+            MapKey::String(text) => Value::String(text.clone()),
         }
     }
 }
@@ -155,7 +155,7 @@ impl<'a> JsonValue<'a> {
     /// The declared fields and the JSON of an object; `None` if the value is not a declared object.
     pub(crate) fn as_declared_object(
         self,
-    ) -> Option<(&'a Object, &'a serde_json::Map<String, Json>)> {
+    ) -> Option<(&'a ObjectType, &'a serde_json::Map<String, Json>)> {
         match &self.declaration.value_type {
             Type::Object(object) => Some((object, self.json.as_object()?)),
             _ => None,
@@ -173,7 +173,7 @@ fn invalid_data<T>(expected: &str) -> Result<T, EvaluationError> {
 
 impl<'a> Value<'a> {
     /// Checks the nesting of the containers that an expression has built.
-    pub(crate) fn check_nesting(&self, budget: &mut Budget<'_>) -> Result<(), EvaluationError> {
+    pub(crate) fn check_nesting(&self, budget: &mut CostBudget<'_>) -> Result<(), EvaluationError> {
         match self {
             Value::List(items) => {
                 budget.with_deeper_nesting(|b| items.iter().try_for_each(|v| v.check_nesting(b)))
@@ -255,7 +255,7 @@ impl<'a> Value<'a> {
 
     /// Text.
     pub fn text(text: impl Into<Rc<str>>) -> Value<'a> {
-        Value::String(Text::Shared(text.into()))
+        Value::String(CelText::Shared(text.into()))
     }
 
     pub(crate) fn list(items: Vec<Value<'a>>) -> Value<'a> {
@@ -287,8 +287,8 @@ impl<'a> Value<'a> {
     }
 
     /// The name of the type, as `type(value)` gives it.
-    pub(crate) fn type_name(&self) -> Text<'a> {
-        let named = |name: &'static str| Text::Borrowed(name);
+    pub(crate) fn type_name(&self) -> CelText<'a> {
+        let named = |name: &'static str| CelText::Borrowed(name);
         match self {
             Value::Null => named("null_type"),
             Value::Bool(_) => named("bool"),
@@ -301,9 +301,9 @@ impl<'a> Value<'a> {
             Value::Timestamp(_) => named("google.protobuf.Timestamp"),
             Value::List(_) => named("list"),
             Value::Map(_) => named("map"),
-            Value::Message(message) => Text::Borrowed(message.name),
+            Value::Message(message) => CelText::Borrowed(message.name),
             Value::Json(value) => match &value.declaration.value_type {
-                known @ Type::Object(_) => Text::Borrowed(known.name()),
+                known @ Type::Object(_) => CelText::Borrowed(known.name()),
                 _ if value.json.is_array() => named("list"),
                 _ => named("map"),
             },
@@ -351,7 +351,10 @@ impl<'a> Value<'a> {
     }
 
     /// The items of a list, copied into a vector.
-    pub(crate) fn items(&self, budget: &mut Budget<'_>) -> Result<Vec<Value<'a>>, EvaluationError> {
+    pub(crate) fn items(
+        &self,
+        budget: &mut CostBudget<'_>,
+    ) -> Result<Vec<Value<'a>>, EvaluationError> {
         if !self.is_list() {
             return Err(EvaluationError::no_overload());
         }
@@ -369,7 +372,10 @@ impl<'a> Value<'a> {
     }
 
     /// The keys of a map.
-    pub(crate) fn keys(&self, budget: &mut Budget<'_>) -> Result<Vec<Key<'a>>, EvaluationError> {
+    pub(crate) fn keys(
+        &self,
+        budget: &mut CostBudget<'_>,
+    ) -> Result<Vec<MapKey<'a>>, EvaluationError> {
         if !self.is_map() {
             return Err(EvaluationError::no_overload());
         }
@@ -381,7 +387,7 @@ impl<'a> Value<'a> {
                     .as_object()
                     .into_iter()
                     .flat_map(|entries| entries.keys());
-                keys.map(|k| Key::String(Text::Borrowed(k))).collect()
+                keys.map(|k| MapKey::String(CelText::Borrowed(k))).collect()
             }
             _ => Vec::new(),
         })
@@ -399,15 +405,15 @@ impl<'a> Value<'a> {
     }
 
     /// The value of a key of a map, or of a field of an object; `None` if it has none.
-    pub(crate) fn get(&self, key: &Key<'a>) -> Option<EvaluationResult<'a>> {
+    pub(crate) fn get(&self, key: &MapKey<'a>) -> Option<EvaluationResult<'a>> {
         match self {
             Value::Map(entries) => entries.get(key).cloned().map(Ok),
             Value::Message(message) => match key {
-                Key::String(name) => message.fields.get(&**name).cloned().map(Ok),
+                MapKey::String(name) => message.fields.get(&**name).cloned().map(Ok),
                 _ => None,
             },
             Value::Json(JsonValue { json, declaration }) => {
-                let Key::String(name) = key else {
+                let MapKey::String(name) = key else {
                     return None;
                 };
                 let is_object = matches!(declaration.value_type, Type::Object(_));
@@ -430,13 +436,13 @@ impl<'a> Value<'a> {
     }
 
     /// The value as a key, if it can be one.
-    pub(crate) fn as_key(&self) -> Option<Key<'a>> {
+    pub(crate) fn as_key(&self) -> Option<MapKey<'a>> {
         Some(match self {
-            Value::Bool(b) => Key::Bool(*b),
-            Value::Int(n) => Key::Number(i128::from(*n)),
-            Value::Uint(n) => Key::Number(i128::from(*n)),
-            Value::Double(f) if f.fract() == 0.0 && f.abs() < 1e19 => Key::Number(*f as i128),
-            Value::String(text) => Key::String(text.clone()),
+            Value::Bool(b) => MapKey::Bool(*b),
+            Value::Int(n) => MapKey::Number(i128::from(*n)),
+            Value::Uint(n) => MapKey::Number(i128::from(*n)),
+            Value::Double(f) if f.fract() == 0.0 && f.abs() < 1e19 => MapKey::Number(*f as i128),
+            Value::String(text) => MapKey::String(text.clone()),
             _ => return None,
         })
     }
@@ -470,7 +476,7 @@ fn from_text<'a>(text: &'a str, kind: &Type) -> EvaluationResult<'a> {
         Type::Bytes => time::bytes_from_base64(text).map(|b| Value::Bytes(b.into())),
         Type::Duration => time::parse_duration_field(text).map(Value::Duration),
         Type::Timestamp => time::parse_date_or_time(text).map(Value::Timestamp),
-        _ => Some(Value::String(Text::Borrowed(text))),
+        _ => Some(Value::String(CelText::Borrowed(text))),
     };
     match value {
         Some(value) => Ok(value),

@@ -13,13 +13,13 @@ const PATH: &str = "/kontiki/v1/members";
 
 #[derive(Deserialize)]
 struct MemberList {
-    members: Vec<Member>,
+    members: Vec<MemberView>,
 }
 
 /// A master, as the endpoint returns it.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Member {
+struct MemberView {
     id: String,
     name: String,
     address: String,
@@ -52,7 +52,7 @@ pub async fn list(client: &RestClient, json: bool, out: &mut dyn Write) -> Resul
 pub async fn remove(client: &RestClient, member: &str, out: &mut dyn Write) -> Result<()> {
     #[derive(Deserialize)]
     struct Removed {
-        removed: Member,
+        removed: MemberView,
     }
     let path = format!("{PATH}/{}", percent_encode(member));
     let failure = format!("{member} is not removed");
@@ -66,7 +66,7 @@ pub async fn remove(client: &RestClient, member: &str, out: &mut dyn Write) -> R
     Ok(())
 }
 
-fn member_table(members: &[Member]) -> String {
+fn member_table(members: &[MemberView]) -> String {
     let rows = members.iter().map(|m| {
         let role = if m.leader { "leader" } else { &m.role };
         [

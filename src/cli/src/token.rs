@@ -21,7 +21,7 @@ use crate::duration;
 
 /// The role that a machine joins with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum JoinRole {
     /// A master, which the command line calls a server (`--role server`, `join --server`).
     Server,
     /// A worker.
@@ -32,7 +32,7 @@ pub enum Role {
 #[derive(Clone, Debug)]
 pub struct TokenSpec {
     /// The role that machines join with.
-    pub role: Role,
+    pub role: JoinRole,
     /// The time to live; `None` for no expiry.
     pub ttl: Option<Duration>,
     /// A free text, which the list of tokens shows.
@@ -40,10 +40,10 @@ pub struct TokenSpec {
 }
 
 /// The token's group in addition to `system:bootstrappers`. Workers use kubeadm's group.
-fn extra_group(role: Role) -> &'static str {
+fn extra_group(role: JoinRole) -> &'static str {
     match role {
-        Role::Server => MASTER_JOIN_GROUP,
-        Role::Worker => "system:bootstrappers:kubeadm:default-node-token",
+        JoinRole::Server => MASTER_JOIN_GROUP,
+        JoinRole::Worker => "system:bootstrappers:kubeadm:default-node-token",
     }
 }
 
@@ -100,11 +100,11 @@ pub async fn create_and_print_join_command(
     Ok(())
 }
 
-fn join_command(master: &str, role: Role, token: &BootstrapToken, pin: &str) -> String {
+fn join_command(master: &str, role: JoinRole, token: &BootstrapToken, pin: &str) -> String {
     let host = master.trim_start_matches("https://").trim_end_matches('/');
     let role = match role {
-        Role::Server => " --server",
-        Role::Worker => "",
+        JoinRole::Server => " --server",
+        JoinRole::Worker => "",
     };
     let token = token.text();
     format!("kontiki join {host}{role} --token {token} --discovery-token-ca-cert-hash {pin}")
@@ -300,7 +300,7 @@ mod tests {
     #[test]
     fn secrets_have_the_format_of_upstream() {
         let spec = TokenSpec {
-            role: Role::Server,
+            role: JoinRole::Server,
             ttl: Some(Duration::from_secs(3600)),
             description: "for m2".into(),
         };
@@ -312,7 +312,7 @@ mod tests {
         assert_eq!(data["auth-extra-groups"], MASTER_JOIN_GROUP);
         assert_eq!(data["description"], "for m2");
         let unlimited = TokenSpec {
-            role: Role::Worker,
+            role: JoinRole::Worker,
             ttl: None,
             description: String::new(),
         };
@@ -328,7 +328,7 @@ mod tests {
     fn the_join_command_has_role_token_and_pin() {
         let line = join_command(
             "https://192.0.2.1:6443/",
-            Role::Server,
+            JoinRole::Server,
             &token(),
             "sha256:ab",
         );
@@ -338,7 +338,7 @@ mod tests {
         );
         let line = join_command(
             "https://192.0.2.1:6443/",
-            Role::Worker,
+            JoinRole::Worker,
             &token(),
             "sha256:ab",
         );

@@ -47,11 +47,11 @@ struct KubeconfigView {
 #[derive(Deserialize)]
 struct NamedContext {
     name: String,
-    context: Context,
+    context: KubeconfigContext,
 }
 
 #[derive(Deserialize)]
-struct Context {
+struct KubeconfigContext {
     cluster: String,
     user: String,
 }

@@ -22,7 +22,7 @@ mod tunnels;
 pub use kubeconfig::Kubeconfig;
 pub use metrics::register_metrics;
 pub use request::percent_encode;
-pub use rest_client::{Config, RawResponse, RestClient};
+pub use rest_client::{RawResponse, RestClient, RestClientConfig};
 
 /// Why a client cannot be configured.
 #[derive(Debug, thiserror::Error)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_base::Tasks;
-use kontiki_reconcile::{Api, Event, Informer, Selection, View};
+use kontiki_reconcile::{Api, Informer, InformerEvent, Selection, View};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
@@ -128,7 +128,7 @@ pub(crate) fn watch_masters(
 ) {
     let informer: Informer<EndpointSliceView> = Informer::default();
     informer.add_event_handler(move |e| {
-        if !matches!(e, Event::Deleted(_)) {
+        if !matches!(e, InformerEvent::Deleted(_)) {
             on_change(listed_masters(e.object()));
         }
     });

@@ -15,7 +15,7 @@ const BUCKETS: [f64; 12] = [
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct RequestLabels {
+struct ClientRequestLabels {
     /// The status code, or `<error>`.
     code: String,
     host: String,
@@ -23,25 +23,25 @@ struct RequestLabels {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct DurationLabels {
+struct ClientDurationLabels {
     host: String,
     verb: String,
 }
 
 /// The constructor of duration histograms.
 #[derive(Clone)]
-struct Durations;
+struct RequestDurationBuckets;
 
-impl MetricConstructor<Histogram> for Durations {
+impl MetricConstructor<Histogram> for RequestDurationBuckets {
     fn new_metric(&self) -> Histogram {
         Histogram::new(BUCKETS)
     }
 }
 
 /// The metrics are global, because a process may have several clients.
-static REQUESTS: LazyLock<Family<RequestLabels, Counter>> = LazyLock::new(Family::default);
-static DURATIONS: LazyLock<Family<DurationLabels, Histogram, Durations>> =
-    LazyLock::new(|| Family::new_with_constructor(Durations));
+static REQUESTS: LazyLock<Family<ClientRequestLabels, Counter>> = LazyLock::new(Family::default);
+static DURATIONS: LazyLock<Family<ClientDurationLabels, Histogram, RequestDurationBuckets>> =
+    LazyLock::new(|| Family::new_with_constructor(RequestDurationBuckets));
 
 /// Registers the metrics `rest_client_*`.
 pub fn register_metrics(registry: &Metrics) {
@@ -67,14 +67,14 @@ pub(crate) fn observe(
     let host = host.authority().map_or("", |a| a.as_str()).to_owned();
     let code = code.map_or_else(|| "<error>".to_owned(), |c| c.as_str().to_owned());
     let verb = method.as_str().to_owned();
-    let durations = DurationLabels {
+    let durations = ClientDurationLabels {
         host: host.clone(),
         verb: verb.clone(),
     };
     DURATIONS
         .get_or_create(&durations)
         .observe(duration.as_secs_f64());
-    let requests = RequestLabels {
+    let requests = ClientRequestLabels {
         code,
         host,
         method: verb,

@@ -63,7 +63,7 @@ const LIST_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 /// Addresses of masters, and credentials.
 #[derive(Clone, Debug, Default)]
-pub struct Config {
+pub struct RestClientConfig {
     /// The masters, as in `https://10.0.0.1:6443`. The first that responds is used until it fails.
     pub masters: Vec<String>,
     /// Masters that the cluster listed earlier ([`RestClient::watch_masters`]). They are tried before the configured masters.
@@ -79,9 +79,9 @@ pub struct Config {
     pub cluster_id: Option<String>,
 }
 
-impl From<Kubeconfig> for Config {
-    fn from(k: Kubeconfig) -> Config {
-        Config {
+impl From<Kubeconfig> for RestClientConfig {
+    fn from(k: Kubeconfig) -> RestClientConfig {
+        RestClientConfig {
             masters: vec![k.server],
             known_masters: Vec::new(),
             ca_pem: k.ca_pem,
@@ -136,7 +136,7 @@ impl RestClient {
     ///
     /// # Errors
     /// An address or the credentials are not usable.
-    pub fn new(config: &Config) -> Result<RestClient, SetupError> {
+    pub fn new(config: &RestClientConfig) -> Result<RestClient, SetupError> {
         let masters = MasterList::new(parse_addresses(&config.masters)?);
         masters.move_to_front(parse_addresses(&config.known_masters)?);
         let tls = RestClient::tls(&config.ca_pem, config.identity.as_ref())?;
@@ -316,7 +316,7 @@ impl RestClient {
     }
 
     /// Updates the list of masters from the endpoints of the Service `kubernetes`, until the task group ends. Configured masters stay in the
-    /// list. `on_change` gets each list, to be stored for the next start ([`Config::known_masters`]).
+    /// list. `on_change` gets each list, to be stored for the next start ([`RestClientConfig::known_masters`]).
     pub fn watch_masters(
         &self,
         tasks: &Tasks,

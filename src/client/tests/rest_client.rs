@@ -14,7 +14,7 @@ use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use kontiki_api::catalogue::known;
-use kontiki_client::{Config, RestClient};
+use kontiki_client::{RestClient, RestClientConfig};
 use kontiki_pki::{Ca, CertificateProfile, tls};
 use kontiki_reconcile::{Api, CallError, Client, ListParams, WatchEvent, WatchParams};
 use serde_json::{Value, json};
@@ -97,7 +97,8 @@ async fn serve_with_handler(
                     .1
                     .peer_certificates()
                     .and_then(|c| c.first().cloned());
-                let subject = certs.and_then(|c| kontiki_pki::Subject::from_certificate(&c).ok());
+                let subject =
+                    certs.and_then(|c| kontiki_pki::CertificateSubject::from_certificate(&c).ok());
                 let user = subject.map(|s| s.user).unwrap_or_default();
                 let service = service_fn(move |request| {
                     let (user, answer) = (user.clone(), answer.clone());
@@ -112,15 +113,15 @@ async fn serve_with_handler(
     address
 }
 
-fn config(ca: &Ca, masters: Vec<String>) -> Config {
+fn config(ca: &Ca, masters: Vec<String>) -> RestClientConfig {
     let identity = ca
         .issue(&CertificateProfile::client("system:node:n", "system:nodes"))
         .expect("issued");
-    Config {
+    RestClientConfig {
         masters,
         ca_pem: ca.cert_pem().to_owned(),
         identity: Some(identity),
-        ..Config::default()
+        ..RestClientConfig::default()
     }
 }
 

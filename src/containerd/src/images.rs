@@ -108,7 +108,7 @@ async fn check_reachable(config: &ContainerdConfig) -> Result<(), Error> {
 
 /// An image in containerd's store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Image {
+pub struct StoredImage {
     /// The image reference, as in `docker.io/library/nginx:1.29`.
     pub name: String,
     /// The size with a unit, as in `4.1 MiB`.
@@ -119,7 +119,7 @@ pub struct Image {
 ///
 /// # Errors
 /// Containerd does not run.
-pub async fn list(config: &ContainerdConfig) -> Result<Vec<Image>, Error> {
+pub async fn list(config: &ContainerdConfig) -> Result<Vec<StoredImage>, Error> {
     check_reachable(config).await?;
     let mut command = ctr_command(config);
     command.args(["images", "ls"]);
@@ -129,7 +129,7 @@ pub async fn list(config: &ContainerdConfig) -> Result<Vec<Image>, Error> {
 }
 
 /// Parses the table of `ctr images ls`: reference, media type, digest, size with its unit, and more.
-fn parse_image_list(table: &str) -> Vec<Image> {
+fn parse_image_list(table: &str) -> Vec<StoredImage> {
     let rows = table.lines().skip(1).filter_map(|line| {
         let cells: Vec<&str> = line.split_whitespace().collect();
         let [name, _, _, size, unit, ..] = cells[..] else {
@@ -137,7 +137,7 @@ fn parse_image_list(table: &str) -> Vec<Image> {
         };
         // The CRI plugin adds a reference for each digest as well.
         let is_tag = !name.contains('@') && !name.starts_with("sha256:");
-        is_tag.then(|| Image {
+        is_tag.then(|| StoredImage {
             name: name.to_owned(),
             size: format!("{size} {unit}"),
         })
@@ -190,7 +190,7 @@ mod tests {
              docker.io/library/web:1 application/vnd.oci.image.manifest.v1+json sha256:ab 4.1 MiB linux/amd64 io.cri-containerd.image=managed\n\
              docker.io/library/web@sha256:ab application/vnd.oci.image.manifest.v1+json sha256:ab 4.1 MiB linux/amd64 -\n\
              sha256:cd application/vnd.oci.image.manifest.v1+json sha256:ab 4.1 MiB linux/amd64 -\n";
-        let web = Image {
+        let web = StoredImage {
             name: "docker.io/library/web:1".into(),
             size: "4.1 MiB".into(),
         };

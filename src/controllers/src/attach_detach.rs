@@ -15,8 +15,8 @@ use kontiki_api::Resource;
 use kontiki_api::catalogue::{self, known};
 use kontiki_base::Clock;
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, EventType, Informer, ObjectRef, Reconciler,
-    WorkQueue, run,
+    Action, CallError, Client, EventRecorder, EventType, Informer, InformerEvent, ObjectRef,
+    Reconciler, WorkQueue, run,
 };
 use parking_lot::Mutex;
 use serde_json::json;
@@ -28,7 +28,7 @@ use crate::views::{
     CsiDriver, NodeView, PersistentVolume, PersistentVolumeClaim, Pod, VolumeAttachment,
 };
 use crate::writes::{delete_if_same_uid, patch_if_unchanged};
-use plan::{Attachment, AttachmentPlan, DesiredVolume, PlanInput, plan, unique_volume_name};
+use plan::{AttachmentPlan, DesiredVolume, NodeAttachment, PlanInput, plan, unique_volume_name};
 
 const WORKERS: usize = 4;
 const NAME: &str = "attachdetach-controller";
@@ -108,12 +108,12 @@ pub fn start(context: &ControllerContext) {
     controller.nodes.add_event_handler(move |e| {
         let is_changed = match e {
             // Most Node updates are heartbeats.
-            Event::Updated { old, new } => {
+            InformerEvent::Updated { old, new } => {
                 old.status.volumes_in_use != new.status.volumes_in_use
                     || old.is_ready() != new.is_ready()
                     || old.spec.taints != new.spec.taints
             }
-            Event::Added(_) | Event::Deleted(_) => true,
+            InformerEvent::Added(_) | InformerEvent::Deleted(_) => true,
         };
         if is_changed {
             q.add(e.object().metadata.name.clone());
@@ -123,7 +123,7 @@ pub fn start(context: &ControllerContext) {
     attachments.add_event_handler(move |e| {
         let attachment = e.object();
         q.add(attachment.spec.node_name.clone());
-        if let (Event::Added(_) | Event::Deleted(_), Some(name)) =
+        if let (InformerEvent::Added(_) | InformerEvent::Deleted(_), Some(name)) =
             (e, &attachment.spec.source.persistent_volume_name)
         {
             // Another node may wait for the volume.
@@ -263,13 +263,13 @@ impl AttachDetachController {
     }
 
     /// The attachments of a node that this controller has created.
-    fn managed_attachments(&self, node: &str) -> Vec<Attachment> {
+    fn managed_attachments(&self, node: &str) -> Vec<NodeAttachment> {
         let on_node = self.attachments.by_index(BY_NODE, node).into_iter();
         let managed = on_node.filter_map(|object| {
             let name = object.spec.source.persistent_volume_name.as_ref()?;
             let volume = self.volumes.get("", name)?;
             let is_own = object.metadata.name == attachment_name(&volume, node);
-            is_own.then(|| Attachment {
+            is_own.then(|| NodeAttachment {
                 unique_name: unique_volume_name(&volume),
                 object,
             })
@@ -354,7 +354,7 @@ impl AttachDetachController {
         &self,
         plan: &AttachmentPlan<'_>,
         desired: &[DesiredVolume],
-        attachments: &[Attachment],
+        attachments: &[NodeAttachment],
         last_warnings: &mut BTreeMap<String, String>,
     ) {
         let mut current = BTreeMap::new();

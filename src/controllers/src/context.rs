@@ -9,10 +9,10 @@ use kontiki_reconcile::{
 };
 
 /// The namespace and name of an object: the work queue key of most controllers.
-pub type Key = (String, String);
+pub type ControllerKey = (String, String);
 
 /// The key of an object.
-pub fn key_of(meta: &ObjectMeta) -> Key {
+pub fn key_of(meta: &ObjectMeta) -> ControllerKey {
     (meta.namespace.clone(), meta.name.clone())
 }
 

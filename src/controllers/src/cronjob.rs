@@ -9,12 +9,12 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::object::{self, map_mut, time_text};
 use kontiki_reconcile::{
-    Action, CallError, Client, DeleteOptions, Event, EventRecorder, Informer, ObjectRef,
+    Action, CallError, Client, DeleteOptions, EventRecorder, Informer, InformerEvent, ObjectRef,
     Reconciler, WorkQueue, run,
 };
 use serde_json::{Value, json};
 
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::Owner;
 use crate::views::{ActiveJob, CronJob, Job};
 use crate::writes::patch_if_unchanged;
@@ -42,13 +42,13 @@ pub fn start(context: &ControllerContext) {
         let controller = j.metadata.controller();
         controller.map(|o| o.uid.clone()).into_iter().collect()
     });
-    let queue: WorkQueue<Key> = WorkQueue::default();
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let q = queue.clone();
     cron_jobs.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
     let q = queue.clone();
     jobs.add_event_handler(move |e| {
         let old = match e {
-            Event::Updated { old, .. } => Some(old),
+            InformerEvent::Updated { old, .. } => Some(old),
             _ => None,
         };
         for job in old.into_iter().chain([e.object()]) {
@@ -69,12 +69,12 @@ pub fn start(context: &ControllerContext) {
 }
 
 #[async_trait]
-impl Reconciler<Key> for CronJobController {
+impl Reconciler<ControllerKey> for CronJobController {
     fn name(&self) -> &'static str {
         "cronjob"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
         tokio::join!(self.cron_jobs.wait_for_sync(), self.jobs.wait_for_sync());
         let Some(cron_job) = self.cron_jobs.get(&key.0, &key.1) else {
             return Ok(Action::AwaitChange);

@@ -17,8 +17,8 @@ use kontiki_base::Clock;
 use kontiki_pki::ca::SubjectAltNames;
 use kontiki_pki::csr::Pkcs10Request;
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, Informer, ObjectRef, Reconciler, Selection,
-    WorkQueue, run,
+    Action, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler,
+    Selection, WorkQueue, run,
 };
 use serde_json::json;
 
@@ -81,9 +81,9 @@ pub fn start(context: &ControllerContext, reserved_names: SubjectAltNames) {
     // A kubelet requests its serving certificate before it reports the addresses of its node.
     nodes.add_event_handler(move |e| {
         let has_addresses_changed = match e {
-            Event::Added(_) => true,
-            Event::Updated { old, new } => old.status.addresses != new.status.addresses,
-            Event::Deleted(_) => false,
+            InformerEvent::Added(_) => true,
+            InformerEvent::Updated { old, new } => old.status.addresses != new.status.addresses,
+            InformerEvent::Deleted(_) => false,
         };
         if has_addresses_changed {
             let user = format!("{NODE_USER_PREFIX}{}", e.object().metadata.name);

@@ -11,7 +11,7 @@ use kontiki_api::catalogue::known;
 use kontiki_api::object::time_text;
 use kontiki_base::{Clock, error_chain};
 use kontiki_pki::Ca;
-use kontiki_pki::sign::{SigningPolicy, Usage};
+use kontiki_pki::sign::{CertificateUsage, SigningPolicy};
 use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, WorkQueue, run};
 use serde_json::{Value, json};
 
@@ -55,7 +55,7 @@ pub fn start(context: &ControllerContext, ca: Arc<Ca>, duration: Duration) {
 
 /// The action for a CertificateSigningRequest.
 #[derive(Debug, PartialEq, Eq)]
-enum Command {
+enum CsrSigningCommand {
     /// Sign the request with this policy.
     Sign(SigningPolicy),
     /// Set the condition `Failed` with this message.
@@ -63,29 +63,33 @@ enum Command {
 }
 
 /// Plans the signature of an approved request. Certificates are valid for `duration` unless the request asks for less.
-fn plan(csr: &CertificateSigningRequest, duration: Duration, now: Timestamp) -> Option<Command> {
+fn plan(
+    csr: &CertificateSigningRequest,
+    duration: Duration,
+    now: Timestamp,
+) -> Option<CsrSigningCommand> {
     if csr.state() != CsrState::Approved || !csr.status.certificate.is_empty() {
         return None;
     }
     let signer = Signer::from_name(&csr.spec.signer_name)?;
     let Some(request) = csr.parse_request() else {
-        return Some(Command::Fail(
+        return Some(CsrSigningCommand::Fail(
             "the certificate request cannot be parsed, or its signature is invalid".into(),
         ));
     };
     if let Err(why) = signer.validate_request(csr, &request) {
-        return Some(Command::Fail(why));
+        return Some(CsrSigningCommand::Fail(why));
     }
     let (not_before, not_after) = validity(
         requested_duration(csr.spec.expiration_seconds, duration),
         now,
     );
-    Some(Command::Sign(SigningPolicy {
+    Some(CsrSigningCommand::Sign(SigningPolicy {
         usages: csr
             .spec
             .usages
             .iter()
-            .filter_map(|u| Usage::parse(u))
+            .filter_map(|u| CertificateUsage::parse(u))
             .collect(),
         not_before,
         not_after,
@@ -133,11 +137,13 @@ impl Reconciler<String> for CsrSigningController {
         let now = self.clock.now();
         let status = match plan(&csr, self.duration, now) {
             None => return Ok(Action::AwaitChange),
-            Some(Command::Sign(policy)) => match self.ca.sign(&csr.request_pem(), &policy) {
-                Ok(pem) => json!({"certificate": STANDARD.encode(pem)}),
-                Err(e) => failed_status(&csr, error_chain(&e), now),
-            },
-            Some(Command::Fail(why)) => failed_status(&csr, why, now),
+            Some(CsrSigningCommand::Sign(policy)) => {
+                match self.ca.sign(&csr.request_pem(), &policy) {
+                    Ok(pem) => json!({"certificate": STANDARD.encode(pem)}),
+                    Err(e) => failed_status(&csr, error_chain(&e), now),
+                }
+            }
+            Some(CsrSigningCommand::Fail(why)) => failed_status(&csr, why, now),
         };
         let patch = json!({"status": status});
         let r = known::certificatesigningrequests();
@@ -190,10 +196,16 @@ mod tests {
     #[test]
     fn approved_requests_are_signed_once() {
         let mut csr = approved_csr(&["digital signature", "client auth"]);
-        let Some(Command::Sign(policy)) = plan(&csr, YEAR, now()) else {
+        let Some(CsrSigningCommand::Sign(policy)) = plan(&csr, YEAR, now()) else {
             panic!("it is signed")
         };
-        assert_eq!(policy.usages, [Usage::DigitalSignature, Usage::ClientAuth]);
+        assert_eq!(
+            policy.usages,
+            [
+                CertificateUsage::DigitalSignature,
+                CertificateUsage::ClientAuth
+            ]
+        );
         assert_eq!(policy.not_before.to_string(), "2029-12-31T23:55:00Z");
         assert_eq!(policy.not_after.to_string(), "2030-12-31T23:55:00Z");
         csr.status.certificate = "x".into();
@@ -208,7 +220,7 @@ mod tests {
     #[test]
     fn requests_that_break_the_rules_of_their_signer_fail() {
         let mut csr = approved_csr(&["server auth"]);
-        let Some(Command::Fail(why)) = plan(&csr, YEAR, now()) else {
+        let Some(CsrSigningCommand::Fail(why)) = plan(&csr, YEAR, now()) else {
             panic!("it is refused")
         };
         assert!(why.contains("usages did not match"), "{why}");

@@ -28,20 +28,20 @@ pub(crate) struct CustomResourceDefinition {
 struct DefinitionSpec {
     group: String,
     scope: String,
-    names: Names,
-    versions: Vec<Version>,
+    names: CrdNamesView,
+    versions: Vec<CrdVersionView>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Names {
+struct CrdNamesView {
     plural: String,
     kind: String,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Version {
+struct CrdVersionView {
     name: String,
     served: bool,
     storage: bool,
@@ -74,7 +74,7 @@ impl CustomResourceDefinition {
             return Vec::new();
         }
         let served = self.spec.versions.iter().filter(|v| v.served);
-        let mut served: Vec<&Version> = served.collect();
+        let mut served: Vec<&CrdVersionView> = served.collect();
         served.sort_by(|a, b| {
             let by_name = || versions::compare(&b.name, &a.name);
             b.storage.cmp(&a.storage).then_with(by_name)

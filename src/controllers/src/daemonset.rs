@@ -13,13 +13,13 @@ use futures::future::join_all;
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::{Resource, object};
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, Informer, Reconciler, WorkQueue, run,
+    Action, CallError, Client, EventRecorder, Informer, InformerEvent, Reconciler, WorkQueue, run,
 };
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::{
     ControllerRefManager, DeletionExpectations, Owner, PodControl, ReconcileThrottle,
     RevisionHistory, add_pod_indexers, enqueue_owners_on_change, orphan_pods, pod_from_template,
@@ -50,7 +50,7 @@ struct DaemonSetController {
     recorder: EventRecorder,
     pod_control: PodControl,
     expectations: DeletionExpectations,
-    throttle: ReconcileThrottle<Key>,
+    throttle: ReconcileThrottle<ControllerKey>,
     context: ControllerContext,
     backoffs: Mutex<FailedPodBackoffs>,
 }
@@ -66,13 +66,13 @@ pub fn start(context: &ControllerContext) {
     let nodes = context.informer::<NodeView>(known::nodes());
     add_pod_indexers(&pods);
     let expectations = DeletionExpectations::new(&pods);
-    let queue: WorkQueue<Key> = WorkQueue::default();
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let q = queue.clone();
     sets.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
     enqueue_owners_on_change(&pods, &queue, daemonsets(), &sets, DaemonSet::selector);
     let (q, s) = (queue.clone(), sets.clone());
     nodes.add_event_handler(move |e| {
-        if let Event::Updated { old, new } = e
+        if let InformerEvent::Updated { old, new } = e
             && old.metadata.labels == new.metadata.labels
             && old.spec.taints == new.spec.taints
         {
@@ -106,12 +106,12 @@ pub fn start(context: &ControllerContext) {
 }
 
 #[async_trait]
-impl Reconciler<Key> for DaemonSetController {
+impl Reconciler<ControllerKey> for DaemonSetController {
     fn name(&self) -> &'static str {
         "daemonset"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
         tokio::join!(
             self.sets.wait_for_sync(),
             self.pods.wait_for_sync(),

@@ -16,12 +16,12 @@ use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
 use kontiki_reconcile::{
-    Action, CallError, Client, DeleteOptions, Event, EventRecorder, Informer, NO_SUBRESOURCE,
-    ObjectRef, Reconciler, WorkQueue, run,
+    Action, CallError, Client, DeleteOptions, EventRecorder, Informer, InformerEvent,
+    NO_SUBRESOURCE, ObjectRef, Reconciler, WorkQueue, run,
 };
 use serde_json::{Value, json};
 
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::{
     ControllerRefManager, Owner, add_pod_indexers, enqueue_owners_on_change, pods_controlled_by,
 };
@@ -29,7 +29,7 @@ use crate::views::{Deployment, Pod, ReplicaSet};
 use crate::writes::{is_namespace_terminating, patch_if_unchanged};
 
 use annotations::REVISION;
-pub use plan::{Command, DeploymentPlan, plan};
+pub use plan::{DeploymentCommand, DeploymentPlan, plan};
 use revision::{POD_TEMPLATE_HASH, find_new_replica_set, replica_set_name};
 
 const WORKERS: usize = 5;
@@ -49,7 +49,7 @@ pub fn start(context: &ControllerContext) {
     let sets = context.informer::<ReplicaSet>(known::replicasets());
     let pods = context.informer::<Pod>(known::pods());
     add_pod_indexers(&pods);
-    let queue: WorkQueue<Key> = WorkQueue::default();
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let q = queue.clone();
     deployments.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
     let r = known::deployments();
@@ -58,7 +58,7 @@ pub fn start(context: &ControllerContext) {
     let (q, s) = (queue.clone(), sets.clone());
     pods.add_event_handler(move |e| {
         let pod = e.object();
-        if !matches!(e, Event::Deleted(_)) && !pod.is_terminated() {
+        if !matches!(e, InformerEvent::Deleted(_)) && !pod.is_terminated() {
             return;
         }
         let owner = pod.metadata.controller().filter(|o| o.kind == "ReplicaSet");
@@ -79,12 +79,12 @@ pub fn start(context: &ControllerContext) {
 }
 
 #[async_trait]
-impl Reconciler<Key> for DeploymentController {
+impl Reconciler<ControllerKey> for DeploymentController {
     fn name(&self) -> &'static str {
         "deployment"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
         tokio::join!(
             self.deployments.wait_for_sync(),
             self.sets.wait_for_sync(),
@@ -143,10 +143,10 @@ impl DeploymentController {
     async fn execute(
         &self,
         deployment: &mut Deployment,
-        command: Command,
+        command: DeploymentCommand,
     ) -> Result<(), CallError> {
         match command {
-            Command::CreateReplicaSet {
+            DeploymentCommand::CreateReplicaSet {
                 hash,
                 replicas,
                 annotations,
@@ -154,7 +154,7 @@ impl DeploymentController {
                 self.create_replica_set(deployment, &hash, replicas, &annotations)
                     .await
             }
-            Command::Scale {
+            DeploymentCommand::Scale {
                 set,
                 replicas,
                 annotations,
@@ -167,13 +167,13 @@ impl DeploymentController {
                 }
                 Ok(())
             }
-            Command::SetAnnotationsAndMinReadySeconds { set, annotations } => {
+            DeploymentCommand::SetAnnotationsAndMinReadySeconds { set, annotations } => {
                 let metadata = json!({ "annotations": annotations });
                 let spec = json!({"minReadySeconds": deployment.spec.min_ready_seconds});
                 let patch = json!({"metadata": metadata, "spec": spec});
                 self.patch_replica_set(&set, patch).await
             }
-            Command::DeleteReplicaSet(set) => {
+            DeploymentCommand::DeleteReplicaSet(set) => {
                 let m = &set.metadata;
                 let options =
                     DeleteOptions::for_uid(&m.uid).with_resource_version(&m.resource_version);
@@ -183,12 +183,12 @@ impl DeploymentController {
                     _ => Ok(()),
                 }
             }
-            Command::SetRevision(revision) => {
+            DeploymentCommand::SetRevision(revision) => {
                 let patch = json!({"metadata": {"annotations": {REVISION: revision}}});
                 self.patch_deployment(deployment, NO_SUBRESOURCE, patch)
                     .await
             }
-            Command::SetStatus(status) => {
+            DeploymentCommand::SetStatus(status) => {
                 let patch = json!({ "status": status });
                 self.patch_deployment(deployment, "status", patch).await
             }

@@ -9,12 +9,12 @@ use kontiki_api::object::time_text;
 use kontiki_api::taints::NO_EXECUTE;
 use kontiki_reconcile::devices::{AllocatedDevice, ResourceClaim, ResourceSlice};
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, Informer, ObjectRef, PatchKind, Reconciler,
-    WorkQueue, run,
+    Action, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, PatchKind,
+    Reconciler, WorkQueue, run,
 };
 use serde_json::json;
 
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::taint_eviction::{self, Eviction};
 use crate::views::Pod;
 use crate::writes::delete_if_same_uid;
@@ -36,7 +36,7 @@ fn pool_key(driver: &str, pool: &str) -> String {
     format!("{driver}/{pool}")
 }
 
-fn enqueue_consumers(queue: &WorkQueue<Key>, claim: &ResourceClaim) {
+fn enqueue_consumers(queue: &WorkQueue<ControllerKey>, claim: &ResourceClaim) {
     for consumer in claim.status.reserved_for.iter().filter(|c| c.is_pod()) {
         queue.add((claim.metadata.namespace.clone(), consumer.name.clone()));
     }
@@ -44,7 +44,7 @@ fn enqueue_consumers(queue: &WorkQueue<Key>, claim: &ResourceClaim) {
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let queue: WorkQueue<Key> = WorkQueue::default();
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let pods = context.informer::<Pod>(known::pods());
     let claims = context.informer::<ResourceClaim>(known::resourceclaims());
     let slices = context.informer::<ResourceSlice>(known::resourceslices());
@@ -76,7 +76,8 @@ pub fn start(context: &ControllerContext) {
     let q = queue.clone();
     pods.add_event_handler(move |e| {
         let pod = e.object();
-        let was_scheduled = matches!(e, Event::Updated { old, .. } if !old.node_name.is_empty());
+        let was_scheduled =
+            matches!(e, InformerEvent::Updated { old, .. } if !old.node_name.is_empty());
         if !pod.resource_claims.is_empty() && !was_scheduled {
             q.add(key_of(&pod.metadata));
         }
@@ -115,12 +116,12 @@ pub fn plan(device: &AllocatedDevice, slices: &[Arc<ResourceSlice>], now: Timest
 }
 
 #[async_trait]
-impl Reconciler<Key> for DeviceTaintEvictionController {
+impl Reconciler<ControllerKey> for DeviceTaintEvictionController {
     fn name(&self) -> &'static str {
         "device-taint-eviction"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
         tokio::join!(
             self.pods.wait_for_sync(),
             self.claims.wait_for_sync(),

@@ -12,12 +12,12 @@ use async_trait::async_trait;
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::{ObjectMeta, OwnerReference, Resource};
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, Informer, ObjectRef, Reconciler, WorkQueue,
-    run,
+    Action, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler,
+    WorkQueue, run,
 };
 use serde::Deserialize;
 
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::ReconcileThrottle;
 use crate::custom_resources::{self, CustomResourceDefinition};
 use crate::horizontalpodautoscaler::scale_target::{self, Scale};
@@ -35,7 +35,7 @@ struct DisruptionController {
     definitions: Informer<CustomResourceDefinition>,
     client: Client,
     recorder: EventRecorder,
-    throttle: ReconcileThrottle<Key>,
+    throttle: ReconcileThrottle<ControllerKey>,
     context: ControllerContext,
 }
 
@@ -62,7 +62,7 @@ pub fn start(context: &ControllerContext) {
         .expect("the resource is in the catalogue");
     let budgets = context.informer::<PodDisruptionBudget>(resource);
     let pods = context.informer::<Pod>(known::pods());
-    let queue: WorkQueue<Key> = WorkQueue::default();
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let q = queue.clone();
     budgets.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
     let (q, b) = (queue.clone(), budgets.clone());
@@ -74,7 +74,7 @@ pub fn start(context: &ControllerContext) {
                 }
             }
         };
-        if let Event::Updated { old, new } = e {
+        if let InformerEvent::Updated { old, new } = e {
             let is_unaffected = old.ready == new.ready
                 && old.metadata.is_deleting() == new.metadata.is_deleting()
                 && old.metadata.labels == new.metadata.labels
@@ -101,12 +101,12 @@ pub fn start(context: &ControllerContext) {
 }
 
 #[async_trait]
-impl Reconciler<Key> for DisruptionController {
+impl Reconciler<ControllerKey> for DisruptionController {
     fn name(&self) -> &'static str {
         "disruption"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
         tokio::join!(
             self.budgets.wait_for_sync(),
             self.pods.wait_for_sync(),

@@ -16,7 +16,7 @@ use kontiki_reconcile::{
 };
 use parking_lot::Mutex;
 
-use crate::{Config, Controllers, controller_names};
+use crate::{Controllers, ControllersConfig, controller_names};
 
 /// The resources that each controller writes, apart from events, by controller name.
 const WRITES: [(&str, &str); 46] = [
@@ -174,12 +174,12 @@ async fn watched_by(controller: &str) -> String {
         listed: Mutex::default(),
     });
     let tasks = Tasks::default();
-    let config = Config {
+    let config = ControllersConfig {
         controllers: vec![controller.to_owned()],
         root_ca_pem: "CA".into(),
         signing_ca: Some(Arc::new(Ca::create("kubernetes").expect("a CA"))),
         token_signer: Some(Arc::new(|_| Ok(String::new()))),
-        ..Config::default()
+        ..ControllersConfig::default()
     };
     let dyn_api: Arc<dyn Api> = api.clone();
     let informers = SharedInformerFactory::new(dyn_api.clone(), tasks.clone());

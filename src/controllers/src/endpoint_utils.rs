@@ -1,19 +1,19 @@
 //! Shared code of the Endpoints and EndpointSlice controllers (upstream's `pkg/controller/util/endpoint`).
 
-use kontiki_reconcile::{Event, Informer, WorkQueue};
+use kontiki_reconcile::{Informer, InformerEvent, WorkQueue};
 
-use crate::context::{Key, key_of};
+use crate::context::{ControllerKey, key_of};
 use crate::views::{Pod, Service};
 
 /// Enqueues the Services that select a pod when a change of the pod affects its endpoint.
 pub(crate) fn enqueue_services_of_pods(
-    queue: &WorkQueue<Key>,
+    queue: &WorkQueue<ControllerKey>,
     services: &Informer<Service>,
     pods: &Informer<Pod>,
 ) {
     let (q, s) = (queue.clone(), services.clone());
     pods.add_event_handler(move |e| {
-        if let Event::Updated { old, new } = e {
+        if let InformerEvent::Updated { old, new } = e {
             if !endpoint_differs(old, new) {
                 return;
             }
@@ -25,7 +25,7 @@ pub(crate) fn enqueue_services_of_pods(
 
 /// Adds the Services that select a pod to the queue.
 pub(crate) fn enqueue_services_selecting(
-    queue: &WorkQueue<Key>,
+    queue: &WorkQueue<ControllerKey>,
     services: &Informer<Service>,
     pod: &Pod,
 ) {

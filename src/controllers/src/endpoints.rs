@@ -11,7 +11,7 @@ use kontiki_reconcile::{
 };
 use serde_json::{Value, json};
 
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::ReconcileThrottle;
 use crate::endpoint_utils::{
     enqueue_services_of_pods, has_managed_endpoints, selects, should_pod_be_in_endpoints,
@@ -34,7 +34,7 @@ struct EndpointsController {
     pods: Informer<Pod>,
     endpoints: Informer<Endpoints>,
     client: Client,
-    throttle: ReconcileThrottle<Key>,
+    throttle: ReconcileThrottle<ControllerKey>,
 }
 
 /// Starts the controller.
@@ -42,7 +42,7 @@ pub fn start(context: &ControllerContext) {
     let services = context.informer::<Service>(known::services());
     let pods = context.informer::<Pod>(known::pods());
     let endpoints = context.informer::<Endpoints>(known::endpoints());
-    let queue: WorkQueue<Key> = WorkQueue::default();
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let q = queue.clone();
     services.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
     let q = queue.clone();
@@ -110,12 +110,12 @@ fn port(p: &EndpointPort) -> Value {
 }
 
 #[async_trait]
-impl Reconciler<Key> for EndpointsController {
+impl Reconciler<ControllerKey> for EndpointsController {
     fn name(&self) -> &'static str {
         "endpoints"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
         tokio::join!(
             self.services.wait_for_sync(),
             self.pods.wait_for_sync(),

@@ -9,12 +9,13 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_reconcile::{
-    Action, CallError, Event, EventRecorder, Informer, ObjectRef, Reconciler, WorkQueue, run,
+    Action, CallError, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler, WorkQueue,
+    run,
 };
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::{Owner, ReconcileThrottle};
 use crate::endpoint_utils::{
     enqueue_services_of_pods, enqueue_services_selecting, has_managed_endpoints, selects,
@@ -24,7 +25,7 @@ use crate::managed_endpointslices::ManagedEndpointSlices;
 use crate::views::{NodeView, Pod, Service};
 use crate::writes::is_namespace_terminating;
 
-use plan::{Command, MANAGED_BY_VALUE, node_zone, slice_labels};
+use plan::{EndpointSliceCommand, MANAGED_BY_VALUE, node_zone, slice_labels};
 use topology::HintResults;
 
 const WORKERS: usize = 5;
@@ -37,9 +38,9 @@ struct EndpointSliceController {
     nodes: Informer<NodeView>,
     slices: ManagedEndpointSlices,
     recorder: EventRecorder,
-    throttle: ReconcileThrottle<Key>,
+    throttle: ReconcileThrottle<ControllerKey>,
     /// For each Service with topology aware routing, whether its address families got zone hints, as last reported in events.
-    hint_results: Mutex<HashMap<Key, HintResults>>,
+    hint_results: Mutex<HashMap<ControllerKey, HintResults>>,
 }
 
 /// Starts the controller.
@@ -49,7 +50,7 @@ pub fn start(context: &ControllerContext) {
     let nodes = context.informer::<NodeView>(known::nodes());
     let client = context.client_with_field_manager("endpointslice-controller");
     let slices = ManagedEndpointSlices::new(context, MANAGED_BY_VALUE, &client);
-    let queue: WorkQueue<Key> = WorkQueue::default();
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let q = queue.clone();
     services.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
     let q = queue.clone();
@@ -58,7 +59,7 @@ pub fn start(context: &ControllerContext) {
     // The zone of an endpoint is the zone of its node.
     let (q, p, s) = (queue.clone(), pods.clone(), services.clone());
     nodes.add_event_handler(move |e| {
-        if let Event::Updated { old, new } = e
+        if let InformerEvent::Updated { old, new } = e
             && node_zone(old) != node_zone(new)
         {
             for pod in p.list().iter().filter(|p| p.node_name == new.metadata.name) {
@@ -81,7 +82,7 @@ pub fn start(context: &ControllerContext) {
 
 /// Queues the Services with topology aware routing when the zones' shares of the allocatable CPU may have changed.
 fn enqueue_topology_aware_services(
-    queue: &WorkQueue<Key>,
+    queue: &WorkQueue<ControllerKey>,
     services: &Informer<Service>,
     nodes: &Informer<NodeView>,
 ) {
@@ -90,7 +91,7 @@ fn enqueue_topology_aware_services(
     });
     let (queue, services) = (queue.clone(), services.clone());
     nodes.add_event_handler(move |event| {
-        if let Event::Updated { old, new } = event
+        if let InformerEvent::Updated { old, new } = event
             && topology::counts_for_zone_share(old) == topology::counts_for_zone_share(new)
             && old.status.allocatable == new.status.allocatable
             && node_zone(old) == node_zone(new)
@@ -104,12 +105,12 @@ fn enqueue_topology_aware_services(
 }
 
 #[async_trait]
-impl Reconciler<Key> for EndpointSliceController {
+impl Reconciler<ControllerKey> for EndpointSliceController {
     fn name(&self) -> &'static str {
         "endpointslice"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
         tokio::join!(
             self.services.wait_for_sync(),
             self.pods.wait_for_sync(),
@@ -159,7 +160,7 @@ impl Reconciler<Key> for EndpointSliceController {
 
 impl EndpointSliceController {
     /// Records an event for each address family whose result has changed. `results` is `None` without topology aware routing.
-    fn report_hints(&self, key: &Key, service: &Service, results: Option<HintResults>) {
+    fn report_hints(&self, key: &ControllerKey, service: &Service, results: Option<HintResults>) {
         let service_ref = || ObjectRef::new(known::services(), &service.metadata);
         let report_disabled = |why: &str, family: &str| {
             let text = format!("{why}, addressType: {family}");
@@ -188,9 +189,13 @@ impl EndpointSliceController {
         self.hint_results.lock().insert(key.clone(), results);
     }
 
-    async fn execute(&self, service: &Service, command: Command) -> Result<(), CallError> {
+    async fn execute(
+        &self,
+        service: &Service,
+        command: EndpointSliceCommand,
+    ) -> Result<(), CallError> {
         match command {
-            Command::Create {
+            EndpointSliceCommand::Create {
                 address_type,
                 ports,
                 endpoints,
@@ -207,7 +212,7 @@ impl EndpointSliceController {
                 });
                 self.slices.create(&m.namespace, &slice).await
             }
-            Command::Update { slice, endpoints } => {
+            EndpointSliceCommand::Update { slice, endpoints } => {
                 let mut labels = json!(slice_labels(service));
                 for key in slice.metadata.labels.keys() {
                     // A merge patch removes a label with null.
@@ -218,7 +223,7 @@ impl EndpointSliceController {
                 let patch = json!({"metadata": {"labels": labels}, "endpoints": endpoints});
                 self.slices.patch(&slice, patch).await
             }
-            Command::Delete(slice) => self.slices.delete(&slice).await,
+            EndpointSliceCommand::Delete(slice) => self.slices.delete(&slice).await,
         }
     }
 }

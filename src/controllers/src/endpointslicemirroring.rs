@@ -12,12 +12,12 @@ use kontiki_reconcile::{
 };
 use serde_json::json;
 
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::managed_endpointslices::ManagedEndpointSlices;
 use crate::views::{Endpoints, Service};
 use crate::writes::{is_namespace_terminating, uid_and_version_precondition};
 
-use plan::{Command, MANAGED_BY_LABEL_VALUE, MirrorResult};
+use plan::{MANAGED_BY_LABEL_VALUE, MirrorResult, MirroringCommand};
 
 const WORKERS: usize = 5;
 
@@ -34,7 +34,7 @@ pub fn start(context: &ControllerContext) {
     let endpoints = context.informer::<Endpoints>(known::endpoints());
     let client = context.client_with_field_manager("endpointslicemirroring-controller");
     let slices = ManagedEndpointSlices::new(context, MANAGED_BY_LABEL_VALUE, &client);
-    let queue: WorkQueue<Key> = WorkQueue::default();
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let q = queue.clone();
     services.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
     let q = queue.clone();
@@ -51,12 +51,12 @@ pub fn start(context: &ControllerContext) {
 }
 
 #[async_trait]
-impl Reconciler<Key> for EndpointSliceMirroringController {
+impl Reconciler<ControllerKey> for EndpointSliceMirroringController {
     fn name(&self) -> &'static str {
         "endpointslicemirroring"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
         tokio::join!(
             self.services.wait_for_sync(),
             self.endpoints.wait_for_sync(),
@@ -108,17 +108,21 @@ impl EndpointSliceMirroringController {
         }
     }
 
-    async fn execute(&self, endpoints: &Endpoints, command: Command) -> Result<(), CallError> {
+    async fn execute(
+        &self,
+        endpoints: &Endpoints,
+        command: MirroringCommand,
+    ) -> Result<(), CallError> {
         match command {
-            Command::Delete(slice) => self.slices.delete(&slice).await,
-            Command::Create(new) => {
+            MirroringCommand::Delete(slice) => self.slices.delete(&slice).await,
+            MirroringCommand::Create(new) => {
                 let mut slice = plan::slice_object(endpoints, &new);
                 slice["metadata"]["generateName"] = format!("{}-", endpoints.metadata.name).into();
                 self.slices
                     .create(&endpoints.metadata.namespace, &slice)
                     .await
             }
-            Command::Update(old, new) => {
+            MirroringCommand::Update(old, new) => {
                 let mut slice = plan::slice_object(endpoints, &new);
                 let metadata = slice["metadata"]
                     .as_object_mut()

@@ -6,12 +6,12 @@ use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::object::{get, list, text};
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, Informer, ObjectRef, Reconciler, WorkQueue,
-    run,
+    Action, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler,
+    WorkQueue, run,
 };
 use serde_json::{Value, json};
 
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::{add_pvc_indexer, pods_using_pvc};
 use crate::views::{PersistentVolumeClaim, Pod};
 
@@ -26,14 +26,14 @@ struct EphemeralVolumeController {
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let queue: WorkQueue<Key> = WorkQueue::default();
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let pods = context.informer::<Pod>(known::pods());
     add_pvc_indexer(&pods);
     let claims = context.informer::<PersistentVolumeClaim>(known::persistentvolumeclaims());
     let q = queue.clone();
     // The volumes of a pod do not change.
     pods.add_event_handler(move |e| {
-        if let Event::Added(pod) = e
+        if let InformerEvent::Added(pod) = e
             && may_have_ephemeral_volume(pod)
         {
             q.add(key_of(&pod.metadata));
@@ -41,7 +41,7 @@ pub fn start(context: &ControllerContext) {
     });
     let (q, p) = (queue.clone(), pods.clone());
     claims.add_event_handler(move |e| {
-        if let Event::Deleted(claim) = e {
+        if let InformerEvent::Deleted(claim) = e {
             let m = &claim.metadata;
             for pod in pods_using_pvc(&p, &m.namespace, &m.name) {
                 q.add(key_of(&pod.metadata));
@@ -86,12 +86,12 @@ fn new_claim(pod: &Pod, name: &str, template: &Value) -> Value {
 }
 
 #[async_trait]
-impl Reconciler<Key> for EphemeralVolumeController {
+impl Reconciler<ControllerKey> for EphemeralVolumeController {
     fn name(&self) -> &'static str {
         "ephemeral-volume"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
         tokio::join!(self.pods.wait_for_sync(), self.claims.wait_for_sync());
         let Some(pod) = self.pods.get(&key.0, &key.1) else {
             return Ok(Action::AwaitChange);

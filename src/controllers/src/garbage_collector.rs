@@ -12,8 +12,8 @@ use futures::future::join_all;
 use kontiki_api::{ObjectMeta, OwnerReference, Resource};
 use kontiki_base::error_chain;
 use kontiki_reconcile::{
-    Action, CallError, Client, DeleteOptions, Event, EventRecorder, Informer, NO_SUBRESOURCE,
-    ObjectRef, PatchKind, Reconciler, WorkQueue, run,
+    Action, CallError, Client, DeleteOptions, EventRecorder, Informer, InformerEvent,
+    NO_SUBRESOURCE, ObjectRef, PatchKind, Reconciler, WorkQueue, run,
 };
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -27,7 +27,9 @@ use crate::monitored_resources::{
 use crate::views::PartialObjectMetadata;
 use crate::writes::uid_and_version_precondition;
 
-pub use graph::{Command, FOREGROUND_FINALIZER, ORPHAN_FINALIZER, ObjectNode, OwnerGraph};
+pub use graph::{
+    FOREGROUND_FINALIZER, GarbageCollectorCommand, ORPHAN_FINALIZER, ObjectNode, OwnerGraph,
+};
 
 /// The default of upstream's `--concurrent-gc-syncs`. Each worker waits for the store most of the time.
 const WORKERS: usize = 20;
@@ -67,7 +69,7 @@ pub fn start(context: &ControllerContext) {
     );
     let watched = WatchedVersions::default();
     custom_resources::crd_informer(context).add_event_handler(move |e| {
-        if matches!(e, Event::Deleted(_)) {
+        if matches!(e, InformerEvent::Deleted(_)) {
             return;
         }
         let served = e.object().served_version_resources();
@@ -157,13 +159,13 @@ fn feed_graph(
     informer.add_event_handler(move |e| {
         let mut graph = g.lock();
         let mut affected = Vec::new();
-        if let Event::Updated { old, new } = e
+        if let InformerEvent::Updated { old, new } = e
             && old.metadata.uid != new.metadata.uid
         {
             affected.extend(graph.remove(&old.metadata.uid));
         }
         affected.extend(match e {
-            Event::Deleted(v) => graph.remove(&v.metadata.uid),
+            InformerEvent::Deleted(v) => graph.remove(&v.metadata.uid),
             e => graph.upsert(object_node(resource, &e.object().metadata)),
         });
         drop(graph);
@@ -207,7 +209,7 @@ impl Reconciler<String> for GarbageCollector {
                 return Ok(Action::AwaitChange);
             };
             match command {
-                Command::LookUpOwners(owners) => {
+                GarbageCollectorCommand::LookUpOwners(owners) => {
                     for owner in owners {
                         let uids = if self.owner_exists(&node, &owner).await? {
                             &mut existing
@@ -219,7 +221,10 @@ impl Reconciler<String> for GarbageCollector {
                 }
                 // Both commands apply to the dependents that exist now. A dependent that is missing from the graph would later be deleted,
                 // because its owner no longer exists.
-                Command::OrphanDependents(_) | Command::RemoveFinalizer(_) if !is_graph_current => {
+                GarbageCollectorCommand::OrphanDependents(_)
+                | GarbageCollectorCommand::RemoveFinalizer(_)
+                    if !is_graph_current =>
+                {
                     // Requests a bookmark on every watch. The revision includes all writes that were acknowledged before this call.
                     let revision = self.client.api().request_watch_progress().await?;
                     for informer in self.informers() {
@@ -292,25 +297,29 @@ impl GarbageCollector {
         }
     }
 
-    async fn execute(&self, node: &ObjectNode, command: Command) -> Result<(), CallError> {
+    async fn execute(
+        &self,
+        node: &ObjectNode,
+        command: GarbageCollectorCommand,
+    ) -> Result<(), CallError> {
         match command {
-            Command::LookUpOwners(_) => Ok(()),
-            Command::Delete(policy) => self.delete(node, policy).await,
-            Command::RemoveOwners(uids) => {
+            GarbageCollectorCommand::LookUpOwners(_) => Ok(()),
+            GarbageCollectorCommand::Delete(policy) => self.delete(node, policy).await,
+            GarbageCollectorCommand::RemoveOwners(uids) => {
                 self.remove_owners(node, |o| uids.contains(&o.uid)).await
             }
-            Command::EnqueueDependents(uids) => {
+            GarbageCollectorCommand::EnqueueDependents(uids) => {
                 uids.into_iter().for_each(|uid| self.queue.add(uid));
                 Ok(())
             }
-            Command::OrphanDependents(uids) => {
+            GarbageCollectorCommand::OrphanDependents(uids) => {
                 for batch in uids.chunks(CONCURRENT_ORPHANS_MAX) {
                     let results = join_all(batch.iter().map(|uid| self.orphan(uid, node))).await;
                     results.into_iter().collect::<Result<(), _>>()?;
                 }
                 self.remove_finalizer(node, ORPHAN_FINALIZER).await
             }
-            Command::RemoveFinalizer(f) => self.remove_finalizer(node, f).await,
+            GarbageCollectorCommand::RemoveFinalizer(f) => self.remove_finalizer(node, f).await,
         }
     }
 

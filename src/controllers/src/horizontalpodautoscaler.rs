@@ -21,13 +21,13 @@ use kontiki_api::labels::Selector;
 use kontiki_api::object::text;
 use kontiki_base::error_chain;
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, Informer, ListParams, ObjectRef, Reconciler,
-    WorkQueue, run,
+    Action, CallError, Client, EventRecorder, Informer, InformerEvent, ListParams, ObjectRef,
+    Reconciler, WorkQueue, run,
 };
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::custom_resources::{self, CustomResourceDefinition};
 use crate::views::HorizontalPodAutoscaler;
 use crate::writes::patch_if_unchanged;
@@ -55,7 +55,7 @@ struct HorizontalController {
     client: Client,
     recorder: EventRecorder,
     context: ControllerContext,
-    targets: Mutex<HashMap<Key, TargetState>>,
+    targets: Mutex<HashMap<ControllerKey, TargetState>>,
 }
 
 /// Starts the controller.
@@ -63,11 +63,11 @@ pub fn start(context: &ControllerContext) {
     let resource = catalogue::by_name("autoscaling", "v2", "horizontalpodautoscalers");
     let resource = resource.expect("the resource is in the catalogue");
     let hpas = context.informer::<HorizontalPodAutoscaler>(resource);
-    let queue: WorkQueue<Key> = WorkQueue::default();
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let q = queue.clone();
     hpas.add_event_handler(move |e| {
         // An updated autoscaler is evaluated in its next period, so that its measurements stay comparable.
-        if !matches!(e, Event::Updated { .. }) {
+        if !matches!(e, InformerEvent::Updated { .. }) {
             q.add(key_of(&e.object().metadata));
         }
     });
@@ -84,12 +84,12 @@ pub fn start(context: &ControllerContext) {
 }
 
 #[async_trait]
-impl Reconciler<Key> for HorizontalController {
+impl Reconciler<ControllerKey> for HorizontalController {
     fn name(&self) -> &'static str {
         "horizontal-pod-autoscaler"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
         tokio::join!(self.hpas.wait_for_sync(), self.definitions.wait_for_sync());
         let Some(hpa) = self.hpas.get(&key.0, &key.1) else {
             self.targets.lock().remove(key);
@@ -117,7 +117,7 @@ impl Reconciler<Key> for HorizontalController {
 
 impl HorizontalController {
     /// Registers an autoscaler. Returns false if it is registered already.
-    fn register_if_new(&self, key: &Key) -> bool {
+    fn register_if_new(&self, key: &ControllerKey) -> bool {
         let mut targets = self.targets.lock();
         if targets.contains_key(key) {
             return false;
@@ -130,7 +130,11 @@ impl HorizontalController {
         true
     }
 
-    async fn autoscale(&self, key: &Key, hpa: &HorizontalPodAutoscaler) -> Result<(), CallError> {
+    async fn autoscale(
+        &self,
+        key: &ControllerKey,
+        hpa: &HorizontalPodAutoscaler,
+    ) -> Result<(), CallError> {
         let plan = ScalingPlan::new(hpa, self.context.clock.now());
         let scale = match self.read_target_scale(hpa).await {
             Ok(scale) => scale,
@@ -175,7 +179,7 @@ impl HorizontalController {
     }
 
     /// Removes and returns the history of an autoscaler. Only one worker at a time evaluates an autoscaler.
-    fn take_history(&self, key: &Key) -> ScalingHistory {
+    fn take_history(&self, key: &ControllerKey) -> ScalingHistory {
         let mut targets = self.targets.lock();
         let target = targets.get_mut(key);
         target
@@ -195,7 +199,7 @@ impl HorizontalController {
     /// Reads the pods of a target and the metrics of its autoscaler.
     async fn measure(
         &self,
-        key: &Key,
+        key: &ControllerKey,
         hpa: &HorizontalPodAutoscaler,
         selector: &str,
     ) -> Result<TargetMeasurements, SelectorError> {
@@ -238,13 +242,17 @@ impl HorizontalController {
     }
 
     /// The autoscalers in a namespace whose targets select one of these pods.
-    fn autoscalers_selecting_pods(&self, namespace: &str, pods: &[MeasuredPod]) -> Vec<Key> {
+    fn autoscalers_selecting_pods(
+        &self,
+        namespace: &str,
+        pods: &[MeasuredPod],
+    ) -> Vec<ControllerKey> {
         let targets = self.targets.lock();
         let targets = targets.iter().filter(|((ns, _), target)| {
             let selects = |p: &MeasuredPod| target.selector.matches(&p.metadata.labels);
             ns == namespace && pods.iter().any(selects)
         });
-        let mut keys: Vec<Key> = targets.map(|(key, _)| key.clone()).collect();
+        let mut keys: Vec<ControllerKey> = targets.map(|(key, _)| key.clone()).collect();
         keys.sort();
         keys
     }

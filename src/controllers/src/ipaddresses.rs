@@ -75,7 +75,7 @@ pub fn start(context: &ControllerContext) {
     let q = queue.clone();
     services.add_event_handler(move |e| {
         let old = match e {
-            kontiki_reconcile::Event::Updated { old, .. } => cluster_ips(old),
+            kontiki_reconcile::InformerEvent::Updated { old, .. } => cluster_ips(old),
             _ => Vec::new(),
         };
         let new = cluster_ips(e.object());
@@ -99,7 +99,7 @@ fn cluster_ips(service: &Service) -> Vec<String> {
 
 /// The write for one address.
 #[derive(Debug, PartialEq)]
-pub enum Command {
+pub enum IpAddressCommand {
     /// Create this IPAddress.
     Create(Value),
     /// Delete the IPAddress, because its Service no longer has the address and `parentRef` is immutable.
@@ -107,13 +107,17 @@ pub enum Command {
 }
 
 /// Plans the next step for an address, given the Service that has the address and the existing IPAddress.
-pub fn plan(ip: &str, service: Option<&Service>, object: Option<&IpAddress>) -> Option<Command> {
+pub fn plan(
+    ip: &str,
+    service: Option<&Service>,
+    object: Option<&IpAddress>,
+) -> Option<IpAddressCommand> {
     let Some(object) = object else {
         let m = &service?.metadata;
         let parent =
             json!({"group": "", "resource": "services", "namespace": m.namespace, "name": m.name});
         let family = if ip.contains(':') { "IPv6" } else { "IPv4" };
-        return Some(Command::Create(json!({
+        return Some(IpAddressCommand::Create(json!({
             "apiVersion": "networking.k8s.io/v1", "kind": "IPAddress",
             "metadata": {"name": ip, "labels": {IP_FAMILY_LABEL: family, MANAGED_BY.0: MANAGED_BY.1}},
             "spec": {"parentRef": parent},
@@ -129,7 +133,7 @@ pub fn plan(ip: &str, service: Option<&Service>, object: Option<&IpAddress>) -> 
     let is_deletable = !object.metadata.is_deleting();
     // An IPAddress of another owner can only conflict with a Service if it was created after the Service.
     ((is_managed || service.is_some()) && !refers_to_service && is_deletable)
-        .then_some(Command::Delete)
+        .then_some(IpAddressCommand::Delete)
 }
 
 #[async_trait]
@@ -147,7 +151,7 @@ impl Reconciler<String> for IpAddressController {
         let object = self.addresses.get("", ip);
         match plan(ip, services.first().map(|s| &**s), object.as_deref()) {
             None => {}
-            Some(Command::Create(body)) => {
+            Some(IpAddressCommand::Create(body)) => {
                 match self.client.create(self.resource, "", &body).await {
                     Ok(created) => self.addresses.cache_write_response(&created),
                     // The informer will show the object soon.
@@ -155,7 +159,7 @@ impl Reconciler<String> for IpAddressController {
                     Err(e) => return Err(e),
                 }
             }
-            Some(Command::Delete) => {
+            Some(IpAddressCommand::Delete) => {
                 let object = object.expect("a deletion is planned only for an existing IPAddress");
                 delete_if_same_uid(&self.client, self.resource, &object.metadata).await?;
             }
@@ -178,13 +182,13 @@ mod tests {
             serde_json::from_value(body.clone()).expect("an IPAddress")
         };
         let ip = "10.0.0.7";
-        let Some(Command::Create(body)) = plan(ip, Some(&service("a")), None) else {
+        let Some(IpAddressCommand::Create(body)) = plan(ip, Some(&service("a")), None) else {
             panic!("it is missing");
         };
         assert_eq!(plan(ip, Some(&service("a")), Some(&to_view(&body))), None);
         for other in [None, Some(service("b"))] {
             let next = plan(ip, other.as_ref(), Some(&to_view(&body)));
-            assert_eq!(next, Some(Command::Delete));
+            assert_eq!(next, Some(IpAddressCommand::Delete));
         }
         let mut foreign = body;
         foreign["metadata"]["labels"] = json!({});

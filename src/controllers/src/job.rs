@@ -23,7 +23,7 @@ use kontiki_reconcile::{
 };
 use serde_json::{Value, json};
 
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::{
     ControllerRefManager, DeletionExpectations, Owner, PodControl, ReconcileThrottle,
     add_pod_indexers, enqueue_owners_on_change, orphan_pods, pod_from_template, pods_controlled_by,
@@ -34,7 +34,7 @@ use crate::views::job::{
 };
 use crate::views::{Job, Pod};
 use crate::writes::{is_namespace_terminating, patch_if_unchanged};
-use plan::{Command, IndexFailures, JobStatusUpdate, NewPod, Outcome};
+use plan::{IndexFailures, JobCommand, JobOutcome, JobStatusUpdate, NewPod};
 use pods::JobPods;
 
 const WORKERS: usize = 5;
@@ -50,7 +50,7 @@ struct JobController {
     pod_control: PodControl,
     expectations: DeletionExpectations,
     /// Keeps an interval between the reconciliations of a Job with many pods. The interval grows with the number of pods.
-    throttle: ReconcileThrottle<Key>,
+    throttle: ReconcileThrottle<ControllerKey>,
     context: ControllerContext,
 }
 
@@ -61,7 +61,7 @@ pub fn start(context: &ControllerContext) {
     add_pod_indexers(&pods);
     let client = context.client_with_field_manager(NAME);
     orphans::start(context, &jobs, &pods, &client);
-    let queue: WorkQueue<Key> = WorkQueue::default();
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let q = queue.clone();
     jobs.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
     enqueue_owners_on_change(&pods, &queue, known::jobs(), &jobs, Job::selector);
@@ -86,12 +86,12 @@ pub fn start(context: &ControllerContext) {
 }
 
 #[async_trait]
-impl Reconciler<Key> for JobController {
+impl Reconciler<ControllerKey> for JobController {
     fn name(&self) -> &'static str {
         "job"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
         tokio::join!(self.jobs.wait_for_sync(), self.pods.wait_for_sync());
         if let Some(delay) = self.throttle.remaining_delay(key) {
             return Ok(Action::RequeueAfter(delay));
@@ -118,7 +118,7 @@ impl Reconciler<Key> for JobController {
         let reaches_burst_limit = plan
             .command
             .as_ref()
-            .is_some_and(Command::reaches_burst_limit);
+            .is_some_and(JobCommand::reaches_burst_limit);
         let result = match plan.command {
             Some(command) => self.execute(&job, command).await,
             None => Ok(()),
@@ -157,7 +157,7 @@ impl JobController {
     fn with_pods_and_outcome<T>(
         &self,
         job: &Job,
-        decide: impl Fn(&JobPods<'_>, Option<&Outcome>) -> T,
+        decide: impl Fn(&JobPods<'_>, Option<&JobOutcome>) -> T,
     ) -> T {
         let pods = pods_controlled_by(&self.pods, &job.metadata.uid);
         let deleted = self.expectations.pending_uids();
@@ -166,10 +166,10 @@ impl JobController {
         decide(&pods, outcome.as_ref())
     }
 
-    async fn execute(&self, job: &Job, command: Command) -> Result<(), CallError> {
+    async fn execute(&self, job: &Job, command: JobCommand) -> Result<(), CallError> {
         let owner = Owner::new(known::jobs(), &job.metadata);
         match command {
-            Command::Create(new) => {
+            JobCommand::Create(new) => {
                 let template = pod_template(job);
                 slow_start_batch(new.len(), |i| {
                     let pod = new_pod(job, &template, &new[i]);
@@ -177,11 +177,11 @@ impl JobController {
                 })
                 .await
             }
-            Command::DeleteAsFailed(pods) => {
+            JobCommand::DeleteAsFailed(pods) => {
                 let deletions = pods.iter().map(|p| self.pod_control.delete(owner, p));
                 join_all(deletions).await.into_iter().collect()
             }
-            Command::DeleteUncounted(pods) => {
+            JobCommand::DeleteUncounted(pods) => {
                 let deletions = pods.iter().map(|p| async move {
                     // Without the tracking finalizer, the deleted pod is not counted as failed.
                     remove_tracking_finalizer(&self.client, &self.pods, p).await?;

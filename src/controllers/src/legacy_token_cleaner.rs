@@ -55,7 +55,7 @@ pub fn start(context: &ControllerContext) {
 
 /// The action for a token Secret.
 #[derive(Debug, PartialEq, Eq)]
-enum Command {
+enum LegacyTokenCommand {
     Keep,
     Invalidate,
     Delete,
@@ -67,7 +67,7 @@ fn is_date(text: &str) -> bool {
 }
 
 /// Decides on the action for a Secret; dates before `cutoff_date` count as expired. The caller checks whether pods use the Secret.
-fn plan(secret: &TokenSecret, account: Option<&Account>, cutoff_date: &str) -> Command {
+fn plan(secret: &TokenSecret, account: Option<&Account>, cutoff_date: &str) -> LegacyTokenCommand {
     let m = &secret.metadata;
     let label = |name: &str| m.labels.get(name).map_or("", String::as_str);
     let created = m.creation_timestamp.as_deref().unwrap_or_default();
@@ -79,12 +79,12 @@ fn plan(secret: &TokenSecret, account: Option<&Account>, cutoff_date: &str) -> C
     let is_old = !created.is_empty() && created < cutoff_date && is_unused;
     let is_generated = account.is_some_and(|a| a.lists_secret(&m.name));
     if !is_old || !is_generated || m.is_deleting() {
-        return Command::Keep;
+        return LegacyTokenCommand::Keep;
     }
     match label(LEGACY_TOKEN_INVALID_SINCE_LABEL) {
-        date if !is_date(date) => Command::Invalidate,
-        date if date < cutoff_date => Command::Delete,
-        _ => Command::Keep,
+        date if !is_date(date) => LegacyTokenCommand::Invalidate,
+        date if date < cutoff_date => LegacyTokenCommand::Delete,
+        _ => LegacyTokenCommand::Keep,
     }
 }
 
@@ -115,7 +115,7 @@ impl Reconciler<()> for LegacyTokenCleaner {
             let account = self.accounts.get(&m.namespace, secret.account_name());
             let account = account.filter(|a| secret.accepts_uid_of(a));
             let command = plan(&secret, account.as_deref(), &cutoff_date);
-            if command == Command::Keep || self.is_in_use(&m.namespace, &m.name).await? {
+            if command == LegacyTokenCommand::Keep || self.is_in_use(&m.namespace, &m.name).await? {
                 continue;
             }
             tracing::info!(
@@ -125,7 +125,7 @@ impl Reconciler<()> for LegacyTokenCleaner {
                 "the auto-generated service account token has not been used for a year"
             );
             let r = known::secrets();
-            if command == Command::Delete {
+            if command == LegacyTokenCommand::Delete {
                 delete_if_same_uid(&self.client, r, m).await?;
             } else {
                 let patch = json!({"metadata": {"labels": {LEGACY_TOKEN_INVALID_SINCE_LABEL: date_of(now)}}});
@@ -176,44 +176,44 @@ mod tests {
         };
         let (old, new) = ("2028-01-01T00:00:00Z", "2029-12-01T00:00:00Z");
         for (name, created, labels, want) in [
-            ("s", old, json!({}), Command::Invalidate),
-            ("s", new, json!({}), Command::Keep),
-            ("by-a-user", old, json!({}), Command::Keep),
+            ("s", old, json!({}), LegacyTokenCommand::Invalidate),
+            ("s", new, json!({}), LegacyTokenCommand::Keep),
+            ("by-a-user", old, json!({}), LegacyTokenCommand::Keep),
             (
                 "s",
                 old,
                 json!({LEGACY_TOKEN_LAST_USED_LABEL: "2029-06-01"}),
-                Command::Keep,
+                LegacyTokenCommand::Keep,
             ),
             (
                 "s",
                 old,
                 json!({LEGACY_TOKEN_LAST_USED_LABEL: "soon"}),
-                Command::Keep,
+                LegacyTokenCommand::Keep,
             ),
             (
                 "s",
                 old,
                 json!({LEGACY_TOKEN_LAST_USED_LABEL: "2028-06-01"}),
-                Command::Invalidate,
+                LegacyTokenCommand::Invalidate,
             ),
             (
                 "s",
                 old,
                 json!({LEGACY_TOKEN_INVALID_SINCE_LABEL: "2029-06-01"}),
-                Command::Keep,
+                LegacyTokenCommand::Keep,
             ),
             (
                 "s",
                 old,
                 json!({LEGACY_TOKEN_INVALID_SINCE_LABEL: "2028-06-01"}),
-                Command::Delete,
+                LegacyTokenCommand::Delete,
             ),
         ] {
             let secret = secret(name, created, labels.clone());
             let command = plan(&secret, Some(&account), "2029-01-01");
             assert_eq!(command, want, "{name} {created} {labels}");
-            assert_eq!(plan(&secret, None, "2029-01-01"), Command::Keep);
+            assert_eq!(plan(&secret, None, "2029-01-01"), LegacyTokenCommand::Keep);
         }
     }
 }

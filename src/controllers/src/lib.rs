@@ -90,7 +90,7 @@ pub const CLUSTER_SIGNING_DURATION: Duration = Duration::from_secs(365 * 24 * 36
 
 /// The configuration of all controllers.
 #[derive(Clone)]
-pub struct Config {
+pub struct ControllersConfig {
     /// The controllers to run, as in kube-controller-manager's `--controllers`: `*` for all, a name for one, `-name`
     /// for all but this one. None run if the list is empty.
     pub controllers: Vec<String>,
@@ -113,9 +113,9 @@ pub struct Config {
     pub clock: Arc<dyn Clock>,
 }
 
-impl Default for Config {
+impl Default for ControllersConfig {
     fn default() -> Self {
-        Config {
+        ControllersConfig {
             controllers: vec!["*".into()],
             cluster_cidr: "10.244.0.0/16".into(),
 
@@ -130,15 +130,15 @@ impl Default for Config {
     }
 }
 
-impl std::fmt::Debug for Config {
+impl std::fmt::Debug for ControllersConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Config")
+        f.debug_struct("ControllersConfig")
             .field("controllers", &self.controllers)
             .finish_non_exhaustive()
     }
 }
 
-/// An invalid [`Config`].
+/// An invalid [`ControllersConfig`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// The list of controllers has an unknown name.
@@ -158,7 +158,7 @@ pub enum ConfigError {
 }
 
 /// Starts a controller with its context, the configuration and the cluster CIDR.
-type StartController = fn(&ControllerContext, &Config, DualStack<IpNet>);
+type StartController = fn(&ControllerContext, &ControllersConfig, DualStack<IpNet>);
 
 const CONTROLLERS: [(&str, StartController); 46] = [
     ("bootstrap-signer-controller", |c, _, _| {
@@ -327,7 +327,7 @@ impl Controllers {
     /// # Errors
     /// The configuration is invalid.
     pub fn start_informers(
-        config: &Config,
+        config: &ControllersConfig,
         informers: &SharedInformerFactory,
         api: &Arc<dyn Api>,
     ) -> Result<(), ConfigError> {
@@ -342,7 +342,7 @@ impl Controllers {
     /// # Errors
     /// The configuration is invalid; nothing was started.
     pub fn start(
-        config: &Config,
+        config: &ControllersConfig,
         informers: &SharedInformerFactory,
         api: &Arc<dyn Api>,
         metrics: &Metrics,

@@ -19,12 +19,12 @@ use kontiki_api::{ObjectMeta, Quantity};
 use kontiki_base::Clock;
 use kontiki_reconcile::builtin_crds::DefinitionBundle;
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, Informer, NO_SUBRESOURCE, ObjectRef,
+    Action, CallError, Client, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
     Reconciler, Selection, WorkQueue, run,
 };
 use serde_json::{Value, json};
 
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::local_volume_requests::{DirectoryRequests, DirectoryResults, directory_copy_request};
 use crate::views::{
     NodeView, PersistentVolume, PersistentVolumeClaim, VolumeSnapshot, VolumeSnapshotClass,
@@ -55,9 +55,9 @@ static DEFINITIONS: DefinitionBundle = DefinitionBundle {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum SnapshotKey {
-    Snapshot(Key),
+    Snapshot(ControllerKey),
     /// A claim whose finalizer may have to be removed.
-    Claim(Key),
+    Claim(ControllerKey),
     /// The VolumeSnapshotContents of a node. The empty name stands for contents without a valid volume or snapshot handle
     /// (`NODE/DIRECTORY`).
     Node(String),
@@ -184,7 +184,7 @@ impl SnapshotInformers {
             let is_same = |old: &NodeView, new: &NodeView| {
                 old.metadata.annotations == new.metadata.annotations
             };
-            if !matches!(e, Event::Updated { old, new } if is_same(old, new)) {
+            if !matches!(e, InformerEvent::Updated { old, new } if is_same(old, new)) {
                 q.add(SnapshotKey::Node(e.object().metadata.name.clone()));
             }
         });

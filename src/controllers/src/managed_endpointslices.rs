@@ -7,7 +7,7 @@ use kontiki_api::well_known::SERVICE_NAME_LABEL;
 use kontiki_reconcile::{CallError, Client, Informer, NO_SUBRESOURCE, Selection};
 use serde_json::Value;
 
-use crate::context::{ControllerContext, Key};
+use crate::context::{ControllerContext, ControllerKey};
 use crate::views::EndpointSlice;
 use crate::writes::{delete_if_same_uid, patch_if_unchanged};
 
@@ -46,7 +46,10 @@ impl ManagedEndpointSlices {
     }
 
     /// Calls `handler` with the Service of each slice that changes.
-    pub(crate) fn add_slice_change_handler(&self, handler: impl Fn(Key) + Send + Sync + 'static) {
+    pub(crate) fn add_slice_change_handler(
+        &self,
+        handler: impl Fn(ControllerKey) + Send + Sync + 'static,
+    ) {
         self.informer.add_event_handler(move |e| {
             if let Some(key) = service_of(e.object()) {
                 handler(key);
@@ -60,7 +63,7 @@ impl ManagedEndpointSlices {
     }
 
     /// The slices of a Service.
-    pub(crate) fn for_service(&self, key: &Key) -> Vec<Arc<EndpointSlice>> {
+    pub(crate) fn for_service(&self, key: &ControllerKey) -> Vec<Arc<EndpointSlice>> {
         self.informer.by_index(BY_SERVICE, &index_value(key))
     }
 
@@ -103,11 +106,11 @@ impl ManagedEndpointSlices {
     }
 }
 
-fn service_of(slice: &EndpointSlice) -> Option<Key> {
+fn service_of(slice: &EndpointSlice) -> Option<ControllerKey> {
     let name = slice.metadata.labels.get(SERVICE_NAME_LABEL)?;
     Some((slice.metadata.namespace.clone(), name.clone()))
 }
 
-fn index_value((namespace, name): &Key) -> String {
+fn index_value((namespace, name): &ControllerKey) -> String {
     format!("{namespace}/{name}")
 }

@@ -11,8 +11,8 @@ use kontiki_api::catalogue::known;
 use kontiki_api::{ObjectMeta, Resource, object};
 use kontiki_base::Backoff;
 use kontiki_reconcile::{
-    Action, CallError, Client, DeleteOptions, Event, Informer, ListParams, Reconciler, WorkQueue,
-    run,
+    Action, CallError, Client, DeleteOptions, Informer, InformerEvent, ListParams, Reconciler,
+    WorkQueue, run,
 };
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -59,7 +59,7 @@ pub fn start(context: &ControllerContext) {
     let (q, namespace_cache) = (queue.clone(), namespaces.clone());
     let pods = context.informer::<Pod>(known::pods());
     pods.add_event_handler(move |e| {
-        if let Event::Deleted(pod) = e {
+        if let InformerEvent::Deleted(pod) = e {
             let namespace = namespace_cache.get("", &pod.metadata.namespace);
             if namespace.is_some_and(|n| n.metadata.is_deleting()) {
                 q.add(pod.metadata.namespace.clone());

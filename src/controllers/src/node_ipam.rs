@@ -12,7 +12,7 @@ use ipnet::IpNet;
 use kontiki_api::catalogue::known;
 use kontiki_base::{DualStack, HasIpFamily, IpFamily, ip};
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, Informer, NO_SUBRESOURCE, ObjectRef,
+    Action, CallError, Client, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
     Reconciler, WorkQueue, run,
 };
 use serde_json::json;
@@ -64,11 +64,11 @@ pub fn start(context: &ControllerContext, cluster_cidr: DualStack<IpNet>) {
 }
 
 /// Whether a node needs a range, or has released one. Further updates of a waiting node are ignored, because conflicts are retried.
-fn needs_reconcile(event: &Event<NodeView>, cluster_cidr: DualStack<IpNet>) -> bool {
+fn needs_reconcile(event: &InformerEvent<NodeView>, cluster_cidr: DualStack<IpNet>) -> bool {
     match event {
-        Event::Added(node) => needs_range(node, cluster_cidr),
-        Event::Updated { old, new } => old.metadata.uid != new.metadata.uid,
-        Event::Deleted(_) => true,
+        InformerEvent::Added(node) => needs_range(node, cluster_cidr),
+        InformerEvent::Updated { old, new } => old.metadata.uid != new.metadata.uid,
+        InformerEvent::Deleted(_) => true,
     }
 }
 

@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, Informer, NO_SUBRESOURCE, ObjectRef,
+    Action, CallError, Client, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
     PatchKind, Reconciler, Selection, WorkQueue, run,
 };
 use parking_lot::Mutex;
@@ -44,11 +44,11 @@ struct NodeHealth {
 }
 
 impl NodeHealth {
-    fn observe_node(&mut self, event: &Event<NodeView>) {
+    fn observe_node(&mut self, event: &InformerEvent<NodeView>) {
         let (old, new) = match event {
-            Event::Added(new) => (None, Some(&**new)),
-            Event::Updated { old, new } => (Some(&**old), Some(&**new)),
-            Event::Deleted(old) => (Some(&**old), None),
+            InformerEvent::Added(new) => (None, Some(&**new)),
+            InformerEvent::Updated { old, new } => (Some(&**old), Some(&**new)),
+            InformerEvent::Deleted(old) => (Some(&**old), None),
         };
         self.zones.update(old, new);
         let heartbeat = |n: &NodeView| n.condition("Ready")?.last_heartbeat_time.clone();
@@ -60,11 +60,11 @@ impl NodeHealth {
         }
     }
 
-    fn observe_lease(&mut self, event: &Event<Lease>) {
+    fn observe_lease(&mut self, event: &InformerEvent<Lease>) {
         let is_renewed = match event {
-            Event::Added(_) => true,
-            Event::Updated { old, new } => old.spec.renew_time != new.spec.renew_time,
-            Event::Deleted(_) => false,
+            InformerEvent::Added(_) => true,
+            InformerEvent::Updated { old, new } => old.spec.renew_time != new.spec.renew_time,
+            InformerEvent::Deleted(_) => false,
         };
         if is_renewed && let Some(last) = self.heartbeats.get_mut(&event.object().metadata.name) {
             *last = Instant::now();
@@ -131,18 +131,18 @@ pub fn start(context: &ControllerContext) {
 }
 
 /// Records that a node was added or deleted.
-fn record_node_added_or_removed(recorder: &EventRecorder, event: &Event<NodeView>) {
+fn record_node_added_or_removed(recorder: &EventRecorder, event: &InformerEvent<NodeView>) {
     let m = &event.object().metadata;
     let (reason, text) = match event {
-        Event::Added(_) => (
+        InformerEvent::Added(_) => (
             "RegisteredNode",
             format!("Registered Node {} in Controller", m.name),
         ),
-        Event::Deleted(_) => (
+        InformerEvent::Deleted(_) => (
             "RemovingNode",
             format!("Removing Node {} from Controller", m.name),
         ),
-        Event::Updated { .. } => return,
+        InformerEvent::Updated { .. } => return,
     };
     let message = format!("Node {} event: {text}", m.name);
     recorder.normal(ObjectRef::new(known::nodes(), m), reason, message);

@@ -17,12 +17,12 @@ use kontiki_api::local_volumes;
 use kontiki_api::well_known::NO_PROVISIONER;
 use kontiki_reconcile::volumes::{BIND_COMPLETED, BOUND_BY_CONTROLLER};
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, EventType, Informer, NO_SUBRESOURCE,
+    Action, CallError, Client, EventRecorder, EventType, Informer, InformerEvent, NO_SUBRESOURCE,
     ObjectRef, Reconciler, WorkQueue, run,
 };
 use serde_json::{Value, json};
 
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::views::{
     NodeView, PartialObjectMetadata, PersistentVolume, PersistentVolumeClaim, StorageClass,
 };
@@ -52,7 +52,7 @@ pub fn start(context: &ControllerContext) {
     let volumes = context.informer::<PersistentVolume>(known::persistentvolumes());
     let classes = context.informer::<StorageClass>(known::storageclasses());
     // The key of a claim is its namespace and name; the key of a volume has an empty namespace.
-    let queue: WorkQueue<Key> = WorkQueue::default();
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let (q, v) = (queue.clone(), volumes.clone());
     claims.add_event_handler(move |e| {
         let claim = e.object();
@@ -61,7 +61,7 @@ pub fn start(context: &ControllerContext) {
         if !volume.is_empty() {
             q.add((String::new(), volume.clone()));
         }
-        if matches!(e, Event::Deleted(_)) {
+        if matches!(e, InformerEvent::Deleted(_)) {
             let (m, all) = (&claim.metadata, v.list());
             let reserved = all.iter().filter(|v| {
                 let claim = v.spec.claim_ref.as_ref();
@@ -70,14 +70,15 @@ pub fn start(context: &ControllerContext) {
             reserved.for_each(|v| q.add(key_of(&v.metadata)));
         }
     });
-    let enqueue_waiting =
-        |queue: &WorkQueue<Key>, claims: &Informer<PersistentVolumeClaim>, class: &str| {
-            let claims = claims.list();
-            let waiting = claims
-                .iter()
-                .filter(|c| c.spec.volume_name.is_empty() && c.class() == class);
-            waiting.for_each(|c| queue.add(key_of(&c.metadata)));
-        };
+    let enqueue_waiting = |queue: &WorkQueue<ControllerKey>,
+                           claims: &Informer<PersistentVolumeClaim>,
+                           class: &str| {
+        let claims = claims.list();
+        let waiting = claims
+            .iter()
+            .filter(|c| c.spec.volume_name.is_empty() && c.class() == class);
+        waiting.for_each(|c| queue.add(key_of(&c.metadata)));
+    };
     let (q, c) = (queue.clone(), claims.clone());
     volumes.add_event_handler(move |e| {
         let volume = e.object();
@@ -107,12 +108,12 @@ pub fn start(context: &ControllerContext) {
 }
 
 #[async_trait]
-impl Reconciler<Key> for VolumeBinder {
+impl Reconciler<ControllerKey> for VolumeBinder {
     fn name(&self) -> &'static str {
         "persistentvolume-binder"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
         tokio::join!(
             self.claims.wait_for_sync(),
             self.volumes.wait_for_sync(),

@@ -14,7 +14,7 @@ use kontiki_reconcile::{
 };
 use serde_json::{Value, json};
 
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::views::{PersistentVolume, PersistentVolumeClaim};
 use crate::writes::patch_if_unchanged;
 
@@ -37,7 +37,7 @@ fn needs_expansion(claim: &PersistentVolumeClaim) -> bool {
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
     let claims = context.informer::<PersistentVolumeClaim>(known::persistentvolumeclaims());
-    let queue: WorkQueue<Key> = WorkQueue::default();
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let q = queue.clone();
     claims.add_event_handler(move |e| {
         if needs_expansion(e.object()) {
@@ -55,12 +55,12 @@ pub fn start(context: &ControllerContext) {
 }
 
 #[async_trait]
-impl Reconciler<Key> for VolumeExpander {
+impl Reconciler<ControllerKey> for VolumeExpander {
     fn name(&self) -> &'static str {
         "persistentvolume-expander"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
         tokio::join!(self.claims.wait_for_sync(), self.volumes.wait_for_sync());
         let claim = self.claims.get(&key.0, &key.1);
         let Some(claim) = claim.filter(|c| needs_expansion(c)) else {

@@ -14,7 +14,7 @@ use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, WorkQue
 use serde_json::json;
 
 use crate::conditions;
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::{
     ControllerRefManager, DeletionExpectations, Owner, PodControl, ReconcileThrottle,
     add_pod_indexers, enqueue_owners_on_change, orphan_pods, pod_from_template, pods_controlled_by,
@@ -23,7 +23,7 @@ use crate::controller_utils::{
 use crate::views::{Condition, Pod, ReplicaSet};
 use crate::writes::{is_namespace_terminating, patch_if_unchanged};
 
-pub use plan::{Command, ObservedPods, ReplicaSetPlan, plan};
+pub use plan::{ObservedPods, ReplicaSetCommand, ReplicaSetPlan, plan};
 
 const WORKERS: usize = 5;
 
@@ -47,7 +47,7 @@ struct ReplicaSetController {
     client: Client,
     pod_control: PodControl,
     expectations: DeletionExpectations,
-    throttle: ReconcileThrottle<Key>,
+    throttle: ReconcileThrottle<ControllerKey>,
     context: ControllerContext,
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn start_for_kind(context: &ControllerContext, kind: ReplicaKind) {
     let pods = context.informer::<Pod>(known::pods());
     add_pod_indexers(&pods);
     let expectations = DeletionExpectations::new(&pods);
-    let queue: WorkQueue<Key> = WorkQueue::default();
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let q = queue.clone();
     sets.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
     enqueue_owners_on_change(&pods, &queue, kind.resource, &sets, ReplicaSet::selector);
@@ -88,12 +88,12 @@ pub(crate) fn start_for_kind(context: &ControllerContext, kind: ReplicaKind) {
 }
 
 #[async_trait]
-impl Reconciler<Key> for ReplicaSetController {
+impl Reconciler<ControllerKey> for ReplicaSetController {
     fn name(&self) -> &'static str {
         self.kind.controller_name
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
         tokio::join!(self.sets.wait_for_sync(), self.pods.wait_for_sync());
         if let Some(delay) = self.throttle.remaining_delay(key) {
             return Ok(Action::RequeueAfter(delay));
@@ -113,7 +113,10 @@ impl Reconciler<Key> for ReplicaSetController {
             };
             plan(&set, &observed, self.context.clock.now())
         };
-        let reaches_burst_limit = plan.commands.iter().any(Command::reaches_burst_limit);
+        let reaches_burst_limit = plan
+            .commands
+            .iter()
+            .any(ReplicaSetCommand::reaches_burst_limit);
         let failure = self.execute(&set, plan.commands).await.err();
         self.write_status(&set, failure.as_ref()).await?;
         let namespace_terminates = match failure {
@@ -147,18 +150,22 @@ impl ReplicaSetController {
             .collect()
     }
 
-    async fn execute(&self, set: &ReplicaSet, commands: Vec<Command>) -> Result<(), CallError> {
+    async fn execute(
+        &self,
+        set: &ReplicaSet,
+        commands: Vec<ReplicaSetCommand>,
+    ) -> Result<(), CallError> {
         let owner = Owner::new(self.kind.resource, &set.metadata);
         let refs = ControllerRefManager::new(owner, &self.client, known::pods(), &self.pods);
         for command in commands {
             match command {
-                Command::Adopt(pod) => drop(refs.adopt(&pod).await?),
-                Command::Release(pod) => refs.release(&pod).await?,
-                Command::Create(count) => {
+                ReplicaSetCommand::Adopt(pod) => drop(refs.adopt(&pod).await?),
+                ReplicaSetCommand::Release(pod) => refs.release(&pod).await?,
+                ReplicaSetCommand::Create(count) => {
                     let pod = pod_from_template(owner, set.template());
                     slow_start_batch(count, |_| self.pod_control.create(owner, &pod)).await?;
                 }
-                Command::Delete(pods) => {
+                ReplicaSetCommand::Delete(pods) => {
                     let deletions = pods.iter().map(|p| self.pod_control.delete(owner, p));
                     let results = join_all(deletions).await;
                     results.into_iter().collect::<Result<(), _>>()?;

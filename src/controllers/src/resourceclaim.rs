@@ -10,7 +10,7 @@ use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_reconcile::devices::{ClaimConsumer, PodResourceClaim, ResourceClaim};
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, Informer, NO_SUBRESOURCE, ObjectRef,
+    Action, CallError, Client, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
     Reconciler, View, WorkQueue, run,
 };
 use serde::Deserialize;
@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use self::plan::{
     ClaimStep, POD_CLAIM_NAME_ANNOTATION, claim_from_template, is_pod_done, next_claim_write,
 };
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::views::Pod;
 use crate::writes::{delete_if_same_uid, patch_if_unchanged};
 
@@ -46,8 +46,8 @@ impl View for Template {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum QueueKey {
-    Pod(Key),
-    Claim(Key),
+    Pod(ControllerKey),
+    Claim(ControllerKey),
 }
 
 struct ResourceClaimController {
@@ -107,7 +107,7 @@ pub fn start(context: &ControllerContext) {
         };
         let pod = e.object();
         // An update can replace a deleted pod with a new pod of the same name, without a deletion event.
-        if let Event::Updated { old, .. } = e
+        if let InformerEvent::Updated { old, .. } = e
             && !old.resource_claims.is_empty()
             && old.metadata.uid != pod.metadata.uid
         {
@@ -116,7 +116,7 @@ pub fn start(context: &ControllerContext) {
         if pod.resource_claims.is_empty() {
             return;
         }
-        if matches!(e, Event::Deleted(_)) || is_pod_done(pod) {
+        if matches!(e, InformerEvent::Deleted(_)) || is_pod_done(pod) {
             enqueue_claims_of(pod);
         } else {
             q.add(QueueKey::Pod(key_of(&pod.metadata)));
@@ -124,7 +124,7 @@ pub fn start(context: &ControllerContext) {
     });
     let (q, p) = (queue.clone(), pods.clone());
     claims.add_event_handler(move |e| {
-        let (claim, is_deleted) = (e.object(), matches!(e, Event::Deleted(_)));
+        let (claim, is_deleted) = (e.object(), matches!(e, InformerEvent::Deleted(_)));
         q.add(QueueKey::Claim(key_of(&claim.metadata)));
         for pod in p.by_index(BY_CLAIM, &claim.metadata.key()) {
             if is_deleted || !pod.node_name.is_empty() && !claim.is_reserved_for(&pod.metadata.uid)
@@ -318,7 +318,7 @@ impl ResourceClaimController {
         }
     }
 
-    async fn sync_claim(&self, key: &Key) -> Result<(), CallError> {
+    async fn sync_claim(&self, key: &ControllerKey) -> Result<(), CallError> {
         let Some(claim) = self.claims.get(&key.0, &key.1) else {
             return Ok(());
         };

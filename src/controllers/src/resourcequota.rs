@@ -13,13 +13,13 @@ use kontiki_api::quota::{self, ExtendedResourceUsageInputs};
 use kontiki_api::resource_list::{self, ResourceList};
 use kontiki_api::{Quantity, Resource};
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, Informer, ListParams, PatchKind, Reconciler, View, WorkQueue,
-    run,
+    Action, CallError, Client, Informer, InformerEvent, ListParams, PatchKind, Reconciler, View,
+    WorkQueue, run,
 };
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::ReconcileThrottle;
 use crate::custom_resources::{self, CustomResourceDefinition, WatchedVersions};
 use crate::monitored_resources::{metadata_informer, monitored_resources};
@@ -38,7 +38,7 @@ struct ResourceQuotaController {
     client: Client,
     context: ControllerContext,
     definitions: Informer<CustomResourceDefinition>,
-    throttle: ReconcileThrottle<Key>,
+    throttle: ReconcileThrottle<ControllerKey>,
 }
 
 /// The resources that quotas support, each in one version.
@@ -57,12 +57,12 @@ pub fn start(context: &ControllerContext) {
         catalogue::by_name("", "v1", "resourcequotas").expect("the resource is in the catalogue");
     let quotas = context.informer::<ResourceQuota>(resource);
     let definitions = custom_resources::crd_informer(context);
-    let queue: WorkQueue<Key> = WorkQueue::default();
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let (q, crds) = (queue.clone(), definitions.clone());
     quotas.add_event_handler(move |e| {
         // A change of the status by the API server is a charge, after which the quota needs no recount.
         let is_charged_by_server =
-            matches!(e, Event::Updated { old, new } if old.spec == new.spec && is_status_complete(new, &crds));
+            matches!(e, InformerEvent::Updated { old, new } if old.spec == new.spec && is_status_complete(new, &crds));
         if !is_charged_by_server {
             q.add(key_of(&e.object().metadata));
         }
@@ -71,11 +71,11 @@ pub fn start(context: &ControllerContext) {
     let (q, quota_cache) = (queue.clone(), quotas.clone());
     pods.add_event_handler(move |e| {
         let changed = match e {
-            Event::Added(_) => false,
-            Event::Updated { old, new } => {
+            InformerEvent::Added(_) => false,
+            InformerEvent::Updated { old, new } => {
                 old.quota_usage_hash != new.quota_usage_hash || old.metadata.uid != new.metadata.uid
             }
-            Event::Deleted(_) => true,
+            InformerEvent::Deleted(_) => true,
         };
         if changed {
             enqueue_quotas(
@@ -139,13 +139,14 @@ fn has_usage_beyond_count(resource: &Resource) -> bool {
 fn recount_on_changes(
     context: &ControllerContext,
     resource: &'static Resource,
-    queue: &WorkQueue<Key>,
+    queue: &WorkQueue<ControllerKey>,
     quotas: &Informer<ResourceQuota>,
 ) {
     let (q, quota_cache) = (queue.clone(), quotas.clone());
     let usage_can_change = has_usage_beyond_count(resource);
     metadata_informer(context, resource).add_event_handler(move |e| {
-        if matches!(e, Event::Deleted(_)) || usage_can_change && matches!(e, Event::Updated { .. })
+        if matches!(e, InformerEvent::Deleted(_))
+            || usage_can_change && matches!(e, InformerEvent::Updated { .. })
         {
             enqueue_quotas(&q, &quota_cache, resource, &e.object().metadata().namespace);
         }
@@ -161,7 +162,7 @@ fn limits_resource(quota: &ResourceQuota, resource: &Resource) -> bool {
 
 /// Enqueues the quotas of a namespace that limit a resource.
 fn enqueue_quotas(
-    queue: &WorkQueue<Key>,
+    queue: &WorkQueue<ControllerKey>,
     quotas: &Informer<ResourceQuota>,
     resource: &Resource,
     namespace: &str,
@@ -191,12 +192,12 @@ fn is_status_complete(q: &ResourceQuota, definitions: &Informer<CustomResourceDe
 }
 
 #[async_trait]
-impl Reconciler<Key> for ResourceQuotaController {
+impl Reconciler<ControllerKey> for ResourceQuotaController {
     fn name(&self) -> &'static str {
         "resourcequota"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
         if let Some(delay) = self.throttle.remaining_delay(key) {
             return Ok(Action::RequeueAfter(delay));
         }

@@ -61,7 +61,7 @@ pub fn start(context: &ControllerContext, ca_pem: &str) {
 
 /// The write for one namespace.
 #[derive(Debug, PartialEq)]
-pub enum Command {
+pub enum RootCaCommand {
     /// Create the ConfigMap with this data.
     Create(Value),
     /// Patch the ConfigMap with this data.
@@ -73,7 +73,7 @@ pub fn plan(
     namespace: Option<&Namespace>,
     map: Option<&ConfigMap>,
     ca_pem: &str,
-) -> Option<Command> {
+) -> Option<RootCaCommand> {
     let data = json!({ CA_KEY: ca_pem });
     match map {
         _ if namespace
@@ -81,7 +81,7 @@ pub fn plan(
         {
             None
         }
-        None => Some(Command::Create(data)),
+        None => Some(RootCaCommand::Create(data)),
         Some(m) if json!(m.data) == data => None,
         Some(m) => {
             // A merge patch removes other keys with null.
@@ -89,7 +89,7 @@ pub fn plan(
             for k in m.data.keys().filter(|k| *k != CA_KEY) {
                 data[k] = Value::Null;
             }
-            Some(Command::Update(data))
+            Some(RootCaCommand::Update(data))
         }
     }
 }
@@ -109,12 +109,12 @@ impl Reconciler<String> for RootCaPublisher {
             &self.ca_pem,
         ) {
             None => return Ok(Action::AwaitChange),
-            Some(Command::Create(data)) => {
+            Some(RootCaCommand::Create(data)) => {
                 let metadata = json!({"namespace": key, "name": CONFIG_MAP_NAME, "annotations": {DESCRIPTION: DESCRIPTION_TEXT}});
                 let body = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
                 self.client.create(known::configmaps(), key, &body).await
             }
-            Some(Command::Update(data)) => {
+            Some(RootCaCommand::Update(data)) => {
                 let metadata = map
                     .map(|m| uid_and_version_precondition(&m.metadata))
                     .unwrap_or_default();
@@ -152,7 +152,7 @@ mod tests {
         let ns = Namespace::default();
         assert_eq!(
             plan(Some(&ns), None, "CA"),
-            Some(Command::Create(json!({CA_KEY: "CA"})))
+            Some(RootCaCommand::Create(json!({CA_KEY: "CA"})))
         );
         let mut map = ConfigMap::default();
         map.data.insert(CA_KEY.into(), "CA".into());
@@ -160,7 +160,7 @@ mod tests {
         map.data.insert("x".into(), "y".into());
         assert_eq!(
             plan(Some(&ns), Some(&map), "NEW"),
-            Some(Command::Update(json!({CA_KEY: "NEW", "x": null})))
+            Some(RootCaCommand::Update(json!({CA_KEY: "NEW", "x": null})))
         );
         assert_eq!(plan(None, None, "CA"), None);
     }

@@ -14,12 +14,12 @@ use kontiki_api::catalogue::known;
 use kontiki_api::well_known::{ANNOUNCED_BY_ANNOTATION, EXCLUDE_FROM_LOAD_BALANCERS};
 use kontiki_base::{DualStack, IpFamily};
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, Informer, NO_SUBRESOURCE, ObjectRef,
+    Action, CallError, Client, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
     PatchKind, Reconciler, WorkQueue, run,
 };
 use serde_json::{Value, json};
 
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::endpointslice::plan::MANAGED_BY_VALUE;
 use crate::managed_endpointslices::ManagedEndpointSlices;
 use crate::views::NodeView;
@@ -58,7 +58,7 @@ pub fn start(context: &ControllerContext, config: LoadBalancerConfig) {
     let nodes = context.informer::<NodeView>(known::nodes());
     let client = context.client_with_field_manager("service-lb-controller");
     let slices = ManagedEndpointSlices::new(context, MANAGED_BY_VALUE, &client);
-    let queue: WorkQueue<Key> = WorkQueue::default();
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let (q, s) = (queue.clone(), services.clone());
     services.add_event_handler(move |e| {
         q.add(key_of(&e.object().metadata));
@@ -68,7 +68,7 @@ pub fn start(context: &ControllerContext, config: LoadBalancerConfig) {
     });
     let (q, s) = (queue.clone(), services.clone());
     nodes.add_event_handler(move |e| {
-        if let Event::Updated { old, new } = e
+        if let InformerEvent::Updated { old, new } = e
             && ingress_node(old) == ingress_node(new)
         {
             return;
@@ -95,17 +95,17 @@ pub fn start(context: &ControllerContext, config: LoadBalancerConfig) {
 }
 
 /// Whether the Service may have released or claimed an address or port that another Service wants.
-fn affects_other_services(event: &Event<Service>) -> bool {
+fn affects_other_services(event: &InformerEvent<Service>) -> bool {
     match event {
-        Event::Added(_) => false,
-        Event::Updated { old, new } => {
+        InformerEvent::Added(_) => false,
+        InformerEvent::Updated { old, new } => {
             plan::is_managed_load_balancer(old) || plan::is_managed_load_balancer(new)
         }
-        Event::Deleted(service) => plan::is_managed_load_balancer(service),
+        InformerEvent::Deleted(service) => plan::is_managed_load_balancer(service),
     }
 }
 
-fn enqueue_all(queue: &WorkQueue<Key>, services: &Informer<Service>) {
+fn enqueue_all(queue: &WorkQueue<ControllerKey>, services: &Informer<Service>) {
     for service in services
         .list()
         .iter()
@@ -138,12 +138,12 @@ fn ingress_node(node: &NodeView) -> Option<IngressNode> {
 }
 
 #[async_trait]
-impl Reconciler<Key> for ServiceLbController {
+impl Reconciler<ControllerKey> for ServiceLbController {
     fn name(&self) -> &'static str {
         "service-lb"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
         tokio::join!(
             self.services.wait_for_sync(),
             self.nodes.wait_for_sync(),
@@ -180,7 +180,7 @@ impl Reconciler<Key> for ServiceLbController {
 
 impl ServiceLbController {
     /// The nodes that have a ready endpoint of a Service.
-    fn nodes_with_endpoints(&self, key: &Key) -> BTreeSet<String> {
+    fn nodes_with_endpoints(&self, key: &ControllerKey) -> BTreeSet<String> {
         let slices = self.slices.for_service(key);
         let endpoints = slices.iter().flat_map(|s| &s.endpoints);
         let ready = endpoints.filter(|e| e.conditions.ready != Some(false));
@@ -251,7 +251,7 @@ mod tests {
         let internal = service("ClusterIP", None);
         let affects = |old: &Arc<Service>, new: &Arc<Service>| {
             let (old, new) = (old.clone(), new.clone());
-            affects_other_services(&Event::Updated { old, new })
+            affects_other_services(&InformerEvent::Updated { old, new })
         };
         assert!(affects(&managed, &internal));
         assert!(affects(&managed, &deleting));

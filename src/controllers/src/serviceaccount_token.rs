@@ -12,13 +12,13 @@ use kontiki_api::meta::null_is_default;
 use kontiki_api::well_known::SERVICE_ACCOUNT_NAME_ANNOTATION;
 use kontiki_api::{ApiError, ObjectMeta, object};
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, Informer, NO_SUBRESOURCE, Reconciler, Selection, View,
-    WorkQueue, run,
+    Action, CallError, Client, Informer, InformerEvent, NO_SUBRESOURCE, Reconciler, Selection,
+    View, WorkQueue, run,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::writes::{delete_if_same_uid, patch_if_unchanged};
 
 const WORKERS: usize = 5;
@@ -113,14 +113,14 @@ struct TokensController {
 pub fn start(context: &ControllerContext, ca_pem: &str, sign: TokenSigner) {
     let secrets = token_secret_informer(context);
     let accounts = context.informer::<Account>(known::serviceaccounts());
-    let queue: WorkQueue<Key> = WorkQueue::default();
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let q = queue.clone();
     secrets.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
     let (q, s) = (queue.clone(), secrets.clone());
     accounts.add_event_handler(move |e| {
         let is_recreated =
-            matches!(e, Event::Updated { old, new } if old.metadata.uid != new.metadata.uid);
-        if is_recreated || matches!(e, Event::Deleted(_)) {
+            matches!(e, InformerEvent::Updated { old, new } if old.metadata.uid != new.metadata.uid);
+        if is_recreated || matches!(e, InformerEvent::Deleted(_)) {
             let m = &e.object().metadata;
             let all = s.in_namespace(&m.namespace);
             for secret in all.iter().filter(|s| s.account_name() == m.name) {
@@ -139,12 +139,12 @@ pub fn start(context: &ControllerContext, ca_pem: &str, sign: TokenSigner) {
 }
 
 #[async_trait]
-impl Reconciler<Key> for TokensController {
+impl Reconciler<ControllerKey> for TokensController {
     fn name(&self) -> &'static str {
         "serviceaccount-token"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
         tokio::join!(self.secrets.wait_for_sync(), self.accounts.wait_for_sync());
         let Some(secret) = self.secrets.get(&key.0, &key.1) else {
             self.remove_secret_references(key).await?;
@@ -221,7 +221,10 @@ impl TokensController {
     }
 
     /// Removes a deleted Secret from `secrets` of the namespace's ServiceAccounts.
-    async fn remove_secret_references(&self, (namespace, secret): &Key) -> Result<(), CallError> {
+    async fn remove_secret_references(
+        &self,
+        (namespace, secret): &ControllerKey,
+    ) -> Result<(), CallError> {
         let is_secret = |s: &&Value| object::text(s, &["name"]) == secret;
         for account in self.accounts.in_namespace(namespace) {
             if !account.lists_secret(secret) {

@@ -14,7 +14,8 @@ use kontiki_api::object::time_text;
 use kontiki_api::{ObjectMeta, Resource};
 use kontiki_base::Clock;
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, Informer, NO_SUBRESOURCE, Reconciler, View, WorkQueue, run,
+    Action, CallError, Client, Informer, InformerEvent, NO_SUBRESOURCE, Reconciler, View,
+    WorkQueue, run,
 };
 use serde::Deserialize;
 use serde_json::json;
@@ -95,12 +96,12 @@ pub fn start(context: &ControllerContext) {
     let (q, enqueue_deleted) = (queue.clone(), add_deleted.clone());
     cidrs.add_event_handler(move |e| {
         q.add(e.object().metadata.name.clone());
-        if matches!(e, Event::Added(_)) {
+        if matches!(e, InformerEvent::Added(_)) {
             enqueue_deleted();
         }
     });
     services.add_event_handler(move |e| {
-        if !matches!(e, Event::Added(_)) {
+        if !matches!(e, InformerEvent::Added(_)) {
             add_deleted();
         }
     });
@@ -116,7 +117,7 @@ pub fn start(context: &ControllerContext) {
 
 /// The next step for a ServiceCIDR.
 #[derive(Debug, PartialEq)]
-pub enum Command {
+pub enum ServiceCidrCommand {
     /// Add the finalizer.
     AddFinalizer,
     /// Remove the finalizer.
@@ -133,7 +134,7 @@ pub fn plan(
     all: &[Arc<ServiceCidr>],
     addresses: impl Iterator<Item = IpAddr>,
     now: Timestamp,
-) -> Option<Command> {
+) -> Option<ServiceCidrCommand> {
     let m = &cidr.metadata;
     let is_protected = m.finalizers.iter().any(|f| f == FINALIZER);
     let report = |status: &str, reason: &str, message: &str| {
@@ -148,11 +149,11 @@ pub fn plan(
             last_transition_time: Some(time_text(now)),
             last_update_time: None,
         };
-        (!current.is_some_and(is_same)).then_some(Command::SetCondition(condition))
+        (!current.is_some_and(is_same)).then_some(ServiceCidrCommand::SetCondition(condition))
     };
     let Some(deleted_at) = m.deletion_timestamp.as_ref() else {
         if !is_protected {
-            return Some(Command::AddFinalizer);
+            return Some(ServiceCidrCommand::AddFinalizer);
         }
         return report("True", "", "Kubernetes Service CIDR is ready");
     };
@@ -171,8 +172,8 @@ pub fn plan(
     let deleted_at: Timestamp = deleted_at.parse().unwrap_or(now);
     let age = Duration::try_from(now.duration_since(deleted_at)).unwrap_or_default();
     Some(match DELETION_GRACE_PERIOD.checked_sub(age) {
-        Some(remaining) if !remaining.is_zero() => Command::RecheckAfter(remaining),
-        _ => Command::RemoveFinalizer,
+        Some(remaining) if !remaining.is_zero() => ServiceCidrCommand::RecheckAfter(remaining),
+        _ => ServiceCidrCommand::RemoveFinalizer,
     })
 }
 
@@ -193,22 +194,24 @@ impl Reconciler<String> for ServiceCidrController {
         let finalizers = cidr.metadata.finalizers.iter().map(String::as_str);
         let (subresource, patch) = match command {
             None => return Ok(Action::AwaitChange),
-            Some(Command::RecheckAfter(delay)) => return Ok(Action::RequeueAfter(delay)),
-            Some(Command::AddFinalizer) => {
+            Some(ServiceCidrCommand::RecheckAfter(delay)) => {
+                return Ok(Action::RequeueAfter(delay));
+            }
+            Some(ServiceCidrCommand::AddFinalizer) => {
                 let finalizers: Vec<&str> = finalizers.chain([FINALIZER]).collect();
                 (
                     NO_SUBRESOURCE,
                     json!({"metadata": {"finalizers": finalizers}}),
                 )
             }
-            Some(Command::RemoveFinalizer) => {
+            Some(ServiceCidrCommand::RemoveFinalizer) => {
                 let finalizers: Vec<&str> = finalizers.filter(|f| *f != FINALIZER).collect();
                 (
                     NO_SUBRESOURCE,
                     json!({"metadata": {"finalizers": finalizers}}),
                 )
             }
-            Some(Command::SetCondition(condition)) => {
+            Some(ServiceCidrCommand::SetCondition(condition)) => {
                 let mut all = cidr.status.conditions.clone();
                 all.retain(|c| c.kind != condition.kind);
                 all.push(condition);
@@ -243,16 +246,22 @@ mod tests {
             plan(&small, all, [ip].into_iter(), now)
         };
         let alone = [small.clone()];
-        let Some(Command::SetCondition(condition)) = plan(&alone, "10.1.0.7") else {
+        let Some(ServiceCidrCommand::SetCondition(condition)) = plan(&alone, "10.1.0.7") else {
             panic!("it is in use");
         };
         assert_eq!(
             (&*condition.status, &*condition.reason),
             ("False", "Terminating")
         );
-        assert_eq!(plan(&alone, "10.2.0.7"), Some(Command::RemoveFinalizer));
+        assert_eq!(
+            plan(&alone, "10.2.0.7"),
+            Some(ServiceCidrCommand::RemoveFinalizer)
+        );
         let both = [small.clone(), large];
-        assert_eq!(plan(&both, "10.1.0.7"), Some(Command::RemoveFinalizer));
+        assert_eq!(
+            plan(&both, "10.1.0.7"),
+            Some(ServiceCidrCommand::RemoveFinalizer)
+        );
     }
 
     #[test]
@@ -265,6 +274,9 @@ mod tests {
             std::iter::empty(),
             now,
         );
-        assert_eq!(next, Some(Command::RecheckAfter(Duration::from_secs(6))));
+        assert_eq!(
+            next,
+            Some(ServiceCidrCommand::RecheckAfter(Duration::from_secs(6)))
+        );
     }
 }

@@ -4,7 +4,7 @@
 
 use kontiki_pki::ca::FRONT_PROXY_COMMON_NAME;
 use kontiki_pki::csr::Pkcs10Request;
-use kontiki_pki::sign::Usage;
+use kontiki_pki::sign::CertificateUsage;
 
 use crate::views::CertificateSigningRequest;
 
@@ -61,14 +61,26 @@ impl Signer {
                 if !request.addresses.is_empty() {
                     return Err("IP subjectAltNames are not allowed".into());
                 }
-                check_usages(csr, [Usage::DigitalSignature, Usage::ClientAuth])
+                check_usages(
+                    csr,
+                    [
+                        CertificateUsage::DigitalSignature,
+                        CertificateUsage::ClientAuth,
+                    ],
+                )
             }
             Signer::KubeletServing => {
                 check_node_subject(request)?;
                 if request.dns_names.is_empty() && request.addresses.is_empty() {
                     return Err("DNS or IP subjectAltName is required".into());
                 }
-                check_usages(csr, [Usage::DigitalSignature, Usage::ServerAuth])
+                check_usages(
+                    csr,
+                    [
+                        CertificateUsage::DigitalSignature,
+                        CertificateUsage::ServerAuth,
+                    ],
+                )
             }
         }
     }
@@ -90,18 +102,25 @@ fn check_node_subject(request: &Pkcs10Request) -> Result<(), String> {
     Ok(())
 }
 
-fn check_usages(csr: &CertificateSigningRequest, required: [Usage; 2]) -> Result<(), String> {
+fn check_usages(
+    csr: &CertificateSigningRequest,
+    required: [CertificateUsage; 2],
+) -> Result<(), String> {
     // The request has exactly these usages, and optionally `key encipherment`.
     if csr.has_usages(required) {
         return Ok(());
     }
-    let [a, b] = required.map(Usage::as_str);
+    let [a, b] = required.map(CertificateUsage::as_str);
     Err(format!("usages did not match [{a} key encipherment {b}]"))
 }
 
 fn check_client_usages(usages: &[String]) -> Result<(), String> {
-    let optional = [Usage::DigitalSignature, Usage::KeyEncipherment].map(Usage::as_str);
-    let client = Usage::ClientAuth.as_str();
+    let optional = [
+        CertificateUsage::DigitalSignature,
+        CertificateUsage::KeyEncipherment,
+    ]
+    .map(CertificateUsage::as_str);
+    let client = CertificateUsage::ClientAuth.as_str();
     let is_invalid = |u: &&String| *u != client && !optional.contains(&u.as_str());
     if let Some(u) = usages.iter().find(is_invalid) {
         return Err(format!("invalid usage for client certificate: {u}"));

@@ -15,12 +15,12 @@ use async_trait::async_trait;
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::{Resource, object};
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, Informer, NO_SUBRESOURCE, Reconciler,
+    Action, CallError, Client, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, Reconciler,
     WorkQueue, run,
 };
 use serde_json::{Value, json};
 
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::{
     ControllerRefManager, DeletionExpectations, Owner, PodControl, ReconcileThrottle,
     RevisionHistory, add_pod_indexers, enqueue_owners_on_change, orphan_pods, pods_controlled_by,
@@ -30,7 +30,7 @@ use crate::views::{ControllerRevision, PartialObjectMetadata, Pod, StatefulSet};
 use crate::writes::patch_if_unchanged;
 
 use identity::{ordinal, owns_claim, revision_of, statefulsets};
-pub use plan::{Command, ObservedStatefulSet, StatefulSetPlan, is_parallel, plan};
+pub use plan::{ObservedStatefulSet, StatefulSetCommand, StatefulSetPlan, is_parallel, plan};
 pub use retention::ClaimOwnerChange;
 
 const WORKERS: usize = 5;
@@ -46,7 +46,7 @@ struct StatefulSetController {
     recorder: EventRecorder,
     pod_control: PodControl,
     expectations: DeletionExpectations,
-    throttle: ReconcileThrottle<Key>,
+    throttle: ReconcileThrottle<ControllerKey>,
     context: ControllerContext,
 }
 
@@ -61,7 +61,7 @@ pub fn start(context: &ControllerContext) {
     let pods = context.informer::<Pod>(known::pods());
     add_pod_indexers(&pods);
     let expectations = DeletionExpectations::new(&pods);
-    let queue: WorkQueue<Key> = WorkQueue::default();
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let q = queue.clone();
     sets.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
     enqueue_owners_on_change(&pods, &queue, statefulsets(), &sets, StatefulSet::selector);
@@ -70,7 +70,7 @@ pub fn start(context: &ControllerContext) {
     let (q, s) = (queue.clone(), sets.clone());
     claims.add_event_handler(move |e| {
         let m = &e.object().metadata;
-        if matches!(e, Event::Deleted(_)) {
+        if matches!(e, InformerEvent::Deleted(_)) {
             for set in s
                 .in_namespace(&m.namespace)
                 .iter()
@@ -103,12 +103,12 @@ pub fn start(context: &ControllerContext) {
 }
 
 #[async_trait]
-impl Reconciler<Key> for StatefulSetController {
+impl Reconciler<ControllerKey> for StatefulSetController {
     fn name(&self) -> &'static str {
         "statefulset"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
         tokio::join!(
             self.sets.wait_for_sync(),
             self.pods.wait_for_sync(),
@@ -181,7 +181,11 @@ impl StatefulSetController {
         refs.claim(candidates, is_member).await
     }
 
-    async fn execute_all(&self, set: &StatefulSet, commands: &[Command]) -> Result<(), CallError> {
+    async fn execute_all(
+        &self,
+        set: &StatefulSet,
+        commands: &[StatefulSetCommand],
+    ) -> Result<(), CallError> {
         if is_parallel(set) {
             return slow_start_batch(commands.len(), |i| self.execute(set, &commands[i])).await;
         }
@@ -191,10 +195,14 @@ impl StatefulSetController {
         Ok(())
     }
 
-    async fn execute(&self, set: &StatefulSet, command: &Command) -> Result<(), CallError> {
+    async fn execute(
+        &self,
+        set: &StatefulSet,
+        command: &StatefulSetCommand,
+    ) -> Result<(), CallError> {
         let owner = Owner::new(statefulsets(), &set.metadata);
         match command {
-            Command::CreatePod { pod, claims } => {
+            StatefulSetCommand::CreatePod { pod, claims } => {
                 let name = object::name(pod);
                 let created = match self.create_claims(owner, name, claims).await {
                     Ok(()) => self
@@ -210,8 +218,10 @@ impl StatefulSetController {
                 }
                 created
             }
-            Command::CreateClaims { pod, claims } => self.create_claims(owner, pod, claims).await,
-            Command::SetClaimOwners(claim, change) => {
+            StatefulSetCommand::CreateClaims { pod, claims } => {
+                self.create_claims(owner, pod, claims).await
+            }
+            StatefulSetCommand::SetClaimOwners(claim, change) => {
                 if change.has_conflict {
                     let text = format!(
                         "PersistentVolumeClaim {} has a conflicting OwnerReference that acts as a manging controller, the retention policy is ignored for this claim",
@@ -226,7 +236,7 @@ impl StatefulSetController {
                     .await
                     .map(drop)
             }
-            Command::SetIdentityLabels(pod, labels) => {
+            StatefulSetCommand::SetIdentityLabels(pod, labels) => {
                 let (r, patch) = (known::pods(), json!({"metadata": {"labels": labels}}));
                 let written =
                     patch_if_unchanged(&self.client, &self.pods, r, &**pod, NO_SUBRESOURCE, patch)
@@ -235,7 +245,7 @@ impl StatefulSetController {
                 self.record_pod_event(owner, "Update", &pod.metadata.name, written.as_ref().err());
                 written
             }
-            Command::DeletePod(pod) => {
+            StatefulSetCommand::DeletePod(pod) => {
                 let deleted = self.pod_control.delete_without_event(pod).await.map(drop);
                 self.record_pod_event(owner, "Delete", &pod.metadata.name, deleted.as_ref().err());
                 deleted

@@ -10,13 +10,13 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::taints::{NO_EXECUTE, Taint};
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, EventRecorder, Informer, ObjectRef, Reconciler, WorkQueue,
-    run,
+    Action, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler,
+    WorkQueue, run,
 };
 use parking_lot::Mutex;
 use serde_json::json;
 
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::{add_node_indexer, pods_on_node};
 use crate::views::{NodeView, Pod};
 use crate::writes::{delete_if_same_uid, disruption_target_condition, merge_pod_status};
@@ -30,9 +30,9 @@ struct TaintEvictionController {
     recorder: EventRecorder,
     context: ControllerContext,
     /// When the taints on each pod's node were first observed. Taints that users add have no `timeAdded`.
-    tainted_since: Mutex<HashMap<Key, ObservedTaints>>,
+    tainted_since: Mutex<HashMap<ControllerKey, ObservedTaints>>,
     /// The pods that will be evicted when their `tolerationSeconds` expire.
-    scheduled_evictions: Mutex<HashMap<Key, ObjectRef>>,
+    scheduled_evictions: Mutex<HashMap<ControllerKey, ObjectRef>>,
 }
 
 /// When each `NoExecute` taint of a node was first observed, by key and value.
@@ -47,13 +47,13 @@ pub fn start(context: &ControllerContext) {
     let nodes = context.informer::<NodeView>(known::nodes());
     let pods = context.informer::<Pod>(known::pods());
     add_node_indexer(&pods);
-    let queue: WorkQueue<Key> = WorkQueue::default();
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let (q, p) = (queue.clone(), pods.clone());
     nodes.add_event_handler(move |e| {
         let taints_changed = match e {
-            Event::Updated { old, new } => old.spec.taints != new.spec.taints,
-            Event::Added(n) => !n.spec.taints.is_empty(),
-            Event::Deleted(_) => false,
+            InformerEvent::Updated { old, new } => old.spec.taints != new.spec.taints,
+            InformerEvent::Added(n) => !n.spec.taints.is_empty(),
+            InformerEvent::Deleted(_) => false,
         };
         if taints_changed {
             for pod in pods_on_node(&p, &e.object().metadata.name) {
@@ -65,10 +65,10 @@ pub fn start(context: &ControllerContext) {
     pods.add_event_handler(move |e| {
         let pod = e.object();
         let is_affected = match e {
-            Event::Updated { old, new } => {
+            InformerEvent::Updated { old, new } => {
                 old.node_name != new.node_name || old.tolerations != new.tolerations
             }
-            Event::Added(_) | Event::Deleted(_) => true,
+            InformerEvent::Added(_) | InformerEvent::Deleted(_) => true,
         };
         // If the node is tainted later, its event handler enqueues the pod.
         let is_tainted =
@@ -138,7 +138,12 @@ pub fn plan(
 
 impl TaintEvictionController {
     /// Records when new taints on the node of a pod were first observed, and drops the entries of removed taints.
-    fn observe_taints(&self, pod: &Key, taints: &[Taint], now: Timestamp) -> ObservedTaints {
+    fn observe_taints(
+        &self,
+        pod: &ControllerKey,
+        taints: &[Taint],
+        now: Timestamp,
+    ) -> ObservedTaints {
         let mut by_pod = self.tainted_since.lock();
         let old = by_pod.remove(pod).unwrap_or_default();
         let current = taints.iter().filter(|t| t.effect == NO_EXECUTE);
@@ -154,7 +159,7 @@ impl TaintEvictionController {
     }
 
     /// Drops the state of a pod that will not be evicted, and records upstream's event if its eviction was scheduled.
-    fn cancel_eviction(&self, pod: &Key) {
+    fn cancel_eviction(&self, pod: &ControllerKey) {
         self.tainted_since.lock().remove(pod);
         let scheduled = self.scheduled_evictions.lock().remove(pod);
         if let Some(pod_ref) = scheduled {
@@ -165,12 +170,12 @@ impl TaintEvictionController {
 }
 
 #[async_trait]
-impl Reconciler<Key> for TaintEvictionController {
+impl Reconciler<ControllerKey> for TaintEvictionController {
     fn name(&self) -> &'static str {
         "taint-eviction"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
         tokio::join!(self.nodes.wait_for_sync(), self.pods.wait_for_sync());
         let pod = self.pods.get(&key.0, &key.1).filter(|p| p.is_active());
         let node_and_pod = pod.and_then(|pod| Some((self.nodes.get("", &pod.node_name)?, pod)));

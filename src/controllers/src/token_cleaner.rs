@@ -43,21 +43,21 @@ pub fn start(context: &ControllerContext) {
 
 /// The action for a token.
 #[derive(Debug, PartialEq, Eq)]
-enum Command {
+enum BootstrapTokenCommand {
     Keep,
     RecheckAfter(Duration),
     Delete,
 }
 
-fn plan(expiration: Expiration, now: Timestamp) -> Command {
+fn plan(expiration: Expiration, now: Timestamp) -> BootstrapTokenCommand {
     match expiration {
-        Expiration::Never => Command::Keep,
-        e if e.is_past(now) => Command::Delete,
+        Expiration::Never => BootstrapTokenCommand::Keep,
+        e if e.is_past(now) => BootstrapTokenCommand::Delete,
         Expiration::At(t) => {
             let delay = Duration::try_from(t.duration_since(now)).unwrap_or_default();
-            Command::RecheckAfter(delay.min(RECHECK_INTERVAL_MAX))
+            BootstrapTokenCommand::RecheckAfter(delay.min(RECHECK_INTERVAL_MAX))
         }
-        Expiration::Invalid => Command::Delete,
+        Expiration::Invalid => BootstrapTokenCommand::Delete,
     }
 }
 
@@ -73,9 +73,9 @@ impl Reconciler<String> for TokenCleaner {
             return Ok(Action::AwaitChange);
         };
         match plan(token.expiration(), self.clock.now()) {
-            Command::Keep => return Ok(Action::AwaitChange),
-            Command::RecheckAfter(delay) => return Ok(Action::RequeueAfter(delay)),
-            Command::Delete => {}
+            BootstrapTokenCommand::Keep => return Ok(Action::AwaitChange),
+            BootstrapTokenCommand::RecheckAfter(delay) => return Ok(Action::RequeueAfter(delay)),
+            BootstrapTokenCommand::Delete => {}
         }
         delete_if_same_uid(&self.client, known::secrets(), &token.metadata).await?;
         Ok(Action::AwaitChange)
@@ -90,14 +90,20 @@ mod tests {
     fn expired_tokens_are_deleted() {
         let at = |t: &str| Expiration::At(t.parse().expect("a time"));
         let now: Timestamp = "2030-01-01T00:00:00Z".parse().expect("a time");
-        assert_eq!(plan(Expiration::Never, now), Command::Keep);
-        assert_eq!(plan(at("2030-01-01T00:00:00Z"), now), Command::Delete);
-        assert_eq!(plan(Expiration::Invalid, now), Command::Delete);
-        let soon = Command::RecheckAfter(Duration::from_secs(5));
+        assert_eq!(plan(Expiration::Never, now), BootstrapTokenCommand::Keep);
+        assert_eq!(
+            plan(at("2030-01-01T00:00:00Z"), now),
+            BootstrapTokenCommand::Delete
+        );
+        assert_eq!(
+            plan(Expiration::Invalid, now),
+            BootstrapTokenCommand::Delete
+        );
+        let soon = BootstrapTokenCommand::RecheckAfter(Duration::from_secs(5));
         assert_eq!(plan(at("2030-01-01T00:00:05Z"), now), soon);
         assert_eq!(
             plan(at("2031-01-01T00:00:05Z"), now),
-            Command::RecheckAfter(RECHECK_INTERVAL_MAX)
+            BootstrapTokenCommand::RecheckAfter(RECHECK_INTERVAL_MAX)
         );
     }
 }

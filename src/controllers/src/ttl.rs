@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, Informer, NO_SUBRESOURCE, Reconciler, WorkQueue, run,
+    Action, CallError, Client, Informer, InformerEvent, NO_SUBRESOURCE, Reconciler, WorkQueue, run,
 };
 use parking_lot::Mutex;
 use serde_json::json;
@@ -83,10 +83,10 @@ pub fn start(context: &ControllerContext) {
         let mut size = s.lock();
         let count = size.nodes;
         match e {
-            Event::Added(_) => size.set_nodes(count + 1),
-            Event::Deleted(_) => return size.set_nodes(count.saturating_sub(1)),
+            InformerEvent::Added(_) => size.set_nodes(count + 1),
+            InformerEvent::Deleted(_) => return size.set_nodes(count.saturating_sub(1)),
             // Each node gets a new TTL with its next heartbeat.
-            Event::Updated { .. } => {}
+            InformerEvent::Updated { .. } => {}
         }
         if !size.matches_annotation(e.object()) {
             q.add(e.object().metadata.name.clone());

@@ -10,7 +10,7 @@ use kontiki_reconcile::{
     Action, CallError, Client, DeleteOptions, Informer, Reconciler, WorkQueue, run,
 };
 
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::views::Job;
 
 const WORKERS: usize = 2;
@@ -24,7 +24,7 @@ struct TtlController {
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
     let jobs = context.informer::<Job>(known::jobs());
-    let queue: WorkQueue<Key> = WorkQueue::default();
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let q = queue.clone();
     jobs.add_event_handler(move |e| {
         let job = e.object();
@@ -51,12 +51,12 @@ fn time_left(job: &Job, now: Timestamp) -> Option<Duration> {
 }
 
 #[async_trait]
-impl Reconciler<Key> for TtlController {
+impl Reconciler<ControllerKey> for TtlController {
     fn name(&self) -> &'static str {
         "ttl-after-finished"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
         self.jobs.wait_for_sync().await;
         let Some(job) = self.jobs.get(&key.0, &key.1) else {
             return Ok(Action::AwaitChange);

@@ -28,7 +28,7 @@ static POLICIES: LazyLock<&'static Resource> = LazyLock::new(|| {
 /// The fields of a ValidatingAdmissionPolicy that the controller reads.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Policy {
+struct ValidatingPolicyView {
     metadata: ObjectMeta,
     spec: Value,
     status: PolicyStatus,
@@ -40,21 +40,21 @@ struct PolicyStatus {
     observed_generation: i64,
 }
 
-impl View for Policy {
+impl View for ValidatingPolicyView {
     fn metadata(&self) -> &ObjectMeta {
         &self.metadata
     }
 }
 
 struct PolicyStatusController {
-    policies: Informer<Policy>,
+    policies: Informer<ValidatingPolicyView>,
     definitions: Informer<CustomResourceDefinition>,
     client: Client,
 }
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let policies = context.informer::<Policy>(*POLICIES);
+    let policies = context.informer::<ValidatingPolicyView>(*POLICIES);
     let definitions = custom_resources::crd_informer(context);
     let queue: WorkQueue<String> = WorkQueue::default();
     let q = queue.clone();

@@ -53,7 +53,8 @@ pub use volume_snapshot::{
     VolumeSnapshotSpec, VolumeSnapshotStatus,
 };
 pub use workload::{
-    Condition, Deployment, DeploymentStatus, ReplicaSet, ReplicaSetStatus, RollingUpdate, Strategy,
+    Condition, Deployment, DeploymentStatus, DeploymentStrategy, ReplicaSet, ReplicaSetStatus,
+    RollingUpdate,
 };
 
 use kontiki_api::ObjectMeta;

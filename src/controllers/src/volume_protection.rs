@@ -11,7 +11,7 @@ use kontiki_reconcile::{
 };
 use serde_json::json;
 
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::{add_pvc_indexer, pods_using_pvc};
 use crate::views::{PersistentVolume, PersistentVolumeClaim, Pod};
 use crate::writes::patch_if_unchanged;
@@ -36,7 +36,7 @@ pub fn start_for_claims(context: &ControllerContext) {
     let pods = context.informer::<Pod>(known::pods());
     add_pvc_indexer(&pods);
     let claims = context.informer::<PersistentVolumeClaim>(known::persistentvolumeclaims());
-    let queue: WorkQueue<Key> = WorkQueue::default();
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let q = queue.clone();
     pods.add_event_handler(move |e| {
         let pod = e.object();
@@ -91,7 +91,7 @@ fn is_deleting_with_finalizer(meta: &ObjectMeta, finalizer: &str) -> bool {
 }
 
 impl<V: View> ProtectionController<V> {
-    fn start(self, context: &ControllerContext, queue: &WorkQueue<Key>) {
+    fn start(self, context: &ControllerContext, queue: &WorkQueue<ControllerKey>) {
         let (q, finalizer) = (queue.clone(), self.finalizer);
         self.objects.add_event_handler(move |e| {
             let m = e.object().metadata();
@@ -104,12 +104,12 @@ impl<V: View> ProtectionController<V> {
 }
 
 #[async_trait]
-impl<V: View> Reconciler<Key> for ProtectionController<V> {
+impl<V: View> Reconciler<ControllerKey> for ProtectionController<V> {
     fn name(&self) -> &'static str {
         self.name
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
         tokio::join!(self.objects.wait_for_sync(), self.pods.wait_for_sync());
         let Some(object) = self.objects.get(&key.0, &key.1) else {
             return Ok(Action::AwaitChange);

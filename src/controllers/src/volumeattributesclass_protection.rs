@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use kontiki_api::catalogue::{by_name, known};
 use kontiki_api::{ObjectMeta, Resource};
 use kontiki_reconcile::{
-    Action, CallError, Client, Event, Informer, NO_SUBRESOURCE, Reconciler, WorkQueue, run,
+    Action, CallError, Client, Informer, InformerEvent, NO_SUBRESOURCE, Reconciler, WorkQueue, run,
 };
 use serde_json::json;
 
@@ -90,11 +90,14 @@ fn classes_of_volume(volume: &PersistentVolume) -> BTreeSet<String> {
 }
 
 /// The classes that an object has stopped using.
-fn released_classes<V>(event: &Event<V>, classes: fn(&V) -> BTreeSet<String>) -> BTreeSet<String> {
+fn released_classes<V>(
+    event: &InformerEvent<V>,
+    classes: fn(&V) -> BTreeSet<String>,
+) -> BTreeSet<String> {
     match event {
-        Event::Added(_) => BTreeSet::new(),
-        Event::Updated { old, new } => &classes(old) - &classes(new),
-        Event::Deleted(last) => classes(last),
+        InformerEvent::Added(_) => BTreeSet::new(),
+        InformerEvent::Updated { old, new } => &classes(old) - &classes(new),
+        InformerEvent::Deleted(last) => classes(last),
     }
 }
 

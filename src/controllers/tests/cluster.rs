@@ -7,7 +7,7 @@ use base64::Engine;
 use kontiki_api::catalogue::{by_name, known};
 use kontiki_api::{Resource, interned};
 use kontiki_base::Tasks;
-use kontiki_controllers::Config;
+use kontiki_controllers::ControllersConfig;
 use kontiki_reconcile::fake::FakeApi;
 use kontiki_reconcile::{CallError, Client, DeleteOptions};
 use serde_json::{Value, json};
@@ -15,9 +15,9 @@ use serde_json::{Value, json};
 use fixture::start_controllers;
 
 fn start(fake: &FakeApi, controllers: &[&str]) -> (Tasks, Client) {
-    let config = Config {
+    let config = ControllersConfig {
         root_ca_pem: "CA".into(),
-        ..Config::default()
+        ..ControllersConfig::default()
     };
     let tasks = start_controllers(fake, controllers, config);
     (tasks, Client::new(fake.api(), "test"))

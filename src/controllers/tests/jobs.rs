@@ -6,7 +6,7 @@ mod fixture;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
 use kontiki_base::Tasks;
-use kontiki_controllers::Config;
+use kontiki_controllers::ControllersConfig;
 use kontiki_reconcile::Verb;
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ use fixture::start_controllers;
 
 fn start(fake: &FakeApi) -> Tasks {
     let controllers = ["job", "cronjob", "ttl-after-finished"];
-    start_controllers(fake, &controllers, Config::default())
+    start_controllers(fake, &controllers, ControllersConfig::default())
 }
 
 fn job(spec: &Value) -> Value {

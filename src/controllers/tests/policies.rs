@@ -10,20 +10,20 @@ use base64::engine::general_purpose::STANDARD;
 use kontiki_api::catalogue::{by_name, known};
 use kontiki_api::{Resource, interned};
 use kontiki_base::Tasks;
-use kontiki_controllers::Config;
+use kontiki_controllers::ControllersConfig;
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 
 use fixture::start_controllers;
 
 fn start(fake: &FakeApi, controller: &str) -> Tasks {
-    let config = Config {
+    let config = ControllersConfig {
         root_ca_pem: "CA".into(),
         token_signer: Some(Arc::new(|t| {
             // The fake token has the names of the Secret and the ServiceAccount, and the account's UID.
             Ok(format!("{}/{}/{}", t.secret, t.account, t.account_uid))
         })),
-        ..Config::default()
+        ..ControllersConfig::default()
     };
     start_controllers(fake, &[controller], config)
 }

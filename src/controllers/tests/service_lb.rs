@@ -5,7 +5,7 @@ mod fixture;
 
 use kontiki_api::catalogue::known;
 use kontiki_base::Tasks;
-use kontiki_controllers::Config;
+use kontiki_controllers::ControllersConfig;
 use kontiki_controllers::service_lb::LoadBalancerConfig;
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
@@ -13,13 +13,13 @@ use serde_json::{Value, json};
 use fixture::start_controllers;
 
 fn start(fake: &FakeApi, pool: Option<&str>) -> Tasks {
-    let config = Config {
+    let config = ControllersConfig {
         load_balancers: LoadBalancerConfig {
             pool: pool.map(|p| p.parse().expect("a range")),
             // The TCP ports that processes of the nodes listen on. No Service can use them on node addresses.
             host_ports: vec![6443],
         },
-        ..Config::default()
+        ..ControllersConfig::default()
     };
     start_controllers(fake, &["service-lb"], config)
 }

@@ -4,7 +4,7 @@
 mod fixture;
 
 use kontiki_api::catalogue::known;
-use kontiki_controllers::Config;
+use kontiki_controllers::ControllersConfig;
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 
@@ -20,7 +20,11 @@ fn pod(name: &str, ip: &str, ready: bool) -> Value {
 #[tokio::test]
 async fn endpoints_follow_the_pods_of_a_service() {
     let fake = FakeApi::default();
-    let tasks = start_controllers(&fake, &["endpoints", "endpointslice"], Config::default());
+    let tasks = start_controllers(
+        &fake,
+        &["endpoints", "endpointslice"],
+        ControllersConfig::default(),
+    );
     let ports = json!([{"port": 80, "targetPort": "web", "protocol": "TCP"}]);
     let spec = json!({"selector": {"app": "x"}, "clusterIP": "10.96.0.1", "ports": ports});
     fake.put(
@@ -88,7 +92,7 @@ async fn topology_hints_follow_the_nodes_and_the_annotation() {
     put_service("Auto");
     fake.put(known::pods(), pod("a", "10.1.0.1", true));
     fake.put(known::pods(), pod("b", "10.1.0.2", true));
-    let tasks = start_controllers(&fake, &["endpointslice"], Config::default());
+    let tasks = start_controllers(&fake, &["endpointslice"], ControllersConfig::default());
     let has_hints = |want: [Option<&'static str>; 2]| {
         move |slices: &[Value]| {
             slices.iter().any(|slice| {

@@ -57,7 +57,7 @@ impl CachedAnswer {
     }
 }
 
-struct Entry {
+struct DnsCacheEntry {
     message: Arc<Message>,
     stored_at: Instant,
     expiry: Expiry,
@@ -71,7 +71,7 @@ type Expiry = (Instant, u64);
 
 #[derive(Default)]
 struct CacheState {
-    entries: HashMap<Question, Entry>,
+    entries: HashMap<Question, DnsCacheEntry>,
     by_expiry: BTreeMap<Expiry, Question>,
     total_weight: usize,
     /// The number of negative answers (NXDOMAIN or no data), which CoreDNS's metrics call denials.
@@ -124,7 +124,7 @@ impl AnswerCache {
             return 0;
         };
         let mut state = self.0.lock();
-        let is_answer = |entry: &Entry| !is_failure(&entry.message);
+        let is_answer = |entry: &DnsCacheEntry| !is_failure(&entry.message);
         if is_failure(message) && state.entries.get(&question).is_some_and(is_answer) {
             return 0;
         }
@@ -134,7 +134,7 @@ impl AnswerCache {
             stored + Duration::from_secs(ttl_seconds.into()),
             state.serial,
         );
-        let entry = Entry {
+        let entry = DnsCacheEntry {
             message: message.clone(),
             stored_at: stored,
             expiry,

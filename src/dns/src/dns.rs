@@ -17,11 +17,11 @@ use crate::configurator::{ForwarderConfigurator, HostResolvers};
 use crate::forward::Forwarder;
 use crate::listen::ListenSockets;
 use crate::metrics::DnsMetrics;
-use crate::records::{Zone, fully_qualified};
+use crate::records::{DnsZone, fully_qualified};
 use crate::resolv_conf::ResolvConf;
-use crate::resolver::{Resolver, ResolverReadiness};
+use crate::resolver::{DnsResolver, ResolverReadiness};
 use crate::saved_state;
-use crate::server::Server;
+use crate::server::DnsListener;
 
 /// How long to wait for the caches to sync before the saved state is used.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
@@ -85,7 +85,7 @@ impl Dns {
             token.run_until_cancelled(configurator.run()).await;
         });
 
-        let zone = Zone {
+        let zone = DnsZone {
             domain,
             ttl_seconds: config.ttl_seconds,
             server_ips: addresses.iter().map(SocketAddr::ip).collect(),
@@ -95,8 +95,8 @@ impl Dns {
             is_synced,
             is_configured,
         };
-        let resolver = Resolver::new(zone, cluster.clone(), forwarder, readiness);
-        let server = Server::new(resolver, metrics, tasks.clone());
+        let resolver = DnsResolver::new(zone, cluster.clone(), forwarder, readiness);
+        let server = DnsListener::new(resolver, metrics, tasks.clone());
         for s in sockets {
             let listen_address = s.address;
             tasks.spawn(

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use crate::cache::{AnswerCache, CachedAnswer, Question, is_failure};
 use crate::forward_routes::ForwardRoutes;
 use crate::metrics::DnsMetrics;
-use crate::upstream::Upstream;
+use crate::upstream::UpstreamResolver;
 
 /// The maximum number of queries in flight. Further requests get SERVFAIL at once.
 const IN_FLIGHT_MAX: usize = 1000;
@@ -37,8 +37,8 @@ pub(crate) enum ForwardError {
     NoAnswer,
 }
 
-type Outcome = Result<Arc<Message>, ForwardError>;
-type InFlight = Shared<BoxFuture<'static, Outcome>>;
+type ForwardOutcome = Result<Arc<Message>, ForwardError>;
+type InFlight = Shared<BoxFuture<'static, ForwardOutcome>>;
 
 /// Sends queries to other resolvers.
 pub(crate) struct Forwarder {
@@ -162,7 +162,7 @@ impl Forwarder {
         Ok(running)
     }
 
-    async fn run_query(self: &Arc<Self>, question: &Question) -> Outcome {
+    async fn run_query(self: &Arc<Self>, question: &Question) -> ForwardOutcome {
         let routes = self.routes();
         let route = routes.route_for(&question.name);
         let query = self.query_upstreams(&route.upstreams, question);
@@ -178,11 +178,11 @@ impl Forwarder {
     }
 
     /// Checks a resolver's health until it responds.
-    fn start_health_checks(&self, upstream: &Arc<Upstream>) {
+    fn start_health_checks(&self, upstream: &Arc<UpstreamResolver>) {
         let (upstream, metrics) = (Arc::downgrade(upstream), self.metrics.clone());
         let token = self.tasks.token().clone();
         self.tasks.spawn_transient("dns-check", async move {
-            let checks = Upstream::check_until_healthy(upstream, |address| {
+            let checks = UpstreamResolver::check_until_healthy(upstream, |address| {
                 metrics.count_failed_health_check(address);
             });
             token.run_until_cancelled(checks).await;

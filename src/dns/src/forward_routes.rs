@@ -8,7 +8,7 @@ use hickory_proto::rr::Name;
 
 use crate::settings::DnsSettings;
 use crate::static_hosts::StaticHosts;
-use crate::upstream::{Upstream, UpstreamHealth};
+use crate::upstream::{UpstreamHealth, UpstreamResolver};
 
 /// A domain and the resolvers of its names.
 #[derive(Clone, Debug)]
@@ -17,7 +17,7 @@ pub(crate) struct ForwardRoute {
     /// The domain as a label for metrics.
     pub(crate) metrics_label: Arc<str>,
     /// The resolvers, in the configured order.
-    pub(crate) upstreams: Vec<Arc<Upstream>>,
+    pub(crate) upstreams: Vec<Arc<UpstreamResolver>>,
 }
 
 impl ForwardRoute {
@@ -63,7 +63,7 @@ impl ForwardRoutes {
             let mut upstream_at = |address: &SocketAddr| {
                 let existing = reusable.iter().find(|u| u.address == *address).cloned();
                 existing.unwrap_or_else(|| {
-                    let new = Upstream::new(*address);
+                    let new = UpstreamResolver::new(*address);
                     reusable.push(new.clone());
                     new
                 })
@@ -100,8 +100,8 @@ impl ForwardRoutes {
     }
 
     /// All resolvers, each once.
-    pub(crate) fn upstreams(&self) -> Vec<Arc<Upstream>> {
-        let mut all: Vec<Arc<Upstream>> = Vec::new();
+    pub(crate) fn upstreams(&self) -> Vec<Arc<UpstreamResolver>> {
+        let mut all: Vec<Arc<UpstreamResolver>> = Vec::new();
         for u in self
             .stubs
             .iter()
@@ -139,7 +139,7 @@ impl fmt::Display for ForwardRoute {
     }
 }
 
-fn route(domain: Name, upstreams: Vec<Arc<Upstream>>) -> ForwardRoute {
+fn route(domain: Name, upstreams: Vec<Arc<UpstreamResolver>>) -> ForwardRoute {
     ForwardRoute {
         metrics_label: domain.to_ascii().into(),
         domain,

@@ -27,13 +27,13 @@ type Histograms<L> = Family<L, Histogram, fn() -> Histogram>;
 
 /// The transport protocol of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Transport {
+pub(crate) enum DnsTransport {
     Udp,
     Tcp,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct RequestLabels {
+struct DnsRequestLabels {
     server: &'static str,
     zone: Arc<str>,
     proto: &'static str,
@@ -88,7 +88,7 @@ struct HealthLabels {
 /// The metrics of the server, its cache and its forwarding.
 #[derive(Clone, Debug)]
 pub(crate) struct DnsMetrics {
-    requests: Family<RequestLabels, Counter>,
+    requests: Family<DnsRequestLabels, Counter>,
     dnssec_ok_requests: Family<ZoneLabels, Counter>,
     durations: Histograms<ZoneLabels>,
     request_sizes: Histograms<SizeLabels>,
@@ -114,7 +114,7 @@ pub(crate) struct RequestStats {
     pub(crate) zone: Option<Arc<str>>,
     pub(crate) record_type: Option<RecordType>,
     pub(crate) dnssec_ok: bool,
-    pub(crate) transport: Transport,
+    pub(crate) transport: DnsTransport,
     pub(crate) is_ipv4: bool,
     pub(crate) request_bytes: usize,
     pub(crate) response_bytes: usize,
@@ -215,8 +215,8 @@ impl DnsMetrics {
         let server = SERVER;
         let zone = stats.zone.clone().unwrap_or_else(|| DROPPED.into());
         let proto = match stats.transport {
-            Transport::Udp => "udp",
-            Transport::Tcp => "tcp",
+            DnsTransport::Udp => "udp",
+            DnsTransport::Tcp => "tcp",
         };
         let zone_labels = ZoneLabels {
             server,
@@ -240,7 +240,7 @@ impl DnsMetrics {
             let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
             histogram.get_or_create(&size_labels).observe(bytes.into());
         }
-        let labels = RequestLabels {
+        let labels = DnsRequestLabels {
             server,
             zone: zone.clone(),
             proto,

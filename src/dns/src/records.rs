@@ -23,7 +23,7 @@ const ALIASES_MAX: usize = 8;
 
 /// The cluster's domain, and the other settings that records depend on.
 #[derive(Clone, Debug)]
-pub(crate) struct Zone {
+pub(crate) struct DnsZone {
     /// The domain, fully qualified and in lower case.
     pub(crate) domain: Name,
     pub(crate) ttl_seconds: u32,
@@ -76,7 +76,7 @@ enum ZoneLookup {
     Alias(Name),
 }
 
-impl Zone {
+impl DnsZone {
     /// Whether the cluster is authoritative for the name.
     pub(crate) fn is_authoritative_for(&self, name: &Name) -> bool {
         self.domain.zone_of(name)

@@ -11,7 +11,7 @@ use crate::cache::{CachedAnswer, Question};
 use crate::cluster_cache::ClusterCache;
 use crate::forward::{ForwardError, Forwarder};
 use crate::message::{self, DnsRequest};
-use crate::records::{LookupResult, RecordQuery, Zone, ZoneAnswer};
+use crate::records::{DnsZone, LookupResult, RecordQuery, ZoneAnswer};
 use crate::upstream;
 
 /// How long a request waits for the caches to sync. Clients retry after five seconds.
@@ -27,22 +27,22 @@ pub(crate) struct ResolverReadiness {
 }
 
 /// Answers requests.
-pub(crate) struct Resolver {
-    zone: Zone,
+pub(crate) struct DnsResolver {
+    zone: DnsZone,
     zone_metric_label: Arc<str>,
     cluster: ClusterCache,
     forwarder: Arc<Forwarder>,
     readiness: ResolverReadiness,
 }
 
-impl Resolver {
+impl DnsResolver {
     pub(crate) fn new(
-        zone: Zone,
+        zone: DnsZone,
         cluster: ClusterCache,
         forwarder: Arc<Forwarder>,
         readiness: ResolverReadiness,
-    ) -> Resolver {
-        Resolver {
+    ) -> DnsResolver {
+        DnsResolver {
             zone_metric_label: zone.domain.to_ascii().into(),
             zone,
             cluster,

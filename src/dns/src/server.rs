@@ -1,4 +1,4 @@
-//! [`Server`]: the state that the UDP and TCP listeners of the cluster DNS share, and the encoding and counting of answers. The socket
+//! [`DnsListener`]: the state that the UDP and TCP listeners of the cluster DNS share, and the encoding and counting of answers. The socket
 //! I/O is in `udp` and `tcp`.
 
 mod tcp;
@@ -13,30 +13,30 @@ use kontiki_base::Tasks;
 use tokio::sync::Semaphore;
 
 use crate::message::{self, DnsRequest};
-use crate::metrics::{DnsMetrics, RequestStats, Transport};
-use crate::resolver::Resolver;
+use crate::metrics::{DnsMetrics, DnsTransport, RequestStats};
+use crate::resolver::DnsResolver;
 
 /// Receives requests and sends answers.
-pub(crate) struct Server {
-    resolver: Resolver,
+pub(crate) struct DnsListener {
+    resolver: DnsResolver,
     metrics: DnsMetrics,
     tasks: Tasks,
     /// Limits the UDP requests that wait for other resolvers.
     waiting_udp_permits: Arc<Semaphore>,
-    connections: tcp::Connections,
+    connections: tcp::ConnectionsPerClient,
 }
 
 /// Where, how and when a request was received.
 #[derive(Clone, Copy, Debug)]
 struct IncomingRequest {
     peer: SocketAddr,
-    transport: Transport,
+    transport: DnsTransport,
     bytes: usize,
     received_at: Instant,
 }
 
 impl IncomingRequest {
-    fn now(peer: SocketAddr, transport: Transport, request: &[u8]) -> IncomingRequest {
+    fn now(peer: SocketAddr, transport: DnsTransport, request: &[u8]) -> IncomingRequest {
         IncomingRequest {
             peer,
             transport,
@@ -46,14 +46,18 @@ impl IncomingRequest {
     }
 }
 
-impl Server {
-    pub(crate) fn new(resolver: Resolver, metrics: DnsMetrics, tasks: Tasks) -> Arc<Server> {
-        Arc::new(Server {
+impl DnsListener {
+    pub(crate) fn new(
+        resolver: DnsResolver,
+        metrics: DnsMetrics,
+        tasks: Tasks,
+    ) -> Arc<DnsListener> {
+        Arc::new(DnsListener {
             resolver,
             metrics,
             tasks,
             waiting_udp_permits: Arc::new(Semaphore::new(udp::WAITING_MAX)),
-            connections: tcp::Connections::default(),
+            connections: tcp::ConnectionsPerClient::default(),
         })
     }
 

@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 use tokio::net::UdpSocket;
 
 use crate::cluster_cache::ClusterCache;
-use crate::records::{LookupResult, RecordQuery, Zone, ZoneAnswer};
+use crate::records::{DnsZone, LookupResult, RecordQuery, ZoneAnswer};
 use crate::{Dns, DnsConfig};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -111,8 +111,8 @@ fn sample_objects() -> TestObjects {
     }
 }
 
-fn zone() -> Zone {
-    Zone {
+fn zone() -> DnsZone {
+    DnsZone {
         domain: name("cluster.local."),
         ttl_seconds: 30,
         server_ips: vec![IpAddr::from([10, 96, 0, 10])],

@@ -58,7 +58,7 @@ pub(crate) enum UpstreamHealth {
 
 /// A resolver and its health.
 #[derive(Debug)]
-pub(crate) struct Upstream {
+pub(crate) struct UpstreamResolver {
     pub(crate) address: SocketAddr,
     /// The unique name in health checks: a request for it means that the resolver forwards to this server.
     check_name: Name,
@@ -71,12 +71,12 @@ pub(crate) struct Upstream {
     permits: Semaphore,
 }
 
-impl Upstream {
+impl UpstreamResolver {
     /// A resolver that counts as healthy until a check fails.
-    pub(crate) fn new(address: SocketAddr) -> Arc<Upstream> {
+    pub(crate) fn new(address: SocketAddr) -> Arc<UpstreamResolver> {
         let token: u64 = rand::random();
         let name = format!("{token:016x}.{CHECK_DOMAIN}.");
-        Arc::new(Upstream {
+        Arc::new(UpstreamResolver {
             address,
             check_name: Name::from_ascii(name).expect("two short labels are a name"),
             has_looped: AtomicBool::new(false),
@@ -110,8 +110,12 @@ impl Upstream {
     }
 
     /// Checks the resolver until it is healthy or no longer in use. Returns at once if another task is checking it.
-    pub(crate) async fn check_until_healthy(weak: Weak<Upstream>, on_failure: impl Fn(SocketAddr)) {
-        let start_check = |u: Arc<Upstream>| !u.is_being_checked.swap(true, Ordering::Relaxed);
+    pub(crate) async fn check_until_healthy(
+        weak: Weak<UpstreamResolver>,
+        on_failure: impl Fn(SocketAddr),
+    ) {
+        let start_check =
+            |u: Arc<UpstreamResolver>| !u.is_being_checked.swap(true, Ordering::Relaxed);
         if !weak.upgrade().is_some_and(start_check) {
             return;
         }
@@ -281,8 +285,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_resolver_that_answers_one_query_and_fails_again_is_down_again() {
         let silent = UdpSocket::bind("127.0.0.1:0").await.expect("bound");
-        let upstream = Upstream::new(silent.local_addr().expect("an address"));
-        let mut checks = Box::pin(Upstream::check_until_healthy(
+        let upstream = UpstreamResolver::new(silent.local_addr().expect("an address"));
+        let mut checks = Box::pin(UpstreamResolver::check_until_healthy(
             Arc::downgrade(&upstream),
             |_| {},
         ));

@@ -53,7 +53,7 @@ enum MatchedRequests {
 
 /// Name, precedence, priority level, distinguisher, subjects and matched requests. A subject is `user NAME`, `group NAME`, or `account
 /// NAMESPACE` for all service accounts of a namespace.
-type Schema = (
+type DefaultFlowSchema = (
     &'static str,
     u32,
     &'static str,
@@ -63,7 +63,7 @@ type Schema = (
 );
 
 const ALL_USERS: &[&str] = &["group system:unauthenticated", "group system:authenticated"];
-const SCHEMAS: [Schema; 11] = [
+const SCHEMAS: [DefaultFlowSchema; 11] = [
     (
         "exempt",
         1,
@@ -230,7 +230,9 @@ fn object(plural: &'static str, name: &str, spec: &Value) -> DefaultObject {
     DefaultObject { plural, object }
 }
 
-fn schema((name, precedence, level, distinguisher, subjects, matches): &Schema) -> DefaultObject {
+fn schema(
+    (name, precedence, level, distinguisher, subjects, matches): &DefaultFlowSchema,
+) -> DefaultObject {
     // The last argument of `resources` is `clusterScope`: whether the rule also matches requests without a namespace.
     let mut rule = match matches {
         MatchedRequests::Everything => json!({

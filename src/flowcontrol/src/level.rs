@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use crate::objects::{LimitResponse, PriorityLevel};
-use crate::rejection::{Rejection, RejectionReason, RetryAfter};
+use crate::rejection::{RejectionReason, RequestRejection, RetryAfter};
 use crate::shuffle_sharding::deal_hand;
 
 /// The estimated duration of a request. It is corrected when the request has ended.
@@ -102,7 +102,7 @@ impl<R> Queue<R> {
 
 /// A priority level with its requests.
 #[derive(Debug)]
-pub struct Level<R> {
+pub struct RunningPriorityLevel<R> {
     pub(crate) config: PriorityLevel,
     pub(crate) limits: SeatLimits,
     pub(crate) is_quiescing: bool,
@@ -116,9 +116,9 @@ pub struct Level<R> {
     virtual_time: f64,
 }
 
-impl<R> Level<R> {
-    pub(crate) fn new(config: PriorityLevel) -> Level<R> {
-        Level {
+impl<R> RunningPriorityLevel<R> {
+    pub(crate) fn new(config: PriorityLevel) -> RunningPriorityLevel<R> {
+        RunningPriorityLevel {
             config,
             limits: SeatLimits::default(),
             is_quiescing: false,
@@ -293,9 +293,9 @@ impl<R> Level<R> {
     }
 
     /// Counts a rejection.
-    pub(crate) fn reject(&mut self, now: Duration, reason: RejectionReason) -> Rejection {
+    pub(crate) fn reject(&mut self, now: Duration, reason: RejectionReason) -> RequestRejection {
         self.counts.rejected += 1;
-        Rejection {
+        RequestRejection {
             reason,
             retry_after_seconds: self.retry_after.record_rejection(now),
         }

@@ -1,6 +1,6 @@
 //! API Priority and Fairness: decides which requests run, wait or are rejected.
 //!
-//! Entry points: [`Classifier`] finds the FlowSchema of a request, [`Scheduler`] gives it seats (units of concurrency) of its priority
+//! Entry points: [`Classifier`] finds the FlowSchema of a request, [`SeatScheduler`] gives it seats (units of concurrency) of its priority
 //! level or a place in a queue. [`defaults`] has the objects that every cluster starts with, and [`maintenance`] plans the leader's writes
 //! to them.
 //!
@@ -19,10 +19,10 @@ mod scheduler;
 mod shuffle_sharding;
 
 pub use classifier::Classifier;
-// A `Level` is a priority level with its requests; a `PriorityLevel` is only its configuration.
-pub use level::{Level, LevelCounts, QueueCounts, ScheduledRequest, SeatLimits};
+// A `RunningPriorityLevel` is a priority level with its requests; a `PriorityLevel` is only its configuration.
+pub use level::{LevelCounts, QueueCounts, RunningPriorityLevel, ScheduledRequest, SeatLimits};
 pub use objects::{FlowSchema, LimitResponse, PriorityLevel};
-pub use rejection::{Rejection, RejectionReason};
+pub use rejection::{RejectionReason, RequestRejection};
 pub use rules::{RequestAttributes, RequestTarget};
 // A `Ticket` is the handle of an admitted request in the scheduler.
-pub use scheduler::{AdmittedRequest, Scheduler, Ticket};
+pub use scheduler::{AdmittedRequest, SeatScheduler, Ticket};

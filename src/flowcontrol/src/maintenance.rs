@@ -13,7 +13,7 @@ use crate::defaults::{
 
 /// A write of the leader.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Change {
+pub enum FlowControlWrite {
     /// Creates a missing default object. Here and below, the first field is the plural name of the object's kind.
     Create(&'static str, Value),
     /// Updates a default object, with the resourceVersion that was read as precondition.
@@ -25,7 +25,7 @@ pub enum Change {
 }
 
 /// The writes that the stored objects need. `now` is the time of new conditions.
-pub fn plan(schemas: &[&Value], levels: &[&Value], now: &str) -> Vec<Change> {
+pub fn plan(schemas: &[&Value], levels: &[&Value], now: &str) -> Vec<FlowControlWrite> {
     let stored = |plural| {
         if plural == FLOW_SCHEMAS {
             schemas
@@ -39,11 +39,11 @@ pub fn plan(schemas: &[&Value], levels: &[&Value], now: &str) -> Vec<Change> {
         let (plural, object) = (default.plural, &default.object);
         let current = stored(plural).iter().find(|o| name(o) == name(object));
         let Some(current) = current else {
-            changes.push(Change::Create(plural, object.clone()));
+            changes.push(FlowControlWrite::Create(plural, object.clone()));
             continue;
         };
         if let Some(revised) = desired_update(plural, current, object) {
-            changes.push(Change::Update(plural, revised));
+            changes.push(FlowControlWrite::Update(plural, revised));
         }
     }
     for plural in [FLOW_SCHEMAS, PRIORITY_LEVELS] {
@@ -52,7 +52,7 @@ pub fn plan(schemas: &[&Value], levels: &[&Value], now: &str) -> Vec<Change> {
             let is_default = all.any(|d| d.plural == plural && name(&d.object) == name(o));
             !is_default && autoupdate_annotation(o) == Some(true)
         });
-        changes.extend(former.map(|o| Change::Delete(plural, (*o).clone())));
+        changes.extend(former.map(|o| FlowControlWrite::Delete(plural, (*o).clone())));
     }
     changes.extend(
         schemas
@@ -96,7 +96,11 @@ fn desired_update(plural: &str, current: &Value, default: &Value) -> Option<Valu
 }
 
 /// The write that sets the `Dangling` condition of a FlowSchema, unless it is up to date.
-fn dangling_condition_change(schema: &Value, levels: &[&Value], now: &str) -> Option<Change> {
+fn dangling_condition_change(
+    schema: &Value,
+    levels: &[&Value],
+    now: &str,
+) -> Option<FlowControlWrite> {
     let level = text(schema, &["spec", "priorityLevelConfiguration", "name"]);
     let prefix =
         format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?}");
@@ -123,7 +127,7 @@ fn dangling_condition_change(schema: &Value, levels: &[&Value], now: &str) -> Op
     {
         return None;
     }
-    Some(Change::ApplyStatus(json!({
+    Some(FlowControlWrite::ApplyStatus(json!({
         "apiVersion": format!("{GROUP}/v1"), "kind": "FlowSchema", "metadata": {"name": name(schema)},
         "status": {"conditions": [{
             "type": "Dangling", "status": status, "reason": reason, "message": message, "lastTransitionTime": now,
@@ -144,7 +148,7 @@ mod tests {
             o.object["metadata"]["generation"] = 1.into();
             if o.plural == FLOW_SCHEMAS {
                 let levels = json!({"metadata": {"name": text(&o.object, &["spec", "priorityLevelConfiguration", "name"])}});
-                let Some(Change::ApplyStatus(applied)) =
+                let Some(FlowControlWrite::ApplyStatus(applied)) =
                     dangling_condition_change(&o.object, &[&levels], NOW)
                 else {
                     panic!("it has no condition yet")
@@ -155,7 +159,7 @@ mod tests {
         all
     }
 
-    fn plan_for(all: &[DefaultObject]) -> Vec<Change> {
+    fn plan_for(all: &[DefaultObject]) -> Vec<FlowControlWrite> {
         let objects_of = |plural| {
             all.iter()
                 .filter(move |o| o.plural == plural)
@@ -172,7 +176,7 @@ mod tests {
         plural: &str,
         object_name: &str,
         change: impl Fn(&mut Value),
-    ) -> Vec<Change> {
+    ) -> Vec<FlowControlWrite> {
         let mut all = stored_defaults();
         let found = all
             .iter_mut()
@@ -193,7 +197,7 @@ mod tests {
             |o: &mut Value| o["spec"]["limited"]["nominalConcurrencyShares"] = 7.into();
         let reset = plan_after_change(PRIORITY_LEVELS, "system", set_shares);
         assert!(
-            matches!(&reset[..], [Change::Update(_, o)] if o["spec"]["limited"]["nominalConcurrencyShares"] == 30),
+            matches!(&reset[..], [FlowControlWrite::Update(_, o)] if o["spec"]["limited"]["nominalConcurrencyShares"] == 30),
             "{reset:?}"
         );
         let kept = plan_after_change(PRIORITY_LEVELS, "system", |o| {
@@ -206,7 +210,7 @@ mod tests {
             o["metadata"] = json!({"name": "system", "generation": 2});
         });
         assert!(
-            matches!(&annotated[..], [Change::Update(_, o)]
+            matches!(&annotated[..], [FlowControlWrite::Update(_, o)]
                 if o["metadata"]["annotations"][AUTOUPDATE_ANNOTATION] == "false" && o["spec"]["limited"]["nominalConcurrencyShares"] == 7),
             "{annotated:?}"
         );
@@ -235,7 +239,7 @@ mod tests {
         }
         let changes = plan_for(&all);
         assert!(
-            matches!(&changes[..], [Change::Delete(_, gone), Change::ApplyStatus(s)]
+            matches!(&changes[..], [FlowControlWrite::Delete(_, gone), FlowControlWrite::ApplyStatus(s)]
                 if name(gone) == "former" && s["status"]["conditions"][0]["status"] == "True"),
             "{changes:?}"
         );

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kontiki_api::object::{get, int, list, name, text, uid};
 use serde_json::Value;
 
-use crate::rules::{RequestAttributes, Rule};
+use crate::rules::{FlowSchemaRule, RequestAttributes};
 use crate::shuffle_sharding::HAND_SIZE_MAX;
 
 /// A FlowSchema.
@@ -20,7 +20,7 @@ pub struct FlowSchema {
     pub level_name: Arc<str>,
     pub(crate) precedence: i64,
     distinguisher: Distinguisher,
-    rules: Vec<Rule>,
+    rules: Vec<FlowSchemaRule>,
 }
 
 /// The attribute that divides the requests of a FlowSchema into flows.
@@ -47,7 +47,7 @@ impl FlowSchema {
             },
             rules: list(object, &["spec", "rules"])
                 .iter()
-                .map(Rule::new)
+                .map(FlowSchemaRule::new)
                 .collect(),
         }
     }

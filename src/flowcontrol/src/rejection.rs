@@ -36,7 +36,7 @@ impl RejectionReason {
 
 /// A rejected request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Rejection {
+pub struct RequestRejection {
     /// The reason.
     pub reason: RejectionReason,
     /// When the client should try again.

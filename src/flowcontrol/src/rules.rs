@@ -44,25 +44,25 @@ impl<'a> RequestAttributes<'a> {
 
 /// A list of names of a rule.
 #[derive(Clone, Debug)]
-enum Names {
+enum RuleNames {
     All,
     Listed(Vec<String>),
 }
 
-impl Names {
-    fn new(rule: &Value, key: &str) -> Names {
+impl RuleNames {
+    fn new(rule: &Value, key: &str) -> RuleNames {
         let names = strings(rule, key);
         if names == ["*"] {
-            Names::All
+            RuleNames::All
         } else {
-            Names::Listed(names)
+            RuleNames::Listed(names)
         }
     }
 
     fn matches(&self, name: &str) -> bool {
         match self {
-            Names::All => true,
-            Names::Listed(names) => names.iter().any(|n| n == name),
+            RuleNames::All => true,
+            RuleNames::Listed(names) => names.iter().any(|n| n == name),
         }
     }
 }
@@ -73,7 +73,7 @@ fn strings(value: &Value, key: &str) -> Vec<String> {
 }
 
 #[derive(Clone, Debug)]
-enum Subject {
+enum FlowSubject {
     Any,
     User(String),
     /// The service accounts of a namespace.
@@ -81,24 +81,24 @@ enum Subject {
     Group(String),
 }
 
-impl Subject {
+impl FlowSubject {
     /// Parses a subject; `None` if it is incomplete and so matches no user.
-    fn new(value: &Value) -> Option<Subject> {
+    fn new(value: &Value) -> Option<FlowSubject> {
         Some(match text(value, &["kind"]) {
             "User" => match text(get(value, &["user"])?, &["name"]) {
-                "*" => Subject::Any,
-                name => Subject::User(name.to_owned()),
+                "*" => FlowSubject::Any,
+                name => FlowSubject::User(name.to_owned()),
             },
             "Group" => match text(get(value, &["group"])?, &["name"]) {
-                "*" => Subject::Any,
-                name => Subject::Group(name.to_owned()),
+                "*" => FlowSubject::Any,
+                name => FlowSubject::Group(name.to_owned()),
             },
             "ServiceAccount" => {
                 let account = get(value, &["serviceAccount"])?;
                 let prefix = format!("system:serviceaccount:{}:", text(account, &["namespace"]));
                 match text(account, &["name"]) {
-                    "*" => Subject::UserPrefix(prefix),
-                    name => Subject::User(prefix + name),
+                    "*" => FlowSubject::UserPrefix(prefix),
+                    name => FlowSubject::User(prefix + name),
                 }
             }
             _ => return None,
@@ -107,59 +107,59 @@ impl Subject {
 
     fn matches(&self, user: &UserInfo) -> bool {
         match self {
-            Subject::Any => true,
-            Subject::User(name) => user.name == *name,
-            Subject::UserPrefix(prefix) => user.name.starts_with(prefix),
-            Subject::Group(group) => user.is_in_group(group),
+            FlowSubject::Any => true,
+            FlowSubject::User(name) => user.name == *name,
+            FlowSubject::UserPrefix(prefix) => user.name.starts_with(prefix),
+            FlowSubject::Group(group) => user.is_in_group(group),
         }
     }
 }
 
 #[derive(Clone, Debug)]
 struct ResourceRule {
-    verbs: Names,
-    groups: Names,
-    resources: Names,
-    namespaces: Names,
+    verbs: RuleNames,
+    groups: RuleNames,
+    resources: RuleNames,
+    namespaces: RuleNames,
     cluster_scope: bool,
 }
 
 #[derive(Clone, Debug)]
 struct PathRule {
-    verbs: Names,
-    paths: Names,
+    verbs: RuleNames,
+    paths: RuleNames,
     /// The prefixes of the paths under the listed paths.
     prefixes: Vec<String>,
 }
 
 /// A rule of a FlowSchema: its subjects, and the requests that it matches for them.
 #[derive(Clone, Debug)]
-pub(crate) struct Rule {
-    subjects: Vec<Subject>,
+pub(crate) struct FlowSchemaRule {
+    subjects: Vec<FlowSubject>,
     resources: Vec<ResourceRule>,
     paths: Vec<PathRule>,
 }
 
-impl Rule {
-    pub(crate) fn new(rule: &Value) -> Rule {
+impl FlowSchemaRule {
+    pub(crate) fn new(rule: &Value) -> FlowSchemaRule {
         let subjects = list(rule, &["subjects"]).iter();
         let resources = list(rule, &["resourceRules"]).iter();
         let paths = list(rule, &["nonResourceRules"]).iter();
-        Rule {
-            subjects: subjects.filter_map(Subject::new).collect(),
+        FlowSchemaRule {
+            subjects: subjects.filter_map(FlowSubject::new).collect(),
             resources: resources
                 .map(|r| ResourceRule {
-                    verbs: Names::new(r, "verbs"),
-                    groups: Names::new(r, "apiGroups"),
-                    resources: Names::new(r, "resources"),
-                    namespaces: Names::new(r, "namespaces"),
+                    verbs: RuleNames::new(r, "verbs"),
+                    groups: RuleNames::new(r, "apiGroups"),
+                    resources: RuleNames::new(r, "resources"),
+                    namespaces: RuleNames::new(r, "namespaces"),
                     cluster_scope: r["clusterScope"] == true,
                 })
                 .collect(),
             paths: paths
                 .map(|r| PathRule {
-                    verbs: Names::new(r, "verbs"),
-                    paths: Names::new(r, "nonResourceURLs"),
+                    verbs: RuleNames::new(r, "verbs"),
+                    paths: RuleNames::new(r, "nonResourceURLs"),
                     prefixes: strings(r, "nonResourceURLs")
                         .iter()
                         .map(|p| format!("{}/", p.trim_end_matches('*').trim_end_matches('/')))
@@ -193,7 +193,7 @@ impl ResourceRule {
             return false;
         };
         let has_resource = match &self.resources {
-            Names::Listed(names) if !subresource.is_empty() => names
+            RuleNames::Listed(names) if !subresource.is_empty() => names
                 .iter()
                 .filter_map(|n| n.split_once('/'))
                 .any(|n| n == (resource, subresource)),

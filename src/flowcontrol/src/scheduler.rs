@@ -1,4 +1,4 @@
-//! [`Scheduler`]: divides the server's seats (units of concurrency) among the priority levels, and starts, queues or rejects requests. No
+//! [`SeatScheduler`]: divides the server's seats (units of concurrency) among the priority levels, and starts, queues or rejects requests. No
 //! I/O.
 
 use std::collections::BTreeMap;
@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::defaults::{self, CATCH_ALL};
-use crate::level::{Level, SeatLimits};
+use crate::level::{RunningPriorityLevel, SeatLimits};
 use crate::objects::{LimitResponse, PriorityLevel};
-use crate::rejection::{Rejection, RejectionReason};
+use crate::rejection::{RejectionReason, RequestRejection};
 
 /// The handle of an admitted request in the scheduler.
 #[derive(Clone, Debug)]
@@ -32,16 +32,16 @@ pub struct AdmittedRequest {
 /// Assigns seats to requests. `R` is the caller's data for a request. Requests that start after waiting are passed to a callback.
 /// `now` is always the time since a fixed start that the caller chooses.
 #[derive(Debug)]
-pub struct Scheduler<R> {
+pub struct SeatScheduler<R> {
     seats: u32,
-    levels: BTreeMap<Arc<str>, Level<R>>,
+    levels: BTreeMap<Arc<str>, RunningPriorityLevel<R>>,
     last_id: u64,
 }
 
-impl<R> Scheduler<R> {
+impl<R> SeatScheduler<R> {
     /// A scheduler with this number of seats for these priority levels.
-    pub fn new(seats: u32, levels: Vec<PriorityLevel>) -> Scheduler<R> {
-        let mut scheduler = Scheduler {
+    pub fn new(seats: u32, levels: Vec<PriorityLevel>) -> SeatScheduler<R> {
+        let mut scheduler = SeatScheduler {
             seats,
             levels: BTreeMap::new(),
             last_id: 0,
@@ -65,7 +65,7 @@ impl<R> Scheduler<R> {
             let level = self
                 .levels
                 .entry(name)
-                .or_insert_with(|| Level::new(config.clone()));
+                .or_insert_with(|| RunningPriorityLevel::new(config.clone()));
             level.config = config;
             level.is_quiescing = false;
         }
@@ -97,7 +97,7 @@ impl<R> Scheduler<R> {
     }
 
     /// The priority levels by name.
-    pub fn levels(&self) -> impl Iterator<Item = &Level<R>> {
+    pub fn levels(&self) -> impl Iterator<Item = &RunningPriorityLevel<R>> {
         self.levels.values()
     }
 
@@ -116,7 +116,7 @@ impl<R> Scheduler<R> {
     }
 
     /// The seats that a level could use now.
-    pub fn current_limit(&self, level: &Level<R>) -> u32 {
+    pub fn current_limit(&self, level: &RunningPriorityLevel<R>) -> u32 {
         let own_or_used = level.limits.nominal.max(level.counts.seats_in_use);
         let free = level
             .limits
@@ -144,7 +144,7 @@ impl<R> Scheduler<R> {
         flow_hash: u64,
         seats: u32,
         request: R,
-    ) -> Result<AdmittedRequest, Rejection> {
+    ) -> Result<AdmittedRequest, RequestRejection> {
         let spare = self.spare_seats();
         let name = if self.levels.contains_key(level) {
             level
@@ -208,7 +208,7 @@ impl<R> Scheduler<R> {
         now: Duration,
         ticket: &Ticket,
         on_start: &mut dyn FnMut(&R),
-    ) -> Option<Rejection> {
+    ) -> Option<RequestRejection> {
         let level = self.levels.get_mut(&ticket.level)?;
         if !level.remove_waiting(ticket.id, ticket.queue) {
             return None;

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use kontiki_base::Tasks;
 use kontiki_base::testing::reserve_tcp_port;
 use kontiki_gateway::config::{
-    Backend, HostKey, HttpRoute, ListenerProtocol, TlsCertificate, TlsMode, VirtualHost,
+    GatewayBackend, HostKey, HttpRoute, ListenerProtocol, TlsCertificate, TlsMode, VirtualHost,
     WeightedBackend,
 };
 use kontiki_gateway::proxy::TrustedProxies;
@@ -144,9 +144,9 @@ async fn measure() -> Result<(), Error> {
 fn config(port: u16, backend: SocketAddr, certificate: TlsCertificate) -> GatewayConfig {
     let mut config = GatewayConfig::default();
     config.listeners.insert(port, ListenerProtocol::Tls);
-    let endpoints = Backend {
+    let endpoints = GatewayBackend {
         endpoints: vec![backend],
-        ..Backend::default()
+        ..GatewayBackend::default()
     };
     config.backends.insert("web".into(), endpoints);
     let route = HttpRoute {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use kontiki_base::HasIpFamily;
 
-use crate::config::{Affinity, Backend, BackendProtocol};
+use crate::config::{BackendProtocol, EndpointAffinity, GatewayBackend};
 use crate::problem::Problem;
 use crate::views::{EndpointSliceView, EndpointView, ObjectName, ServicePort, ServiceView};
 
@@ -133,9 +133,9 @@ impl BackendRef {
         service: Option<&ServiceView>,
         slices: &[Arc<EndpointSliceView>],
         tls: Option<&BackendTls>,
-    ) -> Backend {
+    ) -> GatewayBackend {
         let Ok(port) = self.find_service_port(service) else {
-            return Backend::default();
+            return GatewayBackend::default();
         };
         let app_protocol = port.app_protocol.as_deref().unwrap_or_default();
         let protocol = match (self.protocol, tls, app_protocol) {
@@ -159,10 +159,13 @@ impl BackendRef {
         if endpoints.iter().any(is_primary) {
             endpoints.retain(is_primary);
         }
-        Backend {
+        GatewayBackend {
             endpoints,
             protocol,
-            affinity: self.cookie.clone().map_or(Affinity::None, Affinity::Cookie),
+            affinity: self
+                .cookie
+                .clone()
+                .map_or(EndpointAffinity::None, EndpointAffinity::Cookie),
         }
     }
 }

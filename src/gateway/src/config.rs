@@ -20,7 +20,7 @@ pub struct GatewayConfig {
     /// The backends of TCP and UDP listeners, by port.
     pub streams: BTreeMap<u16, Vec<WeightedBackend>>,
     /// Backends by the name that routes refer to.
-    pub backends: BTreeMap<String, Backend>,
+    pub backends: BTreeMap<String, GatewayBackend>,
 }
 
 /// The protocol of a port.
@@ -249,13 +249,13 @@ pub struct WeightedBackend {
 
 /// The endpoints of a port of a Service.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Backend {
+pub struct GatewayBackend {
     /// The ready endpoints. If there are none, the response is 503.
     pub endpoints: Vec<SocketAddr>,
     /// The protocol of the endpoints.
     pub protocol: BackendProtocol,
     /// The session affinity.
-    pub affinity: Affinity,
+    pub affinity: EndpointAffinity,
 }
 
 /// The protocol of the endpoints of a backend.
@@ -277,7 +277,7 @@ pub enum BackendProtocol {
 
 /// How the endpoint for a request is chosen.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Affinity {
+pub enum EndpointAffinity {
     /// No affinity: of two random endpoints, the one with fewer requests in flight is chosen.
     #[default]
     None,

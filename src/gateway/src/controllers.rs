@@ -15,11 +15,13 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_base::{Clock, Tasks};
-use kontiki_reconcile::{Api, ChangeTracker, Client, Event, EventRecorder, Informer, Selection};
+use kontiki_reconcile::{
+    Api, ChangeTracker, Client, EventRecorder, Informer, InformerEvent, Selection,
+};
 
 use crate::certificates;
 use crate::node::NodeView;
-use crate::plan::{Change, PlanOptions};
+use crate::plan::{GatewayObjectChange, PlanOptions};
 use crate::plan_updater::{PlanObserver, PlanUpdate, PlanUpdater};
 
 use events::ProblemEventReporter;
@@ -49,11 +51,11 @@ impl GatewayControllers {
         gateway_class::start(api, clock, tasks);
         let nodes = Informer::<NodeView>::default();
         ingress_status::start(api, &nodes, [http_port, https_port], tasks);
-        let changes: Arc<ChangeTracker<Change>> = Arc::default();
+        let changes: Arc<ChangeTracker<GatewayObjectChange>> = Arc::default();
         let tracker = changes.clone();
         nodes.add_event_handler(move |e| {
-            if !matches!(e, Event::Updated { old, new } if old.addresses_with_served_ports() == new.addresses_with_served_ports()) {
-                tracker.add(Change::Nodes);
+            if !matches!(e, InformerEvent::Updated { old, new } if old.addresses_with_served_ports() == new.addresses_with_served_ports()) {
+                tracker.add(GatewayObjectChange::Nodes);
             }
         });
         nodes.run(tasks, api, known::nodes(), Selection::default());
@@ -118,7 +120,7 @@ impl PlanObserver for LeaderObserver {
         if update
             .changes
             .iter()
-            .all(|c| matches!(c, Change::Endpoints(_)))
+            .all(|c| matches!(c, GatewayObjectChange::Endpoints(_)))
         {
             return;
         }

@@ -16,7 +16,7 @@ pub mod state;
 use kontiki_api::Resource;
 use kontiki_api::interned;
 
-use crate::objects::Objects;
+use crate::objects::GatewayObjects;
 use crate::views::ObjectName;
 use crate::views::gateway_api::{Reference, RouteKind};
 
@@ -79,7 +79,7 @@ fn resource(
 fn is_reference_permitted(
     from: (&str, &str),
     to: (&str, &ObjectName),
-    objects: &dyn Objects,
+    objects: &dyn GatewayObjects,
 ) -> bool {
     let ((from_kind, from_namespace), (to_kind, to)) = (from, to);
     if from_namespace == to.namespace {

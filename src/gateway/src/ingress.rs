@@ -78,7 +78,7 @@ pub fn translate(
     now: Timestamp,
 ) -> IngressPlan {
     let (settings, problems) = Settings::from_annotations(&ingress.metadata.annotations);
-    let mut translation = Translation {
+    let mut translation = IngressTranslation {
         ingress,
         object: ObjectName::of(&ingress.metadata),
         filters: Vec::new(),
@@ -101,7 +101,7 @@ pub fn translate(
     translation.plan
 }
 
-struct Translation<'a> {
+struct IngressTranslation<'a> {
     ingress: &'a IngressView,
     object: ObjectName,
     settings: Settings,
@@ -114,7 +114,7 @@ struct Translation<'a> {
     route_count: usize,
 }
 
-impl Translation<'_> {
+impl IngressTranslation<'_> {
     fn run(&mut self) {
         let spec = &self.ingress.spec;
         for rule in &spec.rules {

@@ -1,4 +1,4 @@
-//! [`Objects`]: read access to the cached API objects from which the proxy's configuration is computed.
+//! [`GatewayObjects`]: read access to the cached API objects from which the proxy's configuration is computed.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::views::{
 };
 
 /// The current state of the objects.
-pub trait Objects {
+pub trait GatewayObjects {
     /// An Ingress of any class.
     fn ingress(&self, name: &ObjectName) -> Option<Arc<IngressView>>;
     /// All Ingresses.

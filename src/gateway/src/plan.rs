@@ -17,14 +17,14 @@ use jiff::Timestamp;
 
 use crate::backends::{BackendRef, PortRef, ProtocolChoice};
 use crate::config::{
-    Backend, GatewayConfig, HostKey, ListenerProtocol, TlsCertificate, TlsMode, VirtualHost,
+    GatewayBackend, GatewayConfig, HostKey, ListenerProtocol, TlsCertificate, TlsMode, VirtualHost,
 };
 use crate::gateway_api::listeners::Listeners;
 use crate::gateway_api::state::{GatewayState, RouteId};
 use crate::gateway_api::{backend_tls, hostname_covers, routes};
 use crate::ingress::class::ServedClasses;
 use crate::ingress::{self, IngressHost, IngressPlan};
-use crate::objects::Objects;
+use crate::objects::GatewayObjects;
 use crate::precedence::{RankedRoute, sort_by_precedence};
 use crate::problem::Problem;
 use crate::views::ObjectName;
@@ -32,7 +32,7 @@ use crate::views::gateway_api::RouteKind;
 
 /// A changed object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Change {
+pub enum GatewayObjectChange {
     /// An IngressClass.
     IngressClasses,
     /// An Ingress.
@@ -139,7 +139,7 @@ impl GatewayPlan {
     }
 
     /// The settings of an Ingress that are invalid or have no effect.
-    pub fn problems(&self, name: &ObjectName, objects: &dyn Objects) -> Vec<Problem> {
+    pub fn problems(&self, name: &ObjectName, objects: &dyn GatewayObjects) -> Vec<Problem> {
         let Some(plan) = self.ingresses.get(name) else {
             return Vec::new();
         };
@@ -161,8 +161,8 @@ impl GatewayPlan {
     /// Updates the plan for changed objects. Returns whether the configuration may have changed.
     pub fn update(
         &mut self,
-        changes: &BTreeSet<Change>,
-        objects: &dyn Objects,
+        changes: &BTreeSet<GatewayObjectChange>,
+        objects: &dyn GatewayObjects,
         now: Timestamp,
     ) -> bool {
         let mut hosts = BTreeSet::new();
@@ -185,10 +185,10 @@ impl GatewayPlan {
         let mut services: BTreeSet<ObjectName> = BTreeSet::new();
         for change in changes {
             match change {
-                Change::Service(name) | Change::Endpoints(name) => {
+                GatewayObjectChange::Service(name) | GatewayObjectChange::Endpoints(name) => {
                     services.insert(name.clone());
                 }
-                Change::TlsPolicies | Change::ConfigMap(_) => {
+                GatewayObjectChange::TlsPolicies | GatewayObjectChange::ConfigMap(_) => {
                     self.referenced_config_maps =
                         backend_tls::config_maps(&objects.tls_policies(""));
                     services.extend(self.backend_ref_counts.keys().map(|b| b.service.clone()));
@@ -205,13 +205,13 @@ impl GatewayPlan {
     /// The Ingresses that have to be translated again.
     fn affected_ingresses(
         &mut self,
-        changes: &BTreeSet<Change>,
-        objects: &dyn Objects,
+        changes: &BTreeSet<GatewayObjectChange>,
+        objects: &dyn GatewayObjects,
     ) -> BTreeSet<ObjectName> {
         let mut out = BTreeSet::new();
         for change in changes {
             match change {
-                Change::IngressClasses => {
+                GatewayObjectChange::IngressClasses => {
                     let classes = ServedClasses::from_classes(&objects.ingress_classes());
                     if classes != self.classes {
                         self.classes = classes;
@@ -219,15 +219,15 @@ impl GatewayPlan {
                         out.extend(all.iter().map(|i| ObjectName::of(&i.metadata)));
                     }
                 }
-                Change::Ingress(name) => {
+                GatewayObjectChange::Ingress(name) => {
                     out.insert(name.clone());
                 }
-                Change::Secret(secret) => {
+                GatewayObjectChange::Secret(secret) => {
                     let using = self.ingresses.iter();
                     let using = using.filter(|(_, i)| i.secrets.contains(secret));
                     out.extend(using.map(|(name, _)| name.clone()));
                 }
-                Change::TimeElapsed => {
+                GatewayObjectChange::TimeElapsed => {
                     let using = self.ingresses.iter();
                     let using = using.filter(|(_, i)| !i.secrets.is_empty());
                     out.extend(using.map(|(name, _)| name.clone()));
@@ -241,22 +241,22 @@ impl GatewayPlan {
     /// Updates the plan for changed Gateways and routes.
     fn update_gateways(
         &mut self,
-        changes: &BTreeSet<Change>,
+        changes: &BTreeSet<GatewayObjectChange>,
         are_ports_changed: bool,
-        objects: &dyn Objects,
+        objects: &dyn GatewayObjects,
         now: Timestamp,
         hosts: &mut BTreeSet<String>,
     ) {
         let secrets = &self.gateway_api_state.listeners().secrets;
-        let affects_listeners = |change: &Change| match change {
-            Change::GatewaysOrGrants => true,
-            Change::TimeElapsed => !secrets.is_empty(),
-            Change::Secret(name) => secrets.contains(name),
+        let affects_listeners = |change: &GatewayObjectChange| match change {
+            GatewayObjectChange::GatewaysOrGrants => true,
+            GatewayObjectChange::TimeElapsed => !secrets.is_empty(),
+            GatewayObjectChange::Secret(name) => secrets.contains(name),
             _ => false,
         };
         // ReferenceGrants and Namespaces affect routes even if no listener has changed.
-        let mut are_all_routes_affected = changes.contains(&Change::GatewaysOrGrants)
-            || (changes.contains(&Change::Namespaces)
+        let mut are_all_routes_affected = changes.contains(&GatewayObjectChange::GatewaysOrGrants)
+            || (changes.contains(&GatewayObjectChange::Namespaces)
                 && self.gateway_api_state.listeners().uses_namespace_selector());
         if are_ports_changed || changes.iter().any(affects_listeners) {
             let listeners = Listeners::validate(objects, &self.ingress_ports(), now);
@@ -265,10 +265,10 @@ impl GatewayPlan {
         let mut affected_routes: BTreeSet<RouteId> = BTreeSet::new();
         for change in changes {
             match change {
-                Change::Route(id) => {
+                GatewayObjectChange::Route(id) => {
                     affected_routes.insert(id.clone());
                 }
-                Change::Service(name) => {
+                GatewayObjectChange::Service(name) => {
                     affected_routes.extend(self.gateway_api_state.routes_to_service(name));
                 }
                 _ => {}
@@ -314,7 +314,7 @@ impl GatewayPlan {
     fn set_ingress(
         &mut self,
         name: &ObjectName,
-        objects: &dyn Objects,
+        objects: &dyn GatewayObjects,
         now: Timestamp,
         hosts: &mut BTreeSet<String>,
     ) {
@@ -349,7 +349,7 @@ impl GatewayPlan {
         }
     }
 
-    fn add_backend(&mut self, backend: &BackendRef, objects: &dyn Objects) {
+    fn add_backend(&mut self, backend: &BackendRef, objects: &dyn GatewayObjects) {
         let users = self.backend_ref_counts.entry(backend.clone()).or_default();
         *users += 1;
         if *users == 1 {
@@ -368,12 +368,12 @@ impl GatewayPlan {
         }
     }
 
-    fn resolve_backend(&mut self, backend: &BackendRef, objects: &dyn Objects) -> bool {
+    fn resolve_backend(&mut self, backend: &BackendRef, objects: &dyn GatewayObjects) -> bool {
         let service = objects.service(&backend.service);
         let slices = objects.endpoint_slices(&backend.service);
         let new = match backend_tls::for_backend(backend, service.as_deref(), objects) {
             // A backend with an invalid TLS policy cannot be verified, so it gets no requests.
-            Some(Err(_)) => Backend::default(),
+            Some(Err(_)) => GatewayBackend::default(),
             Some(Ok(tls)) => backend.resolve(service.as_deref(), &slices, Some(&tls)),
             None => backend.resolve(service.as_deref(), &slices, None),
         };
@@ -384,7 +384,7 @@ impl GatewayPlan {
     }
 
     /// Resolves the backends of a Service again. Returns whether one has changed.
-    fn resolve_backends(&mut self, service: &ObjectName, objects: &dyn Objects) -> bool {
+    fn resolve_backends(&mut self, service: &ObjectName, objects: &dyn GatewayObjects) -> bool {
         // The smallest key that a backend of this Service can have.
         let first = BackendRef {
             service: service.clone(),

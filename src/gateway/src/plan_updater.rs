@@ -12,12 +12,12 @@ use kontiki_api::Resource;
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use kontiki_base::{Clock, Tasks};
-use kontiki_reconcile::{Api, ChangeTracker, Event, Informer, Selection, View};
+use kontiki_reconcile::{Api, ChangeTracker, Informer, InformerEvent, Selection, View};
 
 use crate::gateway_api;
 use crate::ingress::class::ServedClasses;
-use crate::objects::Objects;
-use crate::plan::{Change, GatewayPlan, PlanOptions};
+use crate::objects::GatewayObjects;
+use crate::plan::{GatewayObjectChange, GatewayPlan, PlanOptions};
 use crate::referenced_objects::ReferencedObjects;
 use crate::views::gateway_api::{
     BackendTlsPolicyView, GatewayClassView, GatewayView, ReferenceGrantView, RouteKind, RouteView,
@@ -56,7 +56,7 @@ pub(crate) fn endpoint_slices() -> &'static Resource {
 pub(crate) struct PlanUpdate<'a> {
     pub(crate) plan: &'a GatewayPlan,
     pub(crate) objects: &'a CachedObjects,
-    pub(crate) changes: &'a BTreeSet<Change>,
+    pub(crate) changes: &'a BTreeSet<GatewayObjectChange>,
     /// Whether the proxy configuration may have changed.
     pub(crate) may_change_proxy_config: bool,
 }
@@ -105,7 +105,7 @@ pub(crate) struct CachedObjects {
     config_maps: ReferencedObjects,
 }
 
-impl Objects for CachedObjects {
+impl GatewayObjects for CachedObjects {
     fn gateway_classes(&self) -> Vec<Arc<GatewayClassView>> {
         self.roots.gateway_classes.list()
     }
@@ -172,14 +172,14 @@ pub(crate) struct PlanUpdater {
     pub(crate) tasks: Tasks,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) options: PlanOptions,
-    pub(crate) changes: Arc<ChangeTracker<Change>>,
+    pub(crate) changes: Arc<ChangeTracker<GatewayObjectChange>>,
 }
 
-/// Records the [`Change`] that `change` returns for each event of the informer, if any.
+/// Records the [`GatewayObjectChange`] that `change` returns for each event of the informer, if any.
 fn track_changes<V: View>(
     informer: &Informer<V>,
-    changes: &Arc<ChangeTracker<Change>>,
-    change: impl Fn(&Event<V>) -> Option<Change> + Send + Sync + 'static,
+    changes: &Arc<ChangeTracker<GatewayObjectChange>>,
+    change: impl Fn(&InformerEvent<V>) -> Option<GatewayObjectChange> + Send + Sync + 'static,
 ) {
     let changes = changes.clone();
     informer.add_event_handler(move |e| {
@@ -199,21 +199,26 @@ impl PlanUpdater {
     pub(crate) async fn run(self, mut observer: impl PlanObserver) {
         let changes = &self.changes;
         let roots = RootInformers::default();
-        track_changes(&roots.classes, changes, |_| Some(Change::IngressClasses));
+        track_changes(&roots.classes, changes, |_| {
+            Some(GatewayObjectChange::IngressClasses)
+        });
         track_changes(&roots.ingresses, changes, |e| {
             let is_same = |old: &IngressView, new: &IngressView| {
                 (&old.spec, &old.metadata.annotations) == (&new.spec, &new.metadata.annotations)
                     && old.metadata.uid == new.metadata.uid
             };
-            let is_unchanged = matches!(e, Event::Updated { old, new } if is_same(old, new));
+            let is_unchanged =
+                matches!(e, InformerEvent::Updated { old, new } if is_same(old, new));
             let name = ObjectName::of(&e.object().metadata);
-            (!is_unchanged).then_some(Change::Ingress(name))
+            (!is_unchanged).then_some(GatewayObjectChange::Ingress(name))
         });
         track_changes(&roots.gateway_classes, changes, |_| {
-            Some(Change::GatewaysOrGrants)
+            Some(GatewayObjectChange::GatewaysOrGrants)
         });
         // Status-only changes count too, because the leader compares the status with the one that it computes.
-        track_changes(&roots.gateways, changes, |_| Some(Change::GatewaysOrGrants));
+        track_changes(&roots.gateways, changes, |_| {
+            Some(GatewayObjectChange::GatewaysOrGrants)
+        });
         let select_all = Selection::default;
         let (api, tasks) = (&self.api, &self.tasks);
         let classes = &roots.gateway_classes;
@@ -263,14 +268,14 @@ impl PlanUpdater {
     async fn start_informers(
         &self,
         roots: &RootInformers,
-        changes: &Arc<ChangeTracker<Change>>,
+        changes: &Arc<ChangeTracker<GatewayObjectChange>>,
         tasks: &Tasks,
     ) -> CachedObjects {
         let services = Informer::<ServiceView>::default();
         track_changes(&services, changes, |e| {
-            let is_same = matches!(e, Event::Updated { old, new } if old.spec == new.spec);
+            let is_same = matches!(e, InformerEvent::Updated { old, new } if old.spec == new.spec);
             let name = ObjectName::of(&e.object().metadata);
-            (!is_same).then_some(Change::Service(name))
+            (!is_same).then_some(GatewayObjectChange::Service(name))
         });
         let slices = Informer::<EndpointSliceView>::default();
         slices.add_indexer(BY_SERVICE, |s| {
@@ -282,14 +287,15 @@ impl PlanUpdater {
                 (&old.endpoints, &old.ports) == (&new.endpoints, &new.ports)
                     && old.service_name() == new.service_name()
             };
-            let is_unchanged = matches!(e, Event::Updated { old, new } if is_same(old, new));
+            let is_unchanged =
+                matches!(e, InformerEvent::Updated { old, new } if is_same(old, new));
             let service = e.object().service_name().filter(|_| !is_unchanged);
-            service.map(Change::Endpoints)
+            service.map(GatewayObjectChange::Endpoints)
         });
         // A slice whose label changes leaves its former Service.
         track_changes(&slices, changes, |e| match e {
-            Event::Updated { old, new } if old.service_name() != new.service_name() => {
-                old.service_name().map(Change::Endpoints)
+            InformerEvent::Updated { old, new } if old.service_name() != new.service_name() => {
+                old.service_name().map(GatewayObjectChange::Endpoints)
             }
             _ => None,
         });
@@ -301,12 +307,15 @@ impl PlanUpdater {
             let is_same = |old: &NamespaceView, new: &NamespaceView| {
                 old.metadata.labels == new.metadata.labels
             };
-            let is_unchanged = matches!(e, Event::Updated { old, new } if is_same(old, new));
-            (!is_unchanged).then_some(Change::Namespaces)
+            let is_unchanged =
+                matches!(e, InformerEvent::Updated { old, new } if is_same(old, new));
+            (!is_unchanged).then_some(GatewayObjectChange::Namespaces)
         });
         namespaces.run(tasks, &self.api, known::namespaces(), select_all());
         let grants = Informer::<ReferenceGrantView>::default();
-        track_changes(&grants, changes, |_| Some(Change::GatewaysOrGrants));
+        track_changes(&grants, changes, |_| {
+            Some(GatewayObjectChange::GatewaysOrGrants)
+        });
         grants.run(
             tasks,
             &self.api,
@@ -314,14 +323,16 @@ impl PlanUpdater {
             select_all(),
         );
         let tls_policies = Informer::<BackendTlsPolicyView>::default();
-        track_changes(&tls_policies, changes, |_| Some(Change::TlsPolicies));
+        track_changes(&tls_policies, changes, |_| {
+            Some(GatewayObjectChange::TlsPolicies)
+        });
         let resource = gateway_api::backend_tls_policies();
         tls_policies.run(tasks, &self.api, resource, select_all());
         let routes = RouteKind::ALL.map(|kind| {
             let informer = Informer::<RouteView>::default();
             track_changes(&informer, changes, move |e| {
                 let name = ObjectName::of(&e.object().metadata);
-                Some(Change::Route((kind, name)))
+                Some(GatewayObjectChange::Route((kind, name)))
             });
             informer.run(
                 tasks,
@@ -352,13 +363,13 @@ impl PlanUpdater {
             routes: routes.into(),
             tls_policies,
             secrets: ReferencedObjects::new(
-                (known::secrets(), Change::Secret),
+                (known::secrets(), GatewayObjectChange::Secret),
                 &self.api,
                 tasks,
                 changes,
             ),
             config_maps: ReferencedObjects::new(
-                (known::configmaps(), Change::ConfigMap),
+                (known::configmaps(), GatewayObjectChange::ConfigMap),
                 &self.api,
                 tasks,
                 changes,
@@ -375,10 +386,10 @@ impl PlanUpdater {
         let changes = &self.changes;
         let mut plan = GatewayPlan::new(self.options.clone());
         // Changes from before the plan was created are already reflected in the caches that it is built from.
-        let mut pending: BTreeSet<Change> = [
-            Change::IngressClasses,
-            Change::GatewaysOrGrants,
-            Change::TlsPolicies,
+        let mut pending: BTreeSet<GatewayObjectChange> = [
+            GatewayObjectChange::IngressClasses,
+            GatewayObjectChange::GatewaysOrGrants,
+            GatewayObjectChange::TlsPolicies,
         ]
         .into();
         let mut checked_at = tokio::time::Instant::now();
@@ -417,7 +428,7 @@ impl PlanUpdater {
                 checked_at = tokio::time::Instant::now();
                 pending.extend(objects.secrets.poll_unwatched().await);
                 pending.extend(objects.config_maps.poll_unwatched().await);
-                pending.insert(Change::TimeElapsed);
+                pending.insert(GatewayObjectChange::TimeElapsed);
             }
         }
     }

@@ -61,7 +61,7 @@ pub struct RankedRoute {
 
 /// A route that gets no requests, because another object has one with the same conditions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Conflict {
+pub struct RouteConflict {
     /// The object whose route gets no requests.
     pub object: ObjectName,
     /// The object's kind and name, such as `Ingress shop/web`.
@@ -73,7 +73,7 @@ pub struct Conflict {
 }
 
 /// Sorts the routes by precedence. If several have the same conditions, only the first is kept.
-pub fn sort_by_precedence(mut routes: Vec<RankedRoute>) -> (Vec<HttpRoute>, Vec<Conflict>) {
+pub fn sort_by_precedence(mut routes: Vec<RankedRoute>) -> (Vec<HttpRoute>, Vec<RouteConflict>) {
     routes.sort_by(|a, b| a.precedence.cmp(&b.precedence));
     let mut first: HashMap<RequestMatch, (ObjectName, String)> = HashMap::new();
     let (mut out, mut conflicts) = (Vec::with_capacity(routes.len()), Vec::new());
@@ -86,7 +86,7 @@ pub fn sort_by_precedence(mut routes: Vec<RankedRoute>) -> (Vec<HttpRoute>, Vec<
             Entry::Occupied(taken) => {
                 let (object, source) = taken.get();
                 if *object != precedence.object {
-                    conflicts.push(Conflict {
+                    conflicts.push(RouteConflict {
                         object: precedence.object,
                         source: route.source,
                         path: path_text(&route.matches.path).to_owned(),

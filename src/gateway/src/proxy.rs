@@ -55,11 +55,11 @@ use tokio::sync::Semaphore;
 
 use crate::config::{HostKey, ListenerProtocol};
 use backends::{Backends, SharedBackend, WeightedChoice};
-use changes::Change;
-use hosts::{Host, HostTable};
+use changes::ProxyConfigChange;
+use hosts::{HostTable, ProxyVirtualHost};
 use limits::{CONNECTIONS_MAX, DRAIN_TIMEOUT, IDLE_TIMEOUT, MIRRORED_REQUESTS_MAX};
 use server_tls::ServerTls;
-use stats::Stats;
+use stats::GatewayStats;
 pub use trusted_proxies::TrustedProxies;
 
 /// A proxy that runs in this process.
@@ -67,7 +67,7 @@ pub use trusted_proxies::TrustedProxies;
 pub struct Proxy {
     shared: Arc<ProxyState>,
     runtime: Handle,
-    changed_hosts: Mutex<Vec<(HostKey, Option<Arc<Host>>)>>,
+    changed_hosts: Mutex<Vec<(HostKey, Option<Arc<ProxyVirtualHost>>)>>,
     listeners: Mutex<HashMap<u16, CancellationToken>>,
 }
 
@@ -79,7 +79,7 @@ struct ProxyState {
     backends: Backends,
     tls: ServerTls,
     trusted_proxies: TrustedProxies,
-    stats: Arc<Stats>,
+    stats: Arc<GatewayStats>,
     tasks: Tasks,
     /// One permit per open connection.
     connection_permits: Arc<Semaphore>,
@@ -103,7 +103,7 @@ impl Proxy {
             backends: Backends::default(),
             tls: ServerTls::new(),
             trusted_proxies,
-            stats: Arc::new(Stats::new(access_log)),
+            stats: Arc::new(GatewayStats::new(access_log)),
             tasks: tasks.clone(),
             connection_permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             mirror_permits: Arc::new(Semaphore::new(MIRRORED_REQUESTS_MAX)),
@@ -136,13 +136,15 @@ impl Proxy {
     ///
     /// # Errors
     /// A listener has no socket, or the runtime cannot use it.
-    pub fn apply(&self, change: Change, socket: Option<OwnedFd>) -> std::io::Result<()> {
+    pub fn apply(&self, change: ProxyConfigChange, socket: Option<OwnedFd>) -> std::io::Result<()> {
         let shared = &self.shared;
         match change {
-            Change::Backend { name, backend } => shared.backends.configure(&name, backend.as_ref()),
-            Change::Host { key, host } => {
+            ProxyConfigChange::Backend { name, backend } => {
+                shared.backends.configure(&name, backend.as_ref());
+            }
+            ProxyConfigChange::Host { key, host } => {
                 let host = host.map(|h| {
-                    Arc::new(Host::new(
+                    Arc::new(ProxyVirtualHost::new(
                         &key,
                         &h,
                         &shared.backends,
@@ -152,7 +154,7 @@ impl Proxy {
                 });
                 self.changed_hosts.lock().push((key, host));
             }
-            Change::Stream { port, backends } => {
+            ProxyConfigChange::Stream { port, backends } => {
                 let mut streams = shared.tcp_udp_backends_by_port.write();
                 match backends {
                     Some(backends) => streams.insert(
@@ -162,14 +164,14 @@ impl Proxy {
                     None => streams.remove(&port),
                 };
             }
-            Change::Listen { port, protocol } => {
+            ProxyConfigChange::Listen { port, protocol } => {
                 let socket = socket.ok_or(std::io::ErrorKind::NotConnected)?;
                 let closed = self.listen(port, protocol, socket)?;
                 if let Some(earlier) = self.listeners.lock().insert(port, closed) {
                     earlier.cancel();
                 }
             }
-            Change::Close { port } => {
+            ProxyConfigChange::Close { port } => {
                 if let Some(closed) = self.listeners.lock().remove(&port) {
                     closed.cancel();
                 }
@@ -212,7 +214,7 @@ impl Proxy {
         let changed = std::mem::take(&mut *self.changed_hosts.lock());
         let mut hosts = self.shared.hosts.write();
         // The replaced hosts are dropped outside the lock.
-        let replaced: Vec<Option<Arc<Host>>> = changed
+        let replaced: Vec<Option<Arc<ProxyVirtualHost>>> = changed
             .into_iter()
             .map(|(key, host)| hosts.set(&key, host))
             .collect();

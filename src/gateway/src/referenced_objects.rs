@@ -10,7 +10,7 @@ use kontiki_api::Resource;
 use kontiki_base::{Tasks, error_chain};
 use kontiki_reconcile::{Api, CallError, ChangeTracker, Client, Informer, Selection};
 
-use crate::plan::Change;
+use crate::plan::GatewayObjectChange;
 use crate::views::{ObjectName, ReferencedObjectState, SecretOrConfigMapView};
 
 /// The maximum number of watched objects; the API server allows 1,000 streams per connection. Further objects are polled once a minute.
@@ -21,12 +21,12 @@ const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// The Secrets or the ConfigMaps that the `GatewayPlan`, which computes the proxy's configuration, refers to.
 pub(crate) struct ReferencedObjects {
     resource: &'static Resource,
-    /// Maps a changed object to a [`Change`] of the plan.
-    to_change: fn(ObjectName) -> Change,
+    /// Maps a changed object to a [`GatewayObjectChange`] of the plan.
+    to_change: fn(ObjectName) -> GatewayObjectChange,
     api: Arc<dyn Api>,
     tasks: Tasks,
     /// The set of changed objects that the plan has not processed yet.
-    changes: Arc<ChangeTracker<Change>>,
+    changes: Arc<ChangeTracker<GatewayObjectChange>>,
     watched: BTreeMap<ObjectName, (Informer<SecretOrConfigMapView>, Tasks)>,
     /// The last state of the objects beyond `WATCHES_MAX`, which are polled instead of watched.
     polled: BTreeMap<ObjectName, ReferencedObjectState>,
@@ -34,10 +34,10 @@ pub(crate) struct ReferencedObjects {
 
 impl ReferencedObjects {
     pub(crate) fn new(
-        (resource, change): (&'static Resource, fn(ObjectName) -> Change),
+        (resource, change): (&'static Resource, fn(ObjectName) -> GatewayObjectChange),
         api: &Arc<dyn Api>,
         tasks: &Tasks,
-        changes: &Arc<ChangeTracker<Change>>,
+        changes: &Arc<ChangeTracker<GatewayObjectChange>>,
     ) -> ReferencedObjects {
         ReferencedObjects {
             resource,
@@ -65,7 +65,7 @@ impl ReferencedObjects {
     pub(crate) async fn set_tracked_and_read_new(
         &mut self,
         names: &BTreeSet<ObjectName>,
-    ) -> BTreeSet<Change> {
+    ) -> BTreeSet<GatewayObjectChange> {
         let watched = std::mem::take(&mut self.watched);
         for (name, (informer, tasks)) in watched {
             if names.contains(&name) {
@@ -135,7 +135,7 @@ impl ReferencedObjects {
     }
 
     /// Reads the unwatched objects again, and returns the changes of those that differ.
-    pub(crate) async fn poll_unwatched(&mut self) -> BTreeSet<Change> {
+    pub(crate) async fn poll_unwatched(&mut self) -> BTreeSet<GatewayObjectChange> {
         let names: Vec<ObjectName> = self.polled.keys().cloned().collect();
         let mut changes = BTreeSet::new();
         for name in names {
@@ -168,7 +168,7 @@ mod tests {
             );
         };
         let mut objects = ReferencedObjects::new(
-            (known::configmaps(), Change::ConfigMap),
+            (known::configmaps(), GatewayObjectChange::ConfigMap),
             &api.api(),
             &tasks,
             &Arc::default(),
@@ -180,7 +180,7 @@ mod tests {
         put_ca("new");
         assert_eq!(
             objects.poll_unwatched().await,
-            BTreeSet::from([Change::ConfigMap(name)])
+            BTreeSet::from([GatewayObjectChange::ConfigMap(name)])
         );
     }
 }

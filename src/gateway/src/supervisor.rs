@@ -25,8 +25,8 @@ use tokio::time::Instant;
 use crate::config::{GatewayConfig, ListenerProtocol};
 use crate::gateway::ConfigReceiver;
 use crate::proxy::TrustedProxies;
-use crate::proxy::changes::{Change, difference};
-use process::{PidFile, Predecessor, Process};
+use crate::proxy::changes::{ProxyConfigChange, difference};
+use process::{PidFile, Predecessor, ProxyProcess};
 
 /// The running executable, even if its file has been replaced.
 const PROC_SELF_EXE: &str = "/proc/self/exe";
@@ -162,8 +162,8 @@ struct ListenerSocketKey {
 /// Changes of listeners.
 #[derive(Default)]
 struct ListenerChanges {
-    closed: Vec<Change>,
-    opened: Vec<(Change, Arc<OwnedFd>)>,
+    closed: Vec<ProxyConfigChange>,
+    opened: Vec<(ProxyConfigChange, Arc<OwnedFd>)>,
     /// Ports that cannot be bound.
     unbound_ports: BTreeSet<u16>,
 }
@@ -172,7 +172,7 @@ struct Supervisor {
     options: GatewayProxyOptions,
     config: GatewayConfig,
     sockets: BTreeMap<u16, Arc<OwnedFd>>,
-    process: Option<Process>,
+    process: Option<ProxyProcess>,
     /// The proxy process that an earlier agent process has started. It serves until this supervisor's own process takes over.
     predecessor: Option<Predecessor>,
     /// The predecessor's listener sockets.
@@ -296,7 +296,7 @@ impl Supervisor {
             match reusable.map_or_else(bind, Ok) {
                 Ok(socket) => {
                     self.sockets.insert(*port, socket.clone());
-                    let change = Change::Listen {
+                    let change = ProxyConfigChange::Listen {
                         port: *port,
                         protocol: *protocol,
                     };
@@ -310,7 +310,9 @@ impl Supervisor {
                     );
                     // The port may have changed between TCP and UDP, and the process still has the old socket.
                     if self.sockets.remove(port).is_some() {
-                        changes.closed.push(Change::Close { port: *port });
+                        changes
+                            .closed
+                            .push(ProxyConfigChange::Close { port: *port });
                     }
                     changes.unbound_ports.insert(*port);
                 }
@@ -318,7 +320,7 @@ impl Supervisor {
         }
         for port in closed {
             self.sockets.remove(&port);
-            changes.closed.push(Change::Close { port });
+            changes.closed.push(ProxyConfigChange::Close { port });
         }
         changes
     }
@@ -328,7 +330,7 @@ impl Supervisor {
         let listeners = self.sockets.iter().filter_map(|(port, socket)| {
             let protocol = *self.config.listeners.get(port)?;
             Some((
-                Change::Listen {
+                ProxyConfigChange::Listen {
                     port: *port,
                     protocol,
                 },
@@ -338,7 +340,7 @@ impl Supervisor {
         let listeners: Vec<_> = listeners.collect();
         let changes = difference(&GatewayConfig::default(), &self.config);
         let started = kontiki_base::run_cpu_bound(|| {
-            let mut process = Process::start(&self.options)?;
+            let mut process = ProxyProcess::start(&self.options)?;
             let sent = process.send_and_commit(changes, &[]);
             let sent = sent.and_then(|()| process.send_and_commit(Vec::new(), &listeners));
             if sent.is_err() {
@@ -379,6 +381,8 @@ mod tests {
             .insert(port, ListenerProtocol::Tcp);
         let changes = supervisor.change_listeners(&BTreeMap::from([(port, ListenerProtocol::Udp)]));
         assert_eq!(changes.unbound_ports, BTreeSet::from([port]));
-        assert!(matches!(changes.closed[..], [Change::Close { port: closed }] if closed == port));
+        assert!(
+            matches!(changes.closed[..], [ProxyConfigChange::Close { port: closed }] if closed == port)
+        );
     }
 }

@@ -33,9 +33,9 @@ use hyper_util::rt::TokioIo;
 use kontiki_base::Tasks;
 use kontiki_gateway::GatewayConfig;
 use kontiki_gateway::config::{
-    Backend, HostKey, HttpRoute, ListenerProtocol, VirtualHost, WeightedBackend,
+    GatewayBackend, HostKey, HttpRoute, ListenerProtocol, VirtualHost, WeightedBackend,
 };
-use kontiki_gateway::proxy::changes::{Change, difference};
+use kontiki_gateway::proxy::changes::{ProxyConfigChange, difference};
 use kontiki_gateway::proxy::{Proxy, TrustedProxies};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -68,7 +68,7 @@ impl ProxyUnderTest {
             let port = socket.local_addr().expect("an address").port();
             (OwnedFd::from(socket), port)
         };
-        let listen = Change::Listen { port, protocol };
+        let listen = ProxyConfigChange::Listen { port, protocol };
         proxy.apply(listen, Some(socket)).expect("it listens");
         ProxyUnderTest {
             proxy,
@@ -96,7 +96,7 @@ impl ProxyUnderTest {
     }
 
     /// Serves routes for all hostnames, and one backend.
-    fn set_routes_and_web_backend(&self, routes: Vec<HttpRoute>, backend: Backend) {
+    fn set_routes_and_web_backend(&self, routes: Vec<HttpRoute>, backend: GatewayBackend) {
         self.update(|config| {
             let host = VirtualHost { tls: None, routes };
             config.hosts.insert(self.host_key(""), host);
@@ -132,10 +132,10 @@ fn refs_to_web_backend() -> Vec<WeightedBackend> {
     }]
 }
 
-fn backend_with_endpoints(addresses: &[SocketAddr]) -> Backend {
-    Backend {
+fn backend_with_endpoints(addresses: &[SocketAddr]) -> GatewayBackend {
+    GatewayBackend {
         endpoints: addresses.to_vec(),
-        ..Backend::default()
+        ..GatewayBackend::default()
     }
 }
 

@@ -50,14 +50,14 @@ pub enum CommandError {
 
 /// A program of the host.
 #[derive(Clone, Copy, Debug)]
-pub struct Program {
+pub struct HostProgram {
     /// The name, which is looked up in PATH, `/usr/sbin` and `/sbin`.
     pub name: &'static str,
     /// The Debian package that contains the program.
     pub package: &'static str,
 }
 
-impl Program {
+impl HostProgram {
     /// Runs the program and returns its standard output.
     ///
     /// # Errors
@@ -114,7 +114,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_error_about_a_missing_program_names_its_package() {
-        let program = Program {
+        let program = HostProgram {
             name: "kontiki-no-such-program",
             package: "no-such-package",
         };
@@ -127,7 +127,7 @@ mod tests {
 
     #[tokio::test]
     async fn input_output_and_failure_are_passed_on() {
-        let sh = Program {
+        let sh = HostProgram {
             name: "sh",
             package: "dash",
         };

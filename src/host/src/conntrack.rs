@@ -10,9 +10,9 @@ use async_trait::async_trait;
 use kontiki_base::{HasIpFamily, IpFamily};
 use parking_lot::Mutex;
 
-use crate::command::{CommandError, Program};
+use crate::command::{CommandError, HostProgram};
 
-const CONNTRACK: Program = Program {
+const CONNTRACK: HostProgram = HostProgram {
     name: "conntrack",
     package: "conntrack",
 };

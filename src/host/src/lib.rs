@@ -38,7 +38,7 @@ use kontiki_base::Tasks;
 pub use conntrack::{Conntrack, FakeConntrack, UdpFlow};
 pub use disk_usage::{DiskUsage, disk_usage};
 pub use links::{
-    FakeLinks, Link, LinkError, Links, Mac, Route, RouteKind, RoutingRule, Vxlan, Vxlans,
+    FakeLinks, KernelRoute, Link, LinkError, Links, Mac, RouteKind, RoutingRule, Vxlan, Vxlans,
     WireGuard, WireGuardPeer, WireGuardPrivateKey, WireGuardPublicKey, WireGuards,
 };
 pub use neighbours::{FakeNeighbours, Neighbours};

@@ -54,7 +54,7 @@ pub const PROTOCOL_STATIC: u8 = 4;
 
 /// A route. All its addresses are of one family.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Route {
+pub struct KernelRoute {
     /// The destination; `0.0.0.0/0` and `::/0` are the default routes.
     pub destination: IpNet,
     /// The type of the route.
@@ -77,10 +77,10 @@ pub struct Route {
     pub protocol: u8,
 }
 
-impl Default for Route {
+impl Default for KernelRoute {
     /// A default route of the main table without a link, for struct update syntax.
-    fn default() -> Route {
-        Route {
+    fn default() -> KernelRoute {
+        KernelRoute {
             destination: IpNet::default(),
             kind: RouteKind::default(),
             link: String::new(),
@@ -182,13 +182,13 @@ pub trait Links: Send + Sync + 'static {
     async fn remove_address(&self, link: &str, address: IpNet) -> Result<(), LinkError>;
 
     /// The routes of a family in all tables except the local one. Routes of types that [`RouteKind`] lacks are omitted.
-    async fn routes(&self, family: IpFamily) -> Result<Vec<Route>, LinkError>;
+    async fn routes(&self, family: IpFamily) -> Result<Vec<KernelRoute>, LinkError>;
 
     /// Adds a route. It replaces a route with the same destination, metric and table.
-    async fn ensure_route(&self, route: &Route) -> Result<(), LinkError>;
+    async fn ensure_route(&self, route: &KernelRoute) -> Result<(), LinkError>;
 
     /// Removes a route.
-    async fn remove_route(&self, route: &Route) -> Result<(), LinkError>;
+    async fn remove_route(&self, route: &KernelRoute) -> Result<(), LinkError>;
 
     /// The rules of a family that select a table by the source address alone.
     async fn rules(&self, family: IpFamily) -> Result<Vec<RoutingRule>, LinkError>;

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use kontiki_base::IpFamily;
 use serde::Deserialize;
 
-use crate::command::{CommandError, Program};
+use crate::command::{CommandError, HostProgram};
 
 pub mod elements;
 mod fake;
@@ -17,7 +17,7 @@ mod fake;
 use elements::{Element, ElementSocket};
 pub use fake::{FakeNft, FakeTable};
 
-const NFT: Program = Program {
+const NFT: HostProgram = HostProgram {
     name: "nft",
     package: "nftables",
 };
@@ -144,13 +144,13 @@ struct Listing {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Item {
-    chain: Option<Named>,
-    map: Option<Named>,
-    set: Option<Named>,
+    chain: Option<NamedTableObject>,
+    map: Option<NamedTableObject>,
+    set: Option<NamedTableObject>,
 }
 
 #[derive(Deserialize)]
-struct Named {
+struct NamedTableObject {
     #[serde(default)]
     table: String,
     name: String,

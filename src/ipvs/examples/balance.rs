@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::error::Error;
 use std::net::SocketAddr;
 
-use ipvs_rs::{Command, Destination, Ipvs, Protocol, Scheduler, Service};
+use ipvs_rs::{Ipvs, IpvsCommand, IpvsDestination, Protocol, Scheduler, VirtualService};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -15,28 +15,28 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let [vip, servers @ ..] = &addresses[..] else {
         return Err("usage: balance VIP:PORT SERVER:PORT…".into());
     };
-    let service = Service::new((Protocol::Tcp, *vip), Scheduler::RR);
+    let service = VirtualService::new((Protocol::Tcp, *vip), Scheduler::RR);
     let key = service.key;
 
     let ipvs = Ipvs::connect().await?;
     if servers.is_empty() {
-        ipvs.run(&Command::RemoveService(key)).await?;
+        ipvs.run(&IpvsCommand::RemoveService(key)).await?;
         return Ok(());
     }
     // The `Set` commands create the object, or update it if it exists.
-    ipvs.run(&Command::SetService(service)).await?;
+    ipvs.run(&IpvsCommand::SetService(service)).await?;
     let desired: BTreeSet<SocketAddr> = servers.iter().copied().collect();
     let current = ipvs.destinations(&key).await?;
     let obsolete = current
         .iter()
         .map(|d| d.destination.address)
         .filter(|a| !desired.contains(a));
-    let commands: Vec<Command> = obsolete
-        .map(|a| Command::RemoveDestination(key, a))
+    let commands: Vec<IpvsCommand> = obsolete
+        .map(|a| IpvsCommand::RemoveDestination(key, a))
         .chain(
             desired
                 .iter()
-                .map(|a| Command::SetDestination(key, Destination::new(*a))),
+                .map(|a| IpvsCommand::SetDestination(key, IpvsDestination::new(*a))),
         )
         .collect();
     ipvs.run_all(&commands).await?;

@@ -6,8 +6,8 @@ use rustix::io::Errno;
 
 use crate::connection::{BatchPosition, RequestBatch};
 use crate::wire::ids::{command as ids, command_attr};
-use crate::wire::{Writer, destination, observed, service};
-use crate::{Command, Destination, Service, ServiceKey};
+use crate::wire::{NetlinkWriter, destination, observed, service};
+use crate::{IpvsCommand, IpvsDestination, ServiceKey, VirtualService};
 
 /// The command that a message belongs to.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +27,7 @@ pub(crate) struct Batch {
 
 impl Batch {
     /// Encodes the commands; the first one has the index `offset`.
-    pub(crate) fn encode(commands: &[Command], offset: usize, requests: RequestBatch) -> Batch {
+    pub(crate) fn encode(commands: &[IpvsCommand], offset: usize, requests: RequestBatch) -> Batch {
         let messages = Vec::with_capacity(commands.len() * 2);
         let mut batch = Batch { requests, messages };
         for (i, command) in commands.iter().enumerate() {
@@ -42,9 +42,9 @@ impl Batch {
     }
 
     /// Encodes one command. Its last message gets `position`.
-    fn push_command(&mut self, index: usize, command: &Command, position: BatchPosition) {
+    fn push_command(&mut self, index: usize, command: &IpvsCommand, position: BatchPosition) {
         const NONE: &[Errno] = &[];
-        let mut push = |id, position, ignored_errors, body: &dyn Fn(&mut Writer)| {
+        let mut push = |id, position, ignored_errors, body: &dyn Fn(&mut NetlinkWriter)| {
             self.requests.push(id, position, body);
             let command = index;
             self.messages.push(MessageInfo {
@@ -53,17 +53,17 @@ impl Batch {
             });
         };
         match command {
-            Command::CreateService(s) => {
+            IpvsCommand::CreateService(s) => {
                 push(ids::NEW_SERVICE, position, NONE, &|writer| {
                     write_service(writer, s);
                 });
             }
-            Command::UpdateService(s) => {
+            IpvsCommand::UpdateService(s) => {
                 push(ids::SET_SERVICE, position, NONE, &|writer| {
                     write_service(writer, s);
                 });
             }
-            Command::SetService(s) => {
+            IpvsCommand::SetService(s) => {
                 push(
                     ids::NEW_SERVICE,
                     BatchPosition::NotLast,
@@ -76,25 +76,25 @@ impl Batch {
                     write_service(writer, s);
                 });
             }
-            Command::DeleteService(k) => push(ids::DEL_SERVICE, position, NONE, &|writer| {
+            IpvsCommand::DeleteService(k) => push(ids::DEL_SERVICE, position, NONE, &|writer| {
                 write_service_key(writer, k);
             }),
-            Command::RemoveService(k) => {
+            IpvsCommand::RemoveService(k) => {
                 push(ids::DEL_SERVICE, position, &[Errno::SRCH], &|writer| {
                     write_service_key(writer, k);
                 });
             }
-            Command::CreateDestination(k, d) => {
+            IpvsCommand::CreateDestination(k, d) => {
                 push(ids::NEW_DEST, position, NONE, &|writer| {
                     write_destination(writer, k, d);
                 });
             }
-            Command::UpdateDestination(k, d) => {
+            IpvsCommand::UpdateDestination(k, d) => {
                 push(ids::SET_DEST, position, NONE, &|writer| {
                     write_destination(writer, k, d);
                 });
             }
-            Command::SetDestination(k, d) => {
+            IpvsCommand::SetDestination(k, d) => {
                 push(
                     ids::NEW_DEST,
                     BatchPosition::NotLast,
@@ -107,9 +107,9 @@ impl Batch {
                     write_destination(writer, k, d);
                 });
             }
-            Command::DeleteDestination(k, d) | Command::RemoveDestination(k, d) => {
+            IpvsCommand::DeleteDestination(k, d) | IpvsCommand::RemoveDestination(k, d) => {
                 let ignored_errors: &[Errno] = match command {
-                    Command::RemoveDestination(..) => &[Errno::SRCH, Errno::NOENT],
+                    IpvsCommand::RemoveDestination(..) => &[Errno::SRCH, Errno::NOENT],
                     _ => NONE,
                 };
                 push(ids::DEL_DEST, position, ignored_errors, &|writer| {
@@ -120,12 +120,12 @@ impl Batch {
                 });
             }
             // Resets the counters of one service, or of all.
-            Command::Zero(Some(k)) => push(ids::ZERO, position, NONE, &|writer| {
+            IpvsCommand::Zero(Some(k)) => push(ids::ZERO, position, NONE, &|writer| {
                 write_service_key(writer, k);
             }),
-            Command::Zero(None) => push(ids::ZERO, position, NONE, &|_| {}),
-            Command::Flush => push(ids::FLUSH, position, NONE, &|_| {}),
-            Command::SetTimeouts(t) => {
+            IpvsCommand::Zero(None) => push(ids::ZERO, position, NONE, &|_| {}),
+            IpvsCommand::Flush => push(ids::FLUSH, position, NONE, &|_| {}),
+            IpvsCommand::SetTimeouts(t) => {
                 push(ids::SET_CONFIG, position, NONE, &|writer| {
                     observed::write_timeouts(writer, t);
                 });
@@ -134,20 +134,20 @@ impl Batch {
     }
 }
 
-fn write_service(writer: &mut Writer, service: &Service) {
+fn write_service(writer: &mut NetlinkWriter, service: &VirtualService) {
     writer.nested(command_attr::SERVICE, |writer| {
         service::write(writer, service);
     });
 }
 
 /// Writes the attribute that identifies a service.
-pub(crate) fn write_service_key(writer: &mut Writer, key: &ServiceKey) {
+pub(crate) fn write_service_key(writer: &mut NetlinkWriter, key: &ServiceKey) {
     writer.nested(command_attr::SERVICE, |writer| {
         service::write_key(writer, key);
     });
 }
 
-fn write_destination(writer: &mut Writer, key: &ServiceKey, destination: &Destination) {
+fn write_destination(writer: &mut NetlinkWriter, key: &ServiceKey, destination: &IpvsDestination) {
     write_service_key(writer, key);
     writer.nested(command_attr::DEST, |writer| {
         destination::write(writer, destination);

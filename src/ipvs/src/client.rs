@@ -10,14 +10,14 @@ use rustix::io::Errno;
 use tokio::sync::Mutex;
 
 use crate::batch::{Batch, write_service_key};
-use crate::connection::{Connection, ExchangeError};
+use crate::connection::{ExchangeError, NetlinkConnection};
 use crate::generic::to_io_error;
 use crate::socket::Socket;
 use crate::wire::ids::{FAMILY_NAME, FAMILY_VERSION, command as ids, command_attr};
-use crate::wire::{Malformed, Value, Writer, observed};
+use crate::wire::{AttributeValue, Malformed, NetlinkWriter, observed};
 use crate::{
-    BatchError, Command, DestinationEntry, Error, FailedCommand, Info, Reason, ServiceEntry,
-    ServiceKey, Timeouts,
+    BatchError, DestinationEntry, Error, FailedCommand, Info, IpvsCommand, RefusalReason,
+    ServiceEntry, ServiceKey, Timeouts,
 };
 
 /// The maximum number of commands in one datagram. The kernel replies to each refused message, and all these replies must fit into a socket
@@ -33,7 +33,7 @@ const LIST_ATTEMPTS_MAX: usize = 10;
 /// a time, however many commands there are.
 #[derive(Clone, Debug)]
 pub struct Ipvs {
-    connection: Arc<Mutex<Connection>>,
+    connection: Arc<Mutex<NetlinkConnection>>,
     /// The ID and version of the generic netlink family of IPVS.
     family: (u16, u8),
 }
@@ -66,7 +66,7 @@ impl Ipvs {
     }
 
     pub(crate) async fn from_socket(socket: Socket) -> Result<Ipvs, Error> {
-        let mut connection = Connection::new(socket);
+        let mut connection = NetlinkConnection::new(socket);
         let id = connection
             .family_id(FAMILY_NAME)
             .await
@@ -86,7 +86,7 @@ impl Ipvs {
     ///
     /// # Errors
     /// [`Error::Refused`], in which case nothing has changed; [`Error::ReplyLost`].
-    pub async fn run(&self, command: &Command) -> Result<(), Error> {
+    pub async fn run(&self, command: &IpvsCommand) -> Result<(), Error> {
         let result = self.run_all(std::slice::from_ref(command)).await;
         result.map_err(|mut e| e.failures.remove(0).error)
     }
@@ -96,7 +96,7 @@ impl Ipvs {
     ///
     /// # Errors
     /// Some commands failed; the error lists them. If the connection breaks, all commands from there on have failed.
-    pub async fn run_all(&self, commands: &[Command]) -> Result<(), BatchError> {
+    pub async fn run_all(&self, commands: &[IpvsCommand]) -> Result<(), BatchError> {
         let mut failures = Vec::new();
         for (i, batch) in commands.chunks(BATCH_COMMANDS_MAX).enumerate() {
             let offset = i * BATCH_COMMANDS_MAX;
@@ -126,7 +126,7 @@ impl Ipvs {
 
     async fn run_batch(
         &self,
-        commands: &[Command],
+        commands: &[IpvsCommand],
         offset: usize,
         failures: &mut Vec<FailedCommand>,
     ) -> Result<(), ExchangeError> {
@@ -158,8 +158,8 @@ impl Ipvs {
     async fn request<T>(
         &self,
         command: u8,
-        body: impl FnOnce(&mut Writer),
-        read: impl FnMut(Value<'_>) -> Result<T, Malformed>,
+        body: impl FnOnce(&mut NetlinkWriter),
+        read: impl FnMut(AttributeValue<'_>) -> Result<T, Malformed>,
     ) -> Result<T, ExchangeError> {
         let mut connection = self.connection.lock().await;
         connection.request(self.family, command, body, read).await
@@ -171,8 +171,8 @@ impl Ipvs {
         &self,
         operation: &(dyn Display + Sync),
         command: u8,
-        body: impl Fn(&mut Writer),
-        read: impl Fn(Value<'_>) -> Result<T, Malformed>,
+        body: impl Fn(&mut NetlinkWriter),
+        read: impl Fn(AttributeValue<'_>) -> Result<T, Malformed>,
         key: impl Fn(&T) -> K,
     ) -> Result<Vec<T>, Error> {
         let mut previous_keys: Option<HashSet<K>> = None;
@@ -180,7 +180,7 @@ impl Ipvs {
             let mut entries = Vec::new();
             let summary = {
                 let mut connection = self.connection.lock().await;
-                let read = |element: Value<'_>| {
+                let read = |element: AttributeValue<'_>| {
                     entries.push(read(element)?);
                     Ok(())
                 };
@@ -209,7 +209,7 @@ impl Ipvs {
     /// # Errors
     /// The kernel refused, or its answer was lost; [`Error::ConcurrentChanges`].
     pub async fn services(&self) -> Result<Vec<ServiceEntry>, Error> {
-        let read = |answer: Value<'_>| {
+        let read = |answer: AttributeValue<'_>| {
             observed::read_service_with_stats(nested_object(answer, command_attr::SERVICE)?)
         };
         self.list(
@@ -227,7 +227,7 @@ impl Ipvs {
     /// # Errors
     /// The kernel refused, or its answer was lost.
     pub async fn service(&self, service_key: &ServiceKey) -> Result<Option<ServiceEntry>, Error> {
-        let read = |answer: Value<'_>| {
+        let read = |answer: AttributeValue<'_>| {
             observed::read_service_with_stats(nested_object(answer, command_attr::SERVICE)?)
         };
         match self
@@ -253,7 +253,7 @@ impl Ipvs {
     /// The destinations of a service, in no particular order.
     ///
     /// # Errors
-    /// [`Reason::NoSuchService`]; the kernel's answer was lost; [`Error::ConcurrentChanges`].
+    /// [`RefusalReason::NoSuchService`]; the kernel's answer was lost; [`Error::ConcurrentChanges`].
     pub async fn destinations(
         &self,
         service_key: &ServiceKey,
@@ -263,7 +263,7 @@ impl Ipvs {
         if all.is_empty() && self.service(service_key).await?.is_none() {
             return Err(Error::Refused {
                 operation: format!("list the destinations of service {service_key}"),
-                reason: Reason::NoSuchService,
+                reason: RefusalReason::NoSuchService,
             });
         }
         Ok(all)
@@ -273,7 +273,7 @@ impl Ipvs {
         &self,
         service_key: &ServiceKey,
     ) -> Result<Vec<DestinationEntry>, Error> {
-        let read = |answer: Value<'_>| {
+        let read = |answer: AttributeValue<'_>| {
             observed::read_destination(
                 nested_object(answer, command_attr::DEST)?,
                 service_key.family(),
@@ -330,13 +330,13 @@ impl Ipvs {
 }
 
 /// The nested attribute with the object of an answer.
-fn nested_object(answer: Value<'_>, kind: u16) -> Result<Value<'_>, Malformed> {
+fn nested_object(answer: AttributeValue<'_>, kind: u16) -> Result<AttributeValue<'_>, Malformed> {
     answer
         .find(kind)?
         .ok_or(Malformed("an answer lacks its object"))
 }
 
-fn to_error(error: ExchangeError, operation: &dyn Display, command: Option<&Command>) -> Error {
+fn to_error(error: ExchangeError, operation: &dyn Display, command: Option<&IpvsCommand>) -> Error {
     let operation = operation.to_string();
     match error {
         ExchangeError::Io(e) => Error::ReplyLost {
@@ -346,7 +346,7 @@ fn to_error(error: ExchangeError, operation: &dyn Display, command: Option<&Comm
         ExchangeError::Malformed(what) => Error::Malformed { operation, what },
         ExchangeError::Refused(errno) => Error::Refused {
             operation,
-            reason: Reason::from_errno(errno, command),
+            reason: RefusalReason::from_errno(errno, command),
         },
     }
 }

@@ -10,7 +10,7 @@ use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST,
 use rustix::io::Errno;
 
 use crate::socket::Socket;
-use crate::wire::{Body, Malformed, Value, Writer, frames};
+use crate::wire::{AttributeValue, FrameBody, Malformed, NetlinkWriter, frames};
 
 /// The generic netlink controller, which maps names of families to their IDs.
 pub(crate) mod control {
@@ -63,7 +63,7 @@ pub(crate) enum BatchPosition {
 /// Messages to a generic netlink family, sent in one datagram.
 #[derive(Debug)]
 pub(crate) struct RequestBatch {
-    writer: Writer,
+    writer: NetlinkWriter,
     family: u16,
     version: u8,
     /// The sequence number of the first message.
@@ -77,7 +77,7 @@ impl RequestBatch {
         &mut self,
         command: u8,
         position: BatchPosition,
-        body: impl FnOnce(&mut Writer),
+        body: impl FnOnce(&mut NetlinkWriter),
     ) {
         let flags = match position {
             BatchPosition::NotLast => NLM_F_REQUEST,
@@ -86,7 +86,7 @@ impl RequestBatch {
         self.push_with_flags(command, flags, body);
     }
 
-    fn push_with_flags(&mut self, command: u8, flags: u16, body: impl FnOnce(&mut Writer)) {
+    fn push_with_flags(&mut self, command: u8, flags: u16, body: impl FnOnce(&mut NetlinkWriter)) {
         let (version, sequence) = (self.version, self.first_sequence.wrapping_add(self.count));
         self.writer.frame(self.family, flags, sequence, |w| {
             w.generic_netlink_header(command, version);
@@ -108,16 +108,16 @@ enum PendingReply {
 
 /// A socket and the state of its current exchange.
 #[derive(Debug)]
-pub(crate) struct Connection {
+pub(crate) struct NetlinkConnection {
     socket: Socket,
     next_sequence: u32,
     pending: PendingReply,
     buffer: Vec<u8>,
 }
 
-impl Connection {
-    pub(crate) fn new(socket: Socket) -> Connection {
-        Connection {
+impl NetlinkConnection {
+    pub(crate) fn new(socket: Socket) -> NetlinkConnection {
+        NetlinkConnection {
             socket,
             next_sequence: 1,
             pending: PendingReply::Nothing,
@@ -143,7 +143,7 @@ impl Connection {
     /// An empty batch for a family.
     pub(crate) fn new_batch(&self, family: u16, version: u8) -> RequestBatch {
         RequestBatch {
-            writer: Writer::default(),
+            writer: NetlinkWriter::default(),
             family,
             version,
             first_sequence: self.next_sequence,
@@ -159,8 +159,8 @@ impl Connection {
     ) -> Result<(), ExchangeError> {
         let first = requests.first_sequence;
         self.transact(&requests, |sequence, _, body| {
-            // `Body::End` ends the reply to one request, with success or an errno.
-            if let Body::End(Err(errno)) = body {
+            // `FrameBody::End` ends the reply to one request, with success or an errno.
+            if let FrameBody::End(Err(errno)) = body {
                 on_refusal(sequence.wrapping_sub(first) as usize, errno);
             }
             Ok(())
@@ -173,17 +173,17 @@ impl Connection {
         &mut self,
         (family, version): (u16, u8),
         command: u8,
-        body: impl FnOnce(&mut Writer),
-        mut read: impl FnMut(Value<'_>) -> Result<T, Malformed>,
+        body: impl FnOnce(&mut NetlinkWriter),
+        mut read: impl FnMut(AttributeValue<'_>) -> Result<T, Malformed>,
     ) -> Result<T, ExchangeError> {
         let mut requests = self.new_batch(family, version);
         requests.push(command, BatchPosition::Last, body);
         let (mut answer, mut refusal) = (None, None);
         self.transact(&requests, |_, _, body| {
             match body {
-                Body::Message { attributes, .. } => answer = Some(read(attributes)?),
-                Body::End(Err(errno)) => refusal = Some(errno),
-                Body::End(Ok(())) | Body::Noop => {}
+                FrameBody::Message { attributes, .. } => answer = Some(read(attributes)?),
+                FrameBody::End(Err(errno)) => refusal = Some(errno),
+                FrameBody::End(Ok(())) | FrameBody::Noop => {}
             }
             Ok(())
         })
@@ -199,8 +199,8 @@ impl Connection {
         &mut self,
         (family, version): (u16, u8),
         command: u8,
-        body: impl FnOnce(&mut Writer),
-        mut read: impl FnMut(Value<'_>) -> Result<(), Malformed>,
+        body: impl FnOnce(&mut NetlinkWriter),
+        mut read: impl FnMut(AttributeValue<'_>) -> Result<(), Malformed>,
     ) -> Result<DumpSummary, ExchangeError> {
         let mut requests = self.new_batch(family, version);
         requests.push_with_flags(command, NLM_F_REQUEST | NLM_F_DUMP, body);
@@ -209,15 +209,15 @@ impl Connection {
         self.transact(&requests, |_, (part, flags), body| {
             summary.interrupted |= flags & NLM_F_DUMP_INTR != 0;
             match body {
-                Body::Message { attributes, .. } => {
+                FrameBody::Message { attributes, .. } => {
                     if part != last_part {
                         last_part = part;
                         summary.parts += 1;
                     }
                     read(attributes)?;
                 }
-                Body::End(Err(errno)) => refusal = Some(errno),
-                Body::End(Ok(())) | Body::Noop => {}
+                FrameBody::End(Err(errno)) => refusal = Some(errno),
+                FrameBody::End(Ok(())) | FrameBody::Noop => {}
             }
             Ok(())
         })
@@ -230,7 +230,7 @@ impl Connection {
     async fn transact(
         &mut self,
         requests: &RequestBatch,
-        mut on_reply: impl FnMut(u32, (usize, u16), Body<'_>) -> Result<(), Malformed>,
+        mut on_reply: impl FnMut(u32, (usize, u16), FrameBody<'_>) -> Result<(), Malformed>,
     ) -> Result<(), ExchangeError> {
         self.drain_replies().await?;
         self.socket.send(requests.writer.bytes()).await?;
@@ -263,7 +263,7 @@ impl Connection {
                 // The exchange's acknowledgement may be among the lost replies, so an empty message is sent, whose acknowledgement follows
                 // all others.
                 PendingReply::Lost => {
-                    let mut noop = Writer::default();
+                    let mut noop = NetlinkWriter::default();
                     let sequence = self.next_sequence;
                     let flags = NLM_F_REQUEST | NLM_F_ACK;
                     noop.frame(NLMSG_NOOP, flags, sequence, |_| {});
@@ -276,7 +276,10 @@ impl Connection {
     }
 
     /// Receives one datagram and updates the pending replies.
-    async fn receive(&mut self, mut on_reply: impl FnMut(u32, u16, Body<'_>)) -> io::Result<()> {
+    async fn receive(
+        &mut self,
+        mut on_reply: impl FnMut(u32, u16, FrameBody<'_>),
+    ) -> io::Result<()> {
         if let Err(e) = self.socket.receive(&mut self.buffer).await {
             if e.raw_os_error() == Some(Errno::NOBUFS.raw_os_error()) {
                 self.pending = PendingReply::Lost;
@@ -290,7 +293,7 @@ impl Connection {
                 return Err(io::ErrorKind::InvalidData.into());
             };
             on_reply(frame.sequence, frame.flags, frame.body);
-            if matches!(frame.body, Body::End(_))
+            if matches!(frame.body, FrameBody::End(_))
                 && self.pending == PendingReply::UntilAck(frame.sequence)
             {
                 self.pending = PendingReply::Nothing;

@@ -10,7 +10,7 @@ pub enum Forwarding {
     /// The destination is this host.
     Local,
     /// The packet is encapsulated; the destination replies to the client directly.
-    Tunnel(Tunnel),
+    Tunnel(TunnelEncapsulation),
     /// Direct routing: only the link-layer address changes. The destination is on the same link, also has the service's address, and
     /// replies to the client directly.
     Direct,
@@ -20,7 +20,7 @@ pub enum Forwarding {
 
 /// The encapsulation of a tunnel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Tunnel {
+pub enum TunnelEncapsulation {
     /// IP in IP.
     IpIp,
     /// Generic UDP encapsulation.
@@ -50,7 +50,7 @@ pub enum TunnelChecksum {
 
 /// A server behind a virtual service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Destination {
+pub struct IpvsDestination {
     /// The address and port, which identify the destination within its service. Only tunnels allow another family than the service's. The
     /// port is used only with [`Forwarding::Masquerade`]; otherwise packets keep the service's port.
     pub address: SocketAddr,
@@ -66,10 +66,10 @@ pub struct Destination {
     pub lower_threshold: u32,
 }
 
-impl Destination {
+impl IpvsDestination {
     /// A masqueraded destination with weight 1.
-    pub fn new(address: SocketAddr) -> Destination {
-        Destination {
+    pub fn new(address: SocketAddr) -> IpvsDestination {
+        IpvsDestination {
             address,
             forwarding: Forwarding::Masquerade,
             weight: 1,

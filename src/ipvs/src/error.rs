@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rustix::io::Errno;
 
-use crate::Command;
+use crate::IpvsCommand;
 
 /// An operation failed.
 #[derive(Debug, thiserror::Error)]
@@ -30,7 +30,7 @@ pub enum Error {
         /// The operation and its object.
         operation: String,
         /// The reason for the refusal.
-        reason: Reason,
+        reason: RefusalReason,
     },
     /// The kernel's answer was lost. A change may or may not have been made; read the current state before continuing.
     #[error(
@@ -61,7 +61,7 @@ pub enum Error {
 
 impl Error {
     /// The reason, if the kernel refused the operation.
-    pub fn reason(&self) -> Option<&Reason> {
+    pub fn reason(&self) -> Option<&RefusalReason> {
         match self {
             Error::Refused { reason, .. } => Some(reason),
             _ => None,
@@ -72,7 +72,7 @@ impl Error {
 /// Why the kernel refused an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Reason {
+pub enum RefusalReason {
     /// The object already exists.
     AlreadyExists,
     /// The service does not exist.
@@ -91,46 +91,50 @@ pub enum Reason {
     Other(i32),
 }
 
-impl Reason {
+impl RefusalReason {
     /// The meaning of an errno as the result of a command.
-    pub(crate) fn from_errno(errno: i32, command: Option<&Command>) -> Reason {
+    pub(crate) fn from_errno(errno: i32, command: Option<&IpvsCommand>) -> RefusalReason {
         match Errno::from_raw_os_error(errno) {
-            Errno::EXIST => Reason::AlreadyExists,
-            Errno::SRCH => Reason::NoSuchService,
+            Errno::EXIST => RefusalReason::AlreadyExists,
+            Errno::SRCH => RefusalReason::NoSuchService,
             // `SetService` creates or updates a service.
             Errno::NOENT => match command {
                 Some(
-                    Command::CreateService(s) | Command::UpdateService(s) | Command::SetService(s),
+                    IpvsCommand::CreateService(s)
+                    | IpvsCommand::UpdateService(s)
+                    | IpvsCommand::SetService(s),
                 ) => {
                     let engine = s.persistence.as_ref().and_then(|p| p.engine.as_ref());
                     let engine = engine.map(|e| format!(" or ip_vs_pe_{e}"));
-                    Reason::MissingModule(format!(
+                    RefusalReason::MissingModule(format!(
                         "ip_vs_{}{}",
                         s.scheduler,
                         engine.unwrap_or_default()
                     ))
                 }
-                _ => Reason::NoSuchDestination,
+                _ => RefusalReason::NoSuchDestination,
             },
-            Errno::PERM => Reason::NotPermitted,
-            Errno::AFNOSUPPORT => Reason::NoIpv6,
-            Errno::INVAL | Errno::RANGE => Reason::Invalid,
-            _ => Reason::Other(errno),
+            Errno::PERM => RefusalReason::NotPermitted,
+            Errno::AFNOSUPPORT => RefusalReason::NoIpv6,
+            Errno::INVAL | Errno::RANGE => RefusalReason::Invalid,
+            _ => RefusalReason::Other(errno),
         }
     }
 }
 
-impl fmt::Display for Reason {
+impl fmt::Display for RefusalReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Reason::AlreadyExists => f.write_str("it exists already"),
-            Reason::NoSuchService => f.write_str("there is no such service"),
-            Reason::NoSuchDestination => f.write_str("the service has no such destination"),
-            Reason::MissingModule(name) => write!(f, "the kernel's module {name} is missing"),
-            Reason::NotPermitted => f.write_str("the capability CAP_NET_ADMIN is required"),
-            Reason::NoIpv6 => f.write_str("the kernel runs without IPv6"),
-            Reason::Invalid => f.write_str("the kernel does not accept these values"),
-            Reason::Other(errno) => io::Error::from_raw_os_error(*errno).fmt(f),
+            RefusalReason::AlreadyExists => f.write_str("it exists already"),
+            RefusalReason::NoSuchService => f.write_str("there is no such service"),
+            RefusalReason::NoSuchDestination => f.write_str("the service has no such destination"),
+            RefusalReason::MissingModule(name) => {
+                write!(f, "the kernel's module {name} is missing")
+            }
+            RefusalReason::NotPermitted => f.write_str("the capability CAP_NET_ADMIN is required"),
+            RefusalReason::NoIpv6 => f.write_str("the kernel runs without IPv6"),
+            RefusalReason::Invalid => f.write_str("the kernel does not accept these values"),
+            RefusalReason::Other(errno) => io::Error::from_raw_os_error(*errno).fmt(f),
         }
     }
 }

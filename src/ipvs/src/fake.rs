@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use rustix::io::Errno;
 
 pub(crate) use socket::Socket;
-use table::Table;
+use table::FakeIpvsTable;
 
 use crate::{Error, Ipvs, ServiceKey};
 
@@ -36,7 +36,7 @@ pub struct Kernel(Arc<Mutex<KernelState>>);
 
 #[derive(Debug, Default)]
 struct KernelState {
-    table: Table,
+    table: FakeIpvsTable,
     has_no_ipvs: bool,
     /// The number of changes that will be refused.
     pending_refusals: u32,
@@ -53,7 +53,7 @@ pub(crate) struct Faults {
     /// The number of answers that will not fit into the socket's buffer.
     pub(crate) lost_replies: u32,
     /// Changes by another program. One is applied between each two messages of a netlink dump.
-    pub(crate) changes_between_parts: std::collections::VecDeque<crate::Command>,
+    pub(crate) changes_between_parts: std::collections::VecDeque<crate::IpvsCommand>,
 }
 
 impl Kernel {
@@ -104,7 +104,7 @@ impl Kernel {
 
     fn apply_change(
         &self,
-        change: impl FnOnce(&mut Table) -> Result<(), Errno>,
+        change: impl FnOnce(&mut FakeIpvsTable) -> Result<(), Errno>,
     ) -> Result<(), Errno> {
         let mut state = self.0.lock();
         if state.pending_refusals > 0 {
@@ -126,8 +126,8 @@ impl Kernel {
     fn apply_concurrent_change(&self) {
         let state = &mut *self.0.lock();
         let result = match state.faults.changes_between_parts.pop_front() {
-            Some(crate::Command::CreateService(s)) => state.table.create_service(s),
-            Some(crate::Command::DeleteService(key)) => state.table.delete_service(&key),
+            Some(crate::IpvsCommand::CreateService(s)) => state.table.create_service(s),
+            Some(crate::IpvsCommand::DeleteService(key)) => state.table.delete_service(&key),
             Some(other) => panic!("unsupported concurrent change: {other}"),
             None => Ok(()),
         };

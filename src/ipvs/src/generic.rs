@@ -5,9 +5,9 @@ use std::io;
 use netlink_packet_core::NlaBuffer;
 use rustix::io::Errno;
 
-use crate::connection::{BatchPosition, Connection, ExchangeError};
+use crate::connection::{BatchPosition, ExchangeError, NetlinkConnection};
 use crate::socket::Socket;
-use crate::wire::{Value, Writer};
+use crate::wire::{AttributeValue, NetlinkWriter};
 
 /// The family version that is sent in every request.
 const VERSION: u8 = 1;
@@ -17,7 +17,7 @@ const VERSION: u8 = 1;
 /// # Panics
 /// The attribute has 64 KiB or more.
 pub fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
-    let mut writer = Writer::default();
+    let mut writer = NetlinkWriter::default();
     writer.attribute(kind, value);
     writer.bytes().to_vec()
 }
@@ -36,7 +36,7 @@ pub fn nested(kind: u16, attributes: &[Vec<u8>]) -> Vec<u8> {
 
 /// The types and values of encoded attributes, up to the first malformed one.
 pub fn attributes(bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
-    let valid = Value(bytes).attributes().map_while(Result::ok);
+    let valid = AttributeValue(bytes).attributes().map_while(Result::ok);
     valid.map(|(kind, value)| (kind, value.0))
 }
 
@@ -68,7 +68,7 @@ pub async fn run(family: &str, command: u8, attributes: &[u8]) -> io::Result<()>
 pub async fn dump(family: &str, command: u8, attributes: &[u8]) -> io::Result<Vec<Vec<u8>>> {
     let (mut connection, id) = connect(family).await?;
     let mut replies = Vec::new();
-    let read = |reply: Value<'_>| {
+    let read = |reply: AttributeValue<'_>| {
         replies.push(reply.0.to_vec());
         Ok(())
     };
@@ -83,8 +83,8 @@ pub async fn dump(family: &str, command: u8, attributes: &[u8]) -> io::Result<Ve
 }
 
 /// Opens a connection in the network namespace of the calling thread (`None`), and looks up the ID of the family.
-async fn connect(family: &str) -> io::Result<(Connection, u16)> {
-    let mut connection = Connection::new(Socket::open(None)?);
+async fn connect(family: &str) -> io::Result<(NetlinkConnection, u16)> {
+    let mut connection = NetlinkConnection::new(Socket::open(None)?);
     match connection.family_id(family).await {
         Ok(id) => Ok((connection, id)),
         Err(ExchangeError::Refused(errno)) if errno == Errno::NOENT.raw_os_error() => {

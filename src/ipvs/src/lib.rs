@@ -1,7 +1,7 @@
 //! Linux's IP Virtual Server (IPVS), the kernel's layer-4 load balancer, over generic netlink.
 //!
 //! [`Ipvs`] is a connection to the kernel. [`Ipvs::services`], [`Ipvs::destinations`] and [`Ipvs::services_with_destinations`] read the current state;
-//! [`Command`]s change it, one at a time or thousands at once. [`generic`] sends requests to other generic netlink families.
+//! [`IpvsCommand`]s change it, one at a time or thousands at once. [`generic`] sends requests to other generic netlink families.
 //!
 //! ```no_run
 //! use ipvs_rs::{Command, Destination, Ipvs, Protocol, Scheduler, Service};
@@ -47,10 +47,10 @@ mod socket;
 mod wire;
 
 pub use client::Ipvs;
-pub use command::Command;
-pub use destination::{Destination, Forwarding, Tunnel, TunnelChecksum};
-pub use error::{BatchError, Error, FailedCommand, Reason};
-pub use observed::{DestinationEntry, Info, ServiceEntry, Stats, Timeouts};
+pub use command::IpvsCommand;
+pub use destination::{Forwarding, IpvsDestination, TunnelChecksum, TunnelEncapsulation};
+pub use error::{BatchError, Error, FailedCommand, RefusalReason};
+pub use observed::{DestinationEntry, Info, IpvsStats, ServiceEntry, Timeouts};
 pub use service::{
-    Family, InvalidName, Persistence, Protocol, Scheduler, Service, ServiceFlags, ServiceKey,
+    Family, InvalidName, Persistence, Protocol, Scheduler, ServiceFlags, ServiceKey, VirtualService,
 };

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::{Destination, Service};
+use crate::{IpvsDestination, VirtualService};
 
 /// Counters since creation or the last reset, and rates over the last seconds. The kernel updates them every two seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Stats {
+pub struct IpvsStats {
     /// Scheduled connections.
     pub connections: u64,
     /// Packets from clients.
@@ -33,16 +33,16 @@ pub struct Stats {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceEntry {
     /// The service.
-    pub service: Service,
+    pub service: VirtualService,
     /// The service's counters.
-    pub stats: Stats,
+    pub stats: IpvsStats,
 }
 
 /// A destination and its counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DestinationEntry {
     /// The destination.
-    pub destination: Destination,
+    pub destination: IpvsDestination,
     /// Established connections.
     pub active_connections: u32,
     /// Connections in any other state, for instance closed ones that have not timed out yet.
@@ -50,7 +50,7 @@ pub struct DestinationEntry {
     /// The clients that session affinity ("persistence") currently binds to this destination.
     pub persistent_connections: u32,
     /// The destination's counters.
-    pub stats: Stats,
+    pub stats: IpvsStats,
 }
 
 /// The timeouts of idle connections, in whole seconds; fractions are rounded up.

@@ -217,7 +217,7 @@ impl FromStr for Scheduler {
 }
 
 bitflags::bitflags! {
-    /// Flags of a service, except for persistence, which is [`Service::persistence`].
+    /// Flags of a service, except for persistence, which is [`VirtualService::persistence`].
     #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
     pub struct ServiceFlags: u32 {
         /// Schedules each UDP packet separately, for protocols such as DNS and SIP.
@@ -264,24 +264,24 @@ impl Persistence {
 /// A virtual service. [`Ipvs::services`](crate::Ipvs::services) returns values equal to those written, so that desired and actual state
 /// can be compared with `==`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Service {
+pub struct VirtualService {
     /// The key.
     pub key: ServiceKey,
     /// The scheduler.
     pub scheduler: Scheduler,
     /// The flags.
     pub flags: ServiceFlags,
-    /// The flags that an update changes; the kernel keeps the others. All flags are set here in [`Service::new`] and in services read
+    /// The flags that an update changes; the kernel keeps the others. All flags are set here in [`VirtualService::new`] and in services read
     /// from the kernel.
     pub flags_mask: ServiceFlags,
     /// Session affinity, if enabled.
     pub persistence: Option<Persistence>,
 }
 
-impl Service {
+impl VirtualService {
     /// A service without flags and persistence.
-    pub fn new(key: impl Into<ServiceKey>, scheduler: Scheduler) -> Service {
-        Service {
+    pub fn new(key: impl Into<ServiceKey>, scheduler: Scheduler) -> VirtualService {
+        VirtualService {
             key: key.into(),
             scheduler,
             flags: ServiceFlags::empty(),

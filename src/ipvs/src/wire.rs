@@ -28,9 +28,9 @@ const ATTRIBUTE_HEADER_LEN: usize = 4;
 
 /// Encodes frames and attributes.
 #[derive(Debug, Default)]
-pub(crate) struct Writer(Vec<u8>);
+pub(crate) struct NetlinkWriter(Vec<u8>);
 
-impl Writer {
+impl NetlinkWriter {
     /// The encoded bytes.
     pub(crate) fn bytes(&self) -> &[u8] {
         &self.0
@@ -42,7 +42,7 @@ impl Writer {
         kind: u16,
         flags: u16,
         sequence: u32,
-        body: impl FnOnce(&mut Writer),
+        body: impl FnOnce(&mut NetlinkWriter),
     ) {
         let start = self.0.len();
         self.0.resize(start + FRAME_HEADER_LEN, 0);
@@ -69,7 +69,7 @@ impl Writer {
     }
 
     /// Writes an attribute with nested attributes.
-    pub(crate) fn nested(&mut self, kind: u16, body: impl FnOnce(&mut Writer)) {
+    pub(crate) fn nested(&mut self, kind: u16, body: impl FnOnce(&mut NetlinkWriter)) {
         let start = self.0.len();
         self.0.resize(start + ATTRIBUTE_HEADER_LEN, 0);
         body(self);
@@ -107,9 +107,9 @@ impl Writer {
 
 /// The value of an attribute.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Value<'a>(pub(crate) &'a [u8]);
+pub(crate) struct AttributeValue<'a>(pub(crate) &'a [u8]);
 
-impl<'a> Value<'a> {
+impl<'a> AttributeValue<'a> {
     pub(crate) fn array<const N: usize>(self, what: &'static str) -> Result<[u8; N], Malformed> {
         self.0.try_into().map_err(|_| Malformed(what))
     }
@@ -130,16 +130,19 @@ impl<'a> Value<'a> {
     /// The nested attributes.
     pub(crate) fn attributes(
         self,
-    ) -> impl Iterator<Item = Result<(u16, Value<'a>), Malformed>> + use<'a> {
+    ) -> impl Iterator<Item = Result<(u16, AttributeValue<'a>), Malformed>> + use<'a> {
         NlasIterator::new(self.0).map(|a| {
             let a = a.map_err(|_| Malformed("an attribute is truncated"))?;
             let (kind, end) = (a.kind(), a.length() as usize);
-            Ok((kind, Value(&a.into_inner()[ATTRIBUTE_HEADER_LEN..end])))
+            Ok((
+                kind,
+                AttributeValue(&a.into_inner()[ATTRIBUTE_HEADER_LEN..end]),
+            ))
         })
     }
 
     /// The value of the first attribute of this kind.
-    pub(crate) fn find(self, kind: u16) -> Result<Option<Value<'a>>, Malformed> {
+    pub(crate) fn find(self, kind: u16) -> Result<Option<AttributeValue<'a>>, Malformed> {
         for a in self.attributes() {
             let (k, value) = a?;
             if k == kind {
@@ -152,26 +155,29 @@ impl<'a> Value<'a> {
 
 /// The content of a frame.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Body<'a> {
+pub(crate) enum FrameBody<'a> {
     /// The end of the reply to a request: success, or an errno.
     End(Result<(), i32>),
     /// An empty message.
     Noop,
     /// A message of a generic netlink family.
-    Message { command: u8, attributes: Value<'a> },
+    Message {
+        command: u8,
+        attributes: AttributeValue<'a>,
+    },
 }
 
 /// A received frame.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Frame<'a> {
+pub(crate) struct NetlinkFrame<'a> {
     pub(crate) kind: u16,
     pub(crate) flags: u16,
     pub(crate) sequence: u32,
-    pub(crate) body: Body<'a>,
+    pub(crate) body: FrameBody<'a>,
 }
 
 /// The frames of a datagram.
-pub(crate) fn frames(datagram: &[u8]) -> impl Iterator<Item = Result<Frame<'_>, Malformed>> {
+pub(crate) fn frames(datagram: &[u8]) -> impl Iterator<Item = Result<NetlinkFrame<'_>, Malformed>> {
     let mut rest = datagram;
     std::iter::from_fn(move || {
         if rest.is_empty() {
@@ -189,7 +195,10 @@ pub(crate) fn frames(datagram: &[u8]) -> impl Iterator<Item = Result<Frame<'_>, 
     })
 }
 
-fn parse((kind, flags, sequence): (u16, u16, u32), body: &[u8]) -> Result<Frame<'_>, Malformed> {
+fn parse(
+    (kind, flags, sequence): (u16, u16, u32),
+    body: &[u8],
+) -> Result<NetlinkFrame<'_>, Malformed> {
     let body = match kind {
         NLMSG_ERROR | NLMSG_DONE => {
             // The end of a dump may come without a code.
@@ -197,19 +206,19 @@ fn parse((kind, flags, sequence): (u16, u16, u32), body: &[u8]) -> Result<Frame<
                 .ok()
                 .and_then(|e| e.code())
                 .map_or(0, NonZero::get);
-            Body::End(if code < 0 { Err(-code) } else { Ok(()) })
+            FrameBody::End(if code < 0 { Err(-code) } else { Ok(()) })
         }
-        NLMSG_NOOP => Body::Noop,
+        NLMSG_NOOP => FrameBody::Noop,
         _ => {
             let header =
                 GenlHeader::parse(body).map_err(|_| Malformed("a message has no header"))?;
-            Body::Message {
+            FrameBody::Message {
                 command: header.cmd,
-                attributes: Value(&body[header.buffer_len()..]),
+                attributes: AttributeValue(&body[header.buffer_len()..]),
             }
         }
     };
-    Ok(Frame {
+    Ok(NetlinkFrame {
         kind,
         flags,
         sequence,

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_api::catalogue::known;
 use kontiki_pki::rotation::{self, PendingIdentity};
-use kontiki_pki::sign::Usage;
+use kontiki_pki::sign::CertificateUsage;
 use kontiki_pki::{CertificateProfile, Identity};
 use kontiki_reconcile::{CallError, Client};
 use serde::Deserialize;
@@ -40,10 +40,10 @@ impl Purpose {
     /// Without key encipherment, which ECDSA keys do not support.
     fn usages(self) -> [&'static str; 2] {
         let auth = match self {
-            Purpose::Client => Usage::ClientAuth,
-            Purpose::Serving => Usage::ServerAuth,
+            Purpose::Client => CertificateUsage::ClientAuth,
+            Purpose::Serving => CertificateUsage::ServerAuth,
         };
-        [Usage::DigitalSignature.as_str(), auth.as_str()]
+        [CertificateUsage::DigitalSignature.as_str(), auth.as_str()]
     }
 }
 
@@ -205,7 +205,7 @@ mod tests {
             let text = STANDARD.decode(spec["request"].as_str().expect("text"));
             let now = Timestamp::now();
             let policy = SigningPolicy {
-                usages: vec![Usage::ClientAuth],
+                usages: vec![CertificateUsage::ClientAuth],
                 not_before: now - SignedDuration::from_mins(1),
                 not_after: now + SignedDuration::from_mins(1),
             };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use jiff::Timestamp;
 use kontiki_base::{Metrics, SystemClock, Tasks};
-use kontiki_client::{Config as RemoteConfig, RestClient};
+use kontiki_client::{RestClient, RestClientConfig};
 use kontiki_join::certificate::Purpose;
 use kontiki_join::rotation::{self, InstallCertificate, RotatedCertificate};
 use kontiki_kubelet::Kubelet;
@@ -17,7 +17,7 @@ use kontiki_reconcile::{Api, Client};
 
 use crate::certificates::{node_identity, pki_dir};
 use crate::cluster::{MembershipRecord, MembershipStage};
-use crate::config::Config;
+use crate::config::KontikiConfig;
 use crate::{wireguard_check, worker};
 
 /// The membership of a worker.
@@ -35,17 +35,17 @@ pub(crate) struct JoinedWorker {
 }
 
 /// The file with the cluster's CA.
-pub(crate) fn ca_path(config: &Config) -> PathBuf {
+pub(crate) fn ca_path(config: &KontikiConfig) -> PathBuf {
     pki_dir(config).join("ca.crt")
 }
 
 /// The PEM file with the client certificate for the API server, and its key.
-pub(crate) fn client_certificate_path(config: &Config) -> PathBuf {
+pub(crate) fn client_certificate_path(config: &KontikiConfig) -> PathBuf {
     pki_dir(config).join("kubelet-client.pem")
 }
 
 /// The PEM file with the serving certificate of the kubelet, and its key.
-fn serving_certificate_path(config: &Config) -> PathBuf {
+fn serving_certificate_path(config: &KontikiConfig) -> PathBuf {
     pki_dir(config).join("kubelet-server.pem")
 }
 
@@ -54,7 +54,7 @@ impl JoinedWorker {
     ///
     /// # Errors
     /// Files are missing or cannot be read, or the worker has joined under another name.
-    pub(crate) fn read(config: &Config) -> Result<Option<JoinedWorker>> {
+    pub(crate) fn read(config: &KontikiConfig) -> Result<Option<JoinedWorker>> {
         let Some(record) = MembershipRecord::read(&config.data_dir)? else {
             return Ok(None);
         };
@@ -113,7 +113,7 @@ impl JoinedWorker {
                  --print-join-command` on a master prints"
             );
         }
-        Ok(RestClient::new(&RemoteConfig {
+        Ok(RestClient::new(&RestClientConfig {
             masters: self.seed_masters.clone(),
             known_masters: self.published_masters.clone(),
             ca_pem: self.ca_pem.clone(),
@@ -128,7 +128,11 @@ impl JoinedWorker {
 ///
 /// # Errors
 /// The machine has not joined, or a component does not start.
-pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> Result<Kubelet> {
+pub(crate) async fn start(
+    config: &KontikiConfig,
+    metrics: &Metrics,
+    tasks: &Tasks,
+) -> Result<Kubelet> {
     let joined = JoinedWorker::read(config)?.context(
         "this machine is not a worker yet: join it with the command that `kontiki token create --print-join-command` on a master prints",
     )?;
@@ -160,7 +164,7 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
 }
 
 /// Saves the current masters for the next start, because the masters that the machine joined through may have been replaced by then.
-fn save_masters(config: &Config, masters: Vec<String>, id: Option<String>) -> Result<()> {
+fn save_masters(config: &KontikiConfig, masters: Vec<String>, id: Option<String>) -> Result<()> {
     let Some(mut record) = MembershipRecord::read(&config.data_dir)? else {
         return Ok(());
     };
@@ -174,7 +178,7 @@ fn save_masters(config: &Config, masters: Vec<String>, id: Option<String>) -> Re
 }
 
 fn start_rotation(
-    config: &Config,
+    config: &KontikiConfig,
     ca_pem: &str,
     remote: &RestClient,
     serving: &ReloadableCertificate,

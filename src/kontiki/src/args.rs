@@ -15,12 +15,12 @@ use crate::version::VERSION;
 #[command(name = "kontiki", bin_name = "kontiki", version = VERSION, disable_help_subcommand = true)]
 pub(crate) struct Args {
     #[command(subcommand)]
-    pub(crate) command: Command,
+    pub(crate) command: KontikiCommand,
 }
 
 /// The subcommands.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum KontikiCommand {
     /// Runs master and worker in one process: a whole cluster on one node
     Up(NodeArgs),
     /// Runs a master: store, API server, scheduler, controllers
@@ -77,18 +77,18 @@ pub(crate) enum Command {
     Version(VersionArgs),
 }
 
-impl Command {
+impl KontikiCommand {
     /// The name of the command, if it changes containers and network of the machine. Without root it would fail late and leave a partial
     /// state.
     pub(crate) fn name_if_root_is_required(&self) -> Option<&'static str> {
         match self {
-            Command::Up(_) => Some("up"),
-            Command::Join(j) if !j.server || j.worker => Some("join"),
-            Command::Agent(_) => Some("agent"),
-            Command::Leave(_) => Some("leave"),
-            Command::Down(_) => Some("down"),
-            Command::Reset(_) => Some("reset"),
-            Command::Image(_) => Some("image"),
+            KontikiCommand::Up(_) => Some("up"),
+            KontikiCommand::Join(j) if !j.server || j.worker => Some("join"),
+            KontikiCommand::Agent(_) => Some("agent"),
+            KontikiCommand::Leave(_) => Some("leave"),
+            KontikiCommand::Down(_) => Some("down"),
+            KontikiCommand::Reset(_) => Some("reset"),
+            KontikiCommand::Image(_) => Some("image"),
             _ => None,
         }
     }
@@ -489,7 +489,7 @@ mod tests {
     #[test]
     fn an_empty_list_disables_all_controllers() {
         let args = Args::parse_from(["kontiki", "server", "--controllers="]);
-        let Command::Server(run) = args.command else {
+        let KontikiCommand::Server(run) = args.command else {
             panic!("not a server command")
         };
         assert_eq!(run.options.controllers, Some(vec![String::new()]));

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::certificates;
 use crate::cluster::ClusterSettings;
-use crate::config::Config;
+use crate::config::KontikiConfig;
 use crate::version::VERSION;
 
 const NAMESPACE: &str = "kube-system";
@@ -24,7 +24,7 @@ const NAMESPACE: &str = "kube-system";
 const INITIAL_TOKEN_TTL: Duration = Duration::from_hours(24);
 
 /// The objects of a cluster with this configuration.
-pub(crate) fn objects(config: &Config, ca_pem: &str) -> Vec<BootstrapObject> {
+pub(crate) fn objects(config: &KontikiConfig, ca_pem: &str) -> Vec<BootstrapObject> {
     let configuration = ClusterConfiguration::from(&ClusterSettings::of(config));
     let mut objects = kubeadm::objects(&configuration, VERSION);
     objects.extend(node_agent_rbac::objects());
@@ -95,7 +95,7 @@ fn local_storage_class() -> Value {
 
 /// Name, labels and ports match CoreDNS, because tools depend on them. The Service has no selector: the agent of each node serves the
 /// address itself.
-fn dns_service(config: &Config) -> Value {
+fn dns_service(config: &KontikiConfig) -> Value {
     let port = |name: &str, protocol: &str| json!({"name": name, "port": 53, "targetPort": 53, "protocol": protocol});
     json!({
         "apiVersion": "v1",
@@ -129,7 +129,7 @@ mod tests {
                 api_virtual_ip: ip.map(|ip| ip.parse().expect("an address")),
                 ..Options::default()
             };
-            let config = Config::resolve(options, &HostFacts::fake()).expect("valid");
+            let config = KontikiConfig::resolve(options, &HostFacts::fake()).expect("valid");
             let own = certificates::local_url(&config);
             let objects = objects(&config, "");
             let is_info = |o: &&BootstrapObject| o.object["metadata"]["name"] == CLUSTER_INFO_NAME;

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use kontiki_base::Tasks;
-use kontiki_client::{Config as RemoteConfig, RestClient};
+use kontiki_client::{RestClient, RestClientConfig};
 use kontiki_join::NodeIdentity;
 use kontiki_pki::ca::{FRONT_PROXY_COMMON_NAME, SubjectAltNames};
 use kontiki_pki::files::ReadableBy;
 use kontiki_pki::tls::ReloadableCertificate;
 use kontiki_pki::{CertificateProfile, Identity, Pki, files, kubeconfig};
 
-use crate::config::Config;
+use crate::config::KontikiConfig;
 
 /// The kubeconfig of administrators.
 pub(crate) const ADMIN_KUBECONFIG: &str = "admin.kubeconfig";
@@ -45,17 +45,17 @@ pub(crate) struct MasterCertificates {
 }
 
 /// The directory of the cluster's keys and of this node's certificates.
-pub(crate) fn pki_dir(config: &Config) -> PathBuf {
+pub(crate) fn pki_dir(config: &KontikiConfig) -> PathBuf {
     config.config_dir.join("pki")
 }
 
 /// The file with this master's copies of the keys that encrypt Secrets and snapshots.
-pub(crate) fn encryption_key_file(config: &Config) -> PathBuf {
+pub(crate) fn encryption_key_file(config: &KontikiConfig) -> PathBuf {
     pki_dir(config).join(kontiki_pki::encryption::KEY_FILE_NAME)
 }
 
 /// The node's name and address for its certificates.
-pub(crate) fn node_identity(config: &Config) -> NodeIdentity {
+pub(crate) fn node_identity(config: &KontikiConfig) -> NodeIdentity {
     NodeIdentity {
         name: config.node_name.clone(),
         address: config.node_ip,
@@ -63,7 +63,7 @@ pub(crate) fn node_identity(config: &Config) -> NodeIdentity {
 }
 
 /// The URL of the virtual IP, if there is one.
-pub(crate) fn virtual_ip_url(config: &Config) -> Option<String> {
+pub(crate) fn virtual_ip_url(config: &KontikiConfig) -> Option<String> {
     let ip = config.api_virtual_ip?;
     Some(format!(
         "https://{}",
@@ -72,7 +72,7 @@ pub(crate) fn virtual_ip_url(config: &Config) -> Option<String> {
 }
 
 /// The URL of this master for clients on the same machine.
-pub(crate) fn local_url(config: &Config) -> String {
+pub(crate) fn local_url(config: &KontikiConfig) -> String {
     let ip = if config.bind_address.is_unspecified() {
         config.advertise_address
     } else {
@@ -86,15 +86,15 @@ impl MasterCertificates {
     ///
     /// # Errors
     /// A file exists but is not usable; it is left unchanged.
-    pub(crate) fn load_or_issue(config: &Config, pki: Pki) -> Result<MasterCertificates> {
+    pub(crate) fn load_or_issue(config: &KontikiConfig, pki: Pki) -> Result<MasterCertificates> {
         let peer = pki.load_or_issue_peer_identity(
             "peer",
             &CertificateProfile::peer(&config.node_name, &[config.peer_address]),
         )?;
-        let node = RestClient::new(&RemoteConfig {
+        let node = RestClient::new(&RestClientConfig {
             masters: vec![local_url(config)],
             ca_pem: pki.ca().cert_pem().to_owned(),
-            ..RemoteConfig::default()
+            ..RestClientConfig::default()
         })?;
         let certificates = MasterCertificates {
             pki,
@@ -110,7 +110,7 @@ impl MasterCertificates {
     }
 
     /// Reissues the certificates that are due for renewal, and loads all certificates into the running servers and clients.
-    fn renew(&self, config: &Config) -> Result<()> {
+    fn renew(&self, config: &KontikiConfig) -> Result<()> {
         let (pki, ca_pem) = (&self.pki, self.pki.ca().cert_pem());
         let names = apiserver_names(config);
         let profile =
@@ -158,7 +158,7 @@ impl MasterCertificates {
     }
 
     /// Renews the certificates periodically until the task group stops.
-    pub(crate) fn start_renewal(self: &Arc<Self>, config: &Config, tasks: &Tasks) {
+    pub(crate) fn start_renewal(self: &Arc<Self>, config: &KontikiConfig, tasks: &Tasks) {
         let (certificates, config, token) = (self.clone(), config.clone(), tasks.token().clone());
         tasks.spawn("certificates", async move {
             loop {
@@ -176,7 +176,7 @@ impl MasterCertificates {
 }
 
 /// The DNS names and addresses of the API server's certificate.
-pub(crate) fn apiserver_names(config: &Config) -> SubjectAltNames {
+pub(crate) fn apiserver_names(config: &KontikiConfig) -> SubjectAltNames {
     let domain = &config.cluster_domain;
     let mut dns_names = vec![
         "kubernetes".to_owned(),

@@ -13,7 +13,7 @@ use kontiki_pki::Pki;
 use kontiki_raft::{Bootstrap, DirectoryOwner, Member, PeerConfig, RaftStore, StoreConfig};
 
 use crate::certificates::{self, MasterCertificates};
-use crate::config::Config;
+use crate::config::KontikiConfig;
 pub(crate) use membership::{MembershipRecord, MembershipStage};
 pub(crate) use settings::ClusterSettings;
 
@@ -21,7 +21,7 @@ pub(crate) use settings::ClusterSettings;
 const PEER_CA: &str = "peer-ca.crt";
 
 /// The directory of the store.
-pub(crate) fn store_path(config: &Config) -> PathBuf {
+pub(crate) fn store_path(config: &KontikiConfig) -> PathBuf {
     config.data_dir.join("store")
 }
 
@@ -41,7 +41,7 @@ impl DiskState {
     ///
     /// # Errors
     /// Files are damaged, belong to another program, or have a newer format version.
-    pub(crate) fn read(config: &Config) -> Result<DiskState> {
+    pub(crate) fn read(config: &KontikiConfig) -> Result<DiskState> {
         let store =
             kontiki_raft::directory_owner(&store_path(config)).context("cannot open the store")?;
         let dir = certificates::pki_dir(config);
@@ -136,7 +136,7 @@ pub(crate) struct OpenedStore {
 ///
 /// # Errors
 /// The files on the disk are inconsistent, or the cluster refuses this master; the message has the remedy.
-pub(crate) async fn open(config: &Config, stop: &CancellationToken) -> Result<OpenedStore> {
+pub(crate) async fn open(config: &KontikiConfig, stop: &CancellationToken) -> Result<OpenedStore> {
     let disk = DiskState::read(config)?;
     let pki_dir = certificates::pki_dir(config);
     let mode = open_mode(
@@ -293,7 +293,7 @@ mod tests {
             data_dir: Some(dir.path().join("data")),
             ..Options::default()
         };
-        let config = Config::resolve(options, &HostFacts::fake()).expect("valid");
+        let config = KontikiConfig::resolve(options, &HostFacts::fake()).expect("valid");
         let keys = certificates::pki_dir(&config);
         Pki::load_or_create(&keys).expect("made");
         let remove = |file: &str| std::fs::remove_file(keys.join(file)).expect("removed");

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use kontiki_client::{Config as RemoteConfig, Kubeconfig, RestClient, SetupError};
+use kontiki_client::{Kubeconfig, RestClient, RestClientConfig, SetupError};
 
 use crate::certificates::{ADMIN_KUBECONFIG, LOCAL_KUBECONFIG};
 use crate::config::DEFAULT_CONFIG_DIR;
@@ -44,7 +44,7 @@ impl ClusterAccess {
 /// A client for the server of a kubeconfig. If the masters share a virtual IP, a client on a master falls back to that master's own
 /// address, because the virtual IP is briefly unassigned after a failure.
 fn client(path: &Path) -> Result<RestClient, SetupError> {
-    let mut remote = RemoteConfig::from(Kubeconfig::read(path)?);
+    let mut remote = RestClientConfig::from(Kubeconfig::read(path)?);
     let local = path.with_file_name(LOCAL_KUBECONFIG);
     if path.ends_with(ADMIN_KUBECONFIG) && local.exists() {
         remote.masters.push(Kubeconfig::read(&local)?.server);

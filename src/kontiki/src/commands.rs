@@ -11,10 +11,10 @@ use kontiki_client::Kubeconfig;
 use kontiki_gateway::proxy::TrustedProxies;
 use kontiki_gateway::proxy::process::ProcessOptions;
 
-use crate::args::{self, Args, Command};
+use crate::args::{self, Args, KontikiCommand};
 use crate::cluster::MembershipRecord;
 use crate::cluster_access;
-use crate::config::{self, Config, Options};
+use crate::config::{self, KontikiConfig, Options};
 use crate::down::{self, KeptFiles};
 use crate::host_facts::HostFacts;
 use crate::lab::LabCommand;
@@ -32,13 +32,13 @@ const WORKER_THREADS_MAX: usize = 8;
 /// # Errors
 /// The error of the subcommand, with its causes.
 pub(crate) fn run(args: Args) -> Result<()> {
-    if let Command::Init(init) = &args.command {
+    if let KontikiCommand::Init(init) = &args.command {
         // Process 1 must not fail, so it runs without an async runtime.
         return crate::init::run(init);
     }
-    if let Command::GatewayProxy(proxy) = &args.command {
+    if let KontikiCommand::GatewayProxy(proxy) = &args.command {
         // The proxy drops its privileges while it has one thread, so it starts the async runtime itself.
-        logging::init(LOG_LEVEL_DEFAULT, logging::Format::Text)?;
+        logging::init(LOG_LEVEL_DEFAULT, logging::LogFormat::Text)?;
         let options = ProcessOptions {
             chroot_dir: proxy.root.clone(),
             access_log: proxy.access_log,
@@ -52,11 +52,11 @@ pub(crate) fn run(args: Args) -> Result<()> {
     let cores = std::thread::available_parallelism().map_or(2, usize::from);
     let is_daemon = matches!(
         args.command,
-        Command::Up(_)
-            | Command::Server(_)
-            | Command::Join(_)
-            | Command::Agent(_)
-            | Command::Lab(LabCommand::FakeNodes(_))
+        KontikiCommand::Up(_)
+            | KontikiCommand::Server(_)
+            | KontikiCommand::Join(_)
+            | KontikiCommand::Agent(_)
+            | KontikiCommand::Lab(LabCommand::FakeNodes(_))
     );
     if is_daemon {
         // As upstream's kubelet does: with a stricter umask, containers of other users could not enter the directories of their volumes.
@@ -74,7 +74,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
     runtime.block_on(dispatch(args.command))
 }
 
-async fn dispatch(command: Command) -> Result<()> {
+async fn dispatch(command: KontikiCommand) -> Result<()> {
     if let Some(name) = command.name_if_root_is_required()
         && !rustix::process::geteuid().is_root()
     {
@@ -83,15 +83,15 @@ async fn dispatch(command: Command) -> Result<()> {
         );
     }
     match command {
-        Command::Up(node) => {
+        KontikiCommand::Up(node) => {
             let (_, config) = config_with_cluster_defaults(node).await?;
             lifecycle::run_up(&config, RunDirLock::acquire(&config)?).await
         }
-        Command::Server(node) => {
+        KontikiCommand::Server(node) => {
             let (_, config) = config_with_cluster_defaults(node).await?;
             lifecycle::run_server(&config, RunDirLock::acquire(&config)?).await
         }
-        Command::Join(mut join_args) => {
+        KontikiCommand::Join(mut join_args) => {
             let (options, config) =
                 config_with_cluster_defaults(std::mem::take(&mut join_args.node)).await?;
             let target = join::JoinTarget::read(&join_args)?;
@@ -107,78 +107,81 @@ async fn dispatch(command: Command) -> Result<()> {
                 lifecycle::run_server(&config, lock).await
             }
         }
-        Command::Members(m) => members(&m).await,
-        Command::Snapshot(s) => snapshots(s).await,
-        Command::Secrets(s) => secrets(&s).await,
-        Command::ServiceAccounts(s) => service_accounts(&s).await,
-        Command::Recover(mut r) => {
+        KontikiCommand::Members(m) => members(&m).await,
+        KontikiCommand::Snapshot(s) => snapshots(s).await,
+        KontikiCommand::Secrets(s) => secrets(&s).await,
+        KontikiCommand::ServiceAccounts(s) => service_accounts(&s).await,
+        KontikiCommand::Recover(mut r) => {
             let (_, config) = config_with_cluster_defaults(std::mem::take(&mut r.node)).await?;
             let _lock = RunDirLock::acquire(&config)?;
             recover::recover(&r, &config).await
         }
-        Command::Token(t) => token(&t).await,
-        Command::Agent(node) => {
+        KontikiCommand::Token(t) => token(&t).await,
+        KontikiCommand::Agent(node) => {
             let (_, config) = config_with_cluster_defaults(node).await?;
             lifecycle::run_agent(&config, RunDirLock::acquire(&config)?).await
         }
-        Command::Leave(mut l) => {
+        KontikiCommand::Leave(mut l) => {
             let (_, config) = config_with_cluster_defaults(std::mem::take(&mut l.node)).await?;
             leave::leave(&l, &config).await
         }
-        Command::Down(node) => {
+        KontikiCommand::Down(node) => {
             down::down(
                 &teardown_config(node).await?,
                 KeptFiles::StateKeysImagesAndLogs,
             )
             .await
         }
-        Command::Reset(node) => down::down(&teardown_config(node).await?, KeptFiles::Nothing).await,
-        Command::Status(s) => status(&s).await,
-        Command::Get(g) => {
+        KontikiCommand::Reset(node) => {
+            down::down(&teardown_config(node).await?, KeptFiles::Nothing).await
+        }
+        KontikiCommand::Status(s) => status(&s).await,
+        KontikiCommand::Get(g) => {
             kontiki_cli::raw::run(&g.access.connect()?, &g.raw, &mut crate::output::stdout()).await
         }
-        Command::Apply(a) => apply(&a).await,
-        Command::Image(i) => images(i).await,
-        Command::Machine(m) => machine::run(&m).await,
-        Command::Init(_) | Command::GatewayProxy(_) => {
+        KontikiCommand::Apply(a) => apply(&a).await,
+        KontikiCommand::Image(i) => images(i).await,
+        KontikiCommand::Machine(m) => machine::run(&m).await,
+        KontikiCommand::Init(_) | KontikiCommand::GatewayProxy(_) => {
             unreachable!("they start their async runtime themselves")
         }
-        Command::Lab(l) => lab::run(l).await,
-        Command::Completion(c) => {
+        KontikiCommand::Lab(l) => lab::run(l).await,
+        KontikiCommand::Completion(c) => {
             let (mut command, mut script) = (Args::command(), Vec::new());
             clap_complete::generate(c.shell, &mut command, "kontiki", &mut script);
             Ok(crate::output::stdout().write_all(&script)?)
         }
-        Command::Version(v) => version(v.output.as_deref()),
+        KontikiCommand::Version(v) => version(v.output.as_deref()),
     }
 }
 
 /// Starts logging, and resolves the configuration. `HostFacts` takes the name of the pod bridge to ignore the addresses on it.
-async fn node_config(node: args::NodeArgs) -> Result<Config> {
+async fn node_config(node: args::NodeArgs) -> Result<KontikiConfig> {
     let options = read_options(node)?;
     let host = HostFacts::read(options.pod_bridge.as_deref()).await;
-    Config::resolve(options, &host)
+    KontikiConfig::resolve(options, &host)
 }
 
 /// Like [`node_config`], with the address ranges of the node's cluster, which identify the routes to remove. The ranges come from the
 /// membership record (`cluster.json`), which is ignored if it is unusable.
-async fn teardown_config(node: args::NodeArgs) -> Result<Config> {
+async fn teardown_config(node: args::NodeArgs) -> Result<KontikiConfig> {
     let options = read_options(node)?;
     let host = HostFacts::read(options.pod_bridge.as_deref()).await;
     let record = MembershipRecord::read(&config::data_dir(&options))
         .ok()
         .flatten();
-    let cluster_config = record
-        .and_then(|r| Config::resolve(r.settings.apply_as_defaults(options.clone()), &host).ok());
-    cluster_config.map_or_else(|| Config::resolve(options, &host), Ok)
+    let cluster_config = record.and_then(|r| {
+        KontikiConfig::resolve(r.settings.apply_as_defaults(options.clone()), &host).ok()
+    });
+    cluster_config.map_or_else(|| KontikiConfig::resolve(options, &host), Ok)
 }
 
 /// Like [`node_config`], with the settings of this node's cluster as defaults. Also returns the explicit options.
-async fn config_with_cluster_defaults(node: args::NodeArgs) -> Result<(Options, Config)> {
+async fn config_with_cluster_defaults(node: args::NodeArgs) -> Result<(Options, KontikiConfig)> {
     let options = read_options(node)?;
     let host = HostFacts::read(options.pod_bridge.as_deref()).await;
     let Some(record) = MembershipRecord::read(&config::data_dir(&options))? else {
-        let config = Config::resolve(options.clone(), &host)?;
+        let config = KontikiConfig::resolve(options.clone(), &host)?;
         return Ok((options, config));
     };
     let mut with_cluster = match record.immutable_settings() {
@@ -191,7 +194,7 @@ async fn config_with_cluster_defaults(node: args::NodeArgs) -> Result<(Options, 
             .node_name
             .get_or_insert_with(|| name.to_owned());
     }
-    let config = Config::resolve(with_cluster, &host)?;
+    let config = KontikiConfig::resolve(with_cluster, &host)?;
     record.check_options_match_cluster_settings(&options, &config)?;
     Ok((options, config))
 }
@@ -200,8 +203,8 @@ async fn config_with_cluster_defaults(node: args::NodeArgs) -> Result<(Options, 
 fn read_options(node: args::NodeArgs) -> Result<Options> {
     let options = config::merge_config_file(node.options, node.config.as_deref())?;
     let format = match options.log_format.as_deref() {
-        None | Some("text") => logging::Format::Text,
-        Some("json") => logging::Format::Json,
+        None | Some("text") => logging::LogFormat::Text,
+        Some("json") => logging::LogFormat::Json,
         Some(other) => bail!("--log-format {other:?} is not known; use text or json"),
     };
     logging::init(
@@ -292,15 +295,15 @@ async fn service_accounts(s: &args::ServiceAccountsCommand) -> Result<()> {
 }
 
 async fn token(command: &args::TokenCommand) -> Result<()> {
-    use kontiki_cli::token::{self, Role, TokenSpec};
+    use kontiki_cli::token::{self, JoinRole, TokenSpec};
     let out = &mut crate::output::stdout();
     match command {
         args::TokenCommand::Create(create) => {
             let spec = TokenSpec {
                 role: if create.role == "server" {
-                    Role::Server
+                    JoinRole::Server
                 } else {
-                    Role::Worker
+                    JoinRole::Worker
                 },
                 ttl: token::parse_ttl(&create.ttl).map_err(|e| anyhow::anyhow!("--ttl {e}"))?,
                 description: create.description.clone(),

@@ -21,7 +21,7 @@ use kontiki_api::taints::Taint;
 use kontiki_apiserver::TokenIssuer;
 use kontiki_base::{DualStack, IpFamily, ip};
 use kontiki_cli::duration;
-use kontiki_cli::token::Role;
+use kontiki_cli::token::JoinRole;
 pub(crate) use kontiki_machine::Options;
 use kontiki_pki::BootstrapToken;
 
@@ -63,7 +63,7 @@ pub(crate) enum NetworkPolicyMode {
 /// The complete and validated configuration of a node.
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "the fields are documented as options")]
-pub(crate) struct Config {
+pub(crate) struct KontikiConfig {
     pub(crate) data_dir: PathBuf,
     pub(crate) config_dir: PathBuf,
     pub(crate) run_dir: PathBuf,
@@ -93,7 +93,7 @@ pub(crate) struct Config {
     pub(crate) controllers: Vec<String>,
     pub(crate) signing_duration: Duration,
     /// Bootstrap tokens that are created with a new cluster.
-    pub(crate) initial_tokens: Vec<(Role, BootstrapToken)>,
+    pub(crate) initial_tokens: Vec<(JoinRole, BootstrapToken)>,
     pub(crate) node_name: String,
     /// The node's address in the primary family.
     pub(crate) node_ip: IpAddr,
@@ -177,12 +177,12 @@ pub(crate) fn data_dir(options: &Options) -> PathBuf {
         .unwrap_or_else(|| DEFAULT_DATA_DIR.into())
 }
 
-impl Config {
+impl KontikiConfig {
     /// Validates the options and adds defaults. The defaults for the node's name, address and CNI plugins come from `host`.
     ///
     /// # Errors
     /// An option is invalid, or two conflict; the message names them.
-    pub(crate) fn resolve(options: Options, host: &HostFacts) -> Result<Config> {
+    pub(crate) fn resolve(options: Options, host: &HostFacts) -> Result<KontikiConfig> {
         let data_dir = data_dir(&options);
         let snapshots = SnapshotConfig::resolve(&options, &data_dir)?;
         let audit = AuditOptions::resolve(&options)?;
@@ -246,12 +246,12 @@ impl Config {
         for (flag, role, text) in [
             (
                 "--initial-server-token",
-                Role::Server,
+                JoinRole::Server,
                 options.initial_server_token,
             ),
             (
                 "--initial-worker-token",
-                Role::Worker,
+                JoinRole::Worker,
                 options.initial_worker_token,
             ),
         ] {
@@ -266,7 +266,7 @@ impl Config {
         let config_dir = options
             .config_dir
             .unwrap_or_else(|| DEFAULT_CONFIG_DIR.into());
-        let config = Config {
+        let config = KontikiConfig {
             data_dir,
             pod_manifest_path: options
                 .pod_manifest_path
@@ -489,8 +489,8 @@ fn signing_duration(text: Option<&str>) -> Result<Duration> {
 mod tests {
     use super::*;
 
-    fn resolve(yaml: &str) -> Result<Config> {
-        Config::resolve(Options::parse(yaml)?, &HostFacts::fake())
+    fn resolve(yaml: &str) -> Result<KontikiConfig> {
+        KontikiConfig::resolve(Options::parse(yaml)?, &HostFacts::fake())
     }
 
     #[test]

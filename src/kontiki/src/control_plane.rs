@@ -39,8 +39,8 @@ pub(crate) struct ControlPlane {
 
 /// The configuration of scheduler and controllers.
 pub(crate) struct ControlLoops {
-    pub(crate) scheduler: kontiki_scheduler::Config,
-    pub(crate) controllers: kontiki_controllers::Config,
+    pub(crate) scheduler: kontiki_scheduler::SchedulerConfig,
+    pub(crate) controllers: kontiki_controllers::ControllersConfig,
     /// The API objects that a cluster has from its first start.
     pub(crate) bootstrap_objects: Vec<BootstrapObject>,
     /// `None` if Ingresses are left to an add-on.

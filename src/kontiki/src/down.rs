@@ -11,7 +11,7 @@ use kontiki_host::HostNetwork;
 use kontiki_host::cgroups::KernelCgroups;
 use kontiki_host::mounts::{KernelMounts, Mounts};
 
-use crate::config::Config;
+use crate::config::KontikiConfig;
 use crate::run_dir_lock::RunDirLock;
 use crate::worker;
 
@@ -28,7 +28,7 @@ pub(crate) enum KeptFiles {
 ///
 /// # Errors
 /// The process does not stop, or something cannot be removed; the message lists it.
-pub(crate) async fn down(config: &Config, keep: KeptFiles) -> Result<()> {
+pub(crate) async fn down(config: &KontikiConfig, keep: KeptFiles) -> Result<()> {
     clean_up_stopped_node(
         config,
         keep,
@@ -43,7 +43,7 @@ pub(crate) async fn down(config: &Config, keep: KeptFiles) -> Result<()> {
 /// # Errors
 /// Something cannot be removed; the message lists it.
 pub(crate) async fn clean_up_stopped_node(
-    config: &Config,
+    config: &KontikiConfig,
     keep: KeptFiles,
     _lock: RunDirLock,
 ) -> Result<()> {
@@ -96,7 +96,7 @@ fn unmount_all(
 }
 
 /// Removes the gateway's process, pods, containerd, cgroups, rules and links. Returns the failures.
-async fn remove_from_kernel(config: &Config, keep: KeptFiles) -> Vec<String> {
+async fn remove_from_kernel(config: &KontikiConfig, keep: KeptFiles) -> Vec<String> {
     GatewayProxy::kill_process(&config.run_dir);
     let runtime = worker::containerd_config(config);
     let mut failures = Vec::new();
@@ -141,7 +141,7 @@ async fn remove_from_kernel(config: &Config, keep: KeptFiles) -> Vec<String> {
     failures
 }
 
-async fn remove_pod_network(config: &Config, host: &HostNetwork) -> Result<()> {
+async fn remove_pod_network(config: &KontikiConfig, host: &HostNetwork) -> Result<()> {
     kontiki_networkpolicy::cleanup(&*host.nft).await?;
     let network = worker::pod_network_config(config);
     Ok(kontiki_network::cleanup(&network, host).await?)

@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::{ApiError, Reason};
-use kontiki_apiserver::custom_endpoints::{EndpointRequest, EndpointResponse, Endpoints};
+use kontiki_apiserver::custom_endpoints::{CustomEndpoints, EndpointRequest, EndpointResponse};
 use kontiki_apiserver::encryption::EncryptedStore;
 use kontiki_apiserver::service_account_keys::ServiceAccountKeys;
 use kontiki_pki::ClusterKeys;
-use kontiki_raft::{ClusterError, MemberStatus, RaftStore, Role, StoreError};
+use kontiki_raft::{ClusterError, MemberRole, MemberStatus, RaftStore, StoreError};
 use serde_json::{Value, json};
 
 use crate::cluster::ClusterSettings;
@@ -63,7 +63,7 @@ pub(crate) struct KontikiHttpEndpoints {
 }
 
 #[async_trait]
-impl Endpoints for KontikiHttpEndpoints {
+impl CustomEndpoints for KontikiHttpEndpoints {
     async fn handle(&self, call: EndpointRequest) -> Result<EndpointResponse, ApiError> {
         let parts: Vec<&str> = call.path.trim_end_matches('/').splitn(2, '/').collect();
         match (call.method.as_str(), parts.as_slice()) {
@@ -231,8 +231,8 @@ fn to_json(member: &MemberStatus) -> Value {
         "name": member.member.name,
         "address": member.member.address,
         "role": match member.role {
-            Role::Voter => "voter",
-            Role::Learner => "learner",
+            MemberRole::Voter => "voter",
+            MemberRole::Learner => "learner",
         },
         "leader": member.leader,
         "lagEntries": member.lag,
@@ -323,10 +323,12 @@ mod tests {
                 body: body.to_string().into(),
             };
             endpoints.handle(call).await.map(|a| match a.content {
-                kontiki_apiserver::custom_endpoints::Content::Full(b) => {
+                kontiki_apiserver::custom_endpoints::EndpointContent::Full(b) => {
                     serde_json::from_slice::<Value>(&b).expect("JSON")
                 }
-                kontiki_apiserver::custom_endpoints::Content::Stream(_) => panic!("no stream"),
+                kontiki_apiserver::custom_endpoints::EndpointContent::Stream(_) => {
+                    panic!("no stream")
+                }
             })
         };
         let list = call("GET", "members", Value::Null).await.expect("a list");

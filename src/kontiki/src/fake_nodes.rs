@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use kontiki_base::{CancellationToken, Metrics, Tasks, logging};
-use kontiki_client::{Config as RemoteConfig, Kubeconfig, RestClient};
+use kontiki_client::{Kubeconfig, RestClient, RestClientConfig};
 use kontiki_host::mounts::{KernelMounts, Mounts};
 use kontiki_kubelet::fake_runtime::FakeRuntime;
 use kontiki_kubelet::{Host, Kubelet};
@@ -46,13 +46,13 @@ pub(crate) struct FakeNodesArgs {
 /// # Errors
 /// The credentials are not usable, or a kubelet does not start.
 pub(crate) async fn run(args: &FakeNodesArgs) -> Result<()> {
-    logging::init("warn", logging::Format::Text)?;
+    logging::init("warn", logging::LogFormat::Text)?;
     crate::file_limit::raise_file_limit();
     let tasks = Tasks::new(CancellationToken::new());
     let credentials = Kubeconfig::read(&args.kubeconfig)?;
-    let config = RemoteConfig {
+    let config = RestClientConfig {
         masters: args.masters.clone(),
-        ..RemoteConfig::from(credentials)
+        ..RestClientConfig::from(credentials)
     };
     let data_dir = args.data_dir.join("data");
     std::fs::create_dir_all(&data_dir)
@@ -82,14 +82,14 @@ pub(crate) async fn run(args: &FakeNodesArgs) -> Result<()> {
         let pods = Ipv4Addr::from_bits(POD_ADDRESSES.to_bits() + index * 256);
         FakeRuntime::serve(&socket, pods).context("the container runtime does not start")?;
         let loopback = IpAddr::from(Ipv4Addr::LOCALHOST);
-        let kubelet = kontiki_kubelet::Config {
+        let kubelet = kontiki_kubelet::KubeletConfig {
             node_labels: vec![(FAKE_NODE_LABEL.to_owned(), "true".to_owned())],
             root_dir: root.join("kubelet"),
             pod_logs_dir: root.join("logs"),
             cri_socket: socket,
             listen: SocketAddr::new(loopback, 0),
             version: VERSION.to_owned(),
-            ..kontiki_kubelet::Config::new(&name, loopback, server.clone())
+            ..kontiki_kubelet::KubeletConfig::new(&name, loopback, server.clone())
         };
         let metrics = Metrics::default();
         Kubelet::start(kubelet, api, Host::fake(), &metrics, &tasks)

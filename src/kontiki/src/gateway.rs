@@ -8,14 +8,14 @@ use kontiki_base::Tasks;
 use kontiki_gateway::{Gateway, GatewayOptions, GatewayProxy, GatewayProxyOptions};
 use kontiki_reconcile::Api;
 
-use crate::config::Config;
+use crate::config::KontikiConfig;
 
 /// Where the proxy's process serves its metrics.
 const METRICS_ADDRESS: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 10254);
 
 /// Starts the gateway. If the gateway is turned off, removes what an earlier run has left instead.
-pub(crate) fn start(config: &Config, api: &Arc<dyn Api>, tasks: &Tasks) -> Result<()> {
+pub(crate) fn start(config: &KontikiConfig, api: &Arc<dyn Api>, tasks: &Tasks) -> Result<()> {
     let Some(gateway) = config.gateway else {
         GatewayProxy::kill_process(&config.run_dir);
         // This annotation of the Node lists the ports that its gateway serves. The addresses of Ingresses are derived from it.

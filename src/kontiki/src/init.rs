@@ -19,7 +19,7 @@ use kontiki_host::sysctl::{ProcSys, Sysctls};
 use kontiki_host::{Links, Mac};
 use kontiki_machine::config::{NetworkConfig, TimeConfig};
 use kontiki_machine::sources::{self, ConfigCandidate, ResolvedConfig, SourceError};
-use kontiki_machine::{LaunchSpec, MachineConfig, Role, metadata};
+use kontiki_machine::{LaunchSpec, MachineConfig, MachineRole, metadata};
 use kontiki_os::api::{MachineAction, MachineControl as _};
 use kontiki_os::console::{Console, MachineStatus};
 use kontiki_os::network::{LinkStatuses, NetworkManager};
@@ -63,7 +63,7 @@ pub(crate) fn run(init: &args::InitArgs) -> Result<()> {
 
 /// Runs the machine until it is shut down, rebooted or reset.
 async fn run_worker() -> Result<()> {
-    logging::init("info", logging::Format::Text)?;
+    logging::init("info", logging::LogFormat::Text)?;
     let tasks = Tasks::default();
     let status = MachineStatus {
         version: VERSION.into(),
@@ -275,9 +275,9 @@ fn spawn_node_process(launch: LaunchSpec, console: &Console, tasks: &Tasks) {
 
 fn role_text(config: &MachineConfig) -> &'static str {
     match config.role {
-        Role::Master => "master",
-        Role::Worker => "worker",
-        Role::MasterWorker => "master and worker",
+        MachineRole::Master => "master",
+        MachineRole::Worker => "worker",
+        MachineRole::MasterWorker => "master and worker",
     }
 }
 

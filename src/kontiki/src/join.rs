@@ -15,7 +15,7 @@ use kontiki_pki::{BootstrapToken, Identity};
 
 use crate::args;
 use crate::cluster::ClusterSettings;
-use crate::config::{Config, Options};
+use crate::config::{KontikiConfig, Options};
 use crate::host_facts::HostFacts;
 
 /// The number of hex digits of a pin: the SHA-256 hash of the CA's public key, as in `--discovery-token-ca-cert-hash`.
@@ -157,15 +157,15 @@ fn check_port_is_free(address: IpAddr, port: u16, program: &str) -> Result<()> {
 async fn with_cluster_settings(
     options: Options,
     settings: &ClusterSettings,
-    config: Config,
-) -> Result<Config> {
+    config: KontikiConfig,
+) -> Result<KontikiConfig> {
     // `HostFacts::read` takes the name of the pod bridge in order to ignore its addresses.
     let host = HostFacts {
         name: Some(config.node_name),
         cni_bin_dir: config.cni_bin_dir,
         ..HostFacts::read(Some(&config.pod_bridge)).await
     };
-    Config::resolve(settings.apply_as_defaults(options), &host)
+    KontikiConfig::resolve(settings.apply_as_defaults(options), &host)
 }
 
 #[cfg(test)]
@@ -178,7 +178,7 @@ mod tests {
 
     fn read(args: &[&str]) -> Result<JoinTarget, String> {
         let args = ["kontiki", "join"].iter().chain(args);
-        let args::Command::Join(join) = args::Args::parse_from(args).command else {
+        let args::KontikiCommand::Join(join) = args::Args::parse_from(args).command else {
             panic!("not a join command")
         };
         JoinTarget::read(&join).map_err(|e| e.to_string())

@@ -220,7 +220,7 @@ pub(crate) async fn run(command: LabCommand) -> Result<()> {
         LabCommand::Exec(e) => exec(&e),
         LabCommand::Down(d) => Ok(kontiki_lab::down(&d.dir)?),
         LabCommand::Supervise(d) => {
-            logging::init("info", logging::Format::Text)?;
+            logging::init("info", logging::LogFormat::Text)?;
             Ok(kontiki_lab::supervise(&d.dir).await?)
         }
         LabCommand::Node => Ok(kontiki_lab::run_node()?),

@@ -11,7 +11,7 @@ use kontiki_reconcile::Client;
 use crate::agent::JoinedWorker;
 use crate::args;
 use crate::cluster::DiskState;
-use crate::config::Config;
+use crate::config::KontikiConfig;
 use crate::down::{self, KeptFiles};
 use crate::run_dir_lock::RunDirLock;
 
@@ -19,7 +19,7 @@ use crate::run_dir_lock::RunDirLock;
 ///
 /// # Errors
 /// This machine is not a worker, the cluster does not respond, or the drain fails. The worker then keeps running, and stays cordoned.
-pub(crate) async fn leave(args: &args::LeaveArgs, config: &Config) -> Result<()> {
+pub(crate) async fn leave(args: &args::LeaveArgs, config: &KontikiConfig) -> Result<()> {
     let timeout = drain_timeout(&args.timeout)?;
     let Some(joined) = JoinedWorker::read(config)? else {
         if DiskState::read(config)?.is_joined_master() {

@@ -10,7 +10,7 @@ use kontiki_raft::Store;
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::config::Config;
+use crate::config::KontikiConfig;
 use crate::file_limit::raise_file_limit;
 use crate::master::{GracefulShutdown, Master};
 use crate::run_dir_lock::RunDirLock;
@@ -27,7 +27,7 @@ struct RunningComponents {
 }
 
 /// Runs master and worker. `_lock` is held until the process exits.
-pub(crate) async fn run_up(config: &Config, _lock: RunDirLock) -> Result<()> {
+pub(crate) async fn run_up(config: &KontikiConfig, _lock: RunDirLock) -> Result<()> {
     raise_file_limit();
     let (tasks, running) = tasks_until_signal(config);
     let metrics = metrics();
@@ -47,7 +47,7 @@ pub(crate) async fn run_up(config: &Config, _lock: RunDirLock) -> Result<()> {
 }
 
 /// Runs a master. `_lock` is held until the process exits.
-pub(crate) async fn run_server(config: &Config, _lock: RunDirLock) -> Result<()> {
+pub(crate) async fn run_server(config: &KontikiConfig, _lock: RunDirLock) -> Result<()> {
     raise_file_limit();
     let (tasks, running) = tasks_until_signal(config);
     let master = cancel_on_error(&tasks, master::start(config, &metrics(), &tasks).await)?;
@@ -56,7 +56,7 @@ pub(crate) async fn run_server(config: &Config, _lock: RunDirLock) -> Result<()>
 }
 
 /// Runs a worker. `_lock` is held until the process exits.
-pub(crate) async fn run_agent(config: &Config, _lock: RunDirLock) -> Result<()> {
+pub(crate) async fn run_agent(config: &KontikiConfig, _lock: RunDirLock) -> Result<()> {
     crate::cluster::MembershipRecord::persist_added_ip_family(config)?;
     raise_file_limit();
     let (tasks, running) = tasks_until_signal(config);
@@ -80,7 +80,7 @@ fn metrics() -> Metrics {
 
 /// A task group that SIGTERM and SIGINT cancel: after the graceful shutdown of the components, or at once on a second signal. SIGPWR, which
 /// the node image sends before the machine shuts down, only terminates the node's pods.
-fn tasks_until_signal(config: &Config) -> (Tasks, RunningComponents) {
+fn tasks_until_signal(config: &KontikiConfig) -> (Tasks, RunningComponents) {
     let tasks = Tasks::new(CancellationToken::new());
     let (token, running) = (tasks.token().clone(), RunningComponents::default());
     let (components, run_dir) = (running.clone(), config.run_dir.clone());

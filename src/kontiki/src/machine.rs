@@ -18,7 +18,7 @@ use kontiki_machine::{MachineConfig, diff};
 use kontiki_pki::tls::ReloadableCertificate;
 use kontiki_pki::{Ca, Identity};
 
-use crate::config::Config;
+use crate::config::KontikiConfig;
 use crate::host_facts::HostFacts;
 
 /// The subcommands of `machine`.
@@ -106,7 +106,7 @@ pub(crate) fn parse_and_validate(text: &str) -> Result<MachineConfig> {
         check_ca(pair, config.cluster.ca_pin.as_deref())?;
     }
     // The options with which the machine would run `kontiki`: the config's `options`, and those that its other fields imply.
-    Config::resolve(config.program_options(), &placeholder_host_facts(&config))
+    KontikiConfig::resolve(config.program_options(), &placeholder_host_facts(&config))
         .context("options")?;
     Ok(config)
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use async_trait::async_trait;
 use kontiki_apiserver::encryption::{EncryptedStore, EncryptionConfig};
-use kontiki_apiserver::masters::{Members, Registration};
+use kontiki_apiserver::masters::{MasterRegistration, Members};
 use kontiki_apiserver::service_account_keys::{ServiceAccountKeys, ServiceAccountKeysConfig};
 use kontiki_apiserver::{
     AdmissionConfiguration, ApiServer, KubeletAccess, RunningApiServer, masters,
@@ -22,7 +22,7 @@ use kontiki_reconcile::{Api, SharedInformerFactory};
 
 use crate::certificates::{self, MasterCertificates, apiserver_names};
 use crate::cluster::{self, ClusterSettings};
-use crate::config::{AuditOptions, Config};
+use crate::config::{AuditOptions, KontikiConfig};
 use crate::control_plane::{ControlLoops, ControlPlane};
 use crate::endpoints::KontikiHttpEndpoints;
 use crate::node_events::NodeEvents;
@@ -47,7 +47,7 @@ pub(crate) struct Master {
 /// Moves clients and the Raft leadership to other masters before this one stops.
 pub(crate) struct GracefulShutdown {
     apiserver: Arc<RunningApiServer>,
-    registration: Registration,
+    registration: MasterRegistration,
     store: Arc<RaftStore>,
 }
 
@@ -101,7 +101,11 @@ fn admission_configuration(file: Option<&Path>) -> Result<AdmissionConfiguration
 ///
 /// # Errors
 /// A component does not start; the message has its name and the reason.
-pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> Result<Master> {
+pub(crate) async fn start(
+    config: &KontikiConfig,
+    metrics: &Metrics,
+    tasks: &Tasks,
+) -> Result<Master> {
     let audit = config.audit.as_ref().map(AuditOptions::read).transpose()?;
     let opened = cluster::open(config, tasks.token()).await?;
     let (store, certificates) = (opened.store, Arc::new(opened.certificates));
@@ -140,7 +144,7 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
         encryption: Some(encrypted.clone()),
         service_account_keys: Some(service_account_keys.clone()),
     };
-    let apiserver_config = kontiki_apiserver::Config {
+    let apiserver_config = kontiki_apiserver::ApiServerConfig {
         listen: vec![SocketAddr::new(config.bind_address, config.secure_port)],
         advertise_address: config.advertise_address,
         serving_certificate: certificates.apiserver.clone(),
@@ -206,7 +210,7 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
         address: SocketAddr::new(config.advertise_address, port),
     };
     // Registers this master as an endpoint of the Service `kubernetes`.
-    let registration = Registration::start(&this_master, &api, Arc::new(SystemClock), tasks);
+    let registration = MasterRegistration::start(&this_master, &api, Arc::new(SystemClock), tasks);
     let shutdown = Arc::new(GracefulShutdown {
         apiserver,
         registration,
@@ -236,8 +240,8 @@ fn stop_on_failure(store: &Arc<RaftStore>, tasks: &Tasks) {
 ///
 /// # Errors
 /// The file cannot be read, or is not valid.
-fn scheduler_config(config: &Config) -> Result<kontiki_scheduler::Config> {
-    let mut scheduler = kontiki_scheduler::Config::default();
+fn scheduler_config(config: &KontikiConfig) -> Result<kontiki_scheduler::SchedulerConfig> {
+    let mut scheduler = kontiki_scheduler::SchedulerConfig::default();
     if let Some(path) = &config.scheduler_config {
         let file = path.display();
         let text = std::fs::read_to_string(path)
@@ -253,7 +257,7 @@ fn scheduler_config(config: &Config) -> Result<kontiki_scheduler::Config> {
 /// # Errors
 /// The cluster's CA is not usable, or the configuration of the scheduler is not valid.
 fn control_loops(
-    config: &Config,
+    config: &KontikiConfig,
     certificates: &MasterCertificates,
     apiserver: &Arc<RunningApiServer>,
 ) -> Result<Option<ControlLoops>> {
@@ -267,7 +271,7 @@ fn control_loops(
     });
     Ok(Some(ControlLoops {
         scheduler: scheduler_config(config)?,
-        controllers: kontiki_controllers::Config {
+        controllers: kontiki_controllers::ControllersConfig {
             cluster_cidr: config.cluster_cidr.to_string(),
             root_ca_pem: ca.cert_pem().to_owned(),
             signing_ca: Some(Arc::new(Ca::from_pem(ca.cert_pem(), ca.key_pem())?)),
@@ -279,7 +283,7 @@ fn control_loops(
                 pool: config.load_balancer_pool,
                 host_ports: config.listening_tcp_ports(),
             },
-            ..kontiki_controllers::Config::default()
+            ..kontiki_controllers::ControllersConfig::default()
         },
         bootstrap_objects: bootstrap_objects::objects(config, ca.cert_pem()),
         gateway: config.gateway,

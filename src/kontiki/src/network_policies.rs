@@ -12,7 +12,7 @@ use kontiki_kubelet::NetworkAdmission;
 use kontiki_networkpolicy::{NetworkPolicies, NetworkPolicyConfig};
 use kontiki_reconcile::Api;
 
-use crate::config::{Config, NetworkPolicyMode};
+use crate::config::{KontikiConfig, NetworkPolicyMode};
 
 #[derive(Debug)]
 struct PolicyAdmission(NetworkPolicies);
@@ -28,7 +28,7 @@ impl NetworkAdmission for PolicyAdmission {
 
 /// Starts to enforce policies. If enforcement is turned off, removes the rules of an earlier run and returns `None`.
 pub(crate) async fn start(
-    config: &Config,
+    config: &KontikiConfig,
     api: &Arc<dyn Api>,
     host: &HostNetwork,
     tasks: &Tasks,

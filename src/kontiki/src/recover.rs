@@ -6,17 +6,17 @@ use std::net::SocketAddr;
 use anyhow::{Context, Result, bail};
 use kontiki_pki::CertificateProfile;
 use kontiki_raft::recover::{PeerQuorumStatus, Recovery};
-use kontiki_raft::{Member, PeerConfig, Role};
+use kontiki_raft::{Member, MemberRole, PeerConfig};
 
 use crate::cluster::{self, DiskState};
-use crate::config::Config;
+use crate::config::KontikiConfig;
 use crate::{args, certificates};
 
 /// Recovers the cluster. The caller holds the lock of the run directory.
 ///
 /// # Errors
 /// The cluster still has a quorum, or the disk does not belong to a master. Nothing is changed then.
-pub(crate) async fn recover(args: &args::RecoverArgs, config: &Config) -> Result<()> {
+pub(crate) async fn recover(args: &args::RecoverArgs, config: &KontikiConfig) -> Result<()> {
     let path = cluster::store_path(config);
     let disk = DiskState::read(config)?;
     let Some(pki) = &disk.pki else {
@@ -51,7 +51,7 @@ pub(crate) async fn recover(args: &args::RecoverArgs, config: &Config) -> Result
     let voters = recovery
         .members()
         .iter()
-        .filter(|(.., role)| *role == Role::Voter)
+        .filter(|(.., role)| *role == MemberRole::Voter)
         .count();
     writeln!(
         out,

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail};
 use rustix::fs::FlockOperation;
 use rustix::process::{Pid, Signal};
 
-use crate::config::Config;
+use crate::config::KontikiConfig;
 
 /// How long the process may take to stop after each signal.
 const STOP_DEADLINE: Duration = Duration::from_secs(15);
@@ -26,7 +26,7 @@ pub(crate) struct RunDirLock {
 /// The PID file, in the run directory.
 pub(crate) const PID_FILE: &str = "kontiki.pid";
 
-fn pid_file(config: &Config) -> PathBuf {
+fn pid_file(config: &KontikiConfig) -> PathBuf {
     config.run_dir.join(PID_FILE)
 }
 
@@ -35,7 +35,7 @@ impl RunDirLock {
     ///
     /// # Errors
     /// Another process has locked it, or it cannot be created.
-    pub(crate) fn acquire(config: &Config) -> Result<RunDirLock> {
+    pub(crate) fn acquire(config: &KontikiConfig) -> Result<RunDirLock> {
         RunDirLock::try_acquire(config)?.with_context(|| {
             format!(
                 "a node is already running in {}; stop it with `kontiki down`, or give this one directories of its own",
@@ -49,7 +49,7 @@ impl RunDirLock {
     ///
     /// # Errors
     /// The process does not stop.
-    pub(crate) async fn stop_holder_and_acquire(config: &Config) -> Result<RunDirLock> {
+    pub(crate) async fn stop_holder_and_acquire(config: &KontikiConfig) -> Result<RunDirLock> {
         if let Some(lock) = RunDirLock::try_acquire(config)? {
             return Ok(lock);
         }
@@ -73,7 +73,7 @@ impl RunDirLock {
     }
 
     /// Locks the run directory; `None` if another process has locked it.
-    fn try_acquire(config: &Config) -> Result<Option<RunDirLock>> {
+    fn try_acquire(config: &KontikiConfig) -> Result<Option<RunDirLock>> {
         let path = pid_file(config);
         std::fs::create_dir_all(&config.run_dir)
             .with_context(|| format!("cannot make {}", config.run_dir.display()))?;
@@ -131,7 +131,7 @@ mod tests {
             run_dir: Some(run_dir.clone()),
             ..Options::default()
         };
-        let config = Config::resolve(options, &HostFacts::fake()).expect("valid");
+        let config = KontikiConfig::resolve(options, &HostFacts::fake()).expect("valid");
         let lock = RunDirLock::acquire(&config).expect("it is free");
         let text = std::fs::read_to_string(pid_file(&config)).expect("there");
         assert_eq!(text.trim(), std::process::id().to_string());

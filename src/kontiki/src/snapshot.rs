@@ -18,14 +18,14 @@ use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use kontiki_backup::{BucketOptions, Destination, SnapshotName, Upload};
+use kontiki_backup::{BackupDestination, BucketOptions, SnapshotName, Upload};
 use kontiki_client::RestClient;
 use kontiki_pki::encryption::{self, KeyId};
 use kontiki_raft::backup::{BackupHeader, BackupSummary, StoppedStore, read_header};
 use tokio::sync::oneshot;
 
 use crate::cluster::{self, DiskState};
-use crate::config::Config;
+use crate::config::KontikiConfig;
 use crate::{args, certificates};
 pub(crate) use section::KeysAndSettingsSection;
 pub(crate) use source::SnapshotSource;
@@ -47,7 +47,7 @@ fn snapshot_name(header: &BackupHeader) -> SnapshotName {
 pub(crate) async fn save(
     args: &args::SnapshotSaveArgs,
     kubeconfig: &Path,
-    config: &Config,
+    config: &KontikiConfig,
 ) -> Result<()> {
     let destination = config.snapshots.open_destination()?;
     let started_at = Instant::now();
@@ -127,7 +127,7 @@ async fn snapshot_from_api(kubeconfig: &Path) -> Result<(BackupHeader, Chunks)> 
 }
 
 /// A snapshot from the disk of a stopped master.
-async fn snapshot_from_disk(config: &Config) -> Result<(BackupHeader, Chunks)> {
+async fn snapshot_from_disk(config: &KontikiConfig) -> Result<(BackupHeader, Chunks)> {
     let disk = DiskState::read(config)?;
     let (Some(pki), Some(record)) = (&disk.pki, &disk.membership) else {
         bail!(
@@ -167,7 +167,7 @@ async fn snapshot_from_disk(config: &Config) -> Result<(BackupHeader, Chunks)> {
 ///
 /// # Errors
 /// The destination cannot be read.
-pub(crate) async fn list(config: &Config) -> Result<()> {
+pub(crate) async fn list(config: &KontikiConfig) -> Result<()> {
     let destination = config.snapshots.open_destination()?;
     let entries = destination.list().await?;
     let mut out = crate::output::stdout();
@@ -204,7 +204,7 @@ pub(crate) async fn list(config: &Config) -> Result<()> {
 ///
 /// # Errors
 /// The snapshot is damaged; the message says where.
-pub(crate) async fn verify(args: &args::SnapshotReadArgs, config: &Config) -> Result<()> {
+pub(crate) async fn verify(args: &args::SnapshotReadArgs, config: &KontikiConfig) -> Result<()> {
     let (location, chunks) = open_snapshot(&args.snapshot, config).await?;
     let (summary, key) = verify_and_read_key_id(chunks)
         .await
@@ -242,7 +242,7 @@ pub(crate) async fn verify(args: &args::SnapshotReadArgs, config: &Config) -> Re
 }
 
 /// Opens a snapshot by its path, or by its name in the destination. Also returns its full name for messages.
-async fn open_snapshot(snapshot: &str, config: &Config) -> Result<(String, Chunks)> {
+async fn open_snapshot(snapshot: &str, config: &KontikiConfig) -> Result<(String, Chunks)> {
     if snapshot.contains('/') || Path::new(snapshot).is_file() {
         let chunks = read_file(Path::new(snapshot)).await?;
         return Ok((snapshot.to_owned(), chunks));
@@ -257,7 +257,8 @@ async fn read_file(file: &Path) -> Result<Chunks> {
     let (Some(directory), Some(name)) = (absolute.parent(), absolute.file_name()) else {
         bail!("{} is not a file", file.display());
     };
-    let directory = Destination::open(&directory.to_string_lossy(), &BucketOptions::default())?;
+    let directory =
+        BackupDestination::open(&directory.to_string_lossy(), &BucketOptions::default())?;
     Ok(directory.read(&name.to_string_lossy()).await?)
 }
 

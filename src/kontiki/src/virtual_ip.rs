@@ -6,7 +6,7 @@
 
 // Transfers the Raft leadership when this master's API server stops responding.
 mod health;
-// The state machine. Its state, a `Claim`, is this master's progress from probing for the address to holding it.
+// The state machine. Its state, a `VirtualIpClaim`, is this master's progress from probing for the address to holding it.
 mod plan;
 
 use std::net::IpAddr;
@@ -24,9 +24,9 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::config::Config;
+use crate::config::KontikiConfig;
 use crate::node_events::NodeEvents;
-use plan::{Claim, Step};
+use plan::{VirtualIpClaim, VirtualIpStep};
 
 /// The source component of the Events.
 const COMPONENT: &str = "kontiki-virtual-ip";
@@ -51,7 +51,7 @@ struct VirtualIp {
 /// # Errors
 /// A netlink socket cannot be opened.
 pub(crate) fn start(
-    config: &Config,
+    config: &KontikiConfig,
     store: &Arc<RaftStore>,
     api: &Arc<dyn Api>,
     own_api_server: RestClient,
@@ -97,18 +97,18 @@ impl VirtualIp {
         // A previous process may have been killed a moment ago, leaving the address behind.
         self.release().await;
         self.check_network().await;
-        let (mut claim, mut renewed_at) = (Claim::None, Instant::now());
+        let (mut claim, mut renewed_at) = (VirtualIpClaim::None, Instant::now());
         loop {
             if claim.is_held() && renewed_at.elapsed() >= LIFETIME {
                 // This process hung, and may not have learned yet that another master leads and holds the address.
                 tracing::warn!(address = %self.address, "the virtual IP was not renewed in time");
                 self.release().await;
-                claim = Claim::None;
+                claim = VirtualIpClaim::None;
             }
             let leads = leadership.borrow_and_update().is_leader;
             let (step, started) = (plan::next_step(leads, claim), Instant::now());
             claim = self.execute(step, claim).await;
-            if matches!(step, Step::Acquire | Step::Renew { .. }) {
+            if matches!(step, VirtualIpStep::Acquire | VirtualIpStep::Renew { .. }) {
                 renewed_at = started;
             }
             let next_at = async {
@@ -131,27 +131,29 @@ impl VirtualIp {
         token.cancelled().await;
     }
 
-    async fn execute(&self, step: Step, claim: Claim) -> Claim {
+    async fn execute(&self, step: VirtualIpStep, claim: VirtualIpClaim) -> VirtualIpClaim {
         let result = match step {
             // Probe results from before the leadership change are stale.
-            Step::Wait => return Claim::None,
-            Step::Release => {
+            VirtualIpStep::Wait => return VirtualIpClaim::None,
+            VirtualIpStep::Release => {
                 self.release().await;
                 tracing::info!(address = %self.address, "this master has given up the virtual IP");
-                return Claim::None;
+                return VirtualIpClaim::None;
             }
-            Step::Probe => self.probe().await.map(|owner| claim.after_probe(owner)),
-            Step::Acquire => self.renew_and_announce().await.map(|()| {
+            VirtualIpStep::Probe => self.probe().await.map(|owner| claim.after_probe(owner)),
+            VirtualIpStep::Acquire => self.renew_and_announce().await.map(|()| {
                 self.held_gauge.set(1);
                 tracing::info!(address = %self.address, "this master has the virtual IP");
-                Claim::Held { renewals: 0 }
+                VirtualIpClaim::Held { renewals: 0 }
             }),
-            Step::Renew { announce: true } => self
+            VirtualIpStep::Renew { announce: true } => self
                 .renew_and_announce()
                 .await
                 .map(|()| claim.after_renewal()),
-            Step::Renew { announce: false } => self.renew().await.map(|_| claim.after_renewal()),
-            Step::CheckDuplicate => self.probe().await.map(|owner| {
+            VirtualIpStep::Renew { announce: false } => {
+                self.renew().await.map(|_| claim.after_renewal())
+            }
+            VirtualIpStep::CheckDuplicate => self.probe().await.map(|owner| {
                 if let Some(owner) = owner {
                     self.report_conflict(owner);
                 }
@@ -170,7 +172,7 @@ impl VirtualIp {
                 let error = format!("{error:#}");
                 tracing::error!(address = %self.address, error, "the virtual IP cannot be held, trying again");
                 self.release().await;
-                Claim::None
+                VirtualIpClaim::None
             }
         }
     }

@@ -20,7 +20,7 @@ use kontiki_reconcile::Api;
 use kontiki_tunnel::AddressFilter;
 
 use crate::certificates::MasterCertificates;
-use crate::config::Config;
+use crate::config::KontikiConfig;
 use crate::version::VERSION;
 use crate::{gateway, network_policies};
 
@@ -54,7 +54,7 @@ pub(crate) fn kubelet_dir(data_dir: &Path) -> PathBuf {
 }
 
 /// The configuration of containerd.
-pub(crate) fn containerd_config(config: &Config) -> ContainerdConfig {
+pub(crate) fn containerd_config(config: &KontikiConfig) -> ContainerdConfig {
     let mut runtime = ContainerdConfig::new(&config.data_dir, &config.run_dir);
     runtime.cni_bin_dir.clone_from(&config.cni_bin_dir);
     runtime.registries_dir = config.registries_dir();
@@ -72,7 +72,7 @@ pub(crate) fn containerd_config(config: &Config) -> ContainerdConfig {
 }
 
 /// The configuration of Kontiki's pod network. With `--cni none` it is used to remove the network.
-pub(crate) fn pod_network_config(config: &Config) -> NetworkConfig {
+pub(crate) fn pod_network_config(config: &KontikiConfig) -> NetworkConfig {
     let families = config.by_family(|node_ip, service_cidr, cluster_cidr| NodeIpAndCidrs {
         node_ip,
         cluster_cidr,
@@ -95,7 +95,7 @@ pub(crate) fn pod_network_config(config: &Config) -> NetworkConfig {
 
 /// Starts the pod network. With `--cni none`, removes the network of an earlier run instead.
 async fn start_pod_network(
-    config: &Config,
+    config: &KontikiConfig,
     api: &Arc<dyn Api>,
     host: &HostNetwork,
     tasks: &Tasks,
@@ -133,7 +133,7 @@ pub(crate) struct Worker {
 /// # Errors
 /// A component does not start; the message has its name and the reason.
 pub(crate) async fn start(
-    config: &Config,
+    config: &KontikiConfig,
     api: &Arc<dyn Api>,
     tls: KubeletTls,
     metrics: &Metrics,
@@ -206,7 +206,7 @@ pub(crate) async fn start(
         &["h2", "http/1.1"],
     )?;
     let ids_per_pod = config.resources.ids_per_pod;
-    let kubelet = kontiki_kubelet::Config {
+    let kubelet = kontiki_kubelet::KubeletConfig {
         root_dir: kubelet_dir(&config.data_dir),
         pod_logs_dir: config.pod_logs_dir.clone(),
         static_pods_path: Some(config.pod_manifest_path.clone()),
@@ -243,7 +243,7 @@ pub(crate) async fn start(
         version: VERSION.to_owned(),
         // Delays the start of a pod's containers until its NetworkPolicies are enforced.
         network_admission: network_policies,
-        ..kontiki_kubelet::Config::new(&config.node_name, config.node_ip, Arc::new(server))
+        ..kontiki_kubelet::KubeletConfig::new(&config.node_name, config.node_ip, Arc::new(server))
     };
     let kubelet = Kubelet::start(
         kubelet,

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_apiserver::{
-    AdmissionConfiguration, ApiServer, Config, Leader, RunningApiServer, TokenIssuer,
+    AdmissionConfiguration, ApiServer, ApiServerConfig, Leader, RunningApiServer, TokenIssuer,
 };
 use kontiki_base::{Metrics, Tasks};
 use kontiki_client::RestClient;
@@ -37,7 +37,7 @@ async fn start_master(store: &Arc<MemoryStore>, pki: &Pki) -> Master {
     let localhost = "127.0.0.1".parse().expect("an address");
     let profile = CertificateProfile::server("kube-apiserver", &[], &[localhost]);
     let identity = pki.ca().issue(&profile).expect("a certificate");
-    let config = Config {
+    let config = ApiServerConfig {
         listen: vec!["127.0.0.1:0".parse().expect("an address")],
         advertise_address: localhost,
         serving_certificate: ReloadableCertificate::new(&identity).expect("it is usable"),
@@ -70,11 +70,11 @@ async fn start_master(store: &Arc<MemoryStore>, pki: &Pki) -> Master {
 
 fn admin_client(ca: &Ca, masters: Vec<String>) -> RestClient {
     let admin = CertificateProfile::client("kubernetes-admin", "system:masters");
-    RestClient::new(&kontiki_client::Config {
+    RestClient::new(&kontiki_client::RestClientConfig {
         masters,
         ca_pem: ca.cert_pem().to_owned(),
         identity: Some(ca.issue(&admin).expect("a certificate")),
-        ..kontiki_client::Config::default()
+        ..kontiki_client::RestClientConfig::default()
     })
     .expect("a client")
 }
@@ -250,11 +250,11 @@ async fn a_master_of_another_cluster_with_the_same_keys_is_not_used() {
         "{e:?}"
     );
     // The result is the same after a restart, with the saved cluster ID.
-    let restarted_client = RestClient::new(&kontiki_client::Config {
+    let restarted_client = RestClient::new(&kontiki_client::RestClientConfig {
         masters: vec![other.url.clone()],
         ca_pem: pki.ca().cert_pem().to_owned(),
         cluster_id: Some(id),
-        ..kontiki_client::Config::default()
+        ..kontiki_client::RestClientConfig::default()
     })
     .expect("a client");
     let e = create(&restarted_client, "two")
@@ -306,7 +306,7 @@ async fn time_to_first_binding(
         .await
         .expect("created");
     let (leader_tasks, metrics) = (master.tasks.child(), Metrics::default());
-    let config = kontiki_controllers::Config::default();
+    let config = kontiki_controllers::ControllersConfig::default();
     let began = Instant::now();
     let leader = Leader {
         term,
@@ -324,7 +324,7 @@ async fn time_to_first_binding(
         .await
         .expect("the informers catch up");
     Scheduler::start(
-        kontiki_scheduler::Config::default(),
+        kontiki_scheduler::SchedulerConfig::default(),
         informers,
         &api,
         &metrics,
@@ -380,7 +380,7 @@ async fn a_new_leader_with_warm_caches_binds_pods_at_once() {
             .await
             .expect("created");
     }
-    let config = kontiki_controllers::Config::default();
+    let config = kontiki_controllers::ControllersConfig::default();
     let informers =
         SharedInformerFactory::new(master.running.in_process.clone(), master.tasks.clone());
     Scheduler::start_informers(&informers);

@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 
-use crate::config::Config;
+use crate::config::KubeletConfig;
 use crate::huge_pages;
 use crate::machine_info::MachineInfo;
 use crate::pod::{ContainerPort, Pod, resources};
 use crate::pod_state::StatusReason;
-use crate::preemption::{self, Requirement};
+use crate::preemption::{self, ResourceShortage};
 
 // Checks a new pod against the labels and taints of the Node.
 pub(crate) mod placement;
@@ -36,7 +36,7 @@ fn other_active_pods<'a>(pod: &Pod, others: &'a [Arc<Pod>]) -> Vec<&'a Pod> {
 fn shortages(
     pod: &Pod,
     others: &[Arc<Pod>],
-    config: &Config,
+    config: &KubeletConfig,
     machine: &MachineInfo,
 ) -> impl Iterator<Item = Shortage<'static>> {
     let active = other_active_pods(pod, others);
@@ -155,7 +155,7 @@ fn conflicts(a: &ContainerPort, b: &ContainerPort) -> bool {
 pub fn rejection(
     pod: &Pod,
     others: &[Arc<Pod>],
-    config: &Config,
+    config: &KubeletConfig,
     machine: &MachineInfo,
 ) -> Option<StatusReason> {
     let os_label = pod.metadata.labels.get("kubernetes.io/os");
@@ -200,11 +200,11 @@ pub fn rejection(
 pub(crate) fn pods_to_preempt(
     pod: &Pod,
     others: &[Arc<Pod>],
-    config: &Config,
+    config: &KubeletConfig,
     machine: &MachineInfo,
 ) -> Result<Vec<Arc<Pod>>, StatusReason> {
-    let requirements: Vec<Requirement> = shortages(pod, others, config, machine)
-        .map(|s| Requirement {
+    let requirements: Vec<ResourceShortage> = shortages(pod, others, config, machine)
+        .map(|s| ResourceShortage {
             resource: s.resource,
             amount: s.requested + s.used - s.capacity,
         })
@@ -230,7 +230,7 @@ pub(crate) fn pods_to_preempt(
 pub fn resize_rejection(
     pod: &Pod,
     others: &[Arc<Pod>],
-    config: &Config,
+    config: &KubeletConfig,
     machine: &MachineInfo,
 ) -> Option<StatusReason> {
     // The first shortage that no termination can end takes precedence.

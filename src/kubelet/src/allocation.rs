@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::pod::resources::{RESIZABLE_RESOURCES, higher_of_each_limit, pod_limits};
-use crate::pod::{Container, Pod, Resources};
+use crate::pod::{Container, Pod, ResourceRequirements};
 use crate::runtime_status::{ContainerState, PodRuntimeStatus};
 
 /// The name of the checkpoint file in a pod's directory.
@@ -25,9 +25,9 @@ const VERSION: u32 = 1;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PodResources {
     /// The resources of each container, by container name.
-    pub containers: BTreeMap<String, Resources>,
+    pub containers: BTreeMap<String, ResourceRequirements>,
     /// The pod-level resources.
-    pub pod: Option<Resources>,
+    pub pod: Option<ResourceRequirements>,
 }
 
 impl PodResources {
@@ -60,9 +60,10 @@ impl PodResources {
 
     /// Compares quantities, not their notation.
     fn equals(&self, other: &PodResources) -> bool {
-        let none = Resources::default();
-        let same =
-            |a: &Resources, b: &Resources| !RESIZABLE_RESOURCES.iter().any(|r| a.differs(b, r));
+        let none = ResourceRequirements::default();
+        let same = |a: &ResourceRequirements, b: &ResourceRequirements| {
+            !RESIZABLE_RESOURCES.iter().any(|r| a.differs(b, r))
+        };
         let pod_level = |r: &PodResources| r.pod.clone().unwrap_or_default();
         same(&pod_level(self), &pod_level(other))
             && self
@@ -92,8 +93,8 @@ pub fn container_resize(
     let Some(old) = applied.containers.get(&container.name) else {
         return ContainerResize::None;
     };
-    let limit = |container_level: &Resources,
-                 pod_level: Option<&Resources>,
+    let limit = |container_level: &ResourceRequirements,
+                 pod_level: Option<&ResourceRequirements>,
                  resource: &str|
      -> Option<Quantity> {
         container_level

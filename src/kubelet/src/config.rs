@@ -23,7 +23,7 @@ pub use image_gc::ImageGcConfig;
 pub use shutdown::{ShutdownGroup, ShutdownGroups};
 pub use topology::{TopologyConfig, TopologyPolicy, TopologyScope};
 
-/// The default of [`Config::image_pulls_max`].
+/// The default of [`KubeletConfig::image_pulls_max`].
 pub const IMAGE_PULLS_MAX_DEFAULT: u32 = 5;
 
 /// Resources reserved for the system and for the Kubernetes daemons.
@@ -41,7 +41,7 @@ pub struct ReservedResources {
 
 /// The settings of one node's kubelet.
 #[derive(Clone, Debug)]
-pub struct Config {
+pub struct KubeletConfig {
     /// The name of the Node object.
     pub node_name: String,
     /// The node's address in the primary family.
@@ -116,7 +116,7 @@ pub struct Config {
     pub lease_renew_interval: Duration,
 }
 
-impl Config {
+impl KubeletConfig {
     /// The node's addresses, beginning with that of the primary family.
     pub fn node_ips(&self) -> Vec<IpAddr> {
         std::iter::once(self.node_ip)
@@ -129,8 +129,8 @@ impl Config {
         node_name: impl Into<String>,
         node_ip: IpAddr,
         tls: Arc<rustls::ServerConfig>,
-    ) -> Config {
-        Config {
+    ) -> KubeletConfig {
+        KubeletConfig {
             node_name: node_name.into(),
             node_ip,
             secondary_node_ip: None,

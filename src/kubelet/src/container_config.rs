@@ -5,7 +5,7 @@ use std::path::Path;
 
 use sha2::{Digest, Sha256};
 
-use crate::config::Config;
+use crate::config::KubeletConfig;
 use crate::cri::v1 as cri;
 use crate::env::expand_variable_references;
 use crate::labels::{
@@ -50,7 +50,7 @@ pub fn config(
     container: &Container,
     attempt: u32,
     inputs: ContainerInputs,
-    config: &Config,
+    config: &KubeletConfig,
 ) -> Result<cri::ContainerConfig, SecurityError> {
     let value = |n: &str| {
         inputs

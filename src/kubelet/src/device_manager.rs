@@ -40,14 +40,14 @@ const PLUGIN_RESOURCES_MAX: usize = 256;
 
 /// A device, as last reported by its plugin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Device {
+pub(crate) struct PluginDevice {
     pub(crate) is_healthy: bool,
     /// The NUMA nodes of the device; empty if the plugin reports none.
     pub(crate) numa_nodes: NumaMask,
 }
 
 /// The devices of a resource, by id.
-pub(crate) type Devices = Arc<BTreeMap<String, Device>>;
+pub(crate) type Devices = Arc<BTreeMap<String, PluginDevice>>;
 
 /// The amounts of a resource in the node's status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,7 +98,7 @@ impl DeviceResource {
     }
 
     /// The healthy devices, which can be allocated.
-    pub(crate) fn healthy(&self) -> impl Iterator<Item = (&String, &Device)> {
+    pub(crate) fn healthy(&self) -> impl Iterator<Item = (&String, &PluginDevice)> {
         let is_connected = matches!(self.plugin, PluginState::Connected(_));
         let all = self.devices.iter();
         all.filter(move |(_, d)| is_connected && d.is_healthy)

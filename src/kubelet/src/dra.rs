@@ -20,7 +20,7 @@ use kontiki_reconcile::devices::{
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::config::Config;
+use crate::config::KubeletConfig;
 use crate::pod::{Container, Pod};
 use crate::volumes::PathLocks;
 
@@ -47,7 +47,7 @@ pub(crate) struct DraManager {
 
 impl DraManager {
     /// Loads the checkpoints from before the kubelet's restart. An unreadable file is logged, and drivers are not called for its claims.
-    pub(crate) fn open(config: &Config, client: Client) -> DraManager {
+    pub(crate) fn open(config: &KubeletConfig, client: Client) -> DraManager {
         let pods_dir = config.root_dir.join("pods");
         let mut records = HashMap::new();
         for entry in std::fs::read_dir(&pods_dir).into_iter().flatten().flatten() {

@@ -33,10 +33,10 @@ pub mod rank;
 pub mod tracker;
 mod usage;
 
-use local_storage::Violation;
+use local_storage::StorageLimitViolation;
 use message::ContainerResourceUsage;
 use observe::{NodeSignals, SignalReader};
-use rank::Candidate;
+use rank::EvictionCandidate;
 use tracker::{ThresholdTracker, thresholds_not_reclaimed};
 use usage::{PodUsageReader, WritableLayerUsage};
 
@@ -207,7 +207,7 @@ impl EvictionManager {
         }
         let signal = threshold.signal;
         let measured = tokio::task::spawn_blocking(move || {
-            let candidate = |p: &ActivePod| Candidate {
+            let candidate = |p: &ActivePod| EvictionCandidate {
                 pod: p.pod.clone(),
                 usage: usage_reader.pod_usage(p, signal),
                 request: match resource {
@@ -216,7 +216,7 @@ impl EvictionManager {
                     StarvedResource::Inodes | StarvedResource::Pids => 0,
                 },
             };
-            let mut candidates: Vec<Candidate> = active.iter().map(candidate).collect();
+            let mut candidates: Vec<EvictionCandidate> = active.iter().map(candidate).collect();
             rank::rank(resource, &mut candidates);
             let first = candidates.into_iter().find(|c| !c.pod.is_critical())?;
             let pod = active
@@ -301,7 +301,7 @@ impl EvictionManager {
             let pause = started.elapsed() * MEASUREMENT_PAUSE_FACTOR;
             self.next_measurements
                 .insert(uid.clone(), Instant::now() + pause);
-            if let Some(Violation { signal, message }) = violation {
+            if let Some(StorageLimitViolation { signal, message }) = violation {
                 let is_disruption = false;
                 self.evict(
                     &active_pod.pod,

@@ -128,8 +128,8 @@ impl FakeRuntime {
     }
 
     /// The services of its socket.
-    pub(crate) fn services(&self) -> Services {
-        Services {
+    pub(crate) fn services(&self) -> FakeRuntimeServices {
+        FakeRuntimeServices {
             runtime: RuntimeServiceServer::new(self.clone()),
             images: ImageServiceServer::new(self.clone()),
             events: EventsServer::new(self.clone()),
@@ -649,14 +649,14 @@ impl Events for FakeRuntime {
 
 /// Routes requests to the services of the socket.
 #[derive(Clone)]
-pub(crate) struct Services {
+pub(crate) struct FakeRuntimeServices {
     runtime: RuntimeServiceServer<FakeRuntime>,
     images: ImageServiceServer<FakeRuntime>,
     events: EventsServer<FakeRuntime>,
     snapshots: SnapshotsServer<FakeRuntime>,
 }
 
-impl Service<http::Request<Body>> for Services {
+impl Service<http::Request<Body>> for FakeRuntimeServices {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<http::Response<Body>, Infallible>>;

@@ -12,7 +12,7 @@ use kontiki_host::cgroups::huge_page_size_name;
 
 use crate::cri::v1 as cri;
 use crate::pod::resources::pod_request;
-use crate::pod::{Container, Pod, Resources};
+use crate::pod::{Container, Pod, ResourceRequirements};
 
 /// The medium of `emptyDir` volumes with huge pages. It can have the suffix `-SIZE`.
 pub(crate) const MEDIUM: &str = "HugePages";
@@ -33,7 +33,7 @@ fn page_bytes(size: &str) -> Option<i64> {
     (bytes > 0).then_some(bytes)
 }
 
-fn resources_of(pod: &Pod) -> impl Iterator<Item = &Resources> {
+fn resources_of(pod: &Pod) -> impl Iterator<Item = &ResourceRequirements> {
     let container_resources = pod.all_containers().map(|c| &c.resources);
     container_resources.chain(&pod.spec.resources)
 }
@@ -125,7 +125,7 @@ impl HugePagePools {
         pod: &Pod,
         container: &Container,
     ) -> Vec<cri::HugepageLimit> {
-        let limit_in = |resources: &Resources, size: i64| {
+        let limit_in = |resources: &ResourceRequirements, size: i64| {
             let has_size = |name: &str| {
                 name.strip_prefix(HUGE_PAGES_PREFIX).and_then(page_bytes) == Some(size)
             };

@@ -135,7 +135,7 @@ struct ImageGcInner {
 
 impl ImageGc {
     pub(crate) fn new(
-        config: &crate::Config,
+        config: &crate::KubeletConfig,
         runtime: Runtime,
         host: Arc<dyn HostStats>,
         pods: Arc<dyn PodLister>,

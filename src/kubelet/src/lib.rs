@@ -98,7 +98,7 @@ mod topology_manager;
 mod user_namespaces;
 pub mod volumes;
 
-pub use config::{Config, ReservedResources};
+pub use config::{KubeletConfig, ReservedResources};
 use eviction::EvictionManager;
 pub use host::Host;
 use host_stats::HostStats;
@@ -195,7 +195,7 @@ impl Kubelet {
     /// # Errors
     /// A directory cannot be created, the server's address cannot be bound, or the machine has swap that the configuration forbids.
     pub async fn start(
-        mut config: Config,
+        mut config: KubeletConfig,
         api: Arc<dyn Api>,
         host: Host,
         metrics: &Metrics,

@@ -33,7 +33,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use crate::blocking;
-use crate::config::Config;
+use crate::config::KubeletConfig;
 use crate::pod::{Pod, resources};
 use crate::volumes::Volumes;
 use directories::{CopyError, Directories};
@@ -66,7 +66,7 @@ struct LocalVolumeRequests {
 
 /// Starts watching the node's annotations. The node's local volumes are in `root`.
 pub(crate) fn start(
-    config: &Config,
+    config: &KubeletConfig,
     root: PathBuf,
     (volumes, cgroups): (&Volumes, Arc<dyn Cgroups>),
     client: Client,
@@ -81,7 +81,7 @@ pub(crate) fn start(
     watch_requests(config, directories, client, tasks);
 }
 
-fn watch_requests(config: &Config, directories: Directories, client: Client, tasks: &Tasks) {
+fn watch_requests(config: &KubeletConfig, directories: Directories, client: Client, tasks: &Tasks) {
     // Pods are still frozen if the kubelet was killed during a copy.
     directories.thaw_pods();
     let node: Informer<NodeAnnotations> = Informer::default();

@@ -1,6 +1,6 @@
 //! Container log files: reading them in the CRI format, following, rotating and removing them.
 //!
-//! Entry points: [`Reader`] reads the log of one container; [`start_rotation`] limits the size of all logs.
+//! Entry points: [`ContainerLogReader`] reads the log of one container; [`start_rotation`] limits the size of all logs.
 //!
 //! The runtime writes lines `<time> <stdout|stderr> <F|P> <text>` to
 //! `<pod_logs_dir>/<namespace>_<name>_<uid>/<container>/<attempt>.log`. A partial line (`P`) continues in the next line of the
@@ -19,7 +19,7 @@ mod tail;
 
 pub(crate) use format::parse;
 pub use format::{LogOptions, LogStream};
-pub use reader::{IsContainerRunning, Reader};
+pub use reader::{ContainerLogReader, IsContainerRunning};
 pub use rotation::start_rotation;
 
 /// The name of the directory of a pod's logs.

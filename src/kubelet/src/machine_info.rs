@@ -4,7 +4,7 @@ use std::path::Path;
 
 use kontiki_host::cgroups::CgroupLimits;
 
-use crate::config::Config;
+use crate::config::KubeletConfig;
 use crate::config::threshold::Signal;
 use crate::host_stats::{HostStats, KernelStats};
 use crate::huge_pages::HugePagePools;
@@ -88,12 +88,12 @@ impl MachineInfo {
     }
 
     /// The CPU that pods can request, in thousandths of a core.
-    pub fn allocatable_cpu_millis(&self, config: &Config) -> i64 {
+    pub fn allocatable_cpu_millis(&self, config: &KubeletConfig) -> i64 {
         (i64::from(self.cpus) * 1000 - config.reserved.cpu_millis).max(0)
     }
 
     /// The allocatable memory: the capacity minus the reservations and the hard eviction threshold.
-    pub fn allocatable_memory_bytes(&self, config: &Config) -> i64 {
+    pub fn allocatable_memory_bytes(&self, config: &KubeletConfig) -> i64 {
         let threshold = config
             .eviction
             .hard_threshold(Signal::MemoryAvailable, self.memory_bytes);
@@ -105,7 +105,7 @@ impl MachineInfo {
     }
 
     /// The local storage that pods can request.
-    pub fn allocatable_storage_bytes(&self, config: &Config) -> i64 {
+    pub fn allocatable_storage_bytes(&self, config: &KubeletConfig) -> i64 {
         let threshold = config
             .eviction
             .hard_threshold(Signal::NodeFsAvailable, self.disk_bytes);
@@ -113,13 +113,13 @@ impl MachineInfo {
     }
 
     /// The PID limit of one pod, so that a fork bomb cannot starve other pods.
-    pub fn pod_pids_max(&self, config: &Config) -> Option<u64> {
+    pub fn pod_pids_max(&self, config: &KubeletConfig) -> Option<u64> {
         let max = config.pod_pids_max.unwrap_or(self.pids_max / 4);
         Some(max).filter(|max| *max > 0)
     }
 
     /// The limits of the parent cgroup of all pods.
-    pub fn pods_cgroup_limits(&self, config: &Config) -> CgroupLimits {
+    pub fn pods_cgroup_limits(&self, config: &KubeletConfig) -> CgroupLimits {
         let memory = (self.memory_bytes - config.reserved.memory_bytes).max(0);
         let shares = milli_cpu_to_shares(self.allocatable_cpu_millis(config));
         CgroupLimits {

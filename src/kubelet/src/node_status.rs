@@ -15,7 +15,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::config::Config;
+use crate::config::KubeletConfig;
 use crate::config::threshold::Pressure;
 use crate::cri::{Runtime, v1 as cri};
 use crate::device_manager::{DeviceCount, DeviceManager};
@@ -47,7 +47,7 @@ const DECLARED_FEATURES: [&str; 3] = [
 /// The dependencies shared by the components that write the Node object.
 #[derive(Clone)]
 pub(crate) struct NodeContext {
-    pub(crate) config: Config,
+    pub(crate) config: KubeletConfig,
     pub(crate) machine: MachineInfo,
     pub(crate) client: Client,
     pub(crate) runtime: Runtime,
@@ -96,7 +96,7 @@ pub(crate) fn start(node: NodeContext, kubelet_port: u16, tasks: &Tasks) {
 }
 
 /// The labels that the node registers with.
-pub(crate) fn labels(config: &Config, machine: &MachineInfo) -> BTreeMap<String, String> {
+pub(crate) fn labels(config: &KubeletConfig, machine: &MachineInfo) -> BTreeMap<String, String> {
     let arch = machine.architecture;
     let mut out: BTreeMap<String, String> = [
         ("kubernetes.io/hostname", config.node_name.as_str()),
@@ -113,7 +113,7 @@ pub(crate) fn labels(config: &Config, machine: &MachineInfo) -> BTreeMap<String,
 
 /// The node's status without its conditions.
 fn status(
-    config: &Config,
+    config: &KubeletConfig,
     machine: &MachineInfo,
     runtime: &RuntimeInfo,
     kubelet_port: u16,
@@ -474,7 +474,7 @@ async fn report(
         .map(drop)
 }
 
-fn addresses(config: &Config) -> Vec<Value> {
+fn addresses(config: &KubeletConfig) -> Vec<Value> {
     let internal = config.node_ips().into_iter();
     let internal = internal.map(|ip| json!({"type": "InternalIP", "address": ip}));
     internal

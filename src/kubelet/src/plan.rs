@@ -8,7 +8,7 @@ use jiff::Timestamp;
 
 use crate::allocation::PodResources;
 use crate::pod::{Container, Pod};
-use crate::pod_state::{Operation, PodState, PodWorkerState};
+use crate::pod_state::{PodOperation, PodState, PodWorkerState};
 use crate::prober::ProbeResults;
 use crate::runtime_status::{ContainerState, ContainerStatus, PodRuntimeStatus, RestartReason};
 
@@ -20,7 +20,7 @@ pub use sync::next_attempt;
 
 /// One step for a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Command {
+pub enum PodCommand {
     /// Create the cgroup, directories and volumes.
     SetUp,
     /// Update the volumes that project API objects.
@@ -84,28 +84,28 @@ pub enum Command {
     DeletePod,
 }
 
-impl Command {
+impl PodCommand {
     /// The operation that executes the command.
-    pub fn operation(&self) -> Operation {
+    pub fn operation(&self) -> PodOperation {
         match self {
-            Command::SetUp
-            | Command::CreateSandbox { .. }
-            | Command::StopSandbox { .. }
-            | Command::UnprepareClaims
-            | Command::CleanUp
-            | Command::DeletePod => Operation::Pod,
-            Command::RefreshVolumes => Operation::RefreshVolumes,
-            Command::Resize => Operation::Resize,
-            Command::ReleaseSandboxNetwork { id } | Command::RemoveSandbox { id } => {
-                Operation::RemoveSandbox(id.clone())
+            PodCommand::SetUp
+            | PodCommand::CreateSandbox { .. }
+            | PodCommand::StopSandbox { .. }
+            | PodCommand::UnprepareClaims
+            | PodCommand::CleanUp
+            | PodCommand::DeletePod => PodOperation::Pod,
+            PodCommand::RefreshVolumes => PodOperation::RefreshVolumes,
+            PodCommand::Resize => PodOperation::Resize,
+            PodCommand::ReleaseSandboxNetwork { id } | PodCommand::RemoveSandbox { id } => {
+                PodOperation::RemoveSandbox(id.clone())
             }
-            Command::RemoveContainer { id } => Operation::RemoveContainer(id.clone()),
-            Command::StartContainer { name, .. } => Operation::StartContainer(name.clone()),
-            Command::StopContainer {
+            PodCommand::RemoveContainer { id } => PodOperation::RemoveContainer(id.clone()),
+            PodCommand::StartContainer { name, .. } => PodOperation::StartContainer(name.clone()),
+            PodCommand::StopContainer {
                 name,
                 grace_seconds,
                 ..
-            } => Operation::StopContainer {
+            } => PodOperation::StopContainer {
                 name: name.clone(),
                 grace_seconds: *grace_seconds,
             },
@@ -140,7 +140,7 @@ impl PlanInput<'_> {
 
     fn is_starting(&self, container: &str) -> bool {
         let mut operations = self.state.running_operations.iter();
-        operations.any(|o| matches!(o, Operation::StartContainer(name) if name == container))
+        operations.any(|o| matches!(o, PodOperation::StartContainer(name) if name == container))
     }
 
     /// The shortest grace period with which a container is being stopped.
@@ -150,7 +150,7 @@ impl PlanInput<'_> {
             .running_operations
             .iter()
             .filter_map(|o| match o {
-                Operation::StopContainer {
+                PodOperation::StopContainer {
                     name,
                     grace_seconds,
                 } if name == container => Some(*grace_seconds),
@@ -166,7 +166,7 @@ pub struct PodWorkerPlan {
     /// The stage that the pod has reached.
     pub worker_state: PodWorkerState,
     /// The commands to run now.
-    pub commands: Vec<Command>,
+    pub commands: Vec<PodCommand>,
     /// When to plan again although nothing has changed.
     pub wake_at: Option<Timestamp>,
 }
@@ -182,7 +182,7 @@ impl PodWorkerPlan {
     }
 
     /// Adds a command unless its operation still runs.
-    fn push_unless_in_progress(&mut self, input: &PlanInput<'_>, command: Command) {
+    fn push_unless_in_progress(&mut self, input: &PlanInput<'_>, command: PodCommand) {
         if !input
             .state
             .running_operations
@@ -193,9 +193,9 @@ impl PodWorkerPlan {
     }
 
     /// Adds a pod-level command, unless one is running or the retry delay of the last failure has not expired.
-    fn push_pod_command_when_due(&mut self, input: &PlanInput<'_>, command: Command) {
+    fn push_pod_command_when_due(&mut self, input: &PlanInput<'_>, command: PodCommand) {
         match input.state.pod_operation_failure {
-            _ if input.state.running_operations.contains(&Operation::Pod) => {}
+            _ if input.state.running_operations.contains(&PodOperation::Pod) => {}
             Some(f) if f.retry_at > input.now => self.wake_no_later_than(f.retry_at),
             _ => self.commands.push(command),
         }
@@ -212,7 +212,7 @@ impl PodWorkerPlan {
     ) {
         let stopping = input.stopping_grace_seconds(&status.name);
         if stopping.is_none_or(|g| g > grace_seconds) {
-            self.commands.push(Command::StopContainer {
+            self.commands.push(PodCommand::StopContainer {
                 id: status.id.clone(),
                 name: status.name.clone(),
                 grace_seconds,

@@ -128,7 +128,7 @@ fn collect_sockets(dir: &Path, depth: usize, found: &mut BTreeMap<PathBuf, Socke
 pub(crate) fn start(root_dir: &Path, handlers: Vec<Arc<dyn PluginHandler>>, tasks: &Tasks) {
     let queue: WorkQueue<PathBuf> = WorkQueue::default();
     let root = KubeletRootDir::new(root_dir);
-    let registrations = Registrations { root, handlers };
+    let registrations = PluginRegistrations { root, handlers };
     run(tasks, &queue, WORKERS, Arc::new(registrations));
     let registry = root_dir.join(REGISTRY);
     let token = tasks.token().clone();
@@ -158,13 +158,13 @@ pub(crate) fn start(root_dir: &Path, handlers: Vec<Arc<dyn PluginHandler>>, task
     });
 }
 
-struct Registrations {
+struct PluginRegistrations {
     root: KubeletRootDir,
     handlers: Vec<Arc<dyn PluginHandler>>,
 }
 
 #[async_trait]
-impl Reconciler<PathBuf> for Registrations {
+impl Reconciler<PathBuf> for PluginRegistrations {
     fn name(&self) -> &'static str {
         "plugin-registration"
     }
@@ -181,7 +181,7 @@ impl Reconciler<PathBuf> for Registrations {
     }
 }
 
-impl Registrations {
+impl PluginRegistrations {
     /// Registers the plugin behind a socket, and sends it the result.
     async fn register(&self, socket: &Path) -> Result<(), CallError> {
         let retry = |reason: String| CallError::Unavailable {

@@ -31,7 +31,7 @@ pub use handler::{
 };
 pub(crate) use lister::NodePods;
 pub use lister::PodLister;
-pub use resources::{Qos, Resources};
+pub use resources::{Qos, ResourceRequirements};
 pub use security_context::{
     Capabilities, PodSecurityContext, SeLinuxOptions, SecurityContext, SecurityProfile, Sysctl,
 };
@@ -108,7 +108,7 @@ pub struct PodSpec {
     #[serde(deserialize_with = "null_is_default")]
     pub overhead: BTreeMap<String, JsonQuantity>,
     /// The pod-level resources, which take precedence over the resources of the containers.
-    pub resources: Option<Resources>,
+    pub resources: Option<ResourceRequirements>,
     pub priority: Option<i64>,
     #[serde(deserialize_with = "null_is_default")]
     pub tolerations: Vec<Toleration>,

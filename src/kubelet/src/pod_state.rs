@@ -37,7 +37,7 @@ pub enum PodWorkerState {
 
 /// An operation that runs concurrently with the pod's worker. The same operation never runs twice at a time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Operation {
+pub enum PodOperation {
     /// A pod-level step: set-up, sandbox creation or stop, cleanup, deletion.
     Pod,
     /// Updates the volumes that project API objects.
@@ -219,8 +219,8 @@ pub struct PodState {
     /// Set if the pod is evicted, or terminated because the node shuts down.
     pub forced_termination: Option<ForcedTermination>,
     /// The running operations.
-    pub running_operations: BTreeSet<Operation>,
-    /// The last failure of an [`Operation::Pod`].
+    pub running_operations: BTreeSet<PodOperation>,
+    /// The last failure of an [`PodOperation::Pod`].
     pub pod_operation_failure: Option<OperationFailure>,
     /// Cancelled when the pod terminates, which aborts its image pulls.
     pub terminating: CancellationToken,

@@ -17,14 +17,14 @@ use kontiki_host::cgroups::Cgroups;
 use kontiki_host::mounts::Mounts;
 use kontiki_reconcile::events::EventRecorder;
 use kontiki_reconcile::{
-    Action, Api, CallError, Client, Event, Informer, Reconciler, Selection, WorkQueue,
+    Action, Api, CallError, Client, Informer, InformerEvent, Reconciler, Selection, WorkQueue,
 };
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::admission::placement::NodePlacement;
 use crate::allocation::{Allocations, ResizeDiff};
-use crate::config::Config;
+use crate::config::KubeletConfig;
 use crate::config_cache::ConfigCache;
 use crate::crash_backoff::saturating_add;
 use crate::cri::Runtime;
@@ -34,11 +34,11 @@ use crate::env::Service;
 use crate::machine_info::MachineInfo;
 use crate::metrics::KubeletMetrics;
 use crate::node_health::SharedNodeHealth;
-use crate::plan::{self, Command, PlanInput, PodWorkerPlan};
+use crate::plan::{self, PlanInput, PodCommand, PodWorkerPlan};
 use crate::pleg::{self, Relist};
 use crate::pod::{NodePods, Pod};
 use crate::pod_state::{
-    Operation, PodState, PodStates, PodWorkerState, SharedPodState, StatusReason,
+    PodOperation, PodState, PodStates, PodWorkerState, SharedPodState, StatusReason,
 };
 use crate::prober::{ProbeResults, Prober};
 use crate::pulled_images::PulledImages;
@@ -83,7 +83,7 @@ pub struct PodWorkers {
 }
 
 pub(crate) struct PodWorkersInner {
-    pub(crate) config: Config,
+    pub(crate) config: KubeletConfig,
     pub(crate) machine: MachineInfo,
     pub(crate) client: Client,
     pub(crate) runtime: Runtime,
@@ -123,7 +123,7 @@ pub(crate) struct PodWorkersInner {
 impl PodWorkers {
     /// Creates the workers, which start with [`PodWorkers::run`].
     pub(crate) fn new(
-        config: Config,
+        config: KubeletConfig,
         api: &Arc<dyn Api>,
         mounts: Arc<dyn Mounts>,
         cgroups: Arc<dyn Cgroups>,
@@ -243,12 +243,12 @@ impl PodWorkers {
     }
 
     /// Handles an event for a pod that is assigned to the node. Mirror pods are not run; they only represent static pods.
-    fn on_assigned_pod_event(&self, event: &Event<Pod>) {
-        if let Event::Updated { old, new } = event
+    fn on_assigned_pod_event(&self, event: &InformerEvent<Pod>) {
+        if let InformerEvent::Updated { old, new } = event
             && old.is_mirror() != new.is_mirror()
         {
-            self.on_assigned_pod_event(&Event::Deleted(old.clone()));
-            return self.on_assigned_pod_event(&Event::Added(new.clone()));
+            self.on_assigned_pod_event(&InformerEvent::Deleted(old.clone()));
+            return self.on_assigned_pod_event(&InformerEvent::Added(new.clone()));
         }
         let pod = event.object();
         if pod.is_mirror() {
@@ -258,15 +258,15 @@ impl PodWorkers {
         }
     }
 
-    fn on_pod_event(&self, event: &Event<Pod>) {
+    fn on_pod_event(&self, event: &InformerEvent<Pod>) {
         let pod = event.object();
         // A new pod of the same name can replace a deleted pod without a deletion event in between.
-        if let Event::Updated { old, .. } = event
+        if let InformerEvent::Updated { old, .. } = event
             && old.metadata.uid != pod.metadata.uid
         {
             self.on_pod_deleted(old);
         }
-        if let Event::Deleted(p) = event {
+        if let InformerEvent::Deleted(p) = event {
             return self.on_pod_deleted(p);
         }
         if pod.is_terminal() {
@@ -570,7 +570,7 @@ impl PodWorkers {
     }
 
     /// Starts a command without waiting for it.
-    fn start_operation(&self, state: &SharedPodState, pod: &Arc<Pod>, command: Command) {
+    fn start_operation(&self, state: &SharedPodState, pod: &Arc<Pod>, command: PodCommand) {
         let uid = &pod.metadata.uid;
         let operation = command.operation();
         let name = format!("pod-{uid}-{operation:?}");
@@ -624,7 +624,7 @@ fn next_sync(state: &PodState, pod: &Pod, wake_at: Option<Timestamp>, now: Times
 /// Marks an operation as finished when its task ends, even by a panic, and triggers the next sync.
 struct OperationGuard {
     state: SharedPodState,
-    operation: Operation,
+    operation: PodOperation,
     uid: String,
     queue: WorkQueue<String>,
 }
@@ -633,7 +633,7 @@ impl Drop for OperationGuard {
     fn drop(&mut self) {
         let mut state = self.state.lock();
         state.running_operations.remove(&self.operation);
-        if self.operation != Operation::RefreshVolumes {
+        if self.operation != PodOperation::RefreshVolumes {
             state.runtime.observed_at = None;
         }
         drop(state);

@@ -15,7 +15,7 @@ pub(crate) const CONDITION_MESSAGE: &str =
 
 /// The amount of a resource that the node lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Requirement {
+pub(crate) struct ResourceShortage {
     pub(crate) resource: &'static str,
     /// The amount, in the unit of [`request_of`].
     pub(crate) amount: i64,
@@ -38,9 +38,9 @@ fn can_preempt(pod: &Pod, other: &Pod) -> bool {
 
 /// Returns the requirements that remain after these pods have terminated.
 fn remaining<'a>(
-    requirements: &[Requirement],
+    requirements: &[ResourceShortage],
     pods: impl Iterator<Item = &'a Arc<Pod>>,
-) -> Vec<Requirement> {
+) -> Vec<ResourceShortage> {
     let mut unmet = requirements.to_vec();
     for pod in pods {
         for r in &mut unmet {
@@ -52,7 +52,7 @@ fn remaining<'a>(
 }
 
 /// Scores how much is still missing after preempting a pod: the sum of the squared missing fractions of each resource.
-fn distance(requirements: &[Requirement], pod: &Pod) -> f64 {
+fn distance(requirements: &[ResourceShortage], pod: &Pod) -> f64 {
     let missing = requirements.iter().map(|r| {
         let left = (r.amount - request_of(pod, r.resource)).max(0);
         (left as f64 / r.amount as f64).powi(2)
@@ -61,7 +61,7 @@ fn distance(requirements: &[Requirement], pod: &Pod) -> f64 {
 }
 
 /// Selects pods until all requirements are met: each time the pod with the lowest [`distance`], and the smallest pod on a tie.
-fn choose(mut pods: Vec<Arc<Pod>>, mut requirements: Vec<Requirement>) -> Vec<Arc<Pod>> {
+fn choose(mut pods: Vec<Arc<Pod>>, mut requirements: Vec<ResourceShortage>) -> Vec<Arc<Pod>> {
     let mut chosen = Vec::new();
     while !requirements.is_empty() {
         let size = |p: &Pod| (request_of(p, "memory"), request_of(p, "cpu"));
@@ -85,7 +85,7 @@ fn choose(mut pods: Vec<Arc<Pod>>, mut requirements: Vec<Requirement>) -> Vec<Ar
 pub(crate) fn victims(
     pod: &Pod,
     others: &[Arc<Pod>],
-    requirements: &[Requirement],
+    requirements: &[ResourceShortage],
 ) -> Result<Vec<Arc<Pod>>, String> {
     let candidates = others.iter().filter(|o| can_preempt(pod, o));
     let missing = remaining(requirements, candidates.clone());
@@ -142,7 +142,7 @@ mod tests {
         ];
         let new = pod("new", "1", true, resources::CLUSTER_CRITICAL_PRIORITY);
         let victims = |amount| {
-            let cpu = Requirement {
+            let cpu = ResourceShortage {
                 resource: "cpu",
                 amount,
             };

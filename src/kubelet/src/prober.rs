@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::cri::Runtime;
 use crate::pod::{Container, Pod};
-use crate::pod_state::{Operation, PodState};
+use crate::pod_state::{PodOperation, PodState};
 use crate::runtime_status::{ContainerState, PodRuntimeStatus};
 
 mod metrics;
@@ -98,7 +98,7 @@ impl Prober {
             if spec.has_post_start_hook()
                 && state
                     .running_operations
-                    .contains(&Operation::StartContainer(spec.name.clone()))
+                    .contains(&PodOperation::StartContainer(spec.name.clone()))
             {
                 continue;
             }

@@ -15,7 +15,7 @@ use kontiki_base::Tasks;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::config::{Config, TopologyConfig, TopologyPolicy};
+use crate::config::{KubeletConfig, TopologyConfig, TopologyPolicy};
 use crate::cpu_manager::{CpuManager, CpuSet, CpuTopology, exclusive_cpus};
 use crate::device_manager::DeviceManager;
 use crate::machine_info::MachineInfo;
@@ -31,7 +31,7 @@ mod containers;
 
 pub(crate) use assign::AssignError;
 pub(crate) use checkpoint::ContainerAssignment;
-use checkpoint::{Checkpoint, CheckpointFile, PodAssignment};
+use checkpoint::{CheckpointFile, PodAssignment, ResourceManagerCheckpoint};
 pub(crate) use containers::{ContainerCpus, RunContainerOptions};
 
 /// The assignments of the node.
@@ -65,7 +65,7 @@ fn device_request(pod: &Pod, container: &Container, resource: &str) -> i64 {
         .map_or(0, Quantity::to_int_rounded_up)
 }
 
-fn node_memory(config: &Config, machine: &MachineInfo) -> NodeMemory {
+fn node_memory(config: &KubeletConfig, machine: &MachineInfo) -> NodeMemory {
     let dir = config.system_devices_dir.join("node");
     memory_manager::detect(&dir, machine.memory_bytes)
 }
@@ -74,7 +74,7 @@ fn node_memory(config: &Config, machine: &MachineInfo) -> NodeMemory {
 ///
 /// # Errors
 /// The machine has too many NUMA nodes or lacks reserved memory, or a newer version has written the checkpoint.
-pub(crate) fn check(config: &Config, machine: &MachineInfo) -> Result<(), String> {
+pub(crate) fn check(config: &KubeletConfig, machine: &MachineInfo) -> Result<(), String> {
     let (topology, memory) = (&config.topology, node_memory(config, machine));
     let is_aligning = topology.policy != TopologyPolicy::None || topology.has_static_memory_policy;
     let representable = NumaMask::of(memory.keys().copied()).nodes().count();
@@ -97,12 +97,16 @@ pub(crate) fn check(config: &Config, machine: &MachineInfo) -> Result<(), String
             ));
         }
     }
-    Checkpoint::check_version(&config.root_dir)
+    ResourceManagerCheckpoint::check_version(&config.root_dir)
 }
 
 impl ResourceManager {
     /// Loads the checkpointed assignments, keeping those that still fit the policies and the machine.
-    pub(crate) fn open(config: &Config, machine: &MachineInfo, tasks: &Tasks) -> ResourceManager {
+    pub(crate) fn open(
+        config: &KubeletConfig,
+        machine: &MachineInfo,
+        tasks: &Tasks,
+    ) -> ResourceManager {
         let topology = config.topology.clone();
         let mut memory = node_memory(config, machine);
         let numa_nodes = NumaMask::of(memory.keys().copied());
@@ -215,7 +219,7 @@ impl ResourceManager {
         let mut file = self.file.clone().lock_owned().await;
         let resources = self.device_manager.resources().into_keys().collect();
         let pods = self.pods.lock().clone();
-        let checkpoint = Checkpoint::new(self.boot_id.clone(), resources, pods);
+        let checkpoint = ResourceManagerCheckpoint::new(self.boot_id.clone(), resources, pods);
         let written = tokio::task::spawn_blocking(move || file.write(checkpoint)).await;
         written.map_err(|e| e.to_string())?
     }

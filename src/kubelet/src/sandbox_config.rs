@@ -1,6 +1,6 @@
 //! Builds the CRI `PodSandboxConfig` with which the runtime creates a pod's sandbox. No I/O.
 
-use crate::config::Config;
+use crate::config::KubeletConfig;
 use crate::config::sysctls::to_dotted_name;
 use crate::cri::v1 as cri;
 use crate::dns;
@@ -13,7 +13,7 @@ use crate::security;
 pub fn config(
     pod: &Pod,
     attempt: u32,
-    config: &Config,
+    config: &KubeletConfig,
     resolv_conf: &str,
 ) -> cri::PodSandboxConfig {
     let pod_metadata = &pod.metadata;
@@ -56,7 +56,7 @@ pub fn config(
 }
 
 /// The node's DNS settings; `resolv_conf` is the contents of that file.
-pub fn node_dns<'a>(config: &'a Config, resolv_conf: &'a str) -> dns::NodeDns<'a> {
+pub fn node_dns<'a>(config: &'a KubeletConfig, resolv_conf: &'a str) -> dns::NodeDns<'a> {
     dns::NodeDns {
         cluster_dns: &config.cluster_dns,
         cluster_domain: &config.cluster_domain,

@@ -30,7 +30,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
-use crate::config::Config;
+use crate::config::KubeletConfig;
 use crate::cri::Runtime;
 use crate::host_stats::HostStats;
 use crate::machine_info::MachineInfo;
@@ -107,7 +107,7 @@ pub struct ServerSources {
 /// # Errors
 /// The address cannot be bound.
 pub async fn serve(
-    config: &Config,
+    config: &KubeletConfig,
     api: &Arc<dyn Api>,
     runtime: &Runtime,
     sources: ServerSources,
@@ -140,7 +140,7 @@ pub async fn serve(
         probe_metrics: sources.probe_metrics,
         stream_permits: Arc::new(Semaphore::new(STREAMS_MAX)),
     });
-    let server = Server {
+    let server = KubeletServer {
         state,
         acceptor: TlsAcceptor::from(tls),
     };
@@ -149,12 +149,12 @@ pub async fn serve(
 }
 
 #[derive(Clone)]
-struct Server {
+struct KubeletServer {
     state: Arc<ServerState>,
     acceptor: TlsAcceptor,
 }
 
-impl Server {
+impl KubeletServer {
     async fn accept(self, listener: TcpListener, tasks: Tasks) {
         let token = tasks.token().clone();
         let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));

@@ -11,7 +11,9 @@ use serde_json::{Map, Value, json};
 use crate::allocation::PodResources;
 
 use crate::pod::volume::VolumeMount;
-use crate::pod::{Container, ContainerLifetime, ContainerStatusView, Pod, Qos, Resources};
+use crate::pod::{
+    Container, ContainerLifetime, ContainerStatusView, Pod, Qos, ResourceRequirements,
+};
 use crate::pod_state::{PodState, PodWorkerState};
 use crate::prober::ProbeResults;
 use crate::runtime_features::PodRuntimeFeatures;
@@ -478,7 +480,11 @@ fn mount_status(mount: &VolumeMount, features: &PodRuntimeFeatures) -> Value {
 }
 
 /// Adds the allocated and the applied resources of a container or pod.
-fn add_resources(status: &mut Value, allocated: &Resources, applied: &Resources) {
+fn add_resources(
+    status: &mut Value,
+    allocated: &ResourceRequirements,
+    applied: &ResourceRequirements,
+) {
     if !allocated.requests.is_empty() {
         status["allocatedResources"] = json!(allocated.requests);
     }

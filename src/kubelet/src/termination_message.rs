@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::io::{Read, Seek, SeekFrom};
 use std::path::Path;
 
-use crate::config::Config;
+use crate::config::KubeletConfig;
 use crate::logs;
 use crate::pod::Pod;
 use crate::runtime_status::{ContainerState, PodRuntimeStatus};
@@ -22,7 +22,7 @@ pub fn read(
     pod: &Pod,
     observed: &PodRuntimeStatus,
     messages: &mut HashMap<String, String>,
-    config: &Config,
+    config: &KubeletConfig,
 ) {
     messages.retain(|id, _| {
         observed

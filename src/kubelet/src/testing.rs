@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use crate::config::Config;
+use crate::config::KubeletConfig;
 
 pub(crate) mod csi_driver;
 pub(crate) mod device_plugin;
@@ -27,14 +27,14 @@ impl rustls::server::ResolvesServerCert for NoCertificate {
 }
 
 /// A configuration with the defaults, for a node `node1`.
-pub(crate) fn config() -> Config {
+pub(crate) fn config() -> KubeletConfig {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let tls = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("the provider has TLS 1.3")
         .with_no_client_auth()
         .with_cert_resolver(Arc::new(NoCertificate));
-    let mut config = Config::new("node1", IpAddr::from([127, 0, 0, 1]), Arc::new(tls));
+    let mut config = KubeletConfig::new("node1", IpAddr::from([127, 0, 0, 1]), Arc::new(tls));
     config.listen = SocketAddr::from(([127, 0, 0, 1], 0));
     config
 }

@@ -18,7 +18,7 @@ use kontiki_reconcile::events::EventRecorder;
 use kontiki_reconcile::{CallError, Client};
 
 use crate::blocking;
-use crate::config::Config;
+use crate::config::KubeletConfig;
 use crate::config_cache::ConfigObjects;
 use crate::cri::{Runtime, RuntimeError, v1 as cri};
 use crate::downward_api::DownwardContext;
@@ -251,7 +251,7 @@ pub struct VolumeInputs<'a> {
 impl Volumes {
     /// Creates the manager for volumes below the kubelet's root directory, which has a subdirectory for each pod.
     pub fn new(
-        config: &Config,
+        config: &KubeletConfig,
         mounts: Arc<dyn Mounts>,
         runtime: Runtime,
         client: Client,

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use crate::Error;
 use crate::lab_dir::LabDir;
-use crate::process::{Process, all_pids, children};
-use crate::protocol::{LabRequest, LabStatus, Response, TrafficDirection};
+use crate::process::{ProcessHandle, all_pids, children};
+use crate::protocol::{LabRequest, LabStatus, ResponseLine, TrafficDirection};
 
 /// A running lab.
 #[derive(Clone, Debug)]
@@ -201,9 +201,9 @@ impl Lab {
         for line in BufReader::new(&stream).lines() {
             let line = line.map_err(failed())?;
             match serde_json::from_str(&line).map_err(|e| failed()(e.into()))? {
-                Response::Progress(text) => progress(&text),
-                Response::Done(status) => return Ok(status),
-                Response::Failed(message) => return Err(Error::Supervisor(message)),
+                ResponseLine::Progress(text) => progress(&text),
+                ResponseLine::Done(status) => return Ok(status),
+                ResponseLine::Failed(message) => return Err(Error::Supervisor(message)),
             }
         }
         Err(Error::Supervisor(format!(
@@ -212,7 +212,7 @@ impl Lab {
         )))
     }
 
-    pub(crate) fn supervisor_process(&self) -> Option<Process> {
+    pub(crate) fn supervisor_process(&self) -> Option<ProcessHandle> {
         self.dir
             .supervisor_process()
             .ok()

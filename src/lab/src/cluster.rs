@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Method;
 use jiff::Timestamp;
-use kontiki_client::{Config, Kubeconfig, RestClient};
+use kontiki_client::{Kubeconfig, RestClient, RestClientConfig};
 use serde::Deserialize;
 
 use crate::Error;
@@ -38,9 +38,9 @@ impl ClusterCredentials {
 
     /// An API client for one master.
     pub(crate) fn client(&self, node: &NodeConfig) -> Result<RestClient, Error> {
-        let config = Config {
+        let config = RestClientConfig {
             masters: vec![format!("https://{}", node.api_address())],
-            ..Config::from(self.admin.clone())
+            ..RestClientConfig::from(self.admin.clone())
         };
         RestClient::new(&config).map_err(|e| pki_error("prepare calls", e))
     }

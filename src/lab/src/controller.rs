@@ -12,7 +12,7 @@ use crate::bridge::{self, DroppedFrames};
 use crate::cluster::{self, ClusterCredentials, MasterView};
 use crate::lab_dir::{LabConfig, LabDir};
 use crate::node::LabNode;
-use crate::node_init::NodeSpec;
+use crate::node_init::LabNodeSpec;
 use crate::probe::ReadinessProbe;
 use crate::protocol::{LabNodeStatus, LabRequest, LabStatus, PowerState, TrafficDirection};
 use crate::topology::{NodeConfig, NodeRole, address_with_prefix, hosts_file};
@@ -147,7 +147,7 @@ impl LabController {
             .find_map(|n| (n.power_state() == PowerState::On).then_some(n))
     }
 
-    async fn node_spec(&mut self, name: &str) -> Result<NodeSpec, Error> {
+    async fn node_spec(&mut self, name: &str) -> Result<LabNodeSpec, Error> {
         let node = self.node(name)?.config.clone();
         let common = node_args::common_args(&node, &self.config);
         let run_args = node_args::run_args(&node, &common);
@@ -160,7 +160,7 @@ impl LabController {
         } else {
             self.join_args(&node, &common).await?
         };
-        Ok(NodeSpec {
+        Ok(LabNodeSpec {
             addresses: node
                 .address
                 .families()

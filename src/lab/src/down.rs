@@ -13,7 +13,7 @@ use crate::client::{Lab, process_tree};
 use crate::disk::MOUNT_POINT;
 use crate::fake_nodes;
 use crate::lab_dir::{LabConfig, LabDir};
-use crate::process::Process;
+use crate::process::ProcessHandle;
 use crate::protocol::LabRequest;
 
 /// How long the supervisor may take to stop.
@@ -46,7 +46,7 @@ pub fn down(path: &Path) -> Result<(), Error> {
 }
 
 /// Kills a supervisor that does not respond. The kernel kills all nodes with it.
-fn kill(supervisor: &Process) {
+fn kill(supervisor: &ProcessHandle) {
     // The supervisor simulates a slow disk by repeatedly freezing its file system. It gets SIGSTOP first, so that it cannot freeze a disk
     // after the thaw below.
     supervisor.signal(Signal::STOP);

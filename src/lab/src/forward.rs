@@ -26,7 +26,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A master that connections are forwarded to.
 #[derive(Debug)]
-pub(crate) struct Backend {
+pub(crate) struct ForwardedMaster {
     address: SocketAddr,
     state: Mutex<BackendState>,
 }
@@ -40,9 +40,9 @@ enum BackendState {
     Paused(CancellationToken),
 }
 
-impl Backend {
-    pub(crate) fn new(address: IpAddr) -> Backend {
-        Backend {
+impl ForwardedMaster {
+    pub(crate) fn new(address: IpAddr) -> ForwardedMaster {
+        ForwardedMaster {
             address: SocketAddr::from((address, API_PORT)),
             state: Mutex::new(BackendState::Down),
         }
@@ -113,13 +113,13 @@ pub(crate) fn listen_in_namespace(
 pub(crate) fn serve(
     name: &str,
     listener: std::net::TcpListener,
-    backends: Vec<Arc<Backend>>,
+    backends: Vec<Arc<ForwardedMaster>>,
     tasks: &Tasks,
 ) -> Result<(), Error> {
     let listener =
         TcpListener::from_std(listener).map_err(Error::system(format!("listen for {name}")))?;
     let (group, permits) = (tasks.clone(), Arc::new(Semaphore::new(CONNECTIONS_MAX)));
-    let backends: Arc<[Arc<Backend>]> = backends.into();
+    let backends: Arc<[Arc<ForwardedMaster>]> = backends.into();
     tasks.spawn(format!("forwarder to {name}"), async move {
         let token = group.token().clone();
         loop {
@@ -150,7 +150,7 @@ pub(crate) fn serve(
     Ok(())
 }
 
-async fn forward(mut client: TcpStream, backends: &[Arc<Backend>]) {
+async fn forward(mut client: TcpStream, backends: &[Arc<ForwardedMaster>]) {
     let Some((mut master, closed)) = connect(backends).await else {
         return;
     };
@@ -162,7 +162,7 @@ async fn forward(mut client: TcpStream, backends: &[Arc<Backend>]) {
 }
 
 /// Connects to the first backend that accepts.
-async fn connect(backends: &[Arc<Backend>]) -> Option<(TcpStream, CancellationToken)> {
+async fn connect(backends: &[Arc<ForwardedMaster>]) -> Option<(TcpStream, CancellationToken)> {
     let mut usable: Vec<_> = backends
         .iter()
         .filter_map(|backend| {
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn paused_backends_have_a_lower_priority_and_down_backends_are_unusable() {
-        let backend = Backend::new(Ipv4Addr::LOCALHOST.into());
+        let backend = ForwardedMaster::new(Ipv4Addr::LOCALHOST.into());
         assert!(backend.priority_and_token().is_none());
         backend.mark_up();
         let (priority, token) = backend.priority_and_token().expect("up");

@@ -13,9 +13,9 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin};
 
 use crate::disk::{FILLER_FILE, MOUNT_POINT, SlowDisk};
-use crate::forward::Backend;
+use crate::forward::ForwardedMaster;
 use crate::lab_dir::LabDir;
-use crate::node_init::{CONNECTED_MESSAGE, MOUNTED_MESSAGE, NodeSpec, PROGRAM_NAME};
+use crate::node_init::{CONNECTED_MESSAGE, LabNodeSpec, MOUNTED_MESSAGE, PROGRAM_NAME};
 use crate::process::{ProcessStat, children, command_name, namespace_processes};
 use crate::programs::current_exe;
 use crate::protocol::PowerState;
@@ -33,7 +33,7 @@ const PAUSE_ROUNDS_MAX: u32 = 20;
 pub(crate) struct LabNode {
     pub(crate) config: NodeConfig,
     /// The node as a target of the port forwarding from the machine's 127.0.0.1, which has to know whether the node is up.
-    pub(crate) forward_backend: Arc<Backend>,
+    pub(crate) forward_backend: Arc<ForwardedMaster>,
     log_path: PathBuf,
     disk_image: PathBuf,
     running: Option<RunningNode>,
@@ -52,7 +52,7 @@ struct RunningNode {
 }
 
 impl LabNode {
-    pub(crate) fn new(dir: &LabDir, config: NodeConfig, backend: Arc<Backend>) -> LabNode {
+    pub(crate) fn new(dir: &LabDir, config: NodeConfig, backend: Arc<ForwardedMaster>) -> LabNode {
         LabNode {
             log_path: dir.node_log(&config.name),
             disk_image: dir.node_disk(&config.name),
@@ -122,7 +122,7 @@ impl LabNode {
     }
 
     /// Starts the node, and creates its disk if it has none.
-    pub(crate) async fn start(&mut self, spec: &NodeSpec, disk_mib: u64) -> Result<(), Error> {
+    pub(crate) async fn start(&mut self, spec: &LabNodeSpec, disk_mib: u64) -> Result<(), Error> {
         disk::create(&self.disk_image, disk_mib).await?;
         bridge::disconnect(&self.config).await;
         let since = Timestamp::now();
@@ -185,7 +185,7 @@ impl LabNode {
 
     async fn set_up(
         &self,
-        spec: &NodeSpec,
+        spec: &LabNodeSpec,
         init: &mut Child,
         pid: u32,
     ) -> Result<(MountedFilesystem, ChildStdin), Error> {

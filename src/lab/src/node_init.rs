@@ -32,7 +32,7 @@ pub(crate) const CONNECTED_MESSAGE: &str = "connected";
 
 /// The configuration of a node, which the init process reads from standard input.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct NodeSpec {
+pub(crate) struct LabNodeSpec {
     pub(crate) name: String,
     pub(crate) addresses: DualStack<IpNet>,
     /// The file with the node's disk, which is mounted through a loop device.
@@ -45,7 +45,7 @@ pub(crate) struct NodeSpec {
     pub(crate) run_args: Vec<String>,
 }
 
-/// Runs the init process of a node until it is killed. The supervisor sends its [`NodeSpec`] on standard input.
+/// Runs the init process of a node until it is killed. The supervisor sends its [`LabNodeSpec`] on standard input.
 ///
 /// # Errors
 /// The node cannot be set up.
@@ -56,7 +56,7 @@ pub fn run_node() -> Result<(), Error> {
         next.map_err(Error::system("read from the supervisor"))
     };
     let text = line()?;
-    let spec: NodeSpec = serde_json::from_str(&text)
+    let spec: LabNodeSpec = serde_json::from_str(&text)
         .map_err(|e| Error::system("parse the message of the supervisor")(e.into()))?;
     let step = |what: &str| Error::system(format!("{what} for {}", spec.name));
     mount_file_systems(&spec)?;
@@ -92,7 +92,7 @@ pub fn run_node() -> Result<(), Error> {
     }
 }
 
-fn mount_file_systems(spec: &NodeSpec) -> Result<(), Error> {
+fn mount_file_systems(spec: &LabNodeSpec) -> Result<(), Error> {
     let file_error = |what: &'static str, path: &str| Error::file(what, Path::new(path));
     // The image is mounted first, because the other mounts can hide its path.
     mount_image(&spec.image)?;
@@ -187,7 +187,7 @@ pub(crate) fn set_ipv6(is_enabled: bool) -> Result<(), Error> {
     Ok(())
 }
 
-fn configure_links(spec: &NodeSpec) -> Result<(), Error> {
+fn configure_links(spec: &LabNodeSpec) -> Result<(), Error> {
     // IPv6 is enabled only if the lab uses it, because it would send router solicitations on every link.
     set_ipv6(spec.addresses.has_family(IpFamily::V6))?;
     let mut batch = "link set lo up\n".to_owned();

@@ -31,12 +31,12 @@ impl ProcessIdentity {
     }
 
     /// Opens the process, if it is still running.
-    pub(crate) fn open_if_running(&self) -> Option<Process> {
+    pub(crate) fn open_if_running(&self) -> Option<ProcessHandle> {
         let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw)?;
         // The identity is compared after `pidfd_open`, so that the descriptor cannot refer to another process.
         let descriptor = pidfd_open(pid, PidfdFlags::empty()).ok()?;
         let current = ProcessIdentity::of(self.pid).ok()?;
-        (current == *self).then_some(Process {
+        (current == *self).then_some(ProcessHandle {
             pid: self.pid,
             descriptor,
         })
@@ -45,12 +45,12 @@ impl ProcessIdentity {
 
 /// A handle of a process.
 #[derive(Debug)]
-pub(crate) struct Process {
+pub(crate) struct ProcessHandle {
     pub(crate) pid: u32,
     descriptor: OwnedFd,
 }
 
-impl Process {
+impl ProcessHandle {
     pub(crate) fn signal(&self, signal: Signal) {
         // Sending fails if the process has exited, which is harmless.
         let _ended = pidfd_send_signal(&self.descriptor, signal);

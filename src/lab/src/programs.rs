@@ -3,21 +3,21 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-use kontiki_host::command::Program;
+use kontiki_host::command::HostProgram;
 
-pub(crate) const IP: Program = Program {
+pub(crate) const IP: HostProgram = HostProgram {
     name: "ip",
     package: "iproute2",
 };
-pub(crate) const NFT: Program = Program {
+pub(crate) const NFT: HostProgram = HostProgram {
     name: "nft",
     package: "nftables",
 };
-pub(crate) const MKFS: Program = Program {
+pub(crate) const MKFS: HostProgram = HostProgram {
     name: "mkfs.ext4",
     package: "e2fsprogs",
 };
-pub(crate) const NSENTER: Program = Program {
+pub(crate) const NSENTER: HostProgram = HostProgram {
     name: "nsenter",
     package: "util-linux",
 };

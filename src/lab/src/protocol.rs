@@ -71,7 +71,7 @@ pub(crate) enum LabRequest {
 /// A line of the response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum Response {
+pub(crate) enum ResponseLine {
     Progress(String),
     /// The final response after a success.
     Done(Option<LabStatus>),

@@ -1,5 +1,5 @@
 //! The supervisor of a lab (a local test cluster): PID 1 of the lab's PID namespace and parent of all nodes. It serves requests on a Unix
-//! socket, and forwards TCP connections from the machine's 127.0.0.1 to the masters (`forward`, in which a `Backend` is one master). *Fake
+//! socket, and forwards TCP connections from the machine's 127.0.0.1 to the masters (`forward`, in which a `ForwardedMaster` is one master). *Fake
 //! nodes* are real kubelets with an in-memory container runtime, for tests at scale.
 
 use std::os::fd::AsFd;
@@ -17,10 +17,10 @@ use tokio::sync::Mutex;
 use tokio::sync::mpsc::{Sender, channel};
 
 use crate::controller::LabController;
-use crate::forward::{self, Backend};
+use crate::forward::{self, ForwardedMaster};
 use crate::lab_dir::LabDir;
 use crate::node::LabNode;
-use crate::protocol::{LabRequest, LabStatus, Response};
+use crate::protocol::{LabRequest, LabStatus, ResponseLine};
 use crate::{Error, NodeRole, bridge, fake_nodes, probe, readiness};
 
 const REQUEST_BYTES_MAX: u64 = 64 * 1024;
@@ -51,7 +51,7 @@ pub async fn supervise(path: &Path) -> Result<(), Error> {
     let namespace = std::io::stdin();
     let mut nodes = Vec::new();
     for node in &mut config.nodes {
-        let backend = Arc::new(Backend::new(node.address.primary()));
+        let backend = Arc::new(ForwardedMaster::new(node.address.primary()));
         if node.role == NodeRole::Master {
             let listener = forward::listen_in_namespace(namespace.as_fd(), node.port)?;
             node.port = port_of(&listener)?;
@@ -127,13 +127,15 @@ async fn serve(
     let send_progress = async {
         while let Some(text) = messages.recv().await {
             // The request is completed even if the client has disconnected.
-            let _disconnected = write.write_all(&to_line(&Response::Progress(text))).await;
+            let _disconnected = write
+                .write_all(&to_line(&ResponseLine::Progress(text)))
+                .await;
         }
     };
     let (result, ()) = tokio::join!(work, send_progress);
     let response = match result {
-        Ok(status) => Response::Done(status),
-        Err(e) => Response::Failed(error_chain(&e)),
+        Ok(status) => ResponseLine::Done(status),
+        Err(e) => ResponseLine::Failed(error_chain(&e)),
     };
     let sent = write.write_all(&to_line(&response)).await;
     if is_down {
@@ -142,7 +144,7 @@ async fn serve(
     sent
 }
 
-fn to_line(response: &Response) -> Vec<u8> {
+fn to_line(response: &ResponseLine) -> Vec<u8> {
     let mut bytes = serde_json::to_vec(response).expect("plain data");
     bytes.push(b'\n');
     bytes

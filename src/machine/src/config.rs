@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Options;
 use crate::file_mode;
-use crate::secret::Secret;
+use crate::secret::SecretString;
 
 /// The time server of machines whose config names none.
 pub const TIME_SERVER_DEFAULT: &str = "time.cloudflare.com";
@@ -22,7 +22,7 @@ pub const TIME_SERVER_DEFAULT: &str = "time.cloudflare.com";
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct MachineConfig {
     /// The role: `master` keeps the cluster's state and serves its API, `worker` runs pods, `master-worker` does both.
-    pub role: Role,
+    pub role: MachineRole,
     /// The cluster that the machine belongs to.
     pub cluster: ClusterConfig,
     /// The Kubernetes node.
@@ -58,7 +58,7 @@ pub struct MachineConfig {
 
 impl MachineConfig {
     /// A config with this role, without a cluster, and with defaults for everything else.
-    pub fn new(role: Role) -> MachineConfig {
+    pub fn new(role: MachineRole) -> MachineConfig {
         MachineConfig {
             role,
             cluster: ClusterConfig::default(),
@@ -79,7 +79,7 @@ impl MachineConfig {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
-pub enum Role {
+pub enum MachineRole {
     /// Keeps the cluster's state and serves its API.
     Master,
     /// Runs pods.
@@ -88,15 +88,15 @@ pub enum Role {
     MasterWorker,
 }
 
-impl Role {
+impl MachineRole {
     /// Whether the machine is a master.
     pub fn is_master(self) -> bool {
-        self != Role::Worker
+        self != MachineRole::Worker
     }
 
     /// Whether the machine runs pods.
     pub fn runs_pods(self) -> bool {
-        self != Role::Master
+        self != MachineRole::Master
     }
 }
 
@@ -112,7 +112,7 @@ pub struct ClusterConfig {
     /// The token with which the machine joins, from `kontiki token create` (for a master with `--role server`). It is only needed
     /// until the machine has joined.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub token: Option<Secret>,
+    pub token: Option<SecretString>,
     /// The pin of the cluster's certificate authority: `sha256:` and 64 hex digits, as in kubeadm's
     /// `--discovery-token-ca-cert-hash`.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -133,10 +133,10 @@ pub struct InitConfig {
     pub ca: Option<KeyPair>,
     /// A token with which further masters can join during the first day of the cluster.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub master_token: Option<Secret>,
+    pub master_token: Option<SecretString>,
     /// A token with which workers can join during the first day of the cluster.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub worker_token: Option<Secret>,
+    pub worker_token: Option<SecretString>,
 }
 
 /// A certificate and its key.
@@ -147,7 +147,7 @@ pub struct KeyPair {
     /// The certificate, as PEM.
     pub certificate: String,
     /// The certificate's private key, as PEM (PKCS #8).
-    pub key: Secret,
+    pub key: SecretString,
 }
 
 /// The machine API on port 10240. Only clients with a certificate of the group `system:masters` have access.
@@ -160,7 +160,7 @@ pub struct ApiConfig {
     /// The machine's server certificate, as PEM, issued by the cluster's authority for the name `machine.kontiki`.
     pub certificate: String,
     /// The certificate's private key, as PEM (PKCS #8).
-    pub key: Secret,
+    pub key: SecretString,
 }
 
 /// The Kubernetes node.
@@ -299,7 +299,7 @@ pub struct RegistryConfig {
     pub username: Option<String>,
     /// The password.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub password: Option<Secret>,
+    pub password: Option<SecretString>,
     /// The certificate authority of the registry and its mirrors, as PEM, if the machine does not trust it by default.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ca: Option<String>,

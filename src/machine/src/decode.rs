@@ -124,7 +124,7 @@ fn remove_from(value: &mut Value, segment: &PathSegment) -> Option<Value> {
 }
 
 /// A decoded value and the errors of the fields that were left out of it.
-pub(crate) struct Decoded<T> {
+pub(crate) struct PartlyDecoded<T> {
     /// The value; `None` if required fields are missing or invalid.
     pub(crate) value: Option<T>,
     /// The errors.
@@ -132,7 +132,7 @@ pub(crate) struct Decoded<T> {
 }
 
 /// Decodes a type and collects everything that does not match it.
-pub(crate) fn deserialize_collecting_errors<T: DeserializeOwned>(value: Value) -> Decoded<T> {
+pub(crate) fn deserialize_collecting_errors<T: DeserializeOwned>(value: Value) -> PartlyDecoded<T> {
     let mut partial = PartialDocument {
         value,
         removed: Vec::new(),
@@ -141,7 +141,7 @@ pub(crate) fn deserialize_collecting_errors<T: DeserializeOwned>(value: Value) -
     while errors.len() < ERRORS_MAX {
         let error = match serde_path_to_error::deserialize::<_, T>(&partial.value) {
             Ok(value) => {
-                return Decoded {
+                return PartlyDecoded {
                     value: Some(value),
                     errors,
                 };
@@ -186,7 +186,7 @@ pub(crate) fn deserialize_collecting_errors<T: DeserializeOwned>(value: Value) -
             break;
         }
     }
-    Decoded {
+    PartlyDecoded {
         value: None,
         errors,
     }

@@ -66,7 +66,7 @@ const REQUIRED_ACTIONS: [(&str, RequiredAction); 20] = [
 
 /// A changed field.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
+pub struct ConfigFieldChange {
     /// The path of the field.
     pub path: String,
     /// The old value without secrets; `None` if the field was not set.
@@ -77,10 +77,10 @@ pub struct Change {
     pub required_action: RequiredAction,
 }
 
-impl fmt::Display for Change {
+impl fmt::Display for ConfigFieldChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = |v: &Option<String>| v.clone().unwrap_or_else(|| "unset".to_owned());
-        let Change {
+        let ConfigFieldChange {
             path,
             old,
             new,
@@ -91,7 +91,7 @@ impl fmt::Display for Change {
 }
 
 /// The changes from one config to another, in the order of the fields.
-pub fn changes(old: &MachineConfig, new: &MachineConfig) -> Vec<Change> {
+pub fn changes(old: &MachineConfig, new: &MachineConfig) -> Vec<ConfigFieldChange> {
     let value = |c| serde_json::to_value(c).expect("a config can be serialised");
     let mut out = Vec::new();
     compare(
@@ -99,7 +99,7 @@ pub fn changes(old: &MachineConfig, new: &MachineConfig) -> Vec<Change> {
         Some(&value(old)),
         Some(&value(new)),
         &mut |path, old, new| {
-            out.push(Change {
+            out.push(ConfigFieldChange {
                 path: path.to_owned(),
                 old: old.map(|v| redacted(path, v)),
                 new: new.map(|v| redacted(path, v)),

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use crate::config::{InitConfig, MachineConfig, RegistryConfig, Role};
+use crate::config::{InitConfig, MachineConfig, MachineRole, RegistryConfig};
 use crate::options::Options;
-use crate::secret::Secret;
+use crate::secret::SecretString;
 use crate::validation;
 
 /// The kernel arguments of every machine: messages go to the screen and to the first serial port, a panic reboots, and
@@ -32,7 +32,7 @@ pub struct LaunchSpec {
     /// The arguments of `kontiki`.
     pub arguments: Vec<String>,
     /// Environment variables. Secrets are passed here, as command lines are readable by other processes.
-    pub environment: Vec<(&'static str, Secret)>,
+    pub environment: Vec<(&'static str, SecretString)>,
     /// A directory that is cleared before the files are written, so that files of the previous config disappear.
     pub dir_to_clear: PathBuf,
     /// Files that are written before the program starts.
@@ -45,7 +45,7 @@ pub struct FileSpec {
     /// The path.
     pub path: PathBuf,
     /// The content, which may contain secrets.
-    pub content: Secret,
+    pub content: SecretString,
     /// The file mode.
     pub mode: u32,
     /// Whether an existing file is kept.
@@ -53,7 +53,7 @@ pub struct FileSpec {
 }
 
 impl FileSpec {
-    fn new(path: impl Into<PathBuf>, mode: u32, content: impl Into<Secret>) -> FileSpec {
+    fn new(path: impl Into<PathBuf>, mode: u32, content: impl Into<SecretString>) -> FileSpec {
         FileSpec {
             path: path.into(),
             content: content.into(),
@@ -112,7 +112,7 @@ impl MachineConfig {
     }
 
     /// The arguments of the program, and the token with which it joins. `up` runs a master and a worker, `server` only a master.
-    fn command(&self) -> (Vec<String>, Option<Secret>) {
+    fn command(&self) -> (Vec<String>, Option<SecretString>) {
         let cluster = &self.cluster;
         let token = match &cluster.init {
             Some(init) => init.master_token.clone(),
@@ -135,7 +135,7 @@ impl MachineConfig {
         if self.role.is_master() {
             arguments.extend(strings(&["--server", "--wait"]));
         }
-        if self.role == Role::MasterWorker {
+        if self.role == MachineRole::MasterWorker {
             arguments.push("--worker".to_owned());
         }
         (arguments, Some(token))

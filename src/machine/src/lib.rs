@@ -26,11 +26,11 @@ pub mod versions;
 
 use serde_json::Value;
 
-pub use config::{MachineConfig, Role};
+pub use config::{MachineConfig, MachineRole};
 pub use field_error::{FieldError, FieldErrors};
 pub use launch::LaunchSpec;
 pub use options::Options;
-pub use secret::Secret;
+pub use secret::SecretString;
 
 /// Parses and validates a machine config of any supported version.
 ///
@@ -42,7 +42,7 @@ pub fn parse(text: &str) -> Result<MachineConfig, FieldErrors> {
 
 /// Decodes and validates a document of the newest version.
 fn decode_and_validate(document: Value) -> Result<MachineConfig, FieldErrors> {
-    let decode::Decoded { value, mut errors } =
+    let decode::PartlyDecoded { value, mut errors } =
         decode::deserialize_collecting_errors::<MachineConfig>(document);
     let Some(config) = value else {
         return Err(FieldErrors::new(errors));

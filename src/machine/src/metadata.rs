@@ -21,20 +21,20 @@ pub struct MetadataService {
     /// The prefix of the vendor or product name in the firmware (DMI).
     dmi_prefix: &'static str,
     /// The request for a session token, and the header in which other requests send it.
-    session: Option<(Request, &'static str)>,
-    user_data: Request,
-    host_name: Request,
+    session: Option<(MetadataRequest, &'static str)>,
+    user_data: MetadataRequest,
+    host_name: MetadataRequest,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Request {
+struct MetadataRequest {
     method: &'static str,
     path: &'static str,
     header: &'static str,
 }
 
-const fn get(path: &'static str, header: &'static str) -> Request {
-    Request {
+const fn get(path: &'static str, header: &'static str) -> MetadataRequest {
+    MetadataRequest {
         method: "GET",
         path,
         header,
@@ -48,7 +48,7 @@ const SERVICES: [MetadataService; 4] = [
         cloud: "AWS",
         dmi_prefix: "Amazon EC2",
         session: Some((
-            Request {
+            MetadataRequest {
                 method: "PUT",
                 path: "/latest/api/token",
                 header: "X-aws-ec2-metadata-token-ttl-seconds: 60\r\n",
@@ -126,10 +126,10 @@ impl MetadataService {
 /// Sends a request; `None` if the resource does not exist. The response of an HTTP/1.0 server ends with the connection.
 fn send_request(
     mut stream: impl Read + Write,
-    request: &Request,
+    request: &MetadataRequest,
     extra_headers: &str,
 ) -> io::Result<Option<Vec<u8>>> {
-    let Request {
+    let MetadataRequest {
         method,
         path,
         header,

@@ -9,9 +9,9 @@ use kontiki_base::DualStack;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::decode::{self, Decoded};
+use crate::decode::{self, PartlyDecoded};
 use crate::field_error::FieldErrors;
-use crate::secret::Secret;
+use crate::secret::SecretString;
 
 // Deserializes a list option from a YAML sequence, or from one string with delimiters.
 mod list;
@@ -158,11 +158,11 @@ pub struct Options {
     /// Token with which masters can join during the cluster's first day
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "TOKEN")]
-    pub initial_server_token: Option<Secret>,
+    pub initial_server_token: Option<SecretString>,
     /// Token with which workers can join during the cluster's first day
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "TOKEN")]
-    pub initial_worker_token: Option<Secret>,
+    pub initial_worker_token: Option<SecretString>,
     /// Name of this node [default: the host name]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "NAME")]
@@ -444,7 +444,7 @@ impl Options {
             Value::Null => Value::Object(Map::new()),
             value => value,
         };
-        let Decoded { value, errors } = decode::deserialize_collecting_errors(value);
+        let PartlyDecoded { value, errors } = decode::deserialize_collecting_errors(value);
         FieldErrors::ok_if_empty(errors, value.unwrap_or_default())
     }
 

@@ -7,12 +7,12 @@ use std::path::{Component, Path};
 use kontiki_api::{names, node_labels};
 
 use crate::config::{
-    ClusterConfig, FileConfig, InitConfig, KeyPair, LinkConfig, MachineConfig, NodeConfig,
-    RegistryConfig, Role,
+    ClusterConfig, FileConfig, InitConfig, KeyPair, LinkConfig, MachineConfig, MachineRole,
+    NodeConfig, RegistryConfig,
 };
 use crate::field_error::{FieldError, field_path};
 use crate::options::Options;
-use crate::secret::Secret;
+use crate::secret::SecretString;
 use crate::sources;
 
 /// The lengths of a token's ID and of its secret.
@@ -68,7 +68,7 @@ impl ErrorList {
     }
 
     /// Adds errors for an invalid certificate or key.
-    fn check_key_pair(&mut self, path: &str, certificate: &str, key: &Secret) {
+    fn check_key_pair(&mut self, path: &str, certificate: &str, key: &SecretString) {
         self.check_certificate(field_path(path, "certificate"), certificate);
         if !is_pem(key.expose(), "PRIVATE KEY") {
             self.add(
@@ -148,7 +148,7 @@ pub(crate) fn validate(config: &MachineConfig) -> Vec<FieldError> {
     errors.0
 }
 
-fn validate_cluster(role: Role, cluster: &ClusterConfig, errors: &mut ErrorList) {
+fn validate_cluster(role: MachineRole, cluster: &ClusterConfig, errors: &mut ErrorList) {
     for (i, endpoint) in cluster.endpoints.iter().enumerate() {
         if host_of(endpoint).is_none() {
             errors.add(
@@ -173,7 +173,7 @@ fn validate_cluster(role: Role, cluster: &ClusterConfig, errors: &mut ErrorList)
         validate_join(role, cluster, errors);
         return;
     };
-    if role == Role::Worker {
+    if role == MachineRole::Worker {
         errors.add(
             "cluster.init",
             "a worker cannot bootstrap a cluster; remove this field, or change the role",
@@ -189,7 +189,7 @@ fn validate_cluster(role: Role, cluster: &ClusterConfig, errors: &mut ErrorList)
 }
 
 /// Checks the fields that a machine needs to join a cluster.
-fn validate_join(role: Role, cluster: &ClusterConfig, errors: &mut ErrorList) {
+fn validate_join(role: MachineRole, cluster: &ClusterConfig, errors: &mut ErrorList) {
     let command = if role.is_master() {
         "`kontiki token create --role server --print-join-command` on a master"
     } else {
@@ -243,7 +243,7 @@ fn validate_bootstrap(cluster: &ClusterConfig, init: &InitConfig, errors: &mut E
             validate_token(&format!("cluster.init.{name}"), t, errors);
         }
     }
-    let id = |t: &Option<Secret>| {
+    let id = |t: &Option<SecretString>| {
         let id = t.as_ref().and_then(|t| t.expose().split('.').next());
         id.map(str::to_owned)
     };
@@ -255,7 +255,7 @@ fn validate_bootstrap(cluster: &ClusterConfig, init: &InitConfig, errors: &mut E
     }
 }
 
-fn validate_token(path: &str, value: &Secret, errors: &mut ErrorList) {
+fn validate_token(path: &str, value: &SecretString, errors: &mut ErrorList) {
     let is_part = |s: &str, n: usize| {
         s.len() == n
             && s.bytes()

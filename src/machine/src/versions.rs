@@ -12,13 +12,13 @@ use crate::field_error::{FieldErrors, closest_name};
 pub const KIND: &str = "MachineConfig";
 
 /// A version, and the migration of its documents to the next one.
-struct Version {
+struct MachineConfigVersion {
     name: &'static str,
     upgrade: fn(&mut Value),
 }
 
 /// All versions, the newest last.
-const VERSIONS: [Version; 1] = [Version {
+const VERSIONS: [MachineConfigVersion; 1] = [MachineConfigVersion {
     name: "kontiki.dev/v1",
     upgrade: |_| {},
 }];

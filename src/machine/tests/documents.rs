@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use kontiki_machine::config::InitConfig;
 use kontiki_machine::diff::{RequiredAction, changes};
-use kontiki_machine::{MachineConfig, Role, parse};
+use kontiki_machine::{MachineConfig, MachineRole, parse};
 
 const PIN: &str = "sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
@@ -50,7 +50,7 @@ fn old_versions_are_still_supported() {
 #[test]
 fn omitted_fields_have_defaults() {
     let config = parse(&worker_document("")).expect("valid");
-    assert_eq!(config.role, Role::Worker);
+    assert_eq!(config.role, MachineRole::Worker);
     assert_eq!(config.time.servers, ["time.cloudflare.com"]);
     assert!(config.network.links.is_empty());
     // Defaults are not serialised.

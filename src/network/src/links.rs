@@ -2,7 +2,7 @@
 
 use ipnet::IpNet;
 use kontiki_base::{DualStack, HasIpFamily, IpFamily};
-use kontiki_host::command::Program;
+use kontiki_host::command::HostProgram;
 use kontiki_host::links::vxlan_link_address;
 use kontiki_host::sysctl::{self, SysctlError};
 use kontiki_host::{HostNetwork, Sysctls, Vxlan, WireGuard, WireGuardPublicKey};
@@ -14,14 +14,14 @@ use crate::underlay::Underlay;
 /// Loose mode accepts packets on a link that the return route does not use. A pod answers a request from a node's address through the tunnel
 /// link, while that address is on another link.
 const REVERSE_PATH_LOOSE: &str = "2";
-const MODPROBE: Program = Program {
+const MODPROBE: HostProgram = HostProgram {
     name: "modprobe",
     package: "kmod",
 };
 
 /// The link that encapsulates packets to other nodes.
 #[derive(Debug)]
-pub(crate) enum Tunnel {
+pub(crate) enum TunnelLink {
     Vxlan(Vxlan),
     WireGuard(WireGuard),
 }
@@ -31,15 +31,15 @@ pub(crate) enum Tunnel {
 pub(crate) async fn set_up(
     host: &HostNetwork,
     bridge: &str,
-    tunnel: Option<&Tunnel>,
+    tunnel: Option<&TunnelLink>,
     pod_cidr: DualStack<IpNet>,
     underlays: &[Underlay],
 ) -> Result<Option<WireGuardPublicKey>, NetworkError> {
     let (links, sysctls) = (&host.links, &*host.sysctls);
     links.ensure_bridge(bridge).await?;
     let tunnel_link = tunnel.map(|tunnel| match tunnel {
-        Tunnel::Vxlan(_) => VXLAN_LINK,
-        Tunnel::WireGuard(_) => WIREGUARD_LINK,
+        TunnelLink::Vxlan(_) => VXLAN_LINK,
+        TunnelLink::WireGuard(_) => WIREGUARD_LINK,
     });
     // The link of an earlier mode holds the UDP port.
     for link in [VXLAN_LINK, WIREGUARD_LINK] {
@@ -49,8 +49,8 @@ pub(crate) async fn set_up(
     }
     let mut public_key = None;
     match tunnel {
-        Some(Tunnel::Vxlan(link)) => host.vxlans.ensure_vxlan(link).await?,
-        Some(Tunnel::WireGuard(link)) => {
+        Some(TunnelLink::Vxlan(link)) => host.vxlans.ensure_vxlan(link).await?,
+        Some(TunnelLink::WireGuard(link)) => {
             public_key = Some(host.wireguards.ensure_wireguard(link).await?);
         }
         None => {}

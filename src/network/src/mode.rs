@@ -4,7 +4,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// How packets reach pods of other nodes. Two nodes agree on a [`Transport`] from the modes of both.
+/// How packets reach pods of other nodes. Two nodes agree on a [`NodeTransport`] from the modes of both.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum NetworkMode {
     /// In VXLAN packets between the nodes; works if the nodes can reach each other by UDP.
@@ -53,7 +53,7 @@ impl fmt::Display for NetworkMode {
 /// How packets travel between two nodes. The transport is the same in both directions, because reverse path filtering expects packets on
 /// the link that replies leave through.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Transport {
+pub(crate) enum NodeTransport {
     /// The other node is the next hop.
     Direct,
     /// Packets are encapsulated.
@@ -69,15 +69,15 @@ impl NetworkMode {
     }
 
     /// The transport to a node with mode `other`; `None` if they have none in common.
-    pub(crate) fn transport(self, other: NetworkMode, same_link: bool) -> Option<Transport> {
+    pub(crate) fn transport(self, other: NetworkMode, same_link: bool) -> Option<NodeTransport> {
         let direct =
             |m: NetworkMode| matches!(m, NetworkMode::VxlanCrossSubnet | NetworkMode::HostGw);
         if same_link && direct(self) && direct(other) {
-            Some(Transport::Direct)
+            Some(NodeTransport::Direct)
         } else if self.has_vxlan() && other.has_vxlan() {
-            Some(Transport::Vxlan)
+            Some(NodeTransport::Vxlan)
         } else if self == NetworkMode::WireGuard && other == self {
-            Some(Transport::WireGuard)
+            Some(NodeTransport::WireGuard)
         } else {
             None
         }
@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn wireguard_never_falls_back_to_another_transport() {
         for (other, _) in NAMES {
-            let expected = (other == NetworkMode::WireGuard).then_some(Transport::WireGuard);
+            let expected = (other == NetworkMode::WireGuard).then_some(NodeTransport::WireGuard);
             assert_eq!(NetworkMode::WireGuard.transport(other, true), expected);
         }
     }
@@ -123,19 +123,19 @@ mod tests {
         let transport = |a: NetworkMode, b, same_link| a.transport(b, same_link);
         assert_eq!(
             transport(NetworkMode::Vxlan, NetworkMode::Vxlan, true),
-            Some(Transport::Vxlan)
+            Some(NodeTransport::Vxlan)
         );
         let mixed = NetworkMode::VxlanCrossSubnet;
-        assert_eq!(transport(mixed, mixed, true), Some(Transport::Direct));
-        assert_eq!(transport(mixed, mixed, false), Some(Transport::Vxlan));
+        assert_eq!(transport(mixed, mixed, true), Some(NodeTransport::Direct));
+        assert_eq!(transport(mixed, mixed, false), Some(NodeTransport::Vxlan));
         // The mode of a cluster is changed node by node.
         assert_eq!(
             transport(mixed, NetworkMode::HostGw, true),
-            Some(Transport::Direct)
+            Some(NodeTransport::Direct)
         );
         assert_eq!(
             transport(mixed, NetworkMode::Vxlan, true),
-            Some(Transport::Vxlan)
+            Some(NodeTransport::Vxlan)
         );
         assert_eq!(
             transport(NetworkMode::HostGw, NetworkMode::HostGw, false),

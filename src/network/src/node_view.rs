@@ -44,12 +44,12 @@ struct NodeSpecView {
 #[serde(default)]
 struct NodeStatusView {
     #[serde(deserialize_with = "null_is_default")]
-    addresses: Vec<Address>,
+    addresses: Vec<NodeAddressView>,
 }
 
 #[derive(Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-struct Address {
+struct NodeAddressView {
     #[serde(rename = "type")]
     kind: String,
     address: String,

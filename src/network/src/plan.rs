@@ -7,9 +7,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use kontiki_base::{HasIpFamily, IpFamily};
-use kontiki_host::{Mac, Route, RouteKind, RoutingRule, Vxlan, WireGuardPublicKey};
+use kontiki_host::{KernelRoute, Mac, RouteKind, RoutingRule, Vxlan, WireGuardPublicKey};
 
-use crate::mode::{NetworkMode, Transport};
+use crate::mode::{NetworkMode, NodeTransport};
 use crate::node_view::NetworkNode;
 use crate::routing_state::{
     KONTIKI_ROUTE_PROTOCOL, POD_TO_NODE_ROUTE_TABLE, RULE_PRIORITY, RoutingState, TUNNEL_PORT,
@@ -254,12 +254,12 @@ pub(crate) fn plan(
 }
 
 /// Rejects packets to pod addresses without a node, instead of sending them to the default route.
-pub(crate) fn unreachable_route(cluster_cidr: IpNet) -> Route {
-    Route {
+pub(crate) fn unreachable_route(cluster_cidr: IpNet) -> KernelRoute {
+    KernelRoute {
         destination: cluster_cidr,
         kind: RouteKind::Unreachable,
         protocol: KONTIKI_ROUTE_PROTOCOL,
-        ..Route::default()
+        ..KernelRoute::default()
     }
 }
 
@@ -286,15 +286,15 @@ impl NetworkPlan {
         })?;
         // Packets to the address of a master never use the pod network, because a master that runs no pods is not part of it.
         let is_master = local.master_addresses.contains(&tunnel_address);
-        let to_pods = Route {
+        let to_pods = KernelRoute {
             destination: other.pod_cidr,
             mtu_bytes: other.mtu_bytes.filter(|mtu| *mtu < local.mtu_bytes),
             protocol: KONTIKI_ROUTE_PROTOCOL,
-            ..Route::default()
+            ..KernelRoute::default()
         };
         match transport {
-            Transport::Direct => {
-                self.routing.add_route(Route {
+            NodeTransport::Direct => {
+                self.routing.add_route(KernelRoute {
                     link: local.underlay.link.clone(),
                     gateway: Some(address),
                     ..to_pods
@@ -303,8 +303,10 @@ impl NetworkPlan {
                     self.unencapsulated_node_ips.insert(address);
                 }
             }
-            Transport::Vxlan => self.add_vxlan_peer(&to_pods, address, tunnel_address, is_master),
-            Transport::WireGuard => {
+            NodeTransport::Vxlan => {
+                self.add_vxlan_peer(&to_pods, address, tunnel_address, is_master);
+            }
+            NodeTransport::WireGuard => {
                 let key = other.wireguard_key.ok_or(ExclusionReason::NoWireGuardKey)?;
                 let endpoint = SocketAddr::new(tunnel_address, TUNNEL_PORT);
                 // An allowed IP in the pod range would let the peer use the address of another node's pod.
@@ -318,13 +320,13 @@ impl NetworkPlan {
     /// Adds a WireGuard peer with the routes to its pods and to its address `node`.
     fn add_wireguard_peer(
         &mut self,
-        to_pods: &Route,
+        to_pods: &KernelRoute,
         key: WireGuardPublicKey,
         endpoint: SocketAddr,
         node: Option<IpAddr>,
         is_master: bool,
     ) {
-        let to_pods = Route {
+        let to_pods = KernelRoute {
             link: WIREGUARD_LINK.to_owned(),
             ..to_pods.clone()
         };
@@ -337,7 +339,7 @@ impl NetworkPlan {
         peer.allowed_ips.insert(to_pods.destination);
         peer.allowed_ips.extend(node);
         if let Some(destination) = node.filter(|_| !is_master) {
-            self.routing.add_route(Route {
+            self.routing.add_route(KernelRoute {
                 destination,
                 table: POD_TO_NODE_ROUTE_TABLE,
                 ..to_pods.clone()
@@ -357,7 +359,7 @@ impl NetworkPlan {
         else {
             return;
         };
-        let route = Route {
+        let route = KernelRoute {
             table: POD_TO_NODE_ROUTE_TABLE,
             ..unreachable_route(address.into())
         };
@@ -369,7 +371,7 @@ impl NetworkPlan {
 
     fn add_vxlan_peer(
         &mut self,
-        to_pods: &Route,
+        to_pods: &KernelRoute,
         node: IpAddr,
         tunnel_address: IpAddr,
         is_master: bool,
@@ -378,7 +380,7 @@ impl NetworkPlan {
         let gateway = next_hop(to_pods.destination, mac);
         self.routing.neighbours.insert(gateway, mac);
         self.routing.fdb.insert(mac, tunnel_address);
-        let to_pods = Route {
+        let to_pods = KernelRoute {
             link: VXLAN_LINK.to_owned(),
             gateway: Some(gateway),
             onlink: gateway.is_ipv4(),
@@ -386,7 +388,7 @@ impl NetworkPlan {
         };
         if !is_master {
             // Packets from pods to the node itself are encapsulated too, because the network may drop packets from pod addresses.
-            self.routing.add_route(Route {
+            self.routing.add_route(KernelRoute {
                 destination: node.into(),
                 table: POD_TO_NODE_ROUTE_TABLE,
                 ..to_pods.clone()

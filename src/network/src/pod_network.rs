@@ -10,13 +10,15 @@ use kontiki_api::catalogue::known;
 use kontiki_base::{Backoff, DualStack, HasIpFamily, IpFamily, SystemClock, Tasks, error_chain};
 use kontiki_host::{HostNetwork, WireGuard, WireGuardPrivateKey, WireGuardPublicKey, nft};
 use kontiki_reconcile::events::ObjectRef;
-use kontiki_reconcile::{Api, Client, Event, EventRecorder, Informer, PatchKind, Selection};
+use kontiki_reconcile::{
+    Api, Client, EventRecorder, Informer, InformerEvent, PatchKind, Selection,
+};
 use tokio::sync::{Notify, watch};
 
 use crate::cni::{self, CniConfig};
 use crate::config::{NetworkConfig, NodeIpAndCidrs};
 use crate::error::NetworkError;
-use crate::links::Tunnel;
+use crate::links::TunnelLink;
 use crate::node_view::{MasterEndpoints, NetworkNode, NodeView};
 use crate::plan::{self, ExclusionReason, LocalNode, NetworkPlan};
 use crate::preflight::{check_no_foreign_routes, find_underlays, load_private_key};
@@ -71,7 +73,8 @@ impl PodNetwork {
         let (nodes, changed) = (Informer::<NodeView>::default(), Arc::new(Notify::new()));
         let notify = changed.clone();
         nodes.add_event_handler(move |e| {
-            if !matches!(e, Event::Updated { old, new } if old.has_same_network_fields(new)) {
+            if !matches!(e, InformerEvent::Updated { old, new } if old.has_same_network_fields(new))
+            {
                 notify.notify_one();
             }
         });
@@ -93,7 +96,7 @@ impl PodNetwork {
         let (status, receiver) = watch::channel(initial);
         let (status, token, host) = (Arc::new(status), tasks.token().clone(), host.clone());
         tasks.spawn_restarting("pod-network", move || {
-            let reconciler = Reconciler {
+            let reconciler = PodNetworkReconciler {
                 config: config.clone(),
                 private_key: private_key.clone(),
                 host: host.clone(),
@@ -131,7 +134,7 @@ impl PodNetwork {
 /// Nodes whose pods cannot be reached, by name and family.
 type ExcludedNodes = BTreeMap<(String, IpFamily), ExclusionReason>;
 
-struct Reconciler {
+struct PodNetworkReconciler {
     config: NetworkConfig,
     /// The WireGuard key of the node; `None` in other modes.
     private_key: Option<WireGuardPrivateKey>,
@@ -148,7 +151,7 @@ struct Reconciler {
     excluded_nodes: ExcludedNodes,
 }
 
-impl Reconciler {
+impl PodNetworkReconciler {
     async fn run(mut self) {
         let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
         while let Err(e) = self.add_unreachable_routes().await {
@@ -247,8 +250,8 @@ impl Reconciler {
             mtu_bytes,
         });
         let tunnel = vxlan
-            .map(Tunnel::Vxlan)
-            .or(wireguard.map(Tunnel::WireGuard));
+            .map(TunnelLink::Vxlan)
+            .or(wireguard.map(TunnelLink::WireGuard));
         let public_key = links::set_up(
             &self.host,
             &config.bridge,

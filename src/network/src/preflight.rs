@@ -2,7 +2,7 @@
 
 use ipnet::IpNet;
 use kontiki_base::HasIpFamily;
-use kontiki_host::{HostNetwork, Links, Route, RouteKind, WireGuardPrivateKey};
+use kontiki_host::{HostNetwork, KernelRoute, Links, RouteKind, WireGuardPrivateKey};
 
 use crate::config::NetworkConfig;
 use crate::error::NetworkError;
@@ -51,7 +51,7 @@ pub(crate) async fn find_underlays(
 pub(crate) fn check_no_foreign_routes(
     cluster: IpNet,
     bridge: &str,
-    routes: &[Route],
+    routes: &[KernelRoute],
 ) -> Result<(), NetworkError> {
     let foreign = routes.iter().find(|r| {
         r.kind == RouteKind::Unicast

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use kontiki_base::{DualStack, IpFamily, error_chain};
 use kontiki_host::{
-    HostNetwork, LinkError, Mac, Route, RoutingRule, WireGuardPeer, WireGuardPublicKey,
+    HostNetwork, KernelRoute, LinkError, Mac, RoutingRule, WireGuardPeer, WireGuardPublicKey,
 };
 
 /// The VXLAN link to other nodes.
@@ -27,7 +27,7 @@ pub(crate) const RULE_PRIORITY: u32 = 10_244;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RoutingState {
     /// Routes by table and destination.
-    pub(crate) routes: BTreeMap<(u32, IpNet), Route>,
+    pub(crate) routes: BTreeMap<(u32, IpNet), KernelRoute>,
     pub(crate) rules: Vec<RoutingRule>,
     /// The forwarding database (FDB) of the VXLAN link: nodes by MAC address.
     pub(crate) fdb: BTreeMap<Mac, IpAddr>,
@@ -43,10 +43,10 @@ pub(crate) enum RoutingChange {
     SetFdbEntry(Mac, IpAddr),
     AddNeighbour(IpAddr, Mac),
     SetPeer(WireGuardPublicKey, WireGuardPeer),
-    SetRoute(Route),
+    SetRoute(KernelRoute),
     AddRule(RoutingRule),
     RemoveRule(RoutingRule),
-    RemoveRoute(Route),
+    RemoveRoute(KernelRoute),
     RemoveNeighbour(IpAddr),
     RemoveFdbEntry(Mac),
     RemovePeer(WireGuardPublicKey),
@@ -68,7 +68,7 @@ fn stale_keys<K: Ord + Copy, V>(current: &BTreeMap<K, V>, desired: &BTreeMap<K, 
 }
 
 impl RoutingState {
-    pub(crate) fn add_route(&mut self, route: Route) {
+    pub(crate) fn add_route(&mut self, route: KernelRoute) {
         self.routes.insert((route.table, route.destination), route);
     }
 
@@ -204,7 +204,7 @@ mod tests {
     use crate::plan::tests::{cluster_nodes, first_node_routing, first_node_wireguard_routing};
 
     /// Whether the route has its neighbour and FDB entry.
-    fn is_complete(state: &RoutingState, route: &Route) -> bool {
+    fn is_complete(state: &RoutingState, route: &KernelRoute) -> bool {
         let next_hop = route.gateway.filter(|_| route.link == VXLAN_LINK);
         next_hop.is_none_or(|ip| {
             let mac = state.neighbours.get(&ip);

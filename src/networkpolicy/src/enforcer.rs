@@ -9,7 +9,7 @@ use std::time::Duration;
 use kontiki_api::catalogue::known;
 use kontiki_base::{Backoff, IpFamily, Tasks, error_chain};
 use kontiki_host::{Nft, NftError, nft};
-use kontiki_reconcile::{Api, Event, Informer, Selection};
+use kontiki_reconcile::{Api, Informer, InformerEvent, Selection};
 use tokio::time::Instant;
 
 use crate::config::NetworkPolicyConfig;
@@ -121,7 +121,7 @@ impl Enforcer {
     async fn start_informers(&self, tasks: &Tasks) -> WatchedObjects {
         let (pods, progress) = (Informer::<PodView>::default(), self.progress.clone());
         pods.add_event_handler(move |e| {
-            if !matches!(e, Event::Updated { old, new } if old.is_equivalent(new)) {
+            if !matches!(e, InformerEvent::Updated { old, new } if old.is_equivalent(new)) {
                 let metadata = &e.object().metadata;
                 let name = ObjectName::new(&metadata.namespace, &metadata.name);
                 progress.changes.add(ChangedObject::Pod(name));
@@ -134,7 +134,7 @@ impl Enforcer {
         });
         let (nodes, progress) = (Informer::<NodeView>::default(), self.progress.clone());
         nodes.add_event_handler(move |e| {
-            if !matches!(e, Event::Updated { old, new } if old.is_equivalent(new)) {
+            if !matches!(e, InformerEvent::Updated { old, new } if old.is_equivalent(new)) {
                 let name = e.object().metadata.name.clone();
                 progress.changes.add(ChangedObject::Node(name));
             }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kontiki_api::catalogue::{self, Resource};
 use kontiki_base::Tasks;
 use kontiki_host::Nft;
-use kontiki_reconcile::{Api, Event, Informer, Selection};
+use kontiki_reconcile::{Api, Informer, InformerEvent, Selection};
 
 use crate::config::NetworkPolicyConfig;
 use crate::enforcer::Enforcer;
@@ -49,7 +49,7 @@ impl NetworkPolicies {
         let progress = Arc::new(EnforcerProgress::default());
         let (policies, handler_state) = (Informer::<PolicyView>::default(), progress.clone());
         policies.add_event_handler(move |e| {
-            if !matches!(e, Event::Updated { old, new } if old.spec == new.spec) {
+            if !matches!(e, InformerEvent::Updated { old, new } if old.spec == new.spec) {
                 let metadata = &e.object().metadata;
                 let name = ObjectName::new(&metadata.namespace, &metadata.name);
                 handler_state.changes.add(ChangedObject::Policy(name));

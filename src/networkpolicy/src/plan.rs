@@ -12,7 +12,7 @@ use ipnet::IpNet;
 use kontiki_base::{HasIpFamily, IpFamily};
 use kontiki_host::links::vxlan_link_address;
 
-use crate::policy::{Direction, MergedRules, NodeAddresses, Policy};
+use crate::policy::{Direction, MergedRules, NodeAddresses, ParsedNetworkPolicy};
 use crate::views::{NodeView, PodView, PolicyView};
 
 mod elements;
@@ -93,7 +93,7 @@ pub struct TableOptions {
 #[derive(Debug, Default)]
 pub struct PolicyPlan {
     node_name: String,
-    policies: BTreeMap<String, BTreeMap<String, Policy>>,
+    policies: BTreeMap<String, BTreeMap<String, ParsedNetworkPolicy>>,
     nodes: BTreeMap<String, NodeAddresses>,
     reported_pods: HashMap<Arc<ObjectName>, ReportedPod>,
     address_owners: HashMap<IpAddr, BTreeSet<AddressOwner>>,
@@ -122,7 +122,8 @@ impl PolicyPlan {
 
     /// Adds or replaces a policy, or removes it with `None`.
     pub fn set_policy(&mut self, name: &ObjectName, policy: Option<&PolicyView>) {
-        let policy = policy.map(|p| Policy::new(self.family(), &name.namespace, &p.spec));
+        let policy =
+            policy.map(|p| ParsedNetworkPolicy::new(self.family(), &name.namespace, &p.spec));
         for (ip, local_pod) in &mut self.local_pods {
             let Some(pod) = self.pods.by_address.get(ip) else {
                 continue;
@@ -130,7 +131,7 @@ impl PolicyPlan {
             if pod.metadata.namespace != name.namespace {
                 continue;
             }
-            let selects = |p: &Policy| p.pod_selector.matches(&pod.metadata.labels);
+            let selects = |p: &ParsedNetworkPolicy| p.pod_selector.matches(&pod.metadata.labels);
             let was_selected = if policy.as_ref().is_some_and(selects) {
                 !local_pod.policies.insert(name.name.clone())
             } else {
@@ -321,7 +322,7 @@ impl PolicyPlan {
 fn chain_spec<'a>(
     direction: Direction,
     namespace: &str,
-    policies: impl Iterator<Item = (&'a str, &'a Policy)>,
+    policies: impl Iterator<Item = (&'a str, &'a ParsedNetworkPolicy)>,
     nodes: &BTreeMap<String, NodeAddresses>,
 ) -> Option<Arc<ChainSpec>> {
     let (mut rules, mut names) = (MergedRules::default(), Vec::new());

@@ -15,7 +15,7 @@ use crate::ranges::Ranges;
 use crate::views::{IpBlock, PeerView, PodView, PolicySpec, PortOrName, PortView, RuleView};
 
 /// The labels of all Namespaces, by name.
-pub(crate) type Namespaces = HashMap<String, BTreeMap<String, String>>;
+pub(crate) type LabelsByNamespace = HashMap<String, BTreeMap<String, String>>;
 
 /// The direction of a policy: ingress to the selected pods, or egress from them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -48,14 +48,14 @@ pub(crate) struct NodeAddresses {
 
 /// A policy. A direction without a rule list is not restricted; a direction with an empty list allows nothing.
 #[derive(Clone, Debug)]
-pub(crate) struct Policy {
+pub(crate) struct ParsedNetworkPolicy {
     pub(crate) pod_selector: Selector,
-    egress: Option<Vec<Rule>>,
-    ingress: Option<Vec<Rule>>,
+    egress: Option<Vec<TrafficRule>>,
+    ingress: Option<Vec<TrafficRule>>,
 }
 
-impl Policy {
-    pub(crate) fn new(family: IpFamily, namespace: &str, spec: &PolicySpec) -> Policy {
+impl ParsedNetworkPolicy {
+    pub(crate) fn new(family: IpFamily, namespace: &str, spec: &PolicySpec) -> ParsedNetworkPolicy {
         let has_type = |name: &str, default: bool| match &*spec.policy_types {
             [] => default,
             types => types.iter().any(|t| t == name),
@@ -63,10 +63,10 @@ impl Policy {
         let rules = |views: &[RuleView]| {
             views
                 .iter()
-                .map(|r| Rule::new(family, namespace, r))
+                .map(|r| TrafficRule::new(family, namespace, r))
                 .collect()
         };
-        Policy {
+        ParsedNetworkPolicy {
             // An invalid selector selects all pods, so that the namespace is not left unprotected.
             pod_selector: selector(&spec.pod_selector).unwrap_or_default(),
             egress: has_type("Egress", !spec.egress.is_empty()).then(|| rules(&spec.egress)),
@@ -74,7 +74,7 @@ impl Policy {
         }
     }
 
-    pub(crate) fn rules(&self, direction: Direction) -> Option<&[Rule]> {
+    pub(crate) fn rules(&self, direction: Direction) -> Option<&[TrafficRule]> {
         match direction {
             Direction::Egress => self.egress.as_deref(),
             Direction::Ingress => self.ingress.as_deref(),
@@ -88,14 +88,14 @@ fn selector(label_selector: &LabelSelector) -> Option<Selector> {
 
 /// The connections that a rule allows. `None` stands for all.
 #[derive(Clone, Debug)]
-pub(crate) struct Rule {
+pub(crate) struct TrafficRule {
     pub(crate) ports: Option<Ports>,
     pub(crate) peers: Option<Peers>,
 }
 
-impl Rule {
-    fn new(family: IpFamily, namespace: &str, view: &RuleView) -> Rule {
-        Rule {
+impl TrafficRule {
+    fn new(family: IpFamily, namespace: &str, view: &RuleView) -> TrafficRule {
+        TrafficRule {
             ports: (!view.ports.is_empty()).then(|| Ports::new(&view.ports)),
             peers: (!view.peers.is_empty()).then(|| Peers::new(family, namespace, &view.peers)),
         }
@@ -216,7 +216,7 @@ impl PodPeer {
         })
     }
 
-    pub(crate) fn matches(&self, pod: &PodView, namespaces: &Namespaces) -> bool {
+    pub(crate) fn matches(&self, pod: &PodView, namespaces: &LabelsByNamespace) -> bool {
         let namespace = &pod.metadata.namespace;
         let in_namespace = match &self.namespaces {
             NamespaceMatch::PolicyNamespace(name) => name == namespace,
@@ -262,7 +262,7 @@ impl Ord for PodPeer {
 pub(crate) struct MergedRules(pub(crate) BTreeMap<Option<Ports>, Option<Peers>>);
 
 impl MergedRules {
-    pub(crate) fn add(&mut self, rule: &Rule) {
+    pub(crate) fn add(&mut self, rule: &TrafficRule) {
         match self.0.get_mut(&rule.ports) {
             Some(peers) => match (peers.as_mut(), &rule.peers) {
                 (Some(peers), Some(more)) => peers.extend(more),

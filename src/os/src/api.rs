@@ -14,8 +14,8 @@ use async_trait::async_trait;
 use futures::{Stream, StreamExt};
 use kontiki_base::{Clock, SystemClock, Tasks, error_chain};
 use kontiki_machine::config::{InitConfig, KeyPair};
+use kontiki_pki::CertificateSubject;
 use kontiki_pki::Identity;
-use kontiki_pki::Subject;
 use kontiki_pki::rotation::Validity;
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
@@ -52,7 +52,7 @@ use proto::{
     UpgradeResponse,
 };
 
-use crate::bootloader::{Upgrade, UpgradeError};
+use crate::bootloader::{OsUpgrade, UpgradeError};
 use crate::console::MachineStatus;
 
 /// The port of the machine API.
@@ -165,7 +165,7 @@ fn check_certificate(chain: &[CertificateDer<'_>], clock: &dyn Clock) -> Result<
     let (subject, validity) = chain
         .first()
         .and_then(|c| {
-            Subject::from_certificate(c)
+            CertificateSubject::from_certificate(c)
                 .ok()
                 .zip(Validity::from_der(c).ok())
         })
@@ -210,7 +210,7 @@ impl MachineService {
             let chunk = chunk?;
             let upgrade = match &mut upgrade {
                 Some(started) => started,
-                None => upgrade.insert(Upgrade::begin().map_err(failed)?),
+                None => upgrade.insert(OsUpgrade::begin().map_err(failed)?),
             };
             let part = match chunk.part() {
                 UpgradePart::Kernel => &mut upgrade.kernel,

@@ -1,6 +1,6 @@
 //! Manages the boot loader entries on the machine's EFI system partition (ESP): which version boots next, and with which kernel arguments.
 //!
-//! An upgrade is written to the inactive A/B slot ([`Upgrade`]) and boots on trial. It is committed once the machine's node is ready; a
+//! An upgrade is written to the inactive A/B slot ([`OsUpgrade`]) and boots on trial. It is committed once the machine's node is ready; a
 //! reboot before that returns to the previous version. The node's health is read from [`Console`], which holds the status that the machine displays.
 
 use std::fs;
@@ -22,7 +22,7 @@ use crate::partitions::{self, ESP_PARTITION_NAME};
 
 mod upgrade;
 
-pub use upgrade::{Upgrade, UpgradeError};
+pub use upgrade::{OsUpgrade, UpgradeError};
 
 /// The mount point of the ESP while it is written. It may contain the machine config, with secrets.
 const MOUNT_POINT: &str = "/run/volumes/esp";

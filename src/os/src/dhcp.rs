@@ -38,7 +38,7 @@ const REQUESTED_OPTIONS: [OptionCode; 8] = [
 /// A lease with its options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(test, derive(Default))]
-pub struct Lease {
+pub struct DhcpLease {
     /// The address with its prefix.
     pub address: Ipv4Net,
     /// Destinations with their gateways, including the default route.
@@ -58,13 +58,13 @@ pub struct Lease {
     server: Option<Ipv4Addr>,
 }
 
-impl Lease {
+impl DhcpLease {
     /// The time after which the client renews the lease.
     pub fn renewal_interval(&self) -> Duration {
         (self.duration / 2).max(RENEWAL_INTERVAL_MIN)
     }
 
-    fn from_message(message: &Message) -> Option<Lease> {
+    fn from_message(message: &Message) -> Option<DhcpLease> {
         let option = |code| message.opts().get(code);
         let addresses = |code| match option(code) {
             Some(
@@ -84,7 +84,7 @@ impl Lease {
                 routers.map(|r| (Ipv4Net::default(), r)).collect()
             }
         };
-        Some(Lease {
+        Some(DhcpLease {
             address: Ipv4Net::with_netmask(message.yiaddr(), mask).ok()?,
             routes,
             dns: addresses(OptionCode::DomainNameServer),
@@ -135,7 +135,7 @@ impl DhcpClient {
     ///
     /// # Errors
     /// The link was removed, or does not accept packets.
-    pub async fn request_lease(&self, previous: Option<&Lease>) -> io::Result<Lease> {
+    pub async fn request_lease(&self, previous: Option<&DhcpLease>) -> io::Result<DhcpLease> {
         let socket = self.socket()?;
         let mut backoff = Backoff::new(RESPONSE_TIMEOUT_INITIAL, RESPONSE_TIMEOUT_MAX);
         let mut renewing = previous.cloned();
@@ -143,7 +143,7 @@ impl DhcpClient {
             let wait = backoff.next_delay();
             let offer = match renewing.take() {
                 // Without a server identifier any server may confirm the lease (INIT-REBOOT).
-                Some(lease) => Lease {
+                Some(lease) => DhcpLease {
                     server: None,
                     ..lease
                 },
@@ -189,7 +189,7 @@ impl DhcpClient {
         socket: &UdpSocket,
         message: Message,
         response_timeout: Duration,
-    ) -> io::Result<Option<(MessageType, Lease)>> {
+    ) -> io::Result<Option<(MessageType, DhcpLease)>> {
         let mut bytes = Vec::new();
         message
             .encode(&mut Encoder::new(&mut bytes))
@@ -221,7 +221,7 @@ impl DhcpClient {
 }
 
 /// The type and the lease of a packet that responds to this request.
-fn parse_response(packet: &[u8], request: &Message) -> Option<(MessageType, Lease)> {
+fn parse_response(packet: &[u8], request: &Message) -> Option<(MessageType, DhcpLease)> {
     let message = Message::decode(&mut Decoder::new(packet)).ok()?;
     // `chaddr` panics if the packet claims an address longer than the field, so the lengths are compared first.
     let matches_request = message.xid() == request.xid()
@@ -230,7 +230,7 @@ fn parse_response(packet: &[u8], request: &Message) -> Option<(MessageType, Leas
     let Some(DhcpOption::MessageType(kind)) = message.opts().get(OptionCode::MessageType) else {
         return None;
     };
-    matches_request.then_some((*kind, Lease::from_message(&message)?))
+    matches_request.then_some((*kind, DhcpLease::from_message(&message)?))
 }
 
 #[cfg(test)]
@@ -241,7 +241,7 @@ mod tests {
         DhcpClient::new("eth0", Mac([2, 0, 0, 0, 0, 1]), None)
     }
 
-    fn respond(request: &Message, options: Vec<DhcpOption>) -> Option<(MessageType, Lease)> {
+    fn respond(request: &Message, options: Vec<DhcpOption>) -> Option<(MessageType, DhcpLease)> {
         let mut message = Message::default();
         message
             .set_xid(request.xid())

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use kontiki_host::command::{CommandError, Program};
+use kontiki_host::command::{CommandError, HostProgram};
 
-const MODPROBE: Program = Program {
+const MODPROBE: HostProgram = HostProgram {
     name: "modprobe",
     package: "kmod",
 };

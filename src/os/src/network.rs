@@ -8,11 +8,11 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use kontiki_base::HasIpFamily;
 use kontiki_base::{Tasks, error_chain};
-use kontiki_host::{LinkError, Links, Mac, Route};
+use kontiki_host::{KernelRoute, LinkError, Links, Mac};
 use kontiki_machine::config::{LinkConfig, NetworkConfig};
 use tokio::sync::watch;
 
-use crate::dhcp::{DhcpClient, Lease};
+use crate::dhcp::{DhcpClient, DhcpLease};
 
 mod resolv_conf;
 
@@ -237,14 +237,14 @@ impl LinkManager {
             is_link_local || addresses.iter().any(|a| a.contains(&g))
         };
         self.links
-            .ensure_route(&Route {
+            .ensure_route(&KernelRoute {
                 destination: to,
                 link: self.link.clone(),
                 gateway,
                 // Some clouds assign addresses with a /32 prefix.
                 onlink: gateway.is_some_and(|g| !is_on_link(g)),
                 metric,
-                ..Route::default()
+                ..KernelRoute::default()
             })
             .await
     }
@@ -252,7 +252,7 @@ impl LinkManager {
     /// Requests and renews a lease until the link fails. If the server stops responding the address stays, to keep the node
     /// connected.
     async fn run_dhcp(&self, client: &DhcpClient) {
-        let mut previous: Option<Lease> = None;
+        let mut previous: Option<DhcpLease> = None;
         loop {
             let lease = match client.request_lease(previous.as_ref()).await {
                 Ok(lease) => lease,
@@ -275,7 +275,11 @@ impl LinkManager {
         }
     }
 
-    async fn apply_lease(&self, lease: &Lease, previous: Option<&Lease>) -> Result<(), LinkError> {
+    async fn apply_lease(
+        &self,
+        lease: &DhcpLease,
+        previous: Option<&DhcpLease>,
+    ) -> Result<(), LinkError> {
         // A renewal can also change the MTU, or the servers for DNS and time.
         if previous == Some(lease) {
             return Ok(());

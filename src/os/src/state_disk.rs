@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kontiki_base::{error_chain, private_dir};
-use kontiki_host::command::{CommandError, Program};
+use kontiki_host::command::{CommandError, HostProgram};
 use kontiki_host::mounts::{KernelMounts, MountError, Mounts};
 use rustix::mount::{MountFlags, mount};
 
@@ -33,12 +33,12 @@ const SIZE_BYTES_MIN: u64 = 1 << 30;
 /// The number of zero bytes at the start of a disk that counts as empty.
 const BLANK_BYTES: usize = 64 << 10;
 
-const MKFS: Program = e2fsprogs("mkfs.ext4");
-const FSCK: Program = e2fsprogs("e2fsck");
-const RESIZE: Program = e2fsprogs("resize2fs");
+const MKFS: HostProgram = e2fsprogs("mkfs.ext4");
+const FSCK: HostProgram = e2fsprogs("e2fsck");
+const RESIZE: HostProgram = e2fsprogs("resize2fs");
 
-const fn e2fsprogs(name: &'static str) -> Program {
-    Program {
+const fn e2fsprogs(name: &'static str) -> HostProgram {
+    HostProgram {
         name,
         package: "e2fsprogs",
     }

@@ -444,7 +444,7 @@ mod tests {
             .issue(&CertificateProfile::client("me", "system:masters"))
             .expect("issued");
         let der = tls::certificates(&id.cert_pem).expect("PEM");
-        let subject = crate::Subject::from_certificate(&der[0]).expect("a subject");
+        let subject = crate::CertificateSubject::from_certificate(&der[0]).expect("a subject");
         assert_eq!(
             (subject.user.as_str(), subject.groups),
             ("me", vec!["system:masters".to_owned()])

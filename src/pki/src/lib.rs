@@ -14,8 +14,8 @@ pub mod encryption;
 pub mod files;
 pub mod kubeconfig;
 mod master_pki;
-// Renewal of a certificate: when it is due, and the key and signing request for its replacement.
 mod pem;
+// Renewal of a certificate: when it is due, and the key and signing request for its replacement.
 pub mod rotation;
 // Issues certificates for certificate signing requests.
 pub mod sign;
@@ -27,7 +27,7 @@ pub use ca::{Ca, CertificateProfile, Identity, Lifetime, MACHINE_API_DNS_NAME};
 pub use cluster_keys::ClusterKeys;
 pub use encryption::EncryptionKey;
 pub use master_pki::Pki;
-pub use subject::Subject;
+pub use subject::CertificateSubject;
 
 /// Errors of keys and certificates.
 #[derive(Debug, thiserror::Error)]

@@ -126,7 +126,7 @@ impl Pki {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sign::{SigningPolicy, Usage};
+    use crate::sign::{CertificateUsage, SigningPolicy};
 
     #[test]
     fn identities_are_reissued_for_new_names() {
@@ -174,7 +174,7 @@ mod tests {
         let request = crate::rotation::generate_request(&profile).expect("a request");
         let expires_in = |days: i64| {
             let policy = SigningPolicy {
-                usages: vec![Usage::ClientAuth],
+                usages: vec![CertificateUsage::ClientAuth],
                 not_before: now,
                 not_after: now + jiff::SignedDuration::from_hours(24 * days),
             };

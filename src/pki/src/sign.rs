@@ -23,7 +23,7 @@ const NOT_A_CA: [u8; 2] = [0x30, 0];
 
 /// The usages of `certificates.k8s.io` that are supported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Usage {
+pub enum CertificateUsage {
     /// `digital signature`
     DigitalSignature,
     /// `key encipherment`
@@ -34,14 +34,14 @@ pub enum Usage {
     ClientAuth,
 }
 
-impl Usage {
+impl CertificateUsage {
     /// Parses the API's name of a usage; `None` if it is not supported.
-    pub fn parse(text: &str) -> Option<Usage> {
+    pub fn parse(text: &str) -> Option<CertificateUsage> {
         let all = [
-            Usage::DigitalSignature,
-            Usage::KeyEncipherment,
-            Usage::ServerAuth,
-            Usage::ClientAuth,
+            CertificateUsage::DigitalSignature,
+            CertificateUsage::KeyEncipherment,
+            CertificateUsage::ServerAuth,
+            CertificateUsage::ClientAuth,
         ];
         all.into_iter().find(|u| u.as_str() == text)
     }
@@ -49,10 +49,10 @@ impl Usage {
     /// The API's name of the usage.
     pub fn as_str(self) -> &'static str {
         match self {
-            Usage::DigitalSignature => "digital signature",
-            Usage::KeyEncipherment => "key encipherment",
-            Usage::ServerAuth => "server auth",
-            Usage::ClientAuth => "client auth",
+            CertificateUsage::DigitalSignature => "digital signature",
+            CertificateUsage::KeyEncipherment => "key encipherment",
+            CertificateUsage::ServerAuth => "server auth",
+            CertificateUsage::ClientAuth => "client auth",
         }
     }
 }
@@ -61,7 +61,7 @@ impl Usage {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SigningPolicy {
     /// The usages.
-    pub usages: Vec<Usage>,
+    pub usages: Vec<CertificateUsage>,
     /// The start of the validity.
     pub not_before: Timestamp,
     /// The end of the validity. It is capped at the expiry of the CA.
@@ -126,15 +126,17 @@ impl Ca {
         params.use_authority_key_identifier_extension = true;
         for usage in &policy.usages {
             match usage {
-                Usage::DigitalSignature => {
+                CertificateUsage::DigitalSignature => {
                     params.key_usages.push(KeyUsagePurpose::DigitalSignature);
                 }
-                Usage::KeyEncipherment => params.key_usages.push(KeyUsagePurpose::KeyEncipherment),
-                Usage::ServerAuth => {
+                CertificateUsage::KeyEncipherment => {
+                    params.key_usages.push(KeyUsagePurpose::KeyEncipherment);
+                }
+                CertificateUsage::ServerAuth => {
                     let purpose = ExtendedKeyUsagePurpose::ServerAuth;
                     params.extended_key_usages.push(purpose);
                 }
-                Usage::ClientAuth => {
+                CertificateUsage::ClientAuth => {
                     let purpose = ExtendedKeyUsagePurpose::ClientAuth;
                     params.extended_key_usages.push(purpose);
                 }
@@ -210,9 +212,9 @@ mod tests {
 
     use super::*;
     use crate::rotation::generate_request;
-    use crate::{CertificateProfile, Subject, tls};
+    use crate::{CertificateProfile, CertificateSubject, tls};
 
-    fn policy(usages: &[Usage]) -> SigningPolicy {
+    fn policy(usages: &[CertificateUsage]) -> SigningPolicy {
         let now = Timestamp::now();
         SigningPolicy {
             usages: usages.to_vec(),
@@ -229,7 +231,10 @@ mod tests {
             "system:nodes",
         ))
         .expect("a request");
-        let policy = policy(&[Usage::DigitalSignature, Usage::ClientAuth]);
+        let policy = policy(&[
+            CertificateUsage::DigitalSignature,
+            CertificateUsage::ClientAuth,
+        ]);
         let cert_pem = ca
             .sign(pending.request_pem.as_bytes(), &policy)
             .expect("signed");
@@ -237,7 +242,8 @@ mod tests {
             &cert_pem,
             ca.cert_pem()
         ));
-        let subject = Subject::from_certificate(&tls::certificates(&cert_pem).expect("PEM")[0]);
+        let subject =
+            CertificateSubject::from_certificate(&tls::certificates(&cert_pem).expect("PEM")[0]);
         let subject = subject.expect("a subject");
         assert_eq!(subject.user, "system:node:n1");
         assert_eq!(subject.groups, ["system:nodes"]);
@@ -254,7 +260,10 @@ mod tests {
             "it has another key"
         );
         // A server certificate cannot authenticate clients.
-        let serving = self::policy(&[Usage::DigitalSignature, Usage::ServerAuth]);
+        let serving = self::policy(&[
+            CertificateUsage::DigitalSignature,
+            CertificateUsage::ServerAuth,
+        ]);
         let serving = ca
             .sign(other.request_pem.as_bytes(), &serving)
             .expect("signed");
@@ -277,10 +286,13 @@ mod tests {
         params.distinguished_name = name;
         let text = params.serialize_request(&key).expect("a request").pem();
         let cert_pem = ca
-            .sign(text.expect("PEM").as_bytes(), &policy(&[Usage::ClientAuth]))
+            .sign(
+                text.expect("PEM").as_bytes(),
+                &policy(&[CertificateUsage::ClientAuth]),
+            )
             .expect("signed");
         let der = tls::certificates(&cert_pem).expect("PEM");
-        let subject = Subject::from_certificate(&der[0]).expect("a subject");
+        let subject = CertificateSubject::from_certificate(&der[0]).expect("a subject");
         assert_eq!((subject.user.as_str(), subject.groups.len()), ("jane", 2));
         assert!(tls::is_valid_client_certificate_for_ca(
             &cert_pem,
@@ -292,7 +304,7 @@ mod tests {
     fn certificates_expire_with_their_ca() {
         let ca = Ca::create("kubernetes").expect("a CA");
         let pending = generate_request(&CertificateProfile::client("u", "g")).expect("a request");
-        let mut policy = policy(&[Usage::ClientAuth]);
+        let mut policy = policy(&[CertificateUsage::ClientAuth]);
         policy.not_after = Timestamp::MAX;
         let cert_pem = ca
             .sign(pending.request_pem.as_bytes(), &policy)

@@ -1,4 +1,4 @@
-//! [`Subject`]: reads the Kubernetes user and groups from a client certificate. No I/O.
+//! [`CertificateSubject`]: reads the Kubernetes user and groups from a client certificate. No I/O.
 
 use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -7,19 +7,19 @@ use crate::Error;
 
 /// The user and groups of a client certificate: its common name and organizations.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Subject {
+pub struct CertificateSubject {
     /// The user.
     pub user: String,
     /// The groups.
     pub groups: Vec<String>,
 }
 
-impl Subject {
+impl CertificateSubject {
     /// Reads the subject. The caller has verified the certificate.
     ///
     /// # Errors
     /// The certificate cannot be parsed or has no common name.
-    pub fn from_certificate(der: &CertificateDer<'_>) -> Result<Subject, Error> {
+    pub fn from_certificate(der: &CertificateDer<'_>) -> Result<CertificateSubject, Error> {
         let parse = |why: String| Error::Parse {
             what: "client certificate",
             why,
@@ -35,7 +35,7 @@ impl Subject {
             .iter_organization()
             .filter_map(|a| a.as_str().ok().map(str::to_owned))
             .collect();
-        Ok(Subject {
+        Ok(CertificateSubject {
             user: user.to_owned(),
             groups,
         })

@@ -1,4 +1,4 @@
-//! The [`Backend`] trait, which programs the service proxy's plan (the routes of all Services) into the kernel, with nftables or IPVS.
+//! The [`ProxyBackend`] trait, which programs the service proxy's plan (the routes of all Services) into the kernel, with nftables or IPVS.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -37,7 +37,7 @@ pub enum BackendError {
 
 /// Programs plans into the kernel.
 #[async_trait]
-pub trait Backend: Send + Sync + 'static {
+pub trait ProxyBackend: Send + Sync + 'static {
     /// The name for metrics and logs.
     fn name(&self) -> &'static str;
 
@@ -50,7 +50,7 @@ pub trait Backend: Send + Sync + 'static {
     /// The kernel refused.
     async fn prepare(&mut self) -> Result<(), BackendError>;
 
-    /// Replaces the whole kernel state with this plan, and sets these addresses as [`Backend::set_load_balancer_ips`] does. Services in
+    /// Replaces the whole kernel state with this plan, and sets these addresses as [`ProxyBackend::set_load_balancer_ips`] does. Services in
     /// both the old and the new state are not interrupted.
     ///
     /// # Errors
@@ -64,7 +64,7 @@ pub trait Backend: Send + Sync + 'static {
     /// Programs the changes since the last plan.
     ///
     /// # Errors
-    /// The kernel refused. The next call has to be [`Backend::replace`].
+    /// The kernel refused. The next call has to be [`ProxyBackend::replace`].
     async fn apply_changes(&mut self, changes: &RouteChanges) -> Result<(), BackendError>;
 
     /// Sets the load balancer addresses that are assigned to the node. The ports of the node's own components are not reachable on them.
@@ -82,7 +82,7 @@ pub trait Backend: Send + Sync + 'static {
     /// The kernel cannot be read.
     async fn rules_exist(&mut self) -> Result<bool, BackendError>;
 
-    /// Whether removed endpoints still have connections, so that [`Backend::drain`] has to be called.
+    /// Whether removed endpoints still have connections, so that [`ProxyBackend::drain`] has to be called.
     fn is_draining(&self) -> bool {
         false
     }
@@ -90,7 +90,7 @@ pub trait Backend: Send + Sync + 'static {
     /// Removes endpoints without connections.
     ///
     /// # Errors
-    /// The kernel refused. The next call has to be [`Backend::replace`].
+    /// The kernel refused. The next call has to be [`ProxyBackend::replace`].
     async fn drain(&mut self) -> Result<(), BackendError> {
         Ok(())
     }

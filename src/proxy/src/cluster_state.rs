@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::ZONE_LABEL;
 use kontiki_base::Tasks;
-use kontiki_reconcile::{Api, Event, Informer, Selection};
+use kontiki_reconcile::{Api, Informer, InformerEvent, Selection};
 
 use crate::change_tracker::ServiceChangeTracker;
 use crate::config::ProxyConfig;
@@ -96,11 +96,11 @@ fn trigger_time(slice: &EndpointSliceView) -> Option<Timestamp> {
     annotations.get(TRIGGER_TIME_ANNOTATION)?.parse().ok()
 }
 
-fn on_slice_event(recorder: &ChangeRecorder, event: &Event<EndpointSliceView>) {
+fn on_slice_event(recorder: &ChangeRecorder, event: &InformerEvent<EndpointSliceView>) {
     let (old, new) = match event {
-        Event::Added(new) => (None, Some(new)),
-        Event::Updated { old, new } => (Some(old), Some(new)),
-        Event::Deleted(old) => (Some(old), None),
+        InformerEvent::Added(new) => (None, Some(new)),
+        InformerEvent::Updated { old, new } => (Some(old), Some(new)),
+        InformerEvent::Deleted(old) => (Some(old), None),
     };
     // An unchanged trigger time was already counted in the latency metric.
     let before = old.and_then(|s| trigger_time(s));
@@ -118,10 +118,10 @@ fn on_slice_event(recorder: &ChangeRecorder, event: &Event<EndpointSliceView>) {
 fn on_node_event(
     recorder: &ChangeRecorder,
     services: &Informer<ServiceView>,
-    event: &Event<NodeView>,
+    event: &InformerEvent<NodeView>,
 ) {
     let node = event.object();
-    let is_being_removed = matches!(event, Event::Deleted(_))
+    let is_being_removed = matches!(event, InformerEvent::Deleted(_))
         || node.metadata.is_deleting()
         || node
             .spec
@@ -139,9 +139,9 @@ fn on_node_event(
     };
     let before = match event {
         // Without a Node there was no zone and no exclusion.
-        Event::Added(_) => (None, false),
-        Event::Updated { old, .. } => topology(old),
-        Event::Deleted(_) => return,
+        InformerEvent::Added(_) => (None, false),
+        InformerEvent::Updated { old, .. } => topology(old),
+        InformerEvent::Deleted(_) => return,
     };
     if before != topology(node) {
         for service in services.list() {

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use kontiki_base::{HasIpFamily, IpFamily, error_chain};
 use kontiki_host::HostNetwork;
 
-use crate::backend::Backend;
+use crate::backend::ProxyBackend;
 use crate::config::{ProxyConfig, ProxyFamily};
 use crate::error::ProxyError;
 use crate::load_balancer_ips::{self, LoadBalancerIps};
@@ -21,7 +21,7 @@ pub(crate) struct FamilyState {
     pub(crate) service_range: ServiceRange,
     /// The Service addresses that the node itself listens on, such as the cluster DNS address.
     local_vips: BTreeSet<IpAddr>,
-    pub(crate) backend: Box<dyn Backend>,
+    pub(crate) backend: Box<dyn ProxyBackend>,
     pub(crate) plan: ProxyPlan,
     pub(crate) load_balancer_ips: LoadBalancerIps,
 }

@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use ipnet::IpNet;
-use ipvs_rs::{Command, Ipvs, Reason, ServiceKey, Timeouts};
+use ipvs_rs::{Ipvs, IpvsCommand, RefusalReason, ServiceKey, Timeouts};
 use kontiki_host::Sysctls;
 
-use crate::backend::{Backend, BackendError};
+use crate::backend::{BackendError, ProxyBackend};
 use crate::nftables::{NftablesBackend, is_balanced_by_ipvs};
 use crate::plan::{ProxyPlan, RouteChanges, Scheduler, ServiceRoute};
 
@@ -132,13 +132,13 @@ impl IpvsBackend {
         self.run(&commands).await
     }
 
-    async fn run(&mut self, commands: &[Command]) -> Result<(), BackendError> {
+    async fn run(&mut self, commands: &[IpvsCommand]) -> Result<(), BackendError> {
         let Err(mut e) = self.ipvs.run_all(commands).await else {
             return Ok(());
         };
         for failure in &e.failures {
-            if let Some(Reason::MissingModule(module)) = failure.error.reason()
-                && let Some(Command::SetService(service)) = commands.get(failure.index)
+            if let Some(RefusalReason::MissingModule(module)) = failure.error.reason()
+                && let Some(IpvsCommand::SetService(service)) = commands.get(failure.index)
                 && let Some(scheduler) = Scheduler::parse(service.scheduler.name())
                 && self.unsupported_schedulers.insert(scheduler)
             {
@@ -182,7 +182,7 @@ impl IpvsBackend {
 }
 
 #[async_trait]
-impl Backend for IpvsBackend {
+impl ProxyBackend for IpvsBackend {
     fn name(&self) -> &'static str {
         "ipvs"
     }
@@ -195,7 +195,7 @@ impl Backend for IpvsBackend {
         for (name, value) in SYSCTLS {
             self.sysctls.set(name, value)?;
         }
-        let timeouts = Command::SetTimeouts(self.timeouts());
+        let timeouts = IpvsCommand::SetTimeouts(self.timeouts());
         let result = self.ipvs.run(&timeouts).await;
         result.map_err(ipvs_error("set the timeouts of IPVS"))?;
         self.nftables.prepare().await
@@ -291,7 +291,7 @@ pub(crate) async fn cleanup(service_cidr: IpNet) -> Result<(), BackendError> {
     let virtual_services = ipvs.services().await.map_err(ipvs_error(ACTION))?;
     let keys = virtual_services.iter().map(|entry| entry.service.key);
     let cluster_services = keys.filter(|key| is_cluster_service(key, service_cidr));
-    let commands: Vec<Command> = cluster_services.map(Command::RemoveService).collect();
+    let commands: Vec<IpvsCommand> = cluster_services.map(IpvsCommand::RemoveService).collect();
     let result = ipvs.run_all(&commands).await;
     result.map_err(|mut e| ipvs_error(ACTION)(e.failures.remove(0).error))
 }

@@ -1,7 +1,7 @@
 //! The service proxy of a node: programs Services into IPVS or nftables.
 //!
 //! Entry point: [`Proxy::start`]. It watches Services and EndpointSlices, [`plan`]s a route for each address and port that clients connect to,
-//! and passes the changes to a [`Backend`]: [`ipvs::IpvsBackend`] if the kernel supports IPVS, else [`nftables::NftablesBackend`].
+//! and passes the changes to a [`ProxyBackend`]: [`ipvs::IpvsBackend`] if the kernel supports IPVS, else [`nftables::NftablesBackend`].
 //! Each address family has its own plan and backend.
 //!
 //! Invariants:
@@ -43,12 +43,12 @@ mod service_name;
 mod stale_flows;
 pub mod views;
 
-pub use backend::{Backend, BackendError};
+pub use backend::{BackendError, ProxyBackend};
 pub use bgp::{BgpConfig, BgpPeer, InvalidBgpPeer};
 pub use config::{ProxyConfig, ProxyFamily, ProxyMode, UnknownProxyMode};
 pub use error::ProxyError;
 pub use node_annotation::PROXY_MODE_ANNOTATION;
-pub use plan::{Endpoint, Frontend, Protocol, ProxyPlan, RouteChanges, ServiceRoute};
+pub use plan::{Frontend, PlannedEndpoint, Protocol, ProxyPlan, RouteChanges, ServiceRoute};
 pub use proxy::{Proxy, cleanup};
 pub use service_interface::{LocalVip, SERVICE_INTERFACE};
 pub use service_name::ServiceName;

@@ -10,14 +10,14 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
-use crate::plan::{RouteChanges, ServiceRoute, Target};
+use crate::plan::{PacketTarget, RouteChanges, ServiceRoute};
 use crate::proxy_health::ProxyHealthPath;
 
 /// The label of metrics that upstream has for each IP family.
 const IP_FAMILY: &str = "ip_family";
 
-type Labels = [(&'static str, &'static str); 1];
-type ByFamily<M> = Family<Labels, M, fn() -> M>;
+type ProxyMetricLabels = [(&'static str, &'static str); 1];
+type ByFamily<M> = Family<ProxyMetricLabels, M, fn() -> M>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct ProxyMetrics {
@@ -37,7 +37,7 @@ pub(crate) struct ProxyMetrics {
     no_local_endpoints: Family<[(&'static str, &'static str); 2], Gauge>,
     /// The responses of `/healthz` and of `/livez`.
     health_responses: [Family<[(&'static str, String); 1], Counter>; 2],
-    backend: Family<Labels, Gauge>,
+    backend: Family<ProxyMetricLabels, Gauge>,
 }
 
 fn sync_histogram() -> Histogram {
@@ -62,7 +62,8 @@ impl ProxyMetrics {
             family.get_or_create(&labels).clone()
         };
         let gauge = |name, help| {
-            let family: Family<Labels, Gauge> = metrics.register(name, help, Family::default());
+            let family: Family<ProxyMetricLabels, Gauge> =
+                metrics.register(name, help, Family::default());
             family.get_or_create(&labels).clone()
         };
         let counter = |name, help| metrics.register(name, help, Counter::default());
@@ -162,9 +163,10 @@ impl ProxyMetrics {
     pub(crate) fn update_no_local_endpoints_gauge(&self, family: IpFamily, changes: &RouteChanges) {
         let drops = |route: &Option<Arc<ServiceRoute>>| {
             let route = route.as_ref();
-            let internal =
-                route.is_some_and(|r| r.is_cluster_ip_in_service_cidr && r.target == Target::Drop);
-            let external = route.is_some_and(|r| r.external_clients_target == Some(Target::Drop));
+            let internal = route
+                .is_some_and(|r| r.is_cluster_ip_in_service_cidr && r.target == PacketTarget::Drop);
+            let external =
+                route.is_some_and(|r| r.external_clients_target == Some(PacketTarget::Drop));
             [("internal", internal), ("external", external)]
         };
         for change in changes.values() {

@@ -14,11 +14,13 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use ipnet::IpNet;
 use kontiki_base::{HasIpFamily, IpFamily};
-use kontiki_host::nft::elements::{Element, Field, Value};
+use kontiki_host::nft::elements::{Element, ElementField, ElementValue};
 use kontiki_host::{Nft, NftError, TableObjectNames, nft};
 
-use crate::backend::{Backend, BackendError};
-use crate::plan::{Endpoint, ProxyPlan, RouteChanges, Scheduler, ServiceRoute, Target};
+use crate::backend::{BackendError, ProxyBackend};
+use crate::plan::{
+    PacketTarget, PlannedEndpoint, ProxyPlan, RouteChanges, Scheduler, ServiceRoute,
+};
 use crate::service_interface::LocalVip;
 
 mod affinity;
@@ -71,13 +73,13 @@ impl NftablesConfig {
         else {
             return Cow::Borrowed(route);
         };
-        let endpoint = Endpoint {
+        let endpoint = PlannedEndpoint {
             ip: address.ip(),
             port: address.port(),
             local: false,
         };
         Cow::Owned(ServiceRoute {
-            target: Target::Endpoints([endpoint].into()),
+            target: PacketTarget::Endpoints([endpoint].into()),
             affinity_seconds: None,
             scheduler: Scheduler::Default,
             ..route.clone()
@@ -96,7 +98,7 @@ pub(crate) fn is_balanced_by_ipvs(route: &ServiceRoute) -> bool {
     let has_affinity = route.affinity_seconds.is_some() && route.scheduler == Scheduler::Default;
     route.is_cluster_ip_in_service_cidr
         && !has_affinity
-        && matches!(route.target, Target::Endpoints(_))
+        && matches!(route.target, PacketTarget::Endpoints(_))
 }
 
 /// The nftables backend.
@@ -343,16 +345,16 @@ fn local_endpoint_ips(route: &ServiceRoute) -> BTreeSet<IpAddr> {
 fn hairpin_element(ip: IpAddr) -> Element {
     Element {
         set: static_rules::HAIRPIN.into(),
-        key: vec![Field::Ip(ip), Field::Ip(ip)],
-        value: Value::None,
+        key: vec![ElementField::Ip(ip), ElementField::Ip(ip)],
+        value: ElementValue::None,
     }
 }
 
 fn load_balancer_ip_element(ip: IpAddr) -> Element {
     Element {
         set: static_rules::ASSIGNED_LB_IPS.into(),
-        key: vec![Field::Ip(ip)],
-        value: Value::None,
+        key: vec![ElementField::Ip(ip)],
+        value: ElementValue::None,
     }
 }
 
@@ -408,7 +410,7 @@ fn change_affinity(old: &AffinityRules, new: &AffinityRules, update: &mut TableU
 }
 
 #[async_trait]
-impl Backend for NftablesBackend {
+impl ProxyBackend for NftablesBackend {
     fn name(&self) -> &'static str {
         "nftables"
     }

@@ -55,7 +55,7 @@ impl fmt::Display for Frontend {
 
 /// An endpoint of a Service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Endpoint {
+pub struct PlannedEndpoint {
     /// The address of the pod.
     pub ip: IpAddr,
     /// The port of the pod.
@@ -66,21 +66,21 @@ pub struct Endpoint {
 
 /// The target of packets.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Target {
+pub enum PacketTarget {
     /// One of these endpoints; there is at least one.
-    Endpoints(Arc<[Endpoint]>),
+    Endpoints(Arc<[PlannedEndpoint]>),
     /// There are no endpoints: packets are rejected.
     Reject,
     /// The traffic policy is `Local`, and the node has no endpoint: packets are dropped, so that load balancers use another node.
     Drop,
 }
 
-impl Target {
+impl PacketTarget {
     /// The endpoints; may be empty.
-    pub fn endpoints(&self) -> &[Endpoint] {
+    pub fn endpoints(&self) -> &[PlannedEndpoint] {
         match self {
-            Target::Endpoints(e) => e,
-            Target::Reject | Target::Drop => &[],
+            PacketTarget::Endpoints(e) => e,
+            PacketTarget::Reject | PacketTarget::Drop => &[],
         }
     }
 }
@@ -102,12 +102,12 @@ pub struct ServiceRoute {
     /// Whether the frontend is a cluster IP of the node's Service range. Other Services cannot claim it.
     pub is_cluster_ip_in_service_cidr: bool,
     /// The target of the packets.
-    pub target: Target,
+    pub target: PacketTarget,
     /// Which packets get the node's address as their source.
     pub masquerade: Masquerade,
     /// With `externalTrafficPolicy: Local` the target for clients outside of the cluster, without masquerading. Pods and the node itself use
     /// `target`.
-    pub external_clients_target: Option<Target>,
+    pub external_clients_target: Option<PacketTarget>,
     /// The source ranges that may connect; empty for all.
     pub source_ranges: Vec<IpNet>,
     /// The timeout of session affinity; `None` without affinity.
@@ -122,7 +122,7 @@ pub struct ServiceRoute {
 impl ServiceRoute {
     /// The route of a Service without further settings.
     #[cfg(test)]
-    pub(crate) fn with_target(target: Target) -> ServiceRoute {
+    pub(crate) fn with_target(target: PacketTarget) -> ServiceRoute {
         ServiceRoute {
             service: Arc::new(ServiceName::default()),
             is_cluster_ip_in_service_cidr: true,
@@ -137,11 +137,11 @@ impl ServiceRoute {
     }
 
     /// All endpoints of both targets, possibly with duplicates.
-    pub fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
+    pub fn endpoints(&self) -> impl Iterator<Item = &PlannedEndpoint> {
         let external_target = self
             .external_clients_target
             .as_ref()
-            .map_or(&[][..], Target::endpoints);
+            .map_or(&[][..], PacketTarget::endpoints);
         self.target.endpoints().iter().chain(external_target)
     }
 }

@@ -4,7 +4,7 @@ use ipvs_rs::Ipvs;
 use kontiki_base::HasIpFamily;
 use kontiki_host::HostNetwork;
 
-use crate::backend::Backend;
+use crate::backend::ProxyBackend;
 use crate::config::{ProxyConfig, ProxyFamily, ProxyMode};
 use crate::error::ProxyError;
 use crate::ipvs::IpvsBackend;
@@ -43,7 +43,7 @@ impl SelectedBackend {
         config: &ProxyConfig,
         family: ProxyFamily,
         host: &HostNetwork,
-    ) -> Box<dyn Backend> {
+    ) -> Box<dyn ProxyBackend> {
         let nftables = NftablesConfig {
             service_cidr: family.service_cidr,
             cluster_cidr: family.cluster_cidr,

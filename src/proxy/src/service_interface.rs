@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use kontiki_base::{HasIpFamily, IpFamily};
-use kontiki_host::{HostNetwork, LinkError, Links, Route, RouteKind, sysctl};
+use kontiki_host::{HostNetwork, KernelRoute, LinkError, Links, RouteKind, sysctl};
 
 use crate::error::ProxyError;
 use crate::plan::Protocol;
@@ -42,13 +42,13 @@ pub(crate) struct ServiceRange {
 }
 
 impl ServiceRange {
-    fn route(self, kind: RouteKind) -> Route {
-        Route {
+    fn route(self, kind: RouteKind) -> KernelRoute {
+        KernelRoute {
             destination: self.cidr,
             kind,
             link: SERVICE_INTERFACE.to_owned(),
             source: Some(self.node_ip),
-            ..Route::default()
+            ..KernelRoute::default()
         }
     }
 }

@@ -69,20 +69,20 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::plan::{Endpoint, ServiceName, Target};
+    use crate::plan::{PacketTarget, PlannedEndpoint, ServiceName};
 
     const VIP: Option<IpAddr> = Some(IpAddr::V4(std::net::Ipv4Addr::new(10, 96, 0, 9)));
 
     fn route(ips: &[[u8; 4]]) -> Arc<ServiceRoute> {
-        let endpoint = |ip: &[u8; 4]| Endpoint {
+        let endpoint = |ip: &[u8; 4]| PlannedEndpoint {
             ip: (*ip).into(),
             port: 53,
             local: true,
         };
         Arc::new(ServiceRoute::with_target(if ips.is_empty() {
-            Target::Reject
+            PacketTarget::Reject
         } else {
-            Target::Endpoints(ips.iter().map(endpoint).collect())
+            PacketTarget::Endpoints(ips.iter().map(endpoint).collect())
         }))
     }
 

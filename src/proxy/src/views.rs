@@ -95,13 +95,13 @@ pub struct ServiceStatus {
 pub struct LoadBalancerStatus {
     /// The addresses of the load balancer.
     #[serde(deserialize_with = "null_is_default")]
-    pub ingress: Vec<Ingress>,
+    pub ingress: Vec<LoadBalancerIngressView>,
 }
 
 /// `LoadBalancerIngress`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Ingress {
+pub struct LoadBalancerIngressView {
     /// An address of the load balancer.
     pub ip: String,
     /// `VIP` or missing if packets arrive with this destination address, else `Proxy`.
@@ -144,15 +144,15 @@ pub struct EndpointView {
 #[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct Hints {
     #[serde(deserialize_with = "null_is_default")]
-    pub for_zones: Vec<Named>,
+    pub for_zones: Vec<TopologyHint>,
     #[serde(deserialize_with = "null_is_default")]
-    pub for_nodes: Vec<Named>,
+    pub for_nodes: Vec<TopologyHint>,
 }
 
 /// `ForZone` and `ForNode`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-pub struct Named {
+pub struct TopologyHint {
     /// The zone's or the node's name.
     pub name: String,
 }

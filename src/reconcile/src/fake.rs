@@ -25,13 +25,13 @@ use crate::api::{
 };
 
 /// Group, plural name, namespace, name.
-type Key = (&'static str, &'static str, String, String);
+type FakeObjectKey = (&'static str, &'static str, String, String);
 /// Decides whether a request fails, like a reactor of the fake client in client-go.
 type Reactor = Box<dyn Fn(&Request) -> Option<CallError> + Send>;
 /// Decides whether a list fails.
 type ListReactor = Box<dyn Fn(&Resource, &ListParams) -> Option<CallError> + Send>;
 
-struct Change {
+struct FakeObjectChange {
     revision: u64,
     group: &'static str,
     plural: &'static str,
@@ -44,8 +44,8 @@ struct FakeState {
     /// Events up to this revision are compacted.
     compacted_revision: u64,
     uid_counter: u64,
-    objects: BTreeMap<Key, Value>,
-    history: VecDeque<Change>,
+    objects: BTreeMap<FakeObjectKey, Value>,
+    history: VecDeque<FakeObjectChange>,
     requests: Vec<Request>,
     reactor: Option<Reactor>,
     list_reactor: Option<ListReactor>,
@@ -240,7 +240,7 @@ impl FakeApi {
     }
 }
 
-fn key_of(r: &'static Resource, namespace: &str, name: &str) -> Key {
+fn key_of(r: &'static Resource, namespace: &str, name: &str) -> FakeObjectKey {
     let namespace = if r.namespaced { namespace } else { "" };
     (r.group, r.plural, namespace.to_owned(), name.to_owned())
 }
@@ -257,7 +257,13 @@ impl FakeState {
     }
 
     /// Stores a change for watches, and sets the resourceVersion of the new object.
-    fn store(&mut self, r: &'static Resource, key: Key, old: Option<Value>, new: Option<Value>) {
+    fn store(
+        &mut self,
+        r: &'static Resource,
+        key: FakeObjectKey,
+        old: Option<Value>,
+        new: Option<Value>,
+    ) {
         self.revision += 1;
         let new = new.map(|mut v| {
             v["metadata"]["resourceVersion"] = self.revision.to_string().into();
@@ -268,7 +274,7 @@ impl FakeState {
             None => self.objects.remove(&key),
         };
         let (revision, group, plural) = (self.revision, r.group, r.plural);
-        self.history.push_back(Change {
+        self.history.push_back(FakeObjectChange {
             revision,
             group,
             plural,
@@ -392,7 +398,7 @@ impl FakeState {
     fn delete(
         &mut self,
         resource: &'static Resource,
-        key: &Key,
+        key: &FakeObjectKey,
         old: Value,
         options: &Value,
         clock: &dyn Clock,
@@ -416,7 +422,12 @@ impl FakeState {
     }
 
     /// The events of a watch after this revision, and the revision that they reach.
-    fn events_after(&self, r: &Resource, filter: &Filter, after: u64) -> (Vec<WatchEvent>, u64) {
+    fn events_after(
+        &self,
+        r: &Resource,
+        filter: &FakeSelectors,
+        after: u64,
+    ) -> (Vec<WatchEvent>, u64) {
         let changes = self
             .history
             .iter()
@@ -440,16 +451,20 @@ impl FakeState {
 }
 
 /// The selectors of a list or watch.
-struct Filter {
+struct FakeSelectors {
     namespace: String,
     labels: labels::Selector,
     fields: field_selector::Selector,
 }
 
-impl Filter {
-    fn new(namespace: &str, label_text: &str, field_text: &str) -> Result<Filter, CallError> {
+impl FakeSelectors {
+    fn new(
+        namespace: &str,
+        label_text: &str,
+        field_text: &str,
+    ) -> Result<FakeSelectors, CallError> {
         let refused = |e: String| CallError::Refused(ApiError::bad_request(e));
-        Ok(Filter {
+        Ok(FakeSelectors {
             namespace: namespace.to_owned(),
             labels: labels::Selector::parse(label_text).map_err(refused)?,
             fields: field_selector::Selector::parse(field_text).map_err(refused)?,
@@ -480,7 +495,7 @@ impl Api for FakeApi {
         resource: &'static Resource,
         params: ListParams,
     ) -> Result<ListPage, CallError> {
-        let filter = Filter::new(
+        let filter = FakeSelectors::new(
             &params.namespace,
             &params.label_selector,
             &params.field_selector,
@@ -533,7 +548,7 @@ impl Api for FakeApi {
         params: WatchParams,
     ) -> Result<WatchStream, CallError> {
         self.state.lock().check_served(resource)?;
-        let filter = Filter::new(
+        let filter = FakeSelectors::new(
             &params.namespace,
             &params.label_selector,
             &params.field_selector,

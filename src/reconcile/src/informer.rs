@@ -37,7 +37,7 @@ pub struct Selection {
 
 /// A change of an object in the cache.
 #[derive(Debug)]
-pub enum Event<V> {
+pub enum InformerEvent<V> {
     /// The object was added.
     Added(Arc<V>),
     /// The object was changed.
@@ -51,19 +51,21 @@ pub enum Event<V> {
     Deleted(Arc<V>),
 }
 
-impl<V> Event<V> {
+impl<V> InformerEvent<V> {
     /// The current state, or the last one of a deleted object.
     pub fn object(&self) -> &Arc<V> {
         match self {
-            Event::Added(v) | Event::Updated { new: v, .. } | Event::Deleted(v) => v,
+            InformerEvent::Added(v)
+            | InformerEvent::Updated { new: v, .. }
+            | InformerEvent::Deleted(v) => v,
         }
     }
 }
 
-type Handler<V> = Box<dyn Fn(&Event<V>) + Send + Sync>;
+type Handler<V> = Box<dyn Fn(&InformerEvent<V>) + Send + Sync>;
 type IndexFn<V> = Box<dyn Fn(&V) -> Vec<String> + Send + Sync>;
 /// Objects by namespace and name.
-type Objects<V> = BTreeMap<(String, String), Arc<V>>;
+type ObjectsByName<V> = BTreeMap<(String, String), Arc<V>>;
 
 /// An event handler, and the token that cancels it.
 struct RegisteredHandler<V> {
@@ -79,12 +81,12 @@ impl<V> RegisteredHandler<V> {
     }
 }
 
-struct Inner<V> {
-    objects: RwLock<Objects<V>>,
+struct SharedInformerState<V> {
+    objects: RwLock<ObjectsByName<V>>,
     handlers: Mutex<Vec<RegisteredHandler<V>>>,
     indexes: RwLock<HashMap<&'static str, (IndexFn<V>, Index)>>,
     synced: watch::Sender<bool>,
-    progress: Mutex<Progress>,
+    progress: Mutex<WatchProgress>,
     /// The handlers have been called for every change up to this revision.
     delivered_revision: watch::Sender<u64>,
     /// Notified when a caller waits for a revision: a failed list or watch is then retried without delay.
@@ -95,14 +97,14 @@ struct Inner<V> {
 
 /// The progress of the watch, and the writes of this process that the watch has not delivered yet.
 #[derive(Default)]
-struct Progress {
+struct WatchProgress {
     /// The cache has every change up to this revision.
     observed_revision: u64,
     /// Revisions of own writes ([`Informer::cache_write_response`]) that the watch has not reached.
     own_writes: HashMap<(String, String), u64>,
 }
 
-impl Progress {
+impl WatchProgress {
     fn advance_to(&mut self, revision: u64) {
         self.observed_revision = self.observed_revision.max(revision);
         self.own_writes.retain(|_, written| *written > revision);
@@ -111,7 +113,7 @@ impl Progress {
 
 /// A cache of a resource's objects, with indexes and event handlers. Clones share the same cache. The token is set by
 /// [`Informer::handlers_until`].
-pub struct Informer<V>(Arc<Inner<V>>, Option<CancellationToken>);
+pub struct Informer<V>(Arc<SharedInformerState<V>>, Option<CancellationToken>);
 
 impl<V> Clone for Informer<V> {
     fn clone(&self) -> Self {
@@ -121,7 +123,7 @@ impl<V> Clone for Informer<V> {
 
 impl<V: View> Default for Informer<V> {
     fn default() -> Self {
-        let inner = Inner {
+        let inner = SharedInformerState {
             objects: RwLock::default(),
             handlers: Mutex::default(),
             indexes: RwLock::default(),
@@ -163,7 +165,7 @@ impl<V: View> Informer<V> {
     /// Calls `handler` for every change, in order. It is called from the task that watches the resource and must not
     /// block; most handlers add a key to a work queue. For existing objects it is called with `Added` before this
     /// function returns.
-    pub fn add_event_handler(&self, handler: impl Fn(&Event<V>) + Send + Sync + 'static) {
+    pub fn add_event_handler(&self, handler: impl Fn(&InformerEvent<V>) + Send + Sync + 'static) {
         let new = RegisteredHandler {
             handler: Arc::new(Box::new(handler) as Handler<V>),
             handlers_until: self.1.clone(),
@@ -174,7 +176,7 @@ impl<V: View> Informer<V> {
             return;
         }
         for v in self.list() {
-            (new.handler)(&Event::Added(v));
+            (new.handler)(&InformerEvent::Added(v));
         }
         self.0.handlers.lock().push(new);
     }
@@ -361,8 +363,8 @@ impl<V: View> Informer<V> {
             old
         };
         self.notify_handlers(&match old {
-            Some(old) => Event::Updated { old, new },
-            None => Event::Added(new),
+            Some(old) => InformerEvent::Updated { old, new },
+            None => InformerEvent::Added(new),
         });
     }
 
@@ -381,7 +383,7 @@ impl<V: View> Informer<V> {
             old
         };
         if let Some(old) = old {
-            self.notify_handlers(&Event::Deleted(old));
+            self.notify_handlers(&InformerEvent::Deleted(old));
         }
     }
 
@@ -401,7 +403,7 @@ impl<V: View> Informer<V> {
         }
     }
 
-    fn notify_handlers(&self, event: &Event<V>) {
+    fn notify_handlers(&self, event: &InformerEvent<V>) {
         let handlers: Vec<_> = {
             let registered = self.0.handlers.lock();
             let active = registered.iter().filter(|h| !h.is_cancelled());

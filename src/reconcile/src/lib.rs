@@ -33,7 +33,7 @@ pub use change_tracker::ChangeTracker;
 pub use client::{Client, DeleteOptions, NO_SUBRESOURCE, Preconditions};
 pub use controller::{Action, Reconciler, run};
 pub use events::{EventRecorder, EventType, ObjectRef};
-pub use informer::{Event, Informer, Selection, View};
+pub use informer::{Informer, InformerEvent, Selection, View};
 pub use shared_informer_factory::SharedInformerFactory;
 pub use work_queue::WorkQueue;
 

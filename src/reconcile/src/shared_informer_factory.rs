@@ -41,7 +41,7 @@ impl<V: View> AnyInformer for Informer<V> {
 
 /// The view, the group, plural name and version of the resource, and the selection. If a version of a custom resource is no longer served,
 /// its informer gets no more events.
-type Key = (
+type SharedInformerKey = (
     TypeId,
     (&'static str, &'static str, &'static str),
     Selection,
@@ -53,7 +53,7 @@ type Key = (
 pub struct SharedInformerFactory {
     api: Arc<dyn Api>,
     tasks: Tasks,
-    informers: Arc<Mutex<HashMap<Key, Arc<dyn AnyInformer>>>>,
+    informers: Arc<Mutex<HashMap<SharedInformerKey, Arc<dyn AnyInformer>>>>,
 }
 
 impl std::fmt::Debug for SharedInformerFactory {

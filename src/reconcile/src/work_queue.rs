@@ -25,7 +25,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 const DELAY_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// A rate-limited queue of keys to reconcile. Clones share the same queue.
-pub struct WorkQueue<K>(Arc<Inner<K>>);
+pub struct WorkQueue<K>(Arc<SharedWorkQueue<K>>);
 
 impl<K> Clone for WorkQueue<K> {
     fn clone(&self) -> Self {
@@ -33,7 +33,7 @@ impl<K> Clone for WorkQueue<K> {
     }
 }
 
-struct Inner<K> {
+struct SharedWorkQueue<K> {
     state: Mutex<QueueState<K>>,
     changed: Notify,
     /// Unset until the queue has a name.
@@ -67,7 +67,7 @@ impl<K: Clone + Eq + Hash> Default for WorkQueue<K> {
             failures: HashMap::new(),
             serial: 0,
         };
-        WorkQueue(Arc::new(Inner {
+        WorkQueue(Arc::new(SharedWorkQueue {
             state: Mutex::new(state),
             changed: Notify::new(),
             metrics: OnceLock::new(),

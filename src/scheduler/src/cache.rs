@@ -18,7 +18,7 @@ use std::sync::Arc;
 pub use affinity_terms::{AssignedPodTerm, TermKind};
 pub use node_criteria::NodeCriteria;
 pub use pod_counts::{NodeCounts, PodFilter};
-pub use selectors::{Namespaces, PodSelector};
+pub use selectors::{PodSelector, SelectedNamespaces};
 pub use services::Service;
 pub use topology::{DomainCounts, TopologyDomains};
 
@@ -98,7 +98,7 @@ pub struct SchedulerCache {
     /// The ResourceClaims of pods, and the devices.
     pub devices: DeviceObjects,
     /// The Services.
-    pub services: services::Services,
+    pub services: services::ServicesByNamespace,
     nodes: Vec<NodeInfo>,
     by_name: HashMap<String, usize>,
     /// Unused entries of `nodes`.

@@ -25,7 +25,7 @@ const ALWAYS_ENABLED_PLUGINS: [&str; 3] = ["SchedulingGates", "PrioritySort", "D
 
 /// A configuration is not valid.
 #[derive(Debug, thiserror::Error)]
-pub enum ConfigurationError {
+pub enum SchedulerConfigurationError {
     /// The text is not YAML, or has unknown fields.
     #[error("{0}")]
     Format(#[from] serde_yaml_ng::Error),
@@ -49,8 +49,8 @@ pub enum ConfigurationError {
     },
 }
 
-fn invalid(path: impl Into<String>, message: impl Into<String>) -> ConfigurationError {
-    ConfigurationError::Value {
+fn invalid(path: impl Into<String>, message: impl Into<String>) -> SchedulerConfigurationError {
+    SchedulerConfigurationError::Value {
         path: path.into(),
         message: message.into(),
     }
@@ -181,7 +181,7 @@ struct RawPoint {
 ///
 /// # Errors
 /// The configuration is not valid, or uses an unsupported setting.
-pub fn parse(text: &str) -> Result<Vec<Profile>, ConfigurationError> {
+pub fn parse(text: &str) -> Result<Vec<Profile>, SchedulerConfigurationError> {
     let raw: RawConfiguration = serde_yaml_ng::from_str(text)?;
     if raw.api_version != API_VERSION || raw.kind != KIND {
         return Err(invalid(
@@ -222,7 +222,7 @@ fn parse_profile(
     profile_index: usize,
     raw: RawProfile,
     percentage: usize,
-) -> Result<Profile, ConfigurationError> {
+) -> Result<Profile, SchedulerConfigurationError> {
     let name = raw
         .scheduler_name
         .unwrap_or_else(|| SCHEDULER_NAME_DEFAULT.to_owned());
@@ -287,7 +287,7 @@ fn change_plugins(
     path: &str,
     set: &RawPluginSet,
     point: ExtensionPoint,
-) -> Result<(), ConfigurationError> {
+) -> Result<(), SchedulerConfigurationError> {
     let is_filter = point.covers(ExtensionPoint::Filter);
     let is_score = point.covers(ExtensionPoint::Score);
     let changes_preemption = point.covers(ExtensionPoint::PostFilter);
@@ -356,7 +356,7 @@ fn apply_plugin_args(
     profile_index: usize,
     plugin: &str,
     mut args: Value,
-) -> Result<(), ConfigurationError> {
+) -> Result<(), SchedulerConfigurationError> {
     if let Some(args) = args.as_object_mut() {
         args.remove("apiVersion");
         args.remove("kind");
@@ -417,11 +417,11 @@ fn parse_args<T: DeserializeOwned + Default>(
     profile: usize,
     plugin: &str,
     args: Value,
-) -> Result<T, ConfigurationError> {
+) -> Result<T, SchedulerConfigurationError> {
     if args.is_null() {
         return Ok(T::default());
     }
-    serde_json::from_value(args).map_err(|source| ConfigurationError::Arguments {
+    serde_json::from_value(args).map_err(|source| SchedulerConfigurationError::Arguments {
         profile,
         plugin: plugin.to_owned(),
         source,
@@ -431,7 +431,7 @@ fn parse_args<T: DeserializeOwned + Default>(
 fn parse_scoring_strategy(
     raw: RawStrategy,
     path: &str,
-) -> Result<ScoringStrategy, ConfigurationError> {
+) -> Result<ScoringStrategy, SchedulerConfigurationError> {
     let kind = match raw.kind.as_deref().unwrap_or("LeastAllocated") {
         "LeastAllocated" => StrategyKind::LeastAllocated,
         "MostAllocated" => StrategyKind::MostAllocated,
@@ -486,7 +486,7 @@ fn parse_scoring_strategy(
 mod tests {
     use super::*;
 
-    fn parse_with_header(profiles: &str) -> Result<Vec<Profile>, ConfigurationError> {
+    fn parse_with_header(profiles: &str) -> Result<Vec<Profile>, SchedulerConfigurationError> {
         parse(&format!(
             "apiVersion: {API_VERSION}\nkind: {KIND}\n{profiles}"
         ))

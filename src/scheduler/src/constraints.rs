@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kontiki_api::labels::{LabelSelector, Operator, Requirement, Selector};
+use kontiki_api::labels::{LabelOperator, LabelSelector, Requirement, Selector};
 use kontiki_api::meta::null_is_default;
 use kontiki_api::node_selector::{NodeSelector, NodeSelectorTerm};
 use serde::Deserialize;
@@ -84,8 +84,8 @@ impl PodAffinityTerm {
     /// The label selector with the requirements of `matchLabelKeys` and `mismatchLabelKeys`, for a pod with these labels.
     pub fn selector_with_label_keys(&self, labels: &BTreeMap<String, String>) -> Selector {
         let keys = [
-            (Operator::In, &*self.match_label_keys),
-            (Operator::NotIn, &*self.mismatch_label_keys),
+            (LabelOperator::In, &*self.match_label_keys),
+            (LabelOperator::NotIn, &*self.mismatch_label_keys),
         ];
         with_label_keys(&self.label_selector.0, &keys, labels)
     }
@@ -120,7 +120,7 @@ pub struct TopologySpreadConstraint {
 impl TopologySpreadConstraint {
     /// The label selector with the requirements of `matchLabelKeys`, for a pod with these labels.
     pub fn selector_with_label_keys(&self, labels: &BTreeMap<String, String>) -> Selector {
-        let keys = [(Operator::In, &*self.match_label_keys)];
+        let keys = [(LabelOperator::In, &*self.match_label_keys)];
         with_label_keys(&self.label_selector.0, &keys, labels)
     }
 }
@@ -128,7 +128,7 @@ impl TopologySpreadConstraint {
 /// Adds a requirement for each key that is among the labels.
 fn with_label_keys(
     selector: &Selector,
-    keys: &[(Operator, &[String])],
+    keys: &[(LabelOperator, &[String])],
     labels: &BTreeMap<String, String>,
 ) -> Selector {
     if keys.iter().all(|(_, keys)| keys.is_empty()) || *selector == Selector::nothing() {

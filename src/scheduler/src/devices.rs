@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 use crate::cache_update::CacheUpdate;
 use extended::ExtendedClaim;
-use pool::{Pool, PoolId};
+use pool::{PoolId, ResourceSlicePool};
 use usage::DeviceUsage;
 
 /// The maximum number of cached compiled selectors. At the limit the cache is cleared and refilled on demand.
@@ -44,7 +44,7 @@ pub struct DeviceObjects {
     classes: HashMap<String, Arc<DeviceClass>>,
     /// The slices by name.
     slices: HashMap<String, Arc<ResourceSlice>>,
-    pools: HashMap<PoolId, Pool>,
+    pools: HashMap<PoolId, ResourceSlicePool>,
     /// The number of slices of each pool, by their `nodeName`. Slices without a `nodeName` are under the empty name.
     pools_by_node: HashMap<String, BTreeMap<PoolId, usize>>,
     /// The assumed allocations by the uid of their claim.
@@ -133,7 +133,7 @@ impl DeviceObjects {
     }
 
     /// The pools with devices for a node, by driver and name. Pools whose devices have no binding conditions come first.
-    fn pools_for_node(&self, node: &ObjectMeta) -> Vec<(&PoolId, &Pool)> {
+    fn pools_for_node(&self, node: &ObjectMeta) -> Vec<(&PoolId, &ResourceSlicePool)> {
         let pools_on = |name: &str| self.pools_by_node.get(name).into_iter().flatten();
         let ids: BTreeSet<&PoolId> = pools_on(&node.name)
             .chain(pools_on(""))

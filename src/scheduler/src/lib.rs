@@ -46,25 +46,25 @@ pub const SCHEDULER_NAME_DEFAULT: &str = "default-scheduler";
 
 /// The configuration of the scheduler.
 #[derive(Clone)]
-pub struct Config {
+pub struct SchedulerConfig {
     /// The profiles, selected by `spec.schedulerName`. Pods with another scheduler name are ignored.
     pub profiles: Vec<Profile>,
     /// The source of the current time.
     pub clock: Arc<dyn Clock>,
 }
 
-impl Default for Config {
+impl Default for SchedulerConfig {
     fn default() -> Self {
-        Config {
+        SchedulerConfig {
             profiles: vec![Profile::default()],
             clock: Arc::new(SystemClock),
         }
     }
 }
 
-impl std::fmt::Debug for Config {
+impl std::fmt::Debug for SchedulerConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Config")
+        f.debug_struct("SchedulerConfig")
             .field("profiles", &self.profiles)
             .finish_non_exhaustive()
     }
@@ -165,7 +165,7 @@ impl Scheduler {
     /// Starts scheduling as soon as the informers have synced. When the group has ended, the scheduler can be started
     /// again with the same informers.
     pub fn start(
-        config: Config,
+        config: SchedulerConfig,
         informers: &SharedInformerFactory,
         api: &Arc<dyn Api>,
         metrics: &Metrics,

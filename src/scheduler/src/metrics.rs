@@ -10,13 +10,13 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
 use crate::scheduling_queue::PendingPodCounts;
 
-type Labels = [(&'static str, &'static str); 1];
+type SchedulerMetricLabels = [(&'static str, &'static str); 1];
 
 #[derive(Clone, Debug)]
 pub(crate) struct SchedulerMetrics {
-    attempts: Family<Labels, Counter>,
+    attempts: Family<SchedulerMetricLabels, Counter>,
     attempt_seconds: Histogram,
-    pending_pods: Family<Labels, Gauge>,
+    pending_pods: Family<SchedulerMetricLabels, Gauge>,
 }
 
 impl SchedulerMetrics {

@@ -59,14 +59,14 @@ impl SchedulerNode {
 struct RawNode {
     metadata: ObjectMeta,
     #[serde(default)]
-    spec: RawSpec,
+    spec: RawNodeSpec,
     #[serde(default)]
-    status: RawStatus,
+    status: RawNodeStatus,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct RawSpec {
+struct RawNodeSpec {
     unschedulable: bool,
     #[serde(deserialize_with = "null_is_default")]
     taints: Vec<Taint>,
@@ -74,7 +74,7 @@ struct RawSpec {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct RawStatus {
+struct RawNodeStatus {
     #[serde(deserialize_with = "null_is_default")]
     allocatable: ResourceList,
     #[serde(deserialize_with = "null_is_default")]

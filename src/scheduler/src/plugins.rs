@@ -125,7 +125,7 @@ impl Plugin {
 
 /// Why a pod does not fit on a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rejection {
+pub struct NodeRejection {
     /// The plugin that rejects the node.
     pub plugin: Plugin,
     /// Upstream's messages.
@@ -153,10 +153,10 @@ impl Reasons {
     }
 }
 
-impl Rejection {
+impl NodeRejection {
     /// A rejection that preemption may resolve (upstream's `Unschedulable`).
-    pub fn unschedulable(plugin: Plugin, reason: &'static str) -> Rejection {
-        Rejection {
+    pub fn unschedulable(plugin: Plugin, reason: &'static str) -> NodeRejection {
+        NodeRejection {
             plugin,
             reasons: Reasons::One(reason),
             is_resolvable_by_preemption: true,
@@ -164,16 +164,16 @@ impl Rejection {
     }
 
     /// A rejection that preemption cannot resolve (upstream's `UnschedulableAndUnresolvable`).
-    pub fn unresolvable(plugin: Plugin, reason: &'static str) -> Rejection {
-        Rejection {
+    pub fn unresolvable(plugin: Plugin, reason: &'static str) -> NodeRejection {
+        NodeRejection {
             is_resolvable_by_preemption: false,
-            ..Rejection::unschedulable(plugin, reason)
+            ..NodeRejection::unschedulable(plugin, reason)
         }
     }
 
     /// The rejection of all nodes because of the pod itself (upstream's plugins reject it in `PreFilter`).
-    pub fn unresolvable_on_all_nodes(plugin: Plugin, reason: String) -> Rejection {
-        Rejection {
+    pub fn unresolvable_on_all_nodes(plugin: Plugin, reason: String) -> NodeRejection {
+        NodeRejection {
             plugin,
             reasons: Reasons::Many(vec![reason.into()]),
             is_resolvable_by_preemption: false,
@@ -208,7 +208,7 @@ impl<'a> CycleState<'a> {
         pod: &'a Pod,
         cache: &'a SchedulerCache,
         profile: &'a Profile,
-    ) -> Result<CycleState<'a>, Rejection> {
+    ) -> Result<CycleState<'a>, NodeRejection> {
         let is_enabled = |p| profile.filters.contains(&p);
         if is_enabled(Plugin::NodeAffinity) {
             node_affinity::pre_filter(pod)?;
@@ -287,10 +287,10 @@ impl<'a> CycleState<'a> {
     }
 
     /// Runs the filters in upstream's order, up to the first rejection. The node is `info.node`.
-    pub fn filter(&self, info: &NodeInfo) -> Result<(), Rejection> {
+    pub fn filter(&self, info: &NodeInfo) -> Result<(), NodeRejection> {
         let Some(node) = info.node.as_deref() else {
             let text = "node(s) didn't match the requested node name";
-            return Err(Rejection::unresolvable(Plugin::NodeName, text));
+            return Err(NodeRejection::unresolvable(Plugin::NodeName, text));
         };
         let pod = self.pod;
         for plugin in &*self.filters {
@@ -328,7 +328,7 @@ impl<'a> CycleState<'a> {
 
     /// Runs the filters with the pods that are nominated for the node and have the same or a higher priority. If there
     /// are any, the pod also has to fit without them, as they may run elsewhere.
-    pub fn filter_with_nominated(&self, info: &NodeInfo) -> Result<(), Rejection> {
+    pub fn filter_with_nominated(&self, info: &NodeInfo) -> Result<(), NodeRejection> {
         let nominated = info
             .node
             .as_deref()
@@ -348,7 +348,7 @@ impl<'a> CycleState<'a> {
     }
 
     /// An error of the pod itself that was found while nodes were filtered.
-    pub fn pod_rejection(&self) -> Option<Rejection> {
+    pub fn pod_rejection(&self) -> Option<NodeRejection> {
         self.devices.as_ref()?.pod_rejection()
     }
 

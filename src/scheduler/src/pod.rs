@@ -136,14 +136,14 @@ impl HostPort {
 struct RawPod {
     metadata: ObjectMeta,
     #[serde(default)]
-    spec: RawSpec,
+    spec: RawSchedulingSpec,
     #[serde(default)]
-    status: RawStatus,
+    status: RawSchedulingStatus,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct RawSpec {
+struct RawSchedulingSpec {
     node_name: String,
     scheduler_name: String,
     priority: Option<i32>,
@@ -208,7 +208,7 @@ struct RawPort {
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct RawStatus {
+struct RawSchedulingStatus {
     phase: String,
     #[serde(deserialize_with = "null_is_default")]
     conditions: Vec<Value>,
@@ -235,7 +235,7 @@ struct RawContainerStatus {
     allocated_resources: ResourceList,
 }
 
-impl RawStatus {
+impl RawSchedulingStatus {
     /// Whether the node can never satisfy the requested resize.
     fn is_resize_infeasible(&self) -> bool {
         let marks_infeasible =
@@ -269,7 +269,7 @@ impl RawStatus {
 
 fn container_requests(
     containers: &[RawContainer],
-    (status, reported): (&RawStatus, &[RawContainerStatus]),
+    (status, reported): (&RawSchedulingStatus, &[RawContainerStatus]),
     read: impl Fn(&ResourceList) -> Resources,
 ) -> Vec<ContainerRequest> {
     containers
@@ -298,8 +298,8 @@ fn container_requests(
 }
 
 fn total_request(
-    spec: &RawSpec,
-    status: &RawStatus,
+    spec: &RawSchedulingSpec,
+    status: &RawSchedulingStatus,
     read: impl Fn(&ResourceList) -> Resources,
 ) -> Resources {
     let (containers, init) = (

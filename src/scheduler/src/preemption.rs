@@ -89,7 +89,7 @@ impl PodDisruptionBudget {
 
 /// A node on which the pod fits without the victims.
 #[derive(Clone, Debug)]
-pub struct Candidate {
+pub struct PreemptionCandidate {
     /// The node.
     pub node: String,
     /// The pods to delete, highest priority first.
@@ -116,7 +116,7 @@ impl PreemptionFailure {
     }
 }
 
-impl Candidate {
+impl PreemptionCandidate {
     /// The key by which candidates are compared. The candidate with the lowest key is chosen.
     fn cost(&self) -> (usize, i32, i64, usize, bool, Reverse<Option<String>>) {
         let highest = self.victims.first().map_or(i32::MIN, |p| p.spec.priority);
@@ -147,7 +147,7 @@ pub fn preempt(
     (cache, profile): (&SchedulerCache, &Profile),
     budgets: &[Arc<PodDisruptionBudget>],
     cycle: usize,
-) -> Result<Candidate, PreemptionFailure> {
+) -> Result<PreemptionCandidate, PreemptionFailure> {
     if !profile.has_preemption {
         return Err(PreemptionFailure::new(""));
     }
@@ -184,7 +184,7 @@ pub fn preempt(
             break;
         }
     }
-    let best = candidates.into_iter().min_by_key(Candidate::cost);
+    let best = candidates.into_iter().min_by_key(PreemptionCandidate::cost);
     best.ok_or_else(|| {
         let nodes = fit_error.node_count;
         let others = std::iter::repeat_n(NOT_HELPFUL, nodes - rejections.len());
@@ -221,7 +221,7 @@ fn select_victims(
     info: &NodeInfo,
     state: &CycleState<'_>,
     budgets: &[Arc<PodDisruptionBudget>],
-) -> Result<Candidate, Reasons> {
+) -> Result<PreemptionCandidate, Reasons> {
     if info
         .priority_min
         .is_none_or(|lowest| lowest >= pod.spec.priority)
@@ -259,7 +259,7 @@ fn select_victims(
         }
     }
     victims.sort_by_cached_key(importance);
-    Ok(Candidate {
+    Ok(PreemptionCandidate {
         node: info.name,
         victims,
         budget_violations: violations,

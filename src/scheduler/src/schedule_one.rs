@@ -33,7 +33,7 @@ use crate::metrics::SchedulerMetrics;
 use crate::plugins::dynamic_resources::claim_to_deallocate;
 use crate::plugins::{Plugin, Profile};
 use crate::pod::Pod;
-use crate::preemption::{Candidate, PodDisruptionBudget, PreemptionFailure, preempt};
+use crate::preemption::{PodDisruptionBudget, PreemptionCandidate, PreemptionFailure, preempt};
 use crate::scheduling_queue::SchedulingQueue;
 use crate::select_node::{FitError, NodeSearchCursor, schedule_pod};
 
@@ -69,7 +69,7 @@ type SchedulingResult = Result<String, Box<SchedulingFailure>>;
 
 /// A preemption that was decided.
 struct Preemption {
-    candidate: Candidate,
+    candidate: PreemptionCandidate,
     /// Pods of lower priority that were nominated for the same node.
     displaced_nominees: Vec<Arc<Pod>>,
 }

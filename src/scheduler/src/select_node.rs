@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cache::{NodeInfo, SchedulerCache};
-use crate::plugins::{CycleState, Plugin, Profile, Rejection, node_affinity};
+use crate::plugins::{CycleState, NodeRejection, Plugin, Profile, node_affinity};
 use crate::pod::Pod;
 
 /// With fewer nodes than this, all nodes are filtered (upstream's `minFeasibleNodesToFind`).
@@ -26,9 +26,9 @@ pub struct FitError {
     /// The number of existing nodes.
     pub node_count: usize,
     /// The rejection of the pod itself, before any node was filtered.
-    pub pod_rejection: Option<Rejection>,
+    pub pod_rejection: Option<NodeRejection>,
     /// The rejections of nodes, by the node's index in the cache.
-    pub rejections: Vec<(usize, Rejection)>,
+    pub rejections: Vec<(usize, NodeRejection)>,
 }
 
 impl FitError {

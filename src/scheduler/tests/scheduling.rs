@@ -6,7 +6,7 @@ use kontiki_api::catalogue::known;
 use kontiki_base::{Metrics, Tasks};
 use kontiki_reconcile::fake::FakeApi;
 use kontiki_reconcile::{CallError, SharedInformerFactory};
-use kontiki_scheduler::{Config, Scheduler};
+use kontiki_scheduler::{Scheduler, SchedulerConfig};
 use serde_json::{Value, json};
 
 #[path = "scheduling/devices.rs"]
@@ -20,7 +20,13 @@ fn start_scheduler(fake: &FakeApi) -> Tasks {
         SharedInformerFactory::new(fake.api(), tasks.clone()),
         Metrics::default(),
     );
-    Scheduler::start(Config::default(), &informers, &fake.api(), &metrics, &tasks);
+    Scheduler::start(
+        SchedulerConfig::default(),
+        &informers,
+        &fake.api(),
+        &metrics,
+        &tasks,
+    );
     tasks
 }
 

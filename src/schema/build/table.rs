@@ -16,13 +16,13 @@ use crate::facts::{Facts, GoFact, ListFact};
 
 /// The files that are compiled into the crate.
 #[derive(Default)]
-pub(crate) struct Table {
+pub(crate) struct SchemaTableFiles {
     pub(crate) index: String,
     pub(crate) schemas: String,
     pub(crate) descriptions: String,
 }
 
-struct Writer<'a> {
+struct SchemaTableWriter<'a> {
     definitions: &'a BTreeMap<String, Value>,
     definition_indices: BTreeMap<&'a str, usize>,
     facts: &'a Facts,
@@ -31,20 +31,20 @@ struct Writer<'a> {
 }
 
 /// Generates the table.
-pub(crate) fn write(all: &BTreeMap<String, Value>, facts: &Facts) -> Table {
+pub(crate) fn write(all: &BTreeMap<String, Value>, facts: &Facts) -> SchemaTableFiles {
     let numbers = all
         .keys()
         .enumerate()
         .map(|(i, n)| (n.as_str(), i))
         .collect();
-    let mut w = Writer {
+    let mut w = SchemaTableWriter {
         definitions: all,
         definition_indices: numbers,
         facts,
         descriptions: String::new(),
         description_offsets: BTreeMap::new(),
     };
-    let mut table = Table::default();
+    let mut table = SchemaTableFiles::default();
     for (name, definition) in all {
         let start = table.schemas.len();
         w.definition(name, definition, &mut table.schemas);
@@ -55,7 +55,7 @@ pub(crate) fn write(all: &BTreeMap<String, Value>, facts: &Facts) -> Table {
     table
 }
 
-impl Writer<'_> {
+impl SchemaTableWriter<'_> {
     fn definition(&mut self, name: &str, definition: &Value, out: &mut String) {
         // The empty property name selects the row of the definition itself.
         let list = self.facts.list_fact(name, "");

@@ -1,4 +1,4 @@
-//! Depth and memory limits for decoded documents. Every decoder charges a [`Budget`] before it
+//! Depth and memory limits for decoded documents. Every decoder charges a [`DecodeBudget`] before it
 //! allocates, because a few bytes of YAML, protobuf or a patch can expand to gigabytes.
 
 use serde_json::Value;
@@ -30,15 +30,15 @@ pub enum LimitExceeded {
 
 /// The remaining memory and depth while a document is decoded.
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub(crate) struct DecodeBudget {
     remaining_bytes: usize,
     path_bytes: usize,
     depth: usize,
 }
 
-impl Default for Budget {
-    fn default() -> Budget {
-        Budget {
+impl Default for DecodeBudget {
+    fn default() -> DecodeBudget {
+        DecodeBudget {
             remaining_bytes: MEMORY_BYTES_MAX,
             path_bytes: 0,
             depth: 0,
@@ -46,7 +46,7 @@ impl Default for Budget {
     }
 }
 
-impl Budget {
+impl DecodeBudget {
     fn charge_bytes(&mut self, bytes: usize) -> Result<(), LimitExceeded> {
         let left = self.remaining_bytes.checked_sub(bytes);
         self.remaining_bytes = left.ok_or(LimitExceeded::Memory)?;
@@ -124,10 +124,13 @@ mod tests {
                 (0..1000).map(|i| (i.to_string(), 1.into())).collect();
             json!({name: leaves})
         };
-        assert_eq!(Budget::default().charge_copy(0, &leaves("short")), Ok(()));
+        assert_eq!(
+            DecodeBudget::default().charge_copy(0, &leaves("short")),
+            Ok(())
+        );
         let long = leaves(&"x".repeat(MEMORY_BYTES_MAX / 1000));
         assert_eq!(
-            Budget::default().charge_copy(0, &long),
+            DecodeBudget::default().charge_copy(0, &long),
             Err(LimitExceeded::Memory)
         );
     }

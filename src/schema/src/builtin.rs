@@ -9,7 +9,8 @@ use std::sync::LazyLock;
 use serde_json::Value;
 
 use crate::schema::{
-    Definition, ListType, MapType, Omit, PatchStrategy, Property, Schema, SchemaRef, Text, Type,
+    ListType, MapType, Omit, PatchStrategy, Property, Schema, SchemaDefinition, SchemaRef,
+    SchemaText, SchemaType,
 };
 
 static INDEX: &str = include_str!(concat!(env!("OUT_DIR"), "/index.tsv"));
@@ -26,14 +27,14 @@ static BUILTIN: LazyLock<Schemas> = LazyLock::new(|| Schemas {
                 number(next_column(&mut f)),
                 number(next_column(&mut f)),
             );
-            Definition::new(name, &SCHEMAS[from..to], parse)
+            SchemaDefinition::new(name, &SCHEMAS[from..to], parse)
         })
         .collect(),
 });
 
 /// The schemas of all built-in kinds.
 pub struct Schemas {
-    definitions: Vec<Definition>,
+    definitions: Vec<SchemaDefinition>,
 }
 
 impl Schemas {
@@ -43,12 +44,12 @@ impl Schemas {
     }
 
     /// Every definition, sorted by name.
-    pub fn definitions(&self) -> &[Definition] {
+    pub fn definitions(&self) -> &[SchemaDefinition] {
         &self.definitions
     }
 
     /// The definition of this upstream name.
-    pub fn definition(&'static self, name: &str) -> Option<&'static Definition> {
+    pub fn definition(&'static self, name: &str) -> Option<&'static SchemaDefinition> {
         self.definitions
             .binary_search_by(|d| d.name.cmp(name))
             .ok()
@@ -58,7 +59,7 @@ impl Schemas {
     /// The schema of a kind.
     pub fn get(&'static self, group: &str, version: &str, kind: &str) -> Option<&'static Schema> {
         self.definition(&definition_name(group, version, kind))
-            .map(Definition::schema)
+            .map(SchemaDefinition::schema)
     }
 }
 
@@ -102,7 +103,7 @@ fn number(text: &str) -> usize {
         .expect("the table is made by the build script, with numbers where they belong")
 }
 
-fn description(range: &'static str) -> Text {
+fn description(range: &'static str) -> SchemaText {
     match range.split_once(':') {
         Some((at, len)) => Cow::Borrowed(&DESCRIPTIONS[number(at)..number(at) + number(len)]),
         None => Cow::Borrowed(""),
@@ -130,7 +131,7 @@ fn parse(name: &'static str, text: &'static str) -> Schema {
     schema.union = Cow::Borrowed(next_column(&mut columns));
     schema.description = description(next_column(&mut columns));
     schema.name = Cow::Borrowed(name);
-    if schema.ty == Type::JsonSchemaUnion {
+    if schema.ty == SchemaType::JsonSchemaUnion {
         let props = name.split("JSONSchemaPropsOr").next().unwrap_or(name);
         schema.additional_properties = BUILTIN
             .definition(&format!("{props}JSONSchemaProps"))
@@ -207,7 +208,7 @@ fn schema_ref(s: &'static str) -> SchemaRef {
 fn parse_type(s: &'static str) -> Schema {
     if let Some(rest) = s.strip_prefix("{}") {
         return Schema {
-            ty: Type::Map,
+            ty: SchemaType::Map,
             additional_properties: Some(schema_ref(rest)),
             ..Schema::default()
         };
@@ -231,7 +232,7 @@ fn parse_type(s: &'static str) -> Schema {
             .map(Cow::Borrowed)
             .collect();
         return Schema {
-            ty: Type::Array,
+            ty: SchemaType::Array,
             items: Some(schema_ref(item)),
             list_type,
             list_map_keys,
@@ -244,21 +245,21 @@ fn parse_type(s: &'static str) -> Schema {
         ListType::Unset
     };
     let ty = match s {
-        "o" => Type::Struct,
-        "s" => Type::String,
-        "y" | "ya" => Type::Bytes,
-        "i" => Type::Int32,
-        "l" => Type::Int64,
-        "d" => Type::Number,
-        "b" => Type::Boolean,
-        "?" => Type::Any,
-        "Time" => Type::Time,
-        "MicroTime" => Type::MicroTime,
-        "Quantity" => Type::Quantity,
-        "IntOrString" => Type::IntOrString,
-        "RawObject" => Type::RawObject,
-        "Json" => Type::Json,
-        "PropsOr" => Type::JsonSchemaUnion,
+        "o" => SchemaType::Struct,
+        "s" => SchemaType::String,
+        "y" | "ya" => SchemaType::Bytes,
+        "i" => SchemaType::Int32,
+        "l" => SchemaType::Int64,
+        "d" => SchemaType::Number,
+        "b" => SchemaType::Boolean,
+        "?" => SchemaType::Any,
+        "Time" => SchemaType::Time,
+        "MicroTime" => SchemaType::MicroTime,
+        "Quantity" => SchemaType::Quantity,
+        "IntOrString" => SchemaType::IntOrString,
+        "RawObject" => SchemaType::RawObject,
+        "Json" => SchemaType::Json,
+        "PropsOr" => SchemaType::JsonSchemaUnion,
         other => unreachable!("the build script writes no type {other}"),
     };
     Schema {

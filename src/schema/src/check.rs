@@ -9,10 +9,10 @@ use std::fmt;
 
 use serde_json::{Map, Value};
 
-use crate::budget::{Budget, LimitExceeded};
+use crate::budget::{DecodeBudget, LimitExceeded};
 use crate::json::type_name;
 use crate::scalar;
-use crate::schema::{Omit, Property, Schema, Type, is_zero};
+use crate::schema::{Omit, Property, Schema, SchemaType, is_zero};
 pub use empty_lists::drop_empty_lists;
 
 mod empty_lists;
@@ -114,10 +114,10 @@ pub(crate) fn check_keeping_empty_lists(
     value: &mut Value,
     strictness: Strictness,
 ) -> Result<Checked, DecodeError> {
-    let mut checker = Checker {
+    let mut checker = SchemaChecker {
         reports_unknown: strictness != Strictness::Ignore,
         unknown: Vec::new(),
-        budget: Budget::default(),
+        budget: DecodeBudget::default(),
     };
     if value.is_null() {
         *value = zero_value(schema);
@@ -131,11 +131,13 @@ pub(crate) fn check_keeping_empty_lists(
 /// The encoding of Go's zero value.
 pub fn zero_value(schema: &Schema) -> Value {
     match schema.ty {
-        Type::String => Value::String(String::new()),
-        Type::Int32 | Type::Int64 | Type::Number | Type::IntOrString => 0.into(),
-        Type::Boolean => false.into(),
-        Type::Quantity => "0".into(),
-        Type::Struct => {
+        SchemaType::String => Value::String(String::new()),
+        SchemaType::Int32 | SchemaType::Int64 | SchemaType::Number | SchemaType::IntOrString => {
+            0.into()
+        }
+        SchemaType::Boolean => false.into(),
+        SchemaType::Quantity => "0".into(),
+        SchemaType::Struct => {
             let mut map = Map::new();
             add_never_omitted_fields(schema, &mut map);
             Value::Object(map)
@@ -166,11 +168,11 @@ fn empty_value(property: &Property) -> Value {
 #[derive(Clone, Copy)]
 struct PathFrame<'a> {
     parent: Option<&'a PathFrame<'a>>,
-    step: Step<'a>,
+    step: CheckedPathStep<'a>,
 }
 
 #[derive(Clone, Copy)]
-enum Step<'a> {
+enum CheckedPathStep<'a> {
     /// A field, of the struct with this name.
     Field(&'a str, &'a str),
     Key(&'a str),
@@ -181,15 +183,15 @@ impl PathFrame<'_> {
     /// The name of the struct that contains this field.
     fn struct_name(&self) -> &str {
         match self.step {
-            Step::Field(_, owner) => owner,
-            Step::Key(_) | Step::Index(_) => "",
+            CheckedPathStep::Field(_, owner) => owner,
+            CheckedPathStep::Key(_) | CheckedPathStep::Index(_) => "",
         }
     }
 
     /// Whether the value is inside an item of a list or map.
     fn is_in_list(&self) -> bool {
         let mut frames = std::iter::successors(Some(self), |frame| frame.parent);
-        frames.any(|frame| !matches!(frame.step, Step::Field(..)))
+        frames.any(|frame| !matches!(frame.step, CheckedPathStep::Field(..)))
     }
 }
 
@@ -199,13 +201,13 @@ fn path(frame: Option<&PathFrame<'_>>) -> String {
     };
     let mut s = path(frame.parent);
     match frame.step {
-        Step::Field(name, _) | Step::Key(name) => {
+        CheckedPathStep::Field(name, _) | CheckedPathStep::Key(name) => {
             if !s.is_empty() {
                 s.push('.');
             }
             s.push_str(name);
         }
-        Step::Index(i) => s.push_str(&format!("[{i}]")),
+        CheckedPathStep::Index(i) => s.push_str(&format!("[{i}]")),
     }
     s
 }
@@ -216,7 +218,7 @@ fn go_field(frame: Option<&PathFrame<'_>>) -> String {
     let mut owner = "";
     let mut next = frame;
     while let Some(f) = next {
-        if let Step::Field(name, struct_name) = f.step {
+        if let CheckedPathStep::Field(name, struct_name) = f.step {
             if fields.is_empty() {
                 owner = struct_name;
             }
@@ -238,41 +240,51 @@ fn go_field(frame: Option<&PathFrame<'_>>) -> String {
 /// The name of the Go type, as the decoder prints it.
 fn go_type(schema: &Schema) -> String {
     match schema.ty {
-        Type::Struct | Type::Quantity | Type::JsonSchemaUnion | Type::Json | Type::RawObject
+        SchemaType::Struct
+        | SchemaType::Quantity
+        | SchemaType::JsonSchemaUnion
+        | SchemaType::Json
+        | SchemaType::RawObject
             if !schema.name.is_empty() =>
         {
             let mut parts = schema.name.rsplitn(3, '.');
             let (kind, package) = (parts.next().unwrap_or(""), parts.next().unwrap_or(""));
             format!("{package}.{kind}")
         }
-        Type::Struct | Type::Any | Type::RawObject | Type::Json | Type::JsonSchemaUnion => {
-            "interface {}".into()
-        }
-        Type::Map => match schema.additional_properties.as_deref() {
-            Some(s) if s.ty == Type::Quantity => "v1.ResourceList".into(),
+        SchemaType::Struct
+        | SchemaType::Any
+        | SchemaType::RawObject
+        | SchemaType::Json
+        | SchemaType::JsonSchemaUnion => "interface {}".into(),
+        SchemaType::Map => match schema.additional_properties.as_deref() {
+            Some(s) if s.ty == SchemaType::Quantity => "v1.ResourceList".into(),
             Some(s) => format!("map[string]{}", go_type(s)),
             None => "map[string]interface {}".into(),
         },
-        Type::Array => format!(
+        SchemaType::Array => format!(
             "[]{}",
             schema
                 .items
                 .as_deref()
                 .map_or_else(|| "interface {}".into(), go_type)
         ),
-        Type::Bytes => "[]uint8".into(),
-        Type::Int64 => "int64".into(),
-        Type::Int32 | Type::IntOrString => "int32".into(),
-        Type::Number => "float64".into(),
-        Type::Boolean => "bool".into(),
-        Type::String | Type::Time | Type::MicroTime | Type::Quantity => "string".into(),
+        SchemaType::Bytes => "[]uint8".into(),
+        SchemaType::Int64 => "int64".into(),
+        SchemaType::Int32 | SchemaType::IntOrString => "int32".into(),
+        SchemaType::Number => "float64".into(),
+        SchemaType::Boolean => "bool".into(),
+        SchemaType::String | SchemaType::Time | SchemaType::MicroTime | SchemaType::Quantity => {
+            "string".into()
+        }
     }
 }
 
 fn type_error(schema: &Schema, value: &Value, frame: Option<&PathFrame<'_>>) -> DecodeError {
     let found = match (schema.ty, value) {
         // The message includes a number that is out of range or not an integer.
-        (Type::Int32 | Type::Int64 | Type::IntOrString, Value::Number(n)) => format!("number {n}"),
+        (SchemaType::Int32 | SchemaType::Int64 | SchemaType::IntOrString, Value::Number(n)) => {
+            format!("number {n}")
+        }
         _ => type_name(value).to_owned(),
     };
     DecodeError::Type {
@@ -282,15 +294,15 @@ fn type_error(schema: &Schema, value: &Value, frame: Option<&PathFrame<'_>>) -> 
     }
 }
 
-struct Checker {
+struct SchemaChecker {
     reports_unknown: bool,
     unknown: Vec<String>,
     /// Limits the expansion of nulls and empty objects, each of which can become a struct of
     /// several hundred bytes.
-    budget: Budget,
+    budget: DecodeBudget,
 }
 
-impl Checker {
+impl SchemaChecker {
     /// Checks a value that is not null.
     fn value(
         &mut self,
@@ -299,33 +311,35 @@ impl Checker {
         frame: Option<&PathFrame<'_>>,
     ) -> Result<(), DecodeError> {
         match (schema.ty, &mut *json) {
-            (Type::Any | Type::Json, _)
-            | (Type::String, Value::String(_))
-            | (Type::Boolean, Value::Bool(_))
-            | (Type::Number, Value::Number(_))
-            | (Type::IntOrString, Value::String(_))
-            | (Type::RawObject, Value::Object(_)) => Ok(()),
-            (Type::Struct, Value::Object(map)) => self.object(schema, map, frame),
-            (Type::Map, Value::Object(map)) => self.map(schema, map, frame),
-            (Type::Array, Value::Array(items)) => self.array(schema, items, frame),
-            (Type::Int64, Value::Number(n)) if n.is_i64() => Ok(()),
-            (Type::Int32 | Type::IntOrString, Value::Number(n))
+            (SchemaType::Any | SchemaType::Json, _)
+            | (SchemaType::String, Value::String(_))
+            | (SchemaType::Boolean, Value::Bool(_))
+            | (SchemaType::Number, Value::Number(_))
+            | (SchemaType::IntOrString, Value::String(_))
+            | (SchemaType::RawObject, Value::Object(_)) => Ok(()),
+            (SchemaType::Struct, Value::Object(map)) => self.object(schema, map, frame),
+            (SchemaType::Map, Value::Object(map)) => self.map(schema, map, frame),
+            (SchemaType::Array, Value::Array(items)) => self.array(schema, items, frame),
+            (SchemaType::Int64, Value::Number(n)) if n.is_i64() => Ok(()),
+            (SchemaType::Int32 | SchemaType::IntOrString, Value::Number(n))
                 if n.as_i64().is_some_and(|n| i32::try_from(n).is_ok()) =>
             {
                 Ok(())
             }
-            (Type::Bytes, Value::String(s)) => {
+            (SchemaType::Bytes, Value::String(s)) => {
                 scalar::normalize_base64(s).map_err(DecodeError::Malformed)
             }
-            (Type::Time, Value::String(s)) => {
+            (SchemaType::Time, Value::String(s)) => {
                 scalar::normalize_time(s).map_err(DecodeError::Malformed)
             }
-            (Type::MicroTime, Value::String(s)) => {
+            (SchemaType::MicroTime, Value::String(s)) => {
                 scalar::normalize_micro_time(s).map_err(DecodeError::Malformed)
             }
-            (Type::Quantity, _) => scalar::normalize_quantity(json).map_err(DecodeError::Malformed),
+            (SchemaType::Quantity, _) => {
+                scalar::normalize_quantity(json).map_err(DecodeError::Malformed)
+            }
             // Upstream's `JSONSchemaPropsOr…` types: a JSON schema, a list of schemas or strings, or a boolean. Only schemas are checked.
-            (Type::JsonSchemaUnion, inner) => {
+            (SchemaType::JsonSchemaUnion, inner) => {
                 match (schema.additional_properties.as_deref(), inner) {
                     (Some(props), Value::Object(map)) => self.object(props, map, frame),
                     (Some(props), Value::Array(items)) => {
@@ -336,7 +350,7 @@ impl Checker {
                                     map,
                                     Some(&PathFrame {
                                         parent: frame,
-                                        step: Step::Index(i),
+                                        step: CheckedPathStep::Index(i),
                                     }),
                                 )?;
                             }
@@ -365,7 +379,7 @@ impl Checker {
                 v,
                 &PathFrame {
                     parent: frame,
-                    step: Step::Index(i),
+                    step: CheckedPathStep::Index(i),
                 },
             )?;
         }
@@ -387,7 +401,7 @@ impl Checker {
                 v,
                 &PathFrame {
                     parent: frame,
-                    step: Step::Key(key),
+                    step: CheckedPathStep::Key(key),
                 },
             )?;
         }
@@ -403,7 +417,7 @@ impl Checker {
     ) -> Result<(), DecodeError> {
         if value.is_null() {
             *value = match schema.ty {
-                Type::Bytes => Value::String(String::new()),
+                SchemaType::Bytes => Value::String(String::new()),
                 _ => zero_value(schema),
             };
             // The zero value is charged like a copy, under a field name of length 0.
@@ -431,7 +445,7 @@ impl Checker {
             {}
             let here = PathFrame {
                 parent: frame,
-                step: Step::Field(key, &schema.name),
+                step: CheckedPathStep::Field(key, &schema.name),
             };
             let result = match (
                 properties.next_if(|p| p.name.as_ref() == key.as_str()),

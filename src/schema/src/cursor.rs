@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 pub(crate) use crate::schema::ListType;
-use crate::schema::{MapType, Omit, Property, Schema, Type};
+use crate::schema::{MapType, Omit, Property, Schema, SchemaType};
 
 /// A schema together with the property that refers to it, which can override parts of it.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +33,7 @@ impl<'a> SchemaCursor<'a> {
     pub(crate) fn field(self, name: &str) -> Option<Self> {
         // For a `JsonSchemaUnion` (upstream's `JSONSchemaPropsOr…`), `additional` is the schema of the whole object, not of its values.
         let additional = self.schema.additional_properties.as_deref();
-        let additional = additional.filter(|_| self.ty() != Type::JsonSchemaUnion);
+        let additional = additional.filter(|_| self.ty() != SchemaType::JsonSchemaUnion);
         self.declared_property(name)
             .or_else(|| additional.map(SchemaCursor::root))
     }
@@ -60,19 +60,19 @@ impl<'a> SchemaCursor<'a> {
         map_type == MapType::Atomic
             || matches!(
                 self.ty(),
-                Type::RawObject | Type::Json | Type::JsonSchemaUnion
+                SchemaType::RawObject | SchemaType::Json | SchemaType::JsonSchemaUnion
             )
     }
 
-    pub(crate) fn ty(self) -> Type {
+    pub(crate) fn ty(self) -> SchemaType {
         self.schema.ty
     }
 
     /// Whether this is a list or object whose parts are owned separately.
     pub(crate) fn is_granular(self) -> bool {
         match self.schema.ty {
-            Type::Array => matches!(self.list_type(), ListType::Set | ListType::Map),
-            Type::Struct | Type::Map => !self.is_atomic_map(),
+            SchemaType::Array => matches!(self.list_type(), ListType::Set | ListType::Map),
+            SchemaType::Struct | SchemaType::Map => !self.is_atomic_map(),
             _ => false,
         }
     }
@@ -105,7 +105,11 @@ impl<'a> SchemaCursor<'a> {
 
     /// Whether null is a valid value.
     pub(crate) fn is_nullable(self) -> bool {
-        self.schema.nullable || matches!(self.schema.ty, Type::Any | Type::Json | Type::RawObject)
+        self.schema.nullable
+            || matches!(
+                self.schema.ty,
+                SchemaType::Any | SchemaType::Json | SchemaType::RawObject
+            )
     }
 
     /// The properties that Go's JSON encoding writes even if they are empty, with their empty values.
@@ -156,12 +160,12 @@ pub(crate) mod tests {
             .flatten();
         let subschema = |name: &str| doc.get(name).map(|d| SchemaRef::from(schema(d)));
         let ty = match text("type").as_str() {
-            "string" => Type::String,
-            "integer" => Type::Int32,
-            _ if doc.get("properties").is_some() => Type::Struct,
-            _ if doc.get("additionalProperties").is_some() => Type::Map,
-            _ if list_type != ListType::Unset => Type::Array,
-            _ => Type::Any,
+            "string" => SchemaType::String,
+            "integer" => SchemaType::Int32,
+            _ if doc.get("properties").is_some() => SchemaType::Struct,
+            _ if doc.get("additionalProperties").is_some() => SchemaType::Map,
+            _ if list_type != ListType::Unset => SchemaType::Array,
+            _ => SchemaType::Any,
         };
         let mut properties: Vec<Property> = doc["properties"]
             .as_object()

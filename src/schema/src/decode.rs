@@ -32,7 +32,7 @@ impl ExpectedKind<'_> {
 
 /// A decoded object.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Decoded {
+pub struct DecodedObject {
     /// The object in canonical form, with `apiVersion` and `kind`. Empty lists are kept until
     /// managed fields are updated ([`crate::check::drop_empty_lists`]).
     pub value: Value,
@@ -50,7 +50,7 @@ pub fn decode(
     schema: &Schema,
     expected: ExpectedKind<'_>,
     strictness: Strictness,
-) -> Result<Decoded, ApiError> {
+) -> Result<DecodedObject, ApiError> {
     let parsed = json::parse(body).map_err(|e| unrecognised(body, expected, &e.to_string()))?;
     decode_value(
         parsed.value,
@@ -73,7 +73,7 @@ pub fn decode_value(
     schema: &Schema,
     expected: ExpectedKind<'_>,
     strictness: Strictness,
-) -> Result<Decoded, ApiError> {
+) -> Result<DecodedObject, ApiError> {
     let (api_version, kind) = type_meta(&value).map_err(|e| unrecognised(body, expected, &e))?;
     let (group, version) = match api_version.rsplit_once('/') {
         Some(gv) => gv,
@@ -137,7 +137,7 @@ pub fn decode_value(
         map.insert("apiVersion".into(), expected.api_version().into());
         map.insert("kind".into(), expected.kind.into());
     }
-    Ok(Decoded { value, warnings })
+    Ok(DecodedObject { value, warnings })
 }
 
 /// The `apiVersion` and `kind` as written.

@@ -4,7 +4,7 @@
 use serde_json::map::Entry;
 use serde_json::{Map, Number, Value};
 
-use crate::budget::{Budget, LimitExceeded};
+use crate::budget::{DecodeBudget, LimitExceeded};
 
 /// The limit for reported duplicate fields.
 pub const DUPLICATES_MAX: usize = 100;
@@ -45,12 +45,15 @@ pub enum SyntaxError {
 /// # Errors
 /// [`SyntaxError`] unless the body is exactly one JSON value, with optional white space around it.
 pub fn parse(body: &[u8]) -> Result<Parsed, SyntaxError> {
-    parse_with_budget(body, &mut Budget::default())
+    parse_with_budget(body, &mut DecodeBudget::default())
 }
 
 /// [`parse`] for a part of a larger document.
-pub(crate) fn parse_with_budget(body: &[u8], budget: &mut Budget) -> Result<Parsed, SyntaxError> {
-    let mut p = Parser {
+pub(crate) fn parse_with_budget(
+    body: &[u8],
+    budget: &mut DecodeBudget,
+) -> Result<Parsed, SyntaxError> {
+    let mut p = JsonParser {
         body,
         position: 0,
         budget,
@@ -94,14 +97,14 @@ impl PathFrame<'_> {
     }
 }
 
-struct Parser<'a> {
+struct JsonParser<'a> {
     body: &'a [u8],
     position: usize,
-    budget: &'a mut Budget,
+    budget: &'a mut DecodeBudget,
     duplicates: Vec<String>,
 }
 
-impl Parser<'_> {
+impl JsonParser<'_> {
     fn peek(&self) -> Option<u8> {
         self.body.get(self.position).copied()
     }

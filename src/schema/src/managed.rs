@@ -24,7 +24,7 @@ use kontiki_api::object::{get, uid};
 use serde_json::Value;
 
 pub use fields::{FieldSet, FieldsError};
-pub use managers::{Operation, UPDATE_MANAGERS_MAX};
+pub use managers::{ManagerOperation, UPDATE_MANAGERS_MAX};
 pub use merge_configuration::merge_configuration;
 
 use crate::cursor::SchemaCursor;
@@ -128,7 +128,7 @@ impl WriteContext<'_> {
         in_owner_version.unwrap_or(written)
     }
 
-    fn as_manager(&self, operation: Operation, fields: FieldSet) -> Manager {
+    fn as_manager(&self, operation: ManagerOperation, fields: FieldSet) -> Manager {
         let name = if self.manager.is_empty() {
             "unknown"
         } else {
@@ -147,14 +147,14 @@ impl WriteContext<'_> {
 
 /// A field that another manager owns.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Conflict {
+pub struct FieldConflict {
     /// The other manager, formatted as in conflict messages.
     pub manager: String,
     /// The field, as in `.metadata.labels.diff`.
     pub field: String,
 }
 
-impl Conflict {
+impl FieldConflict {
     /// The message of the cause, whose reason is `FieldManagerConflict`.
     pub fn message(&self) -> String {
         format!("conflict with {}", self.manager)
@@ -166,7 +166,7 @@ impl Conflict {
 pub enum ApplyError {
     /// 409 with reason Conflict and one cause for each conflict.
     #[error("{}", conflicts_message(.0))]
-    Conflicts(Vec<Conflict>),
+    Conflicts(Vec<FieldConflict>),
     /// 400: the configuration cannot be applied.
     #[error("{0}")]
     BadRequest(String),
@@ -191,7 +191,7 @@ impl ApplyError {
     }
 }
 
-fn conflicts_message(conflicts: &[Conflict]) -> String {
+fn conflicts_message(conflicts: &[FieldConflict]) -> String {
     if let [one] = conflicts {
         return format!(
             "Apply failed with 1 conflict: {}: {}",
@@ -255,7 +255,7 @@ pub fn update_managed_fields(
         if !written.changed.is_empty() {
             managers::add_or_merge(
                 &mut owners,
-                ctx.as_manager(Operation::Update, written.changed),
+                ctx.as_manager(ManagerOperation::Update, written.changed),
             );
         }
         managers::cap_update_managers(&mut owners);
@@ -379,7 +379,7 @@ pub fn apply(
             manager: BEFORE_FIRST_APPLY,
             ..*ctx
         };
-        owners.push(first_owner.as_manager(Operation::Update, fields));
+        owners.push(first_owner.as_manager(ManagerOperation::Update, fields));
         owners.retain(|o| !o.fields.is_empty());
     }
     let mut object = match merge_and_prune(cursor, &live, config, &owners, ctx, force) {
@@ -411,7 +411,7 @@ fn merge_and_prune(
     if let Some(ignored) = ctx.ignored_fields {
         fields.subtract_subtrees(ignored);
     }
-    let mut applier = ctx.as_manager(Operation::Apply, fields);
+    let mut applier = ctx.as_manager(ManagerOperation::Apply, fields);
     let previous = owners.iter().find(|o| o.has_same_identity(&applier));
     let mut others: Vec<Manager> = owners
         .iter()
@@ -430,7 +430,7 @@ fn merge_and_prune(
 
     let written = ctx.changes_in_write_version(differences(cursor, live, &object, ctx));
     if !force {
-        let conflicts: Vec<Conflict> = others
+        let conflicts: Vec<FieldConflict> = others
             .iter()
             .flat_map(|o| conflicts_with(o, &ctx.changes_for(o, &written).changed))
             .collect();
@@ -454,11 +454,11 @@ fn merge_and_prune(
     Ok(object)
 }
 
-fn conflicts_with(owner: &Manager, changed: &FieldSet) -> Vec<Conflict> {
+fn conflicts_with(owner: &Manager, changed: &FieldSet) -> Vec<FieldConflict> {
     let fields = owner.fields.intersection(changed).paths();
     fields
         .into_iter()
-        .map(|field| Conflict {
+        .map(|field| FieldConflict {
             manager: owner.conflict_name(),
             field,
         })
@@ -506,8 +506,8 @@ fn prune(
 fn conflicts_not_in_last_applied(
     cursor: SchemaCursor<'_>,
     live: &Value,
-    conflicts: Vec<Conflict>,
-) -> Vec<Conflict> {
+    conflicts: Vec<FieldConflict>,
+) -> Vec<FieldConflict> {
     let annotation = live
         .pointer("/metadata/annotations")
         .and_then(|a| a.get(LAST_APPLIED));

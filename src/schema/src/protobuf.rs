@@ -16,9 +16,9 @@ mod write;
 
 use serde_json::{Map, Value};
 
-use crate::budget::{Budget, LimitExceeded};
-use table::{FieldType, Message};
-use wire::{Reader, put_bytes};
+use crate::budget::{DecodeBudget, LimitExceeded};
+use table::{FieldType, MessageDescriptor};
+use wire::{WireReader, put_bytes};
 
 /// The media type.
 pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
@@ -67,7 +67,7 @@ pub enum ProtobufError {
 
 /// A decoded object.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Decoded {
+pub struct DecodedProtobuf {
     /// Group and version, as in `apps/v1`.
     pub api_version: String,
     /// Kind.
@@ -133,11 +133,14 @@ fn envelope(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
 }
 
 /// Decodes a body.
-pub fn decode(body: &[u8]) -> Result<Decoded, ProtobufError> {
-    decode_with_budget(body, &mut Budget::default())
+pub fn decode(body: &[u8]) -> Result<DecodedProtobuf, ProtobufError> {
+    decode_with_budget(body, &mut DecodeBudget::default())
 }
 
-fn decode_with_budget(body: &[u8], budget: &mut Budget) -> Result<Decoded, ProtobufError> {
+fn decode_with_budget(
+    body: &[u8],
+    budget: &mut DecodeBudget,
+) -> Result<DecodedProtobuf, ProtobufError> {
     if body.len() > BODY_BYTES_MAX {
         return Err(ProtobufError::TooLong("a body"));
     }
@@ -145,11 +148,11 @@ fn decode_with_budget(body: &[u8], budget: &mut Budget) -> Result<Decoded, Proto
     let (mut api_version, mut kind, mut raw, mut content_type) =
         (String::new(), String::new(), &[][..], String::new());
     // The field numbers are explained in the function `envelope`.
-    let mut reader = Reader::new(envelope);
+    let mut reader = WireReader::new(envelope);
     while let Some(field) = reader.next_field()? {
         match field.number {
             1 => {
-                let mut reader = Reader::new(field.bytes()?);
+                let mut reader = WireReader::new(field.bytes()?);
                 while let Some(field) = reader.next_field()? {
                     match field.number {
                         1 => api_version = field.string()?,
@@ -178,7 +181,7 @@ fn decode_with_budget(body: &[u8], budget: &mut Budget) -> Result<Decoded, Proto
     budget.leave(0);
     fields.insert("apiVersion".into(), api_version.clone().into());
     fields.insert("kind".into(), kind.clone().into());
-    Ok(Decoded {
+    Ok(DecodedProtobuf {
         api_version,
         kind,
         object: Value::Object(fields),
@@ -186,7 +189,10 @@ fn decode_with_budget(body: &[u8], budget: &mut Budget) -> Result<Decoded, Proto
 }
 
 /// The message of a kind. The kinds of `meta.k8s.io`, such as `DeleteOptions`, are found under every group.
-fn message_of_kind(api_version: &str, kind: &str) -> Result<&'static Message, ProtobufError> {
+fn message_of_kind(
+    api_version: &str,
+    kind: &str,
+) -> Result<&'static MessageDescriptor, ProtobufError> {
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let name = crate::definition_name(group, version, kind);
     let shared = || table::message_by_name(&format!("io.k8s.apimachinery.pkg.apis.meta.v1.{kind}"));
@@ -236,12 +242,12 @@ pub fn read_watch_frame(stream: &[u8]) -> Result<Option<WatchFrame<'_>>, Protobu
         return Ok(None);
     };
     let (mut event_type, mut object) = (String::new(), &[][..]);
-    let mut reader = Reader::new(event);
+    let mut reader = WireReader::new(event);
     while let Some(field) = reader.next_field()? {
         match field.number {
             1 => event_type = field.string()?,
             2 => {
-                let mut reader = Reader::new(field.bytes()?);
+                let mut reader = WireReader::new(field.bytes()?);
                 while let Some(field) = reader.next_field()? {
                     if field.number == 1 {
                         object = field.bytes()?;

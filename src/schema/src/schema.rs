@@ -9,11 +9,11 @@ use std::sync::{Arc, OnceLock};
 use serde_json::Value;
 
 /// Static text, or owned text of a custom resource.
-pub type Text = Cow<'static, str>;
+pub type SchemaText = Cow<'static, str>;
 
 /// The type of a value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Type {
+pub enum SchemaType {
     /// Any value, unchanged.
     #[default]
     Any,
@@ -106,7 +106,7 @@ pub enum SchemaRef {
     /// An inline schema.
     Inline(Arc<Schema>),
     /// A built-in definition.
-    Named(&'static Definition),
+    Named(&'static SchemaDefinition),
 }
 
 impl Deref for SchemaRef {
@@ -127,7 +127,7 @@ impl From<Schema> for SchemaRef {
 }
 
 /// A named schema of the built-in table, which is parsed when it is first used.
-pub struct Definition {
+pub struct SchemaDefinition {
     /// Its name in the OpenAPI documents of Kubernetes, as in `io.k8s.api.core.v1.Pod`.
     pub name: &'static str,
     text: &'static str,
@@ -135,13 +135,13 @@ pub struct Definition {
     schema: OnceLock<Schema>,
 }
 
-impl Definition {
+impl SchemaDefinition {
     pub(crate) fn new(
         name: &'static str,
         text: &'static str,
         parse: fn(&'static str, &'static str) -> Schema,
-    ) -> Definition {
-        Definition {
+    ) -> SchemaDefinition {
+        SchemaDefinition {
             name,
             text,
             parse,
@@ -156,7 +156,7 @@ impl Definition {
     }
 }
 
-impl fmt::Debug for Definition {
+impl fmt::Debug for SchemaDefinition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Definitions can refer to themselves.
         f.debug_tuple("Definition").field(&self.name).finish()
@@ -167,9 +167,9 @@ impl fmt::Debug for Definition {
 #[derive(Clone, Debug, Default)]
 pub struct Schema {
     /// The type of the value.
-    pub ty: Type,
+    pub ty: SchemaType,
     /// The name of the built-in definition, or empty.
-    pub name: Text,
+    pub name: SchemaText,
     /// The properties of a struct, sorted by name.
     pub properties: Vec<Property>,
     /// Indices of the properties that are never omitted.
@@ -183,7 +183,7 @@ pub struct Schema {
     /// How a list is merged.
     pub list_type: ListType,
     /// The keys of list items, for the list type `map`.
-    pub list_map_keys: Vec<Text>,
+    pub list_map_keys: Vec<SchemaText>,
     /// How an object is merged.
     pub map_type: MapType,
     /// Whether unknown fields are kept (custom resources).
@@ -193,9 +193,9 @@ pub struct Schema {
     /// Whether null is a valid value (custom resources).
     pub nullable: bool,
     /// `x-kubernetes-unions` as `discriminator;field=Name,…`, where `Name` is the value of the discriminator that selects the field; or empty.
-    pub union: Text,
+    pub union: SchemaText,
     /// The description.
-    pub description: Text,
+    pub description: SchemaText,
 }
 
 impl Schema {
@@ -236,7 +236,7 @@ impl Schema {
 #[derive(Clone, Debug)]
 pub struct Property {
     /// Its name, as in JSON.
-    pub name: Text,
+    pub name: SchemaText,
     /// Its schema.
     pub schema: SchemaRef,
     /// The index among the required properties, if it is required.
@@ -248,15 +248,15 @@ pub struct Property {
     /// Its default.
     pub default: Option<Value>,
     /// The enum values (of the items of a list, of the values of a map).
-    pub enum_values: Vec<Text>,
+    pub enum_values: Vec<SchemaText>,
     /// Overrides the map type of its schema.
     pub map_type: MapType,
     /// The strategy of strategic merge patches.
     pub patch_strategy: PatchStrategy,
     /// The merge key of strategic merge patches, or empty.
-    pub patch_merge_key: Text,
+    pub patch_merge_key: SchemaText,
     /// The description.
-    pub description: Text,
+    pub description: SchemaText,
 }
 
 impl Property {

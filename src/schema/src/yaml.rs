@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use granit_parser::{Event, Parser, ScalarStyle, ScanError, StrInput, Tag};
 use serde_json::{Map, Number, Value};
 
-use crate::budget::{Budget, DEPTH_MAX, LimitExceeded};
+use crate::budget::{DEPTH_MAX, DecodeBudget, LimitExceeded};
 use crate::json::{self, SyntaxError};
 
 /// The maximum number of duplicate keys that are reported.
@@ -80,7 +80,7 @@ pub fn parse_strict(body: &[u8]) -> Result<(Value, Vec<String>), YamlError> {
     let mut loader = Loader {
         events: Parser::new_from_str_with_options(text, options),
         anchors: HashMap::new(),
-        budget: Budget::default(),
+        budget: DecodeBudget::default(),
         line: 0,
         duplicate_key_messages: Vec::new(),
     };
@@ -91,7 +91,7 @@ pub fn parse_strict(body: &[u8]) -> Result<(Value, Vec<String>), YamlError> {
 struct Loader<'a> {
     events: Parser<'a, StrInput<'a>>,
     anchors: HashMap<usize, Value>,
-    budget: Budget,
+    budget: DecodeBudget,
     /// The line of the last event, from 1.
     line: usize,
     /// The messages about duplicate keys.

@@ -18,7 +18,7 @@ use crate::{
 const REASON_BYTES_MAX: usize = 1000;
 
 /// A connection through a tunnel.
-pub type Stream = TokioIo<Upgraded>;
+pub type TunnelStream = TokioIo<Upgraded>;
 
 /// Opens connections through a tunnel.
 #[derive(Clone, Debug)]
@@ -77,7 +77,7 @@ impl Dialer {
     ///
     /// # Errors
     /// The node refuses or cannot connect, or the tunnel is closed.
-    pub async fn dial(&self, host: &str, port: u16) -> Result<Stream, DialError> {
+    pub async fn dial(&self, host: &str, port: u16) -> Result<TunnelStream, DialError> {
         let unbracketed = host.trim_matches(['[', ']']);
         let authority = if unbracketed.contains(':') {
             format!("[{unbracketed}]:{port}")

@@ -16,7 +16,7 @@ use kontiki_base::Tasks;
 mod dialer;
 mod server;
 
-pub use dialer::{DialError, Dialer, Stream};
+pub use dialer::{DialError, Dialer, TunnelStream};
 pub use server::{AddressFilter, serve};
 
 /// The path of the request that opens a tunnel.

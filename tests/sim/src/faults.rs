@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kontiki_raft::simulation::{Crash, DiskBehavior, NetworkBehavior};
-use kontiki_raft::{ClusterError, Revision, Role, Store};
+use kontiki_raft::{ClusterError, MemberRole, Revision, Store};
 use tokio::task::JoinSet;
 
 use crate::clients::response_unless_stopped_or_timed_out;
@@ -288,7 +288,9 @@ async fn replace(cluster: &Arc<SimulatedCluster>, master: &Arc<SimulatedMaster>)
     else {
         return;
     };
-    let voters = members.iter().filter(|member| member.role == Role::Voter);
+    let voters = members
+        .iter()
+        .filter(|member| member.role == MemberRole::Voter);
     let replacing = cluster.counts.replaced.load(Ordering::Relaxed) > 0;
     if replacing || voters.count() < 3 || members.iter().any(|member| !member.healthy) {
         return;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_raft::{Op, Range, Role, Store};
+use kontiki_raft::{MemberRole, Op, Range, Store};
 use parking_lot::Mutex;
 
 use crate::clients::{Client, ClientHistory, response_unless_stopped_or_timed_out};
@@ -135,7 +135,9 @@ async fn check_members(
     if let Some(unhealthy) = members.iter().find(|member| !member.healthy) {
         return Err(format!("{unhealthy:?} is not healthy"));
     }
-    let voters = members.iter().filter(|member| member.role == Role::Voter);
+    let voters = members
+        .iter()
+        .filter(|member| member.role == MemberRole::Voter);
     let (voters, largest_odd_count) = (voters.count(), (members.len() - 1) / 2 * 2 + 1);
     if voters != largest_odd_count.min(VOTERS_MAX) {
         return Err(format!("{voters} of {} members vote", members.len()));

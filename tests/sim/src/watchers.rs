@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_raft::{Change, Observer, Range, Revision, StatePart, Store, StoreError};
+use kontiki_raft::{Observer, Range, Revision, StatePart, Store, StoreChange, StoreError};
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -20,7 +20,7 @@ use crate::scenario::Target;
 enum StateUpdate {
     /// The state was replaced by the one at a revision.
     Replaced(Revision),
-    Changed(Vec<Arc<Change>>),
+    Changed(Vec<Arc<StoreChange>>),
 }
 
 /// Sends the updates of a master to a watcher.
@@ -32,7 +32,7 @@ impl Observer for UpdateSender {
         drop(self.0.send(StateUpdate::Replaced(revision)));
     }
 
-    fn apply_changes(&self, changes: &[Arc<Change>]) {
+    fn apply_changes(&self, changes: &[Arc<StoreChange>]) {
         drop(self.0.send(StateUpdate::Changed(changes.to_vec())));
     }
 }
@@ -105,7 +105,7 @@ impl Watcher {
         &self,
         master: &RunningMaster,
         upto: Revision,
-    ) -> Result<Vec<Arc<Change>>, StoreError> {
+    ) -> Result<Vec<Arc<StoreChange>>, StoreError> {
         let mut next = Revision(self.position.lock().revision()).next();
         let mut changes = Vec::new();
         while next <= upto {
@@ -116,7 +116,7 @@ impl Watcher {
         Ok(changes)
     }
 
-    fn check_changes(&self, changes: &[Arc<Change>]) -> Result<(), String> {
+    fn check_changes(&self, changes: &[Arc<StoreChange>]) -> Result<(), String> {
         for change in changes {
             increment(&self.cluster.counts.watched_changes);
             let mut position = self.position.lock();

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kontiki_raft::{
-    Bootstrap, Member, Op, OpenError, PeerConfig, RaftStore, Revision, Role, Store, StoreConfig,
-    Txn, TxnOutcome,
+    Bootstrap, Member, MemberRole, Op, OpenError, PeerConfig, RaftStore, Revision, Store,
+    StoreConfig, Txn, TxnOutcome,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -127,7 +127,7 @@ impl ServeRequests for StoreChild {
                 let members = self.store()?.members().await?;
                 let seen = members.into_iter().map(|m| MemberStatus {
                     name: m.member.name,
-                    voter: m.role == Role::Voter,
+                    voter: m.role == MemberRole::Voter,
                     leader: m.leader,
                     lag: m.lag,
                     healthy: m.healthy,

@@ -19,7 +19,7 @@ use kontiki_api::catalogue::known;
 use kontiki_base::{Metrics, Tasks};
 use kontiki_containerd::{Containerd, ContainerdConfig, images, teardown};
 use kontiki_host::cgroups::{Cgroups, KernelCgroups};
-use kontiki_kubelet::{Config, Kubelet};
+use kontiki_kubelet::{Kubelet, KubeletConfig};
 use kontiki_pki::{Ca, ca::CertificateProfile, tls};
 use kontiki_reconcile::fake::FakeApi;
 use kontiki_tests::host::{TEST_HOST_IP, TestHost};
@@ -80,7 +80,7 @@ impl KubeletFixture {
             &["node1".into()],
             &[TEST_HOST_IP.into()],
         ))?;
-        let mut config = Config::new(
+        let mut config = KubeletConfig::new(
             "node1",
             TEST_HOST_IP.into(),
             // Client certificates are verified with the same CA. No ALPN protocols are offered.

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use kontiki_host::testing::NetworkNamespace;
 use kontiki_image::command;
 use kontiki_image::lock::{self, PackageLock};
-use kontiki_image::{BuildInputs, Image, ZSTD_LEVEL_FAST, ZSTD_LEVEL_RELEASE};
+use kontiki_image::{BuildInputs, NodeImageFiles, ZSTD_LEVEL_FAST, ZSTD_LEVEL_RELEASE};
 
 use crate::accelerator;
 use crate::qemu::{Accelerator, QemuConfig, QemuProcess};
@@ -36,7 +36,7 @@ const FIRMWARE: [&str; 2] = [
 ///
 /// # Errors
 /// The image cannot be built.
-pub fn build_test_image(program: &Path) -> Result<Image> {
+pub fn build_test_image(program: &Path) -> Result<NodeImageFiles> {
     let inputs = inputs(program, ZSTD_LEVEL_FAST, "vm/image")?;
     kontiki_image::build_boot_files(&inputs, print_step)
 }
@@ -45,7 +45,7 @@ pub fn build_test_image(program: &Path) -> Result<Image> {
 ///
 /// # Errors
 /// The image cannot be built.
-pub fn build_release_image(program: &Path) -> Result<Image> {
+pub fn build_release_image(program: &Path) -> Result<NodeImageFiles> {
     kontiki_image::build(
         &inputs(program, ZSTD_LEVEL_RELEASE, "vm/release")?,
         print_step,
@@ -254,7 +254,7 @@ impl NodeVm {
     ///
     /// # Errors
     /// QEMU is not installed.
-    pub fn start(&self, image: &Image, timeout: Duration) -> Result<QemuProcess> {
+    pub fn start(&self, image: &NodeImageFiles, timeout: Duration) -> Result<QemuProcess> {
         let state = self.dir.path().join("state");
         let drives = [
             drive(&image.root, ",readonly=on"),
@@ -273,7 +273,11 @@ impl NodeVm {
     ///
     /// # Errors
     /// QEMU or its firmware is not installed.
-    pub fn start_from_disk(&self, image: &Image, timeout: Duration) -> Result<QemuProcess> {
+    pub fn start_from_disk(
+        &self,
+        image: &NodeImageFiles,
+        timeout: Duration,
+    ) -> Result<QemuProcess> {
         let (disk, settings) = (
             self.dir.path().join("disk"),
             self.dir.path().join("settings"),
@@ -323,7 +327,7 @@ fn drive(file: &Path, more: &str) -> String {
     format!("if=virtio,format=raw,file={}{more}", file.display())
 }
 
-fn detect_accelerator(image: &Image) -> Result<Accelerator> {
+fn detect_accelerator(image: &NodeImageFiles) -> Result<Accelerator> {
     accelerator::detect(
         &image.kernel,
         &crate::find_host_program("busybox")?,

@@ -16,7 +16,7 @@ fn schema() -> StructuralSchema {
     }}))
 }
 
-fn decode(body: &str, strictness: Strictness) -> Result<Decoded, ApiError> {
+fn decode(body: &str, strictness: Strictness) -> Result<DecodedObject, ApiError> {
     let parsed = kontiki_schema::json::parse(body.as_bytes()).unwrap();
     let duplicates = &parsed.duplicates;
     decode_value(

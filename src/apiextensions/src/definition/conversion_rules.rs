@@ -7,7 +7,7 @@ use kontiki_api::names::{dns1035_label_errors, dns1123_subdomain_errors};
 use serde_json::Value;
 
 use super::ca_bundle;
-use super::errors::{Errors, FieldPath};
+use super::errors::{DefinitionErrors, FieldPath};
 use super::node::SchemaNode;
 
 /// The versions of ConversionReview that the API server supports.
@@ -17,7 +17,7 @@ const URL_FORM: &str = "; desired format: https://host[/path]";
 /// Validates the conversion. An invalid CA bundle is refused only with `requires_ca_bundle`; in a
 /// new CRD it just prevents the `Established` condition.
 pub(super) fn validate(
-    errors: &mut Errors,
+    errors: &mut DefinitionErrors,
     at: &FieldPath<'_>,
     conversion: SchemaNode<'_>,
     requires_ca_bundle: bool,
@@ -62,7 +62,7 @@ pub(super) fn validate(
     validate_review_versions(errors, &versions_at, versions);
 }
 
-fn validate_review_versions(errors: &mut Errors, at: &FieldPath<'_>, versions: &[Value]) {
+fn validate_review_versions(errors: &mut DefinitionErrors, at: &FieldPath<'_>, versions: &[Value]) {
     if versions.is_empty() {
         errors.required(at, "");
         return;
@@ -86,7 +86,7 @@ fn validate_review_versions(errors: &mut Errors, at: &FieldPath<'_>, versions: &
     }
 }
 
-fn validate_client(errors: &mut Errors, at: &FieldPath<'_>, client: SchemaNode<'_>) {
+fn validate_client(errors: &mut DefinitionErrors, at: &FieldPath<'_>, client: SchemaNode<'_>) {
     match (client.get("url"), client.object_field("service")) {
         (Some(_), None) => validate_url(errors, &at.child("url"), client.text("url")),
         (None, Some(service)) => validate_service(errors, &at.child("service"), service),
@@ -94,7 +94,7 @@ fn validate_client(errors: &mut Errors, at: &FieldPath<'_>, client: SchemaNode<'
     }
 }
 
-fn validate_url(errors: &mut Errors, at: &FieldPath<'_>, url: &str) {
+fn validate_url(errors: &mut DefinitionErrors, at: &FieldPath<'_>, url: &str) {
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
     if !scheme.eq_ignore_ascii_case("https") {
         let why = format!("'https' is the only allowed URL scheme{URL_FORM}");
@@ -119,7 +119,7 @@ fn validate_url(errors: &mut Errors, at: &FieldPath<'_>, url: &str) {
     }
 }
 
-fn validate_service(errors: &mut Errors, at: &FieldPath<'_>, service: SchemaNode<'_>) {
+fn validate_service(errors: &mut DefinitionErrors, at: &FieldPath<'_>, service: SchemaNode<'_>) {
     // Upstream swaps `name` and `namespace` in these errors. Here they name the field that is
     // missing.
     for key in ["name", "namespace"] {

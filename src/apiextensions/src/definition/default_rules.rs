@@ -4,13 +4,13 @@
 use kontiki_api::field::Error;
 use serde_json::{Value, json};
 
-use super::errors::{Errors, FieldPath};
+use super::errors::{DefinitionErrors, FieldPath};
 use super::node::SchemaNode;
 use crate::StructuralSchema;
 use crate::structural::MalformedMetadata;
 
 /// Adds the errors of all defaults in a schema that is structural.
-pub(super) fn validate(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
+pub(super) fn validate(errors: &mut DefinitionErrors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
     if let Some(value) = schema.get("default") {
         validate_default(errors, &at.child("default"), schema, value);
     }
@@ -24,7 +24,7 @@ pub(super) fn validate(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNo
 }
 
 fn validate_default(
-    errors: &mut Errors,
+    errors: &mut DefinitionErrors,
     at: &FieldPath<'_>,
     schema: SchemaNode<'_>,
     value: &Value,

@@ -1,4 +1,4 @@
-//! Helpers for CRD validation: [`Errors`], a size-limited list of field errors, and [`FieldPath`], a field path that is formatted only for
+//! Helpers for CRD validation: [`DefinitionErrors`], a size-limited list of field errors, and [`FieldPath`], a field path that is formatted only for
 //! an error. Validation functions take the path of the value that they check as `at`.
 
 use kontiki_api::field::{Error, ErrorKind, Path};
@@ -10,12 +10,12 @@ const ERROR_BYTES_MAX: usize = 256 * 1024;
 
 /// The validation errors of a CRD. Errors beyond [`ERROR_BYTES_MAX`] are dropped.
 #[derive(Debug, Default)]
-pub(super) struct Errors {
+pub(super) struct DefinitionErrors {
     list: Vec<Error>,
     bytes: usize,
 }
 
-impl Errors {
+impl DefinitionErrors {
     /// Adds the error that `make` returns for the path.
     pub(super) fn add(&mut self, at: &FieldPath<'_>, make: impl FnOnce(&Path) -> Error) {
         if self.bytes < ERROR_BYTES_MAX {
@@ -108,11 +108,11 @@ impl From<bool> for InvalidValue<'_> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FieldPath<'a> {
     parent: Option<&'a FieldPath<'a>>,
-    step: Step<'a>,
+    step: DefinitionPathStep<'a>,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Step<'a> {
+enum DefinitionPathStep<'a> {
     Child(&'a str),
     Key(&'a str),
     Index(usize),
@@ -122,11 +122,11 @@ impl<'a> FieldPath<'a> {
     pub(super) fn new(name: &'a str) -> FieldPath<'a> {
         FieldPath {
             parent: None,
-            step: Step::Child(name),
+            step: DefinitionPathStep::Child(name),
         }
     }
 
-    fn with_step(&'a self, step: Step<'a>) -> FieldPath<'a> {
+    fn with_step(&'a self, step: DefinitionPathStep<'a>) -> FieldPath<'a> {
         FieldPath {
             parent: Some(self),
             step,
@@ -134,15 +134,15 @@ impl<'a> FieldPath<'a> {
     }
 
     pub(super) fn child(&'a self, name: &'a str) -> FieldPath<'a> {
-        self.with_step(Step::Child(name))
+        self.with_step(DefinitionPathStep::Child(name))
     }
 
     pub(super) fn key(&'a self, key: &'a str) -> FieldPath<'a> {
-        self.with_step(Step::Key(key))
+        self.with_step(DefinitionPathStep::Key(key))
     }
 
     pub(super) fn index(&'a self, index: usize) -> FieldPath<'a> {
-        self.with_step(Step::Index(index))
+        self.with_step(DefinitionPathStep::Index(index))
     }
 
     pub(super) fn path(&self) -> Path {
@@ -155,18 +155,18 @@ impl<'a> FieldPath<'a> {
         let mut text = String::new();
         for step in steps.iter().rev() {
             match step {
-                Step::Child(name) => {
+                DefinitionPathStep::Child(name) => {
                     if !text.is_empty() {
                         text.push('.');
                     }
                     text.push_str(name);
                 }
-                Step::Key(key) => {
+                DefinitionPathStep::Key(key) => {
                     text.push('[');
                     text.push_str(key);
                     text.push(']');
                 }
-                Step::Index(i) => text.push_str(&format!("[{i}]")),
+                DefinitionPathStep::Index(i) => text.push_str(&format!("[{i}]")),
             }
         }
         Path::new(&text)
@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn errors_are_bounded() {
         let long = "x".repeat(ERROR_BYTES_MAX / 2);
-        let (root, mut errors) = (FieldPath::new("a"), Errors::default());
+        let (root, mut errors) = (FieldPath::new("a"), DefinitionErrors::default());
         for i in 0..100 {
             errors.required(&root.key(&long).index(i), "");
         }

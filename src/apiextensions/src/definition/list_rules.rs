@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::errors::{Errors, FieldPath};
+use super::errors::{DefinitionErrors, FieldPath};
 use super::node::SchemaNode;
 
 const LIST_TYPE: &str = "x-kubernetes-list-type";
 const MAP_TYPE: &str = "x-kubernetes-map-type";
 const LIST_MAP_KEYS: &str = "x-kubernetes-list-map-keys";
 
-pub(super) fn validate(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
+pub(super) fn validate(errors: &mut DefinitionErrors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
     if schema.get(MAP_TYPE).is_some() {
         validate_type(errors, at, schema, "object", MAP_TYPE);
         let map_type = schema.text(MAP_TYPE);
@@ -55,7 +55,7 @@ pub(super) fn validate(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNo
 }
 
 fn validate_type(
-    errors: &mut Errors,
+    errors: &mut DefinitionErrors,
     at: &FieldPath<'_>,
     schema: SchemaNode<'_>,
     wanted: &str,
@@ -71,7 +71,7 @@ fn validate_type(
 }
 
 /// Checks that the items of a set are atomic, because they are compared as a whole.
-fn validate_set_items(errors: &mut Errors, at: &FieldPath<'_>, items: SchemaNode<'_>) {
+fn validate_set_items(errors: &mut DefinitionErrors, at: &FieldPath<'_>, items: SchemaNode<'_>) {
     let why = "must be atomic as item of a list with x-kubernetes-list-type=set";
     let list_type = items.get(LIST_TYPE).unwrap_or(&Value::Null);
     match items.text("type") {
@@ -86,7 +86,7 @@ fn validate_set_items(errors: &mut Errors, at: &FieldPath<'_>, items: SchemaNode
 }
 
 /// Validates the keys of a list of the type `map`.
-fn validate_keys(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
+fn validate_keys(errors: &mut DefinitionErrors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
     let keys_at = at.child(LIST_MAP_KEYS);
     if !schema.has_non_default(LIST_MAP_KEYS) {
         let why = "must not be empty if x-kubernetes-list-type is map";
@@ -133,7 +133,7 @@ fn validate_keys(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>
 
 /// Checks that every key field is required or has a default.
 fn validate_key_fields(
-    errors: &mut Errors,
+    errors: &mut DefinitionErrors,
     at: &FieldPath<'_>,
     keys: &[Value],
     items: SchemaNode<'_>,

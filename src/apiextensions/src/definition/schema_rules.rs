@@ -1,7 +1,7 @@
 //! Validates the keywords of a CRD's schema, whether it is structural or not (upstream's
 //! `ValidateCustomResourceDefinitionOpenAPISchema`). No I/O.
 
-use super::errors::{Errors, FieldPath};
+use super::errors::{DefinitionErrors, FieldPath};
 use super::field_path::{self, PathNotation};
 use super::list_rules;
 use super::node::SchemaNode;
@@ -34,12 +34,12 @@ enum DefaultsForbiddenReason<'a> {
 }
 
 /// Validates the root schema of a version.
-pub(super) fn validate(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
+pub(super) fn validate(errors: &mut DefinitionErrors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
     validate_schema(errors, at, schema, SchemaPosition::default());
 }
 
 fn validate_schema(
-    errors: &mut Errors,
+    errors: &mut DefinitionErrors,
     at: &FieldPath<'_>,
     schema: SchemaNode<'_>,
     position: SchemaPosition<'_>,
@@ -103,7 +103,7 @@ fn validate_schema(
 }
 
 fn validate_fields(
-    errors: &mut Errors,
+    errors: &mut DefinitionErrors,
     at: &FieldPath<'_>,
     schema: SchemaNode<'_>,
     position: SchemaPosition<'_>,
@@ -160,7 +160,7 @@ fn validate_fields(
 
 /// Validates the fields of a CEL validation rule without compiling it.
 fn validate_rule(
-    errors: &mut Errors,
+    errors: &mut DefinitionErrors,
     at: &FieldPath<'_>,
     schema: SchemaNode<'_>,
     rule: SchemaNode<'_>,

@@ -4,12 +4,12 @@
 
 use kontiki_api::field::Error;
 
-use super::errors::{Errors, FieldPath};
+use super::errors::{DefinitionErrors, FieldPath};
 use super::node::{ALL_ANY_ONE_OF, SchemaNode};
 
 /// The position of a schema in the definition.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Level {
+enum SchemaLevel {
     Root,
     Item,
     Field,
@@ -41,34 +41,34 @@ pub(super) fn unsupported_keyword_error(schema: SchemaNode<'_>) -> Option<String
 }
 
 /// Validates a schema for which [`unsupported_keyword_error`] found nothing. The errors are sorted by their text.
-pub(super) fn validate(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
+pub(super) fn validate(errors: &mut DefinitionErrors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
     let start = errors.len();
-    validate_invariants(errors, at, schema, Level::Root);
+    validate_invariants(errors, at, schema, SchemaLevel::Root);
     validate_completeness(errors, schema, schema, (at, at));
     errors.sort_from(start);
 }
 
 fn validate_invariants(
-    errors: &mut Errors,
+    errors: &mut DefinitionErrors,
     at: &FieldPath<'_>,
     schema: SchemaNode<'_>,
-    level: Level,
+    level: SchemaLevel,
 ) {
     let kind = schema.text("type");
     let items = schema.object_field("items");
     match items {
-        Some(items) => validate_invariants(errors, &at.child("items"), items, Level::Item),
+        Some(items) => validate_invariants(errors, &at.child("items"), items, SchemaLevel::Item),
         None if kind == "array" => errors.required(&at.child("items"), "must be specified"),
         None => {}
     }
     for (name, property) in schema.named_schemas("properties") {
         let at = at.child("properties");
-        validate_invariants(errors, &at.key(name), property, Level::Field);
+        validate_invariants(errors, &at.key(name), property, SchemaLevel::Field);
     }
     let embedded = schema.is_true("x-kubernetes-embedded-resource");
     if schema.has_non_default("additionalProperties") {
         let at = at.child("additionalProperties");
-        if level == Level::Root {
+        if level == SchemaLevel::Root {
             errors.forbidden(&at, "must not be used at the root");
         }
         if embedded {
@@ -76,7 +76,7 @@ fn validate_invariants(
             errors.forbidden(&at, why);
         }
         if let Some(values) = schema.object_field("additionalProperties") {
-            validate_invariants(errors, &at, values, Level::Field);
+            validate_invariants(errors, &at, values, SchemaLevel::Field);
         }
     }
     validate_extensions(errors, at, schema);
@@ -95,7 +95,7 @@ fn validate_invariants(
     }
 }
 
-fn validate_extensions(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
+fn validate_extensions(errors: &mut DefinitionErrors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
     if schema.is_true("x-kubernetes-int-or-string") {
         for key in [
             "x-kubernetes-preserve-unknown-fields",
@@ -109,7 +109,12 @@ fn validate_extensions(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNo
     }
 }
 
-fn validate_type(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>, level: Level) {
+fn validate_type(
+    errors: &mut DefinitionErrors,
+    at: &FieldPath<'_>,
+    schema: SchemaNode<'_>,
+    level: SchemaLevel,
+) {
     let (kind, at) = (schema.text("type"), at.child("type"));
     let allows_any_type = schema.is_true("x-kubernetes-int-or-string")
         || schema.is_true("x-kubernetes-preserve-unknown-fields");
@@ -122,13 +127,13 @@ fn validate_type(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>
         }
     } else if kind.is_empty() && !allows_any_type {
         let why = match level {
-            Level::Root => "must not be empty at the root",
-            Level::Item => "must not be empty for specified array items",
-            Level::Field => "must not be empty for specified object fields",
+            SchemaLevel::Root => "must not be empty at the root",
+            SchemaLevel::Item => "must not be empty for specified array items",
+            SchemaLevel::Field => "must not be empty for specified object fields",
         };
         errors.required(&at, why);
     }
-    if level == Level::Root && !kind.is_empty() && kind != "object" {
+    if level == SchemaLevel::Root && !kind.is_empty() && kind != "object" {
         errors.invalid(&at, kind, "must be object at the root");
     }
 }
@@ -136,13 +141,13 @@ fn validate_type(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>
 /// Validates `kind`, `apiVersion` and `metadata`. Kubernetes defines their types; in the root's `metadata`, a CRD can only restrict `name`
 /// and `generateName`.
 fn validate_meta_fields(
-    errors: &mut Errors,
+    errors: &mut DefinitionErrors,
     at: &FieldPath<'_>,
     schema: SchemaNode<'_>,
-    level: Level,
+    level: SchemaLevel,
 ) {
     let at = at.child("properties");
-    let is_object = level == Level::Root || schema.is_true("x-kubernetes-embedded-resource");
+    let is_object = level == SchemaLevel::Root || schema.is_true("x-kubernetes-embedded-resource");
     for name in ["kind", "apiVersion"] {
         if let Some(field) = schema.property(name).filter(|_| is_object)
             && field.text("type") != "string"
@@ -167,7 +172,7 @@ fn validate_meta_fields(
         _ => !metadata.has_non_default(key),
     };
     let mut keys = metadata.0.as_object().into_iter().flat_map(|m| m.keys());
-    if level == Level::Root && !keys.all(|key| may_be_set(key)) {
+    if level == SchemaLevel::Root && !keys.all(|key| may_be_set(key)) {
         let why = "must not specify anything other than name and generateName, but metadata is implicitly specified";
         errors.forbidden(&at, why);
     }
@@ -184,7 +189,7 @@ struct IntOrStringExceptions {
 
 /// Validates the `allOf`, `anyOf`, `oneOf` and `not` of a schema.
 fn validate_junctors(
-    errors: &mut Errors,
+    errors: &mut DefinitionErrors,
     at: &FieldPath<'_>,
     schema: SchemaNode<'_>,
     excepted: IntOrStringExceptions,
@@ -219,7 +224,7 @@ fn validate_junctors(
 
 /// Validates a schema within `allOf`, `anyOf`, `oneOf` or `not`, which may not describe the structure.
 fn validate_nested(
-    errors: &mut Errors,
+    errors: &mut DefinitionErrors,
     at: &FieldPath<'_>,
     schema: SchemaNode<'_>,
     excepted: IntOrStringExceptions,
@@ -290,7 +295,7 @@ fn validate_nested(
 /// Validates that `structure` declares the fields that the `allOf`, `anyOf`, `oneOf` and `not` of `restriction` restrict. `at` is the path
 /// of `structure`, and `restricted_at` is the path of `restriction`.
 fn validate_completeness(
-    errors: &mut Errors,
+    errors: &mut DefinitionErrors,
     restriction: SchemaNode<'_>,
     structure: SchemaNode<'_>,
     (at, restricted_at): (&FieldPath<'_>, &FieldPath<'_>),
@@ -308,7 +313,7 @@ fn validate_completeness(
 }
 
 fn validate_fields_exist(
-    errors: &mut Errors,
+    errors: &mut DefinitionErrors,
     restriction: SchemaNode<'_>,
     structure: Option<SchemaNode<'_>>,
     (at, restricted_at): (&FieldPath<'_>, &FieldPath<'_>),

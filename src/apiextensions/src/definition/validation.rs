@@ -14,7 +14,7 @@ use kontiki_schema::DEPTH_MAX;
 use serde_json::{Value, json};
 
 use super::approval::{self, Approval};
-use super::errors::{Errors, FieldPath};
+use super::errors::{DefinitionErrors, FieldPath};
 use super::names::is_condition_true;
 use super::node::{SchemaNode, is_deeper_than};
 use super::version_rules::{PerVersionField, Versions};
@@ -25,7 +25,7 @@ use crate::rules::Rules;
 
 /// Validates a new CRD.
 pub fn validate(definition: &Value) -> Vec<Error> {
-    let mut errors = Errors::default();
+    let mut errors = DefinitionErrors::default();
     let spec = get(definition, &["spec"]).unwrap_or(&Value::Null);
     let expected_name = format!(
         "{}.{}",
@@ -46,19 +46,19 @@ pub fn validate(definition: &Value) -> Vec<Error> {
 
 /// Validates an update of a CRD.
 pub fn validate_update(new: &Value, old: &Value) -> Vec<Error> {
-    let mut errors = Errors::default();
+    let mut errors = DefinitionErrors::default();
     validate_object(&mut errors, new, Some(old));
     errors.into_list()
 }
 
 /// Validates an update of a CRD's status.
 pub fn validate_status(new: &Value) -> Vec<Error> {
-    let mut errors = Errors::default();
+    let mut errors = DefinitionErrors::default();
     validate_accepted_names(&mut errors, new);
     errors.into_list()
 }
 
-fn validate_object(errors: &mut Errors, definition: &Value, old: Option<&Value>) {
+fn validate_object(errors: &mut DefinitionErrors, definition: &Value, old: Option<&Value>) {
     let at = FieldPath::new("spec");
     if is_deeper_than(definition, DEPTH_MAX) {
         let why = format!("must not be nested more than {DEPTH_MAX} levels deep");
@@ -79,7 +79,7 @@ fn validate_object(errors: &mut Errors, definition: &Value, old: Option<&Value>)
     }
 }
 
-fn validate_immutable(errors: &mut Errors, at: &FieldPath<'_>, new: &Value, old: &Value) {
+fn validate_immutable(errors: &mut DefinitionErrors, at: &FieldPath<'_>, new: &Value, old: &Value) {
     let is_served = is_condition_true(old, "Established");
     let mut validate = |at: &FieldPath<'_>, path: &[&str]| {
         let field = |v| get(v, &["spec"]).map_or("", |spec| text(spec, path));
@@ -96,7 +96,12 @@ fn validate_immutable(errors: &mut Errors, at: &FieldPath<'_>, new: &Value, old:
     validate(&names.child("plural"), &["names", "plural"]);
 }
 
-fn validate_spec(errors: &mut Errors, at: &FieldPath<'_>, definition: &Value, old: Option<&Value>) {
+fn validate_spec(
+    errors: &mut DefinitionErrors,
+    at: &FieldPath<'_>,
+    definition: &Value,
+    old: Option<&Value>,
+) {
     let spec = get(definition, &["spec"]).unwrap_or(&Value::Null);
     let versions = list(spec, &["versions"]);
     validate_group_and_scope(errors, at, spec);
@@ -155,7 +160,7 @@ fn validate_spec(errors: &mut Errors, at: &FieldPath<'_>, definition: &Value, ol
     }
 }
 
-fn validate_group_and_scope(errors: &mut Errors, at: &FieldPath<'_>, spec: &Value) {
+fn validate_group_and_scope(errors: &mut DefinitionErrors, at: &FieldPath<'_>, spec: &Value) {
     let (group, group_at) = (text(spec, &["group"]), at.child("group"));
     let problems = dns1123_subdomain_errors(group);
     if group.is_empty() {
@@ -174,14 +179,14 @@ fn validate_group_and_scope(errors: &mut Errors, at: &FieldPath<'_>, spec: &Valu
 }
 
 /// Validates a name that has to be a DNS-1035 label.
-fn validate_label(errors: &mut Errors, at: &FieldPath<'_>, value: &str) {
+fn validate_label(errors: &mut DefinitionErrors, at: &FieldPath<'_>, value: &str) {
     let problems = dns1035_label_errors(value);
     if !problems.is_empty() {
         errors.invalid(at, value, problems.join(","));
     }
 }
 
-fn validate_names(errors: &mut Errors, at: &FieldPath<'_>, names: &Value) {
+fn validate_names(errors: &mut DefinitionErrors, at: &FieldPath<'_>, names: &Value) {
     for key in ["plural", "singular"] {
         let value = text(names, &[key]);
         if !value.is_empty() {
@@ -196,7 +201,7 @@ fn validate_names(errors: &mut Errors, at: &FieldPath<'_>, names: &Value) {
             errors.invalid(&at.child(key), value, why.to_owned() + &problems.join(","));
         }
     }
-    let validate_list = |errors: &mut Errors, key: &str| {
+    let validate_list = |errors: &mut DefinitionErrors, key: &str| {
         let at = at.child(key);
         let values = list(names, &[key]).iter().filter_map(Value::as_str);
         for (i, value) in values.enumerate() {
@@ -212,7 +217,7 @@ fn validate_names(errors: &mut Errors, at: &FieldPath<'_>, names: &Value) {
     validate_list(errors, "categories");
 }
 
-fn validate_accepted_names(errors: &mut Errors, definition: &Value) {
+fn validate_accepted_names(errors: &mut DefinitionErrors, definition: &Value) {
     if let Some(names) = get(definition, &["status", "acceptedNames"]) {
         validate_names(
             errors,
@@ -223,7 +228,7 @@ fn validate_accepted_names(errors: &mut Errors, definition: &Value) {
 }
 
 /// Checks that every version in `status.storedVersions` is still in the spec.
-fn validate_stored_versions(errors: &mut Errors, definition: &Value) {
+fn validate_stored_versions(errors: &mut DefinitionErrors, definition: &Value) {
     let stored = list(definition, &["status", "storedVersions"]);
     let status = FieldPath::new("status");
     let at = status.child("storedVersions");
@@ -255,7 +260,7 @@ fn validate_stored_versions(errors: &mut Errors, definition: &Value) {
 
 /// Validates the annotation `api-approved.kubernetes.io`, which CRDs in Kubernetes' own API groups need: the URL of an approval, or a
 /// reason why there is none (`Bypassed`).
-fn validate_approval(errors: &mut Errors, definition: &Value, old: Option<&Value>) {
+fn validate_approval(errors: &mut DefinitionErrors, definition: &Value, old: Option<&Value>) {
     if !approval::is_protected(text(definition, &["spec", "group"])) {
         return;
     }
@@ -274,7 +279,11 @@ fn validate_approval(errors: &mut Errors, definition: &Value, old: Option<&Value
 }
 
 /// Validates a schema that the definition did not have before.
-pub(super) fn validate_schema(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
+pub(super) fn validate_schema(
+    errors: &mut DefinitionErrors,
+    at: &FieldPath<'_>,
+    schema: SchemaNode<'_>,
+) {
     let start = errors.len();
     if schema.is_true("nullable") {
         let why = "nullable cannot be true at the root";

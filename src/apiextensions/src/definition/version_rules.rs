@@ -7,7 +7,7 @@ use kontiki_api::field::Error;
 use kontiki_api::object::{get, text};
 use serde_json::Value;
 
-use super::errors::{Errors, FieldPath};
+use super::errors::{DefinitionErrors, FieldPath};
 use super::field_path::{self, PathNotation};
 use super::node::SchemaNode;
 use super::validation::validate_schema;
@@ -153,7 +153,7 @@ impl<'a> Versions<'a> {
 
 /// Validates the parts of a version that differ from other versions.
 pub(super) fn validate_version(
-    errors: &mut Errors,
+    errors: &mut DefinitionErrors,
     at: &FieldPath<'_>,
     versions: &Versions<'_>,
     version: &Value,
@@ -180,7 +180,7 @@ pub(super) fn validate_version(
 
 /// Validates the parts that are equal in all versions.
 pub(super) fn validate_fields_equal_in_all_versions(
-    errors: &mut Errors,
+    errors: &mut DefinitionErrors,
     at: &FieldPath<'_>,
     versions: &Versions<'_>,
 ) {
@@ -212,7 +212,7 @@ struct SchemaUsage {
 
 /// Validates the schema of a version, or of all of them.
 fn validate_version_schema(
-    errors: &mut Errors,
+    errors: &mut DefinitionErrors,
     at: &FieldPath<'_>,
     schema: &Value,
     SchemaUsage { has_status, is_new }: SchemaUsage,
@@ -229,7 +229,7 @@ fn validate_version_schema(
 /// Validates all parts except the schema. `part` returns each part with the version that it comes
 /// from.
 fn validate_parts<'a>(
-    errors: &mut Errors,
+    errors: &mut DefinitionErrors,
     at: &FieldPath<'_>,
     part: impl Fn(PerVersionField) -> Option<(&'a Value, &'a Value)>,
 ) {
@@ -264,7 +264,7 @@ fn has_status(version: &Value) -> bool {
     get(version, &["subresources", "status"]).is_some_and(|s| !s.is_null())
 }
 
-fn validate_deprecation(errors: &mut Errors, at: &FieldPath<'_>, version: &Value) {
+fn validate_deprecation(errors: &mut DefinitionErrors, at: &FieldPath<'_>, version: &Value) {
     let Some(warning) = version.get("deprecationWarning").and_then(Value::as_str) else {
         return;
     };
@@ -289,7 +289,7 @@ fn validate_deprecation(errors: &mut Errors, at: &FieldPath<'_>, version: &Value
     }
 }
 
-fn validate_subresources(errors: &mut Errors, at: &FieldPath<'_>, subresources: &Value) {
+fn validate_subresources(errors: &mut DefinitionErrors, at: &FieldPath<'_>, subresources: &Value) {
     let Some(scale) = SchemaNode(subresources).object_field("scale") else {
         return;
     };
@@ -316,7 +316,7 @@ fn validate_subresources(errors: &mut Errors, at: &FieldPath<'_>, subresources: 
     }
 }
 
-fn validate_simple_path(errors: &mut Errors, at: &FieldPath<'_>, path: &str) -> bool {
+fn validate_simple_path(errors: &mut DefinitionErrors, at: &FieldPath<'_>, path: &str) -> bool {
     let valid = path.starts_with('.');
     if !valid {
         errors.invalid(at, path, "must be a simple json path starting with .");
@@ -324,7 +324,7 @@ fn validate_simple_path(errors: &mut Errors, at: &FieldPath<'_>, path: &str) -> 
     valid
 }
 
-fn validate_column(errors: &mut Errors, at: &FieldPath<'_>, column: SchemaNode<'_>) {
+fn validate_column(errors: &mut DefinitionErrors, at: &FieldPath<'_>, column: SchemaNode<'_>) {
     if column.text("name").is_empty() {
         errors.required(&at.child("name"), "");
     }
@@ -348,7 +348,7 @@ fn validate_column(errors: &mut Errors, at: &FieldPath<'_>, column: SchemaNode<'
 }
 
 fn validate_selectable(
-    errors: &mut Errors,
+    errors: &mut DefinitionErrors,
     at: &FieldPath<'_>,
     fields: &[Value],
     schema: SchemaNode<'_>,
@@ -389,7 +389,11 @@ fn validate_selectable(
 
 /// Status updates are validated against the `status` property alone, so the root schema may only
 /// use keywords that cannot constrain the status.
-fn validate_root_with_status(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
+fn validate_root_with_status(
+    errors: &mut DefinitionErrors,
+    at: &FieldPath<'_>,
+    schema: SchemaNode<'_>,
+) {
     let kind = schema.text("type");
     if !kind.is_empty() && kind != "object" {
         let why = "only \"object\" is allowed as the type at the root of the schema if the status subresource is enabled";

@@ -9,8 +9,8 @@ use kontiki_cel::{Declaration, Environment, Program, Type};
 use kontiki_schema::DEPTH_MAX;
 use serde_json::Value;
 
-use super::value_path::ValuePath;
-use super::{Rule, SchemaRules};
+use super::value_path::RulePath;
+use super::{CompiledCelRule, SchemaRules};
 
 /// The limit on the estimated cost of one rule, summed over all values of an object that it applies
 /// to.
@@ -29,7 +29,7 @@ const ERROR_BYTES_MAX: usize = 256 * 1024;
 #[derive(Clone, Copy)]
 struct SchemaContext<'a> {
     /// The field path of the subschema, as a linked list; `path()` turns it into a [`Path`].
-    value_path: &'a ValuePath<'a>,
+    value_path: &'a RulePath<'a>,
     /// The CEL type of the values, if this schema or one above it has rules.
     declaration: Option<&'a Declaration>,
     /// Whether the values are Kubernetes objects: the root, or an embedded resource.
@@ -38,7 +38,7 @@ struct SchemaContext<'a> {
     cardinality: Option<u64>,
     /// The outermost list or map whose values cannot be matched with old values, so that `oldSelf`
     /// is not allowed.
-    uncorrelatable_ancestor: Option<&'a ValuePath<'a>>,
+    uncorrelatable_ancestor: Option<&'a RulePath<'a>>,
     depth: usize,
 }
 
@@ -46,7 +46,7 @@ impl<'a> SchemaContext<'a> {
     /// The context of a direct subschema.
     fn child<'b>(
         &self,
-        value_path: &'b ValuePath<'b>,
+        value_path: &'b RulePath<'b>,
         declaration: Option<&'b Declaration>,
         schema: &Value,
     ) -> SchemaContext<'b>
@@ -64,7 +64,7 @@ impl<'a> SchemaContext<'a> {
 }
 
 #[derive(Default)]
-struct Compiler {
+struct RuleCompiler {
     errors: Vec<Error>,
     error_bytes: usize,
     cost: u64,
@@ -73,9 +73,9 @@ struct Compiler {
 }
 
 pub(super) fn compile(schema: &Value, at: &Path) -> (Option<SchemaRules>, Vec<Error>) {
-    let mut compiler = Compiler::default();
+    let mut compiler = RuleCompiler::default();
     let root = SchemaContext {
-        value_path: &ValuePath::start(at),
+        value_path: &RulePath::start(at),
         declaration: None,
         is_resource: true,
         cardinality: Some(1),
@@ -109,7 +109,7 @@ fn cost_message(name: &str, cost: u64, cost_max: u64) -> String {
     )
 }
 
-impl Compiler {
+impl RuleCompiler {
     fn report(&mut self, error: Error) {
         if self.error_bytes < ERROR_BYTES_MAX {
             let value = error.value.as_ref().map_or(0, String::len);
@@ -258,7 +258,7 @@ impl Compiler {
                 );
                 self.report(Error::invalid(&at, source, message));
             }
-            node.rules.push(Rule {
+            node.rules.push(CompiledCelRule {
                 program,
                 text: source.trim().to_owned(),
                 message: text(rule, &["message"]).trim().to_owned(),
@@ -288,7 +288,7 @@ impl Compiler {
         &mut self,
         environment: &Environment,
         rule: &Value,
-        value_path: &ValuePath<'_>,
+        value_path: &RulePath<'_>,
     ) -> Option<Program> {
         let source = text(rule, &["messageExpression"]);
         if source.is_empty() {

@@ -6,8 +6,8 @@ use kontiki_cel::{EvaluationError, Value as Evaluated};
 use serde_json::Value;
 
 use super::correlation::{Correlation, NewAndOldValue, items_by_map_keys, map_keys_of};
-use super::value_path::ValuePath;
-use super::{Rule, SchemaRules};
+use super::value_path::RulePath;
+use super::{CompiledCelRule, SchemaRules};
 
 /// The limit on the total cost of all rules for one object, in CEL cost units.
 const OBJECT_COST_MAX: u64 = 10_000_000;
@@ -28,29 +28,29 @@ const OUT_OF_BUDGET: &str =
 struct Stopped;
 
 pub(super) fn evaluate(root: &SchemaRules, new: &Value, old: Option<&Value>) -> Vec<Error> {
-    let mut evaluation = Evaluation::new();
+    let mut evaluation = RuleEvaluation::new();
     // The reason for stopping is already among the errors.
-    let _ = evaluation.evaluate(root, new, old, &ValuePath::start(&Path::root()));
+    let _ = evaluation.evaluate(root, new, old, &RulePath::start(&Path::root()));
     evaluation.errors
 }
 
 /// Evaluates the rules against the `default` values of `schema`, whose path is `at`. All defaults share one cost budget.
 pub(super) fn evaluate_defaults(root: &SchemaRules, schema: &Value, at: &Path) -> Vec<Error> {
-    let mut evaluation = Evaluation::new();
+    let mut evaluation = RuleEvaluation::new();
     // The reason for stopping is already among the errors.
-    let _ = evaluation.visit_defaults(root, schema, &ValuePath::start(at));
+    let _ = evaluation.visit_defaults(root, schema, &RulePath::start(at));
     evaluation.errors
 }
 
-struct Evaluation {
+struct RuleEvaluation {
     errors: Vec<Error>,
     error_bytes: usize,
     budget: u64,
 }
 
-impl Evaluation {
-    fn new() -> Evaluation {
-        Evaluation {
+impl RuleEvaluation {
+    fn new() -> RuleEvaluation {
+        RuleEvaluation {
             errors: Vec::new(),
             error_bytes: 0,
             budget: OBJECT_COST_MAX,
@@ -62,7 +62,7 @@ impl Evaluation {
         node: &SchemaRules,
         new: &Value,
         old: Option<&Value>,
-        value_path: &ValuePath<'_>,
+        value_path: &RulePath<'_>,
     ) -> Result<(), Stopped> {
         let pair = old.map(|old| NewAndOldValue::new(new, old));
         // A correlation pairs a value with its old value. A value without one counts as unchanged if its nearest paired ancestor is.
@@ -77,7 +77,7 @@ impl Evaluation {
         &mut self,
         node: &SchemaRules,
         schema: &Value,
-        at: &ValuePath<'_>,
+        at: &RulePath<'_>,
     ) -> Result<(), Stopped> {
         if let Some(default) = schema.get("default") {
             // A default must be valid in a new object, and in an update that keeps it.
@@ -117,7 +117,7 @@ impl Evaluation {
         node: &SchemaRules,
         value: &Value,
         correlation: Correlation<'_, '_>,
-        value_path: &ValuePath<'_>,
+        value_path: &RulePath<'_>,
     ) -> Result<(), Stopped> {
         if value.is_null() {
             return Ok(());
@@ -160,10 +160,10 @@ impl Evaluation {
     fn evaluate_rule(
         &mut self,
         node: &SchemaRules,
-        rule: &Rule,
+        rule: &CompiledCelRule,
         new: &Value,
         correlation: Correlation<'_, '_>,
-        value_path: &ValuePath<'_>,
+        value_path: &RulePath<'_>,
     ) -> Result<(), Stopped> {
         let old = correlation
             .pair
@@ -254,10 +254,10 @@ fn usable_message(text: &str) -> Option<String> {
 
 /// The error for a rule that evaluated to false.
 fn rule_violation_error(
-    rule: &Rule,
+    rule: &CompiledCelRule,
     node: &SchemaRules,
     value: &Value,
-    value_path: &ValuePath<'_>,
+    value_path: &RulePath<'_>,
     detail: String,
 ) -> Error {
     let mut path = value_path.path();

@@ -5,53 +5,53 @@ use kontiki_api::field::Path;
 
 /// A field path, linked to its parent's path.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ValuePath<'a> {
-    parent: Option<&'a ValuePath<'a>>,
-    step: Step<'a>,
+pub(super) struct RulePath<'a> {
+    parent: Option<&'a RulePath<'a>>,
+    step: RulePathStep<'a>,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Step<'a> {
+enum RulePathStep<'a> {
     Start(&'a Path),
     Child(&'a str),
     Key(&'a str),
     Index(usize),
 }
 
-impl<'a> ValuePath<'a> {
-    pub(super) fn start(at: &'a Path) -> ValuePath<'a> {
-        ValuePath {
+impl<'a> RulePath<'a> {
+    pub(super) fn start(at: &'a Path) -> RulePath<'a> {
+        RulePath {
             parent: None,
-            step: Step::Start(at),
+            step: RulePathStep::Start(at),
         }
     }
 
-    fn with_step(&'a self, step: Step<'a>) -> ValuePath<'a> {
-        ValuePath {
+    fn with_step(&'a self, step: RulePathStep<'a>) -> RulePath<'a> {
+        RulePath {
             parent: Some(self),
             step,
         }
     }
 
-    pub(super) fn child(&'a self, name: &'a str) -> ValuePath<'a> {
-        self.with_step(Step::Child(name))
+    pub(super) fn child(&'a self, name: &'a str) -> RulePath<'a> {
+        self.with_step(RulePathStep::Child(name))
     }
 
-    pub(super) fn key(&'a self, key: &'a str) -> ValuePath<'a> {
-        self.with_step(Step::Key(key))
+    pub(super) fn key(&'a self, key: &'a str) -> RulePath<'a> {
+        self.with_step(RulePathStep::Key(key))
     }
 
-    pub(super) fn index(&'a self, index: usize) -> ValuePath<'a> {
-        self.with_step(Step::Index(index))
+    pub(super) fn index(&'a self, index: usize) -> RulePath<'a> {
+        self.with_step(RulePathStep::Index(index))
     }
 
     pub(super) fn path(&self) -> Path {
-        let parent = self.parent.map(ValuePath::path).unwrap_or_default();
+        let parent = self.parent.map(RulePath::path).unwrap_or_default();
         match self.step {
-            Step::Start(at) => at.clone(),
-            Step::Child(name) => parent.child(name),
-            Step::Key(key) => parent.key(key),
-            Step::Index(index) => parent.index(index),
+            RulePathStep::Start(at) => at.clone(),
+            RulePathStep::Child(name) => parent.child(name),
+            RulePathStep::Key(key) => parent.key(key),
+            RulePathStep::Index(index) => parent.index(index),
         }
     }
 }

@@ -6,13 +6,13 @@ use serde_json::Value;
 use super::constraints::Constraints;
 use super::node::StructuralNode;
 use super::validate::validate;
-use super::validation_result::{ResultDetail, ValidationResult, ValuePath};
+use super::validation_result::{ResultDetail, ValidationPath, ValidationResult};
 
 /// Validates a value against one alternative. The old value is not passed, because upstream does not ratchet errors inside alternatives.
 fn try_alternative(
     node: &StructuralNode,
     value: &Value,
-    value_path: &ValuePath<'_>,
+    value_path: &ValidationPath<'_>,
     detail: ResultDetail,
 ) -> ValidationResult {
     let mut out = ValidationResult::new(detail);
@@ -24,7 +24,7 @@ fn try_alternative(
 fn best_alternative(
     nodes: &[StructuralNode],
     value: &Value,
-    value_path: &ValuePath<'_>,
+    value_path: &ValidationPath<'_>,
 ) -> ValidationResult {
     let mut results = nodes
         .iter()
@@ -43,7 +43,7 @@ fn best_alternative(
 pub(super) fn check(
     constraints: &Constraints,
     value: &Value,
-    value_path: &ValuePath<'_>,
+    value_path: &ValidationPath<'_>,
     out: &mut ValidationResult,
 ) {
     if !constraints.any_of.is_empty() {

@@ -3,10 +3,10 @@
 
 use std::borrow::Cow;
 
-use kontiki_schema::{MapType, Omit, PatchStrategy, Property, Schema, SchemaRef, Type};
+use kontiki_schema::{MapType, Omit, PatchStrategy, Property, Schema, SchemaRef, SchemaType};
 use serde_json::Value;
 
-use super::formats::Format;
+use super::formats::SchemaFormat;
 use super::metadata::OBJECT_META;
 use super::node::{AdditionalProperties, JsonType, StructuralNode};
 
@@ -16,8 +16,8 @@ const PROPERTIES_MAX: usize = 60_000;
 /// The root schema of the objects.
 pub(super) fn to_builtin_schema(root: &StructuralNode) -> Schema {
     let mut schema = convert(root, root.preserve_unknown);
-    if schema.ty != Type::Struct {
-        schema.ty = Type::Struct;
+    if schema.ty != SchemaType::Struct {
+        schema.ty = SchemaType::Struct;
         schema.preserve_unknown |= root.properties.is_empty();
     }
     with_metadata(schema)
@@ -28,7 +28,7 @@ fn with_metadata(schema: Schema) -> Schema {
     let mut properties = schema.properties.clone();
     properties.retain(|p| !super::metadata::is_type_or_object_meta_field(&p.name));
     let string = || Schema {
-        ty: Type::String,
+        ty: SchemaType::String,
         ..Schema::default()
     };
     properties.extend([
@@ -73,18 +73,18 @@ fn convert(node: &StructuralNode, preserves_unknown: bool) -> Schema {
         _ => None,
     };
     let ty = match node.ty {
-        JsonType::Object if node.properties.is_empty() && additional.is_some() => Type::Map,
-        JsonType::Object => Type::Struct,
-        JsonType::Array => Type::Array,
+        JsonType::Object if node.properties.is_empty() && additional.is_some() => SchemaType::Map,
+        JsonType::Object => SchemaType::Struct,
+        JsonType::Array => SchemaType::Array,
         // Field ownership does not check the type of strings with a format.
-        JsonType::String if format.is_some() => Type::Any,
-        JsonType::String => Type::String,
-        JsonType::Integer if matches!(format, Some(Format::Int32)) => Type::Int32,
-        JsonType::Integer => Type::Int64,
-        JsonType::Number => Type::Number,
-        JsonType::Boolean => Type::Boolean,
-        JsonType::IntOrString => Type::IntOrString,
-        JsonType::Any => Type::Any,
+        JsonType::String if format.is_some() => SchemaType::Any,
+        JsonType::String => SchemaType::String,
+        JsonType::Integer if matches!(format, Some(SchemaFormat::Int32)) => SchemaType::Int32,
+        JsonType::Integer => SchemaType::Int64,
+        JsonType::Number => SchemaType::Number,
+        JsonType::Boolean => SchemaType::Boolean,
+        JsonType::IntOrString => SchemaType::IntOrString,
+        JsonType::Any => SchemaType::Any,
     };
     let is_free_form = node.properties.is_empty() && additional.is_none();
     let schema = Schema {

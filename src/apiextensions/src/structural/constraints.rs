@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::formats::Format;
+use super::formats::SchemaFormat;
 use super::node::{StructuralNode, string_list};
 use super::pattern::Pattern;
 
@@ -12,7 +12,7 @@ use super::pattern::Pattern;
 pub(super) struct Constraints {
     /// The format's name and its check; `None` if the format is unsupported or does not apply to
     /// the type.
-    pub(super) format: Option<(Box<str>, Format)>,
+    pub(super) format: Option<(Box<str>, SchemaFormat)>,
     pub(super) maximum: Option<f64>,
     pub(super) exclusive_maximum: bool,
     pub(super) minimum: Option<f64>,

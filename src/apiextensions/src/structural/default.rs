@@ -13,7 +13,7 @@ const ADDED_BYTES_MAX: usize = 32 << 20;
 /// Sets the default of each field below `value` that is missing, or null without being nullable.
 /// Returns the added memory, in bytes.
 pub(super) fn apply_defaults(node: &StructuralNode, value: &mut Value) -> usize {
-    let mut defaults = Defaults::new(None);
+    let mut defaults = Defaulter::new(None);
     defaults.default_children(node, value);
     ADDED_BYTES_MAX - defaults.remaining_bytes
 }
@@ -24,14 +24,14 @@ pub(super) fn apply_defaults_for_encoding<'a>(
     node: &'a StructuralNode,
     value: &mut Value,
 ) -> (usize, Vec<EncodedDefault<'a>>) {
-    let mut defaults = Defaults::new(Some(Vec::new()));
+    let mut defaults = Defaulter::new(Some(Vec::new()));
     defaults.default_children(node, value);
     let encoded = defaults.encoded.unwrap_or_default();
     (ADDED_BYTES_MAX - defaults.remaining_bytes, encoded)
 }
 
 /// The state of defaulting one object.
-struct Defaults<'a> {
+struct Defaulter<'a> {
     /// The remaining memory limit, in bytes.
     remaining_bytes: usize,
     /// The large defaults that are returned as JSON; `None` if all defaults are added to the
@@ -43,9 +43,9 @@ struct Defaults<'a> {
     collection_depth: usize,
 }
 
-impl<'a> Defaults<'a> {
-    fn new(encoded: Option<Vec<EncodedDefault<'a>>>) -> Defaults<'a> {
-        Defaults {
+impl<'a> Defaulter<'a> {
+    fn new(encoded: Option<Vec<EncodedDefault<'a>>>) -> Defaulter<'a> {
+        Defaulter {
             remaining_bytes: ADDED_BYTES_MAX,
             encoded,
             path: Vec::new(),

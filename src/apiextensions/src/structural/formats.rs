@@ -12,7 +12,7 @@ mod time;
 
 /// The check that a format applies to a value.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Format {
+pub(super) enum SchemaFormat {
     /// `int32`
     Int32,
     /// `int64`
@@ -25,17 +25,17 @@ pub(super) enum Format {
     Text(fn(&str) -> bool),
 }
 
-impl Format {
+impl SchemaFormat {
     /// The format with this name; `None` if it is unknown or does not apply to the type, and is
     /// therefore ignored.
-    pub(super) fn parse(name: &str, ty: JsonType) -> Option<Format> {
+    pub(super) fn parse(name: &str, ty: JsonType) -> Option<SchemaFormat> {
         match (ty, name) {
-            (JsonType::Integer, "int32") => Some(Format::Int32),
-            (JsonType::Integer, "int64") => Some(Format::Int64),
-            (JsonType::Number, "float") => Some(Format::Float),
-            (JsonType::Number, "double") => Some(Format::Double),
+            (JsonType::Integer, "int32") => Some(SchemaFormat::Int32),
+            (JsonType::Integer, "int64") => Some(SchemaFormat::Int64),
+            (JsonType::Number, "float") => Some(SchemaFormat::Float),
+            (JsonType::Number, "double") => Some(SchemaFormat::Double),
             (JsonType::Any | JsonType::String | JsonType::IntOrString, name) => {
-                Some(Format::Text(text_format(&name.replace('-', ""))?))
+                Some(SchemaFormat::Text(text_format(&name.replace('-', ""))?))
             }
             _ => None,
         }
@@ -278,7 +278,8 @@ mod tests {
             ("k8s-long-name", &["a.b"], &["a..b"]),
             ("bsonobjectid", &["507f1f77bcf86cd799439011"], &["507f"]),
         ] {
-            let Some(Format::Text(accepts)) = Format::parse(format, JsonType::String) else {
+            let Some(SchemaFormat::Text(accepts)) = SchemaFormat::parse(format, JsonType::String)
+            else {
                 panic!("{format} is known");
             };
             for s in valid {
@@ -288,8 +289,8 @@ mod tests {
                 assert!(!accepts(s), "{format} {s}");
             }
         }
-        assert!(Format::parse("int32", JsonType::String).is_none());
-        assert!(Format::parse("date", JsonType::Object).is_none());
-        assert!(Format::parse("unknown", JsonType::String).is_none());
+        assert!(SchemaFormat::parse("int32", JsonType::String).is_none());
+        assert!(SchemaFormat::parse("date", JsonType::Object).is_none());
+        assert!(SchemaFormat::parse("unknown", JsonType::String).is_none());
     }
 }

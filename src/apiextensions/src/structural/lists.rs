@@ -15,7 +15,7 @@ const PAIRWISE_ITEMS_MAX: usize = 16;
 
 /// A step from a value to one below it.
 #[derive(Clone, Copy)]
-enum Step<'a> {
+enum ListPathStep<'a> {
     Child(&'a str),
     Key(&'a str),
     Index(usize),
@@ -28,11 +28,11 @@ pub(super) fn validate(root: &StructuralNode, object: &Value) -> Vec<Error> {
     errors
 }
 
-fn path(steps: &[Step<'_>]) -> Path {
-    let next = |path: Path, step: &Step<'_>| match step {
-        Step::Child(name) => path.child(name),
-        Step::Key(key) => path.key(key),
-        Step::Index(i) => path.index(*i),
+fn path(steps: &[ListPathStep<'_>]) -> Path {
+    let next = |path: Path, step: &ListPathStep<'_>| match step {
+        ListPathStep::Child(name) => path.child(name),
+        ListPathStep::Key(key) => path.key(key),
+        ListPathStep::Index(i) => path.index(*i),
     };
     steps.iter().fold(Path::root(), next)
 }
@@ -40,7 +40,7 @@ fn path(steps: &[Step<'_>]) -> Path {
 fn validate_value<'a>(
     node: &StructuralNode,
     value: &'a Value,
-    steps: &mut Vec<Step<'a>>,
+    steps: &mut Vec<ListPathStep<'a>>,
     errors: &mut Vec<Error>,
 ) {
     if !node.contains_set_or_map_lists {
@@ -50,8 +50,10 @@ fn validate_value<'a>(
         Value::Object(map) => {
             for (name, value) in map {
                 let (node, step) = match (node.property(name), &node.additional) {
-                    (Some(property), _) => (property, Step::Child(name)),
-                    (None, AdditionalProperties::Schema(node)) => (&**node, Step::Key(name)),
+                    (Some(property), _) => (property, ListPathStep::Child(name)),
+                    (None, AdditionalProperties::Schema(node)) => {
+                        (&**node, ListPathStep::Key(name))
+                    }
                     _ => continue,
                 };
                 steps.push(step);
@@ -71,7 +73,7 @@ fn validate_value<'a>(
                 .filter(|n| n.contains_set_or_map_lists)
             {
                 for (i, value) in items.iter().enumerate() {
-                    steps.push(Step::Index(i));
+                    steps.push(ListPathStep::Index(i));
                     validate_value(item, value, steps, errors);
                     steps.pop();
                 }
@@ -107,7 +109,7 @@ fn duplicate_indices<'a, K: Hash + Eq>(
     repeated
 }
 
-fn validate_set(items: &[Value], steps: &[Step<'_>], errors: &mut Vec<Error>) {
+fn validate_set(items: &[Value], steps: &[ListPathStep<'_>], errors: &mut Vec<Error>) {
     for i in duplicate_indices(items, |item| item) {
         errors.push(Error::duplicate(&path(steps).index(i), items[i].clone()));
     }
@@ -116,7 +118,7 @@ fn validate_set(items: &[Value], steps: &[Step<'_>], errors: &mut Vec<Error>) {
 fn validate_map_list(
     keys: &[Box<str>],
     items: &[Value],
-    steps: &[Step<'_>],
+    steps: &[ListPathStep<'_>],
     errors: &mut Vec<Error>,
 ) {
     let is_item = |v: &Value| v.is_object() || v.is_null();

@@ -5,13 +5,13 @@ use std::sync::LazyLock;
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
-use kontiki_schema::{DecodeError, Definition, Schemas, Strictness, check, definition_name};
+use kontiki_schema::{DecodeError, SchemaDefinition, Schemas, Strictness, check, definition_name};
 use serde_json::{Map, Value};
 
 use super::node::{AdditionalProperties, StructuralNode};
 
 /// `metav1.ObjectMeta`.
-pub(super) static OBJECT_META: LazyLock<&'static Definition> = LazyLock::new(|| {
+pub(super) static OBJECT_META: LazyLock<&'static SchemaDefinition> = LazyLock::new(|| {
     let name = definition_name("meta.k8s.io", "v1", "ObjectMeta");
     let definition = Schemas::builtin().definition(&name);
     definition.expect("every built-in kind has metadata")

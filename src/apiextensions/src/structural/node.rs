@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::constraints::Constraints;
 use super::encoded_default::Encoded;
-use super::formats::Format;
+use super::formats::SchemaFormat;
 
 /// The JSON type of a value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -147,7 +147,7 @@ impl StructuralNode {
                 key => is_constrained |= constraints.set_if_constraint(key, v, depth),
             }
         }
-        let parsed = Format::parse(format, node.ty);
+        let parsed = SchemaFormat::parse(format, node.ty);
         constraints.format = parsed.map(|f| (format.into(), f));
         if is_constrained || constraints.format.is_some() {
             node.constraints = Some(Box::new(constraints));

@@ -66,37 +66,37 @@ pub(super) fn prune_value(node: &StructuralNode, value: &mut Value) {
         removed: Vec::new(),
         removed_metadata: Vec::new(),
     };
-    let (parent, step) = (None, Step::Field(""));
+    let (parent, step) = (None, PrunePathStep::Field(""));
     // This cannot fail, because malformed metadata is removed.
-    let _ = pruning.prune_nested_value(node, value, &ValuePath { parent, step }, false);
+    let _ = pruning.prune_nested_value(node, value, &PrunePath { parent, step }, false);
 }
 
 /// The path to a value as a linked list on the stack, which is only formatted for removed fields and errors.
 #[derive(Clone, Copy)]
-struct ValuePath<'a> {
-    parent: Option<&'a ValuePath<'a>>,
-    step: Step<'a>,
+struct PrunePath<'a> {
+    parent: Option<&'a PrunePath<'a>>,
+    step: PrunePathStep<'a>,
 }
 
 #[derive(Clone, Copy)]
-enum Step<'a> {
+enum PrunePathStep<'a> {
     Field(&'a str),
     Index(usize),
 }
 
-fn path(value_path: Option<&ValuePath<'_>>) -> String {
+fn path(value_path: Option<&PrunePath<'_>>) -> String {
     let Some(value_path) = value_path else {
         return String::new();
     };
     let mut text = path(value_path.parent);
     match value_path.step {
-        Step::Field(name) => {
+        PrunePathStep::Field(name) => {
             if !text.is_empty() {
                 text.push('.');
             }
             text.push_str(name);
         }
-        Step::Index(i) => text.push_str(&format!("[{i}]")),
+        PrunePathStep::Index(i) => text.push_str(&format!("[{i}]")),
     }
     text
 }
@@ -113,7 +113,7 @@ impl Pruning {
         &mut self,
         node: &StructuralNode,
         value: &mut Value,
-        value_path: &ValuePath<'_>,
+        value_path: &PrunePath<'_>,
         preserves_unknown: bool,
     ) -> Result<(), String> {
         let preserves_unknown = preserves_unknown || node.preserve_unknown;
@@ -123,9 +123,9 @@ impl Pruning {
             }
             Value::Array(items) => {
                 for (i, item) in items.iter_mut().enumerate() {
-                    let step = Step::Index(i);
+                    let step = PrunePathStep::Index(i);
                     let parent = Some(value_path);
-                    let value_path = ValuePath { parent, step };
+                    let value_path = PrunePath { parent, step };
                     match node.items.as_deref() {
                         Some(node) => {
                             self.prune_nested_value(node, item, &value_path, preserves_unknown)?;
@@ -148,7 +148,7 @@ impl Pruning {
         &mut self,
         node: &StructuralNode,
         map: &mut Map<String, Value>,
-        parent: Option<&ValuePath<'_>>,
+        parent: Option<&PrunePath<'_>>,
         preserves_unknown: bool,
         is_root: bool,
     ) -> Result<(), String> {
@@ -158,8 +158,8 @@ impl Pruning {
             if result.is_err() || (is_root && is_meta) {
                 return true;
             }
-            let step = Step::Field(name);
-            let value_path = ValuePath { parent, step };
+            let step = PrunePathStep::Field(name);
+            let value_path = PrunePath { parent, step };
             let field_schema = node.field(name);
             if value.is_null() && field_schema.is_some_and(|m| !m.nullable && m.default.is_none()) {
                 return false;
@@ -189,27 +189,27 @@ impl Pruning {
         result
     }
 
-    fn report(&mut self, value_path: &ValuePath<'_>) {
+    fn report(&mut self, value_path: &PrunePath<'_>) {
         if self.removed.len() < REPORTED_MAX {
             self.removed.push(path(Some(value_path)));
         }
     }
 
     /// Removes all fields of objects without a schema. Scalars and lists stay.
-    fn prune_without_schema(&mut self, value: &mut Value, value_path: &ValuePath<'_>) {
+    fn prune_without_schema(&mut self, value: &mut Value, value_path: &PrunePath<'_>) {
         let parent = Some(value_path);
         match value {
             Value::Object(map) => {
                 for name in map.keys() {
-                    let step = Step::Field(name);
-                    self.report(&ValuePath { parent, step });
+                    let step = PrunePathStep::Field(name);
+                    self.report(&PrunePath { parent, step });
                 }
                 map.clear();
             }
             Value::Array(items) => {
                 for (i, item) in items.iter_mut().enumerate() {
-                    let step = Step::Index(i);
-                    self.prune_without_schema(item, &ValuePath { parent, step });
+                    let step = PrunePathStep::Index(i);
+                    self.prune_without_schema(item, &PrunePath { parent, step });
                 }
             }
             Value::Number(n) => numbers::canonicalize(n),
@@ -223,7 +223,7 @@ impl Pruning {
         &mut self,
         name: &str,
         value: &mut Value,
-        value_path: &ValuePath<'_>,
+        value_path: &PrunePath<'_>,
     ) -> Result<bool, String> {
         let refuse = |value: &Value, why: &str| {
             let value = match value {

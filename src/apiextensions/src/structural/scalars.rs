@@ -7,10 +7,10 @@ use kontiki_api::field::ErrorKind;
 use serde_json::{Number, Value};
 
 use super::constraints::Constraints;
-use super::formats::Format;
+use super::formats::SchemaFormat;
 use super::node::JsonType;
 use super::numbers::{format_float_as_go, format_number_as_go, is_integer};
-use super::validation_result::{ValidationResult, ValuePath};
+use super::validation_result::{ValidationPath, ValidationResult};
 
 /// Formats a value for a message.
 fn format_value(value: &Value) -> String {
@@ -25,7 +25,7 @@ fn format_value(value: &Value) -> String {
 pub(super) fn check_enum(
     constraints: &Constraints,
     v: &Value,
-    value_path: &ValuePath<'_>,
+    value_path: &ValidationPath<'_>,
     out: &mut ValidationResult,
 ) {
     let is_same = |allowed: &Value| match (allowed, v) {
@@ -52,7 +52,7 @@ pub(super) fn check_enum(
 pub(super) fn check_text(
     constraints: &Constraints,
     input: &str,
-    value_path: &ValuePath<'_>,
+    value_path: &ValidationPath<'_>,
     out: &mut ValidationResult,
 ) {
     let mut refuse = |requirement: &dyn Fn() -> String| {
@@ -82,7 +82,7 @@ pub(super) fn check_text(
             Err(e) => refuse(&|| format!("match '{text}, but pattern is invalid: {e}'")),
         }
     }
-    if let Some((name, Format::Text(is_valid))) = &constraints.format {
+    if let Some((name, SchemaFormat::Text(is_valid))) = &constraints.format {
         out.passed_check_count += 1;
         if !is_valid(input) {
             out.add_error(ErrorKind::TypeInvalid, value_path, |path| {
@@ -98,14 +98,14 @@ pub(super) fn check_number(
     ty: JsonType,
     constraints: Option<&Constraints>,
     n: &Number,
-    value_path: &ValuePath<'_>,
+    value_path: &ValidationPath<'_>,
     out: &mut ValidationResult,
 ) {
     let format = constraints.and_then(|c| c.format.as_ref());
     let float = n.as_f64().unwrap_or_default();
     let fits = match format.map(|(_, f)| *f) {
-        Some(Format::Int32) => n.as_i64().is_some_and(|n| i32::try_from(n).is_ok()),
-        Some(Format::Float) => (float as f32).is_finite(),
+        Some(SchemaFormat::Int32) => n.as_i64().is_some_and(|n| i32::try_from(n).is_ok()),
+        Some(SchemaFormat::Float) => (float as f32).is_finite(),
         _ => ty != JsonType::Integer || n.is_i64(),
     };
     if !fits {

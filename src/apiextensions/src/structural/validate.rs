@@ -6,11 +6,11 @@ use serde_json::{Map, Value};
 
 use super::alternatives;
 use super::correlation::{OldItems, is_unchanged};
-use super::formats::Format;
+use super::formats::SchemaFormat;
 use super::node::{AdditionalProperties, JsonType, StructuralNode};
 use super::numbers::is_integer;
 use super::scalars::{check_enum, check_number, check_text};
-use super::validation_result::{ValidationResult, ValuePath};
+use super::validation_result::{ValidationPath, ValidationResult};
 
 impl JsonType {
     /// The type as messages name it.
@@ -61,7 +61,7 @@ fn type_and_format(value: &Value) -> (&'static str, &'static str) {
 }
 
 fn add_type_error(
-    value_path: &ValuePath<'_>,
+    value_path: &ValidationPath<'_>,
     wanted: &str,
     found: &str,
     out: &mut ValidationResult,
@@ -78,7 +78,7 @@ pub(super) fn validate(
     node: &StructuralNode,
     value: &Value,
     old: Option<&Value>,
-    value_path: &ValuePath<'_>,
+    value_path: &ValidationPath<'_>,
     out: &mut ValidationResult,
 ) -> bool {
     let (was_invalid, checkpoint) = (std::mem::take(&mut out.is_invalid), out.checkpoint());
@@ -101,7 +101,7 @@ fn check(
     node: &StructuralNode,
     value: &Value,
     old: Option<&Value>,
-    value_path: &ValuePath<'_>,
+    value_path: &ValidationPath<'_>,
     out: &mut ValidationResult,
 ) -> bool {
     let constraints = node.constraints.as_deref();
@@ -154,9 +154,9 @@ fn check(
 
 fn check_type(
     node: &StructuralNode,
-    format: Option<&(Box<str>, Format)>,
+    format: Option<&(Box<str>, SchemaFormat)>,
     value: &Value,
-    value_path: &ValuePath<'_>,
+    value_path: &ValidationPath<'_>,
     out: &mut ValidationResult,
 ) {
     let ty = node.ty;
@@ -190,7 +190,7 @@ fn check_count(
     size: usize,
     (min, max): (Option<u64>, Option<u64>),
     noun: &str,
-    value_path: &ValuePath<'_>,
+    value_path: &ValidationPath<'_>,
     out: &mut ValidationResult,
 ) {
     let size = size as u64;
@@ -213,7 +213,7 @@ fn check_items(
     node: &StructuralNode,
     items: &[Value],
     old: Option<&Value>,
-    value_path: &ValuePath<'_>,
+    value_path: &ValidationPath<'_>,
     out: &mut ValidationResult,
 ) -> bool {
     let mut is_changed = false;
@@ -238,7 +238,7 @@ fn check_fields(
     node: &StructuralNode,
     map: &Map<String, Value>,
     old: Option<&Value>,
-    value_path: &ValuePath<'_>,
+    value_path: &ValidationPath<'_>,
     out: &mut ValidationResult,
 ) -> bool {
     let constraints = node.constraints.as_deref();

@@ -11,50 +11,50 @@ const ERRORS_BYTES_MAX: usize = 16 << 20;
 
 /// The path to a value as a linked list on the stack, which is only formatted for errors.
 #[derive(Clone, Copy)]
-pub(super) struct ValuePath<'a> {
-    parent: Option<&'a ValuePath<'a>>,
-    step: Step<'a>,
+pub(super) struct ValidationPath<'a> {
+    parent: Option<&'a ValidationPath<'a>>,
+    step: ValidationPathStep<'a>,
 }
 
 #[derive(Clone, Copy)]
-enum Step<'a> {
+enum ValidationPathStep<'a> {
     Root,
     Field(&'a str),
     Index(usize),
 }
 
-impl<'a> ValuePath<'a> {
-    pub(super) const ROOT: ValuePath<'static> = ValuePath {
+impl<'a> ValidationPath<'a> {
+    pub(super) const ROOT: ValidationPath<'static> = ValidationPath {
         parent: None,
-        step: Step::Root,
+        step: ValidationPathStep::Root,
     };
 
-    pub(super) fn field(&'a self, name: &'a str) -> ValuePath<'a> {
-        ValuePath {
+    pub(super) fn field(&'a self, name: &'a str) -> ValidationPath<'a> {
+        ValidationPath {
             parent: Some(self),
-            step: Step::Field(name),
+            step: ValidationPathStep::Field(name),
         }
     }
 
-    pub(super) fn index(&'a self, index: usize) -> ValuePath<'a> {
-        ValuePath {
+    pub(super) fn index(&'a self, index: usize) -> ValidationPath<'a> {
+        ValidationPath {
             parent: Some(self),
-            step: Step::Index(index),
+            step: ValidationPathStep::Index(index),
         }
     }
 
     /// The path as text, as in `spec.ports[0]`; empty for the root.
     pub(super) fn path(&self) -> String {
-        let mut text = self.parent.map(ValuePath::path).unwrap_or_default();
+        let mut text = self.parent.map(ValidationPath::path).unwrap_or_default();
         match self.step {
-            Step::Root => {}
-            Step::Field(name) => {
+            ValidationPathStep::Root => {}
+            ValidationPathStep::Field(name) => {
                 if !text.is_empty() {
                     text.push('.');
                 }
                 text.push_str(name);
             }
-            Step::Index(i) => text.push_str(&format!("[{i}]")),
+            ValidationPathStep::Index(i) => text.push_str(&format!("[{i}]")),
         }
         text
     }
@@ -65,7 +65,7 @@ pub(super) const ROOT_FIELD: &str = "<nil>";
 
 /// A position in the list of errors: their number and total size.
 #[derive(Clone, Copy)]
-pub(super) struct Checkpoint {
+pub(super) struct ErrorListPosition {
     errors: usize,
     bytes: usize,
 }
@@ -123,7 +123,7 @@ impl ValidationResult {
     pub(super) fn add_error(
         &mut self,
         kind: ErrorKind,
-        value_path: &ValuePath<'_>,
+        value_path: &ValidationPath<'_>,
         describe: impl FnOnce(&str) -> (Option<String>, String),
     ) {
         self.add(|| {
@@ -146,7 +146,7 @@ impl ValidationResult {
     /// Adds an error that upstream reports for the whole object, with the path in its text.
     pub(super) fn add_whole_object_error(
         &mut self,
-        value_path: &ValuePath<'_>,
+        value_path: &ValidationPath<'_>,
         detail: impl FnOnce(&str) -> String,
     ) {
         self.add(|| Error {
@@ -167,15 +167,15 @@ impl ValidationResult {
     }
 
     /// Marks the current end of the errors, for [`ValidationResult::roll_back`].
-    pub(super) fn checkpoint(&self) -> Checkpoint {
-        Checkpoint {
+    pub(super) fn checkpoint(&self) -> ErrorListPosition {
+        ErrorListPosition {
             errors: self.errors.len(),
             bytes: self.bytes,
         }
     }
 
     /// Removes the errors since `checkpoint`.
-    pub(super) fn roll_back(&mut self, checkpoint: Checkpoint) {
+    pub(super) fn roll_back(&mut self, checkpoint: ErrorListPosition) {
         self.errors.truncate(checkpoint.errors);
         self.bytes = checkpoint.bytes;
     }

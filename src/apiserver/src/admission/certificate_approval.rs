@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use kontiki_api::ApiError;
 
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation, signers};
+use super::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest, signers};
 
 pub(super) struct CertificateApproval;
 
@@ -16,7 +16,7 @@ impl AdmissionPlugin for CertificateApproval {
     fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
         request.is_for(signers::GROUP, "certificatesigningrequests")
             && request.subresource == "approval"
-            && request.operation == Operation::Update
+            && request.operation == AdmissionOperation::Update
     }
 
     async fn validate(

@@ -6,7 +6,7 @@ use kontiki_api::ApiError;
 use kontiki_api::object::get;
 use serde_json::Value;
 
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation, signers};
+use super::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest, signers};
 
 pub(super) struct CertificateSigning;
 
@@ -19,7 +19,7 @@ impl AdmissionPlugin for CertificateSigning {
     fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
         request.is_for(signers::GROUP, "certificatesigningrequests")
             && request.subresource == "status"
-            && request.operation == Operation::Update
+            && request.operation == AdmissionOperation::Update
     }
 
     async fn validate(

@@ -18,7 +18,7 @@ pub struct AdmissionConfigurationError(String);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct Document {
+struct AdmissionDocument {
     api_version: String,
     kind: String,
     #[serde(default)]
@@ -40,7 +40,7 @@ impl AdmissionConfiguration {
     /// The text is no such document, or configures a plugin that has no configuration.
     pub fn parse(text: &str) -> Result<AdmissionConfiguration, AdmissionConfigurationError> {
         let refuse = |why: String| Err(AdmissionConfigurationError(why));
-        let document: Document = match serde_yaml_ng::from_str(text) {
+        let document: AdmissionDocument = match serde_yaml_ng::from_str(text) {
             Ok(document) => document,
             Err(e) => return refuse(e.to_string()),
         };

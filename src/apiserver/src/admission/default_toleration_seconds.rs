@@ -7,7 +7,9 @@ use kontiki_api::object::{list, text};
 use kontiki_api::taints::{NO_EXECUTE, NOT_READY, UNREACHABLE};
 use serde_json::json;
 
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation, append_to_list};
+use super::{
+    AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest, append_to_list,
+};
 
 pub(super) struct DefaultTolerationSeconds;
 
@@ -22,7 +24,7 @@ impl AdmissionPlugin for DefaultTolerationSeconds {
     fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
         request.is_for("", "pods")
             && request.subresource.is_empty()
-            && request.operation != Operation::Delete
+            && request.operation != AdmissionOperation::Delete
     }
 
     async fn admit(

@@ -9,7 +9,7 @@ use kontiki_api::resource_list::{self, ResourceField, ResourceList};
 use kontiki_api::{ApiError, Quantity};
 use serde_json::Value;
 
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
+use super::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 
 pub(super) struct LimitRanger;
 
@@ -24,12 +24,16 @@ impl AdmissionPlugin for LimitRanger {
 
     fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
         let is_limited = match request.resource.plural {
-            "pods" if request.subresource.is_empty() => request.operation == Operation::Create,
+            "pods" if request.subresource.is_empty() => {
+                request.operation == AdmissionOperation::Create
+            }
             "pods" => request.subresource == "resize",
             "persistentvolumeclaims" => request.subresource.is_empty(),
             _ => false,
         };
-        is_limited && request.resource.group.is_empty() && request.operation != Operation::Delete
+        is_limited
+            && request.resource.group.is_empty()
+            && request.operation != AdmissionOperation::Delete
     }
 
     async fn admit(

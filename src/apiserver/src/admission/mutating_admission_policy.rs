@@ -15,10 +15,10 @@ use kontiki_schema::patch::{PatchError, json};
 use serde_json::Value;
 
 use super::policy::{
-    AdmissionPolicies, ConfigurationError, Invocation, RequestView, matching_invocations,
+    AdmissionPolicies, Invocation, PolicyConfigurationError, RequestView, matching_invocations,
 };
 use super::reinvocation::MutatorKind;
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
+use super::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 
 /// The plugin, with the policies of the cluster.
 pub(super) struct MutatingAdmissionPolicy {
@@ -40,7 +40,7 @@ impl AdmissionPlugin for MutatingAdmissionPolicy {
     }
 
     fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
-        request.operation != Operation::Delete && self.policies.mutating.handles(request)
+        request.operation != AdmissionOperation::Delete && self.policies.mutating.handles(request)
     }
 
     async fn admit(
@@ -60,7 +60,7 @@ impl AdmissionPlugin for MutatingAdmissionPolicy {
 /// Evaluates the policies in order. Each receives the output of the previous one. An `Invocation` is a matching policy with one of its
 /// bindings and one parameter object; a `RequestView` is the request with its objects in the version that the policy has matched.
 async fn apply(
-    found: Vec<Result<Invocation, ConfigurationError>>,
+    found: Vec<Result<Invocation, PolicyConfigurationError>>,
     request: &mut AdmissionRequest<'_>,
     cx: &mut AdmissionContext<'_>,
 ) -> Result<(), ApiError> {

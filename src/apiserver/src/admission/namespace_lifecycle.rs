@@ -6,7 +6,7 @@ use kontiki_api::object::text;
 use kontiki_api::{ApiError, Cause, catalogue};
 use kontiki_auth::reviews::is_review;
 
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
+use super::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 
 pub(super) struct NamespaceLifecycle;
 
@@ -22,13 +22,13 @@ impl AdmissionPlugin for NamespaceLifecycle {
     fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
         match request.operation {
             // The response to an access review must not reveal whether its namespace exists.
-            Operation::Create => {
+            AdmissionOperation::Create => {
                 request.resource.namespaced
                     && request.subresource.is_empty()
                     && !is_review(request.resource.group, request.resource.plural)
             }
-            Operation::Update | Operation::Connect => false,
-            Operation::Delete => request.is_for("", "namespaces"),
+            AdmissionOperation::Update | AdmissionOperation::Connect => false,
+            AdmissionOperation::Delete => request.is_for("", "namespaces"),
         }
     }
 
@@ -37,7 +37,7 @@ impl AdmissionPlugin for NamespaceLifecycle {
         request: &mut AdmissionRequest<'_>,
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
-        if request.operation == Operation::Delete {
+        if request.operation == AdmissionOperation::Delete {
             return if IMMORTAL_NAMESPACES.contains(&request.name) {
                 Err(request.forbidden("this namespace may not be deleted"))
             } else {

@@ -5,7 +5,7 @@ use kontiki_api::ApiError;
 use kontiki_api::object::{get, int, list, text};
 use serde_json::Value;
 
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
+use super::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 
 pub(super) struct NodeDeclaredFeatureValidator;
 
@@ -21,7 +21,7 @@ impl AdmissionPlugin for NodeDeclaredFeatureValidator {
     }
 
     fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
-        request.operation == Operation::Update
+        request.operation == AdmissionOperation::Update
             && request.is_for("", "pods")
             && matches!(request.subresource, "" | "resize")
     }
@@ -111,7 +111,7 @@ mod tests {
             let node = json!({"metadata": {"name": "n"}, "status": {"declaredFeatures": declared}});
             let objects = testing::fake_reader(vec![("", "nodes", "", node)]);
             let mut request = testing::create_request(known::pods(), pod(2, "2"), &options, &user);
-            (request.operation, request.old_object) = (Operation::Update, Some(&old));
+            (request.operation, request.old_object) = (AdmissionOperation::Update, Some(&old));
             request.subresource = "resize";
             let mut cx = testing::context(&objects);
             testing::validate(&NodeDeclaredFeatureValidator, &request, &mut cx).err()

@@ -7,7 +7,7 @@ use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_api::{ApiError, catalogue};
 use serde_json::Value;
 
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
+use super::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 use kontiki_api::pod_references::{referenced_objects, unnamed_projected_resource};
 use kontiki_auth::authorizer::Attributes;
 use kontiki_auth::authorizer::node::{NODE_LEASE_NAMESPACE, NODE_USER_PREFIX, node_identity};
@@ -30,7 +30,7 @@ impl AdmissionPlugin for NodeRestriction {
     }
 
     fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
-        request.operation != Operation::Connect && node_identity(request.user).is_some()
+        request.operation != AdmissionOperation::Connect && node_identity(request.user).is_some()
     }
 
     async fn admit(

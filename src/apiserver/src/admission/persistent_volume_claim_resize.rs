@@ -6,7 +6,7 @@ use kontiki_api::well_known::STORAGE_CLASS_ANNOTATION;
 use kontiki_api::{ApiError, Quantity, resource_list};
 use serde_json::Value;
 
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
+use super::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 
 pub(super) struct PersistentVolumeClaimResize;
 
@@ -17,7 +17,8 @@ impl AdmissionPlugin for PersistentVolumeClaimResize {
     }
 
     fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
-        let is_update = request.operation == Operation::Update && request.subresource.is_empty();
+        let is_update =
+            request.operation == AdmissionOperation::Update && request.subresource.is_empty();
         is_update && request.is_for("", "persistentvolumeclaims")
     }
 
@@ -91,7 +92,7 @@ mod tests {
         let refusal = |class: &str, phase: &str, size: &str| {
             let (old, new) = (claim(class, phase, "1Gi"), claim(class, phase, size));
             let mut request = testing::create_request(resource, new, &options, &user);
-            request.operation = Operation::Update;
+            request.operation = AdmissionOperation::Update;
             request.old_object = Some(&old);
             testing::validate(
                 &PersistentVolumeClaimResize,

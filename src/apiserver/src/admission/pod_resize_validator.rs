@@ -7,7 +7,7 @@ use kontiki_api::{ApiError, Cause, Quantity};
 use serde_json::{Value, json};
 
 use super::node_declared_feature_validator::bound_pod_spec_change;
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
+use super::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 
 pub(super) struct PodResizeValidator;
 
@@ -21,7 +21,7 @@ impl AdmissionPlugin for PodResizeValidator {
     }
 
     fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
-        request.operation == Operation::Update
+        request.operation == AdmissionOperation::Update
             && request.is_for("", "pods")
             && request.subresource == "resize"
     }

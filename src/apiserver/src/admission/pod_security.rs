@@ -10,10 +10,11 @@ use kontiki_api::object::{get, list, text};
 use kontiki_api::{ApiError, field};
 use serde_json::Value;
 
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
+use super::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 use crate::metrics::{PodSecurityDecision, PodSecurityMetrics, PodSecurityRequest};
 use crate::pod_security_standards::{
-    Level, LevelVersion, NamespacePolicy, Version, evaluate, namespace_label_key,
+    LevelVersion, NamespacePolicy, PodSecurityLevel, PodSecurityVersion, evaluate,
+    namespace_label_key,
 };
 use crate::version;
 pub(crate) use configuration::PodSecurityConfiguration;
@@ -65,7 +66,10 @@ impl AdmissionPlugin for PodSecurity {
     }
 
     fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
-        let is_write = matches!(request.operation, Operation::Create | Operation::Update);
+        let is_write = matches!(
+            request.operation,
+            AdmissionOperation::Create | AdmissionOperation::Update
+        );
         let is_checked = if request.is_for("", "pods") {
             !IGNORED_POD_SUBRESOURCES.contains(&request.subresource)
         } else {
@@ -115,7 +119,7 @@ fn template_path(request: &AdmissionRequest<'_>) -> Option<&'static [&'static st
 fn metric_labels(request: &AdmissionRequest<'_>) -> PodSecurityRequest {
     PodSecurityRequest {
         request_operation: match request.operation {
-            Operation::Create => "create",
+            AdmissionOperation::Create => "create",
             _ => "update",
         },
         resource: if request.is_for("", "pods") {
@@ -142,10 +146,12 @@ impl PodSecurity {
         decision: PodSecurityDecision,
     ) {
         let policy_version = match policy.version {
-            _ if policy.level == Level::Privileged => "latest".to_owned(),
-            Version::Latest => "latest".to_owned(),
-            Version::Minor(minor) if version::is_newer_than_served(minor) => "future".to_owned(),
-            Version::Minor(minor) => format!("v1.{minor}"),
+            _ if policy.level == PodSecurityLevel::Privileged => "latest".to_owned(),
+            PodSecurityVersion::Latest => "latest".to_owned(),
+            PodSecurityVersion::Minor(minor) if version::is_newer_than_served(minor) => {
+                "future".to_owned()
+            }
+            PodSecurityVersion::Minor(minor) => format!("v1.{minor}"),
         };
         let policy = (policy.level.as_str(), &*policy_version);
         let request = metric_labels(request);
@@ -236,7 +242,7 @@ impl PodSecurity {
             return Ok(());
         };
         let (policy, errors) = self.policy(&namespace);
-        let is_privileged = |mode: &LevelVersion| mode.level == Level::Privileged;
+        let is_privileged = |mode: &LevelVersion| mode.level == PodSecurityLevel::Privileged;
         if errors.is_empty() && [policy.warn, policy.audit].iter().all(is_privileged) {
             return Ok(());
         }
@@ -326,7 +332,7 @@ impl PodSecurity {
         if let Some((old, _)) = &old_policy {
             let is_relaxed = new.enforce.version == old.enforce.version
                 && new.enforce.level <= old.enforce.level;
-            if new.enforce.level == Level::Privileged || is_relaxed {
+            if new.enforce.level == PodSecurityLevel::Privileged || is_relaxed {
                 return Ok(());
             }
         }

@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use kontiki_api::ApiError;
 use kontiki_api::object::{get, map_mut, text};
 
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
+use super::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 
 pub(super) struct PodTopologyLabels;
 
@@ -20,7 +20,7 @@ impl AdmissionPlugin for PodTopologyLabels {
     }
 
     fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
-        request.operation == Operation::Create
+        request.operation == AdmissionOperation::Create
             && request.is_for("", "pods")
             && matches!(request.subresource, "" | "binding")
     }

@@ -18,7 +18,7 @@ use super::webhook::{ReviewRequest, authorization_check_for_request, run_authori
 use super::{AdmissionContext, AdmissionRequest};
 
 pub(crate) use definitions::AdmissionPolicies;
-pub(super) use invocations::{ConfigurationError, Invocation, matching_invocations};
+pub(super) use invocations::{Invocation, PolicyConfigurationError, matching_invocations};
 
 /// A request in the form that the CEL expressions of a policy receive.
 pub(super) struct RequestView<'a> {

@@ -11,7 +11,7 @@ use kontiki_auth::authorizer::Attributes;
 use serde_json::Value;
 
 use super::webhook::ADMISSION_REGISTRATION_GROUP;
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
+use super::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 
 pub(super) struct PolicyParamsAccess;
 
@@ -39,7 +39,7 @@ impl AdmissionPlugin for PolicyParamsAccess {
         };
         request.resource.group == ADMISSION_REGISTRATION_GROUP
             && request.subresource.is_empty()
-            && request.operation != Operation::Delete
+            && request.operation != AdmissionOperation::Delete
             && POLICIES.iter().any(is_policy)
     }
 

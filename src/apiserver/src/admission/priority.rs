@@ -5,7 +5,7 @@ use kontiki_api::ApiError;
 use kontiki_api::object::{get, int, is_true, map_mut, name, text};
 use serde_json::{Value, json};
 
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
+use super::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 use kontiki_registry::SYSTEM_PRIORITY_CLASSES;
 
 pub(super) struct Priority;
@@ -21,7 +21,7 @@ impl AdmissionPlugin for Priority {
     fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
         request.is_for("", "pods")
             && request.subresource.is_empty()
-            && request.operation != Operation::Delete
+            && request.operation != AdmissionOperation::Delete
     }
 
     async fn admit(

@@ -5,7 +5,7 @@
 use async_trait::async_trait;
 use kontiki_api::ApiError;
 
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
+use super::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 use kontiki_auth::authorizer::rbac;
 use kontiki_auth::authorizer::rbac::escalation::{self, RoleWrite};
 
@@ -18,7 +18,7 @@ impl AdmissionPlugin for RbacEscalation {
     }
 
     fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
-        request.resource.group == rbac::GROUP && request.operation != Operation::Delete
+        request.resource.group == rbac::GROUP && request.operation != AdmissionOperation::Delete
     }
 
     async fn admit(

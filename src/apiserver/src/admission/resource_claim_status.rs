@@ -124,7 +124,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::admission::{Operation, testing};
+    use crate::admission::{AdmissionOperation, testing};
     use crate::options::WriteOptions;
 
     /// Whether a pod on `node` may change the status with only the permission `permission` (verb, subresource and name).
@@ -136,7 +136,7 @@ mod tests {
         };
         let (options, old) = (WriteOptions::default(), json!({"status": old}));
         let request = AdmissionRequest {
-            operation: Operation::Update,
+            operation: AdmissionOperation::Update,
             subresource: "status",
             old_object: Some(&old),
             ..testing::create_request(

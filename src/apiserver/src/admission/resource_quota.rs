@@ -1,4 +1,4 @@
-//! The `ResourceQuota` admission plugin: rejects writes that would exceed a quota, and updates the quota's `status.used` in the same
+//! The `ResourceQuotaAdmission` admission plugin: rejects writes that would exceed a quota, and updates the quota's `status.used` in the same
 //! transaction as the write.
 
 use async_trait::async_trait;
@@ -8,18 +8,18 @@ use kontiki_api::resource_list::{self, ResourceList};
 use kontiki_api::{ApiError, ObjectReader, Quantity, catalogue};
 use serde_json::Value;
 
-use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
+use super::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 use locks::QuotaLocks;
 
 mod locks;
 
 #[derive(Default)]
-pub(super) struct ResourceQuota {
+pub(super) struct ResourceQuotaAdmission {
     locks: QuotaLocks,
 }
 
 #[async_trait]
-impl AdmissionPlugin for ResourceQuota {
+impl AdmissionPlugin for ResourceQuotaAdmission {
     fn name(&self) -> &'static str {
         "ResourceQuota"
     }
@@ -29,15 +29,15 @@ impl AdmissionPlugin for ResourceQuota {
         let is_supported_resource =
             !request.namespace.is_empty() && quota::is_supported_resource(resource);
         let changes_usage = match request.operation {
-            Operation::Create => request.subresource.is_empty(),
-            Operation::Update => matches!(
+            AdmissionOperation::Create => request.subresource.is_empty(),
+            AdmissionOperation::Update => matches!(
                 (resource.group, resource.plural, request.subresource),
                 ("", "pods", "" | "resize")
                     | ("", "persistentvolumeclaims", "" | "status")
                     | ("", "services", "")
                     | ("resource.k8s.io", "resourceclaims", "")
             ),
-            Operation::Delete | Operation::Connect => false,
+            AdmissionOperation::Delete | AdmissionOperation::Connect => false,
         };
         is_supported_resource && changes_usage
     }
@@ -228,10 +228,10 @@ mod tests {
         let (options, user) = (WriteOptions::default(), UserInfo::default());
         let mut request = testing::create_request(resource, new.clone(), &options, &user);
         if old.is_some() {
-            request.operation = Operation::Update;
+            request.operation = AdmissionOperation::Update;
             request.old_object = old;
         }
-        let plugin = ResourceQuota::default();
+        let plugin = ResourceQuotaAdmission::default();
         assert!(plugin.handles(&request));
         let objects = testing::fake_reader(vec![("", "resourcequotas", "ns", quota.clone())]);
         let mut cx = testing::context(&objects);

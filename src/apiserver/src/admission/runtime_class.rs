@@ -1,4 +1,4 @@
-//! The `RuntimeClass` admission plugin: applies the overhead and the scheduling constraints of a RuntimeClass to a new pod.
+//! The `RuntimeClassAdmission` admission plugin: applies the overhead and the scheduling constraints of a RuntimeClass to a new pod.
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
@@ -7,10 +7,10 @@ use serde_json::Value;
 
 use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, append_to_list};
 
-pub(super) struct RuntimeClass;
+pub(super) struct RuntimeClassAdmission;
 
 #[async_trait]
-impl AdmissionPlugin for RuntimeClass {
+impl AdmissionPlugin for RuntimeClassAdmission {
     fn name(&self) -> &'static str {
         "RuntimeClass"
     }
@@ -91,7 +91,12 @@ mod tests {
         let class = json!({"metadata": {"name": "rc"}, "overhead": {"podFixed": {"cpu": "1"}},
             "scheduling": {"nodeSelector": {"a": "b"}}});
         let objects = testing::fake_reader(vec![("node.k8s.io", "runtimeclasses", "", class)]);
-        testing::admit(&RuntimeClass, &objects, known::pods(), testing::pod(spec))
+        testing::admit(
+            &RuntimeClassAdmission,
+            &objects,
+            known::pods(),
+            testing::pod(spec),
+        )
     }
 
     #[test]

@@ -43,7 +43,7 @@ pub(super) mod testing {
     use kontiki_api::{UserInfo, catalogue};
 
     use super::*;
-    use crate::admission::{AdmissionPlugin, Operation, testing};
+    use crate::admission::{AdmissionOperation, AdmissionPlugin, testing};
     use crate::options::WriteOptions;
 
     /// Validates a write to a certificate signing request by a user with one verb on one signer.
@@ -68,7 +68,7 @@ pub(super) mod testing {
             )
         };
         if old.is_some() {
-            request.operation = Operation::Update;
+            request.operation = AdmissionOperation::Update;
         }
         let is_authorized =
             |a: &Attributes<'_>| (a.verb, a.name) == permission && a.resource == "signers";

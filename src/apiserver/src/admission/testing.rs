@@ -13,12 +13,12 @@ use serde_json::{Value, json};
 
 use super::webhook::KindVersions;
 use super::{
-    AdmissionChain, AdmissionConfiguration, AdmissionContext, AdmissionEffects, AdmissionPlugin,
-    AdmissionRequest, NamespaceReader, Operation, Reinvocation,
+    AdmissionChain, AdmissionConfiguration, AdmissionContext, AdmissionEffects, AdmissionOperation,
+    AdmissionPlugin, AdmissionRequest, NamespaceReader, Reinvocation,
 };
 use crate::metrics::AdmissionMetrics;
 use crate::options::WriteOptions;
-use crate::service_endpoints::{EndpointDialer, ServiceEndpoint, Stream};
+use crate::service_endpoints::{EndpointDialer, EndpointStream, ServiceEndpoint};
 use crate::webhook_client::WebhookClient;
 use kontiki_api::FakeObjectReader;
 use kontiki_auth::authorizer::rbac::RbacAuthorizer;
@@ -67,7 +67,7 @@ struct UnreachableDialer;
 
 #[async_trait]
 impl EndpointDialer for UnreachableDialer {
-    async fn dial(&self, _: &ServiceEndpoint) -> Result<Box<dyn Stream>, String> {
+    async fn dial(&self, _: &ServiceEndpoint) -> Result<Box<dyn EndpointStream>, String> {
         Err("there is no network".into())
     }
 }
@@ -131,7 +131,7 @@ pub(super) fn create_request<'a>(
     user: &'a UserInfo,
 ) -> AdmissionRequest<'a> {
     AdmissionRequest {
-        operation: Operation::Create,
+        operation: AdmissionOperation::Create,
         resource,
         subresource: "",
         namespace: "ns",
@@ -165,7 +165,7 @@ pub(super) fn admit_write(
     let (options, user) = (WriteOptions::default(), UserInfo::default());
     let mut request = create_request(resource, object, &options, &user);
     if old.is_some() {
-        request.operation = Operation::Update;
+        request.operation = AdmissionOperation::Update;
         request.old_object = old;
     }
     assert!(plugin.handles(&request), "{} does not run", plugin.name());

@@ -13,7 +13,7 @@ use kontiki_registry::{PolicyDecision, PolicyRefusal};
 use serde_json::json;
 
 use super::policy::{
-    AdmissionPolicies, ConfigurationError, Invocation, RequestView, matching_invocations,
+    AdmissionPolicies, Invocation, PolicyConfigurationError, RequestView, matching_invocations,
 };
 use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
 
@@ -75,7 +75,7 @@ fn view_of<'a, 'r>(views: &'a Views<'r>, resource: &Resource) -> Option<&'a Requ
 
 /// Evaluates the policies, and returns the error of the first one that denies the request.
 fn evaluate_policies(
-    found: Vec<Result<Invocation, ConfigurationError>>,
+    found: Vec<Result<Invocation, PolicyConfigurationError>>,
     views: &Views<'_>,
     request: &AdmissionRequest<'_>,
     cx: &mut AdmissionContext<'_>,

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 use super::{Aggregator, ExtensionRequest, privileged_aggregator_user};
 use crate::api_services::{APIREGISTRATION_GROUP, ApiService, ServerReference};
-use crate::engine::{RequestContext, SERVER_FIELD_MANAGER, Target, WritablePart};
+use crate::engine::{RequestContext, SERVER_FIELD_MANAGER, TargetObject, WritablePart};
 use crate::options::WriteOptions;
 
 /// The number of concurrent checks, so that a server that hangs does not delay the others for long.
@@ -272,7 +272,7 @@ impl AvailabilityController {
             return Ok(());
         };
         object["status"] = status;
-        let target = Target {
+        let target = TargetObject {
             kind: &kind,
             namespace: "",
             name,

@@ -29,7 +29,7 @@ use super::Aggregator;
 use crate::api_services::ServerReference;
 use crate::body::BodyError;
 use crate::engine::Engine;
-use crate::service_endpoints::{self, ConnectionExecutor, EndpointDialer, Stream};
+use crate::service_endpoints::{self, ConnectionExecutor, EndpointDialer, EndpointStream};
 
 /// The timeout for connecting, including the TLS handshake.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(10);
@@ -39,12 +39,12 @@ const IDLE_CONNECTIONS_MAX: usize = 8;
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The body of a request to an extension server.
-pub(super) type RequestBody = BoxBody<Bytes, BodyError>;
+pub(super) type ExtensionRequestBody = BoxBody<Bytes, BodyError>;
 
 /// Sends requests to an extension server. Connections are kept for the next requests.
 pub(crate) struct ExtensionClient {
     pub(super) server: ServerReference,
-    http: Client<Connector, RequestBody>,
+    http: Client<ExtensionConnector, ExtensionRequestBody>,
 }
 
 impl ExtensionClient {
@@ -57,7 +57,7 @@ impl ExtensionClient {
         server: &ServerReference,
     ) -> Result<ExtensionClient, String> {
         let tls = tls_config(server, &aggregator.front_proxy_certificate)?;
-        let connector = Connector(Arc::new(ConnectorConfig {
+        let connector = ExtensionConnector(Arc::new(ConnectorConfig {
             engine: aggregator.engine.clone(),
             dialer: aggregator.dialer.clone(),
             tls: TlsConnector::from(Arc::new(tls)),
@@ -88,7 +88,7 @@ impl ExtensionClient {
     /// Sends a request and returns the response, whose body is still to be read.
     pub(super) async fn send(
         &self,
-        request: Request<RequestBody>,
+        request: Request<ExtensionRequestBody>,
     ) -> Result<Response<Incoming>, String> {
         let response = self.http.request(request).await;
         response.map_err(|e| error_text(&e))
@@ -129,7 +129,7 @@ fn error_text(e: &ClientError) -> String {
 
 /// Connects to the extension server.
 #[derive(Clone)]
-struct Connector(Arc<ConnectorConfig>);
+struct ExtensionConnector(Arc<ConnectorConfig>);
 
 struct ConnectorConfig {
     engine: Arc<Engine>,
@@ -157,7 +157,7 @@ impl ConnectorConfig {
     }
 }
 
-impl Service<Uri> for Connector {
+impl Service<Uri> for ExtensionConnector {
     type Response = TokioIo<TlsConnection>;
     type Error = String;
     type Future = BoxFuture<'static, Result<Self::Response, String>>;
@@ -173,7 +173,7 @@ impl Service<Uri> for Connector {
 }
 
 /// A connection to an extension server.
-struct TlsConnection(TlsStream<Box<dyn Stream>>);
+struct TlsConnection(TlsStream<Box<dyn EndpointStream>>);
 
 impl Connection for TlsConnection {
     fn connected(&self) -> Connected {

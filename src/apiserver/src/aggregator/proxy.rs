@@ -12,7 +12,7 @@ use kontiki_api::{ApiError, UserInfo};
 use kontiki_pki::ca::FRONT_PROXY_COMMON_NAME;
 use percent_encoding::percent_decode_str;
 
-use super::client::RequestBody;
+use super::client::ExtensionRequestBody;
 use super::{Aggregator, identity};
 use crate::api_services::ApiService;
 use crate::body::{Body, BodyError};
@@ -84,7 +84,7 @@ impl Aggregator {
 fn build_forwarded_request(
     user: &UserInfo,
     mut req: Request<Incoming>,
-) -> Result<(Request<RequestBody>, Option<OnUpgrade>), String> {
+) -> Result<(Request<ExtensionRequestBody>, Option<OnUpgrade>), String> {
     let is_upgrade = req.headers().contains_key(UPGRADE);
     let upgrade = is_upgrade.then(|| hyper::upgrade::on(&mut req));
     let (mut head, body) = req.into_parts();

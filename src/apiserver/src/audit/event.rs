@@ -1,4 +1,4 @@
-//! The events of the audit log (`audit.k8s.io/v1`, kind `Event`), and their encoding as lines of JSON. No I/O.
+//! The events of the audit log (`audit.k8s.io/v1`, kind `AuditEvent`), and their encoding as lines of JSON. No I/O.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use super::policy::{Decision, Level, Stage};
+use super::policy::{AuditLevel, AuditStage, Decision};
 use crate::cache::Entry;
 use crate::kind::Kind;
 
@@ -70,7 +70,7 @@ pub(crate) struct ObjectReference {
 
 /// An object of a request or response. It is encoded when its event is written.
 #[derive(Clone)]
-pub(super) enum Payload {
+pub(super) enum AuditPayload {
     /// The body of a request or response, with its content type.
     Body(String, Bytes),
     /// An object as it is stored.
@@ -81,24 +81,24 @@ pub(super) enum Payload {
 
 /// The data that is collected while a request is served.
 #[derive(Clone, Default)]
-pub(super) struct Outcome {
+pub(super) struct AuditedOutcome {
     pub(super) impersonated_user: Option<UserInfo>,
     /// The name, UID and resourceVersion in the request body; used where the path has none.
     pub(super) body_object_reference: ObjectReference,
     pub(super) annotations: BTreeMap<String, String>,
     /// `metav1.Status`
     pub(super) status: Option<Value>,
-    pub(super) request_object: Option<Payload>,
-    pub(super) response_object: Option<Payload>,
+    pub(super) request_object: Option<AuditPayload>,
+    pub(super) response_object: Option<AuditPayload>,
 }
 
 /// An event that is to be written.
-pub(super) struct Event {
+pub(super) struct AuditEvent {
     pub(super) request: Arc<RequestMetadata>,
     pub(super) decision: Decision,
-    pub(super) stage: Stage,
+    pub(super) stage: AuditStage,
     pub(super) time: Timestamp,
-    pub(super) outcome: Outcome,
+    pub(super) outcome: AuditedOutcome,
 }
 
 /// The source addresses of a request: those in proxy headers, which the client can forge, then the peer address of the connection.
@@ -135,10 +135,10 @@ pub(crate) fn user_agent(headers: &HeaderMap) -> String {
 struct EventBody<'a> {
     kind: &'static str,
     api_version: &'static str,
-    level: Level,
+    level: AuditLevel,
     #[serde(rename = "auditID")]
     audit_id: &'a str,
-    stage: Stage,
+    stage: AuditStage,
     #[serde(rename = "requestURI")]
     request_uri: &'a str,
     verb: &'a str,
@@ -163,7 +163,7 @@ struct EventBody<'a> {
     annotations: &'a BTreeMap<String, String>,
 }
 
-impl Event {
+impl AuditEvent {
     /// The memory that the event keeps in use, in bytes; an estimate.
     pub(super) fn estimated_bytes(&self) -> usize {
         let annotations = self.outcome.annotations.iter();
@@ -177,7 +177,7 @@ impl Event {
 
     fn object_bytes(&self) -> usize {
         let payloads = [&self.outcome.request_object, &self.outcome.response_object];
-        payloads.into_iter().flatten().map(Payload::len).sum()
+        payloads.into_iter().flatten().map(AuditPayload::len).sum()
     }
 
     /// Omits the objects if they exceed [`OBJECT_BYTES_MAX`], and marks the event as truncated.
@@ -195,7 +195,7 @@ impl Event {
         let (request, outcome) = (&*self.request, &self.outcome);
         let user = |u: &UserInfo| u.to_value();
         let omits_managed_fields = self.decision.omits_managed_fields;
-        let encoded = |p: &Payload| p.encode(omits_managed_fields);
+        let encoded = |p: &AuditPayload| p.encode(omits_managed_fields);
         let body = EventBody {
             kind: "Event",
             api_version: "audit.k8s.io/v1",
@@ -255,27 +255,27 @@ impl ObjectReference {
     }
 }
 
-impl Payload {
+impl AuditPayload {
     /// An object that is not stored.
-    pub(super) fn json(object: &Value) -> Payload {
-        Payload::Body("application/json".into(), object.to_string().into())
+    pub(super) fn json(object: &Value) -> AuditPayload {
+        AuditPayload::Body("application/json".into(), object.to_string().into())
     }
 
     fn len(&self) -> usize {
         match self {
-            Payload::Body(_, body) | Payload::Stored(_, body) => body.len(),
-            Payload::List(_, _, entries) => entries.iter().map(|e| e.bytes().len()).sum(),
+            AuditPayload::Body(_, body) | AuditPayload::Stored(_, body) => body.len(),
+            AuditPayload::List(_, _, entries) => entries.iter().map(|e| e.bytes().len()).sum(),
         }
     }
 
     /// Encodes the object as JSON on one line; `None` if the body is not an object.
     fn encode(&self, omits_managed_fields: bool) -> Option<Box<RawValue>> {
         let text = match self {
-            Payload::Body(content_type, body) => {
+            AuditPayload::Body(content_type, body) => {
                 object_text(parse(content_type, body)?, omits_managed_fields)
             }
-            Payload::Stored(kind, bytes) => stored_text(kind, bytes, omits_managed_fields),
-            Payload::List(kind, revision, entries) => {
+            AuditPayload::Stored(kind, bytes) => stored_text(kind, bytes, omits_managed_fields),
+            AuditPayload::List(kind, revision, entries) => {
                 let items = entries.iter();
                 let items = items.map(|e| stored_text(kind, e.bytes(), omits_managed_fields));
                 let items: Vec<String> = items.collect();
@@ -325,7 +325,7 @@ mod tests {
     fn unstored_response_objects_count_toward_the_queue_size() {
         let long = "x".repeat(10 * EVENT_BYTES);
         let review = json!({"kind": "SubjectAccessReview", "status": {"reason": long}});
-        let payload = Payload::json(&review);
+        let payload = AuditPayload::json(&review);
         assert!(payload.len() > long.len());
         let encoded = payload.encode(true).expect("JSON");
         assert_eq!(encoded.get(), review.to_string());

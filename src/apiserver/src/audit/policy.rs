@@ -11,7 +11,7 @@ const KIND: &str = "Policy";
 
 /// How much of a request is logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum Level {
+pub(super) enum AuditLevel {
     None,
     /// The user, the action and the result, without bodies.
     Metadata,
@@ -23,7 +23,7 @@ pub(super) enum Level {
 
 /// The point at which an event is logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Stage {
+pub(super) enum AuditStage {
     RequestReceived,
     /// The response headers of a long-running request (a watch, or a connection to a pod or node) have been sent.
     ResponseStarted,
@@ -39,17 +39,17 @@ pub struct AuditPolicy {
     kind: String,
     #[serde(default, rename = "metadata")]
     _metadata: Value,
-    rules: Vec<Rule>,
+    rules: Vec<AuditRule>,
     #[serde(default)]
-    omit_stages: Vec<Stage>,
+    omit_stages: Vec<AuditStage>,
     #[serde(default)]
     omit_managed_fields: bool,
 }
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Rule {
-    level: Level,
+struct AuditRule {
+    level: AuditLevel,
     #[serde(default)]
     users: Vec<String>,
     #[serde(default)]
@@ -63,7 +63,7 @@ struct Rule {
     #[serde(default, rename = "nonResourceURLs")]
     non_resource_urls: Vec<String>,
     #[serde(default)]
-    omit_stages: Vec<Stage>,
+    omit_stages: Vec<AuditStage>,
     omit_managed_fields: Option<bool>,
 }
 
@@ -86,19 +86,19 @@ pub struct AuditPolicyError(String);
 /// The level and stages that the policy selects for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Decision {
-    pub(super) level: Level,
+    pub(super) level: AuditLevel,
     pub(super) omits_managed_fields: bool,
-    /// A bit for each [`Stage`].
+    /// A bit for each [`AuditStage`].
     omitted_stages: u8,
 }
 
 impl Decision {
-    pub(super) fn omits(self, stage: Stage) -> bool {
+    pub(super) fn omits(self, stage: AuditStage) -> bool {
         self.omitted_stages & stage_bit(stage) != 0
     }
 }
 
-fn stage_bit(stage: Stage) -> u8 {
+fn stage_bit(stage: AuditStage) -> u8 {
     1 << stage as u8
 }
 
@@ -158,7 +158,7 @@ impl AuditPolicy {
         let omitted = rule.map_or(&[][..], |r| r.omit_stages.as_slice()).iter();
         let omitted = omitted.chain(&self.omit_stages);
         Decision {
-            level: rule.map_or(Level::None, |r| r.level),
+            level: rule.map_or(AuditLevel::None, |r| r.level),
             omits_managed_fields: rule
                 .and_then(|r| r.omit_managed_fields)
                 .unwrap_or(self.omit_managed_fields),
@@ -167,7 +167,7 @@ impl AuditPolicy {
     }
 }
 
-impl Rule {
+impl AuditRule {
     fn validate(&self, path: &Path, errors: &mut Vec<Error>) {
         let urls = path.child("nonResourceURLs");
         for (i, url) in self.non_resource_urls.iter().enumerate() {
@@ -321,36 +321,45 @@ mod tests {
         };
         let level = |user, a: &Attributes<'_>| policy.evaluate(user, a).level;
         let mut watch = resource("", "services", "");
-        assert_eq!(level(Some(&admin), &watch), Level::RequestResponse);
-        assert_eq!(level(None, &watch), Level::None);
+        assert_eq!(level(Some(&admin), &watch), AuditLevel::RequestResponse);
+        assert_eq!(level(None, &watch), AuditLevel::None);
         for (a, expected) in [
-            (path("/healthz/ping"), Level::None),
-            (path("/version/x"), Level::RequestResponse),
-            (resource("", "secrets", ""), Level::Metadata),
-            (resource("", "secrets", "status"), Level::RequestResponse),
-            (resource("", "pods", "log"), Level::Metadata),
-            (resource("", "serviceaccounts", "token"), Level::Metadata),
-            (resource("", "configmaps", ""), Level::None),
-            (resource("apps", "deployments", "scale"), Level::Request),
+            (path("/healthz/ping"), AuditLevel::None),
+            (path("/version/x"), AuditLevel::RequestResponse),
+            (resource("", "secrets", ""), AuditLevel::Metadata),
+            (
+                resource("", "secrets", "status"),
+                AuditLevel::RequestResponse,
+            ),
+            (resource("", "pods", "log"), AuditLevel::Metadata),
+            (
+                resource("", "serviceaccounts", "token"),
+                AuditLevel::Metadata,
+            ),
+            (resource("", "configmaps", ""), AuditLevel::None),
+            (
+                resource("apps", "deployments", "scale"),
+                AuditLevel::Request,
+            ),
             (
                 resource("coordination.k8s.io", "leases", ""),
-                Level::Request,
+                AuditLevel::Request,
             ),
         ] {
             assert_eq!(level(Some(&admin), &a), expected, "{a:?}");
         }
         watch.verb = "watch";
-        assert_eq!(level(Some(&proxy), &watch), Level::None);
+        assert_eq!(level(Some(&proxy), &watch), AuditLevel::None);
         let secret = policy.evaluate(None, &resource("", "secrets", ""));
         let omits = [
-            Stage::RequestReceived,
-            Stage::Panic,
-            Stage::ResponseComplete,
+            AuditStage::RequestReceived,
+            AuditStage::Panic,
+            AuditStage::ResponseComplete,
         ];
         assert_eq!(omits.map(|s| secret.omits(s)), [true, true, false]);
         assert!(!secret.omits_managed_fields);
         let deployment = policy.evaluate(None, &resource("apps", "deployments", ""));
-        assert!(deployment.omits_managed_fields && !deployment.omits(Stage::Panic));
+        assert!(deployment.omits_managed_fields && !deployment.omits(AuditStage::Panic));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::AuditMetrics;
-use super::event::Event;
+use super::event::AuditEvent;
 use super::log_file::LogFile;
 
 /// The maximum number of queued events (upstream's `--audit-log-batch-buffer-size`).
@@ -27,13 +27,13 @@ const STOP_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The events that wait to be written.
 pub(super) struct EventQueue {
-    events: mpsc::Sender<Event>,
+    events: mpsc::Sender<AuditEvent>,
     log: Arc<Log>,
 }
 
 /// Writes the events of a queue.
 pub(super) struct EventWriter {
-    events: mpsc::Receiver<Event>,
+    events: mpsc::Receiver<AuditEvent>,
     log: Arc<Log>,
 }
 
@@ -64,7 +64,7 @@ pub(super) fn queue(file: LogFile, metrics: AuditMetrics) -> (EventQueue, EventW
 
 impl EventQueue {
     /// Adds an event. It is dropped and counted if the queue is full.
-    pub(super) fn push(&self, mut event: Event) {
+    pub(super) fn push(&self, mut event: AuditEvent) {
         // An event with a large list would never fit into the queue, and its request would leave no trace.
         event.omit_large_objects();
         let log = &self.log;
@@ -90,7 +90,7 @@ impl Log {
         }
     }
 
-    fn write(&self, batch: Vec<Event>) {
+    fn write(&self, batch: Vec<AuditEvent>) {
         let count = batch.len() as u64;
         let mut lines = Vec::new();
         for event in batch {
@@ -137,12 +137,12 @@ impl EventWriter {
     }
 
     /// Encodes and writes events outside of the async runtime.
-    async fn write(&self, batch: Vec<Event>) {
+    async fn write(&self, batch: Vec<AuditEvent>) {
         if batch.is_empty() {
             return;
         }
         let (count, log) = (batch.len() as u64, self.log.clone());
-        let batch_bytes: usize = batch.iter().map(Event::estimated_bytes).sum();
+        let batch_bytes: usize = batch.iter().map(AuditEvent::estimated_bytes).sum();
         let written = tokio::task::spawn_blocking(move || log.write(batch)).await;
         self.log
             .queued_bytes

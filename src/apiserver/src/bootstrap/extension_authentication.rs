@@ -6,15 +6,15 @@ use kontiki_pki::ca::FRONT_PROXY_COMMON_NAME;
 use serde_json::{Value, json};
 
 use super::{BootstrapObject, FIELD_MANAGER, server_request_context};
-use crate::config::Config;
-use crate::engine::{Engine, Target, WritablePart};
+use crate::config::ApiServerConfig;
+use crate::engine::{Engine, TargetObject, WritablePart};
 use crate::patches::Patch;
 
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "extension-apiserver-authentication";
 
 /// The data of the ConfigMap. Lists are encoded as JSON strings.
-fn data(config: &Config) -> Value {
+fn data(config: &ApiServerConfig) -> Value {
     let list = |item: &str| json!([item]).to_string();
     json!({
         "client-ca-file": config.client_ca_pem,
@@ -26,7 +26,7 @@ fn data(config: &Config) -> Value {
     })
 }
 
-pub(super) fn config_map(config: &Config) -> BootstrapObject {
+pub(super) fn config_map(config: &ApiServerConfig) -> BootstrapObject {
     BootstrapObject {
         group: "",
         plural: "configmaps",
@@ -36,7 +36,10 @@ pub(super) fn config_map(config: &Config) -> BootstrapObject {
 }
 
 /// Adds the keys that an earlier release did not write. Existing keys are kept, because an administrator may have added a CA.
-pub(super) async fn add_missing_keys(engine: &Engine, config: &Config) -> Result<(), ApiError> {
+pub(super) async fn add_missing_keys(
+    engine: &Engine,
+    config: &ApiServerConfig,
+) -> Result<(), ApiError> {
     let kind = engine.kinds().kind_in_storage_version("", "configmaps");
     let kind = kind.expect("the resource is in the catalogue");
     let Some(entry) = kind.cache.get(NAMESPACE, NAME) else {
@@ -49,7 +52,7 @@ pub(super) async fn add_missing_keys(engine: &Engine, config: &Config) -> Result
     if entries.is_empty() {
         return Ok(());
     }
-    let target = Target {
+    let target = TargetObject {
         kind: &kind,
         namespace: NAMESPACE,
         name: NAME,

@@ -1,4 +1,4 @@
-//! [`Event`]: a change of a cached object with its encoded watch event, which all watchers share. [`WatcherEvent`] is the event as one watcher
+//! [`CacheEvent`]: a change of a cached object with its encoded watch event, which all watchers share. [`WatcherEvent`] is the event as one watcher
 //! receives it. No I/O.
 
 use std::sync::{Arc, OnceLock};
@@ -40,7 +40,7 @@ impl EventKind {
 const FRAME_SUFFIX: &[u8] = b"}\n";
 
 /// A change of an object.
-pub(crate) struct Event {
+pub(crate) struct CacheEvent {
     /// The revision of the change.
     pub(crate) revision: u64,
     /// The type for watchers without selectors.
@@ -59,7 +59,7 @@ pub(crate) struct Event {
     as_protobuf: OnceLock<Bytes>,
 }
 
-impl Event {
+impl CacheEvent {
     /// The event for a created or updated object. `form` is the API version and CRD revision of a custom resource; `None` for built-in
     /// kinds.
     pub(super) fn for_write(
@@ -69,7 +69,7 @@ impl Event {
         revision: u64,
         old: Option<Arc<Entry>>,
         (strategy, form): (&dyn Strategy, Option<FormId>),
-    ) -> Result<Event, EntryError> {
+    ) -> Result<CacheEvent, EntryError> {
         let (served, frame) = ServedJson::with_prefix_and_suffix(
             stored,
             revision,
@@ -79,7 +79,7 @@ impl Event {
         let new = Some(Arc::new(Entry::with_served(
             object_key, stored, revision, served, strategy, form,
         )?));
-        Ok(Event {
+        Ok(CacheEvent {
             revision,
             kind,
             new,
@@ -91,12 +91,12 @@ impl Event {
         })
     }
 
-    pub(super) fn for_deletion(old: Arc<Entry>, revision: u64) -> Event {
+    pub(super) fn for_deletion(old: Arc<Entry>, revision: u64) -> CacheEvent {
         let object = old.served_json.at_revision(revision);
         let frame = encode_frame(EventKind::Deleted, &object);
         let as_deleted = OnceLock::from((object, frame.clone()));
         let kind = EventKind::Deleted;
-        Event {
+        CacheEvent {
             revision,
             kind,
             new: None,
@@ -157,14 +157,14 @@ pub(crate) struct WatcherEvent {
 
 #[derive(Clone)]
 enum DeliverySource {
-    Change(Arc<Event>),
+    Change(Arc<CacheEvent>),
     InitialState(Arc<Entry>),
     /// A change of a custom resource that was converted to the watcher's version, with the revision of the change.
     Converted(Arc<Entry>, u64),
 }
 
 impl WatcherEvent {
-    pub(crate) fn for_change(kind: EventKind, event: Arc<Event>) -> WatcherEvent {
+    pub(crate) fn for_change(kind: EventKind, event: Arc<CacheEvent>) -> WatcherEvent {
         WatcherEvent {
             event_type: kind,
             source: DeliverySource::Change(event),
@@ -192,7 +192,7 @@ impl WatcherEvent {
     }
 
     /// The event, unless this is an object of the initial state.
-    pub(crate) fn event(&self) -> Option<&Arc<Event>> {
+    pub(crate) fn event(&self) -> Option<&Arc<CacheEvent>> {
         match &self.source {
             DeliverySource::Change(event) => Some(event),
             DeliverySource::InitialState(_) | DeliverySource::Converted(..) => None,

@@ -1,16 +1,16 @@
-//! [`Filter`]: matches cached objects and events against the namespace, label selector and field selector of a list or watch. No I/O.
+//! [`CacheFilter`]: matches cached objects and events against the namespace, label selector and field selector of a list or watch. No I/O.
 
 use std::sync::Arc;
 
 use kontiki_api::{Resource, field_selector, labels};
 
 use super::entry::Entry;
-use super::event::{Event, EventKind, WatcherEvent};
+use super::event::{CacheEvent, EventKind, WatcherEvent};
 use crate::keys;
 
 /// Namespace, labels and fields that an object must have.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Filter {
+pub(crate) struct CacheFilter {
     namespace: Box<str>,
     labels: labels::Selector,
     fields: field_selector::Selector,
@@ -19,7 +19,7 @@ pub(crate) struct Filter {
 
 /// The most selective part of a filter that watchers are indexed by.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Scope {
+pub(super) enum WatchScope {
     All,
     Namespace(Box<str>),
     /// One object: `NAMESPACE/NAME`, or `NAME` if it is cluster-scoped.
@@ -44,20 +44,20 @@ impl ResourceScope {
     }
 }
 
-impl Filter {
+impl CacheFilter {
     /// `namespace` is empty for all namespaces and for cluster-scoped resources.
     pub(crate) fn new(
         namespace: &str,
         labels: labels::Selector,
         fields: field_selector::Selector,
         scope: ResourceScope,
-    ) -> Filter {
+    ) -> CacheFilter {
         let cluster_scoped = scope == ResourceScope::Cluster;
         let namespace = match fields.required_value("metadata.namespace") {
             Some(ns) if namespace.is_empty() && !cluster_scoped => ns.into(),
             _ => namespace.into(),
         };
-        Filter {
+        CacheFilter {
             namespace,
             labels,
             fields,
@@ -66,20 +66,20 @@ impl Filter {
     }
 
     /// All objects of a namespace; an empty one stands for all namespaces.
-    pub(crate) fn namespaced(namespace: &str) -> Filter {
-        Filter {
+    pub(crate) fn namespaced(namespace: &str) -> CacheFilter {
+        CacheFilter {
             namespace: namespace.into(),
-            ..Filter::default()
+            ..CacheFilter::default()
         }
     }
 
     /// The part of the filter that does not depend on the API version: the namespace and the name.
-    pub(crate) fn namespace_and_name_only(&self) -> Filter {
+    pub(crate) fn namespace_and_name_only(&self) -> CacheFilter {
         let mut fields = self.fields.clone();
         fields
             .terms
             .retain(|t| matches!(&*t.field, "metadata.name" | "metadata.namespace"));
-        Filter {
+        CacheFilter {
             namespace: self.namespace.clone(),
             labels: labels::Selector::default(),
             fields,
@@ -111,22 +111,22 @@ impl Filter {
 
     /// Whether the filter selects the objects of one node.
     pub(crate) fn selects_node(&self) -> bool {
-        matches!(self.index_scope(), Scope::Node(_))
+        matches!(self.index_scope(), WatchScope::Node(_))
     }
 
-    pub(super) fn index_scope(&self) -> Scope {
+    pub(super) fn index_scope(&self) -> WatchScope {
         if let Some(p) = self.single_object_key() {
-            Scope::Object(p.into())
+            WatchScope::Object(p.into())
         } else if let Some(node) = self
             .fields
             .required_value("spec.nodeName")
             .filter(|n| !n.is_empty())
         {
-            Scope::Node(node.into())
+            WatchScope::Node(node.into())
         } else if self.namespace.is_empty() {
-            Scope::All
+            WatchScope::All
         } else {
-            Scope::Namespace(self.namespace.clone())
+            WatchScope::Namespace(self.namespace.clone())
         }
     }
 
@@ -138,7 +138,7 @@ impl Filter {
     }
 
     /// The event as a watcher with this filter gets it, or `None`.
-    pub(crate) fn event_for_watcher(&self, event: &Arc<Event>) -> Option<WatcherEvent> {
+    pub(crate) fn event_for_watcher(&self, event: &Arc<CacheEvent>) -> Option<WatcherEvent> {
         let kind = self.event_kind(event.old.as_deref(), event.new.as_deref())?;
         Some(WatcherEvent::for_change(kind, event.clone()))
     }

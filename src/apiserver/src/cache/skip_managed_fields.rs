@@ -8,22 +8,22 @@ use serde_json::{Map, Value};
 
 /// The nesting level of the JSON object being parsed, on the path to `metadata.managedFields`.
 #[derive(Clone, Copy)]
-enum Level {
+enum NestingLevel {
     Object,
     Metadata,
 }
 
 /// Parses a stored object.
 pub(super) fn parse(json: &[u8]) -> Result<Value, serde_json::Error> {
-    Level::Object.deserialize(&mut serde_json::Deserializer::from_slice(json))
+    NestingLevel::Object.deserialize(&mut serde_json::Deserializer::from_slice(json))
 }
 
 /// Parses the metadata at the start of `json`, and ignores the bytes after it.
 pub(super) fn parse_metadata(json: &[u8]) -> Result<Value, serde_json::Error> {
-    Level::Metadata.deserialize(&mut serde_json::Deserializer::from_slice(json))
+    NestingLevel::Metadata.deserialize(&mut serde_json::Deserializer::from_slice(json))
 }
 
-impl<'de> DeserializeSeed<'de> for Level {
+impl<'de> DeserializeSeed<'de> for NestingLevel {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Value, D::Error> {
@@ -31,7 +31,7 @@ impl<'de> DeserializeSeed<'de> for Level {
     }
 }
 
-impl<'de> Visitor<'de> for Level {
+impl<'de> Visitor<'de> for NestingLevel {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -42,8 +42,10 @@ impl<'de> Visitor<'de> for Level {
         let mut map = Map::new();
         while let Some(key) = from.next_key::<String>()? {
             let value = match (self, key.as_str()) {
-                (Level::Object, "metadata") => from.next_value_seed(Level::Metadata)?,
-                (Level::Metadata, "managedFields") => {
+                (NestingLevel::Object, "metadata") => {
+                    from.next_value_seed(NestingLevel::Metadata)?
+                }
+                (NestingLevel::Metadata, "managedFields") => {
                     from.next_value::<IgnoredAny>()?;
                     continue;
                 }

@@ -52,9 +52,9 @@ async fn put_or_delete_pod(store: &dyn Store, name: &str, value: Option<bytes::B
         .expect("written");
 }
 
-fn filter(labels: &str, fields: &str) -> Filter {
+fn filter(labels: &str, fields: &str) -> CacheFilter {
     let l = labels::Selector::parse(labels).expect("labels");
-    Filter::new(
+    CacheFilter::new(
         "ns",
         l,
         field_selector::Selector::parse(fields).expect("fields"),
@@ -262,7 +262,7 @@ async fn a_reload_ends_watches_and_expires_older_revisions() {
     let mut watch = cache
         .subscribe(filter("", ""), WatchStart::After(50), 50)
         .expect("watch");
-    let change = Change {
+    let change = StoreChange {
         revision: Revision(51),
         key: keys::object("/registry/core/pods/", "ns", "gone"),
         value: Some(encoded_pod("gone", "x", "")),

@@ -6,20 +6,20 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 
-use super::event::{Event, WatcherEvent};
-use super::filter::{Filter, Scope};
+use super::event::{CacheEvent, WatcherEvent};
+use super::filter::{CacheFilter, WatchScope};
 use crate::keys;
 
 struct Watcher {
     id: u64,
-    filter: Filter,
+    filter: CacheFilter,
     queue: mpsc::Sender<WatcherEvent>,
 }
 
 #[derive(Default)]
 pub(super) struct Watchers {
     next_id: u64,
-    scopes: HashMap<u64, Scope>,
+    scopes: HashMap<u64, WatchScope>,
     unindexed: Vec<Watcher>,
     by_namespace: HashMap<Box<str>, Vec<Watcher>>,
     /// Watchers of a single object, by `NAMESPACE/NAME` or, if it is cluster-scoped, `NAME`.
@@ -33,24 +33,24 @@ impl Watchers {
         self.scopes.len()
     }
 
-    pub(super) fn add(&mut self, filter: Filter, queue: mpsc::Sender<WatcherEvent>) -> u64 {
+    pub(super) fn add(&mut self, filter: CacheFilter, queue: mpsc::Sender<WatcherEvent>) -> u64 {
         self.next_id += 1;
         let id = self.next_id;
         let scope = filter.index_scope();
         let watcher = Watcher { id, filter, queue };
         match &scope {
-            Scope::All => self.unindexed.push(watcher),
-            Scope::Namespace(k) => self
+            WatchScope::All => self.unindexed.push(watcher),
+            WatchScope::Namespace(k) => self
                 .by_namespace
                 .entry(k.clone())
                 .or_default()
                 .push(watcher),
-            Scope::Object(k) => self
+            WatchScope::Object(k) => self
                 .by_object_key
                 .entry(k.clone())
                 .or_default()
                 .push(watcher),
-            Scope::Node(k) => self.by_node.entry(k.clone()).or_default().push(watcher),
+            WatchScope::Node(k) => self.by_node.entry(k.clone()).or_default().push(watcher),
         }
         self.scopes.insert(id, scope);
         id
@@ -66,10 +66,10 @@ impl Watchers {
             }
         };
         match self.scopes.remove(&id) {
-            Some(Scope::All) => self.unindexed.retain(|w| w.id != id),
-            Some(Scope::Namespace(k)) => drop_from(&mut self.by_namespace, k),
-            Some(Scope::Object(k)) => drop_from(&mut self.by_object_key, k),
-            Some(Scope::Node(k)) => drop_from(&mut self.by_node, k),
+            Some(WatchScope::All) => self.unindexed.retain(|w| w.id != id),
+            Some(WatchScope::Namespace(k)) => drop_from(&mut self.by_namespace, k),
+            Some(WatchScope::Object(k)) => drop_from(&mut self.by_object_key, k),
+            Some(WatchScope::Node(k)) => drop_from(&mut self.by_node, k),
             None => {}
         }
     }
@@ -85,7 +85,7 @@ impl Watchers {
     }
 
     /// Queues the event for each watcher that selects it.
-    pub(super) fn dispatch(&mut self, event: &Arc<Event>) {
+    pub(super) fn dispatch(&mut self, event: &Arc<CacheEvent>) {
         let Some(object) = event.new.as_ref().or(event.old.as_ref()) else {
             return;
         };
@@ -120,7 +120,7 @@ impl Watchers {
 }
 
 /// Watchers with a full queue are removed: their streams end, and the clients resume from their last resourceVersion.
-fn send_to_matching_watchers(list: &mut Vec<Watcher>, event: &Arc<Event>) {
+fn send_to_matching_watchers(list: &mut Vec<Watcher>, event: &Arc<CacheEvent>) {
     list.retain(|w| {
         let Some(delivery) = w.filter.event_for_watcher(event) else {
             return true;

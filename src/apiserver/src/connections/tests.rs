@@ -12,12 +12,12 @@ fn limits() -> ConnectionLimits {
 }
 
 /// The connections of a server, and the server's shutdown token.
-struct TestConnections(Arc<Connections>, CancellationToken);
+struct TestConnections(Arc<ServedConnections>, CancellationToken);
 
 impl TestConnections {
     fn new() -> TestConnections {
         TestConnections(
-            Connections::new(limits(), &Metrics::default()),
+            ServedConnections::new(limits(), &Metrics::default()),
             CancellationToken::new(),
         )
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kontiki_api::{ObjectReader, PodReferences};
 use serde_json::Value;
 
-use crate::cache::{Cache, Filter};
+use crate::cache::{Cache, CacheFilter};
 
 /// Reads Services and EndpointSlices, and nothing else.
 pub(super) struct ServiceReader {
@@ -23,7 +23,7 @@ impl ServiceReader {
         }
     }
 
-    fn for_each_matching(&self, plural: &str, filter: &Filter, visit: &mut dyn FnMut(&Value)) {
+    fn for_each_matching(&self, plural: &str, filter: &CacheFilter, visit: &mut dyn FnMut(&Value)) {
         let entries = self.cache(plural).map(|c| c.snapshot(filter).entries);
         let entries = entries.into_iter().flatten();
         entries.for_each(|entry| visit(&entry.decode()));
@@ -36,7 +36,7 @@ impl ObjectReader for ServiceReader {
     }
 
     fn for_each(&self, _group: &str, plural: &str, visit: &mut dyn FnMut(&Value)) {
-        self.for_each_matching(plural, &Filter::default(), visit);
+        self.for_each_matching(plural, &CacheFilter::default(), visit);
     }
 
     fn for_each_in_namespace(
@@ -46,7 +46,7 @@ impl ObjectReader for ServiceReader {
         namespace: &str,
         visit: &mut dyn FnMut(&Value),
     ) {
-        self.for_each_matching(plural, &Filter::namespaced(namespace), visit);
+        self.for_each_matching(plural, &CacheFilter::namespaced(namespace), visit);
     }
 
     fn any_pod_on_node(

@@ -11,14 +11,14 @@ use crate::cache_feed::CacheFeed;
 use crate::keys;
 use crate::metrics::AdmissionMetrics;
 use crate::served_kinds::ServedKinds;
-use crate::service_endpoints::{EndpointDialer, ServiceEndpoint, Stream};
+use crate::service_endpoints::{EndpointDialer, EndpointStream, ServiceEndpoint};
 use crate::stored;
 
 struct FailingDialer;
 
 #[async_trait]
 impl EndpointDialer for FailingDialer {
-    async fn dial(&self, _: &ServiceEndpoint) -> Result<Box<dyn Stream>, String> {
+    async fn dial(&self, _: &ServiceEndpoint) -> Result<Box<dyn EndpointStream>, String> {
         Err("there is no network".into())
     }
 }
@@ -96,7 +96,7 @@ impl Caches {
     }
 
     fn stored_entries(&self) -> Vec<Arc<Entry>> {
-        let all = crate::cache::Filter::default();
+        let all = crate::cache::CacheFilter::default();
         self.kind().cache.snapshot(&all).entries
     }
 

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use kontiki_api::{ObjectMeta, Resource, catalogue};
 use kontiki_base::Tasks;
 use kontiki_reconcile::{
-    Action, Api, CallError, Client, DeleteOptions, Event, Informer, PatchKind, Reconciler,
+    Action, Api, CallError, Client, DeleteOptions, Informer, InformerEvent, PatchKind, Reconciler,
     Selection, View, WorkQueue,
 };
 use serde::Deserialize;
@@ -69,8 +69,8 @@ pub(super) fn start(api: &Arc<dyn Api>, definitions: Informer<DefinitionView>, t
     definitions.add_event_handler(move |event| {
         let before = match event {
             // A version that has been removed is in the old definition only.
-            Event::Updated { old, .. } => Some(old),
-            Event::Added(_) | Event::Deleted(_) => None,
+            InformerEvent::Updated { old, .. } => Some(old),
+            InformerEvent::Added(_) | InformerEvent::Deleted(_) => None,
         };
         for definition in before.into_iter().chain([event.object()]) {
             for (version, _) in definition.versions() {

@@ -11,8 +11,8 @@ use kontiki_api::{ApiError, UserInfo};
 use serde_json::Value;
 
 use crate::cache::Entry;
-use crate::dispatch::{Dispatcher, Reply, RequestBody, ResourceRequest};
-use crate::request::{Query, ResourcePath};
+use crate::dispatch::{ApiRequestBody, Dispatcher, Reply, ResourceRequest};
+use crate::request::{RequestQuery, ResourcePath};
 
 /// A resource of a definition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,7 +62,7 @@ impl DispatcherDeleter {
     }
 
     async fn request(&self, method: &Method, path: &ResourcePath) -> Result<Reply, ApiError> {
-        let (user, query) = (UserInfo::api_server(), Query::default());
+        let (user, query) = (UserInfo::api_server(), RequestQuery::default());
         let response = self.dispatcher.dispatch(ResourceRequest {
             user: &user,
             method,
@@ -71,7 +71,7 @@ impl DispatcherDeleter {
             accept: "",
             content_type: "",
             user_agent: crate::engine::SERVER_FIELD_MANAGER,
-            body: RequestBody::Full(Bytes::new()),
+            body: ApiRequestBody::Full(Bytes::new()),
             // No fencing token: the request does not depend on this master being the leader.
             fence: None,
             audit: None,

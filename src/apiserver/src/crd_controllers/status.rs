@@ -13,8 +13,8 @@ use kontiki_api::{ObjectMeta, Resource, catalogue};
 use kontiki_apiextensions::names::{self, CLEANUP_FINALIZER, Cleanup};
 use kontiki_base::{Clock, SystemClock, Tasks};
 use kontiki_reconcile::{
-    Action, Api, CallError, Client, Event, Informer, PatchKind, Reconciler, Selection, View,
-    WorkQueue,
+    Action, Api, CallError, Client, Informer, InformerEvent, PatchKind, Reconciler, Selection,
+    View, WorkQueue,
 };
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -126,7 +126,7 @@ impl DefinitionView {
 
 /// A key of the work queue.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Key {
+enum CrdStatusKey {
     Definition(String),
     /// All definitions of a group, after one of them has released names.
     Group(String),
@@ -136,7 +136,7 @@ struct StatusController {
     definitions: Informer<DefinitionView>,
     client: Client,
     object_deleter: Arc<dyn CustomObjectDeleter>,
-    queue: WorkQueue<Key>,
+    queue: WorkQueue<CrdStatusKey>,
     /// Held while names are accepted, so that two definitions cannot get the same name.
     accept_names_lock: Mutex<()>,
 }
@@ -156,14 +156,14 @@ pub(super) fn start(
     let handler_queue = queue.clone();
     definitions.add_event_handler(move |event| {
         let frees_names = match event {
-            Event::Added(_) => false,
-            Event::Updated { old, new } => old.accepted_names() != new.accepted_names(),
-            Event::Deleted(_) => true,
+            InformerEvent::Added(_) => false,
+            InformerEvent::Updated { old, new } => old.accepted_names() != new.accepted_names(),
+            InformerEvent::Deleted(_) => true,
         };
         let definition = event.object();
-        handler_queue.add(Key::Definition(definition.metadata.name.clone()));
+        handler_queue.add(CrdStatusKey::Definition(definition.metadata.name.clone()));
         if frees_names {
-            handler_queue.add(Key::Group(definition.group().to_owned()));
+            handler_queue.add(CrdStatusKey::Group(definition.group().to_owned()));
         }
     });
     definitions.run(tasks, api, crd_resource(), Selection::default());
@@ -184,19 +184,19 @@ fn crd_resource() -> &'static Resource {
 }
 
 #[async_trait]
-impl Reconciler<Key> for StatusController {
+impl Reconciler<CrdStatusKey> for StatusController {
     fn name(&self) -> &'static str {
         "customresourcedefinition"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &CrdStatusKey) -> Result<Action, CallError> {
         self.definitions.wait_for_sync().await;
         let name = match key {
-            Key::Definition(name) => name,
-            Key::Group(group) => {
+            CrdStatusKey::Definition(name) => name,
+            CrdStatusKey::Group(group) => {
                 for definition in self.definitions.by_index(BY_GROUP, group) {
                     let name = definition.metadata.name.clone();
-                    self.queue.add(Key::Definition(name));
+                    self.queue.add(CrdStatusKey::Definition(name));
                 }
                 return Ok(Action::AwaitChange);
             }

@@ -7,7 +7,7 @@ use kontiki_api::object::{list, text};
 use serde_json::Value;
 
 use super::review;
-use crate::webhook_client::{Endpoint, ReviewVersion, WebhookClient, WebhookPost};
+use crate::webhook_client::{ReviewVersion, WebhookClient, WebhookEndpoint, WebhookPost};
 
 /// Upstream's time limit of a review.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -16,7 +16,7 @@ const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
 /// A webhook and its connections.
 pub(crate) struct ConversionWebhook {
-    endpoint: Endpoint,
+    endpoint: WebhookEndpoint,
     /// The `ConversionReview` version to send; `None` if the webhook supports none that this server knows.
     version: Option<ReviewVersion>,
 }
@@ -24,7 +24,7 @@ pub(crate) struct ConversionWebhook {
 impl ConversionWebhook {
     pub(super) fn new(config: &Value) -> ConversionWebhook {
         ConversionWebhook {
-            endpoint: Endpoint::new(config.get("clientConfig").unwrap_or(&Value::Null)),
+            endpoint: WebhookEndpoint::new(config.get("clientConfig").unwrap_or(&Value::Null)),
             version: ReviewVersion::first_supported(list(config, &["conversionReviewVersions"])),
         }
     }

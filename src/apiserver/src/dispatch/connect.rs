@@ -6,10 +6,10 @@ use kontiki_api::ApiError;
 use serde_json::{Map, Value};
 
 use super::{Dispatcher, ResourceRequest};
-use crate::engine::{RequestContext, Target};
+use crate::engine::{RequestContext, TargetObject};
 use crate::kind::Kind;
 use crate::options::WriteOptions;
-use crate::request::{Query, ResourcePath};
+use crate::request::{RequestQuery, ResourcePath};
 
 impl Dispatcher {
     /// Runs admission if the subresource is an upgraded or proxied connection. Reading a log does not count as one.
@@ -23,7 +23,7 @@ impl Dispatcher {
         let Some(subresource) = subresource.filter(|s| s.is_connection && s.name != "log") else {
             return Ok(());
         };
-        let target = Target {
+        let target = TargetObject {
             kind,
             namespace: &path.namespace,
             name: &path.name,
@@ -39,7 +39,7 @@ impl Dispatcher {
 }
 
 /// The options of a connection as an object, such as `PodExecOptions`.
-fn connect_options(kind: &str, path: &ResourcePath, query: &Query) -> Value {
+fn connect_options(kind: &str, path: &ResourcePath, query: &RequestQuery) -> Value {
     let mut options = Map::new();
     options.insert("kind".into(), kind.into());
     options.insert("apiVersion".into(), "v1".into());
@@ -80,7 +80,7 @@ mod tests {
             path.expect("a resource")
         };
         let options_for =
-            |kind, p, query| connect_options(kind, &path(p), &Query::parse(Some(query)));
+            |kind, p, query| connect_options(kind, &path(p), &RequestQuery::parse(Some(query)));
         let exec = options_for(
             "PodExecOptions",
             "/api/v1/namespaces/a/pods/p/exec",

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kontiki_api::{ApiError, Reason};
 use kontiki_registry::CustomResource;
-use kontiki_schema::{Decoded, ExpectedKind, Schema, protobuf};
+use kontiki_schema::{DecodedObject, ExpectedKind, Schema, protobuf};
 use serde_json::Value;
 
 use crate::kind::Kind;
@@ -31,7 +31,7 @@ pub(super) fn decode(
     expected: ExpectedKind<'_>,
     validation: FieldValidation,
 ) -> Result<(Value, Vec<String>), ApiError> {
-    let Decoded { value, warnings } = match media_type(content_type) {
+    let DecodedObject { value, warnings } = match media_type(content_type) {
         "" | "application/json" => {
             kontiki_schema::decode(bytes, schema, expected, validation.into())?
         }

@@ -9,8 +9,8 @@ use kontiki_schema::managed::{self, WriteContext};
 use serde_json::{Value, json};
 
 use super::decode::PatchType;
-use super::{Operation, Reply, RequestBody, decode, method_not_allowed};
-use crate::engine::{SCALE_KIND, Target};
+use super::{ApiRequestBody, AuthorizedOperation, Reply, decode, method_not_allowed};
+use crate::engine::{SCALE_KIND, TargetObject};
 use crate::patches::Patch;
 use crate::schemas;
 use crate::table;
@@ -33,11 +33,11 @@ const TOKEN_REQUEST: ExpectedKind<'static> = ExpectedKind {
     kind: "TokenRequest",
 };
 
-impl Operation<'_> {
+impl AuthorizedOperation<'_> {
     pub(super) async fn run_subresource(
         &self,
         method: &Method,
-        body: RequestBody<'_>,
+        body: ApiRequestBody<'_>,
     ) -> Result<Reply, ApiError> {
         let context = &self.context;
         match (self.path.subresource.as_str(), method) {
@@ -101,7 +101,7 @@ impl Operation<'_> {
     /// The object in the body, checked against the schema of the subresource and defaulted.
     async fn read_subresource_body(
         &self,
-        body: RequestBody<'_>,
+        body: ApiRequestBody<'_>,
         expected: ExpectedKind<'_>,
     ) -> Result<Value, ApiError> {
         self.decode(&self.read_body(body).await?, expected, expected)
@@ -124,7 +124,7 @@ impl Operation<'_> {
     }
 
     /// An apply patch is checked here, as scales have no managed fields to apply it with.
-    async fn read_scale_patch(&self, body: RequestBody<'_>) -> Result<Patch, ApiError> {
+    async fn read_scale_patch(&self, body: ApiRequestBody<'_>) -> Result<Patch, ApiError> {
         let (patch_type, _) = decode::patch_type(self.content_type)?;
         let bytes = self.read_body(body).await?;
         let validation = self.context.options.field_validation;
@@ -140,7 +140,7 @@ impl Operation<'_> {
     /// Binds a pod to a node.
     pub(super) async fn bind(&self, pod: &str, binding: &Value) -> Result<Reply, ApiError> {
         let pods = self.engine.kinds().for_resource(catalogue::known::pods());
-        let target = Target {
+        let target = TargetObject {
             kind: &pods.expect("pods are served"),
             namespace: &self.path.namespace,
             name: pod,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kontiki_raft::{Change, Observer, Revision, StatePart};
+use kontiki_raft::{Observer, Revision, StatePart, StoreChange};
 use tokio::sync::Notify;
 
 use super::has_encrypted_value;
@@ -24,12 +24,12 @@ impl Observer for DecryptingObserver {
         self.observer.replace_state(decrypted.collect(), revision);
     }
 
-    fn apply_changes(&self, changes: &[Arc<Change>]) {
+    fn apply_changes(&self, changes: &[Arc<StoreChange>]) {
         if !changes.iter().any(|c| has_encrypted_value(c)) {
             return self.observer.apply_changes(changes);
         }
         let decrypted = changes.iter().map(|c| self.keyring.decrypt_change(c));
-        let decrypted: Vec<Arc<Change>> = decrypted.collect();
+        let decrypted: Vec<Arc<StoreChange>> = decrypted.collect();
         self.observer.apply_changes(&decrypted);
     }
 }
@@ -42,7 +42,7 @@ impl Observer for NotifyingObserver {
         self.0.notify_one();
     }
 
-    fn apply_changes(&self, _: &[Arc<Change>]) {
+    fn apply_changes(&self, _: &[Arc<StoreChange>]) {
         self.0.notify_one();
     }
 }

@@ -106,7 +106,7 @@ impl Observer for ValueRecorder {
         self.0.lock().extend(values);
     }
 
-    fn apply_changes(&self, changes: &[Arc<Change>]) {
+    fn apply_changes(&self, changes: &[Arc<StoreChange>]) {
         for change in changes {
             let previous = change.previous.clone().map(|kv| kv.value);
             self.0

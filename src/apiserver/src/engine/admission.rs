@@ -9,11 +9,12 @@ use serde_json::Value;
 
 use super::write::ExtraTxnParts;
 use super::{
-    Engine, RequestContext, SERVER_FIELD_MANAGER, Target, parse_resource_version, store_api_error,
+    Engine, RequestContext, SERVER_FIELD_MANAGER, TargetObject, parse_resource_version,
+    store_api_error,
 };
 use crate::admission::webhook::KindVersions;
 use crate::admission::{
-    AdmissionContext, AdmissionEffects, AdmissionRequest, Operation, Reinvocation,
+    AdmissionContext, AdmissionEffects, AdmissionOperation, AdmissionRequest, Reinvocation,
 };
 use crate::{keys, managed_fields, stored};
 
@@ -83,7 +84,7 @@ impl Engine {
     /// The refusal.
     pub(crate) async fn admit_subresource(
         &self,
-        target: Target<'_>,
+        target: TargetObject<'_>,
         subresource: &str,
         body: &Value,
         call: &RequestContext<'_>,
@@ -92,7 +93,7 @@ impl Engine {
             subresource,
             name: target.name,
             object: Some(body.clone()),
-            ..call.admission_request(Operation::Create, target.kind, target.namespace)
+            ..call.admission_request(AdmissionOperation::Create, target.kind, target.namespace)
         };
         let admitted = self.admit_and_validate(request(), call).await;
         if admitted.is_ok() || call.is_refused_by_webhook() {
@@ -109,7 +110,7 @@ impl Engine {
     /// The refusal.
     pub(crate) async fn admit_review(
         &self,
-        target: Target<'_>,
+        target: TargetObject<'_>,
         review: Value,
         call: &RequestContext<'_>,
     ) -> Result<Value, ApiError> {
@@ -126,7 +127,7 @@ impl Engine {
     /// The refusal.
     pub(crate) async fn admit_connection(
         &self,
-        target: Target<'_>,
+        target: TargetObject<'_>,
         subresource: &str,
         options: Value,
         call: &RequestContext<'_>,
@@ -135,7 +136,7 @@ impl Engine {
             subresource,
             name: target.name,
             object: Some(options),
-            ..call.admission_request(Operation::Connect, target.kind, target.namespace)
+            ..call.admission_request(AdmissionOperation::Connect, target.kind, target.namespace)
         };
         self.admit_and_validate(request, call).await.map(drop)
     }

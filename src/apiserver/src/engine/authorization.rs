@@ -9,7 +9,7 @@ use kontiki_auth::authorizer::{Attributes, Authorizer, Decision, forbidden};
 use kontiki_auth::serviceaccount::SecretPatcher;
 use serde_json::Value;
 
-use super::{Engine, RequestContext, Target, WritablePart, store_api_error};
+use super::{Engine, RequestContext, TargetObject, WritablePart, store_api_error};
 use crate::audit::RequestAudit;
 use crate::options::WriteOptions;
 use crate::patches::Patch;
@@ -45,7 +45,7 @@ impl SecretPatcher for Engine {
             ..WriteOptions::default()
         };
         let kind = self.kinds.for_resource(known::secrets());
-        let target = Target {
+        let target = TargetObject {
             kind: &kind.expect("secrets are served"),
             namespace,
             name,
@@ -98,7 +98,7 @@ impl Engine {
     /// `Forbidden`
     pub(super) async fn authorize_creation(
         &self,
-        target: Target<'_>,
+        target: TargetObject<'_>,
         call: &RequestContext<'_>,
     ) -> Result<(), ApiError> {
         let attributes = Attributes {

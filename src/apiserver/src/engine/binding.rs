@@ -3,13 +3,13 @@
 use kontiki_api::{ApiError, Reason, object};
 use serde_json::{Value, json};
 
-use super::{Engine, RequestContext, Target, metadata};
+use super::{Engine, RequestContext, TargetObject, metadata};
 
 impl Engine {
     /// Binds a pod to the node that the `Binding` names.
     pub(crate) async fn bind(
         &self,
-        pod: Target<'_>,
+        pod: TargetObject<'_>,
         binding: &Value,
         call: &RequestContext<'_>,
     ) -> Result<(), ApiError> {
@@ -103,7 +103,7 @@ impl Engine {
     /// Stores a change that the engine makes itself, without the checks of the strategy.
     async fn update_without_validation(
         &self,
-        target: Target<'_>,
+        target: TargetObject<'_>,
         call: &RequestContext<'_>,
         build_new: &mut (dyn FnMut(&Value) -> Result<Value, ApiError> + Send),
     ) -> Result<(), ApiError> {

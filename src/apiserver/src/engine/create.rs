@@ -7,10 +7,10 @@ use serde_json::Value;
 
 use super::write::{MUST_NOT_EXIST, WriteOutcome};
 use super::{
-    CONFLICT_RETRIES_MAX, Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, Target, WriteResult,
-    metadata, validate_without_blocking_others,
+    CONFLICT_RETRIES_MAX, Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, TargetObject,
+    WriteResult, metadata, validate_without_blocking_others,
 };
-use crate::admission::{AdmissionRequest, Operation};
+use crate::admission::{AdmissionOperation, AdmissionRequest};
 use crate::cache::Entry;
 use crate::kind::Kind;
 use crate::managed_fields;
@@ -46,7 +46,7 @@ impl Engine {
     /// Creates the result of an apply, whose managed fields are complete.
     pub(super) async fn create_from_apply(
         &self,
-        target: Target<'_>,
+        target: TargetObject<'_>,
         object: Value,
         call: &RequestContext<'_>,
     ) -> Result<WriteResult, ApiError> {
@@ -141,7 +141,7 @@ impl Engine {
         let mut request = AdmissionRequest {
             name: &name,
             object: Some(new),
-            ..call.admission_request(Operation::Create, kind, namespace)
+            ..call.admission_request(AdmissionOperation::Create, kind, namespace)
         };
         let admitted = self.admit(&mut request, call).await?;
         let mut new = request.object.take().unwrap_or_default();

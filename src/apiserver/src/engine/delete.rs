@@ -12,9 +12,9 @@ use super::update::{encode_with_resource_version, without_resource_version};
 use super::write::ExtraTxnParts;
 use super::{
     CONFLICT_RETRIES_MAX, Engine, List, ListOptions, OBJECT_MODIFIED_MESSAGE, RequestContext,
-    Target, metadata,
+    TargetObject, metadata,
 };
-use crate::admission::{AdmissionRequest, Operation};
+use crate::admission::{AdmissionOperation, AdmissionRequest};
 use crate::cache::Entry;
 use crate::kind::Kind;
 use crate::options::{DeleteOptions, Propagation};
@@ -54,7 +54,7 @@ impl Engine {
     /// Deletes an object, or sets its deletionTimestamp.
     pub(crate) async fn delete(
         &self,
-        target: Target<'_>,
+        target: TargetObject<'_>,
         options: &DeleteOptions,
         call: &RequestContext<'_>,
     ) -> Result<DeleteResult, ApiError> {
@@ -89,7 +89,7 @@ impl Engine {
         call: &RequestContext<'_>,
     ) -> Result<Option<DeleteResult>, ApiError> {
         let old = entry.decode();
-        let target = Target {
+        let target = TargetObject {
             kind,
             namespace: &entry.namespace,
             name: &entry.name,
@@ -98,7 +98,7 @@ impl Engine {
             name: target.name,
             old_object: Some(&old),
             delete_options: Some(options),
-            ..call.admission_request(Operation::Delete, kind, target.namespace)
+            ..call.admission_request(AdmissionOperation::Delete, kind, target.namespace)
         };
         let allowed = self.admit_and_validate(request, call).await;
         if let Err(e) = allowed.and_then(|_| check_preconditions(kind, &old, options)) {
@@ -210,7 +210,7 @@ impl Engine {
                 return Ok(());
             }
             self.wait_for_read_index().await?;
-            let target = Target {
+            let target = TargetObject {
                 kind,
                 namespace: &entry.namespace,
                 name: &entry.name,

@@ -8,10 +8,10 @@ use super::delete::check_preconditions;
 use super::update::{UpdateSource, without_resource_version};
 use super::{
     CONFLICT_RETRIES_MAX, Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, SERVER_FIELD_MANAGER,
-    Target, WritablePart,
+    TargetObject, WritablePart,
 };
-use crate::admission::{AdmissionRequest, Operation};
-use crate::cache::{Entry, Filter};
+use crate::admission::{AdmissionOperation, AdmissionRequest};
+use crate::cache::{CacheFilter, Entry};
 use crate::options::{DeleteOptions, WriteOptions};
 
 /// The maximum number of entries in a budget's `status.disruptedPods`.
@@ -34,7 +34,7 @@ impl Engine {
     /// Deletes a pod unless a disruption budget forbids it.
     pub(crate) async fn evict(
         &self,
-        target: Target<'_>,
+        target: TargetObject<'_>,
         eviction: &Value,
         call: &RequestContext<'_>,
     ) -> Result<(), ApiError> {
@@ -65,7 +65,7 @@ impl Engine {
     /// Admits the eviction and deletes the pod. Repeats both while other clients change the pod.
     async fn evict_with_retries(
         &self,
-        target: Target<'_>,
+        target: TargetObject<'_>,
         eviction: &Value,
         mut options: DeleteOptions,
         call: &RequestContext<'_>,
@@ -87,7 +87,11 @@ impl Engine {
                     name: target.name,
                     object: Some(eviction.clone()),
                     old_object: Some(&pod),
-                    ..call.admission_request(Operation::Create, target.kind, target.namespace)
+                    ..call.admission_request(
+                        AdmissionOperation::Create,
+                        target.kind,
+                        target.namespace,
+                    )
                 };
                 self.admit_and_validate(request, call).await?;
                 grounds = Some(self.decide_eviction(target, &pod, call).await?);
@@ -109,7 +113,7 @@ impl Engine {
     /// Sets the condition `DisruptionTarget` and deletes the pod. Returns false if it has changed meanwhile.
     async fn delete_evicted(
         &self,
-        target: Target<'_>,
+        target: TargetObject<'_>,
         entry: &Entry,
         options: &DeleteOptions,
         requires_same_state: bool,
@@ -147,7 +151,7 @@ impl Engine {
     /// Decides whether the pod may be evicted, and takes a disruption from its budget if it needs one.
     async fn decide_eviction(
         &self,
-        pod_target: Target<'_>,
+        pod_target: TargetObject<'_>,
         pod: &Value,
         call: &RequestContext<'_>,
     ) -> Result<EvictionGrounds, ApiError> {
@@ -165,7 +169,7 @@ impl Engine {
             .expect("they are served");
         let snapshot = budgets
             .cache
-            .snapshot(&Filter::namespaced(pod_target.namespace));
+            .snapshot(&CacheFilter::namespaced(pod_target.namespace));
         let budgets_of_namespace = snapshot.entries.iter().map(|e| e.decode());
         let mut matching = budgets_of_namespace.filter(|b| selects(b, pod));
         let Some(budget) = matching.next() else {
@@ -187,7 +191,7 @@ impl Engine {
         }
         let now = self.now();
         let mut make_new = |old: &Value| consume_disruption(old, pod_target.name, now);
-        let target = Target {
+        let target = TargetObject {
             kind: &budgets,
             namespace: pod_target.namespace,
             name: object::name(&budget),

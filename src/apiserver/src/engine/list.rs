@@ -10,10 +10,10 @@ use kontiki_raft::{Range, Revision, StoreError};
 use serde::{Deserialize, Serialize};
 
 use super::{Engine, read, store_api_error};
-use crate::cache::{Entry, Filter, ResourceScope};
+use crate::cache::{CacheFilter, Entry, ResourceScope};
 use crate::keys;
 use crate::kind::Kind;
-use crate::request::Query;
+use crate::request::RequestQuery;
 
 /// How many objects are read at a time to fill a page with objects that match a selector.
 const SCAN_OBJECTS: usize = 1000;
@@ -51,7 +51,7 @@ pub(crate) struct List {
 
 impl ListOptions {
     /// Parses the options of a list.
-    pub(crate) fn from_query(query: &Query, kind: &Kind) -> Result<ListOptions, ApiError> {
+    pub(crate) fn from_query(query: &RequestQuery, kind: &Kind) -> Result<ListOptions, ApiError> {
         let mut errors = Vec::new();
         let (revision, matching) = (
             query.get("resourceVersion"),
@@ -139,7 +139,7 @@ pub(super) fn parse_revision(text: &str) -> Result<Option<u64>, ApiError> {
 
 /// Parses the selectors of a query and checks that the kind has the fields.
 pub(super) fn parse_selectors(
-    query: &Query,
+    query: &RequestQuery,
     kind: &Kind,
 ) -> Result<(labels::Selector, field_selector::Selector), ApiError> {
     let labels =
@@ -238,7 +238,7 @@ impl Engine {
         namespace: &str,
         options: &ListOptions,
     ) -> Result<List, ApiError> {
-        let filter = Filter::new(
+        let filter = CacheFilter::new(
             namespace,
             options.labels.clone(),
             options.fields.clone(),
@@ -305,7 +305,7 @@ impl Engine {
         &self,
         kind: &Kind,
         namespace: &str,
-        filter: &Filter,
+        filter: &CacheFilter,
         options: &ListOptions,
     ) -> Result<List, ApiError> {
         let token = ContinueToken::decode(&options.continue_token)?;
@@ -347,7 +347,7 @@ impl Engine {
     async fn read_from_cache(
         &self,
         kind: &Kind,
-        filter: &Filter,
+        filter: &CacheFilter,
         limit: usize,
     ) -> Result<(Vec<Arc<Entry>>, usize, u64), ApiError> {
         // Labels and fields of custom resources can differ between versions: all are converted before they are selected.
@@ -372,7 +372,7 @@ impl Engine {
     async fn read_page_from_store(
         &self,
         page_start: &PageStart<'_>,
-        filter: &Filter,
+        filter: &CacheFilter,
         limit: usize,
         revision: Option<u64>,
     ) -> Result<List, PageError> {

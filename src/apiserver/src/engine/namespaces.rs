@@ -16,11 +16,11 @@ use crate::options::DeleteOptions;
 const DECODED_MAX: usize = 64;
 
 /// A decoded Namespace with its revision.
-type Decoded = (u64, Arc<Value>);
+type DecodedNamespace = (u64, Arc<Value>);
 
 /// The Namespaces that admission has read recently, by name. Each write reads its Namespace several times.
 #[derive(Default)]
-pub(super) struct DecodedNamespaces(Mutex<HashMap<Box<str>, Decoded>>);
+pub(super) struct DecodedNamespaces(Mutex<HashMap<Box<str>, DecodedNamespace>>);
 
 impl NamespaceReader for Engine {
     fn namespace(&self, name: &str) -> Option<Arc<Value>> {

@@ -5,7 +5,8 @@ use serde_json::Value;
 
 use super::update::UpdateSource;
 use super::{
-    Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, Target, WritablePart, WriteResult, metadata,
+    Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, TargetObject, WritablePart, WriteResult,
+    metadata,
 };
 use crate::managed_fields::{self, ManagedWrite, OnFieldConflict};
 use crate::patches::{self, Patch};
@@ -14,7 +15,7 @@ impl Engine {
     /// Patches an object or one of its subresources.
     pub(crate) async fn patch(
         &self,
-        target: Target<'_>,
+        target: TargetObject<'_>,
         part: WritablePart,
         patch: &Patch,
         call: &RequestContext<'_>,
@@ -35,7 +36,7 @@ impl Engine {
     /// Applies a configuration, and creates the object if it is missing.
     async fn apply(
         &self,
-        target: Target<'_>,
+        target: TargetObject<'_>,
         part: WritablePart,
         config: &Value,
         call: &RequestContext<'_>,

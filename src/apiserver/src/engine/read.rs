@@ -6,7 +6,7 @@ use std::time::Duration;
 use kontiki_api::{ApiError, Cause, Reason};
 use kontiki_raft::Revision;
 
-use super::{Engine, Target};
+use super::{Engine, TargetObject};
 use crate::cache::Entry;
 
 /// How long a read waits for a revision that this master has not applied yet.
@@ -19,7 +19,7 @@ impl Engine {
     /// The object, at least as new as `revision`; with `None` the newest.
     pub(crate) async fn get(
         &self,
-        target: Target<'_>,
+        target: TargetObject<'_>,
         revision: Option<u64>,
     ) -> Result<Arc<Entry>, ApiError> {
         match revision {

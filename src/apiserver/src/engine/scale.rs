@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use super::create::ensure_request_namespace;
 use super::update::{UpdateSource, check_name};
 use super::write::ExtraTxnParts;
-use super::{Engine, RequestContext, Target, WritablePart, metadata};
+use super::{Engine, RequestContext, TargetObject, WritablePart, metadata};
 use crate::admission::AdmissionRequest;
 use crate::kind::Kind;
 use crate::patches::{self, Patch};
@@ -16,7 +16,7 @@ use crate::schemas;
 
 impl Engine {
     /// The scale of a workload.
-    pub(crate) async fn get_scale(&self, target: Target<'_>) -> Result<Value, ApiError> {
+    pub(crate) async fn get_scale(&self, target: TargetObject<'_>) -> Result<Value, ApiError> {
         let workload = self.get(target, None).await?.decode();
         let scale = scale_of(target.kind, &workload);
         if let (Some(paths), None) = (custom_scale_paths(target.kind), replicas_of(&scale)) {
@@ -31,7 +31,7 @@ impl Engine {
     /// Sets the replicas of a workload from a `Scale`.
     pub(crate) async fn update_scale(
         &self,
-        target: Target<'_>,
+        target: TargetObject<'_>,
         scale: Value,
         call: &RequestContext<'_>,
     ) -> Result<Value, ApiError> {
@@ -45,7 +45,7 @@ impl Engine {
     /// Patches the scale of a workload.
     pub(crate) async fn patch_scale(
         &self,
-        target: Target<'_>,
+        target: TargetObject<'_>,
         patch: &Patch,
         call: &RequestContext<'_>,
     ) -> Result<Value, ApiError> {
@@ -64,7 +64,7 @@ impl Engine {
 
     async fn modify_scale(
         &self,
-        target: Target<'_>,
+        target: TargetObject<'_>,
         call: &RequestContext<'_>,
         make_scale: &mut (dyn FnMut(&Value) -> Result<Value, ApiError> + Send),
     ) -> Result<Value, ApiError> {

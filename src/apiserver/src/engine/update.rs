@@ -7,10 +7,11 @@ use serde_json::Value;
 
 use super::write::ExtraTxnParts;
 use super::{
-    CONFLICT_RETRIES_MAX, Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, Target, WritablePart,
-    WriteResult, create, metadata, parse_resource_version, scale, validate_without_blocking_others,
+    CONFLICT_RETRIES_MAX, Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, TargetObject,
+    WritablePart, WriteResult, create, metadata, parse_resource_version, scale,
+    validate_without_blocking_others,
 };
-use crate::admission::{AdmissionRequest, Operation};
+use crate::admission::{AdmissionOperation, AdmissionRequest};
 use crate::managed_fields;
 
 /// The kind of request that produced the new object.
@@ -38,7 +39,7 @@ impl Engine {
     /// Replaces an object or a part of it. `new` is decoded, checked and defaulted.
     pub(crate) async fn update(
         &self,
-        target: Target<'_>,
+        target: TargetObject<'_>,
         part: WritablePart,
         new: Value,
         call: &RequestContext<'_>,
@@ -70,7 +71,7 @@ impl Engine {
     /// Computes a new object from the stored one and writes it. Retries both steps if another client writes in between.
     pub(super) async fn guaranteed_update(
         &self,
-        target: Target<'_>,
+        target: TargetObject<'_>,
         part: WritablePart,
         call: &RequestContext<'_>,
         source: UpdateSource,
@@ -173,7 +174,7 @@ impl Engine {
 
     async fn plan_update(
         &self,
-        target: Target<'_>,
+        target: TargetObject<'_>,
         part: WritablePart,
         call: &RequestContext<'_>,
         source: UpdateSource,
@@ -225,7 +226,7 @@ impl Engine {
             name: target.name,
             object: Some(new),
             old_object: Some(old),
-            ..call.admission_request(Operation::Update, kind, target.namespace)
+            ..call.admission_request(AdmissionOperation::Update, kind, target.namespace)
         };
         let admitted = match source {
             UpdateSource::Scale => self.admit_scale(kind, &mut request, call).await?,
@@ -306,7 +307,7 @@ pub(super) fn encode_with_resource_version(mut object: Value, revision: u64) -> 
         .into()
 }
 
-pub(super) fn check_name(object: &Value, target: Target<'_>) -> Result<(), ApiError> {
+pub(super) fn check_name(object: &Value, target: TargetObject<'_>) -> Result<(), ApiError> {
     let name = object::name(object);
     if name.is_empty() {
         return Err(ApiError::bad_request(format!(
@@ -323,7 +324,7 @@ pub(super) fn check_name(object: &Value, target: Target<'_>) -> Result<(), ApiEr
     Ok(())
 }
 
-fn check_uid(new: &Value, old: &Value, target: Target<'_>) -> Result<(), ApiError> {
+fn check_uid(new: &Value, old: &Value, target: TargetObject<'_>) -> Result<(), ApiError> {
     let (sent_uid, stored_uid) = (object::uid(new), object::uid(old));
     if sent_uid.is_empty() || sent_uid == stored_uid {
         return Ok(());
@@ -344,7 +345,7 @@ fn check_uid(new: &Value, old: &Value, target: Target<'_>) -> Result<(), ApiErro
     ))
 }
 
-fn check_revision(new: &Value, old: &Value, target: Target<'_>) -> Result<(), ApiError> {
+fn check_revision(new: &Value, old: &Value, target: TargetObject<'_>) -> Result<(), ApiError> {
     let sent_revision = parse_resource_version(new)?;
     if sent_revision == 0 {
         if target.kind.options.allow_unconditional_update {

@@ -12,9 +12,9 @@ use kontiki_raft::Store;
 
 use super::Engine;
 use super::list::{parse_revision, parse_selectors};
-use crate::cache::{Filter, ResourceScope, Subscription, WatchStart, WatcherEvent};
+use crate::cache::{CacheFilter, ResourceScope, Subscription, WatchStart, WatcherEvent};
 use crate::kind::Kind;
-use crate::request::Query;
+use crate::request::RequestQuery;
 
 mod conversion;
 mod replay;
@@ -42,7 +42,7 @@ pub(crate) struct WatchOptions {
 
 impl WatchOptions {
     /// Parses the options of a watch.
-    pub(crate) fn from_query(query: &Query, kind: &Kind) -> Result<WatchOptions, ApiError> {
+    pub(crate) fn from_query(query: &RequestQuery, kind: &Kind) -> Result<WatchOptions, ApiError> {
         let mut errors = Vec::new();
         let matching = query.get("resourceVersionMatch");
         let path = Path::new("resourceVersionMatch");
@@ -129,7 +129,7 @@ impl Engine {
         namespace: &str,
         options: WatchOptions,
     ) -> Result<Watch, ApiError> {
-        let mut filter = Filter::new(
+        let mut filter = CacheFilter::new(
             namespace,
             options.labels,
             options.fields,

@@ -9,7 +9,7 @@ use kontiki_api::object::{name, time_text, uid};
 use kontiki_api::{ObjectMeta, Resource, catalogue};
 use kontiki_base::{Clock, SystemClock, Tasks, error_chain};
 use kontiki_flowcontrol::defaults::{FLOW_SCHEMAS, GROUP, PRIORITY_LEVELS};
-use kontiki_flowcontrol::maintenance::{self, Change};
+use kontiki_flowcontrol::maintenance::{self, FlowControlWrite};
 use kontiki_flowcontrol::{FlowSchema, PriorityLevel};
 use kontiki_raft::Leadership;
 use kontiki_reconcile::{
@@ -154,26 +154,26 @@ impl Configuration {
         }
     }
 
-    async fn write(&self, change: Change) -> Result<(), CallError> {
+    async fn write(&self, change: FlowControlWrite) -> Result<(), CallError> {
         let client = Client::new(self.api.clone(), DEFAULTS_FIELD_MANAGER);
         match change {
-            Change::Create(plural, object) => {
+            FlowControlWrite::Create(plural, object) => {
                 let created = client.create(resource(plural), "", &object).await?;
                 self.informer(plural).cache_write_response(&created);
             }
-            Change::Update(plural, object) => {
+            FlowControlWrite::Update(plural, object) => {
                 let object_key = ("", name(&object));
                 let updated = client
                     .update(resource(plural), object_key, "", &object)
                     .await?;
                 self.informer(plural).cache_write_response(&updated);
             }
-            Change::Delete(plural, object) => {
+            FlowControlWrite::Delete(plural, object) => {
                 let options = DeleteOptions::for_uid(uid(&object));
                 let deleted = client.delete(resource(plural), "", name(&object), &options);
                 deleted.await?;
             }
-            Change::ApplyStatus(status) => {
+            FlowControlWrite::ApplyStatus(status) => {
                 let force = ("force", "true".to_owned());
                 let request = Request {
                     verb: Verb::Patch(PatchKind::Apply),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 use super::FlowControl;
-use crate::request::{Query, ResourcePath};
+use crate::request::{RequestQuery, ResourcePath};
 
 /// The smallest width of a column.
 const WIDTH_MIN: usize = 8;
@@ -15,7 +15,7 @@ const NEVER: &str = "0001-01-01T00:00:00Z";
 
 impl FlowControl {
     /// The table of this name.
-    pub(crate) fn dump(&self, table: &str, query: &Query, now: Timestamp) -> Option<String> {
+    pub(crate) fn dump(&self, table: &str, query: &RequestQuery, now: Timestamp) -> Option<String> {
         match table {
             "dump_priority_levels" => Some(self.dump_priority_levels()),
             "dump_queues" => Some(self.dump_queues()),

@@ -4,7 +4,7 @@
 use kontiki_api::field_selector;
 
 use crate::kind::Kind;
-use crate::request::{Query, ResourcePath};
+use crate::request::{RequestQuery, ResourcePath};
 
 /// A list takes one seat per this many bytes of objects, as in upstream.
 const BYTES_PER_SEAT: usize = 100_000;
@@ -12,7 +12,12 @@ const BYTES_PER_SEAT: usize = 100_000;
 const LIST_SEATS_MAX: usize = 10;
 
 /// The seats of a request for a resource.
-pub(crate) fn estimated_seats(kind: &Kind, path: &ResourcePath, query: &Query, verb: &str) -> u32 {
+pub(crate) fn estimated_seats(
+    kind: &Kind,
+    path: &ResourcePath,
+    query: &RequestQuery,
+    verb: &str,
+) -> u32 {
     let sends_objects = match verb {
         "list" => true,
         "watch" => {

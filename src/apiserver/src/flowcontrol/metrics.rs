@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_base::Metrics;
-use kontiki_flowcontrol::{FlowSchema, RejectionReason, Scheduler};
+use kontiki_flowcontrol::{FlowSchema, RejectionReason, SeatScheduler};
 use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -211,7 +211,7 @@ impl FlowControlMetrics {
     }
 
     /// Publishes the seat limits of all priority levels, and removes the series of deleted levels.
-    pub(super) fn set_limits(&self, scheduler: &Scheduler<Arc<PendingRequest>>) {
+    pub(super) fn set_limits(&self, scheduler: &SeatScheduler<Arc<PendingRequest>>) {
         let current = scheduler
             .levels()
             .map(|l| l.config().name.clone())

@@ -53,7 +53,7 @@ async fn a_request_starts_when_another_one_has_ended() {
     assert!(futures::poll!(&mut waiting).is_pending());
     let queues = control.dump(
         "dump_queues",
-        &crate::request::Query::default(),
+        &crate::request::RequestQuery::default(),
         jiff::Timestamp::UNIX_EPOCH,
     );
     let queues = queues.expect("a table");

@@ -38,7 +38,7 @@ pub struct Master {
 }
 
 /// Renews the Lease of a master until it is deregistered.
-pub struct Registration {
+pub struct MasterRegistration {
     client: Client,
     lease_name: String,
     /// The uid of the Lease, once it is written.
@@ -47,22 +47,22 @@ pub struct Registration {
     renewal: Tasks,
 }
 
-impl std::fmt::Debug for Registration {
+impl std::fmt::Debug for MasterRegistration {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Registration")
+        f.debug_struct("MasterRegistration")
             .field("lease", &self.lease_name)
             .finish_non_exhaustive()
     }
 }
 
-impl Registration {
+impl MasterRegistration {
     /// Writes and renews the Lease in the background until the tasks are stopped.
     pub fn start(
         master: &Master,
         api: &Arc<dyn Api>,
         clock: Arc<dyn Clock>,
         tasks: &Tasks,
-    ) -> Registration {
+    ) -> MasterRegistration {
         // `MANAGER` is the field manager of the writes.
         let client = Client::new(api.clone(), MANAGER);
         let (lease, renewal) = (lease_name_for_host(&master.name), tasks.child());
@@ -100,7 +100,7 @@ impl Registration {
                 () = renew => {}
             }
         });
-        Registration {
+        MasterRegistration {
             client,
             lease_name: lease,
             lease_uid: written,

@@ -5,14 +5,14 @@ use http::{HeaderMap, Method};
 use kontiki_api::Resource;
 use prometheus_client::encoding::EncodeLabelSet;
 
-use crate::request::{Query, ResourcePath};
+use crate::request::{RequestQuery, ResourcePath};
 
 /// The label `component`.
 const COMPONENT: &str = "apiserver";
 
 /// The metric labels of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(crate) struct RequestLabels {
+pub(crate) struct ApiRequestLabels {
     pub(super) verb: &'static str,
     group: &'static str,
     version: &'static str,
@@ -22,13 +22,13 @@ pub(crate) struct RequestLabels {
     component: &'static str,
 }
 
-impl RequestLabels {
+impl ApiRequestLabels {
     /// The labels of a request. `resource` is `None` for non-resource paths, and for resources that are not served.
     pub(crate) fn new(
         resource: Option<&'static Resource>,
         path: Option<&ResourcePath>,
-        (method, query, headers): (&Method, &Query, &HeaderMap),
-    ) -> RequestLabels {
+        (method, query, headers): (&Method, &RequestQuery, &HeaderMap),
+    ) -> ApiRequestLabels {
         let subresource = resource
             .zip(path)
             .and_then(|(r, path)| r.subresource(&path.subresource));
@@ -58,7 +58,7 @@ impl RequestLabels {
             "DELETE" => "DELETE",
             _ => "other",
         };
-        RequestLabels {
+        ApiRequestLabels {
             verb,
             group: resource.map_or("", |r| r.group),
             version: resource.map_or("", |r| r.version),
@@ -94,7 +94,7 @@ pub(super) fn pointer_key(text: &'static str) -> usize {
 }
 
 /// The label `dry_run` of a request.
-pub(crate) fn dry_run_label(query: &Query) -> &'static str {
+pub(crate) fn dry_run_label(query: &RequestQuery) -> &'static str {
     let mut values = query.all("dryRun");
     match values.next() {
         None => "",
@@ -120,8 +120,8 @@ mod tests {
             let mut headers = HeaderMap::new();
             let content_type = content_type.parse().expect("a type");
             headers.insert(CONTENT_TYPE, content_type);
-            let query = Query::parse(Some(query));
-            let l = RequestLabels::new(resource, path.as_ref(), (&method, &query, &headers));
+            let query = RequestQuery::parse(Some(query));
+            let l = ApiRequestLabels::new(resource, path.as_ref(), (&method, &query, &headers));
             [l.verb, l.group, l.resource, l.subresource, l.scope].join(" ")
         };
         let apply = "application/apply-patch+yaml";
@@ -162,7 +162,7 @@ mod tests {
         ] {
             assert_eq!(labels(method, uri, content_type), expected, "{uri}");
         }
-        let dry = |q| dry_run_label(&Query::parse(Some(q)));
+        let dry = |q| dry_run_label(&RequestQuery::parse(Some(q)));
         assert_eq!(dry("dryRun=All&dryRun=All"), "All");
         assert_eq!((dry("dryRun=x"), dry("dryRunAll")), ("invalid", ""));
     }

@@ -12,7 +12,7 @@ const EOF: &str = "# EOF\n";
 
 /// The resource usage of this process, from `/proc`.
 #[derive(Debug, PartialEq)]
-struct Usage {
+struct ProcessUsage {
     cpu_seconds: f64,
     /// The start time of the process, in seconds since boot.
     started_seconds_after_boot: f64,
@@ -29,7 +29,7 @@ pub(crate) fn append_process_metrics(mut text: String) -> String {
         writeln!(text, "# TYPE {name} {kind}\n{name}{suffix} {value}")
             .expect("writing to a String does not fail");
     };
-    if let Some(usage) = Usage::parse(&read("/proc/self/stat"), &read("/proc/self/status")) {
+    if let Some(usage) = ProcessUsage::parse(&read("/proc/self/stat"), &read("/proc/self/status")) {
         add("process_cpu_seconds", "counter", &usage.cpu_seconds);
         add(
             "process_resident_memory_bytes",
@@ -72,8 +72,8 @@ fn number_after<T: FromStr>(text: &str, start: &str) -> Option<T> {
     word.parse().ok()
 }
 
-impl Usage {
-    fn parse(stat: &str, status: &str) -> Option<Usage> {
+impl ProcessUsage {
+    fn parse(stat: &str, status: &str) -> Option<ProcessUsage> {
         // The name of the program, in parentheses, may have spaces.
         let (_, fields) = stat.rsplit_once(") ")?;
         let fields: Vec<&str> = fields.split_whitespace().collect();
@@ -84,7 +84,7 @@ impl Usage {
             let kb: u64 = line.split_whitespace().next()?.parse().ok()?;
             Some(kb << 10)
         };
-        Some(Usage {
+        Some(ProcessUsage {
             cpu_seconds: (ticks(14)? + ticks(15)?) / TICKS_PER_SECOND,
             started_seconds_after_boot: ticks(22)? / TICKS_PER_SECOND,
             resident_bytes: bytes("VmRSS:")?,
@@ -101,14 +101,14 @@ mod tests {
     fn usage_is_parsed_from_proc_stat_and_status() {
         let stat = "7 (a) b) S 1 7 7 0 -1 4194304 102 0 0 0 150 50 9 9 20 0 1 0 1250 3133440 395 1";
         let status = "Name:\ta\nVmSize:\t    3060 kB\nVmRSS:\t    2176 kB\n";
-        let expected = Usage {
+        let expected = ProcessUsage {
             cpu_seconds: 2.0,
             started_seconds_after_boot: 12.5,
             resident_bytes: 2176 << 10,
             virtual_bytes: 3060 << 10,
         };
-        assert_eq!(Usage::parse(stat, status), Some(expected));
-        assert_eq!(Usage::parse("", ""), None);
+        assert_eq!(ProcessUsage::parse(stat, status), Some(expected));
+        assert_eq!(ProcessUsage::parse("", ""), None);
         let text = append_process_metrics(format!("a 1\n{EOF}"));
         assert!(text.starts_with("a 1\n# TYPE") && text.ends_with(EOF));
         assert_eq!(text.matches(EOF).count(), 1);

@@ -14,20 +14,20 @@ use prometheus_client::metrics::family::Family;
 use super::histogram::{
     AtomicHistogram, REQUEST_DURATION_BUCKETS, RESPONSE_SIZE_BUCKETS, SLI_DURATION_BUCKETS,
 };
-use super::labels::{RequestLabels, pointer_key};
+use super::labels::{ApiRequestLabels, pointer_key};
 use super::{HistogramConstructor, histogram_family};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct DurationLabels {
+struct ApiDurationLabels {
     #[prometheus(flatten)]
-    request: RequestLabels,
+    request: ApiRequestLabels,
     dry_run: &'static str,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct CountLabels {
     #[prometheus(flatten)]
-    request: RequestLabels,
+    request: ApiRequestLabels,
     dry_run: &'static str,
     code: u16,
 }
@@ -35,13 +35,13 @@ struct CountLabels {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct CodeLabels {
     #[prometheus(flatten)]
-    request: RequestLabels,
+    request: ApiRequestLabels,
     code: u16,
 }
 
 /// A finished request.
 pub(crate) struct RequestObservation {
-    pub(crate) labels: RequestLabels,
+    pub(crate) labels: ApiRequestLabels,
     pub(crate) dry_run: &'static str,
     pub(crate) code: StatusCode,
     pub(crate) duration: Duration,
@@ -59,9 +59,9 @@ type SeriesKey = [usize; 8];
 #[derive(Clone)]
 pub(super) struct RequestMetrics {
     counts: Family<CountLabels, Counter>,
-    durations: Family<DurationLabels, AtomicHistogram, HistogramConstructor>,
-    sli_durations: Family<RequestLabels, AtomicHistogram, HistogramConstructor>,
-    sizes: Family<RequestLabels, AtomicHistogram, HistogramConstructor>,
+    durations: Family<ApiDurationLabels, AtomicHistogram, HistogramConstructor>,
+    sli_durations: Family<ApiRequestLabels, AtomicHistogram, HistogramConstructor>,
+    sizes: Family<ApiRequestLabels, AtomicHistogram, HistogramConstructor>,
     terminations: Family<CodeLabels, Counter>,
     /// The series used so far. Comparing the addresses of the labels is ten times faster than hashing their text.
     series_cache: Arc<RwLock<BTreeMap<SeriesKey, RequestSeries>>>,
@@ -165,7 +165,7 @@ impl RequestMetrics {
         };
         let is_short = !request.is_long_running();
         let duration = is_short.then(|| {
-            let labels = DurationLabels { request, dry_run };
+            let labels = ApiDurationLabels { request, dry_run };
             self.durations.get_or_create_owned(&labels)
         });
         let counts_for_sli = is_short && dry_run.is_empty();

@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 use super::pod::PodMetadataAndSpec;
-use super::policy::{Level, LevelVersion, Version};
+use super::policy::{LevelVersion, PodSecurityLevel, PodSecurityVersion};
 
 mod host;
 mod privileges;
@@ -15,7 +15,7 @@ mod users;
 mod volumes;
 
 /// A failed check.
-pub(super) struct Violation {
+pub(super) struct PodSecurityViolation {
     /// The forbidden feature, as in `host namespaces`.
     reason: &'static str,
     /// The offending containers or fields, and their values.
@@ -23,12 +23,12 @@ pub(super) struct Violation {
 }
 
 /// Returns the violation of a pod.
-type CheckFn = fn(PodMetadataAndSpec<'_>) -> Option<Violation>;
+type CheckFn = fn(PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation>;
 
 /// One check. A `baseline` check also applies to `restricted`, unless a `restricted` check replaces it.
 struct Check {
     id: &'static str,
-    level: Level,
+    level: PodSecurityLevel,
     /// The check of `baseline` that this one replaces.
     replaced_baseline_id: Option<&'static str>,
     /// The minor releases that introduced or changed the check, in ascending order, each with its function: 19 stands for v1.19.
@@ -38,7 +38,7 @@ struct Check {
 const fn baseline(id: &'static str, revisions: &'static [(u32, CheckFn)]) -> Check {
     Check {
         id,
-        level: Level::Baseline,
+        level: PodSecurityLevel::Baseline,
         replaced_baseline_id: None,
         by_minor_version: revisions,
     }
@@ -51,7 +51,7 @@ const fn restricted(
 ) -> Check {
     Check {
         id,
-        level: Level::Restricted,
+        level: PodSecurityLevel::Restricted,
         replaced_baseline_id: replaces,
         by_minor_version: revisions,
     }
@@ -166,7 +166,10 @@ const CHECKS: [Check; 19] = [
 ];
 
 /// Skips a check for Windows pods, for which validation forbids the checked field.
-fn skip_for_windows_pods(pod: PodMetadataAndSpec<'_>, check: CheckFn) -> Option<Violation> {
+fn skip_for_windows_pods(
+    pod: PodMetadataAndSpec<'_>,
+    check: CheckFn,
+) -> Option<PodSecurityViolation> {
     if pod.is_for_windows() {
         None
     } else {
@@ -176,10 +179,10 @@ fn skip_for_windows_pods(pod: PodMetadataAndSpec<'_>, check: CheckFn) -> Option<
 
 impl Check {
     /// Returns the check's function for this version, or `None` if the check was introduced later.
-    fn for_version(&self, version: Version) -> Option<CheckFn> {
+    fn for_version(&self, version: PodSecurityVersion) -> Option<CheckFn> {
         let is_in_effect = |since: u32| match version {
-            Version::Minor(minor) => since <= minor,
-            Version::Latest => true,
+            PodSecurityVersion::Minor(minor) => since <= minor,
+            PodSecurityVersion::Latest => true,
         };
         let newest = self
             .by_minor_version
@@ -191,7 +194,7 @@ impl Check {
 }
 
 /// The failed checks of a pod; empty if it is allowed.
-pub(crate) struct Violations(Vec<Violation>);
+pub(crate) struct Violations(Vec<PodSecurityViolation>);
 
 impl Violations {
     pub(crate) fn is_empty(&self) -> bool {

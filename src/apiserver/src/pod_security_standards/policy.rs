@@ -16,28 +16,28 @@ pub(crate) fn namespace_label_key(mode: &str) -> String {
 
 /// A level, from the least to the most strict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Level {
+pub(crate) enum PodSecurityLevel {
     Privileged,
     Baseline,
     Restricted,
 }
 
-impl Level {
+impl PodSecurityLevel {
     pub(crate) fn as_str(self) -> &'static str {
         match self {
-            Level::Privileged => "privileged",
-            Level::Baseline => "baseline",
-            Level::Restricted => "restricted",
+            PodSecurityLevel::Privileged => "privileged",
+            PodSecurityLevel::Baseline => "baseline",
+            PodSecurityLevel::Restricted => "restricted",
         }
     }
 
     /// # Errors
     /// There is no such level.
-    pub(crate) fn parse(text: &str) -> Result<Level, &'static str> {
+    pub(crate) fn parse(text: &str) -> Result<PodSecurityLevel, &'static str> {
         match text {
-            "privileged" => Ok(Level::Privileged),
-            "baseline" => Ok(Level::Baseline),
-            "restricted" => Ok(Level::Restricted),
+            "privileged" => Ok(PodSecurityLevel::Privileged),
+            "baseline" => Ok(PodSecurityLevel::Baseline),
+            "restricted" => Ok(PodSecurityLevel::Restricted),
             _ => Err("must be one of privileged, baseline, restricted"),
         }
     }
@@ -45,24 +45,24 @@ impl Level {
 
 /// A version of the standards: that of a minor release of Kubernetes 1, or the latest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Version {
+pub(crate) enum PodSecurityVersion {
     Minor(u32),
     Latest,
 }
 
-impl Version {
+impl PodSecurityVersion {
     /// # Errors
     /// The text is neither `latest` nor a version such as `v1.30`.
-    pub(crate) fn parse(text: &str) -> Result<Version, &'static str> {
+    pub(crate) fn parse(text: &str) -> Result<PodSecurityVersion, &'static str> {
         if text == "latest" {
-            return Ok(Version::Latest);
+            return Ok(PodSecurityVersion::Latest);
         }
         let minor = text.strip_prefix("v1.").unwrap_or_default();
         let is_number =
             minor.bytes().all(|b| b.is_ascii_digit()) && (minor == "0" || !minor.starts_with('0'));
         let parsed = minor.parse().ok().filter(|_| is_number);
         parsed
-            .map(Version::Minor)
+            .map(PodSecurityVersion::Minor)
             .ok_or("must be \"latest\" or \"v1.x\"")
     }
 }
@@ -70,16 +70,16 @@ impl Version {
 /// A level with the version of the standards to apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LevelVersion {
-    pub(crate) level: Level,
-    pub(crate) version: Version,
+    pub(crate) level: PodSecurityLevel,
+    pub(crate) version: PodSecurityVersion,
 }
 
 impl fmt::Display for LevelVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let level = self.level.as_str();
         match self.version {
-            Version::Minor(minor) => write!(f, "{level}:v1.{minor}"),
-            Version::Latest => write!(f, "{level}:latest"),
+            PodSecurityVersion::Minor(minor) => write!(f, "{level}:v1.{minor}"),
+            PodSecurityVersion::Latest => write!(f, "{level}:latest"),
         }
     }
 }
@@ -99,8 +99,8 @@ impl Default for NamespacePolicy {
     /// Everything is allowed.
     fn default() -> NamespacePolicy {
         let privileged = LevelVersion {
-            level: Level::Privileged,
-            version: Version::Latest,
+            level: PodSecurityLevel::Privileged,
+            version: PodSecurityVersion::Latest,
         };
         NamespacePolicy {
             enforce: privileged,
@@ -138,22 +138,22 @@ impl NamespacePolicy {
                 errors.push(Error::invalid(&path, value, why));
             };
             if let Some(text) = label_value(mode) {
-                let parsed = Level::parse(text);
+                let parsed = PodSecurityLevel::parse(text);
                 is_enforced |= mode == "enforce" && parsed.is_ok();
                 setting.level = parsed.unwrap_or_else(|why| {
                     refuse(mode, text, why);
                     if mode == "enforce" {
-                        Level::Restricted
+                        PodSecurityLevel::Restricted
                     } else {
-                        Level::Privileged
+                        PodSecurityLevel::Privileged
                     }
                 });
             }
             let key = format!("{mode}-version");
             if let Some(text) = label_value(&key) {
-                setting.version = Version::parse(text).unwrap_or_else(|why| {
+                setting.version = PodSecurityVersion::parse(text).unwrap_or_else(|why| {
                     refuse(&key, text, why);
-                    Version::Latest
+                    PodSecurityVersion::Latest
                 });
             }
         }
@@ -172,7 +172,7 @@ impl NamespacePolicy {
     pub(crate) fn is_privileged(&self) -> bool {
         [self.enforce, self.audit, self.warn]
             .iter()
-            .all(|m| m.level == Level::Privileged)
+            .all(|m| m.level == PodSecurityLevel::Privileged)
     }
 
     /// Whether both allow the same.
@@ -182,7 +182,7 @@ impl NamespacePolicy {
             (self.audit, other.audit),
             (self.warn, other.warn),
         ];
-        let is_privileged = |m: LevelVersion| m.level == Level::Privileged;
+        let is_privileged = |m: LevelVersion| m.level == PodSecurityLevel::Privileged;
         pairs
             .iter()
             .all(|(a, b)| a == b || is_privileged(*a) && is_privileged(*b))
@@ -249,7 +249,7 @@ mod tests {
             "v2.0",
             "",
         ] {
-            assert!(Version::parse(text).is_err(), "{text}");
+            assert!(PodSecurityVersion::parse(text).is_err(), "{text}");
         }
     }
 }

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::samples::NodeSample;
-use crate::streams::{self, Backend, StreamProxy, Upstream, UpstreamConnection};
+use crate::streams::{self, StreamBackend, StreamProxy, StreamUpstream, UpstreamConnection};
 
 /// The timeout of a scrape.
 const KUBELET_TIME_MAX: Duration = Duration::from_secs(3);
@@ -23,21 +23,21 @@ const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
 /// The connections to kubelets.
 pub(super) struct KubeletConnections {
-    /// Opens the connections, as it does for logs and exec. An [`Upstream`] is the server that it connects to.
+    /// Opens the connections, as it does for logs and exec. An [`StreamUpstream`] is the server that it connects to.
     streams: Arc<StreamProxy>,
     /// The idle connections by node.
     idle: Mutex<HashMap<String, UpstreamConnection>>,
 }
 
 /// The kubelets of all nodes whose `Ready` condition is not `Unknown`.
-pub(super) fn reachable_kubelets(objects: &dyn ObjectReader) -> Vec<Upstream> {
+pub(super) fn reachable_kubelets(objects: &dyn ObjectReader) -> Vec<StreamUpstream> {
     let mut kubelets = Vec::new();
     objects.for_each("", "nodes", &mut |node| kubelets.extend(kubelet(node)));
     kubelets
 }
 
 /// The kubelet of a node; `None` if the node's `Ready` condition is `Unknown`.
-fn kubelet(node: &Value) -> Option<Upstream> {
+fn kubelet(node: &Value) -> Option<StreamUpstream> {
     let mut conditions = list(node, &["status", "conditions"]).iter();
     let is_readiness_unknown =
         |c: &Value| text(c, &["type"]) == "Ready" && text(c, &["status"]) == "Unknown";
@@ -45,9 +45,9 @@ fn kubelet(node: &Value) -> Option<Upstream> {
         return None;
     }
     let (host, port) = streams::kubelet_address(node).ok()?;
-    Some(Upstream {
+    Some(StreamUpstream {
         node: name(node).to_owned(),
-        backend: Backend::Kubelet,
+        backend: StreamBackend::Kubelet,
         host,
         port,
         path: "/metrics/resource".into(),
@@ -73,7 +73,7 @@ impl KubeletConnections {
     ///
     /// # Errors
     /// The kubelet does not answer, or refuses the request.
-    pub(super) async fn scrape(&self, kubelet: Upstream) -> Result<NodeSample, String> {
+    pub(super) async fn scrape(&self, kubelet: StreamUpstream) -> Result<NodeSample, String> {
         let exchange = async {
             let idle = self.idle.lock().remove(&kubelet.node);
             if let Some(connection) = idle.filter(|c| !c.is_closed())
@@ -91,7 +91,7 @@ impl KubeletConnections {
 
     async fn request(
         &self,
-        kubelet: &Upstream,
+        kubelet: &StreamUpstream,
         mut connection: UpstreamConnection,
     ) -> Result<NodeSample, String> {
         connection.ready().await.map_err(|e| e.to_string())?;

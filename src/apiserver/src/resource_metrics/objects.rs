@@ -10,12 +10,12 @@ use kontiki_api::{ApiError, Quantity, Reason, field_selector, labels};
 use kontiki_registry::{Column, Strategy};
 use serde_json::{Map, Value, json};
 
-use super::usage::{Measurement, Usage};
+use super::usage::{ClusterUsage, UsageMeasurement};
 use super::{ResourceMetrics, watch_not_supported};
 use crate::api_services::METRICS_GROUP_VERSION;
-use crate::cache::{Entry, Filter, ResourceScope};
+use crate::cache::{CacheFilter, Entry, ResourceScope};
 use crate::negotiate::{AcceptedMediaType, OfferedRepresentations, Transform, negotiate};
-use crate::request::{Query, ResourcePath};
+use crate::request::{RequestQuery, ResourcePath};
 use crate::table::{self, ColumnDefinitions};
 
 /// The resources that have metrics.
@@ -85,7 +85,7 @@ fn duration_text(ms: i64) -> String {
     text + "s"
 }
 
-fn usage_of(m: &Measurement) -> Value {
+fn usage_of(m: &UsageMeasurement) -> Value {
     let nanos = format!("{}n", (m.cpu_cores * 1e9) as i64);
     let cpu = nanos.parse().unwrap_or(Quantity::ZERO);
     let memory = Quantity::from_bytes(m.memory_bytes as i64);
@@ -95,7 +95,7 @@ fn usage_of(m: &Measurement) -> Value {
 /// The metrics of the node or pod of this entry; `None` if it is not measured.
 fn metrics_of(
     measured_resource: MeasuredResource,
-    usage: &Usage,
+    usage: &ClusterUsage,
     entry: &Entry,
     now: Timestamp,
 ) -> Option<Value> {
@@ -108,7 +108,7 @@ fn metrics_of(
             let pod = (entry.namespace.as_ref().into(), entry.name.as_ref().into());
             let containers = usage.pods.get(&pod)?;
             let (_, oldest) = containers.iter().min_by_key(|(_, m)| m.measured_ms)?;
-            let container = |(name, m): &(_, Measurement)| {
+            let container = |(name, m): &(_, UsageMeasurement)| {
                 let name: &std::sync::Arc<str> = name;
                 json!({"name": &**name, "usage": usage_of(m)})
             };
@@ -147,8 +147,8 @@ fn not_found(group: &str, resource: &str, name: &str) -> ApiError {
 fn filter(
     resource: MeasuredResource,
     path: &ResourcePath,
-    query: &Query,
-) -> Result<Filter, ApiError> {
+    query: &RequestQuery,
+) -> Result<CacheFilter, ApiError> {
     let labels = labels::Selector::parse(query.get("labelSelector"));
     let labels = labels.map_err(ApiError::bad_request)?;
     let fields = field_selector::Selector::parse(query.get("fieldSelector"));
@@ -157,7 +157,7 @@ fn filter(
         MeasuredResource::Nodes => ResourceScope::Cluster,
         MeasuredResource::Pods => ResourceScope::Namespaced,
     };
-    Ok(Filter::new(&path.namespace, labels, fields, scope))
+    Ok(CacheFilter::new(&path.namespace, labels, fields, scope))
 }
 
 impl ResourceMetrics {
@@ -169,7 +169,7 @@ impl ResourceMetrics {
         &self,
         path: &ResourcePath,
         verb: &str,
-        query: &Query,
+        query: &RequestQuery,
         accept: &str,
     ) -> Result<Option<(Value, AcceptedMediaType)>, ApiError> {
         let resource = match &*path.resource {
@@ -293,7 +293,7 @@ mod tests {
     #[test]
     fn rows_have_the_sum_of_the_containers() {
         let usage = |cpu: f64| {
-            let measured = Measurement {
+            let measured = UsageMeasurement {
                 measured_ms: 0,
                 window_ms: 0,
                 cpu_cores: cpu,

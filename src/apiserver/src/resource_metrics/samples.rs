@@ -34,14 +34,14 @@ pub(super) struct NodeSample {
 }
 
 /// A line such as `name{label="value"} 1.5 1700000000000`.
-struct Line<'a> {
+struct SampleLine<'a> {
     name: &'a str,
     labels: &'a str,
     value: f64,
     measured_ms: Option<i64>,
 }
 
-fn parse_line(line: &str) -> Option<Line<'_>> {
+fn parse_line(line: &str) -> Option<SampleLine<'_>> {
     // Label values are Kubernetes names, which contain neither braces nor escapes.
     let (name, labels, rest) = match line.split_once('{') {
         Some((name, rest)) => {
@@ -55,7 +55,7 @@ fn parse_line(line: &str) -> Option<Line<'_>> {
     };
     let mut numbers = rest.split_whitespace();
     let value: f64 = numbers.next()?.parse().ok()?;
-    Some(Line {
+    Some(SampleLine {
         name,
         labels,
         value: Some(value).filter(|v| v.is_finite())?,

@@ -15,7 +15,7 @@ pub(super) type Samples = HashMap<Box<str>, NodeSample>;
 
 /// The usage of a node or container between two samples.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Measurement {
+pub(super) struct UsageMeasurement {
     pub(super) measured_ms: i64,
     pub(super) window_ms: i64,
     /// The CPU usage in cores.
@@ -25,21 +25,21 @@ pub(super) struct Measurement {
 
 /// The usage of all nodes and pods.
 #[derive(Debug, Default)]
-pub(super) struct Usage {
-    pub(super) nodes: HashMap<Box<str>, Measurement>,
+pub(super) struct ClusterUsage {
+    pub(super) nodes: HashMap<Box<str>, UsageMeasurement>,
     /// The containers of each pod.
-    pub(super) pods: HashMap<PodKey, Vec<(Arc<str>, Measurement)>>,
+    pub(super) pods: HashMap<PodKey, Vec<(Arc<str>, UsageMeasurement)>>,
 }
 
 /// The usage between two samples; `None` if they are not comparable, as after a counter reset.
-fn between(first: &Sample, last: &Sample) -> Option<Measurement> {
+fn between(first: &Sample, last: &Sample) -> Option<UsageMeasurement> {
     let window_ms = last.measured_ms - first.measured_ms;
     let has_restarted = last.started_ms > first.measured_ms || last.cpu_seconds < first.cpu_seconds;
     if window_ms <= 0 || has_restarted {
         return None;
     }
     let seconds = window_ms as f64 / 1000.0;
-    Some(Measurement {
+    Some(UsageMeasurement {
         measured_ms: last.measured_ms,
         window_ms,
         cpu_cores: (last.cpu_seconds - first.cpu_seconds) / seconds,
@@ -48,7 +48,7 @@ fn between(first: &Sample, last: &Sample) -> Option<Measurement> {
 }
 
 /// The usage of a container, since its start if the first sample is older.
-fn container_usage(first: Option<&Sample>, last: &Sample) -> Option<Measurement> {
+fn container_usage(first: Option<&Sample>, last: &Sample) -> Option<UsageMeasurement> {
     if let Some(usage) = first.and_then(|first| between(first, last)) {
         return Some(usage);
     }
@@ -63,10 +63,10 @@ fn container_usage(first: Option<&Sample>, last: &Sample) -> Option<Measurement>
     is_fresh.then(|| between(&start, last)).flatten()
 }
 
-impl Usage {
+impl ClusterUsage {
     /// The usage between two samples of all nodes. Pods are omitted if any of their containers has no usage.
-    pub(super) fn between(first: &Samples, last: &Samples) -> Usage {
-        let mut usage = Usage::default();
+    pub(super) fn between(first: &Samples, last: &Samples) -> ClusterUsage {
+        let mut usage = ClusterUsage::default();
         for (name, last) in last {
             let Some(first) = first.get(name) else {
                 continue;
@@ -116,10 +116,10 @@ mod tests {
     fn usage_is_the_difference_of_two_samples() {
         let first = node(10.0, 100, &[("a", sample(50, 100, 1.0))]);
         let last = node(25.0, 110, &[("a", sample(50, 110, 6.0))]);
-        let usage = Usage::between(&first, &last);
+        let usage = ClusterUsage::between(&first, &last);
         assert_eq!(usage.nodes["node"].cpu_cores, 1.5);
         let containers = &usage.pods[&("n".into(), "p".into())];
-        let expected = Measurement {
+        let expected = UsageMeasurement {
             measured_ms: 110_000,
             window_ms: 10_000,
             cpu_cores: 0.5,
@@ -127,10 +127,14 @@ mod tests {
         };
         assert_eq!(containers[..], [("a".into(), expected)]);
         assert!(
-            Usage::between(&last, &last).nodes.is_empty(),
+            ClusterUsage::between(&last, &last).nodes.is_empty(),
             "no new sample"
         );
-        assert!(Usage::between(&Samples::new(), &last).pods.is_empty());
+        assert!(
+            ClusterUsage::between(&Samples::new(), &last)
+                .pods
+                .is_empty()
+        );
     }
 
     #[test]

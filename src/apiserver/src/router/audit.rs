@@ -10,13 +10,13 @@ use kontiki_auth::authorizer::{self, Attributes};
 
 use super::{ClientConnection, Router};
 use crate::audit::{ObjectReference, RequestAudit, RequestMetadata, source_ips, user_agent};
-use crate::request::{Query, ResourcePath};
+use crate::request::{RequestQuery, ResourcePath};
 
 /// The id of a request in the audit log.
 pub(super) const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 
 /// The sender of a request.
-pub(super) struct Client<'a> {
+pub(super) struct AuditedClient<'a> {
     pub(super) connection: &'a ClientConnection,
     pub(super) audit_id: &'a HeaderValue,
 }
@@ -37,10 +37,10 @@ impl Router {
     /// Begins the audit of a request; `None` if it is not logged.
     pub(super) fn begin_audit(
         &self,
-        client: &Client<'_>,
+        client: &AuditedClient<'_>,
         user: Option<&UserInfo>,
         path: Option<&ResourcePath>,
-        query: &Query,
+        query: &RequestQuery,
         req: &Request<Incoming>,
     ) -> Option<Arc<RequestAudit>> {
         let auditor = self.dispatcher.auditor.as_ref()?;

@@ -1,4 +1,4 @@
-//! Passes authorized HTTP requests under `/kontiki/v1/` to the configured [`Endpoints`] handler, and converts its responses.
+//! Passes authorized HTTP requests under `/kontiki/v1/` to the configured [`CustomEndpoints`] handler, and converts its responses.
 
 use futures::TryStreamExt;
 use http::{Request, Response};
@@ -9,9 +9,9 @@ use kontiki_api::{ApiError, Reason, UserInfo};
 use percent_encoding::percent_decode_str;
 
 use crate::body::Body;
-use crate::custom_endpoints::{Content, EndpointRequest, Endpoints};
+use crate::custom_endpoints::{CustomEndpoints, EndpointContent, EndpointRequest};
 use crate::flowcontrol::FlowControlRequest;
-use crate::request::Query;
+use crate::request::RequestQuery;
 use crate::respond;
 
 /// The maximum size of a request body.
@@ -19,10 +19,10 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 
 /// Serves a request. `path` is the part after [`crate::custom_endpoints::ENDPOINTS_PATH`].
 pub(super) async fn serve(
-    endpoints: &dyn Endpoints,
+    endpoints: &dyn CustomEndpoints,
     user: UserInfo,
     path: &str,
-    query: &Query,
+    query: &RequestQuery,
     req: Request<Incoming>,
     flow_request: &FlowControlRequest,
 ) -> Response<Body> {
@@ -52,8 +52,8 @@ pub(super) async fn serve(
     match endpoints.handle(request).await {
         Ok(response) => {
             let body = match response.content {
-                Content::Full(bytes) => Body::from(bytes),
-                Content::Stream(chunks) => {
+                EndpointContent::Full(bytes) => Body::from(bytes),
+                EndpointContent::Stream(chunks) => {
                     Body::Stream(BodyExt::boxed(StreamBody::new(chunks.map_ok(Frame::data))))
                 }
             };

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::{Router, statusz};
 use crate::body::Body;
 use crate::dispatch::{method_not_allowed, resource_not_found};
-use crate::request::Query;
+use crate::request::RequestQuery;
 use crate::respond::{self, ResponseFormat};
 use crate::{health, metrics, negotiate, version};
 
@@ -24,7 +24,7 @@ impl Router {
     pub(super) async fn serve_non_resource(
         &self,
         path: &str,
-        query: &Query,
+        query: &RequestQuery,
         req: &Request<Incoming>,
     ) -> Response<Body> {
         let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
@@ -121,7 +121,7 @@ impl Router {
     async fn serve_openapi(
         &self,
         path: &str,
-        query: &Query,
+        query: &RequestQuery,
         headers: &HeaderMap,
     ) -> Response<Body> {
         let (openapi, engine) = (self.openapi.clone(), self.dispatcher.engine.clone());
@@ -170,7 +170,7 @@ impl Router {
             has_tables: false,
             has_protobuf: true,
         };
-        let accepted = match negotiate::negotiate(accept, &Query::default(), offered) {
+        let accepted = match negotiate::negotiate(accept, &RequestQuery::default(), offered) {
             Ok(accepted) => accepted,
             Err(e) => return respond::api_error(&e),
         };

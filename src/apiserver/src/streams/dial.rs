@@ -11,8 +11,8 @@ use kontiki_base::metadata_services;
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 
-use super::{Backend, StreamProxy, Upstream};
-use crate::service_endpoints::{EndpointDialer, ServiceEndpoint, Stream};
+use super::{StreamBackend, StreamProxy, StreamUpstream};
+use crate::service_endpoints::{EndpointDialer, EndpointStream, ServiceEndpoint};
 use crate::tunnels::{Tunnel, Tunnels};
 
 /// The timeout for connecting, including the TLS handshake.
@@ -22,7 +22,7 @@ const FALLBACK_DELAY: Duration = Duration::from_millis(300);
 
 /// The route of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Route {
+enum DialRoute {
     Direct,
     Tunnel,
 }
@@ -30,13 +30,13 @@ enum Route {
 /// The prefix of the message of a failed connection.
 pub(super) const DIAL_ERROR_PREFIX: &str = "error dialing backend: ";
 
-type ConnectResult = Result<Box<dyn Stream>, String>;
+type ConnectResult = Result<Box<dyn EndpointStream>, String>;
 
 /// Connects to the server that a request is forwarded to.
 pub(super) async fn dial(
     proxy: &StreamProxy,
-    upstream: &Upstream,
-) -> Result<Box<dyn Stream>, ApiError> {
+    upstream: &StreamUpstream,
+) -> Result<Box<dyn EndpointStream>, ApiError> {
     let failed = |e: &dyn Display| {
         let why = format!("{DIAL_ERROR_PREFIX}dial tcp {}: {e}", upstream.authority());
         ApiError::internal(why)
@@ -49,8 +49,8 @@ pub(super) async fn dial(
         }
         // A kubelet's certificate is checked against the node name, because the node itself reports its address.
         let (connector, name) = match upstream.backend {
-            Backend::Kubelet => (proxy.connectors.kubelets.as_ref(), &upstream.node),
-            Backend::OtherNodePort | Backend::Pod => {
+            StreamBackend::Kubelet => (proxy.connectors.kubelets.as_ref(), &upstream.node),
+            StreamBackend::OtherNodePort | StreamBackend::Pod => {
                 (Some(&proxy.connectors.unverified), &upstream.host)
             }
         };
@@ -62,7 +62,7 @@ pub(super) async fn dial(
         };
         let name = ServerName::try_from(name.clone()).map_err(|e| failed(&e))?;
         let tls = connector.connect(name, stream).await;
-        Ok(Box::new(tls.map_err(|e| failed(&e))?) as Box<dyn Stream>)
+        Ok(Box::new(tls.map_err(|e| failed(&e))?) as Box<dyn EndpointStream>)
     };
     tokio::time::timeout(DIAL_TIME_MAX, connect)
         .await
@@ -78,9 +78,9 @@ pub(crate) struct PodDialer {
 #[async_trait]
 impl EndpointDialer for PodDialer {
     async fn dial(&self, endpoint: &ServiceEndpoint) -> ConnectResult {
-        let pod = Upstream {
+        let pod = StreamUpstream {
             node: endpoint.node.clone(),
-            backend: Backend::Pod,
+            backend: StreamBackend::Pod,
             host: endpoint.host.clone(),
             port: endpoint.port,
             path: String::new(),
@@ -94,37 +94,37 @@ impl EndpointDialer for PodDialer {
 async fn dial_best_route(
     tunnels: &Tunnels,
     tunnels_only: bool,
-    upstream: &Upstream,
+    upstream: &StreamUpstream,
 ) -> ConnectResult {
     let Some(tunnel) = tunnels.newest_for_node(&upstream.node) else {
         return dial_direct(upstream).await;
     };
     // A master may have no route to pods, and its default route would lead elsewhere.
-    if upstream.backend == Backend::Pod || tunnels_only {
+    if upstream.backend == StreamBackend::Pod || tunnels_only {
         return dial_via_tunnel(&tunnel, upstream).await;
     }
     // Once the tunnel has connected before the direct route, it is tried first for this node.
     if tunnel.is_preferred() {
-        let routes = (Route::Tunnel, dial_via_tunnel(&tunnel, upstream));
-        return race_routes(routes, (Route::Direct, dial_direct(upstream)))
+        let routes = (DialRoute::Tunnel, dial_via_tunnel(&tunnel, upstream));
+        return race_routes(routes, (DialRoute::Direct, dial_direct(upstream)))
             .await
             .1;
     }
     let (route, result) = race_routes(
-        (Route::Direct, dial_direct(upstream)),
-        (Route::Tunnel, dial_via_tunnel(&tunnel, upstream)),
+        (DialRoute::Direct, dial_direct(upstream)),
+        (DialRoute::Tunnel, dial_via_tunnel(&tunnel, upstream)),
     )
     .await;
-    if route == Route::Tunnel && result.is_ok() {
+    if route == DialRoute::Tunnel && result.is_ok() {
         tunnel.set_preferred();
     }
     result
 }
 
-async fn dial_direct(upstream: &Upstream) -> ConnectResult {
+async fn dial_direct(upstream: &StreamUpstream) -> ConnectResult {
     let found = tokio::net::lookup_host((upstream.host.as_str(), upstream.port)).await;
     let mut addresses: Vec<SocketAddr> = found.map_err(|e| e.to_string())?.collect();
-    if upstream.backend != Backend::Kubelet {
+    if upstream.backend != StreamBackend::Kubelet {
         addresses.retain(|a| is_remote(a.ip()));
         if addresses.is_empty() {
             return Err("address not allowed".into());
@@ -132,7 +132,7 @@ async fn dial_direct(upstream: &Upstream) -> ConnectResult {
     }
     let tcp = TcpStream::connect(&addresses[..]).await;
     let tcp = tcp.and_then(|tcp| tcp.set_nodelay(true).map(|()| tcp));
-    tcp.map(|tcp| Box::new(tcp) as Box<dyn Stream>)
+    tcp.map(|tcp| Box::new(tcp) as Box<dyn EndpointStream>)
         .map_err(|e| e.to_string())
 }
 
@@ -148,19 +148,19 @@ fn is_remote(ip: IpAddr) -> bool {
     !is_local && !metadata_services::contains(ip)
 }
 
-async fn dial_via_tunnel(tunnel: &Arc<Tunnel>, upstream: &Upstream) -> ConnectResult {
+async fn dial_via_tunnel(tunnel: &Arc<Tunnel>, upstream: &StreamUpstream) -> ConnectResult {
     let stream = tunnel.dial(&upstream.host, upstream.port).await;
     stream
-        .map(|s| Box::new(s) as Box<dyn Stream>)
+        .map(|s| Box::new(s) as Box<dyn EndpointStream>)
         .map_err(|e| kontiki_base::error_chain(&e))
 }
 
 /// Tries the first route, and the second one if the first fails or takes long. The first connection wins; if both fail, the error is
 /// that of the first route.
 async fn race_routes<T>(
-    preferred: (Route, impl Future<Output = Result<T, String>>),
-    fallback: (Route, impl Future<Output = Result<T, String>>),
-) -> (Route, Result<T, String>) {
+    preferred: (DialRoute, impl Future<Output = Result<T, String>>),
+    fallback: (DialRoute, impl Future<Output = Result<T, String>>),
+) -> (DialRoute, Result<T, String>) {
     let (mut preferred_dial, mut fallback_dial) =
         (std::pin::pin!(preferred.1), std::pin::pin!(fallback.1));
     // `.0` of each parameter is its route, which is returned with the result.
@@ -217,22 +217,26 @@ mod tests {
     #[tokio::test]
     async fn the_first_connection_wins() {
         let fails = || Err("no route".to_owned());
-        let (a, b) = (|f| (Route::Direct, f), |f| (Route::Tunnel, f));
+        let (a, b) = (|f| (DialRoute::Direct, f), |f| (DialRoute::Tunnel, f));
         let route = race_routes(a(ready(Ok("a"))), b(ready(Ok("b")))).await;
-        assert_eq!(route, (Route::Direct, Ok("a")));
+        assert_eq!(route, (DialRoute::Direct, Ok("a")));
         let route = race_routes(a(ready(fails())), b(ready(Ok("b")))).await;
-        assert_eq!(route, (Route::Tunnel, Ok("b")));
-        let route = race_routes((Route::Direct, pending()), (Route::Tunnel, ready(Ok("b")))).await;
-        assert_eq!(route, (Route::Tunnel, Ok("b")));
+        assert_eq!(route, (DialRoute::Tunnel, Ok("b")));
         let route = race_routes(
-            (Route::Direct, delayed(Ok("a"))),
-            (Route::Tunnel, ready(fails())),
+            (DialRoute::Direct, pending()),
+            (DialRoute::Tunnel, ready(Ok("b"))),
         )
         .await;
-        assert_eq!(route, (Route::Direct, Ok("a")));
+        assert_eq!(route, (DialRoute::Tunnel, Ok("b")));
         let route = race_routes(
-            (Route::Direct, delayed(fails())),
-            (Route::Tunnel, pending::<FakeDialResult>()),
+            (DialRoute::Direct, delayed(Ok("a"))),
+            (DialRoute::Tunnel, ready(fails())),
+        )
+        .await;
+        assert_eq!(route, (DialRoute::Direct, Ok("a")));
+        let route = race_routes(
+            (DialRoute::Direct, delayed(fails())),
+            (DialRoute::Tunnel, pending::<FakeDialResult>()),
         );
         let never = tokio::time::timeout(FALLBACK_DELAY * 3, route).await;
         assert!(never.is_err(), "the other route may still succeed");

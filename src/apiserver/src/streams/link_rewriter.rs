@@ -16,7 +16,7 @@ use http_body::Frame;
 use http_body_util::BodyExt;
 use http_body_util::combinators::BoxBody;
 
-use super::Upstream;
+use super::StreamUpstream;
 use super::html::HtmlRewriter;
 use crate::body::{Body, BodyError};
 
@@ -51,7 +51,11 @@ pub(super) struct LinkRewriter {
 
 impl LinkRewriter {
     /// Prepares the request, whose path ends with `rest`.
-    pub(super) fn new<B>(rest: &str, upstream: &Upstream, req: &mut Request<B>) -> LinkRewriter {
+    pub(super) fn new<B>(
+        rest: &str,
+        upstream: &StreamUpstream,
+        req: &mut Request<B>,
+    ) -> LinkRewriter {
         let path = req.uri().path().to_owned();
         let request_host = req.headers().get(HOST).and_then(|h| h.to_str().ok());
         let request_host = request_host.or_else(|| req.uri().authority().map(Authority::as_str));
@@ -190,14 +194,14 @@ impl http_body::Body for RewrittenBody {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Backend;
+    use super::super::StreamBackend;
     use super::*;
 
     #[test]
     fn links_to_the_same_server_are_rewritten() {
-        let up = Upstream {
+        let up = StreamUpstream {
             node: String::new(),
-            backend: Backend::Pod,
+            backend: StreamBackend::Pod,
             host: "10.0.0.1".into(),
             port: 80,
             path: "/a/".into(),

@@ -7,10 +7,10 @@ use kontiki_api::{ApiError, Reason, catalogue, object};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use super::{Backend, Upstream};
-use crate::engine::{Engine, Target};
+use super::{StreamBackend, StreamUpstream};
+use crate::engine::{Engine, TargetObject};
 use crate::kind::Kind;
-use crate::request::{Query, ResourcePath};
+use crate::request::{RequestQuery, ResourcePath};
 use crate::service_endpoints;
 use kontiki_api::ObjectReader;
 
@@ -35,14 +35,14 @@ pub(crate) async fn locate_upstream(
     engine: &Engine,
     kind: &Arc<Kind>,
     path: &ResourcePath,
-    query: &Query,
-) -> Result<Upstream, ApiError> {
+    query: &RequestQuery,
+) -> Result<StreamUpstream, ApiError> {
     let (scheme, name, requested_port) = match path.subresource.as_str() {
         "proxy" => split_scheme_name_port(&path.name)
             .ok_or_else(|| invalid_target_error(kind, &path.name))?,
         _ => ("", path.name.as_str(), ""),
     };
-    let target = Target {
+    let target = TargetObject {
         kind,
         namespace: &path.namespace,
         name,
@@ -59,12 +59,12 @@ pub(crate) async fn locate_upstream(
             let (host, port) = kubelet_address(&stored)?;
             let is_kubelet = requested_port.is_empty() || requested_port == port.to_string();
             let (backend, port) = if is_kubelet {
-                (Backend::Kubelet, port)
+                (StreamBackend::Kubelet, port)
             } else {
                 let port = port_number(kind, &path.name, requested_port)?;
-                (Backend::OtherNodePort, port)
+                (StreamBackend::OtherNodePort, port)
             };
-            Ok(Upstream {
+            Ok(StreamUpstream {
                 node: object::name(&stored).to_owned(),
                 backend,
                 host,
@@ -83,9 +83,9 @@ pub(crate) async fn locate_upstream(
                 "" => first_port(&stored).unwrap_or(80),
                 requested => port_number(kind, &path.name, requested)?,
             };
-            Ok(Upstream {
+            Ok(StreamUpstream {
                 node: object::text(&stored, &["spec", "nodeName"]).to_owned(),
-                backend: Backend::Pod,
+                backend: StreamBackend::Pod,
                 host,
                 port,
                 path: rest.to_owned(),
@@ -95,9 +95,9 @@ pub(crate) async fn locate_upstream(
         }
         ("services", _) => {
             let endpoint = service_endpoints::find_for_proxy(engine, &stored, requested_port)?;
-            Ok(Upstream {
+            Ok(StreamUpstream {
                 node: endpoint.node,
-                backend: Backend::Pod,
+                backend: StreamBackend::Pod,
                 host: endpoint.host,
                 port: endpoint.port,
                 path: rest.to_owned(),
@@ -180,8 +180,8 @@ fn kubelet_upstream_for_pod(
     engine: &Engine,
     pod: &Value,
     subresource: &str,
-    query: &Query,
-) -> Result<Upstream, ApiError> {
+    query: &RequestQuery,
+) -> Result<StreamUpstream, ApiError> {
     let (namespace, name) = (object::namespace(pod), object::name(pod));
     let node_name = object::text(pod, &["spec", "nodeName"]);
     let container = if subresource == "portforward" {
@@ -245,9 +245,9 @@ fn kubelet_upstream_for_pod(
         }
     };
     let path = path.trim_end_matches(['&', '?']).to_owned();
-    Ok(Upstream {
+    Ok(StreamUpstream {
         node: node_name.to_owned(),
-        backend: Backend::Kubelet,
+        backend: StreamBackend::Kubelet,
         host,
         port,
         path,
@@ -257,7 +257,11 @@ fn kubelet_upstream_for_pod(
 }
 
 /// The container that the request names, or the only one.
-fn select_container(pod: &Value, query: &Query, subresource: &str) -> Result<String, ApiError> {
+fn select_container(
+    pod: &Value,
+    query: &RequestQuery,
+    subresource: &str,
+) -> Result<String, ApiError> {
     let name = object::name(pod);
     let names = |key: &str| -> Vec<String> {
         object::list(pod, &["spec", key])

@@ -20,7 +20,7 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{self, Message};
 
-use super::{StreamProxy, Upstream, forward};
+use super::{StreamProxy, StreamUpstream, forward};
 use crate::body::Body;
 
 /// The subprotocols, and whether their messages are text.
@@ -61,7 +61,7 @@ fn select_subprotocol(headers: &HeaderMap) -> Result<Option<(&'static str, bool)
 /// Serves a log request over WebSocket. Errors of the kubelet are forwarded.
 pub(super) async fn serve(
     proxy: &StreamProxy,
-    upstream: Upstream,
+    upstream: StreamUpstream,
     mut req: Request<Incoming>,
 ) -> Result<Response<Body>, ApiError> {
     let protocol = select_subprotocol(req.headers())?;

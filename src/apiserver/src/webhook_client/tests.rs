@@ -23,14 +23,17 @@ fn addresses_have_upstreams_defaults() {
         (json!({"url": "https://[::1]:9/x/y"}), "[::1]:9", "/x/y"),
         (json!({"url": "https://a.example"}), "a.example", "/"),
     ] {
-        let endpoint = Endpoint::new(&config);
+        let endpoint = WebhookEndpoint::new(&config);
         assert_eq!((&*endpoint.authority, &*endpoint.path), (authority, path));
     }
-    let local = Endpoint::new(&json!({"url": "https://[::1]:9"}));
-    assert!(matches!(&local.address, Address::Url { host, port: 9 } if is_loopback(host)));
+    let local = WebhookEndpoint::new(&json!({"url": "https://[::1]:9"}));
+    assert!(matches!(&local.address, WebhookAddress::Url { host, port: 9 } if is_loopback(host)));
     for invalid in [json!({}), json!(null), json!({"url": "https:// x"})] {
-        let endpoint = Endpoint::new(&invalid);
-        assert!(matches!(endpoint.address, Address::Invalid(_)), "{invalid}");
+        let endpoint = WebhookEndpoint::new(&invalid);
+        assert!(
+            matches!(endpoint.address, WebhookAddress::Invalid(_)),
+            "{invalid}"
+        );
     }
 }
 
@@ -42,7 +45,7 @@ struct LoopbackDialer {
 
 #[async_trait]
 impl EndpointDialer for LoopbackDialer {
-    async fn dial(&self, endpoint: &ServiceEndpoint) -> Result<Box<dyn Stream>, String> {
+    async fn dial(&self, endpoint: &ServiceEndpoint) -> Result<Box<dyn EndpointStream>, String> {
         self.dialled.lock().push(endpoint.clone());
         let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)).await;
         Ok(Box::new(stream.map_err(|e| e.to_string())?))
@@ -117,7 +120,7 @@ async fn a_service_is_dialled_at_its_endpoint_and_verified_by_its_dns_name() {
             tasks: tasks.clone(),
             metrics: AdmissionMetrics::new(&Metrics::default()),
         };
-        let endpoint = Endpoint::new(&service);
+        let endpoint = WebhookEndpoint::new(&service);
         let post = async || {
             let post = WebhookPost {
                 body: Bytes::from_static(b"{}"),

@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::Method;
 use kontiki_api::ApiError;
-use kontiki_apiserver::custom_endpoints::{EndpointRequest, EndpointResponse, Endpoints};
+use kontiki_apiserver::custom_endpoints::{CustomEndpoints, EndpointRequest, EndpointResponse};
 use kontiki_pki::CertificateProfile;
 use serde_json::{Value, json};
 
@@ -24,7 +24,7 @@ const MASTER_JOIN_GROUP: &str = "system:bootstrappers:kontiki:server";
 struct Echo;
 
 #[async_trait]
-impl Endpoints for Echo {
+impl CustomEndpoints for Echo {
     async fn handle(&self, call: EndpointRequest) -> Result<EndpointResponse, ApiError> {
         let broken = call.path == "broken";
         if broken || call.path == "stream" {

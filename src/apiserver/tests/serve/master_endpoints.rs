@@ -4,7 +4,9 @@
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
-use kontiki_apiserver::masters::{self, MASTER_UNREACHABLE_AFTER, Master, Members, Registration};
+use kontiki_apiserver::masters::{
+    self, MASTER_UNREACHABLE_AFTER, Master, MasterRegistration, Members,
+};
 use kontiki_base::{SystemClock, Tasks};
 use kontiki_reconcile::{Client, PatchKind, SharedInformerFactory};
 use parking_lot::Mutex;
@@ -106,7 +108,7 @@ async fn the_service_kubernetes_has_the_reachable_masters() {
         .expect("it leads");
     masters::start_endpoint_reconciler(&informers, &api, contacts.clone(), &leader_tasks);
     let register = |on: &TestApiServer, n| {
-        Registration::start(
+        MasterRegistration::start(
             &master(n),
             &on.server.in_process,
             Arc::new(SystemClock),

@@ -11,8 +11,8 @@ use http::Method;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
 use kontiki_raft::{
-    Change, ChangePage, KeyValue, Leadership, MemoryStore, Observer, ObserverRegistration, Range,
-    RangePage, Revision, StatePart, Store, StoreError, StoreMetrics, Txn, TxnOutcome,
+    ChangePage, KeyValue, Leadership, MemoryStore, Observer, ObserverRegistration, Range,
+    RangePage, Revision, StatePart, Store, StoreChange, StoreError, StoreMetrics, Txn, TxnOutcome,
 };
 use kontiki_reconcile::{CallError, Client, DeleteOptions, PatchKind};
 use parking_lot::Mutex;
@@ -41,7 +41,7 @@ struct LaggingStoreState {
 #[derive(Default)]
 struct AppliedChanges {
     applied: Revision,
-    delayed: Vec<Vec<Arc<Change>>>,
+    delayed: Vec<Vec<Arc<StoreChange>>>,
     observer: Option<Arc<dyn Observer>>,
 }
 
@@ -80,7 +80,7 @@ impl Observer for DelayingObserver {
         observer.replace_state(parts, revision);
     }
 
-    fn apply_changes(&self, changes: &[Arc<Change>]) {
+    fn apply_changes(&self, changes: &[Arc<StoreChange>]) {
         self.0.state.lock().delayed.push(changes.to_vec());
         if !self.0.is_delaying.load(Ordering::SeqCst) {
             self.0.flush();

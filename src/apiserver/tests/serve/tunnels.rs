@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::{Method, Request};
 use http_body_util::{BodyExt, Full};
 use kontiki_base::Tasks;
-use kontiki_client::{Config, RestClient};
+use kontiki_client::{RestClient, RestClientConfig};
 use kontiki_pki::{Ca, CertificateProfile, tls};
 use kontiki_reconcile::Api;
 use parking_lot::Mutex;
@@ -60,11 +60,11 @@ impl TestApiServer {
     pub(super) async fn open_tunnel(&self, tasks: &Tasks) -> Arc<Mutex<Vec<IpAddr>>> {
         let requested = Arc::new(Mutex::new(Vec::new()));
         let node = CertificateProfile::client("system:node:n1", "system:nodes");
-        let config = Config {
+        let config = RestClientConfig {
             masters: vec![format!("https://{}", self.server.local_addresses[0])],
             ca_pem: self.pki.ca().cert_pem().to_owned(),
             identity: Some(self.pki.ca().issue(&node).expect("a certificate")),
-            ..Config::default()
+            ..RestClientConfig::default()
         };
         let recorded = requested.clone();
         let is_allowed_address = Arc::new(move |ip| {

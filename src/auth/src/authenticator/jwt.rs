@@ -26,7 +26,7 @@ mod key_set;
 // The CEL expressions that map the claims of a token to a user, and that validate both.
 mod mapping;
 
-pub use configuration::{AnonymousAccess, AuthenticationConfiguration, ConfigurationError};
+pub use configuration::{AnonymousAccess, AuthenticationConfiguration, JwtConfigurationError};
 use issuer::Issuer;
 pub use issuer_keys::HttpsJsonClient;
 use issuer_keys::IssuerKeys;

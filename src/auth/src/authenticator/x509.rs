@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use kontiki_api::user::{AUTHENTICATED, CREDENTIAL_ID, UserInfo};
-use kontiki_pki::Subject;
+use kontiki_pki::CertificateSubject;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -65,7 +65,7 @@ impl ClientCertificateVerifier {
             tracing::debug!(error = %e, "invalid client certificate");
             return ClientCertificate::Invalid;
         }
-        match Subject::from_certificate(leaf) {
+        match CertificateSubject::from_certificate(leaf) {
             Ok(subject) => ClientCertificate::Valid(user(subject, leaf)),
             Err(e) => {
                 tracing::debug!(error = %e, "client certificate without a user");
@@ -75,7 +75,7 @@ impl ClientCertificateVerifier {
     }
 }
 
-fn user(subject: Subject, certificate: &[u8]) -> UserInfo {
+fn user(subject: CertificateSubject, certificate: &[u8]) -> UserInfo {
     let mut groups = subject.groups;
     groups.push(AUTHENTICATED.into());
     let digest = Sha256::digest(certificate);

@@ -21,7 +21,7 @@ mod policy_rule;
 // Plans the updates that add missing default rules and subjects to existing roles and bindings.
 pub mod reconcile;
 
-pub use binding::{Binding, RoleRef};
+pub use binding::{RbacBinding, RoleRef};
 pub use policy_rule::PolicyRule;
 
 /// The API group of roles and bindings.
@@ -72,19 +72,19 @@ pub struct RbacAuthorizer(RwLock<PolicyIndex>);
 struct PolicyIndex {
     rules: HashMap<RoleRef, Box<[PolicyRule]>>,
     /// All bindings, keyed by namespace and name.
-    bindings: HashMap<(Box<str>, Box<str>), Arc<Binding>>,
+    bindings: HashMap<(Box<str>, Box<str>), Arc<RbacBinding>>,
     /// The subject index of each namespace; the empty namespace holds the ClusterRoleBindings.
     by_subject: HashMap<Box<str>, BindingsBySubject>,
 }
 
 #[derive(Default)]
 struct BindingsBySubject {
-    users: HashMap<Box<str>, Vec<Arc<Binding>>>,
-    groups: HashMap<Box<str>, Vec<Arc<Binding>>>,
+    users: HashMap<Box<str>, Vec<Arc<RbacBinding>>>,
+    groups: HashMap<Box<str>, Vec<Arc<RbacBinding>>>,
 }
 
 impl BindingsBySubject {
-    fn subjects(&mut self, is_group: bool) -> &mut HashMap<Box<str>, Vec<Arc<Binding>>> {
+    fn subjects(&mut self, is_group: bool) -> &mut HashMap<Box<str>, Vec<Arc<RbacBinding>>> {
         if is_group {
             &mut self.groups
         } else {
@@ -100,7 +100,7 @@ impl PolicyIndex {
         &'a self,
         user: &'a UserInfo,
         namespace: &'a str,
-    ) -> impl Iterator<Item = &'a Arc<Binding>> {
+    ) -> impl Iterator<Item = &'a Arc<RbacBinding>> {
         let namespace_scope = Some(namespace).filter(|n| !n.is_empty());
         let scopes = std::iter::once("").chain(namespace_scope);
         let scopes = scopes.filter_map(|s| self.by_subject.get(s));
@@ -112,7 +112,7 @@ impl PolicyIndex {
         })
     }
 
-    fn insert_binding(&mut self, binding: Binding) {
+    fn insert_binding(&mut self, binding: RbacBinding) {
         let key = (binding.namespace.clone(), binding.name.clone());
         self.remove_binding(&key);
         let binding = Arc::new(binding);
@@ -182,7 +182,7 @@ impl RbacAuthorizer {
         &self,
         user: &UserInfo,
         attributes: &Attributes<'_>,
-    ) -> Result<Arc<Binding>, MissingRoles> {
+    ) -> Result<Arc<RbacBinding>, MissingRoles> {
         let index = self.0.read();
         let mut missing = MissingRoles::default();
         for binding in index.bindings_of_user(user, attributes.namespace) {
@@ -200,7 +200,7 @@ impl RbacAuthorizer {
     /// All rules that apply to the user in a namespace.
     pub fn rules_for(&self, user: &UserInfo, namespace: &str) -> (Vec<PolicyRule>, MissingRoles) {
         let index = self.0.read();
-        let mut seen: Vec<&Arc<Binding>> = Vec::new();
+        let mut seen: Vec<&Arc<RbacBinding>> = Vec::new();
         let (mut rules, mut missing) = (Vec::new(), MissingRoles::default());
         for binding in index.bindings_of_user(user, namespace) {
             if seen.iter().any(|b| Arc::ptr_eq(b, binding)) {
@@ -223,7 +223,7 @@ impl RbacAuthorizer {
     /// Replaces all objects of a resource.
     pub fn replace(&self, resource: PolicyResource, objects: &mut dyn Iterator<Item = Value>) {
         if resource.is_binding() {
-            let bindings: Vec<Binding> = objects.map(|o| Binding::new(&o)).collect();
+            let bindings: Vec<RbacBinding> = objects.map(|o| RbacBinding::new(&o)).collect();
             let mut index = self.0.write();
             let old: Vec<_> = index.bindings.keys().cloned().collect();
             let is_replaced = |namespace: &str| namespace.is_empty() != resource.is_namespaced();
@@ -243,7 +243,7 @@ impl RbacAuthorizer {
     /// Adds or updates an object.
     pub fn insert(&self, resource: PolicyResource, object: &Value) {
         if resource.is_binding() {
-            let binding = Binding::new(object);
+            let binding = RbacBinding::new(object);
             self.0.write().insert_binding(binding);
         } else {
             let (role, rules) = role_entry(object);

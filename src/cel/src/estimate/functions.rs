@@ -6,16 +6,16 @@ use crate::ast::{Call, Expr, ExprKind, Literal};
 use crate::cost::{
     AUTHORIZATION_COST, LIST_BASE_COST, REGEX_LENGTH_COST_FACTOR, STRING_TRAVERSAL_COST_FACTOR,
 };
-use crate::range::Range;
+use crate::range::EstimateRange;
 use crate::types::Type;
 
 /// The regular expression length that the estimate of `validate` assumes.
 const FORMAT_PATTERN_LENGTH: f64 = 128.0;
 
 /// A cost, and the size of the result if it is known.
-type CostAndSize = (Range, Option<Range>);
+type CostAndSize = (EstimateRange, Option<EstimateRange>);
 
-const ONE: Range = Range::fixed(1);
+const ONE: EstimateRange = EstimateRange::fixed(1);
 
 impl<'a> CostEstimator<'a> {
     /// The cost of a call to one overload, including the cost of its arguments.
@@ -24,16 +24,18 @@ impl<'a> CostEstimator<'a> {
         expr: &Expr,
         call: &'a Call,
         overload: &str,
-        costs: &[Range],
+        costs: &[EstimateRange],
     ) -> CostAndSize {
-        let args_cost = costs.iter().fold(Range::fixed(0), |sum, c| sum.add(*c));
+        let args_cost = costs
+            .iter()
+            .fold(EstimateRange::fixed(0), |sum, c| sum.add(*c));
         let specific = (self.list_function(call))
             .or_else(|| self.kubernetes_function(call, overload))
             .or_else(|| self.standard_function(expr, call, overload));
         match (overload, costs) {
             ("logical_or" | "logical_and", [a, b]) => {
                 let max = a.add(*b).max;
-                (Range { min: a.min, max }, None)
+                (EstimateRange { min: a.min, max }, None)
             }
             ("conditional", [condition, yes, no]) => {
                 let (yes_size, no_size) = (
@@ -77,11 +79,13 @@ impl<'a> CostEstimator<'a> {
                 };
                 return Some((pairs.scale(rounds).add(ONE), None));
             }
-            ("lists.range", None, [_]) => (Range::fixed(literal(0).unwrap_or(u64::MAX)), 1.0),
+            ("lists.range", None, [_]) => {
+                (EstimateRange::fixed(literal(0).unwrap_or(u64::MAX)), 1.0)
+            }
             ("slice", Some(target), [_, _]) => {
                 let end = literal(1).unwrap_or(self.size_or_unknown(target).max);
                 let start = literal(0).unwrap_or(0);
-                (Range::fixed(end.saturating_sub(start)), 1.0)
+                (EstimateRange::fixed(end.saturating_sub(start)), 1.0)
             }
             ("reverse", Some(target), []) => (self.size_or_unknown(target), 1.0),
             ("flatten", Some(target), args) => {
@@ -103,12 +107,12 @@ impl<'a> CostEstimator<'a> {
         let cost = size
             .scale(factor)
             .add(ONE)
-            .add(Range::fixed(LIST_BASE_COST));
+            .add(EstimateRange::fixed(LIST_BASE_COST));
         Some((cost, Some(size)))
     }
 
     /// The number of pairs of items, and the cost of comparing one.
-    fn pair_count_and_comparison_cost(&mut self, list: &Expr, call: &Call) -> (Range, f64) {
+    fn pair_count_and_comparison_cost(&mut self, list: &Expr, call: &Call) -> (EstimateRange, f64) {
         let size = self.size_or_unknown(list);
         let is_text = match self.type_of(list) {
             Type::List(item) => matches!(**item, Type::String | Type::Bytes),
@@ -150,7 +154,7 @@ impl<'a> CostEstimator<'a> {
             "isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf" => {
                 (self.traversal_cost(target, size), None)
             }
-            "check" => (Range::fixed(AUTHORIZATION_COST), None),
+            "check" => (EstimateRange::fixed(AUTHORIZATION_COST), None),
             "lowerAscii" | "upperAscii" | "substring" | "trim" => {
                 (size.scale(STRING_TRAVERSAL_COST_FACTOR), Some(size))
             }
@@ -168,12 +172,12 @@ impl<'a> CostEstimator<'a> {
                     _ => size.max,
                 };
                 let cost = size.scale(2.0 * STRING_TRAVERSAL_COST_FACTOR);
-                (cost, Some(Range { min: 0, max }))
+                (cost, Some(EstimateRange { min: 0, max }))
             }
             "join" => {
                 let mut text = size.multiply(self.item_size(target));
                 if let Some(separator) = first_size(self) {
-                    let gaps = Range {
+                    let gaps = EstimateRange {
                         min: size.min.saturating_sub(1),
                         max: size.max.saturating_sub(1),
                     };
@@ -188,10 +192,10 @@ impl<'a> CostEstimator<'a> {
                     .scale(STRING_TRAVERSAL_COST_FACTOR)
                     .multiply(pattern);
                 let max = size.max;
-                (cost, Some(Range { min: 0, max }))
+                (cost, Some(EstimateRange { min: 0, max }))
             }
             "containsIP" | "containsCIDR" => {
-                let bytes = Range { min: 4, max: 16 };
+                let bytes = EstimateRange { min: 4, max: 16 };
                 let mut cost = bytes.add(bytes).scale(STRING_TRAVERSAL_COST_FACTOR);
                 if call.function == "containsCIDR" {
                     cost = cost.add(bytes.scale(STRING_TRAVERSAL_COST_FACTOR)).add(ONE);
@@ -213,7 +217,7 @@ impl<'a> CostEstimator<'a> {
     }
 
     /// The cost of reading a list or a text once.
-    fn traversal_cost(&mut self, target: &Expr, size: Range) -> Range {
+    fn traversal_cost(&mut self, target: &Expr, size: EstimateRange) -> EstimateRange {
         match self.type_of(target) {
             Type::List(item) => {
                 let mut item_cost = ONE;
@@ -245,7 +249,7 @@ impl<'a> CostEstimator<'a> {
                 let max = size.max.saturating_mul(4);
                 (
                     size.scale(STRING_TRAVERSAL_COST_FACTOR),
-                    Some(Range { max, ..size }),
+                    Some(EstimateRange { max, ..size }),
                 )
             }
             ("bytes_to_string", _, [bytes]) => {
@@ -253,12 +257,12 @@ impl<'a> CostEstimator<'a> {
                 let min = size.min / 4;
                 (
                     size.scale(STRING_TRAVERSAL_COST_FACTOR),
-                    Some(Range { min, ..size }),
+                    Some(EstimateRange { min, ..size }),
                 )
             }
             ("strings_quote", _, [text]) => {
                 let size = self.size_or_unknown(text);
-                let quoted = Range {
+                let quoted = EstimateRange {
                     min: size.min.saturating_add(2),
                     max: size.max.saturating_mul(2).saturating_add(2),
                 };
@@ -303,7 +307,10 @@ impl<'a> CostEstimator<'a> {
                 let (a, b) = (self.size_or_unknown(a), self.size_or_unknown(b));
                 let max = a.max.min(b.max);
                 let min = u64::from(max > 0);
-                (Range { min, max }.scale(STRING_TRAVERSAL_COST_FACTOR), None)
+                (
+                    EstimateRange { min, max }.scale(STRING_TRAVERSAL_COST_FACTOR),
+                    None,
+                )
             }
             _ => return None,
         })
@@ -318,7 +325,11 @@ fn is_comparison(overload: &str) -> bool {
 }
 
 /// The size of a text after a replacement.
-fn size_after_replace(text: Range, old: Range, new: Range) -> Range {
+fn size_after_replace(
+    text: EstimateRange,
+    old: EstimateRange,
+    new: EstimateRange,
+) -> EstimateRange {
     // The result is longest if the replaced substring is shortest, and vice versa.
     let count = |size: u64, part: u64| (size as f64 / part as f64).ceil() as u64;
     let (count_max, kept_max) = if old.min == 0 {
@@ -335,11 +346,11 @@ fn size_after_replace(text: Range, old: Range, new: Range) -> Range {
     } else {
         (count(text.min, old.max), 0)
     };
-    let replacements = Range {
+    let replacements = EstimateRange {
         min: count_min,
         max: count_max,
     };
-    replacements.multiply(new).add(Range {
+    replacements.multiply(new).add(EstimateRange {
         min: kept_min,
         max: kept_max,
     })

@@ -4,12 +4,12 @@
 use crate::authorization::{
     AUTHORIZER, Authorization, DECISION, GROUP_CHECK, PATH_CHECK, RESOURCE_CHECK,
 };
-use crate::budget::Budget;
+use crate::budget::CostBudget;
 use crate::value::{EvaluationResult, Value};
 
 /// Calls a function; `None` if this library has none with this name and these argument types.
 pub(super) fn call<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     function: &str,
     args: &[Value<'a>],
 ) -> Option<EvaluationResult<'a>> {

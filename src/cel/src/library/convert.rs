@@ -1,15 +1,15 @@
 //! Implements CEL's type conversions (`int`, `string`, ...), unary operators and `in`.
 
-use crate::budget::Budget;
+use crate::budget::CostBudget;
 use crate::error::EvaluationError;
 use crate::library::lists;
 use crate::opaque::Opaque;
 use crate::time;
-use crate::value::{EvaluationResult, Text, Value};
+use crate::value::{CelText, EvaluationResult, Value};
 
 /// Calls a function. Returns `None` if this library does not implement it, so that the next library is tried.
 pub(super) fn call<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     function: &str,
     args: &[Value<'a>],
 ) -> Option<EvaluationResult<'a>> {
@@ -46,7 +46,7 @@ pub(super) fn call<'a>(
 }
 
 fn is_in<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     item: &Value<'a>,
     container: &Value<'a>,
 ) -> EvaluationResult<'a> {
@@ -137,7 +137,7 @@ fn to_double<'a>(value: &Value<'a>) -> EvaluationResult<'a> {
 }
 
 /// Implements `string(value)`.
-pub(super) fn to_string<'a>(value: &Value<'a>) -> Result<Text<'a>, EvaluationError> {
+pub(super) fn to_string<'a>(value: &Value<'a>) -> Result<CelText<'a>, EvaluationError> {
     let text = match value {
         Value::String(text) | Value::Type(text) => return Ok(text.clone()),
         Value::Bool(b) => b.to_string(),
@@ -160,7 +160,7 @@ pub(super) fn to_string<'a>(value: &Value<'a>) -> Result<Text<'a>, EvaluationErr
         },
         _ => return Err(EvaluationError::no_overload()),
     };
-    Ok(Text::Shared(text.into()))
+    Ok(CelText::Shared(text.into()))
 }
 
 /// A number as Go's `%g` prints it.

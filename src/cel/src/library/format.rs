@@ -1,19 +1,19 @@
 //! Implements Kubernetes' CEL format library, as in `format.dns1123Label().validate(name)`.
 
-use crate::budget::Budget;
+use crate::budget::CostBudget;
 use crate::opaque::Opaque;
-use crate::opaque::format::Format;
+use crate::opaque::format::NamedFormat;
 use crate::value::{EvaluationResult, Value};
 
 /// Calls a function. Returns `None` if this library does not implement it for these arguments, so that the next library is tried.
 pub(super) fn call<'a>(
-    _: &mut Budget<'_>,
+    _: &mut CostBudget<'_>,
     function: &str,
     args: &[Value<'a>],
 ) -> Option<EvaluationResult<'a>> {
-    let format_value = |format: Format| Value::opaque(Opaque::Format(format));
+    let format_value = |format: NamedFormat| Value::opaque(Opaque::Format(format));
     Some(Ok(match (function, args) {
-        ("format.named", [Value::String(name)]) => match Format::named(name) {
+        ("format.named", [Value::String(name)]) => match NamedFormat::named(name) {
             Some(format) => Value::some(format_value(format)),
             None => Value::Optional(None),
         },
@@ -29,7 +29,7 @@ pub(super) fn call<'a>(
                 Value::some(Value::list(problems))
             }
         }
-        (function, []) => format_value(Format::named(function.strip_prefix("format.")?)?),
+        (function, []) => format_value(NamedFormat::named(function.strip_prefix("format.")?)?),
         _ => return None,
     }))
 }

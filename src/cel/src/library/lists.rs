@@ -3,7 +3,7 @@
 
 use std::cmp::Ordering;
 
-use crate::budget::Budget;
+use crate::budget::CostBudget;
 use crate::compare::{equal, order};
 use crate::error::EvaluationError;
 use crate::library::operators;
@@ -30,7 +30,7 @@ const FUNCTIONS: [&str; 15] = [
 
 /// Calls a list or set function; `None` if this module has no overload for the name and the arguments.
 pub(super) fn call<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     function: &str,
     args: &[Value<'a>],
 ) -> Option<EvaluationResult<'a>> {
@@ -83,14 +83,14 @@ pub(super) fn call<'a>(
     })
 }
 
-fn range<'a>(budget: &mut Budget<'_>, count: i64) -> EvaluationResult<'a> {
+fn range<'a>(budget: &mut CostBudget<'_>, count: i64) -> EvaluationResult<'a> {
     budget.charge_item_allocation(usize::try_from(count).unwrap_or(0))?;
     Ok(Value::list((0..count).map(Value::Int).collect()))
 }
 
 /// Whether a list has an item.
 pub(super) fn contains<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     items: &[Value<'a>],
     wanted: &Value<'a>,
 ) -> Result<bool, EvaluationError> {
@@ -113,7 +113,7 @@ fn is_sorted<'a>(items: &[Value<'a>]) -> EvaluationResult<'a> {
     Ok(Value::Bool(true))
 }
 
-fn sum<'a>(budget: &mut Budget<'_>, items: Vec<Value<'a>>) -> EvaluationResult<'a> {
+fn sum<'a>(budget: &mut CostBudget<'_>, items: Vec<Value<'a>>) -> EvaluationResult<'a> {
     let mut items = items.into_iter();
     let Some(mut sum) = items.next() else {
         return Ok(Value::Int(0));
@@ -147,7 +147,7 @@ fn min_or_max<'a>(function: &str, items: Vec<Value<'a>>) -> EvaluationResult<'a>
 }
 
 fn position<'i, 'a: 'i>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     items: impl Iterator<Item = (usize, &'i Value<'a>)>,
     wanted: &Value<'a>,
 ) -> EvaluationResult<'a> {
@@ -175,7 +175,11 @@ fn slice<'a>(items: &[Value<'a>], start: i64, end: i64) -> EvaluationResult<'a> 
     Err(EvaluationError::new(problem))
 }
 
-fn flatten<'a>(budget: &mut Budget<'_>, items: Vec<Value<'a>>, depth: i64) -> EvaluationResult<'a> {
+fn flatten<'a>(
+    budget: &mut CostBudget<'_>,
+    items: Vec<Value<'a>>,
+    depth: i64,
+) -> EvaluationResult<'a> {
     if depth < 0 {
         return Err(EvaluationError::new("level must be non-negative"));
     }
@@ -199,7 +203,7 @@ fn flatten<'a>(budget: &mut Budget<'_>, items: Vec<Value<'a>>, depth: i64) -> Ev
     Ok(Value::list(flat))
 }
 
-fn distinct<'a>(budget: &mut Budget<'_>, items: Vec<Value<'a>>) -> EvaluationResult<'a> {
+fn distinct<'a>(budget: &mut CostBudget<'_>, items: Vec<Value<'a>>) -> EvaluationResult<'a> {
     let mut found: Vec<Value<'a>> = Vec::new();
     for item in items {
         if !contains(budget, &found, &item)? {
@@ -211,7 +215,7 @@ fn distinct<'a>(budget: &mut Budget<'_>, items: Vec<Value<'a>>) -> EvaluationRes
 
 /// Sorts (key, value) pairs by key, and returns the values.
 fn sort<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     mut items: Vec<(Value<'a>, Value<'a>)>,
 ) -> EvaluationResult<'a> {
     // Charges for about log2(n) comparisons per item.
@@ -232,7 +236,7 @@ fn sort<'a>(
 }
 
 fn contains_all<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     items: &[Value<'a>],
     wanted: &Value<'a>,
 ) -> Result<bool, EvaluationError> {
@@ -245,7 +249,7 @@ fn contains_all<'a>(
 }
 
 fn equivalent<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     items: &[Value<'a>],
     list: &Value<'a>,
     other: &Value<'a>,
@@ -256,7 +260,7 @@ fn equivalent<'a>(
 }
 
 fn intersects<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     items: &[Value<'a>],
     other: &Value<'a>,
 ) -> EvaluationResult<'a> {

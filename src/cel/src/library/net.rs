@@ -3,14 +3,14 @@
 
 use std::net::IpAddr;
 
-use crate::budget::Budget;
+use crate::budget::CostBudget;
 use crate::opaque::Opaque;
 use crate::opaque::net::{Cidr, masked, parse_cidr, parse_ip};
 use crate::value::{EvaluationResult, Value};
 
 /// Calls a function; `None` if this library does not implement it for these argument types.
 pub(super) fn call<'a>(
-    _: &mut Budget<'_>,
+    _: &mut CostBudget<'_>,
     function: &str,
     args: &[Value<'a>],
 ) -> Option<EvaluationResult<'a>> {

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use jiff::{SignedDuration, Timestamp};
 
-use crate::budget::Budget;
+use crate::budget::CostBudget;
 use crate::compare::{item_identity, order};
 use crate::cost;
 use crate::error::EvaluationError;
@@ -14,7 +14,7 @@ use crate::value::{EvaluationResult, Value};
 
 /// The result of a binary operator; `None` if `function` is not one.
 pub(crate) fn call_binary_operator<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     function: &str,
     a: &Value<'a>,
     b: &Value<'a>,
@@ -77,7 +77,7 @@ fn overflow(kind: &str) -> EvaluationError {
 }
 
 fn calculate<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     a: &Value<'a>,
     b: &Value<'a>,
     operator: &Arithmetic,
@@ -116,7 +116,7 @@ fn duration_or_overflow<'a>(nanos: Option<i64>) -> EvaluationResult<'a> {
     duration.ok_or_else(|| overflow("duration"))
 }
 
-fn subtract<'a>(budget: &mut Budget<'_>, a: &Value<'a>, b: &Value<'a>) -> EvaluationResult<'a> {
+fn subtract<'a>(budget: &mut CostBudget<'_>, a: &Value<'a>, b: &Value<'a>) -> EvaluationResult<'a> {
     let difference = match (a, b) {
         (Value::Duration(a), Value::Duration(b)) => duration_or_overflow(a.checked_sub(*b)),
         (Value::Timestamp(a), Value::Duration(b)) => add_to_timestamp(*a, b.checked_neg()),
@@ -129,7 +129,7 @@ fn subtract<'a>(budget: &mut Budget<'_>, a: &Value<'a>, b: &Value<'a>) -> Evalua
     difference
 }
 
-fn add<'a>(budget: &mut Budget<'_>, a: &Value<'a>, b: &Value<'a>) -> EvaluationResult<'a> {
+fn add<'a>(budget: &mut CostBudget<'_>, a: &Value<'a>, b: &Value<'a>) -> EvaluationResult<'a> {
     match (a, b) {
         (Value::String(x), Value::String(y)) => {
             let size = a.size().unwrap_or(0) + b.size().unwrap_or(0);
@@ -166,7 +166,11 @@ fn add<'a>(budget: &mut Budget<'_>, a: &Value<'a>, b: &Value<'a>) -> EvaluationR
 
 /// Concatenates lists. Lists of type `set` or `map` are merged: an item of the second list replaces
 /// the matching item of the first.
-fn add_lists<'a>(budget: &mut Budget<'_>, a: &Value<'a>, b: &Value<'a>) -> EvaluationResult<'a> {
+fn add_lists<'a>(
+    budget: &mut CostBudget<'_>,
+    a: &Value<'a>,
+    b: &Value<'a>,
+) -> EvaluationResult<'a> {
     let mut items = a.items(budget)?;
     let kind = a.list_kind();
     if *kind == ListKind::Atomic {
@@ -191,7 +195,7 @@ fn add_lists<'a>(budget: &mut Budget<'_>, a: &Value<'a>, b: &Value<'a>) -> Evalu
 }
 
 fn compare<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     function: &str,
     a: &Value<'a>,
     b: &Value<'a>,
@@ -214,7 +218,7 @@ fn compare<'a>(
 }
 
 fn index<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     container: &Value<'a>,
     subscript: &Value<'a>,
 ) -> EvaluationResult<'a> {

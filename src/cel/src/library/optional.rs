@@ -1,13 +1,13 @@
 //! Implements CEL's optional values: `a.?b`, `a[?b]`, `optional.of`, `hasValue`, ...
 
-use crate::budget::Budget;
+use crate::budget::CostBudget;
 use crate::error::EvaluationError;
 use crate::time::TIMESTAMP_SECONDS_RANGE;
-use crate::value::{EvaluationResult, Key, Value};
+use crate::value::{EvaluationResult, MapKey, Value};
 
 /// Calls a function of optional values; `None` if there is none with this name and these arguments.
 pub(super) fn call<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     function: &str,
     args: &[Value<'a>],
 ) -> Option<EvaluationResult<'a>> {
@@ -63,7 +63,7 @@ fn is_zero(value: &Value<'_>) -> bool {
 }
 
 /// `operand.?field`
-pub(crate) fn select<'a>(operand: &Value<'a>, key: &Key<'a>) -> EvaluationResult<'a> {
+pub(crate) fn select<'a>(operand: &Value<'a>, key: &MapKey<'a>) -> EvaluationResult<'a> {
     let found = match operand {
         Value::Optional(None) => None,
         Value::Optional(Some(inner)) => return select(inner, key),
@@ -100,7 +100,7 @@ pub(crate) fn index<'a>(container: &Value<'a>, subscript: &Value<'a>) -> Evaluat
 /// The value as a list index, if it can be converted to one.
 pub(crate) fn list_index(subscript: &Value<'_>) -> Option<i64> {
     match subscript.as_key()? {
-        Key::Number(index) => i64::try_from(index).ok(),
+        MapKey::Number(index) => i64::try_from(index).ok(),
         _ => None,
     }
 }

@@ -1,6 +1,6 @@
 //! Implements CEL's `string.format(list)`, with clauses such as `%s`, `%d` and `%.2f`.
 
-use crate::budget::Budget;
+use crate::budget::CostBudget;
 use crate::error::EvaluationError;
 use crate::library::convert;
 use crate::value::Value;
@@ -23,7 +23,7 @@ fn too_long<T>() -> Result<T, EvaluationError> {
 
 /// Appends to the result, within its size limit.
 fn push_within_limit(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     text: &mut String,
     part: &str,
 ) -> Result<(), EvaluationError> {
@@ -37,7 +37,7 @@ fn push_within_limit(
 
 /// Fills the clauses of `template` with `values`.
 pub(super) fn format(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     template: &str,
     values: &Value<'_>,
 ) -> Result<String, EvaluationError> {
@@ -173,7 +173,7 @@ fn hex(bytes: &[u8], verb: char) -> String {
 
 /// Adds a value as `%s` prints it.
 fn push_value(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     text: &mut String,
     value: &Value<'_>,
 ) -> Result<(), EvaluationError> {
@@ -202,7 +202,7 @@ fn push_value(
 }
 
 fn push_map(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     text: &mut String,
     map: &Value<'_>,
 ) -> Result<(), EvaluationError> {
@@ -230,7 +230,7 @@ fn push_map(
 
 /// Adds a part of a list or a map, in which text is quoted.
 fn push_nested_value(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     text: &mut String,
     part: &Value<'_>,
 ) -> Result<(), EvaluationError> {

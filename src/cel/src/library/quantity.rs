@@ -3,14 +3,14 @@
 
 use kontiki_api::Quantity;
 
-use crate::budget::Budget;
+use crate::budget::CostBudget;
 use crate::error::EvaluationError;
 use crate::opaque::Opaque;
 use crate::value::{EvaluationResult, Value};
 
 /// Calls a function of this library; `None` if it has no overload for this name and these arguments.
 pub(super) fn call<'a>(
-    _: &mut Budget<'_>,
+    _: &mut CostBudget<'_>,
     function: &str,
     args: &[Value<'a>],
 ) -> Option<EvaluationResult<'a>> {

@@ -2,13 +2,13 @@
 
 use regex::Regex;
 
-use crate::budget::Budget;
+use crate::budget::CostBudget;
 use crate::error::EvaluationError;
 use crate::value::{EvaluationResult, Value};
 
 /// Calls one of these functions. `None` if the name or the types of the first two arguments do not belong to this library.
 pub(super) fn call<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     function: &str,
     args: &[Value<'a>],
 ) -> Option<EvaluationResult<'a>> {
@@ -22,7 +22,7 @@ pub(super) fn call<'a>(
 }
 
 fn find<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     function: &str,
     text: &str,
     pattern: &str,
@@ -42,7 +42,7 @@ fn find<'a>(
 }
 
 fn find_all<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     pattern: &Regex,
     text: &str,
     count: usize,

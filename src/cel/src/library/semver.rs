@@ -1,13 +1,13 @@
 //! Implements Kubernetes' CEL semver library (`semver`, `isSemver`, `compareTo`, ...).
 
-use crate::budget::Budget;
+use crate::budget::CostBudget;
 use crate::opaque::Opaque;
 use crate::opaque::semver::{Version, normalize_and_parse, parse};
 use crate::value::{EvaluationResult, Value};
 
 /// Calls a function of this library; `None` if it has none with this name and these argument types.
 pub(super) fn call<'a>(
-    _: &mut Budget<'_>,
+    _: &mut CostBudget<'_>,
     function: &str,
     args: &[Value<'a>],
 ) -> Option<EvaluationResult<'a>> {

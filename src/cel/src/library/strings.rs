@@ -2,13 +2,13 @@
 
 use std::rc::Rc;
 
-use crate::budget::Budget;
+use crate::budget::CostBudget;
 use crate::error::EvaluationError;
-use crate::value::{EvaluationResult, Text, Value};
+use crate::value::{CelText, EvaluationResult, Value};
 
 /// Calls a string function; `None` if this library has no such function for these argument types.
 pub(super) fn call<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     function: &str,
     args: &[Value<'a>],
 ) -> Option<EvaluationResult<'a>> {
@@ -137,7 +137,7 @@ fn last_index_of<'a>(text: &str, other: &str, from: i64) -> EvaluationResult<'a>
 
 /// Replaces the first `count` occurrences; a negative count means all.
 fn replace<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     text: &str,
     old: &str,
     new: &str,
@@ -152,7 +152,7 @@ fn replace<'a>(
 
 /// Splits into at most `count` parts; a negative count means no limit.
 fn split<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     text: &str,
     separator: &str,
     count: i64,
@@ -186,7 +186,7 @@ fn split<'a>(
 }
 
 fn join<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     list: &Value<'a>,
     separator: &[Value<'a>],
 ) -> EvaluationResult<'a> {
@@ -203,7 +203,7 @@ fn join<'a>(
         }
         joined.push_str(item.as_str().ok_or_else(EvaluationError::no_overload)?);
     }
-    Ok(Value::String(Text::Shared(Rc::from(joined))))
+    Ok(Value::String(CelText::Shared(Rc::from(joined))))
 }
 
 fn quote(text: &str) -> String {

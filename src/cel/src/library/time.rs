@@ -3,14 +3,14 @@
 use jiff::tz::{Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp, Zoned};
 
-use crate::budget::Budget;
+use crate::budget::CostBudget;
 use crate::error::EvaluationError;
 use crate::time::{TIMESTAMP_SECONDS_RANGE, parse_duration, parse_timestamp};
 use crate::value::{EvaluationResult, Value};
 
 /// Calls a function of this library; `None` if it has none with this name and these argument types.
 pub(super) fn call<'a>(
-    _: &mut Budget<'_>,
+    _: &mut CostBudget<'_>,
     function: &str,
     args: &[Value<'a>],
 ) -> Option<EvaluationResult<'a>> {

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::budget::Budget;
+use crate::budget::CostBudget;
 use crate::opaque::Opaque;
 use crate::opaque::url::{Url, parse};
-use crate::value::{EvaluationResult, Key, Text, Value};
+use crate::value::{CelText, EvaluationResult, MapKey, Value};
 
 /// Calls a function of this library; `None` if it has no function with this name and these argument types.
 pub(super) fn call<'a>(
-    budget: &mut Budget<'_>,
+    budget: &mut CostBudget<'_>,
     function: &str,
     args: &[Value<'a>],
 ) -> Option<EvaluationResult<'a>> {
@@ -40,12 +40,12 @@ pub(super) fn call<'a>(
     }))
 }
 
-fn query<'a>(budget: &mut Budget<'_>, url: &Url) -> EvaluationResult<'a> {
-    let mut parts: BTreeMap<Key<'a>, Vec<Value<'a>>> = BTreeMap::new();
+fn query<'a>(budget: &mut CostBudget<'_>, url: &Url) -> EvaluationResult<'a> {
+    let mut parts: BTreeMap<MapKey<'a>, Vec<Value<'a>>> = BTreeMap::new();
     for (key, value) in form_urlencoded::parse(url.query.as_bytes()) {
         // Each parameter adds up to two items: an entry of the map, and a value in its list.
         budget.charge_item_allocation(2)?;
-        let key = Key::String(Text::Shared((&*key).into()));
+        let key = MapKey::String(CelText::Shared((&*key).into()));
         parts.entry(key).or_default().push(Value::text(&*value));
     }
     let parts = parts

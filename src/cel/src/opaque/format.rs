@@ -25,11 +25,11 @@ pub(crate) const NAMES: [&str; 13] = [
 
 /// A named format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Format(&'static str);
+pub struct NamedFormat(&'static str);
 
-impl Format {
-    pub(crate) fn named(name: &str) -> Option<Format> {
-        NAMES.into_iter().find(|n| *n == name).map(Format)
+impl NamedFormat {
+    pub(crate) fn named(name: &str) -> Option<NamedFormat> {
+        NAMES.into_iter().find(|n| *n == name).map(NamedFormat)
     }
 
     /// The regular expression length that upstream's cost for this format is based on.

@@ -24,7 +24,7 @@ pub struct DesiredVolume {
 
 /// A VolumeAttachment of the node.
 #[derive(Clone, Debug)]
-pub struct Attachment {
+pub struct NodeAttachment {
     /// The object.
     pub object: Arc<VolumeAttachment>,
     /// The name of the volume in the status of the node; empty if the volume does not exist.
@@ -39,7 +39,7 @@ pub struct PlanInput<'a> {
     /// The volumes that the node's pods use.
     pub desired: &'a [DesiredVolume],
     /// The VolumeAttachments of the node.
-    pub attachments: &'a [Attachment],
+    pub attachments: &'a [NodeAttachment],
     /// The time since which each attachment has been unneeded, by attachment name.
     pub unneeded_since: &'a BTreeMap<String, Timestamp>,
     /// The current time.
@@ -54,7 +54,7 @@ pub struct AttachmentPlan<'a> {
     /// Volumes that cannot be attached, because they are attached to another node.
     pub multi_attach_conflicts: Vec<&'a DesiredVolume>,
     /// The attachments to delete, after the status of the node does not list them any more.
-    pub detach: Vec<&'a Attachment>,
+    pub detach: Vec<&'a NodeAttachment>,
     /// `status.volumesAttached` of the node.
     pub volumes_attached: Vec<AttachedVolume>,
     /// The time since which each attachment has been unneeded, by attachment name.
@@ -74,8 +74,8 @@ pub fn unique_volume_name(volume: &PersistentVolume) -> String {
 /// Plans the next steps for a node.
 pub fn plan<'a>(input: &PlanInput<'a>) -> AttachmentPlan<'a> {
     let mut result = AttachmentPlan::default();
-    let name_of = |a: &Attachment| a.object.spec.source.persistent_volume_name.clone();
-    let is_wanted = |a: &Attachment| {
+    let name_of = |a: &NodeAttachment| a.object.spec.source.persistent_volume_name.clone();
+    let is_wanted = |a: &NodeAttachment| {
         let name = name_of(a);
         let mut wanted = input.desired.iter();
         wanted.any(|w| name.as_ref() == Some(&w.volume.metadata.name))
@@ -127,7 +127,7 @@ pub fn plan<'a>(input: &PlanInput<'a>) -> AttachmentPlan<'a> {
 fn may_detach(
     input: &PlanInput<'_>,
     plan: &mut AttachmentPlan<'_>,
-    attachment: &Attachment,
+    attachment: &NodeAttachment,
     unneeded_since: Timestamp,
 ) -> bool {
     // A deleted node no longer reports which volumes it uses.
@@ -166,10 +166,10 @@ mod tests {
             "conditions": [{"type": "Ready", "status": ready}], "volumesInUse": in_use}}))
     }
 
-    fn attachment(volume: &str) -> Attachment {
+    fn attachment(volume: &str) -> NodeAttachment {
         let object = json!({"metadata": {"name": format!("csi-{volume}")}, "status": {"attached": true},
             "spec": {"nodeName": "n", "source": {"persistentVolumeName": volume}}});
-        Attachment {
+        NodeAttachment {
             object: Arc::new(view(object)),
             unique_name: format!("kubernetes.io/csi/d^{volume}"),
         }

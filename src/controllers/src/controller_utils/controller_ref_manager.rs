@@ -6,12 +6,12 @@ use std::sync::Arc;
 use kontiki_api::labels::Selector;
 use kontiki_api::{ObjectMeta, OwnerReference, Resource};
 use kontiki_reconcile::{
-    CallError, Client, Event, Informer, NO_SUBRESOURCE, ObjectRef, View, WorkQueue,
+    CallError, Client, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef, View, WorkQueue,
 };
 use serde_json::json;
 use tokio::sync::OnceCell;
 
-use crate::context::{Key, key_of};
+use crate::context::{ControllerKey, key_of};
 use crate::views::PartialObjectMetadata;
 use crate::writes::patch_if_unchanged;
 
@@ -201,7 +201,7 @@ impl<'a, V: View> ControllerRefManager<'a, V> {
 /// selector matches.
 pub(crate) fn enqueue_owners_on_change<V: View, C: View>(
     objects: &Informer<V>,
-    queue: &WorkQueue<Key>,
+    queue: &WorkQueue<ControllerKey>,
     resource: &'static Resource,
     controllers: &Informer<C>,
     selector: fn(&C) -> Selector,
@@ -210,7 +210,7 @@ pub(crate) fn enqueue_owners_on_change<V: View, C: View>(
     objects.add_event_handler(move |event| {
         let m = event.object().metadata();
         let old_owner = match event {
-            Event::Updated { old, .. } => old.metadata().controller(),
+            InformerEvent::Updated { old, .. } => old.metadata().controller(),
             _ => None,
         };
         for owner in old_owner.into_iter().chain(m.controller()) {
@@ -218,7 +218,7 @@ pub(crate) fn enqueue_owners_on_change<V: View, C: View>(
                 queue.add((m.namespace.clone(), owner.name.clone()));
             }
         }
-        let is_orphan = m.controller().is_none() && !matches!(event, Event::Deleted(_));
+        let is_orphan = m.controller().is_none() && !matches!(event, InformerEvent::Deleted(_));
         if is_orphan && !m.labels.is_empty() {
             for controller in controllers.in_namespace(&m.namespace) {
                 if selector(&controller).matches(&m.labels) {

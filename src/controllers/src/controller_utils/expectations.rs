@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use kontiki_reconcile::{Event, Informer};
+use kontiki_reconcile::{Informer, InformerEvent};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::views::Pod;
@@ -26,7 +26,7 @@ impl DeletionExpectations {
         let p = pending.clone();
         pods.add_event_handler(move |event| {
             let m = &event.object().metadata;
-            if m.is_deleting() || matches!(event, Event::Deleted(_)) {
+            if m.is_deleting() || matches!(event, InformerEvent::Deleted(_)) {
                 p.lock().remove(&m.uid);
             }
         });

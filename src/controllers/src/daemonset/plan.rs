@@ -40,7 +40,7 @@ pub struct DaemonSetPlan {
     pub requeue_after: Option<Duration>,
 }
 
-struct Planner<'a> {
+struct DaemonSetPlanner<'a> {
     set: &'a DaemonSet,
     observed: &'a ObservedDaemonSet<'a>,
     now: Timestamp,
@@ -55,7 +55,7 @@ pub fn plan(set: &DaemonSet, observed: &ObservedDaemonSet<'_>, now: Timestamp) -
     let placement = Placement::from_template(&with_daemon_tolerations(set.template()));
     let nodes = observed.nodes.iter();
     let fits = nodes.map(|n| (n.metadata.name.as_str(), placement.fit(n)));
-    let mut planner = Planner {
+    let mut planner = DaemonSetPlanner {
         set,
         observed,
         now,
@@ -77,7 +77,7 @@ fn saturating_i32(n: usize) -> i32 {
     i32::try_from(n).unwrap_or(i32::MAX)
 }
 
-impl<'a> Planner<'a> {
+impl<'a> DaemonSetPlanner<'a> {
     fn group_pods(&mut self) {
         for pod in self.observed.pods {
             // The kubelet or the pod garbage collector removes terminated pods that are being deleted.
@@ -281,7 +281,7 @@ impl<'a> Planner<'a> {
         self.plan.delete.extend(candidates);
     }
 
-    /// Creates new pods beside old ones as far as `max_surge` allows. When a new pod is available, [`Planner::manage`]
+    /// Creates new pods beside old ones as far as `max_surge` allows. When a new pod is available, [`DaemonSetPlanner::manage`]
     /// deletes the old one.
     fn update_with_surge(&mut self, nodes: &[&str], max_surge: i32, desired: i32) {
         let (mut surge, mut available) = (0, 0);

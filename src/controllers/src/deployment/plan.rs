@@ -26,7 +26,7 @@ enum IfAbsent {
 
 /// One API write of a step.
 #[derive(Clone, Debug)]
-pub enum Command {
+pub enum DeploymentCommand {
     /// Create the ReplicaSet for the current template.
     CreateReplicaSet {
         /// The hash of the template, for the name and the labels.
@@ -64,7 +64,7 @@ pub enum Command {
 #[derive(Debug, Default)]
 pub struct DeploymentPlan {
     /// Commands in their order of execution.
-    pub commands: Vec<Command>,
+    pub commands: Vec<DeploymentCommand>,
     /// The time until the progress deadline, in seconds.
     pub requeue_after_seconds: Option<i64>,
 }
@@ -77,7 +77,7 @@ struct Rollout<'a> {
     /// The other ReplicaSets, the oldest first.
     old_sets: Vec<Arc<ReplicaSet>>,
     now: Timestamp,
-    commands: Vec<Command>,
+    commands: Vec<DeploymentCommand>,
 }
 
 /// Plans the next step. `has_old_pods` gets the new ReplicaSet, and returns whether any other ReplicaSet has pods.
@@ -138,7 +138,7 @@ impl Rollout<'_> {
         requeue_after_seconds: Option<i64>,
     ) -> DeploymentPlan {
         if status != self.deployment.status {
-            self.commands.push(Command::SetStatus(status));
+            self.commands.push(DeploymentCommand::SetStatus(status));
         }
         DeploymentPlan {
             commands: self.commands,
@@ -202,7 +202,7 @@ impl Rollout<'_> {
         if set.replicas() == replicas && annotations.is_empty() {
             return false;
         }
-        self.commands.push(Command::Scale {
+        self.commands.push(DeploymentCommand::Scale {
             set: set.clone(),
             replicas,
             annotations,
@@ -228,7 +228,7 @@ impl Rollout<'_> {
             || new.spec.min_ready_seconds != self.deployment.spec.min_ready_seconds
         {
             self.commands
-                .push(Command::SetAnnotationsAndMinReadySeconds {
+                .push(DeploymentCommand::SetAnnotationsAndMinReadySeconds {
                     set: new,
                     annotations,
                 });
@@ -236,7 +236,8 @@ impl Rollout<'_> {
         }
         let new_revision = revision(&new).to_string();
         if self.deployment.metadata.annotations.get(REVISION) != Some(&new_revision) {
-            self.commands.push(Command::SetRevision(new_revision));
+            self.commands
+                .push(DeploymentCommand::SetRevision(new_revision));
         }
         false
     }
@@ -257,13 +258,13 @@ impl Rollout<'_> {
             self.deployment.status.collision_count,
         );
         let name = replica_set_name(&self.deployment.metadata.name, &hash);
-        self.commands.push(Command::CreateReplicaSet {
+        self.commands.push(DeploymentCommand::CreateReplicaSet {
             hash,
             replicas,
             annotations,
         });
         self.commands
-            .push(Command::SetRevision(revision_number.to_string()));
+            .push(DeploymentCommand::SetRevision(revision_number.to_string()));
         if status::progress_deadline_seconds(self.deployment).is_some() {
             let mut new_status = self.deployment.status.clone();
             let text = format!("Created new replica set {name:?}");
@@ -271,7 +272,7 @@ impl Rollout<'_> {
                 &mut new_status.conditions,
                 new_condition(PROGRESSING, "True", "NewReplicaSetCreated", text, self.now),
             );
-            self.commands.push(Command::SetStatus(new_status));
+            self.commands.push(DeploymentCommand::SetStatus(new_status));
         }
     }
 
@@ -508,7 +509,7 @@ impl Rollout<'_> {
         for set in old.into_iter().take(excess) {
             let idle = set.replicas() == 0 && set.status.replicas == 0;
             if idle && set.metadata.generation <= set.status.observed_generation {
-                self.commands.push(Command::DeleteReplicaSet(set));
+                self.commands.push(DeploymentCommand::DeleteReplicaSet(set));
             }
         }
     }

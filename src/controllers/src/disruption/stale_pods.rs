@@ -10,7 +10,7 @@ use kontiki_api::object;
 use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, WorkQueue, run};
 use serde_json::json;
 
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::views::Pod;
 use crate::writes::merge_pod_status;
 
@@ -24,7 +24,7 @@ struct StalePodDisruptions {
 }
 
 pub(super) fn start(context: &ControllerContext, pods: &Informer<Pod>) {
-    let queue: WorkQueue<Key> = WorkQueue::default();
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let q = queue.clone();
     pods.add_event_handler(move |e| {
         if stale_at(e.object()).is_some() {
@@ -47,12 +47,12 @@ fn stale_at(pod: &Pod) -> Option<Timestamp> {
 }
 
 #[async_trait]
-impl Reconciler<Key> for StalePodDisruptions {
+impl Reconciler<ControllerKey> for StalePodDisruptions {
     fn name(&self) -> &'static str {
         "disruption-conditions"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
         let Some(pod) = self.pods.get(&key.0, &key.1) else {
             return Ok(Action::AwaitChange);
         };

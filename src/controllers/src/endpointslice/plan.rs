@@ -27,7 +27,7 @@ pub type DesiredEndpoints = BTreeMap<SliceGroup, BTreeMap<String, Endpoint>>;
 
 /// A write of an EndpointSlice.
 #[derive(Clone, Debug)]
-pub enum Command {
+pub enum EndpointSliceCommand {
     /// Create a slice.
     Create {
         /// `IPv4` or `IPv6`.
@@ -85,7 +85,7 @@ pub fn plan(
     service: &Service,
     desired: &DesiredEndpoints,
     slices: &[Arc<EndpointSlice>],
-) -> Vec<Command> {
+) -> Vec<EndpointSliceCommand> {
     let mut current: BTreeMap<SliceGroup, Vec<Arc<EndpointSlice>>> = BTreeMap::new();
     for s in slices {
         let mut ports = s.ports.clone();
@@ -105,7 +105,12 @@ pub fn plan(
             &mut commands,
         );
     }
-    commands.extend(current.into_values().flatten().map(Command::Delete));
+    commands.extend(
+        current
+            .into_values()
+            .flatten()
+            .map(EndpointSliceCommand::Delete),
+    );
     commands
 }
 
@@ -119,7 +124,7 @@ fn plan_group(
     group: &SliceGroup,
     desired: &BTreeMap<String, Endpoint>,
     slices: &[Arc<EndpointSlice>],
-    commands: &mut Vec<Command>,
+    commands: &mut Vec<EndpointSliceCommand>,
 ) {
     let mut remaining = desired.clone();
     // The endpoints that each slice keeps, and whether the slice has to be written.
@@ -154,7 +159,7 @@ fn plan_group(
         let endpoints = remaining
             .drain(..SLICE_ENDPOINTS_MAX.min(remaining.len()))
             .collect();
-        commands.push(Command::Create {
+        commands.push(EndpointSliceCommand::Create {
             address_type: group.0.clone(),
             ports: group.1.clone(),
             endpoints,
@@ -162,7 +167,7 @@ fn plan_group(
     }
     let is_placeholder = desired.is_empty();
     if is_placeholder && planned.is_empty() {
-        commands.push(Command::Create {
+        commands.push(EndpointSliceCommand::Create {
             address_type: group.0.clone(),
             ports: group.1.clone(),
             endpoints: Vec::new(),
@@ -171,9 +176,9 @@ fn plan_group(
     let mut keep_empty = is_placeholder;
     for (slice, endpoints, changed) in planned {
         if endpoints.is_empty() && !std::mem::take(&mut keep_empty) {
-            commands.push(Command::Delete(slice));
+            commands.push(EndpointSliceCommand::Delete(slice));
         } else if changed {
-            commands.push(Command::Update { slice, endpoints });
+            commands.push(EndpointSliceCommand::Update { slice, endpoints });
         }
     }
 }
@@ -393,12 +398,12 @@ mod tests {
     fn execute(
         service: &Service,
         slices: &mut Vec<Arc<EndpointSlice>>,
-        commands: Vec<Command>,
+        commands: Vec<EndpointSliceCommand>,
         serial: &mut u32,
     ) {
         for c in commands {
             match c {
-                Command::Create {
+                EndpointSliceCommand::Create {
                     address_type,
                     ports,
                     endpoints,
@@ -414,7 +419,7 @@ mod tests {
                     s.metadata.labels = slice_labels(service);
                     slices.push(Arc::new(s));
                 }
-                Command::Update { slice, endpoints } => {
+                EndpointSliceCommand::Update { slice, endpoints } => {
                     let at = slices
                         .iter()
                         .position(|s| s.metadata.name == slice.metadata.name)
@@ -424,7 +429,9 @@ mod tests {
                     s.metadata.labels = slice_labels(service);
                     slices[at] = Arc::new(s);
                 }
-                Command::Delete(slice) => slices.retain(|s| s.metadata.name != slice.metadata.name),
+                EndpointSliceCommand::Delete(slice) => {
+                    slices.retain(|s| s.metadata.name != slice.metadata.name);
+                }
             }
         }
     }
@@ -570,7 +577,7 @@ mod tests {
         pods[17] = pod(17, |p| p.ready = false);
         let commands = plan(&s, &desired_endpoints(&s, &pods, &zone_of), &slices);
         assert!(
-            matches!(commands[..], [Command::Update { .. }]),
+            matches!(commands[..], [EndpointSliceCommand::Update { .. }]),
             "{}",
             commands.len()
         );

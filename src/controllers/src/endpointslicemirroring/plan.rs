@@ -51,7 +51,7 @@ pub(super) struct MirrorResult {
 
 /// A write of an EndpointSlice.
 #[derive(Clone, Debug)]
-pub(super) enum Command {
+pub(super) enum MirroringCommand {
     /// Create a slice.
     Create(SliceContent),
     /// Replace the content of a slice.
@@ -68,7 +68,7 @@ pub(super) fn is_mirrored(endpoints: &Endpoints) -> bool {
 }
 
 /// The id of an address, its JSON, and whether it is ready.
-type Address<'a> = (String, &'a Value, bool);
+type MirroredAddress<'a> = (String, &'a Value, bool);
 /// The id of an address, and whether it is ready.
 type AddressReadiness = (String, bool);
 
@@ -76,7 +76,7 @@ type AddressReadiness = (String, bool);
 pub(super) fn mirror_subsets(subsets: &[Value]) -> MirrorResult {
     let mut result = MirrorResult::default();
     // The addresses by port; the key is `None` for a subset without ports. An address is only ready if it is ready in each subset.
-    let mut by_port: BTreeMap<Option<EndpointPort>, BTreeMap<String, Address<'_>>> =
+    let mut by_port: BTreeMap<Option<EndpointPort>, BTreeMap<String, MirroredAddress<'_>>> =
         BTreeMap::new();
     for subset in subsets {
         let ports: Vec<Option<EndpointPort>> = match list(subset, &["ports"]) {
@@ -182,7 +182,7 @@ pub(super) fn plan(
     endpoints: &Endpoints,
     desired: Vec<SliceContent>,
     slices: &[Arc<EndpointSlice>],
-) -> Vec<Command> {
+) -> Vec<MirroringCommand> {
     let mut current = slices.to_vec();
     let mut take_slice = |fits: &dyn Fn(&EndpointSlice) -> bool| {
         let index = current.iter().position(|s| fits(s))?;
@@ -197,7 +197,7 @@ pub(super) fn plan(
         };
         match take_slice(&same_ports) {
             Some(old) if is_current(endpoints, &slice, &old) => {}
-            Some(old) => commands.push(Command::Update(old, slice)),
+            Some(old) => commands.push(MirroringCommand::Update(old, slice)),
             None => new.push(slice),
         }
     }
@@ -205,12 +205,12 @@ pub(super) fn plan(
     for slice in new {
         commands.push(
             match take_slice(&|s| s.address_type == slice.address_type) {
-                Some(old) => Command::Update(old, slice),
-                None => Command::Create(slice),
+                Some(old) => MirroringCommand::Update(old, slice),
+                None => MirroringCommand::Create(slice),
             },
         );
     }
-    commands.extend(current.into_iter().map(Command::Delete));
+    commands.extend(current.into_iter().map(MirroringCommand::Delete));
     commands
 }
 
@@ -310,7 +310,9 @@ mod tests {
         let subset = |ip: &str, port: u16| json!([{"addresses": [{"ip": ip}], "ports": [{"port": port, "protocol": "TCP"}]}]);
         let e = endpoints(&subset("10.0.0.1", 80));
         let want = mirror_subsets(&e.subsets).slices;
-        assert!(matches!(&plan(&e, want.clone(), &[])[..], [Command::Create(s)] if *s == want[0]));
+        assert!(
+            matches!(&plan(&e, want.clone(), &[])[..], [MirroringCommand::Create(s)] if *s == want[0])
+        );
         let have = stored_slice(&e, &want[0]);
         assert!(
             !have
@@ -320,12 +322,18 @@ mod tests {
         );
         assert!(plan(&e, want.clone(), std::slice::from_ref(&have)).is_empty());
         let twice = [have.clone(), have.clone()];
-        assert!(matches!(&plan(&e, want, &twice)[..], [Command::Delete(_)]));
+        assert!(matches!(
+            &plan(&e, want, &twice)[..],
+            [MirroringCommand::Delete(_)]
+        ));
         for other in [subset("10.0.0.2", 80), subset("10.0.0.1", 81)] {
             let e = endpoints(&other);
             let want = mirror_subsets(&e.subsets).slices;
             let plan = plan(&e, want, std::slice::from_ref(&have));
-            assert!(matches!(&plan[..], [Command::Update(..)]), "{plan:?}");
+            assert!(
+                matches!(&plan[..], [MirroringCommand::Update(..)]),
+                "{plan:?}"
+            );
         }
     }
 

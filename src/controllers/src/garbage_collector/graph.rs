@@ -54,7 +54,7 @@ impl ObjectNode {
 
 /// The garbage collector's action for an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Command {
+pub enum GarbageCollectorCommand {
     /// Check in the API whether these owners exist, and plan again.
     LookUpOwners(Vec<OwnerReference>),
     /// Delete the object with this propagation policy.
@@ -292,11 +292,11 @@ impl OwnerGraph {
         uid: &str,
         existing: &HashSet<String>,
         absent: &HashSet<String>,
-    ) -> Option<Command> {
+    ) -> Option<GarbageCollectorCommand> {
         let node = self.nodes.get(uid)?;
         if node.orphans_dependents() {
             let dependents = self.dependents_of(uid).map(|d| d.uid.clone()).collect();
-            return Some(Command::OrphanDependents(dependents));
+            return Some(GarbageCollectorCommand::OrphanDependents(dependents));
         }
         if node.waits_for_dependents() {
             // Objects that own each other in a cycle would wait for each other forever.
@@ -304,14 +304,17 @@ impl OwnerGraph {
                 .dependents_of(uid)
                 .filter(|d| d.blocks_deletion_of_owner(uid));
             if blocking.all(|d| self.waits_for(d, uid)) {
-                return Some(Command::RemoveFinalizer(FOREGROUND_FINALIZER));
+                return Some(GarbageCollectorCommand::RemoveFinalizer(
+                    FOREGROUND_FINALIZER,
+                ));
             }
             let undeleted = self
                 .dependents_of(uid)
                 .filter(|d| !d.is_deleting)
                 .map(|d| d.uid.clone())
                 .collect::<Vec<_>>();
-            return (!undeleted.is_empty()).then_some(Command::EnqueueDependents(undeleted));
+            return (!undeleted.is_empty())
+                .then_some(GarbageCollectorCommand::EnqueueDependents(undeleted));
         }
         if node.is_deleting || node.owners.is_empty() {
             return None;
@@ -327,15 +330,16 @@ impl OwnerGraph {
             }
         }
         if !unknown.is_empty() {
-            return Some(Command::LookUpOwners(unknown));
+            return Some(GarbageCollectorCommand::LookUpOwners(unknown));
         }
         if any_existing {
             absent_owners.append(&mut waiting);
-            return (!absent_owners.is_empty()).then_some(Command::RemoveOwners(absent_owners));
+            return (!absent_owners.is_empty())
+                .then_some(GarbageCollectorCommand::RemoveOwners(absent_owners));
         }
         let has_dependents = self.dependents_of(uid).next().is_some();
         let has_finalizer = |f: &str| node.finalizers.iter().any(|x| x == f);
-        Some(Command::Delete(
+        Some(GarbageCollectorCommand::Delete(
             if !waiting.is_empty() && has_dependents || has_finalizer(FOREGROUND_FINALIZER) {
                 "Foreground"
             } else if has_finalizer(ORPHAN_FINALIZER) {
@@ -398,11 +402,11 @@ mod tests {
         assert_eq!(g.plan("p", &uid_set(&[]), &uid_set(&[])), None);
         assert_eq!(g.remove("rs"), ["p"]);
         assert!(
-            matches!(g.plan("p", &uid_set(&[]), &uid_set(&[])), Some(Command::LookUpOwners(v)) if v[0].uid == "rs")
+            matches!(g.plan("p", &uid_set(&[]), &uid_set(&[])), Some(GarbageCollectorCommand::LookUpOwners(v)) if v[0].uid == "rs")
         );
         assert_eq!(
             g.plan("p", &uid_set(&[]), &uid_set(&["rs"])),
-            Some(Command::Delete("Background"))
+            Some(GarbageCollectorCommand::Delete("Background"))
         );
         assert_eq!(
             g.plan("p", &uid_set(&["rs"]), &uid_set(&[])),
@@ -425,7 +429,7 @@ mod tests {
         g.upsert(pod);
         assert_eq!(g.plan("p", &uid_set(&[]), &uid_set(&["w"])), None);
         assert_eq!(g.set_served_versions(&[widgets]), ["p"]);
-        let deleted = Some(Command::Delete("Background"));
+        let deleted = Some(GarbageCollectorCommand::Delete("Background"));
         assert_eq!(g.plan("p", &uid_set(&[]), &uid_set(&["w"])), deleted);
     }
 
@@ -452,7 +456,7 @@ mod tests {
         g.upsert(pod.clone());
         assert!(g.set_served_versions(&[new]).contains(&"p".to_owned()));
         assert_eq!(g.resource_of(&pod.owners[0]), Some(new));
-        let look_up = Some(Command::LookUpOwners(pod.owners.clone()));
+        let look_up = Some(GarbageCollectorCommand::LookUpOwners(pod.owners.clone()));
         assert_eq!(g.plan("p", &uid_set(&[]), &uid_set(&[])), look_up);
     }
 
@@ -463,7 +467,9 @@ mod tests {
         assert_eq!(g.upsert(node("p", &["a", "b"])), ["p"]);
         assert_eq!(
             g.plan("p", &uid_set(&[]), &uid_set(&["b"])),
-            Some(Command::RemoveOwners(["b".to_owned()].into()))
+            Some(GarbageCollectorCommand::RemoveOwners(
+                ["b".to_owned()].into()
+            ))
         );
     }
 
@@ -478,22 +484,24 @@ mod tests {
         );
         assert_eq!(
             g.plan("rs", &uid_set(&[]), &uid_set(&[])),
-            Some(Command::EnqueueDependents(vec!["p".into()]))
+            Some(GarbageCollectorCommand::EnqueueDependents(vec!["p".into()]))
         );
         assert_eq!(
             g.plan("p", &uid_set(&[]), &uid_set(&[])),
-            Some(Command::Delete("Background"))
+            Some(GarbageCollectorCommand::Delete("Background"))
         );
         g.upsert(node("child", &["p"]));
         assert_eq!(
             g.plan("p", &uid_set(&[]), &uid_set(&[])),
-            Some(Command::Delete("Foreground")),
+            Some(GarbageCollectorCommand::Delete("Foreground")),
             "it has dependents itself"
         );
         assert_eq!(g.remove("p"), ["child", "rs"]);
         assert_eq!(
             g.plan("rs", &uid_set(&[]), &uid_set(&[])),
-            Some(Command::RemoveFinalizer(FOREGROUND_FINALIZER))
+            Some(GarbageCollectorCommand::RemoveFinalizer(
+                FOREGROUND_FINALIZER
+            ))
         );
     }
 
@@ -507,25 +515,33 @@ mod tests {
         g.upsert(deleting(node("a", &["c"]), FOREGROUND_FINALIZER));
         assert_eq!(
             plan(&g, "a"),
-            Some(Command::EnqueueDependents(vec!["b".into()]))
+            Some(GarbageCollectorCommand::EnqueueDependents(vec!["b".into()]))
         );
-        assert_eq!(plan(&g, "b"), Some(Command::Delete("Foreground")));
+        assert_eq!(
+            plan(&g, "b"),
+            Some(GarbageCollectorCommand::Delete("Foreground"))
+        );
         g.upsert(deleting(node("b", &["a"]), FOREGROUND_FINALIZER));
         assert_eq!(
             plan(&g, "b"),
-            Some(Command::EnqueueDependents(vec!["c".into()]))
+            Some(GarbageCollectorCommand::EnqueueDependents(vec!["c".into()]))
         );
-        assert_eq!(plan(&g, "c"), Some(Command::Delete("Foreground")));
+        assert_eq!(
+            plan(&g, "c"),
+            Some(GarbageCollectorCommand::Delete("Foreground"))
+        );
         assert_eq!(
             g.upsert(deleting(node("c", &["b"]), FOREGROUND_FINALIZER)),
             ["c"]
         );
-        let done = Some(Command::RemoveFinalizer(FOREGROUND_FINALIZER));
+        let done = Some(GarbageCollectorCommand::RemoveFinalizer(
+            FOREGROUND_FINALIZER,
+        ));
         assert_eq!(plan(&g, "c"), done);
         g.upsert(node("d", &["c"]));
         assert_eq!(
             plan(&g, "c"),
-            Some(Command::EnqueueDependents(vec!["d".into()])),
+            Some(GarbageCollectorCommand::EnqueueDependents(vec!["d".into()])),
             "a dependent outside the cycle blocks the deletion"
         );
         let mut self_owned = deleting(node("x", &["x"]), FOREGROUND_FINALIZER);
@@ -541,7 +557,7 @@ mod tests {
         g.upsert(deleting(node("rs", &[]), ORPHAN_FINALIZER));
         assert_eq!(
             g.plan("rs", &uid_set(&[]), &uid_set(&[])),
-            Some(Command::OrphanDependents(vec!["p".into()]))
+            Some(GarbageCollectorCommand::OrphanDependents(vec!["p".into()]))
         );
     }
 
@@ -566,11 +582,11 @@ mod tests {
         );
         assert!(matches!(
             g.plan("q", &uid_set(&[]), &uid_set(&[])),
-            Some(Command::LookUpOwners(_))
+            Some(GarbageCollectorCommand::LookUpOwners(_))
         ));
         assert_eq!(
             g.plan("q", &uid_set(&[]), &uid_set(&["rs"])),
-            Some(Command::Delete("Background"))
+            Some(GarbageCollectorCommand::Delete("Background"))
         );
     }
 }

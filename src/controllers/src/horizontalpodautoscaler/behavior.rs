@@ -14,15 +14,15 @@ const SCALE_UP_FACTOR: i32 = 2;
 const SCALE_UP_REPLICAS_MIN: i32 = 4;
 
 /// A number of replicas and when it was proposed, added or removed.
-type Entry = (Timestamp, i32);
+type TimedReplicas = (Timestamp, i32);
 
 /// The recent proposals and scale events of an autoscaler. They are kept in memory, and lost when the controllers move to another master,
 /// as upstream.
 #[derive(Debug, Default)]
 pub(super) struct ScalingHistory {
-    proposals: Vec<Entry>,
-    scale_up_events: Vec<Entry>,
-    scale_down_events: Vec<Entry>,
+    proposals: Vec<TimedReplicas>,
+    scale_up_events: Vec<TimedReplicas>,
+    scale_down_events: Vec<TimedReplicas>,
 }
 
 /// A reason and a message of a condition.
@@ -76,11 +76,11 @@ const TOO_FEW_REPLICAS: ReasonAndMessage = (
     "the desired replica count is less than the minimum replica count",
 );
 
-fn is_within(entry: &Entry, seconds: i64, now: Timestamp) -> bool {
+fn is_within(entry: &TimedReplicas, seconds: i64, now: Timestamp) -> bool {
     now.duration_since(entry.0) < SignedDuration::from_secs(seconds)
 }
 
-fn push_and_prune(entries: &mut Vec<Entry>, replicas: i32, now: Timestamp) {
+fn push_and_prune(entries: &mut Vec<TimedReplicas>, replicas: i32, now: Timestamp) {
     entries.retain(|e| is_within(e, HISTORY_SECONDS, now));
     entries.push((now, replicas));
 }
@@ -222,7 +222,7 @@ impl ScalingHistory {
         policy: &ScalingPolicy,
         now: Timestamp,
     ) -> i32 {
-        let sum = |entries: &[Entry]| -> i32 {
+        let sum = |entries: &[TimedReplicas]| -> i32 {
             let recent = entries.iter();
             let recent = recent.filter(|e| is_within(e, policy.period_seconds, now));
             recent.map(|(_, replicas)| replicas).sum()

@@ -14,7 +14,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use super::pods::{PodMetric, PodMetrics, parse_milli_value};
-use super::proposal::{Measurement, source_field};
+use super::proposal::{MetricMeasurement, source_field};
 
 /// The default window of custom metrics.
 const CUSTOM_WINDOW: SignedDuration = SignedDuration::from_secs(60);
@@ -119,7 +119,7 @@ impl MetricsReader<'_> {
         metric: &Value,
         pods: &Result<Value, String>,
         described_resource: Result<String, String>,
-    ) -> Result<Measurement, String> {
+    ) -> Result<MetricMeasurement, String> {
         let field = source_field(metric);
         let source = &metric[field];
         let metric = text(source, &["metric", "name"]);
@@ -133,7 +133,7 @@ impl MetricsReader<'_> {
             "resource" | "containerResource" => {
                 let pods = pods.as_ref().map_err(Clone::clone)?;
                 pod_metrics(pods, text(source, &["name"]), text(source, &["container"]))
-                    .map(Measurement::Pods)
+                    .map(MetricMeasurement::Pods)
             }
             "pods" => {
                 let query = vec![
@@ -143,7 +143,7 @@ impl MetricsReader<'_> {
                 let found = self
                     .fetch_custom_metrics(&["pods", "*", metric], query)
                     .await?;
-                custom_pod_metrics(&found).map(Measurement::Pods)
+                custom_pod_metrics(&found).map(MetricMeasurement::Pods)
             }
             "object" => {
                 let described_resource = described_resource?;
@@ -162,14 +162,14 @@ impl MetricsReader<'_> {
                         "unable to fetch metrics from custom metrics API: the custom metrics API server returned {n} results when we asked for exactly one"
                     ));
                 };
-                Ok(Measurement::Object(
+                Ok(MetricMeasurement::Object(
                     parse_milli_value(&item["value"]).unwrap_or(0),
                 ))
             }
             _ => self
                 .fetch_external_metrics(metric, selector)
                 .await
-                .map(Measurement::External),
+                .map(MetricMeasurement::External),
         }
     }
 

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::behavior::{ReplicaProposal, ScalingHistory};
 use super::pods::{MeasuredPod, Tolerances, parse_milli_value};
-use super::proposal::{Measurement, ProposalContext};
-use crate::context::Key;
+use super::proposal::{MetricMeasurement, ProposalContext};
+use crate::context::ControllerKey;
 use crate::views::{HorizontalPodAutoscaler, ScalingBehavior, ScalingRules};
 
 /// The relative deviation from the target value that causes no scaling (upstream's `--horizontal-pod-autoscaler-tolerance`).
@@ -49,7 +49,7 @@ pub(super) struct Replicas {
 #[derive(Default)]
 pub(super) struct TargetMeasurements {
     pub(super) pods: Vec<MeasuredPod>,
-    pub(super) metrics: Vec<Result<Measurement, String>>,
+    pub(super) metrics: Vec<Result<MetricMeasurement, String>>,
 }
 
 /// Why the selector of a target is not usable.
@@ -403,7 +403,7 @@ pub(super) fn parse_selector(selector: &str) -> Result<Selector, SelectorError> 
 /// Fails if several autoscalers select the pods of this selector.
 pub(super) fn check_single_autoscaler(
     selector: &str,
-    autoscalers: &[Key],
+    autoscalers: &[ControllerKey],
 ) -> Result<(), SelectorError> {
     if autoscalers.len() <= 1 {
         return Ok(());

@@ -34,7 +34,7 @@ struct PodSpec {
     #[serde(deserialize_with = "null_is_default")]
     init_containers: Vec<Container>,
     #[serde(deserialize_with = "null_is_default")]
-    resources: Resources,
+    resources: ContainerRequests,
     #[serde(deserialize_with = "null_is_default")]
     overhead: BTreeMap<String, Value>,
 }
@@ -45,12 +45,12 @@ struct Container {
     name: String,
     restart_policy: Option<String>,
     #[serde(deserialize_with = "null_is_default")]
-    resources: Resources,
+    resources: ContainerRequests,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Resources {
+struct ContainerRequests {
     #[serde(deserialize_with = "null_is_default")]
     requests: BTreeMap<String, Value>,
 }
@@ -194,7 +194,7 @@ pub(super) struct PodProposal {
 }
 
 /// The usage in relation to the target.
-struct Usage {
+struct UsageRatio {
     ratio: f64,
     utilization: Option<i32>,
     average_milli_value: i64,
@@ -227,12 +227,12 @@ impl PerPodTarget<'_> {
         &self,
         metrics: &PodMetrics,
         requests: &BTreeMap<String, i64>,
-    ) -> Result<Usage, String> {
+    ) -> Result<UsageRatio, String> {
         match *self {
             PerPodTarget::Average { milli_value, .. } => {
                 let total: i64 = metrics.values().map(|m| m.milli_value).sum();
                 let average = total / i64::try_from(metrics.len()).unwrap_or(1).max(1);
-                Ok(Usage {
+                Ok(UsageRatio {
                     ratio: average as f64 / milli_value as f64,
                     utilization: None,
                     average_milli_value: average,
@@ -250,7 +250,7 @@ impl PerPodTarget<'_> {
                 }
                 let utilization = used.saturating_mul(100) / requested;
                 let utilization = i32::try_from(utilization).unwrap_or(i32::MAX);
-                Ok(Usage {
+                Ok(UsageRatio {
                     ratio: f64::from(utilization) / f64::from(percent),
                     utilization: Some(utilization),
                     average_milli_value: used / i64::try_from(samples.len()).unwrap_or(1).max(1),

@@ -9,7 +9,7 @@ use super::pods::{self, MeasuredPod, PerPodTarget, PodMetrics, Tolerances, parse
 
 /// The measured value of a metric.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Measurement {
+pub(super) enum MetricMeasurement {
     Pods(PodMetrics),
     /// The value of an object metric, in thousandths of its unit.
     Object(i64),
@@ -103,7 +103,7 @@ impl ProposalContext<'_> {
     pub(super) fn propose(
         &self,
         metric: &Value,
-        measured: Result<Measurement, String>,
+        measured: Result<MetricMeasurement, String>,
     ) -> Result<Proposal, MetricFailure> {
         let field = source_field(metric);
         let source = &metric[field];
@@ -169,7 +169,7 @@ impl ProposalContext<'_> {
         &self,
         field: &str,
         source: &Value,
-        measured: Result<Measurement, String>,
+        measured: Result<MetricMeasurement, String>,
     ) -> Result<Proposal, String> {
         let (resource, container) = (text(source, &["name"]), text(source, &["container"]));
         let average = get(source, &["target", "averageValue"]).and_then(parse_milli_value);
@@ -235,10 +235,10 @@ impl ProposalContext<'_> {
 
     fn propose_from_pod_metrics(
         &self,
-        measured: Measurement,
+        measured: MetricMeasurement,
         target: PerPodTarget<'_>,
     ) -> Result<pods::PodProposal, String> {
-        let Measurement::Pods(metrics) = measured else {
+        let MetricMeasurement::Pods(metrics) = measured else {
             return Err("the measurement is not a Pods metric".into());
         };
         pods::propose_replicas(
@@ -254,7 +254,7 @@ impl ProposalContext<'_> {
     fn propose_for_pods(
         &self,
         source: &Value,
-        measured: Result<Measurement, String>,
+        measured: Result<MetricMeasurement, String>,
     ) -> Result<Proposal, String> {
         let name = text(source, &["metric", "name"]);
         let measured = measured.map_err(|why| format!("unable to get metric {name}: {why}"))?;
@@ -276,7 +276,7 @@ impl ProposalContext<'_> {
     fn propose_for_object(
         &self,
         source: &Value,
-        measured: Result<Measurement, String>,
+        measured: Result<MetricMeasurement, String>,
     ) -> Result<Proposal, String> {
         let name = text(source, &["metric", "name"]);
         let object = &source["describedObject"];
@@ -290,7 +290,7 @@ impl ProposalContext<'_> {
             return Err(why.into());
         }
         let usage = match measured {
-            Ok(Measurement::Object(usage)) => usage,
+            Ok(MetricMeasurement::Object(usage)) => usage,
             Ok(_) => return Err("the measurement is not an Object metric".into()),
             Err(why) => {
                 let (namespace, object) = (self.namespace, text(object, &["name"]));
@@ -325,7 +325,7 @@ impl ProposalContext<'_> {
     fn propose_for_external(
         &self,
         source: &Value,
-        measured: Result<Measurement, String>,
+        measured: Result<MetricMeasurement, String>,
     ) -> Result<Proposal, String> {
         let name = text(source, &["metric", "name"]);
         let selector = selector_text(get(source, &["metric", "selector"]));
@@ -336,7 +336,9 @@ impl ProposalContext<'_> {
             return Err(why.into());
         }
         let usage = match measured {
-            Ok(Measurement::External(values)) => values.into_iter().fold(0, i64::saturating_add),
+            Ok(MetricMeasurement::External(values)) => {
+                values.into_iter().fold(0, i64::saturating_add)
+            }
             Ok(_) => return Err("the measurement is not an External metric".into()),
             Err(why) => {
                 let namespace = self.namespace;

@@ -4,11 +4,13 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use kontiki_reconcile::{Action, CallError, Client, Event, Informer, Reconciler, WorkQueue, run};
+use kontiki_reconcile::{
+    Action, CallError, Client, Informer, InformerEvent, Reconciler, WorkQueue, run,
+};
 
 use super::pods::has_tracking_finalizer;
 use super::remove_tracking_finalizer;
-use crate::context::{ControllerContext, Key, key_of};
+use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::pods_controlled_by;
 use crate::views::{Job, Pod};
 
@@ -27,18 +29,21 @@ pub(super) fn start(
     pods: &Informer<Pod>,
     client: &Client,
 ) {
-    let queue: WorkQueue<Key> = WorkQueue::default();
+    let queue: WorkQueue<ControllerKey> = WorkQueue::default();
     let (q, j) = (queue.clone(), jobs.clone());
     pods.add_event_handler(move |e| {
         let pod = e.object();
-        if !matches!(e, Event::Deleted(_)) && has_tracking_finalizer(pod) && is_orphan(&j, pod) {
+        if !matches!(e, InformerEvent::Deleted(_))
+            && has_tracking_finalizer(pod)
+            && is_orphan(&j, pod)
+        {
             q.add(key_of(&pod.metadata));
         }
     });
     let (q, p) = (queue.clone(), pods.clone());
     jobs.add_event_handler(move |e| {
         let job = e.object();
-        if matches!(e, Event::Deleted(_)) || job.finished_condition().is_some() {
+        if matches!(e, InformerEvent::Deleted(_)) || job.finished_condition().is_some() {
             let pods = pods_controlled_by(&p, &job.metadata.uid);
             for pod in pods.iter().filter(|p| has_tracking_finalizer(p)) {
                 q.add(key_of(&pod.metadata));
@@ -68,12 +73,12 @@ fn is_orphan(jobs: &Informer<Job>, pod: &Pod) -> bool {
 }
 
 #[async_trait]
-impl Reconciler<Key> for OrphanController {
+impl Reconciler<ControllerKey> for OrphanController {
     fn name(&self) -> &'static str {
         "job-orphan-pods"
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
         tokio::join!(self.jobs.wait_for_sync(), self.pods.wait_for_sync());
         if let Some(pod) = self.pods.get(&key.0, &key.1)
             && is_orphan(&self.jobs, &pod)

@@ -24,23 +24,23 @@ const UNCOUNTED_MAX: usize = 500;
 
 /// The success or failure of a Job, with its reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Outcome {
+pub(super) struct JobOutcome {
     pub(super) is_success: bool,
     pub(super) reason: String,
     pub(super) message: String,
 }
 
-impl Outcome {
-    fn failure(reason: &str, message: impl Into<String>) -> Option<Outcome> {
-        Some(Outcome {
+impl JobOutcome {
+    fn failure(reason: &str, message: impl Into<String>) -> Option<JobOutcome> {
+        Some(JobOutcome {
             is_success: false,
             reason: reason.to_owned(),
             message: message.into(),
         })
     }
 
-    fn success(reason: &str, message: impl Into<String>) -> Option<Outcome> {
-        Some(Outcome {
+    fn success(reason: &str, message: impl Into<String>) -> Option<JobOutcome> {
+        Some(JobOutcome {
             is_success: true,
             reason: reason.to_owned(),
             message: message.into(),
@@ -78,7 +78,7 @@ pub(super) struct IndexFailures {
 
 /// One step of a plan.
 #[derive(Clone, Debug)]
-pub(super) enum Command {
+pub(super) enum JobCommand {
     Create(Vec<NewPod>),
     /// Delete pods and keep their tracking finalizers, so that they count as failed.
     DeleteAsFailed(Vec<Arc<Pod>>),
@@ -86,12 +86,12 @@ pub(super) enum Command {
     DeleteUncounted(Vec<Arc<Pod>>),
 }
 
-impl Command {
+impl JobCommand {
     /// Whether the command reaches the burst limit, so that more pods may have to be created or deleted.
     pub(super) fn reaches_burst_limit(&self) -> bool {
         let pods = match self {
-            Command::Create(new) => new.len(),
-            Command::DeleteAsFailed(pods) | Command::DeleteUncounted(pods) => pods.len(),
+            JobCommand::Create(new) => new.len(),
+            JobCommand::DeleteAsFailed(pods) | JobCommand::DeleteUncounted(pods) => pods.len(),
         };
         pods >= PODS_PER_SYNC_MAX
     }
@@ -100,49 +100,49 @@ impl Command {
 /// The pod creations and deletions for one Job.
 #[derive(Debug, Default)]
 pub(super) struct PodPlan {
-    pub(super) command: Option<Command>,
+    pub(super) command: Option<JobCommand>,
     /// The time until a replacement may be created, or until the deadline of the Job.
     pub(super) requeue_after: Option<Duration>,
 }
 
 /// Decides whether a Job has succeeded or failed; `None` while it is running.
-pub(super) fn outcome(pods: &JobPods<'_>, now: Timestamp) -> Option<Outcome> {
+pub(super) fn outcome(pods: &JobPods<'_>, now: Timestamp) -> Option<JobOutcome> {
     let job = pods.job;
     let spec = &job.spec;
     if let Some(c) = job.true_condition("SuccessCriteriaMet") {
-        return Outcome::success(&c.reason, &*c.message);
+        return JobOutcome::success(&c.reason, &*c.message);
     }
     if let Some(c) = job.true_condition("FailureTarget") {
-        return Outcome::failure(&c.reason, &*c.message);
+        return JobOutcome::failure(&c.reason, &*c.message);
     }
     let failed = pods.all.iter().filter(|p| pods.counts_as_failed(p));
     let mut failures = failed.map(|p| pods.failure_effect(p));
     if let Some(FailureEffect::FailsJob(message)) =
         failures.find(|f| matches!(f, FailureEffect::FailsJob(_)))
     {
-        return Outcome::failure("PodFailurePolicy", message);
+        return JobOutcome::failure("PodFailurePolicy", message);
     }
     let limit = spec.backoff_limit.unwrap_or(i32::MAX);
     if pods.failed > limit || container_restarts(pods) >= limit.max(1) {
         let message = "Job has reached the specified backoff limit";
-        return Outcome::failure("BackoffLimitExceeded", message);
+        return JobOutcome::failure("BackoffLimitExceeded", message);
     }
     if time_until_deadline(job, now) == Some(Duration::ZERO) {
         let message = "Job was active longer than specified deadline";
-        return Outcome::failure("DeadlineExceeded", message);
+        return JobOutcome::failure("DeadlineExceeded", message);
     }
     let succeeded = pods.succeeded_indexes.len();
     if let Some(failed) = pods.failed_indexes.as_ref().map(Indexes::len) {
         if spec.max_failed_indexes.is_some_and(|max| failed > max) {
             let message = "Job has exceeded the specified maximal number of failed indexes";
-            return Outcome::failure("MaxFailedIndexesExceeded", message);
+            return JobOutcome::failure("MaxFailedIndexesExceeded", message);
         }
         if failed > 0 && failed + succeeded >= pods.completions() {
-            return Outcome::failure("FailedIndexes", "Job has failed indexes");
+            return JobOutcome::failure("FailedIndexes", "Job has failed indexes");
         }
     }
     if let Some(message) = policies::match_success_policy(job, &pods.succeeded_indexes) {
-        return Outcome::success("SuccessPolicy", message);
+        return JobOutcome::success("SuccessPolicy", message);
     }
     let is_complete = match spec.completions {
         Some(completions) => pods.succeeded >= completions,
@@ -150,7 +150,7 @@ pub(super) fn outcome(pods: &JobPods<'_>, now: Timestamp) -> Option<Outcome> {
     };
     if is_complete && pods.active.is_empty() {
         let message = "Reached expected number of succeeded pods";
-        return Outcome::success("CompletionsReached", message);
+        return JobOutcome::success("CompletionsReached", message);
     }
     None
 }
@@ -177,9 +177,13 @@ fn time_until_deadline(job: &Job, now: Timestamp) -> Option<Duration> {
 }
 
 /// Plans the creation or deletion of pods.
-pub(super) fn plan_pods(pods: &JobPods<'_>, outcome: Option<&Outcome>, now: Timestamp) -> PodPlan {
+pub(super) fn plan_pods(
+    pods: &JobPods<'_>,
+    outcome: Option<&JobOutcome>,
+    now: Timestamp,
+) -> PodPlan {
     let job = pods.job;
-    let plan_of = |command: Command| PodPlan {
+    let plan_of = |command: JobCommand| PodPlan {
         command: Some(command),
         requeue_after: None,
     };
@@ -187,7 +191,7 @@ pub(super) fn plan_pods(pods: &JobPods<'_>, outcome: Option<&Outcome>, now: Time
         return if pods.active.is_empty() {
             PodPlan::default()
         } else {
-            plan_of(Command::DeleteAsFailed(pods.active.clone()))
+            plan_of(JobCommand::DeleteAsFailed(pods.active.clone()))
         };
     }
     if job.metadata.is_deleting() {
@@ -206,7 +210,7 @@ pub(super) fn plan_pods(pods: &JobPods<'_>, outcome: Option<&Outcome>, now: Time
     let mut discarded = surplus_pods(pods, surplus, now);
     if !discarded.is_empty() {
         discarded.truncate(PODS_PER_SYNC_MAX);
-        return plan_of(Command::DeleteUncounted(discarded));
+        return plan_of(JobCommand::DeleteUncounted(discarded));
     }
     let deadline = time_until_deadline(job, now);
     let terminating = if pods.replaces_only_terminated_pods() {
@@ -217,7 +221,7 @@ pub(super) fn plan_pods(pods: &JobPods<'_>, outcome: Option<&Outcome>, now: Time
     let missing = usize::try_from(desired - active - terminating).unwrap_or(0);
     let (new, backoff) = new_pods(pods, missing.min(PODS_PER_SYNC_MAX), now);
     PodPlan {
-        command: (!new.is_empty()).then_some(Command::Create(new)),
+        command: (!new.is_empty()).then_some(JobCommand::Create(new)),
         requeue_after: backoff.into_iter().chain(deadline).min(),
     }
 }
@@ -325,7 +329,7 @@ pub(super) struct JobStatusUpdate {
 /// Counts the pods that have terminated, and sets the conditions.
 pub(super) fn plan_status(
     pods: &JobPods<'_>,
-    outcome: Option<&Outcome>,
+    outcome: Option<&JobOutcome>,
     now: Timestamp,
 ) -> JobStatusUpdate {
     let job = pods.job;
@@ -373,7 +377,7 @@ pub(super) fn plan_status(
 /// pods whose finalizers can be removed afterwards.
 fn count_terminated_pods(
     pods: &JobPods<'_>,
-    outcome: Option<&Outcome>,
+    outcome: Option<&JobOutcome>,
     status: &mut JobStatus,
 ) -> Vec<Arc<Pod>> {
     let job = pods.job;

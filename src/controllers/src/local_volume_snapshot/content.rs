@@ -29,20 +29,20 @@ pub(super) enum ContentStep {
 }
 
 /// The node and directory with the data of a VolumeSnapshotContent.
-struct Location<'a> {
+struct SnapshotLocation<'a> {
     node: &'a str,
     directory: String,
     /// The source volume, unless the content was created for an existing directory.
     source: Option<&'a str>,
 }
 
-fn location(content: &VolumeSnapshotContent) -> Option<Location<'_>> {
+fn location(content: &VolumeSnapshotContent) -> Option<SnapshotLocation<'_>> {
     let handles = &content.spec.source;
     if let Some(handle) = &handles.snapshot_handle {
         let (node, directory) = node_and_directory_of_local_handle(handle)
             .filter(|(_, d)| d.starts_with(SNAPSHOT_DIRECTORY_PREFIX))?;
         let (directory, source) = (directory.to_owned(), None);
-        return Some(Location {
+        return Some(SnapshotLocation {
             node,
             directory,
             source,
@@ -51,7 +51,7 @@ fn location(content: &VolumeSnapshotContent) -> Option<Location<'_>> {
     let handle = handles.volume_handle.as_ref()?;
     let (node, volume) = node_and_directory_of_local_handle(handle)
         .filter(|(_, d)| d.starts_with(VOLUME_NAME_PREFIX))?;
-    Some(Location {
+    Some(SnapshotLocation {
         node,
         directory: format!("{SNAPSHOT_DIRECTORY_PREFIX}{}", content.metadata.uid),
         source: Some(volume),
@@ -101,7 +101,7 @@ pub(super) fn plan(
             json!({"readyToUse": false, "error": {"message": message, "time": time_text(now)}});
         Vec::from_iter(is_new.then_some(ContentStep::SetStatus(status)))
     };
-    let Some(Location {
+    let Some(SnapshotLocation {
         node,
         directory,
         source,

@@ -35,7 +35,7 @@ fn zone_of(node: &NodeView) -> ZoneName {
 }
 
 #[derive(Debug, Default)]
-struct Zone {
+struct ZoneHealth {
     /// The number of nodes, including excluded nodes.
     nodes: i64,
     ready: i64,
@@ -43,7 +43,7 @@ struct Zone {
     last_eviction: Option<Instant>,
 }
 
-impl Zone {
+impl ZoneHealth {
     /// `None` if no node may be tainted. The pods of a zone without any ready node move to other zones at the normal rate.
     fn eviction_interval(&self) -> Option<Duration> {
         let counted = self.ready + self.not_ready;
@@ -60,7 +60,7 @@ impl Zone {
 
 /// The numbers of ready nodes by zone.
 #[derive(Debug, Default)]
-pub(super) struct Zones(HashMap<ZoneName, Zone>);
+pub(super) struct Zones(HashMap<ZoneName, ZoneHealth>);
 
 impl Zones {
     /// Replaces the old state of a node with its new one.

@@ -25,7 +25,7 @@ pub struct ObservedPods<'a> {
 
 /// One step of a plan.
 #[derive(Clone, Debug)]
-pub enum Command {
+pub enum ReplicaSetCommand {
     /// Become the controller of an orphan.
     Adopt(Arc<Pod>),
     /// Remove the owner reference of a pod that the selector does not match any more.
@@ -36,13 +36,13 @@ pub enum Command {
     Delete(Vec<Arc<Pod>>),
 }
 
-impl Command {
+impl ReplicaSetCommand {
     /// Whether the command reaches the burst limit, so that more pods may have to be created or deleted.
     pub(super) fn reaches_burst_limit(&self) -> bool {
         match self {
-            Command::Create(count) => *count >= BURST_REPLICAS,
-            Command::Delete(pods) => pods.len() >= BURST_REPLICAS,
-            Command::Adopt(_) | Command::Release(_) => false,
+            ReplicaSetCommand::Create(count) => *count >= BURST_REPLICAS,
+            ReplicaSetCommand::Delete(pods) => pods.len() >= BURST_REPLICAS,
+            ReplicaSetCommand::Adopt(_) | ReplicaSetCommand::Release(_) => false,
         }
     }
 }
@@ -51,7 +51,7 @@ impl Command {
 #[derive(Debug, Default)]
 pub struct ReplicaSetPlan {
     /// Commands in their order of execution.
-    pub commands: Vec<Command>,
+    pub commands: Vec<ReplicaSetCommand>,
     /// The time until the next pod becomes available, which changes the status without an event.
     pub requeue_after: Option<Duration>,
 }
@@ -70,26 +70,32 @@ pub fn plan(set: &ReplicaSet, observed: &ObservedPods<'_>, now: Timestamp) -> Re
         candidates.filter(|p| is_active(p)).cloned(),
         |p| selector.matches(&p.metadata.labels),
     );
-    let mut commands: Vec<Command> = ownership
+    let mut commands: Vec<ReplicaSetCommand> = ownership
         .release
         .into_iter()
-        .map(Command::Release)
+        .map(ReplicaSetCommand::Release)
         .collect();
-    commands.extend(ownership.adopt.iter().cloned().map(Command::Adopt));
+    commands.extend(
+        ownership
+            .adopt
+            .iter()
+            .cloned()
+            .map(ReplicaSetCommand::Adopt),
+    );
     let mut active = ownership.owned;
     active.extend(ownership.adopt);
     let replicas = usize::try_from(set.replicas()).unwrap_or(0);
     match active.len().cmp(&replicas) {
         Ordering::Less => {
             let missing = replicas - active.len();
-            commands.push(Command::Create(missing.min(BURST_REPLICAS)));
+            commands.push(ReplicaSetCommand::Create(missing.min(BURST_REPLICAS)));
         }
         Ordering::Greater => {
             let excess = active.len() - replicas;
             let mut ranked = active.clone();
             sort_for_deletion(&mut ranked, observed.related, now);
             ranked.truncate(excess.min(BURST_REPLICAS));
-            commands.push(Command::Delete(ranked));
+            commands.push(ReplicaSetCommand::Delete(ranked));
         }
         Ordering::Equal => {}
     }
@@ -217,10 +223,10 @@ mod tests {
         };
         let commands = plan(set, &observed, at(1000)).commands;
         let show = |c| match c {
-            Command::Adopt(p) => format!("adopt {}", p.metadata.name),
-            Command::Release(p) => format!("release {}", p.metadata.name),
-            Command::Create(n) => format!("create {n}"),
-            Command::Delete(p) => format!("delete {}", names(&p)),
+            ReplicaSetCommand::Adopt(p) => format!("adopt {}", p.metadata.name),
+            ReplicaSetCommand::Release(p) => format!("release {}", p.metadata.name),
+            ReplicaSetCommand::Create(n) => format!("create {n}"),
+            ReplicaSetCommand::Delete(p) => format!("delete {}", names(&p)),
         };
         commands.into_iter().map(show).collect()
     }

@@ -40,7 +40,7 @@ pub struct ObservedStatefulSet<'a> {
 
 /// One step of a plan. The steps of a `Parallel` plan are independent of each other.
 #[derive(Clone, Debug)]
-pub enum Command {
+pub enum StatefulSetCommand {
     /// Create the missing claims of a pod and then the pod.
     CreatePod {
         /// The pod.
@@ -67,17 +67,17 @@ pub enum Command {
 #[derive(Debug, Default)]
 pub struct StatefulSetPlan {
     /// Commands in their order of execution.
-    pub commands: Vec<Command>,
+    pub commands: Vec<StatefulSetCommand>,
     /// The new status.
     pub status: StatefulSetStatus,
 }
 
 /// `Break` ends a plan with the policy `OrderedReady`.
-type Flow = std::ops::ControlFlow<()>;
-const CONTINUE: Flow = Flow::Continue(());
-const BLOCKED: Flow = Flow::Break(());
+type PlanControlFlow = std::ops::ControlFlow<()>;
+const CONTINUE: PlanControlFlow = PlanControlFlow::Continue(());
+const BLOCKED: PlanControlFlow = PlanControlFlow::Break(());
 
-struct Planner<'a> {
+struct StatefulSetPlanner<'a> {
     set: &'a StatefulSet,
     observed: &'a ObservedStatefulSet<'a>,
     now: Timestamp,
@@ -85,7 +85,7 @@ struct Planner<'a> {
     is_monotonic: bool,
     /// The number of `CreatePod` commands.
     creations: usize,
-    commands: Vec<Command>,
+    commands: Vec<StatefulSetCommand>,
 }
 
 /// Whether pods are created and deleted without waiting for others.
@@ -99,7 +99,7 @@ pub fn plan(
     observed: &ObservedStatefulSet<'_>,
     now: Timestamp,
 ) -> StatefulSetPlan {
-    let mut planner = Planner {
+    let mut planner = StatefulSetPlanner {
         set,
         observed,
         now,
@@ -132,7 +132,7 @@ fn complete_rolling_update(set: &StatefulSet, status: &mut StatefulSetStatus) {
     }
 }
 
-impl Planner<'_> {
+impl StatefulSetPlanner<'_> {
     fn is_terminating(&self, pod: &Pod) -> bool {
         pod.metadata.is_deleting() || self.observed.expected_deletions.contains(&pod.metadata.uid)
     }
@@ -229,7 +229,7 @@ impl Planner<'_> {
 
     /// Creates a missing pod. Without a partition, pods below `currentReplicas` still get the current revision during
     /// an update.
-    fn plan_missing_pod(&mut self, ordinal: i64) -> Flow {
+    fn plan_missing_pod(&mut self, ordinal: i64) -> PlanControlFlow {
         let claim_names = claim_names(self.set, ordinal);
         let name = identity::pod_name(&self.set.metadata, ordinal);
         let pod_metadata = ObjectMeta {
@@ -260,19 +260,20 @@ impl Planner<'_> {
             self.observed.update_revision
         };
         self.creations += 1;
-        self.commands.push(Command::CreatePod {
+        self.commands.push(StatefulSetCommand::CreatePod {
             pod: new_pod(self.set, revision, ordinal),
             claims: self.missing_claims(ordinal),
         });
         BLOCKED
     }
 
-    fn plan_replica(&mut self, ordinal: i64, pod: &Arc<Pod>) -> Flow {
+    fn plan_replica(&mut self, ordinal: i64, pod: &Arc<Pod>) -> PlanControlFlow {
         let is_terminating = self.is_terminating(pod);
         if pod.is_terminated() {
             // Pods are restarted whatever their exit code was: it may be due to an eviction or a reboot.
             if !is_terminating {
-                self.commands.push(Command::DeletePod(pod.clone()));
+                self.commands
+                    .push(StatefulSetCommand::DeletePod(pod.clone()));
             }
             return BLOCKED;
         }
@@ -280,7 +281,8 @@ impl Planner<'_> {
             let claims = self.missing_claims(ordinal);
             if !claims.is_empty() {
                 let pod = pod.metadata.name.clone();
-                self.commands.push(Command::CreateClaims { pod, claims });
+                self.commands
+                    .push(StatefulSetCommand::CreateClaims { pod, claims });
             }
             self.sync_claim_owners(ordinal, &pod.metadata, OrdinalPosition::InRange);
         }
@@ -290,7 +292,7 @@ impl Planner<'_> {
         if !has_identity_labels(pod) {
             let labels = identity::identity_labels(&pod.metadata.name, ordinal);
             self.commands
-                .push(Command::SetIdentityLabels(pod.clone(), labels));
+                .push(StatefulSetCommand::SetIdentityLabels(pod.clone(), labels));
         }
         if !matches!(pod.phase.as_str(), "Pending" | "") {
             self.sync_claim_owners(ordinal, &pod.metadata, OrdinalPosition::InRange);
@@ -299,7 +301,11 @@ impl Planner<'_> {
     }
 
     /// Deletes a pod whose ordinal is out of range. With `OrderedReady` all other pods must be available first.
-    fn plan_condemned(&mut self, pod: &Arc<Pod>, first_unavailable: Option<&str>) -> Flow {
+    fn plan_condemned(
+        &mut self,
+        pod: &Arc<Pod>,
+        first_unavailable: Option<&str>,
+    ) -> PlanControlFlow {
         if self.is_terminating(pod) {
             return BLOCKED;
         }
@@ -308,7 +314,8 @@ impl Planner<'_> {
         if self.is_monotonic && !is_available && !is_first_unavailable {
             return BLOCKED;
         }
-        self.commands.push(Command::DeletePod(pod.clone()));
+        self.commands
+            .push(StatefulSetCommand::DeletePod(pod.clone()));
         BLOCKED
     }
 
@@ -361,7 +368,7 @@ impl Planner<'_> {
         }
         let count = i32::try_from(deleted.len()).unwrap_or(i32::MAX);
         self.commands
-            .extend(deleted.into_iter().map(Command::DeletePod));
+            .extend(deleted.into_iter().map(StatefulSetCommand::DeletePod));
         count
     }
 
@@ -386,7 +393,8 @@ impl Planner<'_> {
             let change =
                 retention::plan(&claim.metadata, self.retention_policy(), set, pod, position);
             if let Some(change) = change {
-                self.commands.push(Command::SetClaimOwners(claim, change));
+                self.commands
+                    .push(StatefulSetCommand::SetClaimOwners(claim, change));
             }
         }
     }

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use kontiki_api::ObjectMeta;
 use kontiki_api::meta::null_is_default;
 use kontiki_pki::csr::Pkcs10Request;
-use kontiki_pki::sign::Usage;
+use kontiki_pki::sign::CertificateUsage;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -96,8 +96,8 @@ impl CertificateSigningRequest {
 
     /// Whether the request has exactly these usages, in any order. `key encipherment`, which RSA keys need, may be
     /// added.
-    pub fn has_usages(&self, usages: [Usage; 2]) -> bool {
-        let encipherment = Usage::KeyEncipherment.as_str();
+    pub fn has_usages(&self, usages: [CertificateUsage; 2]) -> bool {
+        let encipherment = CertificateUsage::KeyEncipherment.as_str();
         let others = || self.spec.usages.iter().filter(|u| *u != encipherment);
         usages.iter().all(|u| others().any(|a| a == u.as_str()))
             && others().all(|a| usages.iter().any(|u| a == u.as_str()))
@@ -134,7 +134,10 @@ pub(crate) mod tests {
 
     #[test]
     fn usages_are_a_set_and_key_encipherment_is_optional() {
-        let client = [Usage::DigitalSignature, Usage::ClientAuth];
+        let client = [
+            CertificateUsage::DigitalSignature,
+            CertificateUsage::ClientAuth,
+        ];
         let has_client_usages = |usages: &[&str]| {
             let mut r = CertificateSigningRequest::default();
             r.spec.usages = usages.iter().map(|u| (*u).to_owned()).collect();

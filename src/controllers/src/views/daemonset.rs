@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::workload::{Strategy, selector, template};
+use super::workload::{DeploymentStrategy, selector, template};
 
 /// A DaemonSet.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -28,7 +28,7 @@ pub struct DaemonSetSpec {
     pub revision_history_limit: Option<i32>,
     pub selector: Option<LabelSelector>,
     #[serde(deserialize_with = "null_is_default")]
-    pub update_strategy: Strategy,
+    pub update_strategy: DeploymentStrategy,
     pub template: Option<Box<RawValue>>,
 }
 

@@ -97,14 +97,14 @@ impl Pod {
 struct RawPod {
     metadata: ObjectMeta,
     #[serde(default)]
-    spec: RawSpec,
+    spec: RawPodSpec,
     #[serde(default)]
-    status: RawStatus,
+    status: RawPodStatus,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct RawSpec {
+struct RawPodSpec {
     node_name: String,
     hostname: String,
     subdomain: String,
@@ -169,7 +169,7 @@ impl RawContainer {
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct RawStatus {
+struct RawPodStatus {
     phase: String,
     #[serde(rename = "podIP")]
     pod_ip: String,
@@ -225,7 +225,7 @@ struct RawTerminated {
     finished_at: Option<Timestamp>,
 }
 
-fn usage_hash(spec: &RawSpec, status: &RawStatus) -> u64 {
+fn usage_hash(spec: &RawPodSpec, status: &RawPodStatus) -> u64 {
     let mut hasher = DefaultHasher::new();
     matches!(status.phase.as_str(), "Succeeded" | "Failed").hash(&mut hasher);
     spec.active_deadline_seconds.is_some().hash(&mut hasher);
@@ -237,7 +237,11 @@ fn usage_hash(spec: &RawSpec, status: &RawStatus) -> u64 {
 }
 
 /// Extracts the fields that the Job controller reads, if a Job owns or tracks the pod.
-fn job_pod(meta: &ObjectMeta, spec: &RawSpec, status: &RawStatus) -> Option<Box<JobPodFields>> {
+fn job_pod(
+    meta: &ObjectMeta,
+    spec: &RawPodSpec,
+    status: &RawPodStatus,
+) -> Option<Box<JobPodFields>> {
     let is_tracked = meta.finalizers.iter().any(|f| f == TRACKING_FINALIZER);
     if !is_tracked && meta.controller().is_none_or(|o| o.kind != "Job") {
         return None;
@@ -275,7 +279,7 @@ fn job_pod(meta: &ObjectMeta, spec: &RawSpec, status: &RawStatus) -> Option<Box<
 }
 
 /// The finish time of a pod: when its last container terminated, or else when it became unready, or else when its deletion was requested.
-fn finished_at(meta: &ObjectMeta, spec: &RawSpec, status: &RawStatus) -> Option<Timestamp> {
+fn finished_at(meta: &ObjectMeta, spec: &RawPodSpec, status: &RawPodStatus) -> Option<Timestamp> {
     let is_sidecar = |status: &&RawContainerStatus| {
         let mut sidecars = spec.init_containers.iter().filter(|c| c.is_sidecar());
         sidecars.any(|c| c.name == status.name)

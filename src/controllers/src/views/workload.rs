@@ -132,7 +132,7 @@ pub struct DeploymentSpec {
     pub revision_history_limit: Option<i32>,
     pub selector: Option<LabelSelector>,
     #[serde(deserialize_with = "null_is_default")]
-    pub strategy: Strategy,
+    pub strategy: DeploymentStrategy,
     pub template: Option<Box<RawValue>>,
 }
 
@@ -140,7 +140,7 @@ pub struct DeploymentSpec {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
-pub struct Strategy {
+pub struct DeploymentStrategy {
     #[serde(rename = "type")]
     pub kind: String,
     pub rolling_update: Option<RollingUpdate>,

@@ -9,7 +9,7 @@ mod snapshots;
 
 use kontiki_api::catalogue::{by_name, known};
 use kontiki_base::Tasks;
-use kontiki_controllers::Config;
+use kontiki_controllers::ControllersConfig;
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 
@@ -28,7 +28,7 @@ fn start_volume_controllers(fake: &FakeApi) -> Tasks {
         "resourceclaim",
         "volumeattributesclass-protection",
     ];
-    start_controllers(fake, &controllers, Config::default())
+    start_controllers(fake, &controllers, ControllersConfig::default())
 }
 
 fn data_claim_of_class(class: &str) -> Value {

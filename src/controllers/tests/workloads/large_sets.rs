@@ -16,7 +16,7 @@ async fn a_large_statefulset_handles_pod_events_in_batches() {
         sets,
         json!({"metadata": {"namespace": "ns", "name": "db"}, "spec": spec}),
     );
-    let tasks = start_controllers(&fake, &["statefulset"], Config::default());
+    let tasks = start_controllers(&fake, &["statefulset"], ControllersConfig::default());
     fake.wait_for(known::pods(), "exist", |p| p.len() == REPLICAS)
         .await;
     for mut pod in fake.objects(known::pods()) {

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
 use kontiki_base::{Clock, Tasks};
-use kontiki_controllers::Config;
+use kontiki_controllers::ControllersConfig;
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -27,9 +27,9 @@ impl Clock for RuntimeClock {
 
 /// Starts one controller with a [`RuntimeClock`].
 fn start_with_runtime_clock(fake: &FakeApi, controller: &str) -> Tasks {
-    let config = Config {
+    let config = ControllersConfig {
         clock: Arc::new(RuntimeClock(Instant::now())),
-        ..Config::default()
+        ..ControllersConfig::default()
     };
     start_controllers(fake, &[controller], config)
 }

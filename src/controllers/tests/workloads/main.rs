@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use kontiki_api::catalogue::{by_name, known};
 use kontiki_api::{ApiError, object};
 use kontiki_base::Tasks;
-use kontiki_controllers::Config;
+use kontiki_controllers::ControllersConfig;
 use kontiki_reconcile::fake::FakeApi;
 use kontiki_reconcile::{CallError, Verb};
 use serde_json::{Value, json};
@@ -28,7 +28,7 @@ fn start_workload_controllers(fake: &FakeApi) -> Tasks {
         "daemonset",
         "job",
     ];
-    start_controllers(fake, &controllers, Config::default())
+    start_controllers(fake, &controllers, ControllersConfig::default())
 }
 
 fn deployment(replicas: i32, image: &str) -> Value {

@@ -9,7 +9,7 @@ use hickory_proto::op::{Message, OpCode, ResponseCode};
 
 use super::{ForwardError, Forwarder};
 use crate::cache::Question;
-use crate::upstream::{Upstream, UpstreamError, UpstreamHealth};
+use crate::upstream::{UpstreamError, UpstreamHealth, UpstreamResolver};
 
 /// How long to wait for a resolver before the next one is tried as well. The first answer of any is used.
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(800);
@@ -22,7 +22,7 @@ impl Forwarder {
     /// Tries one resolver after the other until one answers. If all refuse, the refusal is the answer.
     pub(super) async fn query_upstreams(
         &self,
-        upstreams: &[Arc<Upstream>],
+        upstreams: &[Arc<UpstreamResolver>],
         question: &Question,
     ) -> Result<Message, ForwardError> {
         let order = order_by_health(upstreams);
@@ -58,7 +58,7 @@ impl Forwarder {
 
     async fn attempt(
         &self,
-        upstream: &Arc<Upstream>,
+        upstream: &Arc<UpstreamResolver>,
         question: &Question,
     ) -> Result<Message, UpstreamError> {
         let started = Instant::now();
@@ -91,8 +91,8 @@ impl Forwarder {
 }
 
 /// The healthy resolvers first, otherwise in the configured order. Resolvers that forward to this server are left out.
-fn order_by_health(upstreams: &[Arc<Upstream>]) -> Vec<Arc<Upstream>> {
-    let mut by_health: Vec<(UpstreamHealth, &Arc<Upstream>)> =
+fn order_by_health(upstreams: &[Arc<UpstreamResolver>]) -> Vec<Arc<UpstreamResolver>> {
+    let mut by_health: Vec<(UpstreamHealth, &Arc<UpstreamResolver>)> =
         upstreams.iter().map(|u| (u.health(), u)).collect();
     by_health.retain(|(health, _)| *health != UpstreamHealth::Looping);
     by_health.sort_by_key(|(health, _)| *health);

@@ -6,14 +6,14 @@ use std::net::IpAddr;
 use hickory_proto::rr::rdata::SRV;
 use hickory_proto::rr::{Name, RData, RecordType};
 
-use super::{RecordQuery, Zone, ZoneLookup, fully_qualified};
+use super::{DnsZone, RecordQuery, ZoneLookup, fully_qualified};
 use crate::cluster_cache::{ClusterCache, EndpointHost};
 use crate::views::{PortView, ServiceView};
 
 /// The sum of the equal weights of a service's SRV records, up to rounding.
 const WEIGHTS_SUM: usize = 100;
 
-impl Zone {
+impl DnsZone {
     pub(super) fn service_name(&self, service: &ServiceView) -> Option<Name> {
         let prepend = |n: Name, label: &str| n.prepend_label(label).ok();
         let namespace = prepend(

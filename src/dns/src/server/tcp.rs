@@ -12,9 +12,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use super::{IncomingRequest, Server};
+use super::{DnsListener, IncomingRequest};
 use crate::message::{self, ParsedPacket, TCP_BYTES_MAX};
-use crate::metrics::Transport;
+use crate::metrics::DnsTransport;
 
 /// The maximum number of connections, in total and per client address. Further connections are closed at once.
 const CONNECTIONS_MAX: usize = 512;
@@ -26,14 +26,14 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The number of connections of each client.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Connections(Arc<Mutex<HashMap<IpAddr, usize>>>);
+pub(super) struct ConnectionsPerClient(Arc<Mutex<HashMap<IpAddr, usize>>>);
 
 /// An open connection, counted until it is dropped.
-struct Connection(Connections, IpAddr);
+struct DnsTcpConnection(ConnectionsPerClient, IpAddr);
 
-impl Connections {
+impl ConnectionsPerClient {
     /// Counts a new connection, if the limits allow it.
-    fn admit(&self, from: IpAddr) -> Option<Connection> {
+    fn admit(&self, from: IpAddr) -> Option<DnsTcpConnection> {
         let mut counts = self.0.lock();
         let count = counts.get(&from).copied().unwrap_or_default();
         if count >= CONNECTIONS_PER_CLIENT_MAX || counts.values().sum::<usize>() >= CONNECTIONS_MAX
@@ -41,11 +41,11 @@ impl Connections {
             return None;
         }
         counts.insert(from, count + 1);
-        Some(Connection(self.clone(), from))
+        Some(DnsTcpConnection(self.clone(), from))
     }
 }
 
-impl Drop for Connection {
+impl Drop for DnsTcpConnection {
     fn drop(&mut self) {
         let mut counts = self.0.0.lock();
         match counts.get_mut(&self.1) {
@@ -57,7 +57,7 @@ impl Drop for Connection {
     }
 }
 
-impl Server {
+impl DnsListener {
     /// Serves a listener until the task group stops.
     pub(crate) async fn serve_tcp(self: Arc<Self>, listener: TcpListener) {
         let token = self.tasks.token().clone();
@@ -86,7 +86,7 @@ impl Server {
 
     async fn serve(&self, mut stream: TcpStream, peer: SocketAddr) -> std::io::Result<()> {
         while let Some(request) = timeout(TIMEOUT, read_message(&mut stream)).await?? {
-            let incoming = IncomingRequest::now(peer, Transport::Tcp, &request);
+            let incoming = IncomingRequest::now(peer, DnsTransport::Tcp, &request);
             let answer = match message::parse(&request) {
                 ParsedPacket::Ignored => return Ok(()),
                 ParsedPacket::ErrorResponse(m) => {

@@ -7,16 +7,16 @@ use hickory_proto::op::{Message, ResponseCode};
 use kontiki_base::error_chain;
 use tokio::net::UdpSocket;
 
-use super::{IncomingRequest, Server};
+use super::{DnsListener, IncomingRequest};
 use crate::message::{self, DnsRequest, ParsedPacket, UDP_BYTES_MAX};
-use crate::metrics::Transport;
+use crate::metrics::DnsTransport;
 
 /// The maximum number of waiting requests. Further requests get SERVFAIL.
 pub(super) const WAITING_MAX: usize = 2000;
 /// The largest request that is read whole.
 const REQUEST_BYTES_MAX: usize = 4096;
 
-impl Server {
+impl DnsListener {
     /// Serves a socket until the task group stops.
     pub(crate) async fn serve_udp(self: Arc<Self>, socket: UdpSocket) {
         let (socket, token) = (Arc::new(socket), self.tasks.token().clone());
@@ -34,7 +34,7 @@ impl Server {
     }
 
     async fn handle(self: &Arc<Self>, packet: &[u8], peer: SocketAddr, socket: &Arc<UdpSocket>) {
-        let incoming = IncomingRequest::now(peer, Transport::Udp, packet);
+        let incoming = IncomingRequest::now(peer, DnsTransport::Udp, packet);
         let request = match message::parse(packet) {
             ParsedPacket::Ignored => return,
             ParsedPacket::ErrorResponse(m) => return self.send(&incoming, None, &m, socket).await,

@@ -23,18 +23,18 @@ fn level(name: &str, shares: u32, spec: &Value) -> PriorityLevel {
     )
 }
 
-fn scheduler(mut levels: Vec<PriorityLevel>) -> Scheduler<&'static str> {
+fn scheduler(mut levels: Vec<PriorityLevel>) -> SeatScheduler<&'static str> {
     levels.push(level(CATCH_ALL, 0, &json!({})));
-    Scheduler::new(100, levels)
+    SeatScheduler::new(100, levels)
 }
 
-fn seats_in_use(s: &Scheduler<&'static str>, name: &str) -> u32 {
+fn seats_in_use(s: &SeatScheduler<&'static str>, name: &str) -> u32 {
     s.levels[name].counts.seats_in_use
 }
 
 /// Sends this many requests of a flow, and returns those that were admitted.
 fn admit_many(
-    s: &mut Scheduler<&'static str>,
+    s: &mut SeatScheduler<&'static str>,
     level: &str,
     flow: (&'static str, u64),
     n: u32,
@@ -179,7 +179,7 @@ fn seats_of_requests_that_run_too_long_are_reclaimed() {
 
 #[test]
 fn nodes_keep_their_seats_while_all_others_are_busy() {
-    let mut s: Scheduler<&'static str> = Scheduler::new(600, defaults::levels());
+    let mut s: SeatScheduler<&'static str> = SeatScheduler::new(600, defaults::levels());
     for level in [
         "workload-low",
         "workload-high",

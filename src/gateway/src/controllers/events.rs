@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kontiki_reconcile::{EventRecorder, ObjectRef};
 
 use crate::gateway_api::gateways;
-use crate::objects::Objects;
+use crate::objects::GatewayObjects;
 use crate::plan::GatewayPlan;
 use crate::plan_updater::{CachedObjects, ingresses};
 use crate::problem::Problem;

@@ -7,8 +7,8 @@ use kontiki_api::object::text;
 use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use kontiki_base::{Clock, Tasks};
 use kontiki_reconcile::{
-    Action, Api, CallError, Client, Event, Informer, PatchKind, Reconciler, Selection, WorkQueue,
-    run,
+    Action, Api, CallError, Client, Informer, InformerEvent, PatchKind, Reconciler, Selection,
+    WorkQueue, run,
 };
 use serde_json::{Value, json};
 
@@ -29,7 +29,7 @@ pub(super) fn start(api: &Arc<dyn Api>, clock: &Arc<dyn Clock>, tasks: &Tasks) {
     let classes = Informer::<GatewayClassView>::default();
     let event_queue = queue.clone();
     classes.add_event_handler(move |e| {
-        if !matches!(e, Event::Deleted(_)) {
+        if !matches!(e, InformerEvent::Deleted(_)) {
             event_queue.add(e.object().metadata.name.clone());
         }
     });

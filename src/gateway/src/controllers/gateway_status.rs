@@ -17,7 +17,7 @@ use crate::gateway_api::listeners::Listener;
 use crate::gateway_api::routes::RoutePlan;
 use crate::gateway_api::{self, GROUP, backend_tls, backend_tls_policies, gateways};
 use crate::node::{NodeGatewayAddress, NodeView};
-use crate::objects::Objects;
+use crate::objects::GatewayObjects;
 use crate::plan::GatewayPlan;
 use crate::plan_updater::CachedObjects;
 use crate::views::ObjectName;

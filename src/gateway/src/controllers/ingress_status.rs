@@ -6,8 +6,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_base::Tasks;
 use kontiki_reconcile::{
-    Action, Api, CallError, Client, Event, Informer, PatchKind, Reconciler, Selection, WorkQueue,
-    run,
+    Action, Api, CallError, Client, Informer, InformerEvent, PatchKind, Reconciler, Selection,
+    WorkQueue, run,
 };
 use serde_json::{Value, json};
 
@@ -40,7 +40,7 @@ pub(super) fn start(
     let informer = Informer::<IngressView>::default();
     let q = queue.clone();
     informer.add_event_handler(move |e| {
-        if !matches!(e, Event::Deleted(_)) {
+        if !matches!(e, InformerEvent::Deleted(_)) {
             q.add(ObjectName::of(&e.object().metadata));
         }
     });
@@ -56,7 +56,7 @@ pub(super) fn start(
     let enqueue = enqueue_all.clone();
     classes.add_event_handler(move |_| enqueue());
     nodes.add_event_handler(move |e| {
-        if !matches!(e, Event::Updated { old, new } if old.addresses_with_served_ports() == new.addresses_with_served_ports()) {
+        if !matches!(e, InformerEvent::Updated { old, new } if old.addresses_with_served_ports() == new.addresses_with_served_ports()) {
             enqueue_all();
         }
     });

@@ -8,7 +8,7 @@ use rustls_pki_types::pem::PemObject;
 
 use super::condition::Condition;
 use crate::backends::{BackendRef, BackendTls};
-use crate::objects::Objects;
+use crate::objects::GatewayObjects;
 use crate::views::gateway_api::{BackendTlsPolicyView, Reference};
 use crate::views::{ObjectName, ReferencedObjectState, ServiceView};
 
@@ -22,7 +22,7 @@ const CA_KEY: &str = "ca.crt";
 pub fn for_backend(
     backend: &BackendRef,
     service: Option<&ServiceView>,
-    objects: &dyn Objects,
+    objects: &dyn GatewayObjects,
 ) -> Option<Result<BackendTls, Condition>> {
     let port = backend.find_service_port(service).ok()?;
     let policies = objects.tls_policies(&backend.service.namespace);
@@ -71,7 +71,7 @@ pub fn config_maps(policies: &[Arc<BackendTlsPolicyView>]) -> BTreeSet<ObjectNam
 /// The policy is not valid; the error is the false condition for its status.
 pub fn resolve_policy(
     policy: &BackendTlsPolicyView,
-    objects: &dyn Objects,
+    objects: &dyn GatewayObjects,
 ) -> Result<BackendTls, Condition> {
     let validation = &policy.spec.validation;
     let unresolved =

@@ -11,7 +11,7 @@ use super::condition::Condition;
 use super::{GROUP, is_reference_permitted};
 use crate::certificates::NamedCertificate;
 use crate::config::{ListenerProtocol, TlsCertificate};
-use crate::objects::Objects;
+use crate::objects::GatewayObjects;
 use crate::views::gateway_api::{GatewayView, ListenerView, Reference, RouteKind};
 use crate::views::{ObjectName, ReferencedObjectState};
 
@@ -96,7 +96,7 @@ impl Listener {
     }
 
     /// Whether the listener accepts routes from this namespace.
-    pub fn allows_namespace(&self, namespace: &str, objects: &dyn Objects) -> bool {
+    pub fn allows_namespace(&self, namespace: &str, objects: &dyn GatewayObjects) -> bool {
         match &self.namespaces {
             AllowedNamespaces::All => true,
             AllowedNamespaces::Same => namespace == self.gateway.namespace,
@@ -118,7 +118,7 @@ impl Listeners {
     /// Validates the listeners of all Gateways. `ingress_ports` are the ports of Ingresses, which a listener can share only with the same
     /// protocol.
     pub fn validate(
-        objects: &dyn Objects,
+        objects: &dyn GatewayObjects,
         ingress_ports: &BTreeMap<u16, ListenerProtocol>,
         now: Timestamp,
     ) -> Listeners {
@@ -151,7 +151,7 @@ impl Listeners {
         &mut self,
         gateway: &GatewayView,
         view: &ListenerView,
-        objects: &dyn Objects,
+        objects: &dyn GatewayObjects,
         ports: &mut BTreeMap<u16, ListenerProtocol>,
         now: Timestamp,
     ) {
@@ -239,7 +239,7 @@ impl Listeners {
         &mut self,
         gateway: &ObjectName,
         view: &ListenerView,
-        objects: &dyn Objects,
+        objects: &dyn GatewayObjects,
         now: Timestamp,
     ) -> Result<TlsCertificate, Condition> {
         let invalid = |message: String| {

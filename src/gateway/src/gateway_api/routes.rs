@@ -14,14 +14,14 @@ use super::rules::RuleTranslator;
 use super::{GROUP, hostname_intersection};
 use crate::backends::BackendRef;
 use crate::config::WeightedBackend;
-use crate::objects::Objects;
+use crate::objects::GatewayObjects;
 use crate::precedence::RankedRoute;
 use crate::views::ObjectName;
 use crate::views::gateway_api::{Reference, RouteKind, RouteView};
 
 /// A hostname of a listener that a route serves.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Attachment {
+pub struct RouteAttachment {
     /// The port.
     pub port: u16,
     /// The hostname of the listener.
@@ -43,7 +43,7 @@ pub struct RoutePlan {
     /// The creation time of the route.
     pub created_at: String,
     /// The ports and hostnames that the route is attached to.
-    pub attachments: BTreeSet<Attachment>,
+    pub attachments: BTreeSet<RouteAttachment>,
     /// The listeners, by Gateway and name.
     pub listeners: BTreeSet<(ObjectName, String)>,
     /// The routes for HTTP.
@@ -61,7 +61,7 @@ pub fn attach(
     kind: RouteKind,
     view: &RouteView,
     listeners: &Listeners,
-    objects: &dyn Objects,
+    objects: &dyn GatewayObjects,
 ) -> RoutePlan {
     let name = ObjectName::of(&view.metadata);
     let mut plan = RoutePlan {
@@ -127,7 +127,7 @@ impl RoutePlan {
         reference: &Reference,
         gateway: &ObjectName,
         listeners: &Listeners,
-        objects: &dyn Objects,
+        objects: &dyn GatewayObjects,
     ) -> Result<(), Condition> {
         let refuse = |reason, message: &str| Err(Condition::new_false("Accepted", reason, message));
         let mut found: Vec<&Listener> = listeners.all.iter().collect();
@@ -161,7 +161,7 @@ impl RoutePlan {
             self.listeners.insert(listener_key);
             if listener.is_programmed() {
                 self.attachments
-                    .extend(hostnames.into_iter().map(|hostname| Attachment {
+                    .extend(hostnames.into_iter().map(|hostname| RouteAttachment {
                         port: listener.port,
                         listener_hostname: listener.hostname.clone(),
                         hostname,

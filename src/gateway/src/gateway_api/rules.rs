@@ -10,7 +10,7 @@ use super::is_reference_permitted;
 use crate::backends::{BackendRef, PortRef, ProtocolChoice};
 use crate::config::{Filter, HttpRoute, PathMatch, RequestMatch, ValueMatch, WeightedBackend};
 use crate::ingress::is_valid_regex;
-use crate::objects::Objects;
+use crate::objects::GatewayObjects;
 use crate::precedence::{Precedence, RankedRoute};
 use crate::views::ObjectName;
 use crate::views::gateway_api::{
@@ -26,7 +26,7 @@ const NO_TIMEOUT: Duration = Duration::from_hours(365 * 24);
 pub(super) struct RuleTranslator<'a> {
     kind: RouteKind,
     name: ObjectName,
-    objects: &'a dyn Objects,
+    objects: &'a dyn GatewayObjects,
     pub(super) backends: BTreeSet<BackendRef>,
     /// The `ResolvedRefs` condition.
     pub(super) resolved_refs: Condition,
@@ -38,7 +38,7 @@ impl<'a> RuleTranslator<'a> {
     pub(super) fn new(
         kind: RouteKind,
         name: &ObjectName,
-        objects: &'a dyn Objects,
+        objects: &'a dyn GatewayObjects,
     ) -> RuleTranslator<'a> {
         RuleTranslator {
             kind,

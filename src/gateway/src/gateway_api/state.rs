@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::hostname_covers;
 use super::listeners::{Listener, ListenerMode, Listeners};
-use super::routes::{Attachment, RoutePlan};
+use super::routes::{RouteAttachment, RoutePlan};
 use crate::backends::BackendRef;
 use crate::config::{ListenerProtocol, TlsMode, WeightedBackend};
 use crate::precedence::RankedRoute;
@@ -80,7 +80,7 @@ impl GatewayState {
             return None;
         }
         let old = self.routes.remove(id).unwrap_or_default();
-        for Attachment { hostname, .. } in &old.attachments {
+        for RouteAttachment { hostname, .. } in &old.attachments {
             if let Some(route_ids) = self.by_host.get_mut(hostname) {
                 route_ids.remove(id);
                 if route_ids.is_empty() {
@@ -91,7 +91,7 @@ impl GatewayState {
         }
         let backends = new.as_ref().map(|route| route.backends.clone());
         if let Some(new) = new {
-            for Attachment { hostname, .. } in &new.attachments {
+            for RouteAttachment { hostname, .. } in &new.attachments {
                 let route_ids = self.by_host.entry(hostname.clone()).or_default();
                 route_ids.insert(id.clone());
                 hosts.insert(hostname.clone());
@@ -130,7 +130,7 @@ impl GatewayState {
         let attached = |name: &str| {
             let ids = self.by_host.get(name).into_iter().flatten();
             let found = ids.filter_map(|id| self.routes.get_key_value(id));
-            let attachment = Attachment {
+            let attachment = RouteAttachment {
                 port,
                 listener_hostname: listener.hostname.clone(),
                 hostname: name.to_owned(),
@@ -175,7 +175,7 @@ impl GatewayState {
         routes.sort_by_key(|(id, route)| (&route.created_at, *id));
         let mut out = BTreeMap::new();
         for (_, route) in routes {
-            for Attachment { port, .. } in &route.attachments {
+            for RouteAttachment { port, .. } in &route.attachments {
                 out.entry(*port)
                     .or_insert_with(|| route.stream_backends.clone());
             }

@@ -33,7 +33,7 @@ fn expired_and_mismatched_certificates_are_reported_and_not_served() {
         let objects =
             objects_with_services(all.chain([("Secret", secret), ("Ingress", ingress.clone())]));
         let mut plan = objects.plan();
-        plan.update(&[Change::TimeElapsed].into(), &objects, time);
+        plan.update(&[GatewayObjectChange::TimeElapsed].into(), &objects, time);
         let problems = plan.problems(&ObjectName::new("shop", "web"), &objects);
         assert!(
             problems.iter().any(|p| p.message.contains(expected)),

@@ -68,12 +68,12 @@ impl FakeObjects {
     }
 
     /// The changes that add all these objects to an empty plan.
-    pub(crate) fn initial_changes(&self) -> BTreeSet<Change> {
+    pub(crate) fn initial_changes(&self) -> BTreeSet<GatewayObjectChange> {
         let change = |(kind, name): &(&'static str, ObjectName)| match *kind {
-            "Ingress" => Change::Ingress(name.clone()),
-            "IngressClass" => Change::IngressClasses,
-            "BackendTLSPolicy" => Change::TlsPolicies,
-            _ => Change::GatewaysOrGrants,
+            "Ingress" => GatewayObjectChange::Ingress(name.clone()),
+            "IngressClass" => GatewayObjectChange::IngressClasses,
+            "BackendTLSPolicy" => GatewayObjectChange::TlsPolicies,
+            _ => GatewayObjectChange::GatewaysOrGrants,
         };
         self.0.keys().map(change).collect()
     }
@@ -86,7 +86,7 @@ impl FakeObjects {
     }
 }
 
-impl Objects for FakeObjects {
+impl GatewayObjects for FakeObjects {
     fn gateway_classes(&self) -> Vec<Arc<GatewayClassView>> {
         self.all("GatewayClass")
     }

@@ -237,7 +237,11 @@ fn grants_allow_references_to_other_namespaces() {
     for (from, expected) in [("bank", "500"), ("shop", "other/s:80")] {
         let (kind, object) = grant(from);
         objects.put(kind, object);
-        plan.update(&[Change::GatewaysOrGrants].into(), &objects, now());
+        plan.update(
+            &[GatewayObjectChange::GatewaysOrGrants].into(),
+            &objects,
+            now(),
+        );
         assert_eq!(
             simulate_request(plan.config(), "GET http://x/"),
             expected,
@@ -311,11 +315,15 @@ fn a_backend_tls_policy_enables_verified_tls_once_its_ca_exists() {
     let mut plan = objects.plan();
     let backend = |plan: &GatewayPlan| plan.config().backends["shop/a:80"].clone();
     // While the policy's CA is missing, no request may reach the backend.
-    assert_eq!(backend(&plan), Backend::default());
+    assert_eq!(backend(&plan), GatewayBackend::default());
     let config_map = json!({"metadata": {"name": "ca"}, "data": {"ca.crt": ca}});
     let name = objects.put("ConfigMap", config_map);
     assert!(plan.referenced_config_maps().contains(&name));
-    plan.update(&[Change::ConfigMap(name)].into(), &objects, now());
+    plan.update(
+        &[GatewayObjectChange::ConfigMap(name)].into(),
+        &objects,
+        now(),
+    );
     let protocol = backend(&plan).protocol;
     assert!(
         matches!(&protocol, crate::config::BackendProtocol::Https { hostname: Some(h), .. } if h == "a.internal")

@@ -409,10 +409,13 @@ fn a_change_recomputes_what_depends_on_it() {
     for (kind, object) in steps {
         let name = objects.put(kind, object);
         let change = match kind {
-            "Ingress" => Change::Ingress(name),
-            "Secret" => Change::Secret(name),
-            "Service" => Change::Service(name),
-            _ => Change::Endpoints(ObjectName::new("shop", name.name.trim_end_matches("-1"))),
+            "Ingress" => GatewayObjectChange::Ingress(name),
+            "Secret" => GatewayObjectChange::Secret(name),
+            "Service" => GatewayObjectChange::Service(name),
+            _ => GatewayObjectChange::Endpoints(ObjectName::new(
+                "shop",
+                name.name.trim_end_matches("-1"),
+            )),
         };
         let before = plan.config().clone();
         let is_changed = plan.update(&[change.clone()].into(), &objects, now());
@@ -426,7 +429,11 @@ fn a_change_recomputes_what_depends_on_it() {
     for name in ["all", "a", "b"] {
         let name = ObjectName::new("shop", name);
         objects.0.remove(&("Ingress", name.clone()));
-        plan.update(&[Change::Ingress(name)].into(), &objects, now());
+        plan.update(
+            &[GatewayObjectChange::Ingress(name)].into(),
+            &objects,
+            now(),
+        );
         assert_eq!(plan.config(), objects.plan().config());
     }
     assert_eq!(plan.config(), &GatewayConfig::default());
@@ -443,7 +450,11 @@ fn ten_thousand_hostnames_are_served() {
     assert_eq!(plan.config().hosts.len(), 20_002);
     let (kind, changed) = ingress("i7", &[], &["h7.example.com/=t"]);
     let name = objects.put(kind, changed);
-    plan.update(&[Change::Ingress(name)].into(), &objects, now());
+    plan.update(
+        &[GatewayObjectChange::Ingress(name)].into(),
+        &objects,
+        now(),
+    );
     assert_eq!(
         simulate_request(plan.config(), "GET http://h7.example.com/"),
         "shop/t:80"

@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use parking_lot::{Mutex, RwLock};
 use rand::Rng;
 
-use super::connections::{Connector, Pool};
+use super::connections::{BackendConnector, ConnectionPool};
 use super::limits::FAILED_ENDPOINT_COOLDOWN;
 use super::uptime::uptime_ms;
-use crate::config::{Affinity, Backend, WeightedBackend};
+use crate::config::{EndpointAffinity, GatewayBackend, WeightedBackend};
 
 /// All backends by name.
 #[derive(Debug, Default)]
@@ -29,19 +29,19 @@ pub(crate) struct SharedBackend {
 /// The endpoints of a backend.
 #[derive(Debug, Default)]
 pub(crate) struct EndpointSet {
-    endpoints: Vec<Arc<Endpoint>>,
-    pub(crate) connector: Arc<Connector>,
+    endpoints: Vec<Arc<BackendEndpoint>>,
+    pub(crate) connector: Arc<BackendConnector>,
     /// The name of the session affinity cookie.
     pub(crate) affinity_cookie_name: Option<String>,
 }
 
 /// One address of a backend, with its connections and load.
 #[derive(Debug)]
-pub(crate) struct Endpoint {
+pub(crate) struct BackendEndpoint {
     pub(crate) address: SocketAddr,
     /// The affinity cookie value that identifies this endpoint. It is the same on all nodes.
     pub(crate) cookie_value: String,
-    pub(crate) pool: Pool,
+    pub(crate) pool: ConnectionPool,
     in_flight: AtomicUsize,
     /// The time of the last connection failure, in milliseconds of process uptime plus one; 0 if connections succeed.
     failed_at: AtomicU64,
@@ -50,7 +50,7 @@ pub(crate) struct Endpoint {
 /// Counts a request or a stream as active at its endpoint.
 #[derive(Debug)]
 pub(crate) struct InFlightGuard {
-    pub(crate) endpoint: Arc<Endpoint>,
+    pub(crate) endpoint: Arc<BackendEndpoint>,
 }
 
 impl Drop for InFlightGuard {
@@ -70,7 +70,7 @@ impl Backends {
     }
 
     /// Replaces the endpoints of a backend. Endpoints that remain keep their connections.
-    pub(crate) fn configure(&self, name: &str, backend: Option<&Backend>) {
+    pub(crate) fn configure(&self, name: &str, backend: Option<&GatewayBackend>) {
         let shared_backend = self.get_or_create(name);
         let old = shared_backend.endpoints();
         let new = backend
@@ -101,30 +101,31 @@ impl SharedBackend {
 }
 
 impl EndpointSet {
-    fn new(name: &str, backend: &Backend, old: &EndpointSet) -> EndpointSet {
+    fn new(name: &str, backend: &GatewayBackend, old: &EndpointSet) -> EndpointSet {
         let has_same_protocol = old.connector.protocol == backend.protocol;
         let connector = if has_same_protocol {
             old.connector.clone()
         } else {
-            Arc::new(Connector::new(name, &backend.protocol))
+            Arc::new(BackendConnector::new(name, &backend.protocol))
         };
-        let reusable: HashMap<SocketAddr, &Arc<Endpoint>> = old
+        let reusable: HashMap<SocketAddr, &Arc<BackendEndpoint>> = old
             .endpoints
             .iter()
             .filter(|_| has_same_protocol)
             .map(|e| (e.address, e))
             .collect();
         let endpoint = |address: &SocketAddr| {
-            reusable
-                .get(address)
-                .map_or_else(|| Arc::new(Endpoint::new(*address)), |e| (*e).clone())
+            reusable.get(address).map_or_else(
+                || Arc::new(BackendEndpoint::new(*address)),
+                |e| (*e).clone(),
+            )
         };
         EndpointSet {
             endpoints: backend.endpoints.iter().map(endpoint).collect(),
             connector,
             affinity_cookie_name: match &backend.affinity {
-                Affinity::None => None,
-                Affinity::Cookie(name) => Some(name.clone()),
+                EndpointAffinity::None => None,
+                EndpointAffinity::Cookie(name) => Some(name.clone()),
             },
         }
     }
@@ -152,12 +153,12 @@ impl EndpointSet {
         if !tried.contains(&best.address) && !best.has_failed_recently() {
             return Some(best.begin_request());
         }
-        let mut untried: Vec<&Arc<Endpoint>> = self
+        let mut untried: Vec<&Arc<BackendEndpoint>> = self
             .endpoints
             .iter()
             .filter(|e| !tried.contains(&e.address))
             .collect();
-        let healthy: Vec<&Arc<Endpoint>> = untried
+        let healthy: Vec<&Arc<BackendEndpoint>> = untried
             .iter()
             .copied()
             .filter(|e| !e.has_failed_recently())
@@ -184,18 +185,18 @@ impl EndpointSet {
     }
 }
 
-impl Endpoint {
-    fn new(address: SocketAddr) -> Endpoint {
-        Endpoint {
+impl BackendEndpoint {
+    fn new(address: SocketAddr) -> BackendEndpoint {
+        BackendEndpoint {
             address,
             cookie_value: format!("{:016x}", fnv1a(address.to_string().as_bytes())),
-            pool: Pool::default(),
+            pool: ConnectionPool::default(),
             in_flight: AtomicUsize::new(0),
             failed_at: AtomicU64::new(0),
         }
     }
 
-    fn begin_request(self: &Arc<Endpoint>) -> InFlightGuard {
+    fn begin_request(self: &Arc<BackendEndpoint>) -> InFlightGuard {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
         InFlightGuard {
             endpoint: self.clone(),
@@ -277,13 +278,13 @@ impl<T> WeightedChoice<T> {
 mod tests {
     use super::*;
 
-    fn backend(ports: &[u16]) -> Backend {
-        Backend {
+    fn backend(ports: &[u16]) -> GatewayBackend {
+        GatewayBackend {
             endpoints: ports
                 .iter()
                 .map(|p| SocketAddr::from(([127, 0, 0, 1], *p)))
                 .collect(),
-            ..Backend::default()
+            ..GatewayBackend::default()
         }
     }
 

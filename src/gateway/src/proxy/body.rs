@@ -45,7 +45,7 @@ impl BodyError {
 
 /// The body of a request to a backend.
 #[derive(Debug)]
-pub(crate) enum RequestBody {
+pub(crate) enum BackendRequestBody {
     /// A buffered body, which can be sent again.
     Buffered(Bytes),
     Stream(RequestStream),
@@ -141,7 +141,7 @@ impl Body for RequestStream {
     }
 }
 
-impl Body for RequestBody {
+impl Body for BackendRequestBody {
     type Data = Bytes;
     type Error = BodyError;
 
@@ -150,22 +150,22 @@ impl Body for RequestBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         match self.get_mut() {
-            RequestBody::Buffered(bytes) => Poll::Ready(take_frame(bytes).map(Ok)),
-            RequestBody::Stream(stream) => Pin::new(stream).poll_frame(cx),
+            BackendRequestBody::Buffered(bytes) => Poll::Ready(take_frame(bytes).map(Ok)),
+            BackendRequestBody::Stream(stream) => Pin::new(stream).poll_frame(cx),
         }
     }
 
     fn is_end_stream(&self) -> bool {
         match self {
-            RequestBody::Buffered(bytes) => bytes.is_empty(),
-            RequestBody::Stream(stream) => stream.is_end_stream(),
+            BackendRequestBody::Buffered(bytes) => bytes.is_empty(),
+            BackendRequestBody::Stream(stream) => stream.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            RequestBody::Buffered(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            RequestBody::Stream(stream) => stream.size_hint(),
+            BackendRequestBody::Buffered(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            BackendRequestBody::Stream(stream) => stream.size_hint(),
         }
     }
 }
@@ -177,14 +177,14 @@ fn take_frame(bytes: &mut Bytes) -> Option<Frame<Bytes>> {
 /// The body of a response to a client. The request is complete when the body finishes or is dropped; `record` counts and logs it on drop.
 #[derive(Debug)]
 pub(crate) struct ResponseBody {
-    content: Content,
+    content: ProxyBodyContent,
     record: RequestRecord,
     /// Keeps an HTTP/2 connection from counting as idle; `None` with HTTP/1.1.
     active_request: Option<ActiveRequest>,
 }
 
 #[derive(Debug)]
-enum Content {
+enum ProxyBodyContent {
     Bytes(Bytes),
     Forwarded(ForwardedBody),
 }
@@ -253,7 +253,7 @@ impl ResponseBody {
 
     pub(crate) fn bytes(bytes: impl Into<Bytes>, record: RequestRecord) -> ResponseBody {
         ResponseBody {
-            content: Content::Bytes(bytes.into()),
+            content: ProxyBodyContent::Bytes(bytes.into()),
             record,
             active_request: None,
         }
@@ -262,7 +262,7 @@ impl ResponseBody {
     pub(crate) fn forwarded(mut forwarded: ForwardedBody, record: RequestRecord) -> ResponseBody {
         forwarded.release_connection_if_complete();
         ResponseBody {
-            content: Content::Forwarded(forwarded),
+            content: ProxyBodyContent::Forwarded(forwarded),
             record,
             active_request: None,
         }
@@ -279,11 +279,11 @@ impl Body for ResponseBody {
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = self.get_mut();
         let frame = match &mut this.content {
-            Content::Bytes(bytes) => {
+            ProxyBodyContent::Bytes(bytes) => {
                 this.record.add_bytes(bytes.len());
                 Poll::Ready(take_frame(bytes).map(Ok))
             }
-            Content::Forwarded(forwarded) => {
+            ProxyBodyContent::Forwarded(forwarded) => {
                 let frame = forwarded.poll_frame(cx);
                 if let Poll::Ready(Some(Ok(frame))) = &frame {
                     this.record
@@ -301,15 +301,15 @@ impl Body for ResponseBody {
 
     fn is_end_stream(&self) -> bool {
         match &self.content {
-            Content::Bytes(bytes) => bytes.is_empty(),
-            Content::Forwarded(forwarded) => forwarded.body.is_end_stream(),
+            ProxyBodyContent::Bytes(bytes) => bytes.is_empty(),
+            ProxyBodyContent::Forwarded(forwarded) => forwarded.body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.content {
-            Content::Bytes(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Content::Forwarded(forwarded) => forwarded.body.size_hint(),
+            ProxyBodyContent::Bytes(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            ProxyBodyContent::Forwarded(forwarded) => forwarded.body.size_hint(),
         }
     }
 }

@@ -5,18 +5,18 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::config::{
-    Backend, GatewayConfig, HostKey, ListenerProtocol, VirtualHost, WeightedBackend,
+    GatewayBackend, GatewayConfig, HostKey, ListenerProtocol, VirtualHost, WeightedBackend,
 };
 
 /// A change of the configuration. `None` removes something.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Change {
+pub enum ProxyConfigChange {
     /// The endpoints of a backend.
     Backend {
         /// The name of the backend.
         name: String,
         /// The new backend.
-        backend: Option<Backend>,
+        backend: Option<GatewayBackend>,
     },
     /// A virtual host.
     Host {
@@ -47,12 +47,12 @@ pub enum Change {
 }
 
 /// The changes from one configuration to another, except for listeners. Backends are added before the routes that use them.
-pub fn difference(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Change> {
+pub fn difference(old: &GatewayConfig, new: &GatewayConfig) -> Vec<ProxyConfigChange> {
     let mut changes = Vec::new();
     let mut removed_backends = Vec::new();
     for_each_change(&old.backends, &new.backends, |name, backend| {
         let is_removed = backend.is_none();
-        let change = Change::Backend {
+        let change = ProxyConfigChange::Backend {
             name: name.clone(),
             backend: backend.cloned(),
         };
@@ -64,13 +64,13 @@ pub fn difference(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Change> {
         .push(change);
     });
     for_each_change(&old.streams, &new.streams, |port, backends| {
-        changes.push(Change::Stream {
+        changes.push(ProxyConfigChange::Stream {
             port: *port,
             backends: backends.cloned(),
         });
     });
     for_each_change(&old.hosts, &new.hosts, |key, host| {
-        changes.push(Change::Host {
+        changes.push(ProxyConfigChange::Host {
             key: key.clone(),
             host: host.cloned(),
         });
@@ -105,26 +105,26 @@ mod tests {
             hostname: name.into(),
         };
         let mut old = GatewayConfig::default();
-        old.backends.insert("a".into(), Backend::default());
-        old.backends.insert("b".into(), Backend::default());
+        old.backends.insert("a".into(), GatewayBackend::default());
+        old.backends.insert("b".into(), GatewayBackend::default());
         old.hosts.insert(key("one"), VirtualHost::default());
         old.hosts.insert(key("two"), VirtualHost::default());
         let mut new = old.clone();
         assert_eq!(difference(&old, &new), []);
         new.backends.remove("a");
-        new.backends.insert("c".into(), Backend::default());
+        new.backends.insert("c".into(), GatewayBackend::default());
         new.hosts.remove(&key("one"));
         let changes = difference(&old, &new);
         let expected = [
-            Change::Backend {
+            ProxyConfigChange::Backend {
                 name: "c".into(),
-                backend: Some(Backend::default()),
+                backend: Some(GatewayBackend::default()),
             },
-            Change::Host {
+            ProxyConfigChange::Host {
                 key: key("one"),
                 host: None,
             },
-            Change::Backend {
+            ProxyConfigChange::Backend {
                 name: "a".into(),
                 backend: None,
             },
@@ -132,7 +132,7 @@ mod tests {
         assert_eq!(changes, expected);
         let line = serde_json::to_string(&changes[1]).expect("JSON");
         assert_eq!(
-            serde_json::from_str::<Change>(&line).expect("the same"),
+            serde_json::from_str::<ProxyConfigChange>(&line).expect("the same"),
             changes[1]
         );
     }

@@ -10,7 +10,7 @@ use super::headers::ForwardedHeaderValues;
 
 /// The state that the requests of one connection share. The connection counts as open as long as this value lives.
 #[derive(Debug)]
-pub(crate) struct Client {
+pub(crate) struct DownstreamClient {
     pub(crate) address: IpAddr,
     /// Whether the client is a proxy whose `X-Forwarded-*` headers are trusted.
     pub(crate) is_trusted_proxy: bool,
@@ -24,7 +24,7 @@ pub(crate) struct Client {
     _connection_permit: OwnedSemaphorePermit,
 }
 
-impl Client {
+impl DownstreamClient {
     pub(crate) fn new(
         address: IpAddr,
         is_trusted_proxy: bool,
@@ -32,9 +32,9 @@ impl Client {
         is_tls: bool,
         open_connections: &Gauge,
         permit: OwnedSemaphorePermit,
-    ) -> Arc<Client> {
+    ) -> Arc<DownstreamClient> {
         open_connections.inc();
-        Arc::new(Client {
+        Arc::new(DownstreamClient {
             address,
             is_trusted_proxy,
             listener_port: port,
@@ -47,7 +47,7 @@ impl Client {
     }
 }
 
-impl Drop for Client {
+impl Drop for DownstreamClient {
     fn drop(&mut self) {
         self.open_connections.dec();
     }

@@ -20,14 +20,14 @@ use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::task::coop::unconstrained;
 
-use super::body::RequestBody;
+use super::body::BackendRequestBody;
 use super::client_tls::ClientTls;
 use super::limits::{
     BACKEND_HTTP2_CONNECTIONS_MAX, BACKEND_STREAMS_PER_CONNECTION, BACKEND_WINDOW_BYTES,
     BUFFER_BYTES_MAX, CONNECT_TIMEOUT, HEAD_BYTES_MAX, IDLE_CONNECTIONS_MAX, IDLE_TIMEOUT,
     PING_INTERVAL, STREAM_BUFFER_BYTES_MAX,
 };
-use super::transport::{PeekedTcpStream, Transport};
+use super::transport::{PeekedTcpStream, ProxyTransport};
 use crate::config::BackendProtocol;
 
 /// Why an endpoint cannot be reached.
@@ -47,14 +47,14 @@ pub(crate) enum ConnectError {
 
 /// Opens connections to the endpoints of a backend.
 #[derive(Debug, Default)]
-pub(crate) struct Connector {
+pub(crate) struct BackendConnector {
     pub(crate) protocol: BackendProtocol,
     /// `None` if the endpoints do not use TLS, or the TLS configuration is invalid.
     tls: Option<ClientTls>,
 }
 
-impl Connector {
-    pub(crate) fn new(backend: &str, protocol: &BackendProtocol) -> Connector {
+impl BackendConnector {
+    pub(crate) fn new(backend: &str, protocol: &BackendProtocol) -> BackendConnector {
         let tls = match protocol {
             BackendProtocol::Https { hostname, ca_pem } => {
                 ClientTls::new(hostname.as_deref(), ca_pem.as_deref())
@@ -69,7 +69,7 @@ impl Connector {
             }
             _ => None,
         };
-        Connector {
+        BackendConnector {
             protocol: protocol.clone(),
             tls,
         }
@@ -79,13 +79,13 @@ impl Connector {
         &self,
         address: SocketAddr,
         with_http2: bool,
-    ) -> Result<Transport, ConnectError> {
+    ) -> Result<ProxyTransport, ConnectError> {
         let connected = async {
             let stream = connect_tcp(address).await.map_err(ConnectError::Tcp)?;
             // No bytes have been read ahead, so there are none to replay.
             let stream = PeekedTcpStream::new(Bytes::new(), stream);
             if !matches!(self.protocol, BackendProtocol::Https { .. }) {
-                return Ok(Transport::Tcp(stream));
+                return Ok(ProxyTransport::Tcp(stream));
             }
             let tls = self.tls.as_ref().ok_or(ConnectError::InvalidCa)?;
             let stream = tls
@@ -95,7 +95,7 @@ impl Connector {
             if with_http2 && stream.get_ref().1.alpn_protocol() != Some(b"h2") {
                 return Err(ConnectError::Http2(None));
             }
-            Ok(Transport::Tls(Box::new(stream.into())))
+            Ok(ProxyTransport::Tls(Box::new(stream.into())))
         };
         tokio::time::timeout(CONNECT_TIMEOUT, connected)
             .await
@@ -113,9 +113,9 @@ pub(crate) async fn connect_tcp(address: SocketAddr) -> std::io::Result<TcpStrea
 
 /// An HTTP/1.1 connection to an endpoint.
 pub(crate) struct Http1Connection {
-    sender: http1::SendRequest<RequestBody>,
+    sender: http1::SendRequest<BackendRequestBody>,
     /// `None` once the connection is closed.
-    connection: Option<http1::Connection<TokioIo<Transport>, RequestBody>>,
+    connection: Option<http1::Connection<TokioIo<ProxyTransport>, BackendRequestBody>>,
     has_ended: bool,
     idle_since: Instant,
 }
@@ -128,7 +128,7 @@ impl std::fmt::Debug for Http1Connection {
 
 impl Http1Connection {
     async fn open(
-        connector: &Connector,
+        connector: &BackendConnector,
         address: SocketAddr,
     ) -> Result<Box<Http1Connection>, ConnectError> {
         let with_http2 = false;
@@ -176,8 +176,8 @@ impl Http1Connection {
     /// Sends a request, and waits for the headers of the response.
     pub(crate) async fn send(
         &mut self,
-        request: Request<RequestBody>,
-    ) -> Result<Response<Incoming>, TrySendError<Request<RequestBody>>> {
+        request: Request<BackendRequestBody>,
+    ) -> Result<Response<Incoming>, TrySendError<Request<BackendRequestBody>>> {
         let mut response = pin!(unconstrained(self.sender.try_send_request(request)));
         // Only `drive` completes the response, so the response needs no waker, which would cause a second poll of the task. Without
         // a waker it must be exempt from tokio's budget.
@@ -200,7 +200,7 @@ impl Http1Connection {
     }
 
     /// The bare connection after an upgrade, with the bytes that were read already.
-    pub(crate) fn into_upgraded(mut self: Box<Self>) -> Option<(Bytes, Transport)> {
+    pub(crate) fn into_upgraded(mut self: Box<Self>) -> Option<(Bytes, ProxyTransport)> {
         let parts = self.connection.take()?.into_parts();
         Some((parts.read_buf, parts.io.into_inner()))
     }
@@ -209,7 +209,7 @@ impl Http1Connection {
 /// An HTTP/2 connection that requests share.
 #[derive(Debug)]
 struct Http2Connection {
-    sender: http2::SendRequest<RequestBody>,
+    sender: http2::SendRequest<BackendRequestBody>,
     /// Each request in flight holds a clone, so the reference count is the load of the connection.
     requests: Arc<()>,
 }
@@ -217,13 +217,13 @@ struct Http2Connection {
 /// A request's stream on a shared HTTP/2 connection.
 #[derive(Debug)]
 pub(crate) struct Http2Stream {
-    pub(crate) sender: http2::SendRequest<RequestBody>,
+    pub(crate) sender: http2::SendRequest<BackendRequestBody>,
     pub(crate) http2_stream_guard: Arc<()>,
 }
 
 /// The open connections to an endpoint.
 #[derive(Debug, Default)]
-pub(crate) struct Pool {
+pub(crate) struct ConnectionPool {
     #[allow(
         clippy::vec_box,
         reason = "without the box, each request would copy a kilobyte"
@@ -234,11 +234,11 @@ pub(crate) struct Pool {
     http2_open_lock: tokio::sync::Mutex<()>,
 }
 
-impl Pool {
+impl ConnectionPool {
     /// Returns an HTTP/1.1 connection for one request, and whether it is reused. The endpoint may close a reused connection at any moment.
     pub(crate) async fn http1(
         &self,
-        connector: &Connector,
+        connector: &BackendConnector,
         address: SocketAddr,
     ) -> Result<(Box<Http1Connection>, bool), ConnectError> {
         loop {
@@ -276,7 +276,7 @@ impl Pool {
     /// Returns a stream on a shared HTTP/2 connection.
     pub(crate) async fn http2(
         &self,
-        connector: &Connector,
+        connector: &BackendConnector,
         address: SocketAddr,
         tasks: &Tasks,
     ) -> Result<Http2Stream, ConnectError> {
@@ -289,7 +289,7 @@ impl Pool {
 
     async fn open_http2(
         &self,
-        connector: &Connector,
+        connector: &BackendConnector,
         address: SocketAddr,
         tasks: &Tasks,
     ) -> Result<Http2Stream, ConnectError> {

@@ -14,7 +14,7 @@ use rustix::net::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::changes::Change;
+use super::changes::ProxyConfigChange;
 
 /// The longest line: a virtual host with some 100,000 routes.
 pub(crate) const LINE_BYTES_MAX: usize = 64 << 20;
@@ -24,9 +24,9 @@ const SOCKETS_MAX: usize = 16;
 
 /// A message from the agent.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Message {
+pub(crate) enum ControlMessage {
     /// A configuration change. A new listener is accompanied by its socket.
-    Change(Change),
+    Change(ProxyConfigChange),
     /// Activates all changes. The process confirms with a newline.
     Commit,
     /// Serves metrics on the accompanying socket.
@@ -36,7 +36,7 @@ pub(crate) enum Message {
 /// Sends a message, and a socket with it.
 pub(crate) fn send(
     connection: &UnixStream,
-    message: &Message,
+    message: &ControlMessage,
     socket: Option<&OwnedFd>,
 ) -> Result<()> {
     let mut line = serde_json::to_vec(message)?;
@@ -66,7 +66,7 @@ pub(crate) fn send(
 
 /// Receives messages in the order in which they were sent.
 #[derive(Debug)]
-pub(crate) struct Receiver {
+pub(crate) struct ControlReceiver {
     connection: UnixStream,
     buffer: BytesMut,
     /// The length of the prefix of `buffer` that is known to contain no newline.
@@ -74,9 +74,9 @@ pub(crate) struct Receiver {
     sockets: VecDeque<OwnedFd>,
 }
 
-impl Receiver {
-    pub(crate) fn new(connection: UnixStream) -> Receiver {
-        Receiver {
+impl ControlReceiver {
+    pub(crate) fn new(connection: UnixStream) -> ControlReceiver {
+        ControlReceiver {
             connection,
             buffer: BytesMut::new(),
             searched_bytes: 0,
@@ -85,7 +85,7 @@ impl Receiver {
     }
 
     /// The next message; `None` after the agent has closed the connection.
-    pub(crate) fn next(&mut self) -> Result<Option<Message>> {
+    pub(crate) fn next(&mut self) -> Result<Option<ControlMessage>> {
         loop {
             let end = self.buffer[self.searched_bytes..]
                 .iter()
@@ -152,15 +152,18 @@ mod tests {
     #[test]
     fn sockets_come_with_their_messages() {
         let (agent, process) = UnixStream::pair().expect("a connection");
-        let mut receiver = Receiver::new(process);
+        let mut receiver = ControlReceiver::new(process);
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("bound");
         let address = listener.local_addr().expect("an address");
         let socket = OwnedFd::from(listener);
-        send(&agent, &Message::Commit, None).expect("sent");
-        send(&agent, &Message::ServeMetrics, Some(&socket)).expect("sent");
+        send(&agent, &ControlMessage::Commit, None).expect("sent");
+        send(&agent, &ControlMessage::ServeMetrics, Some(&socket)).expect("sent");
         drop(agent);
-        assert!(matches!(receiver.next(), Ok(Some(Message::Commit))));
-        assert!(matches!(receiver.next(), Ok(Some(Message::ServeMetrics))));
+        assert!(matches!(receiver.next(), Ok(Some(ControlMessage::Commit))));
+        assert!(matches!(
+            receiver.next(),
+            Ok(Some(ControlMessage::ServeMetrics))
+        ));
         let received = std::net::TcpListener::from(receiver.take_socket().expect("a socket"));
         assert_eq!(received.local_addr().expect("an address"), address);
         assert!(matches!(receiver.next(), Ok(None)));

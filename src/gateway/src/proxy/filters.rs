@@ -12,7 +12,7 @@ use rand::Rng;
 
 use super::backends::{Backends, SharedBackend};
 use super::basic_auth::BasicAuth;
-use super::client::Client;
+use super::client::DownstreamClient;
 use super::headers::{HeaderEdits, hostname};
 use super::path;
 use super::pattern::PathPattern;
@@ -68,7 +68,7 @@ impl From<StatusCode> for LocalResponse {
 pub(crate) struct FilteredRequest<'r> {
     pub(crate) head: Parts,
     /// The downstream connection on which the request has arrived.
-    pub(crate) client: &'r Client,
+    pub(crate) client: &'r DownstreamClient,
     /// The address of the client, which a trusted proxy can have reported.
     pub(crate) client_address: IpAddr,
     /// The URI as the client has sent it.

@@ -19,14 +19,14 @@ use tokio::time::timeout;
 
 use super::ProxyState;
 use super::backends::SharedBackend;
-use super::body::{BodyError, ForwardedBody, RequestBody, RequestStream, ResponseBody};
-use super::client::Client;
+use super::body::{BackendRequestBody, BodyError, ForwardedBody, RequestStream, ResponseBody};
+use super::client::DownstreamClient;
 use super::connections::Http1Connection;
 use super::filters::{FilteredRequest, Filters, LocalResponse};
 use super::headers::{
     ensure_request_id, host_of, hostname, remove_hop_by_hop, set_upgrade, upgrade_protocol,
 };
-use super::hosts::Route;
+use super::hosts::HostRoute;
 use super::limits::{HALF_CLOSED_TIMEOUT, REPLAY_BYTES_MAX, RESPONSE_TIMEOUT};
 use super::path::{normalize_for_match, normalize_for_rewrite};
 use super::send::{BackendResponse, RetryPolicy, send};
@@ -37,7 +37,7 @@ use super::stats::RequestRecord;
 const NO_ROUTE_TEXT: &str = "default backend - 404";
 
 /// A protocol upgrade that a client requests.
-struct Upgrade {
+struct RequestedUpgrade {
     protocol: HeaderValue,
     connection: OnUpgrade,
 }
@@ -45,19 +45,19 @@ struct Upgrade {
 /// A request that has matched a route.
 struct RoutedRequest<'r> {
     shared: &'r Arc<ProxyState>,
-    client: &'r Arc<Client>,
+    client: &'r Arc<DownstreamClient>,
     /// The address of the client, which a trusted proxy can have reported.
     client_address: IpAddr,
-    route: &'r Route,
+    route: &'r HostRoute,
     /// The host that the client requested.
     host: HeaderValue,
-    upgrade: Option<Upgrade>,
+    upgrade: Option<RequestedUpgrade>,
 }
 
 /// Handles a client's request.
 pub(crate) async fn respond(
     shared: &Arc<ProxyState>,
-    client: &Arc<Client>,
+    client: &Arc<DownstreamClient>,
     mut request: Request<Incoming>,
 ) -> Response<ResponseBody> {
     if shared.is_draining.load(Ordering::Relaxed) {
@@ -66,7 +66,7 @@ pub(crate) async fn respond(
     }
     let protocol =
         upgrade_protocol(request.headers()).filter(|_| request.version() == Version::HTTP_11);
-    let upgrade = protocol.map(|protocol| Upgrade {
+    let upgrade = protocol.map(|protocol| RequestedUpgrade {
         protocol,
         connection: hyper::upgrade::on(&mut request),
     });
@@ -127,9 +127,9 @@ pub(crate) async fn respond(
 /// Returns the host of a request, and the route that matches it.
 fn find_route(
     shared: &ProxyState,
-    client: &Client,
+    client: &DownstreamClient,
     head: &Parts,
-) -> Result<(HeaderValue, Arc<Route>), StatusCode> {
+) -> Result<(HeaderValue, Arc<HostRoute>), StatusCode> {
     if head.method == Method::CONNECT {
         return Err(StatusCode::METHOD_NOT_ALLOWED);
     }
@@ -238,7 +238,7 @@ impl RoutedRequest<'_> {
 
         let may_be_resent = self.route.retries > 0 || !mirrors.is_empty();
         let body = read_body(body, body_bytes_max, is_http2, may_be_resent).await?;
-        if let RequestBody::Buffered(bytes) = &body {
+        if let BackendRequestBody::Buffered(bytes) = &body {
             for backend in mirrors {
                 self.mirror(backend, head.clone(), bytes.clone(), host.clone());
             }
@@ -316,7 +316,7 @@ impl RoutedRequest<'_> {
             .spawn_transient("mirrored request", async move {
                 let _permit = permit;
                 let copy = async {
-                    let body = RequestBody::Buffered(body);
+                    let body = BackendRequestBody::Buffered(body);
                     let sent = send(
                         &backend.endpoints(),
                         head,
@@ -367,21 +367,21 @@ async fn read_body(
     bytes_max: u64,
     is_http2: bool,
     may_be_resent: bool,
-) -> Result<RequestBody, StatusCode> {
+) -> Result<BackendRequestBody, StatusCode> {
     if body.is_end_stream() {
-        return Ok(RequestBody::Buffered(Bytes::new()));
+        return Ok(BackendRequestBody::Buffered(Bytes::new()));
     }
     let length = body.size_hint().exact();
     let is_short = length.is_some_and(|length| length <= REPLAY_BYTES_MAX);
     // The last argument enables the idle timeout. An HTTP/2 body of unknown length has none, as it can be a long-lived stream.
     let stream = RequestStream::new(body, bytes_max, !is_http2 || length.is_some());
     if !is_short || !may_be_resent {
-        return Ok(RequestBody::Stream(stream));
+        return Ok(BackendRequestBody::Stream(stream));
     }
     let read = stream.collect().await.map_err(|e| match e {
         BodyError::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
         BodyError::ClientIdle | BodyError::SendTimeout => StatusCode::REQUEST_TIMEOUT,
         BodyError::Http(_) | BodyError::Timeout => StatusCode::BAD_REQUEST,
     })?;
-    Ok(RequestBody::Buffered(read.to_bytes()))
+    Ok(BackendRequestBody::Buffered(read.to_bytes()))
 }

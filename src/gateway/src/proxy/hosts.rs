@@ -11,7 +11,7 @@ use super::filters::Filters;
 use super::limits::RETRIES_MAX;
 use super::pattern::{PathIndex, RequestPattern};
 use super::server_tls::{HostTls, ServerTls};
-use super::stats::{RouteObjectStats, Stats};
+use super::stats::{GatewayStats, RouteObjectStats};
 use crate::config::{HostKey, HttpRoute, VirtualHost};
 
 /// The virtual hosts of all ports.
@@ -22,15 +22,19 @@ pub(crate) struct HostTable {
 
 #[derive(Debug, Default)]
 struct PortHosts {
-    exact: HashMap<String, Arc<Host>>,
+    exact: HashMap<String, Arc<ProxyVirtualHost>>,
     /// Wildcard hosts, by the domain after `*.`.
-    wildcard: HashMap<String, Arc<Host>>,
-    catch_all: Option<Arc<Host>>,
+    wildcard: HashMap<String, Arc<ProxyVirtualHost>>,
+    catch_all: Option<Arc<ProxyVirtualHost>>,
 }
 
 impl HostTable {
     /// Replaces or removes a host. Returns the previous host.
-    pub(crate) fn set(&mut self, key: &HostKey, host: Option<Arc<Host>>) -> Option<Arc<Host>> {
+    pub(crate) fn set(
+        &mut self,
+        key: &HostKey,
+        host: Option<Arc<ProxyVirtualHost>>,
+    ) -> Option<Arc<ProxyVirtualHost>> {
         let port = self.ports.entry(key.port).or_default();
         let (hosts, name) = match key.hostname.strip_prefix("*.") {
             _ if key.hostname.is_empty() => return std::mem::replace(&mut port.catch_all, host),
@@ -44,7 +48,7 @@ impl HostTable {
     }
 
     /// The most specific host for a name in lower case.
-    pub(crate) fn find(&self, port: u16, hostname: &str) -> Option<&Arc<Host>> {
+    pub(crate) fn find(&self, port: u16, hostname: &str) -> Option<&Arc<ProxyVirtualHost>> {
         let port = self.ports.get(&port)?;
         if let Some(host) = port.exact.get(hostname) {
             return Some(host);
@@ -69,21 +73,21 @@ impl HostTable {
 
 /// A virtual host.
 #[derive(Debug)]
-pub(crate) struct Host {
+pub(crate) struct ProxyVirtualHost {
     pub(crate) tls: Option<HostTls>,
-    routes: Vec<Arc<Route>>,
+    routes: Vec<Arc<HostRoute>>,
     index: PathIndex,
 }
 
-impl Host {
+impl ProxyVirtualHost {
     pub(crate) fn new(
         key: &HostKey,
         host: &VirtualHost,
         backends: &Backends,
-        stats: &Stats,
+        stats: &GatewayStats,
         tls: &ServerTls,
-    ) -> Host {
-        Host {
+    ) -> ProxyVirtualHost {
+        ProxyVirtualHost {
             tls: host
                 .tls
                 .as_ref()
@@ -91,14 +95,14 @@ impl Host {
             routes: host
                 .routes
                 .iter()
-                .map(|r| Arc::new(Route::new(r, backends, stats)))
+                .map(|r| Arc::new(HostRoute::new(r, backends, stats)))
                 .collect(),
             index: PathIndex::new(host.routes.iter().map(|r| &r.matches.path)),
         }
     }
 
     /// The route for a request with this normalized path.
-    pub(crate) fn find_route(&self, path: &str, request: &Parts) -> Option<&Arc<Route>> {
+    pub(crate) fn find_route(&self, path: &str, request: &Parts) -> Option<&Arc<HostRoute>> {
         let found = self
             .index
             .find(path, |i| self.routes[i].pattern.matches(path, request));
@@ -108,11 +112,11 @@ impl Host {
 
 /// A route.
 #[derive(Debug)]
-pub(crate) struct Route {
+pub(crate) struct HostRoute {
     pub(crate) route_object_stats: Arc<RouteObjectStats>,
     pub(crate) pattern: RequestPattern,
     pub(crate) filters: Filters,
-    pub(crate) targets: WeightedChoice<Target>,
+    pub(crate) targets: WeightedChoice<RouteTarget>,
     pub(crate) request_timeout: Option<Duration>,
     pub(crate) backend_timeout: Option<Duration>,
     pub(crate) retries: u32,
@@ -121,18 +125,18 @@ pub(crate) struct Route {
 
 /// A backend of a route.
 #[derive(Debug)]
-pub(crate) struct Target {
+pub(crate) struct RouteTarget {
     pub(crate) backend: Arc<SharedBackend>,
     pub(crate) filters: Filters,
 }
 
-impl Route {
-    fn new(route: &HttpRoute, backends: &Backends, stats: &Stats) -> Route {
-        Route {
+impl HostRoute {
+    fn new(route: &HttpRoute, backends: &Backends, stats: &GatewayStats) -> HostRoute {
+        HostRoute {
             route_object_stats: stats.for_route_object(&route.source),
             pattern: RequestPattern::new(&route.matches),
             filters: Filters::new(&route.source, &route.filters, backends),
-            targets: WeightedChoice::new(&route.backends, |b| Target {
+            targets: WeightedChoice::new(&route.backends, |b| RouteTarget {
                 backend: backends.get_or_create(&b.name),
                 filters: Filters::new(&route.source, &b.filters, backends),
             }),

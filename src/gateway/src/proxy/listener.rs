@@ -26,7 +26,7 @@ use tokio_rustls::TlsAcceptor;
 use super::ProxyState;
 use super::activity::Activity;
 use super::backends::SharedBackend;
-use super::client::Client;
+use super::client::DownstreamClient;
 use super::connections::connect_tcp;
 use super::forward::respond;
 use super::headers::client_address;
@@ -37,7 +37,7 @@ use super::limits::{
 use super::proxy_protocol;
 use super::send_timeout::SendTimeoutExecutor;
 use super::server_tls::{Alert, HostTls, read_client_hello};
-use super::transport::{PeekedTcpStream, Transport};
+use super::transport::{PeekedTcpStream, ProxyTransport};
 use crate::config::ListenerProtocol;
 
 /// The first bytes that an HTTP/2 client sends.
@@ -117,7 +117,7 @@ async fn serve(
         // A proxy that uses the PROXY protocol passes on the HTTP headers of its client unchanged, so they cannot be trusted.
         is_trusted_proxy = false;
     }
-    let client = Client::new(
+    let client = DownstreamClient::new(
         address,
         is_trusted_proxy,
         port,
@@ -142,7 +142,11 @@ async fn serve(
     }
 }
 
-async fn serve_plain(shared: Arc<ProxyState>, client: Arc<Client>, mut stream: TcpStream) {
+async fn serve_plain(
+    shared: Arc<ProxyState>,
+    client: Arc<DownstreamClient>,
+    mut stream: TcpStream,
+) {
     let mut read = BytesMut::with_capacity(FIRST_READ_BYTES);
     let read_preface = async {
         // Bytes that differ from the preface belong to HTTP/1.1.
@@ -160,11 +164,11 @@ async fn serve_plain(shared: Arc<ProxyState>, client: Arc<Client>, mut stream: T
         return;
     }
     let is_http2 = read.starts_with(HTTP2_PREFACE);
-    let transport = Transport::Tcp(PeekedTcpStream::new(read.freeze(), stream));
+    let transport = ProxyTransport::Tcp(PeekedTcpStream::new(read.freeze(), stream));
     serve_http(shared, client, transport, is_http2).await;
 }
 
-async fn serve_tls(shared: Arc<ProxyState>, client: Arc<Client>, mut stream: TcpStream) {
+async fn serve_tls(shared: Arc<ProxyState>, client: Arc<DownstreamClient>, mut stream: TcpStream) {
     let Ok(Ok((hostname, read))) =
         timeout(REQUEST_HEADER_TIMEOUT, read_client_hello(&mut stream)).await
     else {
@@ -179,7 +183,7 @@ async fn serve_tls(shared: Arc<ProxyState>, client: Arc<Client>, mut stream: Tcp
                 serve_http(
                     shared,
                     client,
-                    Transport::Tls(Box::new(stream.into())),
+                    ProxyTransport::Tls(Box::new(stream.into())),
                     is_http2,
                 )
                 .await;
@@ -201,8 +205,8 @@ async fn serve_tls(shared: Arc<ProxyState>, client: Arc<Client>, mut stream: Tcp
 
 async fn serve_http(
     shared: Arc<ProxyState>,
-    client: Arc<Client>,
-    transport: Transport,
+    client: Arc<DownstreamClient>,
+    transport: ProxyTransport,
     is_http2: bool,
 ) {
     let (state, service_client) = (shared.clone(), client.clone());
@@ -267,7 +271,7 @@ async fn serve_http(
 async fn run_connection<C: Future>(
     mut connection: Pin<&mut C>,
     shared: &ProxyState,
-    client: &Client,
+    client: &DownstreamClient,
     idle: impl Future<Output = ()>,
     shut_down: impl FnOnce(Pin<&mut C>),
 ) {

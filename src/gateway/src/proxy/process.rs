@@ -11,8 +11,8 @@ use rustix::process::{Gid, Resource, Rlimit, Uid};
 use tokio::runtime::{Builder, Handle};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::changes::Change;
-use super::control::{Message, Receiver};
+use super::changes::ProxyConfigChange;
+use super::control::{ControlMessage, ControlReceiver};
 use super::metrics_server;
 use super::{Proxy, TrustedProxies};
 
@@ -36,14 +36,14 @@ pub struct ProcessOptions {
 /// Why the process does not start.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action}")]
-pub struct StartError {
+pub struct ProxyStartError {
     action: &'static str,
     #[source]
     source: std::io::Error,
 }
 
-fn start_error<E: Into<std::io::Error>>(action: &'static str) -> impl FnOnce(E) -> StartError {
-    move |e| StartError {
+fn start_error<E: Into<std::io::Error>>(action: &'static str) -> impl FnOnce(E) -> ProxyStartError {
+    move |e| ProxyStartError {
         action,
         source: e.into(),
     }
@@ -56,7 +56,7 @@ fn start_error<E: Into<std::io::Error>>(action: &'static str) -> impl FnOnce(E) 
 ///
 /// # Errors
 /// The process cannot drop its privileges, or start its async runtime.
-pub fn run(options: &ProcessOptions) -> Result<(), StartError> {
+pub fn run(options: &ProcessOptions) -> Result<(), ProxyStartError> {
     // These calls read files, so they run before the root directory changes.
     let threads = std::thread::available_parallelism()
         .map_or(1, usize::from)
@@ -80,12 +80,15 @@ pub fn run(options: &ProcessOptions) -> Result<(), StartError> {
         .enable_all()
         .build()
         .map_err(start_error("start the async runtime"))?;
-    runtime.block_on(serve(Receiver::new(UnixStream::from(connection)), options))?;
+    runtime.block_on(serve(
+        ControlReceiver::new(UnixStream::from(connection)),
+        options,
+    ))?;
     runtime.shutdown_background();
     Ok(())
 }
 
-fn drop_privileges(root: &Path) -> Result<(), StartError> {
+fn drop_privileges(root: &Path) -> Result<(), ProxyStartError> {
     let limit = rustix::process::getrlimit(Resource::Nofile);
     let desired = Rlimit {
         current: Some(FILE_DESCRIPTORS_MAX),
@@ -121,7 +124,7 @@ fn drop_privileges(root: &Path) -> Result<(), StartError> {
     rustix::thread::set_no_new_privs(true).map_err(start_error("renounce new rights"))
 }
 
-async fn serve(receiver: Receiver, options: &ProcessOptions) -> Result<(), StartError> {
+async fn serve(receiver: ControlReceiver, options: &ProcessOptions) -> Result<(), ProxyStartError> {
     let mut terminated = signal(SignalKind::terminate()).map_err(start_error("receive signals"))?;
     let tasks = Tasks::default();
     let log = options
@@ -158,20 +161,24 @@ async fn serve(receiver: Receiver, options: &ProcessOptions) -> Result<(), Start
     Ok(())
 }
 
-fn receive_changes(proxy: &Proxy, mut receiver: Receiver, tasks: &Tasks) -> std::io::Result<()> {
+fn receive_changes(
+    proxy: &Proxy,
+    mut receiver: ControlReceiver,
+    tasks: &Tasks,
+) -> std::io::Result<()> {
     while let Some(message) = receiver.next()? {
         match message {
-            Message::Change(change) => {
-                let socket = matches!(change, Change::Listen { .. })
+            ControlMessage::Change(change) => {
+                let socket = matches!(change, ProxyConfigChange::Listen { .. })
                     .then(|| receiver.take_socket())
                     .flatten();
                 proxy.apply(change, socket)?;
             }
-            Message::Commit => {
+            ControlMessage::Commit => {
                 proxy.commit_host_changes();
                 receiver.confirm_commit()?;
             }
-            Message::ServeMetrics => {
+            ControlMessage::ServeMetrics => {
                 let socket = receiver
                     .take_socket()
                     .ok_or(std::io::ErrorKind::NotConnected)?;

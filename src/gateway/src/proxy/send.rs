@@ -15,7 +15,7 @@ use hyper::body::{Body, Incoming};
 use kontiki_base::Tasks;
 
 use super::backends::{EndpointSet, InFlightGuard};
-use super::body::{BodyError, RequestBody};
+use super::body::{BackendRequestBody, BodyError};
 use super::connections::{ConnectError, Http1Connection};
 use super::headers::{affinity_cookie, join_cookies};
 use super::limits::{ENDPOINTS_TRIED_MAX, RESPONSE_TIMEOUT};
@@ -46,7 +46,7 @@ pub(crate) struct RetryPolicy<'r> {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+enum SendFailure {
     #[error("the endpoint cannot be reached: {}", kontiki_base::error_chain(.0))]
     Connect(ConnectError),
     #[error("the endpoint gave no valid response: {}", kontiki_base::error_chain(.error))]
@@ -59,15 +59,15 @@ enum Failure {
     Timeout,
 }
 
-impl Failure {
+impl SendFailure {
     /// The status code for the client.
     fn status(&self) -> StatusCode {
         match self {
-            Failure::Connect(ConnectError::Timeout) | Failure::Timeout => {
+            SendFailure::Connect(ConnectError::Timeout) | SendFailure::Timeout => {
                 StatusCode::GATEWAY_TIMEOUT
             }
-            Failure::Connect(_) => StatusCode::BAD_GATEWAY,
-            Failure::NoResponse { error, .. } => match BodyError::find_in_causes(error) {
+            SendFailure::Connect(_) => StatusCode::BAD_GATEWAY,
+            SendFailure::NoResponse { error, .. } => match BodyError::find_in_causes(error) {
                 Some(BodyError::TooLarge) => StatusCode::PAYLOAD_TOO_LARGE,
                 Some(BodyError::ClientIdle) => StatusCode::REQUEST_TIMEOUT,
                 _ => StatusCode::BAD_GATEWAY,
@@ -79,7 +79,7 @@ impl Failure {
 /// A request that may be sent several times.
 struct OutgoingRequest {
     /// `None` while the request is in flight.
-    request: Option<Request<RequestBody>>,
+    request: Option<Request<BackendRequestBody>>,
     /// A copy for retrying after a connection has consumed the request.
     retry_copy: Option<(Parts, Bytes)>,
     /// The arrival time of the last chunk, if the client is still sending the body.
@@ -90,7 +90,7 @@ impl OutgoingRequest {
     /// `host` is the `Host` header for the backend.
     fn new(
         mut head: Parts,
-        body: RequestBody,
+        body: BackendRequestBody,
         host: HeaderValue,
         with_http2: bool,
         is_tls: bool,
@@ -124,9 +124,9 @@ impl OutgoingRequest {
             head.version = Version::HTTP_11;
         }
         let (copy, last_chunk_ms) = match &body {
-            RequestBody::Buffered(_) if !needs_copy => (None, None),
-            RequestBody::Buffered(bytes) => (Some((head.clone(), bytes.clone())), None),
-            RequestBody::Stream(stream) => (None, Some(stream.last_chunk_ms())),
+            BackendRequestBody::Buffered(_) if !needs_copy => (None, None),
+            BackendRequestBody::Buffered(bytes) => (Some((head.clone(), bytes.clone())), None),
+            BackendRequestBody::Stream(stream) => (None, Some(stream.last_chunk_ms())),
         };
         Some(OutgoingRequest {
             request: Some(Request::from_parts(head, body)),
@@ -139,8 +139,9 @@ impl OutgoingRequest {
     fn restore_for_retry(&mut self) -> bool {
         if self.request.is_none() {
             let copy = self.retry_copy.clone();
-            self.request =
-                copy.map(|(head, bytes)| Request::from_parts(head, RequestBody::Buffered(bytes)));
+            self.request = copy.map(|(head, bytes)| {
+                Request::from_parts(head, BackendRequestBody::Buffered(bytes))
+            });
         }
         self.request.is_some()
     }
@@ -153,7 +154,7 @@ impl OutgoingRequest {
 pub(crate) async fn send(
     endpoints: &EndpointSet,
     head: Parts,
-    body: RequestBody,
+    body: BackendRequestBody,
     host: HeaderValue,
     policy: RetryPolicy<'_>,
     tasks: &Tasks,
@@ -225,23 +226,23 @@ pub(crate) async fn send(
         tracing::debug!(%address, error = %failure, "an endpoint does not answer a request");
         let can_repeat = match &failure {
             // The endpoint never received the request, or closed an idle connection just as it was reused.
-            Failure::Connect(_)
-            | Failure::NoResponse {
+            SendFailure::Connect(_)
+            | SendFailure::NoResponse {
                 is_unsent_or_stale: true,
                 ..
             } if unreached_count + 1 < ENDPOINTS_TRIED_MAX => {
                 unreached_count += 1;
                 true
             }
-            Failure::Connect(_) => false,
-            Failure::Timeout
+            SendFailure::Connect(_) => false,
+            SendFailure::Timeout
                 if !policy
                     .statuses
                     .contains(&StatusCode::GATEWAY_TIMEOUT.as_u16()) =>
             {
                 false
             }
-            Failure::NoResponse { .. } | Failure::Timeout => {
+            SendFailure::NoResponse { .. } | SendFailure::Timeout => {
                 let can_repeat = retries_left > 0;
                 retries_left = retries_left.saturating_sub(1);
                 can_repeat
@@ -253,7 +254,7 @@ pub(crate) async fn send(
         }
         if !matches!(
             failure,
-            Failure::NoResponse {
+            SendFailure::NoResponse {
                 is_unsent_or_stale: true,
                 ..
             }
@@ -261,7 +262,7 @@ pub(crate) async fn send(
             tried.push(address);
         }
         next = endpoints.choose_except(&tried);
-        if next.is_none() && !matches!(failure, Failure::Connect(_)) {
+        if next.is_none() && !matches!(failure, SendFailure::Connect(_)) {
             next = endpoints.choose_except(&[]);
         }
         if next.is_none() {
@@ -277,7 +278,7 @@ async fn send_once(
     with_http2: bool,
     timeout: Option<Duration>,
     tasks: &Tasks,
-) -> Result<BackendResponse, Failure> {
+) -> Result<BackendResponse, SendFailure> {
     let (endpoint, connector) = (&in_flight.endpoint, &endpoints.connector);
     let last_chunk_ms = outgoing.last_chunk_ms.clone();
     let last_chunk_ms = last_chunk_ms.as_deref();
@@ -287,7 +288,7 @@ async fn send_once(
             .http2(connector, endpoint.address, tasks)
             .await;
         endpoint.record_reachability(opened.is_ok());
-        let mut stream = opened.map_err(Failure::Connect)?;
+        let mut stream = opened.map_err(SendFailure::Connect)?;
         let request = outgoing.request.take().expect("it was restored");
         let sent = await_response(
             timeout,
@@ -297,7 +298,7 @@ async fn send_once(
         .await?;
         let response = sent.map_err(|mut e| {
             outgoing.request = e.take_message();
-            Failure::NoResponse {
+            SendFailure::NoResponse {
                 error: e.into_error(),
                 is_unsent_or_stale: outgoing.request.is_some(),
             }
@@ -312,13 +313,13 @@ async fn send_once(
     }
     let opened = endpoint.pool.http1(connector, endpoint.address).await;
     endpoint.record_reachability(opened.is_ok());
-    let (mut connection, was_used_before) = opened.map_err(Failure::Connect)?;
+    let (mut connection, was_used_before) = opened.map_err(SendFailure::Connect)?;
     let request = outgoing.request.take().expect("it was restored");
     let sent = await_response(timeout, last_chunk_ms, connection.send(request)).await?;
     let response = sent.map_err(|mut e| {
         outgoing.request = e.take_message();
         endpoint.pool.close_idle_http1();
-        Failure::NoResponse {
+        SendFailure::NoResponse {
             error: e.into_error(),
             is_unsent_or_stale: was_used_before || outgoing.request.is_some(),
         }
@@ -337,7 +338,7 @@ async fn await_response<T>(
     timeout: Option<Duration>,
     last_chunk_ms: Option<&AtomicU64>,
     response: impl Future<Output = T>,
-) -> Result<T, Failure> {
+) -> Result<T, SendFailure> {
     let Some(timeout) = timeout else {
         return Ok(response.await);
     };
@@ -347,12 +348,12 @@ async fn await_response<T>(
             return Ok(received);
         }
         let last_chunk_ms = last_chunk_ms
-            .ok_or(Failure::Timeout)?
+            .ok_or(SendFailure::Timeout)?
             .load(Ordering::Relaxed);
         let waited = Duration::from_millis(uptime_ms().saturating_sub(last_chunk_ms));
         remaining = timeout.saturating_sub(waited);
         if remaining.is_zero() {
-            return Err(Failure::Timeout);
+            return Err(SendFailure::Timeout);
         }
     }
 }

@@ -26,17 +26,17 @@ const CLIENT_CLOSED_REQUEST: u16 = 499;
 const NO_ROUTE: &str = "none";
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct RequestLabels {
+struct GatewayRequestLabels {
     source: String,
     code: u16,
 }
 
 /// The metrics of the proxy.
 #[derive(Debug)]
-pub(crate) struct Stats {
+pub(crate) struct GatewayStats {
     pub(crate) metrics: Metrics,
     pub(crate) connections: Gauge,
-    requests: Family<RequestLabels, Counter>,
+    requests: Family<GatewayRequestLabels, Counter>,
     duration_seconds: Histogram,
     dropped_log_lines: Counter,
     log: Option<SyncSender<String>>,
@@ -60,12 +60,12 @@ impl RouteObjectStats {
     }
 }
 
-impl Stats {
+impl GatewayStats {
     /// With a writer, every request is logged to it.
-    pub(crate) fn new(log: Option<Box<dyn Write + Send>>) -> Stats {
+    pub(crate) fn new(log: Option<Box<dyn Write + Send>>) -> GatewayStats {
         let metrics = Metrics::default();
         let seconds = Histogram::new(exponential_buckets(0.0005, 2.0, 18));
-        Stats {
+        GatewayStats {
             connections: metrics.register(
                 "kontiki_gateway_connections",
                 "Open connections of clients.",
@@ -118,8 +118,8 @@ impl Stats {
         });
     }
 
-    fn labels(&self, source: &RouteObjectStats, code: u16) -> RequestLabels {
-        RequestLabels {
+    fn labels(&self, source: &RouteObjectStats, code: u16) -> GatewayRequestLabels {
+        GatewayRequestLabels {
             source: source.name.clone(),
             code,
         }
@@ -187,7 +187,7 @@ struct LogLine {
 /// Tracks a request from its headers to the end of its response. The request is counted and logged on drop.
 #[derive(Debug)]
 pub(crate) struct RequestRecord {
-    stats: Arc<Stats>,
+    stats: Arc<GatewayStats>,
     /// `None` until the request has matched a route.
     source: Option<Arc<RouteObjectStats>>,
     started: Instant,
@@ -198,7 +198,7 @@ pub(crate) struct RequestRecord {
 
 impl RequestRecord {
     pub(crate) fn new(
-        stats: &Arc<Stats>,
+        stats: &Arc<GatewayStats>,
         client: IpAddr,
         request: &http::request::Parts,
     ) -> RequestRecord {

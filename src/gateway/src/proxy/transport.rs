@@ -23,7 +23,7 @@ impl PeekedTcpStream {
 
 /// One type for all connections, so that HTTP is compiled once.
 #[derive(Debug)]
-pub(crate) enum Transport {
+pub(crate) enum ProxyTransport {
     Tcp(PeekedTcpStream),
     Tls(Box<tokio_rustls::TlsStream<PeekedTcpStream>>),
 }
@@ -83,24 +83,24 @@ impl AsyncWrite for PeekedTcpStream {
     }
 }
 
-impl AsyncRead for Transport {
+impl AsyncRead for ProxyTransport {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<Result<()>> {
         match self.get_mut() {
-            Transport::Tcp(s) => Pin::new(s).poll_read(cx, buf),
-            Transport::Tls(s) => Pin::new(s).poll_read(cx, buf),
+            ProxyTransport::Tcp(s) => Pin::new(s).poll_read(cx, buf),
+            ProxyTransport::Tls(s) => Pin::new(s).poll_read(cx, buf),
         }
     }
 }
 
-impl AsyncWrite for Transport {
+impl AsyncWrite for ProxyTransport {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<Result<usize>> {
         match self.get_mut() {
-            Transport::Tcp(s) => Pin::new(s).poll_write(cx, buf),
-            Transport::Tls(s) => Pin::new(s).poll_write(cx, buf),
+            ProxyTransport::Tcp(s) => Pin::new(s).poll_write(cx, buf),
+            ProxyTransport::Tls(s) => Pin::new(s).poll_write(cx, buf),
         }
     }
 
@@ -110,8 +110,8 @@ impl AsyncWrite for Transport {
         bufs: &[IoSlice<'_>],
     ) -> Poll<Result<usize>> {
         match self.get_mut() {
-            Transport::Tcp(s) => Pin::new(s).poll_write_vectored(cx, bufs),
-            Transport::Tls(s) => Pin::new(s).poll_write_vectored(cx, bufs),
+            ProxyTransport::Tcp(s) => Pin::new(s).poll_write_vectored(cx, bufs),
+            ProxyTransport::Tls(s) => Pin::new(s).poll_write_vectored(cx, bufs),
         }
     }
 
@@ -121,15 +121,15 @@ impl AsyncWrite for Transport {
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
         match self.get_mut() {
-            Transport::Tcp(s) => Pin::new(s).poll_flush(cx),
-            Transport::Tls(s) => Pin::new(s).poll_flush(cx),
+            ProxyTransport::Tcp(s) => Pin::new(s).poll_flush(cx),
+            ProxyTransport::Tls(s) => Pin::new(s).poll_flush(cx),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
         match self.get_mut() {
-            Transport::Tcp(s) => Pin::new(s).poll_shutdown(cx),
-            Transport::Tls(s) => Pin::new(s).poll_shutdown(cx),
+            ProxyTransport::Tcp(s) => Pin::new(s).poll_shutdown(cx),
+            ProxyTransport::Tls(s) => Pin::new(s).poll_shutdown(cx),
         }
     }
 }

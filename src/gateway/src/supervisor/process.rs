@@ -21,8 +21,8 @@ use tokio::process::{Child, Command};
 
 use super::sockets::bind_metrics;
 use super::{GatewayProxyOptions, ListenerSocketKey, PROC_SELF_EXE};
-use crate::proxy::changes::Change;
-use crate::proxy::control::{self, Message};
+use crate::proxy::changes::ProxyConfigChange;
+use crate::proxy::control::{self, ControlMessage};
 
 /// How long the process may take to confirm a configuration.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,13 +30,13 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(30);
 const START_TIME_FIELD: usize = 19;
 
 /// A running proxy.
-pub(super) struct Process {
+pub(super) struct ProxyProcess {
     child: Child,
     connection: UnixStream,
 }
 
-impl Process {
-    pub(super) fn start(options: &GatewayProxyOptions) -> Result<Process> {
+impl ProxyProcess {
+    pub(super) fn start(options: &GatewayProxyOptions) -> Result<ProxyProcess> {
         let [program, arguments @ ..] = &*options.command else {
             return Err(Error::other("the gateway command is empty"));
         };
@@ -56,7 +56,7 @@ impl Process {
             .process_group(0)
             .kill_on_drop(false)
             .spawn()?;
-        let process = Process { child, connection };
+        let process = ProxyProcess { child, connection };
         let pid = process.child.id().unwrap_or_default();
         tracing::info!(pid, "the process of the gateway has started");
         if let Err(error) = PidFile::new(&options.run_dir).write(pid) {
@@ -67,7 +67,11 @@ impl Process {
         }
         let served = options.metrics_address.map_or(Ok(()), |address| {
             let socket = bind_metrics(address)?;
-            control::send(&process.connection, &Message::ServeMetrics, Some(&socket))
+            control::send(
+                &process.connection,
+                &ControlMessage::ServeMetrics,
+                Some(&socket),
+            )
         });
         if let Err(error) = served {
             tracing::warn!(
@@ -81,14 +85,14 @@ impl Process {
     /// Sends changes, and waits until they are active.
     pub(super) fn send_and_commit(
         &mut self,
-        changes: Vec<Change>,
-        listeners: &[(Change, Arc<OwnedFd>)],
+        changes: Vec<ProxyConfigChange>,
+        listeners: &[(ProxyConfigChange, Arc<OwnedFd>)],
     ) -> Result<()> {
         if changes.is_empty() && listeners.is_empty() {
             return Ok(());
         }
         for change in changes {
-            match control::send(&self.connection, &Message::Change(change), None) {
+            match control::send(&self.connection, &ControlMessage::Change(change), None) {
                 // The change exceeds the size limit of a message.
                 Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
                     tracing::error!(
@@ -102,11 +106,11 @@ impl Process {
         for (change, socket) in listeners {
             control::send(
                 &self.connection,
-                &Message::Change(change.clone()),
+                &ControlMessage::Change(change.clone()),
                 Some(socket),
             )?;
         }
-        control::send(&self.connection, &Message::Commit, None)?;
+        control::send(&self.connection, &ControlMessage::Commit, None)?;
         self.connection.read_exact(&mut [0])
     }
 

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use kontiki_gateway::config::{Affinity, Backend, HttpRoute, ListenerProtocol};
+use kontiki_gateway::config::{EndpointAffinity, GatewayBackend, HttpRoute, ListenerProtocol};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
@@ -163,8 +163,8 @@ async fn a_cookie_keeps_a_client_at_its_endpoint() {
     let gateway = ProxyUnderTest::start(ListenerProtocol::Http);
     // Each server comes with the count of its requests.
     let (first, second) = (echo_server().await, echo_server().await);
-    let backend = Backend {
-        affinity: Affinity::Cookie("route".into()),
+    let backend = GatewayBackend {
+        affinity: EndpointAffinity::Cookie("route".into()),
         ..backend_with_endpoints(&[first.0, second.0])
     };
     gateway.set_routes_and_web_backend(vec![route()], backend);

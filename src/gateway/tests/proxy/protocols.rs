@@ -11,7 +11,7 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use kontiki_gateway::config::{Backend, BackendProtocol, HttpRoute, ListenerProtocol};
+use kontiki_gateway::config::{BackendProtocol, GatewayBackend, HttpRoute, ListenerProtocol};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::time::timeout;
@@ -57,7 +57,7 @@ async fn grpc_passes_with_its_trailers() {
         }
     });
     let gateway = ProxyUnderTest::start(ListenerProtocol::Http);
-    let backend = Backend {
+    let backend = GatewayBackend {
         protocol: BackendProtocol::H2c,
         ..backend_with_endpoints(&[address])
     };

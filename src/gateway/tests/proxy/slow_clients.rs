@@ -13,7 +13,7 @@ use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use kontiki_gateway::config::{Backend, BackendProtocol, HttpRoute, ListenerProtocol};
+use kontiki_gateway::config::{BackendProtocol, GatewayBackend, HttpRoute, ListenerProtocol};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
@@ -227,7 +227,7 @@ async fn an_unread_http2_response_ends_the_request_body_at_an_http2_backend() {
     });
     let gateway = gateway(address);
     gateway.update(|config| {
-        let backend = Backend {
+        let backend = GatewayBackend {
             protocol: BackendProtocol::H2c,
             ..backend_with_endpoints(&[address])
         };

@@ -10,7 +10,7 @@ use kontiki_base::{HasIpFamily, IpFamily};
 use parking_lot::Mutex;
 
 use super::{
-    Link, LinkError, Links, Mac, Route, RoutingRule, Vxlan, Vxlans, WireGuard, WireGuardPeer,
+    KernelRoute, Link, LinkError, Links, Mac, RoutingRule, Vxlan, Vxlans, WireGuard, WireGuardPeer,
     WireGuardPublicKey, WireGuards,
 };
 
@@ -21,7 +21,7 @@ const MTU_BYTES: u32 = 1500;
 struct FakeLinksState {
     links: BTreeMap<String, Link>,
     addresses: Vec<(String, IpNet)>,
-    routes: Vec<Route>,
+    routes: Vec<KernelRoute>,
     rules: Vec<RoutingRule>,
     vxlans: BTreeMap<String, Vxlan>,
     forwarding: BTreeMap<(String, Mac), IpAddr>,
@@ -120,13 +120,13 @@ impl Links for FakeLinks {
         Ok(())
     }
 
-    async fn routes(&self, family: IpFamily) -> Result<Vec<Route>, LinkError> {
+    async fn routes(&self, family: IpFamily) -> Result<Vec<KernelRoute>, LinkError> {
         let mut routes = self.0.lock().routes.clone();
         routes.retain(|r| r.destination.family() == family);
         Ok(routes)
     }
 
-    async fn ensure_route(&self, route: &Route) -> Result<(), LinkError> {
+    async fn ensure_route(&self, route: &KernelRoute) -> Result<(), LinkError> {
         if !route.link.is_empty() {
             self.check_exists(&route.link)?;
         }
@@ -138,7 +138,7 @@ impl Links for FakeLinks {
         Ok(())
     }
 
-    async fn remove_route(&self, route: &Route) -> Result<(), LinkError> {
+    async fn remove_route(&self, route: &KernelRoute) -> Result<(), LinkError> {
         self.0.lock().routes.retain(|r| r != route);
         Ok(())
     }

@@ -14,7 +14,7 @@ use rtnetlink::packet_route::route::RouteMessage;
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use rtnetlink::{Error, Handle, IpVersion, LinkBridge, LinkUnspec, RuleAddRequest};
 
-use super::{Link, LinkError, Links, Route, RoutingRule};
+use super::{KernelRoute, Link, LinkError, Links, RoutingRule};
 
 mod addresses;
 mod routes;
@@ -104,7 +104,7 @@ impl NetlinkLinks {
         Ok(all.iter().map(|m| (m.header.index, name_of(m))).collect())
     }
 
-    async fn route_message(&self, route: &Route) -> Result<RouteMessage, LinkError> {
+    async fn route_message(&self, route: &KernelRoute) -> Result<RouteMessage, LinkError> {
         let link = if route.link.is_empty() {
             None
         } else {
@@ -195,7 +195,7 @@ fn has_kind(message: &LinkMessage, kind: &InfoKind) -> bool {
 }
 
 /// The description of a route in errors.
-fn describe(route: &Route) -> String {
+fn describe(route: &KernelRoute) -> String {
     if route.link.is_empty() {
         route.destination.to_string()
     } else {
@@ -307,7 +307,7 @@ impl Links for NetlinkLinks {
         ))
     }
 
-    async fn routes(&self, family: IpFamily) -> Result<Vec<Route>, LinkError> {
+    async fn routes(&self, family: IpFamily) -> Result<Vec<KernelRoute>, LinkError> {
         let names = self.link_names().await?;
         let mut filter = RouteMessage::default();
         filter.header.address_family = address_family(family);
@@ -322,13 +322,13 @@ impl Links for NetlinkLinks {
             .collect())
     }
 
-    async fn ensure_route(&self, route: &Route) -> Result<(), LinkError> {
+    async fn ensure_route(&self, route: &KernelRoute) -> Result<(), LinkError> {
         let message = self.route_message(route).await?;
         let result = self.handle.route().add(message).replace().execute().await;
         result.map_err(kernel_error("set the route to", describe(route)))
     }
 
-    async fn remove_route(&self, route: &Route) -> Result<(), LinkError> {
+    async fn remove_route(&self, route: &KernelRoute) -> Result<(), LinkError> {
         let message = self.route_message(route).await?;
         let result = self.handle.route().del(message).execute().await;
         ignore_errors(result, &[ESRCH])

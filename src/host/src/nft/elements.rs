@@ -33,7 +33,7 @@ pub(super) const BATCH_BYTES_MAX: usize = 150_000;
 
 /// A field of a key or value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Field {
+pub enum ElementField {
     /// An address of the table's family.
     Ip(IpAddr),
     /// The number of a transport protocol.
@@ -46,48 +46,48 @@ pub enum Field {
     Number(u32),
 }
 
-impl Field {
+impl ElementField {
     /// Appends the representation in the kernel's registers, padded to four bytes. For a range it is the first address.
     fn write(self, out: &mut Vec<u8>) {
         match self {
-            Field::Ip(IpAddr::V4(ip)) => out.extend(ip.octets()),
-            Field::Ip(IpAddr::V6(ip)) => out.extend(ip.octets()),
-            Field::Range(range) => Field::Ip(range.network()).write(out),
-            Field::Protocol(p) => out.extend([p, 0, 0, 0]),
-            Field::Port(p) => out.extend(p.to_be_bytes().into_iter().chain([0, 0])),
-            Field::Number(n) => out.extend(n.to_ne_bytes()),
+            ElementField::Ip(IpAddr::V4(ip)) => out.extend(ip.octets()),
+            ElementField::Ip(IpAddr::V6(ip)) => out.extend(ip.octets()),
+            ElementField::Range(range) => ElementField::Ip(range.network()).write(out),
+            ElementField::Protocol(p) => out.extend([p, 0, 0, 0]),
+            ElementField::Port(p) => out.extend(p.to_be_bytes().into_iter().chain([0, 0])),
+            ElementField::Number(n) => out.extend(n.to_ne_bytes()),
         }
     }
 }
 
-fn bytes(fields: impl Iterator<Item = Field>) -> Vec<u8> {
+fn bytes(fields: impl Iterator<Item = ElementField>) -> Vec<u8> {
     let mut out = Vec::new();
     fields.for_each(|field| field.write(&mut out));
     out
 }
 
-impl fmt::Display for Field {
+impl fmt::Display for ElementField {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Field::Ip(ip) => ip.fmt(f),
-            Field::Range(range) => range.fmt(f),
-            Field::Protocol(6) => f.write_str("tcp"),
-            Field::Protocol(17) => f.write_str("udp"),
-            Field::Protocol(132) => f.write_str("sctp"),
-            Field::Protocol(p) => p.fmt(f),
-            Field::Port(p) => p.fmt(f),
-            Field::Number(n) => n.fmt(f),
+            ElementField::Ip(ip) => ip.fmt(f),
+            ElementField::Range(range) => range.fmt(f),
+            ElementField::Protocol(6) => f.write_str("tcp"),
+            ElementField::Protocol(17) => f.write_str("udp"),
+            ElementField::Protocol(132) => f.write_str("sctp"),
+            ElementField::Protocol(p) => p.fmt(f),
+            ElementField::Port(p) => p.fmt(f),
+            ElementField::Number(n) => n.fmt(f),
         }
     }
 }
 
 /// The value of an element.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Value {
+pub enum ElementValue {
     /// No value: an element of a set.
     None,
     /// The fields of a map value.
-    Fields(Vec<Field>),
+    Fields(Vec<ElementField>),
     /// A goto verdict to this chain.
     Goto(String),
     /// A drop verdict.
@@ -100,12 +100,12 @@ pub struct Element {
     /// The name of the set or map.
     pub set: Cow<'static, str>,
     /// The key.
-    pub key: Vec<Field>,
+    pub key: Vec<ElementField>,
     /// The value.
-    pub value: Value,
+    pub value: ElementValue,
 }
 
-struct Joined<'a>(&'a [Field]);
+struct Joined<'a>(&'a [ElementField]);
 
 impl fmt::Display for Joined<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -131,10 +131,10 @@ impl fmt::Display for Element {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         Joined(&self.key).fmt(f)?;
         match &self.value {
-            Value::None => Ok(()),
-            Value::Fields(fields) => write!(f, " : {}", Joined(fields)),
-            Value::Goto(chain) => write!(f, " : goto {chain}"),
-            Value::Drop => f.write_str(" : drop"),
+            ElementValue::None => Ok(()),
+            ElementValue::Fields(fields) => write!(f, " : {}", Joined(fields)),
+            ElementValue::Goto(chain) => write!(f, " : goto {chain}"),
+            ElementValue::Drop => f.write_str(" : drop"),
         }
     }
 }
@@ -157,15 +157,15 @@ pub fn to_commands(table: &str, delete: &[Element], add: &[Element]) -> String {
     out
 }
 
-fn data(fields: &[Field]) -> DataAttribute {
+fn data(fields: &[ElementField]) -> DataAttribute {
     DataAttribute::Value(bytes(fields.iter().copied()))
 }
 
 /// The end of the interval, if the key contains a range.
-fn interval_end(key: &[Field]) -> Option<SetElementAttribute> {
-    key.iter().find(|f| matches!(f, Field::Range(_)))?;
+fn interval_end(key: &[ElementField]) -> Option<SetElementAttribute> {
+    key.iter().find(|f| matches!(f, ElementField::Range(_)))?;
     let last = key.iter().map(|f| match f {
-        Field::Range(range) => Field::Ip(range.broadcast()),
+        ElementField::Range(range) => ElementField::Ip(range.broadcast()),
         other => *other,
     });
     let value = DefaultNla::new(DATA_VALUE, bytes(last));
@@ -177,12 +177,14 @@ fn attributes(element: &Element, with_value: bool) -> ListAttribute<SetElementAt
     list.extend(interval_end(&element.key));
     let verdict = |v| SetElementAttribute::Data(DataAttribute::Verdict(v));
     match &element.value {
-        Value::Fields(fields) if with_value => list.push(SetElementAttribute::Data(data(fields))),
-        Value::Goto(chain) if with_value => list.push(verdict(vec![
+        ElementValue::Fields(fields) if with_value => {
+            list.push(SetElementAttribute::Data(data(fields)));
+        }
+        ElementValue::Goto(chain) if with_value => list.push(verdict(vec![
             VerdictAttribute::Code(VerdictCode::Goto),
             VerdictAttribute::Chain(chain.clone()),
         ])),
-        Value::Drop if with_value => {
+        ElementValue::Drop if with_value => {
             // 0 is `NF_DROP`.
             list.push(verdict(vec![VerdictAttribute::Code(VerdictCode::Other(0))]));
         }
@@ -305,11 +307,11 @@ fn read_responses(socket: &Socket) -> std::io::Result<()> {
 mod tests {
     use super::*;
 
-    fn element(set: &'static str, last: u8, value: Value) -> Element {
+    fn element(set: &'static str, last: u8, value: ElementValue) -> Element {
         let key = vec![
-            Field::Ip([10, 96, 0, last].into()),
-            Field::Protocol(6),
-            Field::Port(80),
+            ElementField::Ip([10, 96, 0, last].into()),
+            ElementField::Protocol(6),
+            ElementField::Port(80),
         ];
         let set = set.into();
         Element { set, key, value }
@@ -317,15 +319,18 @@ mod tests {
 
     #[test]
     fn elements_are_formatted_as_nft_commands() {
-        let target = Value::Fields(vec![Field::Ip([10, 0, 0, 1].into()), Field::Port(8080)]);
+        let target = ElementValue::Fields(vec![
+            ElementField::Ip([10, 0, 0, 1].into()),
+            ElementField::Port(8080),
+        ]);
         let text = to_commands(
             "ip t",
-            &[element("a", 1, Value::Drop)],
+            &[element("a", 1, ElementValue::Drop)],
             &[
-                element("a", 1, Value::Goto("c".into())),
-                element("a", 2, Value::Drop),
+                element("a", 1, ElementValue::Goto("c".into())),
+                element("a", 2, ElementValue::Drop),
                 element("b", 1, target),
-                element("s", 1, Value::None),
+                element("s", 1, ElementValue::None),
             ],
         );
         let want = "delete element ip t a { 10.96.0.1 . tcp . 80 }\n\

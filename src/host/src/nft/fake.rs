@@ -25,12 +25,12 @@ pub struct FakeTable {
 }
 
 /// Tables by `family name`.
-type Tables = BTreeMap<String, FakeTable>;
+type FakeNftTables = BTreeMap<String, FakeTable>;
 
 /// A packet filter in memory.
 #[derive(Debug, Default)]
 pub struct FakeNft {
-    tables: Mutex<Tables>,
+    tables: Mutex<FakeNftTables>,
     pending_failures: Mutex<u32>,
     transactions: Mutex<Vec<String>>,
 }
@@ -171,7 +171,7 @@ impl FakeTable {
     }
 }
 
-fn execute(tables: &mut Tables, line: &str) -> Result<(), String> {
+fn execute(tables: &mut FakeNftTables, line: &str) -> Result<(), String> {
     let mut words = line.splitn(6, ' ');
     let mut word = || words.next().unwrap_or_default();
     let (verb, kind, family, table) = (word(), word(), word(), word());

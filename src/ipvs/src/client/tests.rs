@@ -6,15 +6,17 @@ use std::task::{Context, Waker};
 
 use super::*;
 use crate::fake::Kernel;
-use crate::{Protocol, Scheduler, Service};
+use crate::{Protocol, Scheduler, VirtualService};
 
-fn service(n: u32) -> Service {
+fn service(n: u32) -> VirtualService {
     let ip = Ipv4Addr::from_bits(0x0a60_0000 + n);
-    Service::new((Protocol::Tcp, SocketAddr::from((ip, 80))), Scheduler::RR)
+    VirtualService::new((Protocol::Tcp, SocketAddr::from((ip, 80))), Scheduler::RR)
 }
 
-fn create_commands(range: std::ops::Range<u32>) -> Vec<Command> {
-    range.map(|n| Command::CreateService(service(n))).collect()
+fn create_commands(range: std::ops::Range<u32>) -> Vec<IpvsCommand> {
+    range
+        .map(|n| IpvsCommand::CreateService(service(n)))
+        .collect()
 }
 
 async fn connect_to_fake_kernel() -> (Kernel, Ipvs) {
@@ -38,9 +40,9 @@ async fn a_list_that_changes_while_it_is_read_is_read_again() {
     // Deleting a service from the first part of the dump shifts the rest, so the dump skips the service at the boundary between the parts.
     kernel.inject_faults(|f| {
         f.changes_between_parts = [
-            Command::DeleteService(service(5).key),
-            Command::CreateService(service(1000)),
-            Command::DeleteService(service(7).key),
+            IpvsCommand::DeleteService(service(5).key),
+            IpvsCommand::CreateService(service(1000)),
+            IpvsCommand::DeleteService(service(7).key),
         ]
         .into();
     });
@@ -58,13 +60,13 @@ async fn a_list_that_changes_while_it_is_read_is_read_again() {
     );
 
     // Inserting a first service shifts all others, so the dump repeats a service; deleting it again makes the dump omit one.
-    let first = Service::new(
+    let first = VirtualService::new(
         (Protocol::Tcp, SocketAddr::from(([10, 95, 0, 1], 80))),
         Scheduler::RR,
     );
     let changes = (0..200).map(|n| match n % 2 {
-        0 => Command::CreateService(first.clone()),
-        _ => Command::DeleteService(first.key),
+        0 => IpvsCommand::CreateService(first.clone()),
+        _ => IpvsCommand::DeleteService(first.key),
     });
     kernel.inject_faults(|f| f.changes_between_parts = changes.collect());
     let result = ipvs.services().await;

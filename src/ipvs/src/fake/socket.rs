@@ -10,7 +10,10 @@ use rustix::io::Errno;
 use super::Kernel;
 use crate::ServiceKey;
 use crate::wire::ids::{FAMILY_VERSION, command as ids, command_attr, dest, info};
-use crate::wire::{Body, Frame, Malformed, Value, Writer, destination, frames, observed, service};
+use crate::wire::{
+    AttributeValue, FrameBody, Malformed, NetlinkFrame, NetlinkWriter, destination, frames,
+    observed, service,
+};
 
 const CONTROL_FAMILY: u16 = 0x10;
 const FAMILY: u16 = 0x1c;
@@ -59,11 +62,11 @@ impl Socket {
         for frame in frames(datagram) {
             let frame = frame.map_err(|Malformed(what)| io::Error::other(what))?;
             let result = match frame.body {
-                Body::Message {
+                FrameBody::Message {
                     command,
                     attributes,
                 } => self.handle_message(&frame, command, attributes),
-                Body::End(_) | Body::Noop => Ok(()),
+                FrameBody::End(_) | FrameBody::Noop => Ok(()),
             };
             let wants_answer = frame.flags & NLM_F_ACK != 0;
             if result.is_err() || wants_answer {
@@ -80,8 +83,8 @@ impl Socket {
         Ok(())
     }
 
-    fn queue_reply(&self, write: impl FnOnce(&mut Writer)) {
-        let mut writer = Writer::default();
+    fn queue_reply(&self, write: impl FnOnce(&mut NetlinkWriter)) {
+        let mut writer = NetlinkWriter::default();
         write(&mut writer);
         let mut inbox = self.inbox.lock();
         #[cfg(test)]
@@ -115,9 +118,9 @@ impl Socket {
 
     fn handle_message(
         &self,
-        frame: &Frame<'_>,
+        frame: &NetlinkFrame<'_>,
         id: u8,
-        attributes: Value<'_>,
+        attributes: AttributeValue<'_>,
     ) -> Result<(), Errno> {
         match frame.kind {
             CONTROL_FAMILY if self.kernel.0.lock().has_no_ipvs => return Err(Errno::NOENT),
@@ -163,7 +166,7 @@ impl Socket {
         &self,
         id: u8,
         key: Option<ServiceKey>,
-        attributes: Value<'_>,
+        attributes: AttributeValue<'_>,
     ) -> Result<(), Errno> {
         let nested = |kind| {
             let value = attributes.find(kind).map_err(invalid)?;
@@ -200,7 +203,13 @@ impl Socket {
         })
     }
 
-    fn reply(&self, to: &Frame<'_>, family: u16, id: u8, body: impl FnOnce(&mut Writer)) {
+    fn reply(
+        &self,
+        to: &NetlinkFrame<'_>,
+        family: u16,
+        id: u8,
+        body: impl FnOnce(&mut NetlinkWriter),
+    ) {
         self.queue_reply(|w| {
             w.frame(family, 0, to.sequence, |w| {
                 w.generic_netlink_header(id, FAMILY_VERSION);
@@ -209,7 +218,7 @@ impl Socket {
         });
     }
 
-    fn get_service(&self, frame: &Frame<'_>, key: &ServiceKey) -> Result<(), Errno> {
+    fn get_service(&self, frame: &NetlinkFrame<'_>, key: &ServiceKey) -> Result<(), Errno> {
         let found = self.kernel.0.lock().table.services.get(key).cloned();
         let found = found.ok_or(Errno::SRCH)?.service;
         self.reply(frame, FAMILY, ids::NEW_SERVICE, |w| {
@@ -233,11 +242,11 @@ impl Socket {
 
     /// Sends the next elements by their position, as Linux does, so that concurrent changes shift them. The end is a separate part.
     fn queue_dump_part(&self, dump: Dump) {
-        let mut part = Writer::default();
+        let mut part = NetlinkWriter::default();
         let mut count = 0;
         {
             let state = self.kernel.0.lock();
-            let mut element = |id, write: &dyn Fn(&mut Writer)| {
+            let mut element = |id, write: &dyn Fn(&mut NetlinkWriter)| {
                 count += 1;
                 part.frame(FAMILY, NLM_F_MULTIPART, dump.sequence, |w| {
                     w.generic_netlink_header(id, FAMILY_VERSION);

@@ -8,25 +8,26 @@ use rustix::io::Errno;
 
 use crate::service::Family;
 use crate::{
-    Destination, DestinationEntry, Forwarding, Service, ServiceFlags, ServiceKey, Stats, Timeouts,
+    DestinationEntry, Forwarding, IpvsDestination, IpvsStats, ServiceFlags, ServiceKey, Timeouts,
+    VirtualService,
 };
 
 /// A service with its destinations.
 #[derive(Clone, Debug)]
 pub(super) struct StoredService {
-    pub(super) service: Service,
+    pub(super) service: VirtualService,
     pub(super) destinations: Vec<DestinationEntry>,
 }
 
 #[derive(Debug)]
-pub(super) struct Table {
+pub(super) struct FakeIpvsTable {
     pub(super) services: BTreeMap<ServiceKey, StoredService>,
     pub(super) timeouts: Timeouts,
 }
 
-impl Default for Table {
-    fn default() -> Table {
-        Table {
+impl Default for FakeIpvsTable {
+    fn default() -> FakeIpvsTable {
+        FakeIpvsTable {
             services: BTreeMap::new(),
             timeouts: Timeouts {
                 tcp: Duration::from_secs(900),
@@ -38,7 +39,7 @@ impl Default for Table {
 }
 
 /// Validates a service as Linux does.
-fn check_service(service: &Service) -> Result<(), Errno> {
+fn check_service(service: &VirtualService) -> Result<(), Errno> {
     if !service.scheduler.is_builtin() {
         return Err(Errno::NOENT);
     }
@@ -56,7 +57,7 @@ fn check_service(service: &Service) -> Result<(), Errno> {
 }
 
 /// Validates a destination as Linux does.
-fn check_destination(service_key: &ServiceKey, destination: &Destination) -> Result<(), Errno> {
+fn check_destination(service_key: &ServiceKey, destination: &IpvsDestination) -> Result<(), Errno> {
     let is_tunnel = matches!(destination.forwarding, Forwarding::Tunnel(_));
     if Family::of(&destination.address.ip()) != service_key.family() && !is_tunnel {
         return Err(Errno::INVAL);
@@ -69,14 +70,14 @@ fn check_destination(service_key: &ServiceKey, destination: &Destination) -> Res
     Ok(())
 }
 
-impl Table {
-    pub(super) fn create_service(&mut self, service: Service) -> Result<(), Errno> {
+impl FakeIpvsTable {
+    pub(super) fn create_service(&mut self, service: VirtualService) -> Result<(), Errno> {
         if self.services.contains_key(&service.key) {
             return Err(Errno::EXIST);
         }
         check_service(&service)?;
         let flags = service.flags & service.flags_mask;
-        let service = Service {
+        let service = VirtualService {
             flags,
             flags_mask: ServiceFlags::all(),
             ..service
@@ -89,12 +90,12 @@ impl Table {
         Ok(())
     }
 
-    pub(super) fn update_service(&mut self, service: Service) -> Result<(), Errno> {
+    pub(super) fn update_service(&mut self, service: VirtualService) -> Result<(), Errno> {
         let stored = self.services.get_mut(&service.key).ok_or(Errno::SRCH)?;
         let stored = &mut stored.service;
         check_service(&service)?;
         let mask = service.flags_mask;
-        *stored = Service {
+        *stored = VirtualService {
             flags: (stored.flags & !mask) | (service.flags & mask),
             flags_mask: ServiceFlags::all(),
             ..service
@@ -109,7 +110,7 @@ impl Table {
     pub(super) fn create_destination(
         &mut self,
         service_key: &ServiceKey,
-        destination: Destination,
+        destination: IpvsDestination,
     ) -> Result<(), Errno> {
         let entries = &mut self
             .services
@@ -128,7 +129,7 @@ impl Table {
             active_connections: 0,
             inactive_connections: 0,
             persistent_connections: 0,
-            stats: Stats::default(),
+            stats: IpvsStats::default(),
         });
         Ok(())
     }
@@ -147,7 +148,7 @@ impl Table {
     pub(super) fn update_destination(
         &mut self,
         service_key: &ServiceKey,
-        destination: Destination,
+        destination: IpvsDestination,
     ) -> Result<(), Errno> {
         let entry = self.destination(service_key, destination.address)?;
         check_destination(service_key, &destination)?;

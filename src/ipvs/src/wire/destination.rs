@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 
 use super::ids::dest as ids;
 use super::service::{address_bytes, address_from_bytes, family_from_number, family_number};
-use super::{Malformed, Value, Writer};
+use super::{AttributeValue, Malformed, NetlinkWriter};
 use crate::service::Family;
-use crate::{Destination, Forwarding, Tunnel, TunnelChecksum};
+use crate::{Forwarding, IpvsDestination, TunnelChecksum, TunnelEncapsulation};
 
 const MASQ: u32 = 0;
 const LOCALNODE: u32 = 1;
@@ -21,14 +21,14 @@ const GUE: u8 = 1;
 const GRE: u8 = 2;
 
 /// Writes the key of a destination.
-pub(crate) fn write_key(writer: &mut Writer, address: &SocketAddr) {
+pub(crate) fn write_key(writer: &mut NetlinkWriter, address: &SocketAddr) {
     writer.u16(ids::ADDR_FAMILY, family_number(Family::of(&address.ip())));
     writer.attribute(ids::ADDR, &address_bytes(address.ip()));
     writer.attribute(ids::PORT, &address.port().to_be_bytes());
 }
 
 /// Writes a destination.
-pub(crate) fn write(writer: &mut Writer, destination: &Destination) {
+pub(crate) fn write(writer: &mut NetlinkWriter, destination: &IpvsDestination) {
     write_key(writer, &destination.address);
     let method = match destination.forwarding {
         Forwarding::Masquerade => MASQ,
@@ -43,9 +43,9 @@ pub(crate) fn write(writer: &mut Writer, destination: &Destination) {
     writer.u32(ids::L_THRESH, destination.lower_threshold);
     if let Forwarding::Tunnel(tunnel) = destination.forwarding {
         let (kind, port, checksum) = match tunnel {
-            Tunnel::IpIp => (IPIP, 0, TunnelChecksum::None),
-            Tunnel::Gue { port, checksum } => (GUE, port, checksum),
-            Tunnel::Gre { checksum } => (GRE, 0, checksum),
+            TunnelEncapsulation::IpIp => (IPIP, 0, TunnelChecksum::None),
+            TunnelEncapsulation::Gue { port, checksum } => (GUE, port, checksum),
+            TunnelEncapsulation::Gre { checksum } => (GRE, 0, checksum),
         };
         writer.attribute(ids::TUN_TYPE, &[kind]);
         writer.attribute(ids::TUN_PORT, &port.to_be_bytes());
@@ -71,7 +71,7 @@ fn checksum(flags: u16) -> TunnelChecksum {
 
 /// Reads the key of a destination. Kernels before 3.18 omit its family, which then is the service's.
 pub(crate) fn read_key(
-    attributes: Value<'_>,
+    attributes: AttributeValue<'_>,
     service_family: Family,
 ) -> Result<SocketAddr, Malformed> {
     let (mut af, mut addr, mut port) = (service_family, None, None);
@@ -92,10 +92,10 @@ pub(crate) fn read_key(
 
 /// Reads a destination.
 pub(crate) fn read(
-    attributes: Value<'_>,
+    attributes: AttributeValue<'_>,
     service_family: Family,
-) -> Result<Destination, Malformed> {
-    let mut destination = Destination::new(read_key(attributes, service_family)?);
+) -> Result<IpvsDestination, Malformed> {
+    let mut destination = IpvsDestination::new(read_key(attributes, service_family)?);
     let (mut method, mut kind, mut port, mut flags) = (MASQ, IPIP, 0, 0);
     for a in attributes.attributes() {
         let (id, value) = a?;
@@ -116,12 +116,12 @@ pub(crate) fn read(
         DROUTE => Forwarding::Direct,
         BYPASS => Forwarding::Bypass,
         TUNNEL => Forwarding::Tunnel(match kind {
-            IPIP => Tunnel::IpIp,
-            GUE => Tunnel::Gue {
+            IPIP => TunnelEncapsulation::IpIp,
+            GUE => TunnelEncapsulation::Gue {
                 port,
                 checksum: checksum(flags),
             },
-            GRE => Tunnel::Gre {
+            GRE => TunnelEncapsulation::Gre {
                 checksum: checksum(flags),
             },
             _ => return Err(Malformed("a tunnel's type is unknown")),

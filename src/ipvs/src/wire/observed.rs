@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use super::ids::{command_attr, dest, info, service, stats};
-use super::{Malformed, Value, Writer};
+use super::{AttributeValue, Malformed, NetlinkWriter};
 use crate::service::Family;
-use crate::{DestinationEntry, Info, ServiceEntry, Stats, Timeouts};
+use crate::{DestinationEntry, Info, IpvsStats, ServiceEntry, Timeouts};
 
 /// Reads a service with its counters.
-pub(crate) fn read_service_with_stats(attributes: Value<'_>) -> Result<ServiceEntry, Malformed> {
+pub(crate) fn read_service_with_stats(
+    attributes: AttributeValue<'_>,
+) -> Result<ServiceEntry, Malformed> {
     Ok(ServiceEntry {
         service: super::service::read(attributes)?,
         stats: read_stats(attributes, service::STATS64, service::STATS)?,
@@ -17,7 +19,7 @@ pub(crate) fn read_service_with_stats(attributes: Value<'_>) -> Result<ServiceEn
 
 /// Reads a destination with its counters.
 pub(crate) fn read_destination(
-    attributes: Value<'_>,
+    attributes: AttributeValue<'_>,
     family: Family,
 ) -> Result<DestinationEntry, Malformed> {
     let count = |id| match attributes.find(id)? {
@@ -34,13 +36,17 @@ pub(crate) fn read_destination(
 }
 
 /// Reads the 64-bit counters, or before Linux 4.1 the 32-bit ones, which overflow.
-fn read_stats(attributes: Value<'_>, kind_64: u16, kind_32: u16) -> Result<Stats, Malformed> {
+fn read_stats(
+    attributes: AttributeValue<'_>,
+    kind_64: u16,
+    kind_32: u16,
+) -> Result<IpvsStats, Malformed> {
     let found = match attributes.find(kind_64)? {
         Some(found) => Some(found),
         None => attributes.find(kind_32)?,
     };
-    let mut counters = Stats::default();
-    for a in found.unwrap_or(Value(&[])).attributes() {
+    let mut counters = IpvsStats::default();
+    for a in found.unwrap_or(AttributeValue(&[])).attributes() {
         let (kind, value) = a?;
         let field = match kind {
             stats::CONNS => &mut counters.connections,
@@ -64,7 +70,7 @@ fn read_stats(attributes: Value<'_>, kind_64: u16, kind_32: u16) -> Result<Stats
 }
 
 /// Writes the timeouts that are not zero; the kernel keeps the others.
-pub(crate) fn write_timeouts(writer: &mut Writer, timeouts: &Timeouts) {
+pub(crate) fn write_timeouts(writer: &mut NetlinkWriter, timeouts: &Timeouts) {
     let all = [
         (command_attr::TIMEOUT_TCP, timeouts.tcp),
         (command_attr::TIMEOUT_TCP_FIN, timeouts.tcp_fin),
@@ -77,7 +83,7 @@ pub(crate) fn write_timeouts(writer: &mut Writer, timeouts: &Timeouts) {
     }
 }
 
-pub(crate) fn read_timeouts(attributes: Value<'_>) -> Result<Timeouts, Malformed> {
+pub(crate) fn read_timeouts(attributes: AttributeValue<'_>) -> Result<Timeouts, Malformed> {
     let mut timeouts = Timeouts::default();
     for a in attributes.attributes() {
         let (kind, value) = a?;
@@ -92,7 +98,7 @@ pub(crate) fn read_timeouts(attributes: Value<'_>) -> Result<Timeouts, Malformed
     Ok(timeouts)
 }
 
-pub(crate) fn read_info(attributes: Value<'_>) -> Result<Info, Malformed> {
+pub(crate) fn read_info(attributes: AttributeValue<'_>) -> Result<Info, Malformed> {
     let number = |id| {
         let value = attributes
             .find(id)?

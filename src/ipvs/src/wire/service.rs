@@ -7,9 +7,9 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use super::ids::{AF_INET, AF_INET6, service as ids};
-use super::{Malformed, Value, Writer};
+use super::{AttributeValue, Malformed, NetlinkWriter};
 use crate::service::Family;
-use crate::{Persistence, Protocol, Scheduler, Service, ServiceFlags, ServiceKey};
+use crate::{Persistence, Protocol, Scheduler, ServiceFlags, ServiceKey, VirtualService};
 
 /// The kernel's number of a family.
 pub(crate) fn family_number(family: Family) -> u16 {
@@ -73,7 +73,7 @@ pub(crate) fn seconds_rounded_up(time: Duration) -> u32 {
 }
 
 /// Writes the key of a service.
-pub(crate) fn write_key(writer: &mut Writer, key: &ServiceKey) {
+pub(crate) fn write_key(writer: &mut NetlinkWriter, key: &ServiceKey) {
     writer.u16(ids::AF, family_number(key.family()));
     match key {
         ServiceKey::Address { protocol, address } => {
@@ -86,7 +86,7 @@ pub(crate) fn write_key(writer: &mut Writer, key: &ServiceKey) {
 }
 
 /// Writes a service.
-pub(crate) fn write(writer: &mut Writer, service: &Service) {
+pub(crate) fn write(writer: &mut NetlinkWriter, service: &VirtualService) {
     write_key(writer, &service.key);
     writer.text(ids::SCHED_NAME, service.scheduler.name());
     // Persistence is always written, so its flag is always in the mask.
@@ -129,7 +129,7 @@ fn prefix_len(family: Family, netmask: [u8; 4]) -> Result<u8, Malformed> {
 }
 
 /// Reads the key of a service.
-pub(crate) fn read_key(attributes: Value<'_>) -> Result<ServiceKey, Malformed> {
+pub(crate) fn read_key(attributes: AttributeValue<'_>) -> Result<ServiceKey, Malformed> {
     let (mut af, mut proto, mut addr, mut port, mut mark) = (None, None, None, None, None);
     for a in attributes.attributes() {
         let (kind, value) = a?;
@@ -158,7 +158,7 @@ pub(crate) fn read_key(attributes: Value<'_>) -> Result<ServiceKey, Malformed> {
 }
 
 /// Reads a service.
-pub(crate) fn read(attributes: Value<'_>) -> Result<Service, Malformed> {
+pub(crate) fn read(attributes: AttributeValue<'_>) -> Result<VirtualService, Malformed> {
     let key = read_key(attributes)?;
     let family = key.family();
     let (mut scheduler, mut engine) = (None, None);
@@ -178,7 +178,7 @@ pub(crate) fn read(attributes: Value<'_>) -> Result<Service, Malformed> {
     let [f0, f1, f2, f3, m0, m1, m2, m3] = flags;
     let bits = u32::from_ne_bytes([f0, f1, f2, f3]);
     let mask = u32::from_ne_bytes([m0, m1, m2, m3]);
-    Ok(Service {
+    Ok(VirtualService {
         key,
         scheduler: Scheduler::from_kernel_name(scheduler),
         flags: ServiceFlags::from_bits_truncate(bits),

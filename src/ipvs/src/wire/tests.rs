@@ -9,16 +9,16 @@ use proptest::prelude::*;
 use super::ids::{command, command_attr};
 use super::*;
 use crate::{
-    Destination, Family, Forwarding, Persistence, Protocol, Scheduler, Service, ServiceFlags,
-    ServiceKey, Tunnel, TunnelChecksum,
+    Family, Forwarding, IpvsDestination, Persistence, Protocol, Scheduler, ServiceFlags,
+    ServiceKey, TunnelChecksum, TunnelEncapsulation, VirtualService,
 };
 
 fn address(text: &str) -> SocketAddr {
     text.parse().expect("an address")
 }
 
-fn encode(write: impl FnOnce(&mut Writer)) -> Vec<u8> {
-    let mut w = Writer::default();
+fn encode(write: impl FnOnce(&mut NetlinkWriter)) -> Vec<u8> {
+    let mut w = NetlinkWriter::default();
     write(&mut w);
     w.bytes().to_vec()
 }
@@ -36,14 +36,14 @@ fn hex(listing: &str) -> Vec<u8> {
 #[cfg(target_endian = "little")]
 #[test]
 fn a_service_has_these_bytes() {
-    let service = Service {
+    let service = VirtualService {
         flags: ServiceFlags::SH_PORT,
         persistence: Some(Persistence {
             timeout: Duration::from_secs(10_800),
             prefix_len: 24,
             engine: None,
         }),
-        ..Service::new((Protocol::Tcp, address("10.96.0.20:80")), Scheduler::SH)
+        ..VirtualService::new((Protocol::Tcp, address("10.96.0.20:80")), Scheduler::SH)
     };
     let bytes = encode(|w| {
         // The netlink header has a message type (the family id), flags and a sequence number. The command is followed by its version.
@@ -76,15 +76,15 @@ fn a_destination_of_a_marked_ipv6_service_has_these_bytes() {
         mark: NonZeroU32::new(0x0102).expect("not zero"),
     };
     let checksum = TunnelChecksum::Full;
-    let d = Destination {
-        forwarding: Forwarding::Tunnel(Tunnel::Gue {
+    let d = IpvsDestination {
+        forwarding: Forwarding::Tunnel(TunnelEncapsulation::Gue {
             port: 6080,
             checksum,
         }),
         weight: 3,
         upper_threshold: 100,
         lower_threshold: 50,
-        ..Destination::new(address("[2001:db8::5]:53"))
+        ..IpvsDestination::new(address("[2001:db8::5]:53"))
     };
     let bytes = encode(|w| {
         w.nested(command_attr::SERVICE, |w| service::write_key(w, &key));
@@ -114,13 +114,13 @@ fn a_destination_of_a_marked_ipv6_service_has_these_bytes() {
 fn counters_are_read_in_64_bits_where_the_kernel_has_them() {
     let stats_32 = hex("0800 0100 07000000  0c00 0400 0100000000000000");
     let stats_64 = hex("0c00 0100 0700000001000000  0c00 0400 0000000002000000");
-    let service = Service::new((Protocol::Udp, address("10.96.0.10:53")), Scheduler::RR);
-    let entry = |stats: &dyn Fn(&mut Writer)| {
+    let service = VirtualService::new((Protocol::Udp, address("10.96.0.10:53")), Scheduler::RR);
+    let entry = |stats: &dyn Fn(&mut NetlinkWriter)| {
         let bytes = encode(|w| {
             service::write(w, &service);
             stats(w);
         });
-        observed::read_service_with_stats(Value(&bytes)).expect("a valid service")
+        observed::read_service_with_stats(AttributeValue(&bytes)).expect("a valid service")
     };
     let both = entry(&|w| {
         w.attribute(ids::service::STATS, &stats_32);
@@ -163,7 +163,7 @@ fn any_key() -> impl Strategy<Value = ServiceKey> {
     prop_oneof![address, mark]
 }
 
-fn any_service() -> impl Strategy<Value = Service> {
+fn any_service() -> impl Strategy<Value = VirtualService> {
     let persistence = |family: Family| {
         let engine = proptest::option::of("[a-z]{1,15}");
         (any::<u32>(), 1..=family.bits(), engine).prop_map(|(seconds, prefix_len, engine)| {
@@ -182,17 +182,19 @@ fn any_service() -> impl Strategy<Value = Service> {
             flags(),
             proptest::option::of(persistence(key.family())),
         )
-            .prop_map(move |(scheduler, flags, flags_mask, persistence)| Service {
-                key,
-                scheduler: scheduler.parse().expect("a name"),
-                flags,
-                flags_mask,
-                persistence,
-            })
+            .prop_map(
+                move |(scheduler, flags, flags_mask, persistence)| VirtualService {
+                    key,
+                    scheduler: scheduler.parse().expect("a name"),
+                    flags,
+                    flags_mask,
+                    persistence,
+                },
+            )
     })
 }
 
-fn any_destination() -> impl Strategy<Value = Destination> {
+fn any_destination() -> impl Strategy<Value = IpvsDestination> {
     let checksum = || {
         prop_oneof![
             Just(TunnelChecksum::None),
@@ -201,9 +203,10 @@ fn any_destination() -> impl Strategy<Value = Destination> {
         ]
     };
     let tunnel = prop_oneof![
-        Just(Tunnel::IpIp),
-        (any::<u16>(), checksum()).prop_map(|(port, checksum)| Tunnel::Gue { port, checksum }),
-        checksum().prop_map(|checksum| Tunnel::Gre { checksum }),
+        Just(TunnelEncapsulation::IpIp),
+        (any::<u16>(), checksum())
+            .prop_map(|(port, checksum)| TunnelEncapsulation::Gue { port, checksum }),
+        checksum().prop_map(|checksum| TunnelEncapsulation::Gre { checksum }),
     ];
     let forwarding = prop_oneof![
         Just(Forwarding::Masquerade),
@@ -214,7 +217,7 @@ fn any_destination() -> impl Strategy<Value = Destination> {
     ];
     let address = any_family().prop_flat_map(any_address);
     (address, forwarding, any::<[u32; 3]>()).prop_map(|(address, forwarding, [w, u, l])| {
-        Destination {
+        IpvsDestination {
             address,
             forwarding,
             weight: w,
@@ -228,13 +231,13 @@ proptest! {
     #[test]
     fn a_service_is_read_as_it_was_written(service in any_service()) {
         let bytes = encode(|w| service::write(w, &service));
-        prop_assert_eq!(service::read(Value(&bytes)), Ok(service));
+        prop_assert_eq!(service::read(AttributeValue(&bytes)), Ok(service));
     }
 
     #[test]
     fn a_destination_is_read_as_it_was_written(d in any_destination(), family in any_family()) {
         let bytes = encode(|w| destination::write(w, &d));
-        prop_assert_eq!(destination::read(Value(&bytes), family), Ok(d));
+        prop_assert_eq!(destination::read(AttributeValue(&bytes), family), Ok(d));
     }
 
     #[test]
@@ -248,7 +251,7 @@ proptest! {
             *b = byte;
         }
         for frame in frames(&bytes).flatten() {
-            if let Body::Message { attributes, .. } = frame.body
+            if let FrameBody::Message { attributes, .. } = frame.body
                 && let Ok(Some(service)) = attributes.find(command_attr::SERVICE)
             {
                 let _understood_or_not = observed::read_service_with_stats(service);

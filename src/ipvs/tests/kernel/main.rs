@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use ipvs_rs::{Command, Ipvs, Service};
+use ipvs_rs::{Ipvs, IpvsCommand, VirtualService};
 
 mod network;
 // The bodies of the tests that also run on the in-memory kernel.
@@ -61,13 +61,13 @@ async fn a_namespace_has_its_own_services_and_a_connection_stays_in_it() {
     let (_here, ipvs) = ipvs_in_new_namespace().await;
     let (_there, other) = ipvs_in_new_namespace().await;
     let outside = Ipvs::connect().await.expect("the module is loaded");
-    let create = Command::CreateService(numbered_service(1));
+    let create = IpvsCommand::CreateService(numbered_service(1));
     ipvs.run(&create).await.expect("created");
     other
         .run(&create)
         .await
         .expect("the same service in another namespace");
-    ipvs.run(&Command::Flush).await.expect("flushed");
+    ipvs.run(&IpvsCommand::Flush).await.expect("flushed");
     assert_eq!(ipvs.services().await.expect("listed"), []);
     assert_eq!(other.services().await.expect("listed").len(), 1);
     assert_eq!(outside.services().await.expect("listed"), []);
@@ -80,13 +80,13 @@ async fn a_namespace_has_its_own_services_and_a_connection_stays_in_it() {
 async fn ten_thousand_services_with_two_destinations_each() {
     const SERVICES: u32 = 10_000;
     let (_namespace, ipvs) = ipvs_in_new_namespace().await;
-    let all: Vec<Service> = (0..SERVICES).map(numbered_service).collect();
-    let commands: Vec<Command> = all
+    let all: Vec<VirtualService> = (0..SERVICES).map(numbered_service).collect();
+    let commands: Vec<IpvsCommand> = all
         .iter()
         .flat_map(|s| {
             let members =
-                [1, 2].map(|n| Command::CreateDestination(s.key, numbered_destination(n)));
-            [Command::CreateService(s.clone())]
+                [1, 2].map(|n| IpvsCommand::CreateDestination(s.key, numbered_destination(n)));
+            [IpvsCommand::CreateService(s.clone())]
                 .into_iter()
                 .chain(members)
         })
@@ -115,7 +115,7 @@ async fn ten_thousand_services_with_two_destinations_each() {
     }
 
     let start = Instant::now();
-    let change = Command::UpdateDestination(all[5000].key, numbered_destination(1));
+    let change = IpvsCommand::UpdateDestination(all[5000].key, numbered_destination(1));
     ipvs.run(&change).await.expect("changed");
     assert!(
         start.elapsed() < created_in,
@@ -124,6 +124,6 @@ async fn ten_thousand_services_with_two_destinations_each() {
     print_elapsed("one change among them", start);
 
     let start = Instant::now();
-    ipvs.run(&Command::Flush).await.expect("flushed");
+    ipvs.run(&IpvsCommand::Flush).await.expect("flushed");
     print_elapsed("all deleted", start);
 }

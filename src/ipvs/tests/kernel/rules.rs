@@ -7,19 +7,20 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use ipvs_rs::{
-    Command, Destination, Family, Forwarding, Ipvs, Persistence, Protocol, Reason, Scheduler,
-    Service, ServiceFlags, ServiceKey, Timeouts, Tunnel, TunnelChecksum,
+    Family, Forwarding, Ipvs, IpvsCommand, IpvsDestination, Persistence, Protocol, RefusalReason,
+    Scheduler, ServiceFlags, ServiceKey, Timeouts, TunnelChecksum, TunnelEncapsulation,
+    VirtualService,
 };
 
 /// The test service with number `n`.
-pub(crate) fn numbered_service(n: u32) -> Service {
+pub(crate) fn numbered_service(n: u32) -> VirtualService {
     let ip = Ipv4Addr::from_bits(0x0a60_0000 + n);
-    Service::new((Protocol::Tcp, SocketAddr::from((ip, 80))), Scheduler::RR)
+    VirtualService::new((Protocol::Tcp, SocketAddr::from((ip, 80))), Scheduler::RR)
 }
 
 /// The test destination with number `n`.
-pub(crate) fn numbered_destination(n: u8) -> Destination {
-    Destination::new(SocketAddr::from(([10, 244, 0, n], 8080)))
+pub(crate) fn numbered_destination(n: u8) -> IpvsDestination {
+    IpvsDestination::new(SocketAddr::from(([10, 244, 0, n], 8080)))
 }
 
 fn address(text: &str) -> SocketAddr {
@@ -27,46 +28,64 @@ fn address(text: &str) -> SocketAddr {
 }
 
 async fn flush(ipvs: &Ipvs) {
-    ipvs.run(&Command::Flush).await.expect("flushed");
+    ipvs.run(&IpvsCommand::Flush).await.expect("flushed");
     assert_eq!(ipvs.services().await.expect("listed"), []);
 }
 
 pub(crate) async fn strict_commands_fail_where_idempotent_ones_do_not(ipvs: &Ipvs) {
     let (s, d) = (numbered_service(1), numbered_destination(1));
     let (key, destination_address) = (s.key, d.address);
-    let (no_service, no_destination) = (Reason::NoSuchService, Reason::NoSuchDestination);
+    let (no_service, no_destination) = (
+        RefusalReason::NoSuchService,
+        RefusalReason::NoSuchDestination,
+    );
     let steps = [
-        (Command::UpdateService(s.clone()), Some(no_service.clone())),
-        (Command::DeleteService(key), Some(no_service.clone())),
-        (Command::RemoveService(key), None),
-        (Command::Zero(Some(key)), Some(no_service.clone())),
-        (Command::CreateDestination(key, d), Some(no_service)),
-        (Command::RemoveDestination(key, destination_address), None),
-        (Command::SetService(s.clone()), None),
-        (Command::SetService(s.clone()), None),
-        (Command::UpdateService(s.clone()), None),
-        (Command::CreateService(s), Some(Reason::AlreadyExists)),
         (
-            Command::UpdateDestination(key, d),
+            IpvsCommand::UpdateService(s.clone()),
+            Some(no_service.clone()),
+        ),
+        (IpvsCommand::DeleteService(key), Some(no_service.clone())),
+        (IpvsCommand::RemoveService(key), None),
+        (IpvsCommand::Zero(Some(key)), Some(no_service.clone())),
+        (IpvsCommand::CreateDestination(key, d), Some(no_service)),
+        (
+            IpvsCommand::RemoveDestination(key, destination_address),
+            None,
+        ),
+        (IpvsCommand::SetService(s.clone()), None),
+        (IpvsCommand::SetService(s.clone()), None),
+        (IpvsCommand::UpdateService(s.clone()), None),
+        (
+            IpvsCommand::CreateService(s),
+            Some(RefusalReason::AlreadyExists),
+        ),
+        (
+            IpvsCommand::UpdateDestination(key, d),
             Some(no_destination.clone()),
         ),
         (
-            Command::DeleteDestination(key, destination_address),
+            IpvsCommand::DeleteDestination(key, destination_address),
             Some(no_destination),
         ),
-        (Command::RemoveDestination(key, destination_address), None),
-        (Command::SetDestination(key, d), None),
-        (Command::SetDestination(key, d), None),
-        (Command::UpdateDestination(key, d), None),
         (
-            Command::CreateDestination(key, d),
-            Some(Reason::AlreadyExists),
+            IpvsCommand::RemoveDestination(key, destination_address),
+            None,
         ),
-        (Command::Zero(Some(key)), None),
-        (Command::Zero(None), None),
-        (Command::DeleteDestination(key, destination_address), None),
-        (Command::CreateDestination(key, d), None),
-        (Command::DeleteService(key), None),
+        (IpvsCommand::SetDestination(key, d), None),
+        (IpvsCommand::SetDestination(key, d), None),
+        (IpvsCommand::UpdateDestination(key, d), None),
+        (
+            IpvsCommand::CreateDestination(key, d),
+            Some(RefusalReason::AlreadyExists),
+        ),
+        (IpvsCommand::Zero(Some(key)), None),
+        (IpvsCommand::Zero(None), None),
+        (
+            IpvsCommand::DeleteDestination(key, destination_address),
+            None,
+        ),
+        (IpvsCommand::CreateDestination(key, d), None),
+        (IpvsCommand::DeleteService(key), None),
     ];
     for (command, expected) in steps {
         let reason = match ipvs.run(&command).await {
@@ -79,7 +98,7 @@ pub(crate) async fn strict_commands_fail_where_idempotent_ones_do_not(ipvs: &Ipv
 }
 
 /// Services of every kind.
-fn services() -> Vec<Service> {
+fn services() -> Vec<VirtualService> {
     let mark = |family, mark| ServiceKey::Mark {
         family,
         mark: NonZeroU32::new(mark).expect("not zero"),
@@ -92,81 +111,81 @@ fn services() -> Vec<Service> {
         prefix_len: 64,
         ..Persistence::new(Family::V6, Duration::from_secs(60))
     };
-    let plain = |protocol, at, scheduler| Service::new((protocol, address(at)), scheduler);
+    let plain = |protocol, at, scheduler| VirtualService::new((protocol, address(at)), scheduler);
     vec![
         plain(Protocol::Tcp, "10.96.0.1:443", Scheduler::WRR),
         plain(Protocol::Sctp, "10.96.0.1:443", Scheduler::LC),
         plain(Protocol::Tcp, "[fd00:10:96::1]:443", Scheduler::WLC),
-        Service {
+        VirtualService {
             flags: ServiceFlags::ONE_PACKET,
             ..plain(Protocol::Udp, "10.96.0.1:443", Scheduler::RR)
         },
-        Service {
+        VirtualService {
             flags: ServiceFlags::SH_PORT | ServiceFlags::SH_FALLBACK,
             ..plain(Protocol::Tcp, "10.96.0.2:80", Scheduler::SH)
         },
-        Service {
+        VirtualService {
             flags: ServiceFlags::MH_PORT,
             ..plain(Protocol::Tcp, "10.96.0.3:80", Scheduler::MH)
         },
-        Service {
+        VirtualService {
             persistence: Some(by_network),
             ..plain(Protocol::Tcp, "10.96.0.4:0", Scheduler::RR)
         },
-        Service {
+        VirtualService {
             persistence: Some(by_prefix),
             ..plain(Protocol::Tcp, "[fd00:10:96::4]:80", Scheduler::RR)
         },
-        Service::new(mark(Family::V4, 7), Scheduler::SED),
-        Service::new(mark(Family::V6, 7), Scheduler::NQ),
-        Service::new(mark(Family::V4, 0x0102_0304), Scheduler::DH),
+        VirtualService::new(mark(Family::V4, 7), Scheduler::SED),
+        VirtualService::new(mark(Family::V6, 7), Scheduler::NQ),
+        VirtualService::new(mark(Family::V4, 0x0102_0304), Scheduler::DH),
     ]
 }
 
 /// Destinations of every kind, for an IPv4 service.
-fn destinations() -> Vec<Destination> {
-    let tunnel = |at, tunnel| Destination {
+fn destinations() -> Vec<IpvsDestination> {
+    let tunnel = |at, tunnel| IpvsDestination {
         forwarding: Forwarding::Tunnel(tunnel),
-        ..Destination::new(address(at))
+        ..IpvsDestination::new(address(at))
     };
     let checksum = TunnelChecksum::Full;
     vec![
-        Destination::new(address("10.244.0.1:8080")),
-        Destination {
+        IpvsDestination::new(address("10.244.0.1:8080")),
+        IpvsDestination {
             weight: 0,
-            ..Destination::new(address("10.244.0.1:8081"))
+            ..IpvsDestination::new(address("10.244.0.1:8081"))
         },
-        Destination {
+        IpvsDestination {
             forwarding: Forwarding::Direct,
             weight: 1000,
             upper_threshold: 200,
             lower_threshold: 100,
-            ..Destination::new(address("10.244.0.2:443"))
+            ..IpvsDestination::new(address("10.244.0.2:443"))
         },
-        tunnel("10.244.0.3:443", Tunnel::IpIp),
+        tunnel("10.244.0.3:443", TunnelEncapsulation::IpIp),
         tunnel(
             "10.244.0.4:443",
-            Tunnel::Gue {
+            TunnelEncapsulation::Gue {
                 port: 6080,
                 checksum,
             },
         ),
-        tunnel("10.244.0.5:443", Tunnel::Gre { checksum }),
-        tunnel("[fd00:10:244::6]:443", Tunnel::IpIp),
+        tunnel("10.244.0.5:443", TunnelEncapsulation::Gre { checksum }),
+        tunnel("[fd00:10:244::6]:443", TunnelEncapsulation::IpIp),
     ]
 }
 
 pub(crate) async fn entries_read_back_are_equal_to_those_written(ipvs: &Ipvs) {
     let (services, destinations) = (services(), destinations());
     let first = services[0].key;
-    let mut commands: Vec<Command> = services
+    let mut commands: Vec<IpvsCommand> = services
         .iter()
         .cloned()
-        .map(Command::CreateService)
+        .map(IpvsCommand::CreateService)
         .collect();
     let members = destinations
         .iter()
-        .map(|d| Command::CreateDestination(first, *d));
+        .map(|d| IpvsCommand::CreateDestination(first, *d));
     commands.extend(members);
     ipvs.run_all(&commands)
         .await
@@ -180,7 +199,7 @@ pub(crate) async fn entries_read_back_are_equal_to_those_written(ipvs: &Ipvs) {
     assert_eq!(table.len(), services.len());
     for (entry, members) in table {
         assert!(services.contains(&entry.service), "{:?}", entry.service);
-        let mut members: Vec<Destination> = members.iter().map(|m| m.destination).collect();
+        let mut members: Vec<IpvsDestination> = members.iter().map(|m| m.destination).collect();
         members.sort_by_key(|d| d.address);
         let expected = if entry.service.key == first {
             &destinations[..]
@@ -193,25 +212,25 @@ pub(crate) async fn entries_read_back_are_equal_to_those_written(ipvs: &Ipvs) {
 }
 
 pub(crate) async fn an_update_changes_only_the_flags_in_its_mask(ipvs: &Ipvs) {
-    let before = Service {
+    let before = VirtualService {
         scheduler: Scheduler::SH,
         flags: ServiceFlags::SH_PORT | ServiceFlags::ONE_PACKET,
         persistence: Some(Persistence::new(Family::V4, Duration::from_secs(60))),
         ..numbered_service(1)
     };
-    let change = Service {
+    let change = VirtualService {
         flags: ServiceFlags::SH_FALLBACK,
         flags_mask: ServiceFlags::SH_FALLBACK | ServiceFlags::SH_PORT,
         persistence: None,
         ..before.clone()
     };
     let commands = [
-        Command::CreateService(before),
-        Command::UpdateService(change.clone()),
+        IpvsCommand::CreateService(before),
+        IpvsCommand::UpdateService(change.clone()),
     ];
     ipvs.run_all(&commands).await.expect("carried out");
     let entry = ipvs.service(&change.key).await.expect("read");
-    let expected = Service {
+    let expected = VirtualService {
         flags: ServiceFlags::SH_FALLBACK | ServiceFlags::ONE_PACKET,
         flags_mask: ServiceFlags::all(),
         ..change
@@ -221,27 +240,27 @@ pub(crate) async fn an_update_changes_only_the_flags_in_its_mask(ipvs: &Ipvs) {
 }
 
 pub(crate) async fn an_error_names_operation_object_and_reason(ipvs: &Ipvs) {
-    let unknown_scheduler = Service {
+    let unknown_scheduler = VirtualService {
         scheduler: "odd".parse().expect("a name"),
         ..numbered_service(1)
     };
     let key = numbered_service(1).key;
-    let other_family = Destination::new(address("[fd00::1]:80"));
-    let excessive_weight = Destination {
+    let other_family = IpvsDestination::new(address("[fd00::1]:80"));
+    let excessive_weight = IpvsDestination {
         weight: u32::MAX,
         ..numbered_destination(1)
     };
     let cases = [
         (
-            Command::SetService(unknown_scheduler),
+            IpvsCommand::SetService(unknown_scheduler),
             "cannot set service tcp 10.96.0.1:80: the kernel's module ip_vs_odd is missing",
         ),
         (
-            Command::DeleteService(key),
+            IpvsCommand::DeleteService(key),
             "cannot delete service tcp 10.96.0.1:80: there is no such service",
         ),
         (
-            Command::SetDestination(key, numbered_destination(1)),
+            IpvsCommand::SetDestination(key, numbered_destination(1)),
             "cannot set destination 10.244.0.1:8080 of service tcp 10.96.0.1:80: there is no such service",
         ),
     ];
@@ -250,23 +269,23 @@ pub(crate) async fn an_error_names_operation_object_and_reason(ipvs: &Ipvs) {
         assert_eq!(error.to_string(), expected);
     }
     let error = ipvs.destinations(&key).await.expect_err("no service");
-    assert_eq!(error.reason(), Some(&Reason::NoSuchService));
+    assert_eq!(error.reason(), Some(&RefusalReason::NoSuchService));
 
-    let create = Command::CreateService(numbered_service(1));
+    let create = IpvsCommand::CreateService(numbered_service(1));
     ipvs.run(&create).await.expect("created");
     for d in [other_family, excessive_weight] {
-        let command = Command::CreateDestination(key, d);
+        let command = IpvsCommand::CreateDestination(key, d);
         let error = ipvs.run(&command).await.expect_err("refused");
-        assert_eq!(error.reason(), Some(&Reason::Invalid), "{error}");
+        assert_eq!(error.reason(), Some(&RefusalReason::Invalid), "{error}");
     }
     assert_eq!(ipvs.destinations(&key).await.expect("listed"), []);
     flush(ipvs).await;
 }
 
 pub(crate) async fn a_batch_reports_failed_commands_and_executes_the_others(ipvs: &Ipvs) {
-    let create = |range: std::ops::Range<u32>| -> Vec<Command> {
+    let create = |range: std::ops::Range<u32>| -> Vec<IpvsCommand> {
         range
-            .map(|n| Command::CreateService(numbered_service(n)))
+            .map(|n| IpvsCommand::CreateService(numbered_service(n)))
             .collect()
     };
     ipvs.run_all(&create(100..400)).await.expect("new ones");
@@ -280,7 +299,7 @@ pub(crate) async fn a_batch_reports_failed_commands_and_executes_the_others(ipvs
     for failure in &error.failures {
         assert_eq!(
             failure.error.reason(),
-            Some(&Reason::AlreadyExists),
+            Some(&RefusalReason::AlreadyExists),
             "{}",
             failure.error
         );
@@ -296,12 +315,16 @@ pub(crate) async fn a_timeout_of_zero_keeps_the_current_value(ipvs: &Ipvs) {
         udp: Duration::from_millis(16_500),
         ..Timeouts::default()
     };
-    ipvs.run(&Command::SetTimeouts(change)).await.expect("set");
+    ipvs.run(&IpvsCommand::SetTimeouts(change))
+        .await
+        .expect("set");
     let expected = Timeouts {
         udp: Duration::from_secs(17),
         ..before
     };
     assert_eq!(ipvs.timeouts().await.expect("read"), expected);
-    ipvs.run(&Command::SetTimeouts(before)).await.expect("set");
+    ipvs.run(&IpvsCommand::SetTimeouts(before))
+        .await
+        .expect("set");
     assert_eq!(ipvs.timeouts().await.expect("read"), before);
 }

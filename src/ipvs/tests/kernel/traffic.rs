@@ -6,33 +6,33 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use ipvs_rs::{
-    Command, Destination, Family, Persistence, Protocol, Scheduler, Service, ServiceFlags,
-    ServiceKey, Stats,
+    Family, IpvsCommand, IpvsDestination, IpvsStats, Persistence, Protocol, Scheduler,
+    ServiceFlags, ServiceKey, VirtualService,
 };
 
 use crate::network::{TestNetwork, VIP, eventually};
 
-fn service(protocol: Protocol, scheduler: Scheduler) -> Service {
-    Service::new((protocol, (VIP, 80).into()), scheduler)
+fn service(protocol: Protocol, scheduler: Scheduler) -> VirtualService {
+    VirtualService::new((protocol, (VIP, 80).into()), scheduler)
 }
 
 impl TestNetwork {
     /// Balances over both servers with these weights.
-    async fn configure_service(&self, service: Service, weights: [u32; 2]) -> ServiceKey {
+    async fn configure_service(&self, service: VirtualService, weights: [u32; 2]) -> ServiceKey {
         let key = service.key;
-        let mut commands = vec![Command::SetService(service)];
+        let mut commands = vec![IpvsCommand::SetService(service)];
         for (server, weight) in self.servers.iter().zip(weights) {
-            let destination = Destination {
+            let destination = IpvsDestination {
                 weight,
-                ..Destination::new(server.address)
+                ..IpvsDestination::new(server.address)
             };
-            commands.push(Command::SetDestination(key, destination));
+            commands.push(IpvsCommand::SetDestination(key, destination));
         }
         self.ipvs.run_all(&commands).await.expect("programmed");
         key
     }
 
-    async fn stats(&self, key: &ServiceKey) -> Stats {
+    async fn stats(&self, key: &ServiceKey) -> IpvsStats {
         let entry = self.ipvs.service(key).await.expect("read");
         entry.expect("it exists").stats
     }
@@ -70,7 +70,7 @@ async fn connections_are_balanced_by_weight_and_counted() {
         assert_eq!(entry.active_connections + entry.inactive_connections, 5);
     }
 
-    let zero = Command::Zero(Some(key));
+    let zero = IpvsCommand::Zero(Some(key));
     network.ipvs.run(&zero).await.expect("zeroed");
     assert_eq!(network.stats(&key).await.connections, 0);
 
@@ -88,7 +88,7 @@ async fn connections_are_balanced_by_weight_and_counted() {
 #[tokio::test]
 async fn a_persistent_client_stays_with_its_server() {
     let network = TestNetwork::new().await;
-    let persistent = Service {
+    let persistent = VirtualService {
         persistence: Some(Persistence::new(Family::V4, Duration::from_secs(100))),
         ..service(Protocol::Tcp, Scheduler::RR)
     };
@@ -110,7 +110,7 @@ async fn datagrams_of_one_socket_go_to_one_server_unless_scheduled_separately() 
     let [a, b] = network.datagram_counts_once_total_is(10).await;
     assert!((a, b) == (10, 0) || (a, b) == (0, 10), "{a}, {b}");
 
-    let one_packet = Service {
+    let one_packet = VirtualService {
         flags: ServiceFlags::ONE_PACKET,
         ..service(Protocol::Udp, Scheduler::RR)
     };
@@ -128,7 +128,7 @@ async fn marked_packets_are_balanced_whatever_their_port() {
         mark: NonZeroU32::new(0x0102).expect("not zero"),
     };
     network
-        .configure_service(Service::new(key, Scheduler::RR), [1, 1])
+        .configure_service(VirtualService::new(key, Scheduler::RR), [1, 1])
         .await;
     network.director.nft("add table ip t");
     network
@@ -147,12 +147,12 @@ async fn a_full_destination_gets_no_new_connections() {
     let key = network
         .configure_service(service(Protocol::Tcp, Scheduler::RR), [1, 1])
         .await;
-    let limited = Destination {
+    let limited = IpvsDestination {
         upper_threshold: 2,
         lower_threshold: 1,
-        ..Destination::new(network.servers[0].address)
+        ..IpvsDestination::new(network.servers[0].address)
     };
-    let limit = Command::UpdateDestination(key, limited);
+    let limit = IpvsCommand::UpdateDestination(key, limited);
     network.ipvs.run(&limit).await.expect("limited");
     let answers = network.responding_servers(80, 10);
     assert_eq!(count(&answers, '1'), 2, "{answers}");

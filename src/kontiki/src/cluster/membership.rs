@@ -9,7 +9,7 @@ use kontiki_pki::files::{self, ReadableBy};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterSettings;
-use crate::config::{Config, Options};
+use crate::config::{KontikiConfig, Options};
 
 /// The format version that this program writes.
 const VERSION: u32 = 1;
@@ -108,7 +108,7 @@ impl MembershipRecord {
     ///
     /// # Errors
     /// The record cannot be read or written.
-    pub(crate) fn persist_added_ip_family(config: &Config) -> Result<()> {
+    pub(crate) fn persist_added_ip_family(config: &KontikiConfig) -> Result<()> {
         let Some(mut record) = MembershipRecord::read(&config.data_dir)? else {
             return Ok(());
         };
@@ -141,7 +141,7 @@ impl MembershipRecord {
     pub(crate) fn check_options_match_cluster_settings(
         &self,
         options: &Options,
-        config: &Config,
+        config: &KontikiConfig,
     ) -> Result<()> {
         let Some(settings) = self.immutable_settings() else {
             return Ok(());
@@ -165,8 +165,8 @@ mod tests {
     use super::*;
     use crate::host_facts::HostFacts;
 
-    fn resolve(options: &Options) -> Config {
-        Config::resolve(options.clone(), &HostFacts::fake()).expect("valid")
+    fn resolve(options: &Options) -> KontikiConfig {
+        KontikiConfig::resolve(options.clone(), &HostFacts::fake()).expect("valid")
     }
 
     #[test]

@@ -9,7 +9,7 @@ use kontiki_join::kubeadm::{ClusterConfiguration, PodNetworkOptions};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::config::{Config, NODE_PORT_RANGE_DEFAULT, Options};
+use crate::config::{KontikiConfig, NODE_PORT_RANGE_DEFAULT, Options};
 
 /// The settings, with the names of the options in the configuration file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +61,7 @@ impl From<&ClusterSettings> for ClusterConfiguration {
 
 impl ClusterSettings {
     /// The settings of a configuration.
-    pub(crate) fn of(config: &Config) -> ClusterSettings {
+    pub(crate) fn of(config: &KontikiConfig) -> ClusterSettings {
         let (first, last) = config.node_port_range;
         ClusterSettings {
             service_cluster_ip_range: config.service_cidr,
@@ -89,7 +89,7 @@ impl ClusterSettings {
     }
 
     /// These settings with the ranges of the configuration, if they only add a second family.
-    pub(crate) fn with_added_ip_family(&self, config: &Config) -> ClusterSettings {
+    pub(crate) fn with_added_ip_family(&self, config: &KontikiConfig) -> ClusterSettings {
         let mut settings = self.clone();
         if config
             .service_cidr
@@ -112,7 +112,7 @@ impl ClusterSettings {
     }
 
     /// The settings that the options set explicitly, with the values of the resolved `config`.
-    pub(crate) fn explicitly_set(options: &Options, config: &Config) -> Map<String, Value> {
+    pub(crate) fn explicitly_set(options: &Options, config: &KontikiConfig) -> Map<String, Value> {
         let is_set = [
             (
                 "serviceClusterIpRange",
@@ -179,8 +179,8 @@ mod tests {
     use super::*;
     use crate::host_facts::HostFacts;
 
-    fn resolve(options: &Options) -> Config {
-        Config::resolve(options.clone(), &HostFacts::fake()).expect("valid")
+    fn resolve(options: &Options) -> KontikiConfig {
+        KontikiConfig::resolve(options.clone(), &HostFacts::fake()).expect("valid")
     }
 
     #[test]

@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use kontiki_base::{DualStack, HasIpFamily, IpFamily, ip};
 use kontiki_machine::options::{DEFAULT_POD_RANGES, DEFAULT_SERVICE_RANGES};
 
-use super::{Config, Options};
+use super::{KontikiConfig, Options};
 use crate::host_facts::HostFacts;
 
 const SERVICE_FLAG: &str = "--service-cluster-ip-range";
@@ -136,7 +136,7 @@ fn node_ips(
     Ok(DualStack::new(primary, secondary.or(other)))
 }
 
-impl Config {
+impl KontikiConfig {
     /// The node's addresses.
     pub(crate) fn node_ips(&self) -> DualStack<IpAddr> {
         DualStack::new(self.node_ip, self.secondary_node_ip)
@@ -189,14 +189,14 @@ impl Config {
 mod tests {
     use super::*;
 
-    fn resolve(yaml: &str, networks: &[&str]) -> Result<Config> {
+    fn resolve(yaml: &str, networks: &[&str]) -> Result<KontikiConfig> {
         let networks: Vec<IpNet> = networks.iter().map(|n| n.parse().expect(n)).collect();
         let host = HostFacts {
             addresses: networks.iter().map(IpNet::addr).collect(),
             networks,
             ..HostFacts::fake()
         };
-        Config::resolve(Options::parse(yaml)?, &host)
+        KontikiConfig::resolve(Options::parse(yaml)?, &host)
     }
 
     const DUAL_STACK_NETWORKS: [&str; 2] = ["192.0.2.1/24", "2001:db8::1/64"];

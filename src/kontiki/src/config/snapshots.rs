@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use kontiki_backup::{BucketOptions, Destination};
+use kontiki_backup::{BackupDestination, BucketOptions};
 use kontiki_cli::duration;
 use kontiki_machine::Options;
 
@@ -65,8 +65,8 @@ impl SnapshotConfig {
     ///
     /// # Errors
     /// The directory or bucket cannot be opened.
-    pub(crate) fn open_destination(&self) -> Result<Destination> {
-        Ok(Destination::open(&self.destination, &self.bucket)?)
+    pub(crate) fn open_destination(&self) -> Result<BackupDestination> {
+        Ok(BackupDestination::open(&self.destination, &self.bucket)?)
     }
 }
 

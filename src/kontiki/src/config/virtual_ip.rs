@@ -4,13 +4,13 @@ use std::net::Ipv4Addr;
 
 use anyhow::{Result, bail};
 
-use super::Config;
+use super::KontikiConfig;
 
 /// Checks that a master with this configuration can hold the virtual IP.
 ///
 /// # Errors
 /// The address is in use for another purpose, or the API server does not listen on it.
-pub(super) fn check(config: &Config) -> Result<()> {
+pub(super) fn check(config: &KontikiConfig) -> Result<()> {
     let Some(ip) = config.api_virtual_ip else {
         return Ok(());
     };

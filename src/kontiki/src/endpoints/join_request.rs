@@ -213,7 +213,7 @@ fn is_supported_skew(a: &str, b: &str) -> bool {
 pub(super) mod tests {
     use std::time::Duration;
 
-    use kontiki_raft::{Member, Role};
+    use kontiki_raft::{Member, MemberRole};
     use serde_json::json;
 
     use super::*;
@@ -235,7 +235,7 @@ pub(super) mod tests {
                 name: format!("m{n}"),
                 address: format!("192.0.2.{n}:2380"),
             },
-            role: Role::Voter,
+            role: MemberRole::Voter,
             leader: n == 1,
             lag: healthy.then_some(0),
             last_contact: Some(Duration::from_millis(20)),

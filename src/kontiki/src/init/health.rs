@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
-use kontiki_client::{Config as RemoteConfig, Kubeconfig, RestClient};
-use kontiki_machine::Role;
+use kontiki_client::{Kubeconfig, RestClient, RestClientConfig};
+use kontiki_machine::MachineRole;
 use kontiki_os::console::{self, Console};
 use serde::Deserialize;
 
 use crate::agent::JoinedWorker;
 use crate::certificates::local_url;
-use crate::config::{self, Config};
+use crate::config::{self, KontikiConfig};
 use crate::host_facts::HostFacts;
 
 /// Poll intervals until the node is ready, and after that.
@@ -40,7 +40,7 @@ struct Condition {
 }
 
 /// Updates the console until the process exits.
-pub(super) async fn poll_readiness(role: Role, console: &Console) -> Infallible {
+pub(super) async fn poll_readiness(role: MachineRole, console: &Console) -> Infallible {
     let mut remote = None;
     loop {
         let is_ready = match check(role, &mut remote).await {
@@ -69,7 +69,7 @@ pub(super) async fn poll_readiness(role: Role, console: &Console) -> Infallible 
 ///
 /// # Errors
 /// The reason why the node is not ready.
-async fn check(role: Role, remote: &mut Option<(RestClient, String)>) -> Result<()> {
+async fn check(role: MachineRole, remote: &mut Option<(RestClient, String)>) -> Result<()> {
     let (api, node) = match remote {
         Some(connected) => connected,
         none => {
@@ -77,7 +77,7 @@ async fn check(role: Role, remote: &mut Option<(RestClient, String)>) -> Result<
             let options = config::merge_config_file(config::Options::default(), None)?;
             // The addresses of the pod bridge do not count as addresses of the host.
             let host = HostFacts::read(options.pod_bridge.as_deref()).await;
-            let config = Config::resolve(options, &host)?;
+            let config = KontikiConfig::resolve(options, &host)?;
             none.insert((connect(role, &config)?, config.node_name))
         }
     };
@@ -100,13 +100,13 @@ async fn check(role: Role, remote: &mut Option<(RestClient, String)>) -> Result<
     }
 }
 
-fn connect(role: Role, config: &Config) -> Result<RestClient> {
+fn connect(role: MachineRole, config: &KontikiConfig) -> Result<RestClient> {
     if role.is_master() {
         let path = config.config_dir.join("admin.kubeconfig");
         if !path.exists() {
             bail!("the master is starting");
         }
-        let remote = RemoteConfig {
+        let remote = RestClientConfig {
             masters: vec![local_url(config)],
             ..Kubeconfig::read(&path)?.into()
         };

@@ -203,7 +203,7 @@ impl api::MachineControl for MachineApi {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_machine::Role;
+    use kontiki_machine::MachineRole;
     use kontiki_machine::config::{ClusterConfig, KeyPair};
     use kontiki_os::api::MachineControl as _;
     use kontiki_pki::Ca;
@@ -233,9 +233,10 @@ mod tests {
         };
         let refused = |ca: &Ca| api.bootstrap(init(ca)).expect_err("refused");
         assert!(refused(&ca).contains("not found its machine config"));
-        api.set_config(&machine_config(Role::Worker), &tasks).await;
+        api.set_config(&machine_config(MachineRole::Worker), &tasks)
+            .await;
         assert!(refused(&ca).contains("this machine is a worker"));
-        let master = machine_config(Role::Master);
+        let master = machine_config(MachineRole::Master);
         api.set_config(&master, &tasks).await;
         assert!(refused(&other).contains("is not the pin"));
         // The master waits to join until it is bootstrapped. Then it runs `kontiki server`, the command of a master, which creates the

@@ -9,14 +9,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use kontiki_api::Reason;
-use kontiki_client::{Config as RemoteConfig, RestClient};
+use kontiki_client::{RestClient, RestClientConfig};
 use kontiki_pki::{BootstrapToken, ClusterKeys};
 use kontiki_reconcile::CallError;
 
 use super::{JoinTarget, check_port_is_free, waiting, with_cluster_settings};
 use crate::certificates::pki_dir;
 use crate::cluster::{self, ClusterSettings, DiskState, MembershipRecord, MembershipStage};
-use crate::config::{Config, Options};
+use crate::config::{KontikiConfig, Options};
 use crate::endpoints::{Feature, JoinRequest, JoinResponse};
 use crate::version::VERSION;
 
@@ -28,7 +28,11 @@ const REPLACE_TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// The cluster refuses, or has another CA; the disk is left unchanged.
-pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) -> Result<Config> {
+pub(crate) async fn join(
+    target: &JoinTarget,
+    options: Options,
+    config: KontikiConfig,
+) -> Result<KontikiConfig> {
     let disk = DiskState::read(&config)?;
     if let Some(node) = disk
         .membership
@@ -91,7 +95,11 @@ pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) 
 }
 
 /// Checks that a master which has joined already belongs to the target cluster.
-fn check_same_cluster(target: &JoinTarget, disk: &DiskState, config: Config) -> Result<Config> {
+fn check_same_cluster(
+    target: &JoinTarget,
+    disk: &DiskState,
+    config: KontikiConfig,
+) -> Result<KontikiConfig> {
     // If the keys are missing, opening the store reports the remedy.
     if let Some(pki) = &disk.pki
         && !target.matches_ca(pki.ca().cert_pem())?
@@ -108,7 +116,7 @@ fn check_same_cluster(target: &JoinTarget, disk: &DiskState, config: Config) -> 
 }
 
 /// Refuses to overwrite the keys of another cluster, unless an interrupted join has left them.
-fn check_keys(target: &JoinTarget, disk: &DiskState, config: &Config) -> Result<()> {
+fn check_keys(target: &JoinTarget, disk: &DiskState, config: &KontikiConfig) -> Result<()> {
     let is_interrupted_join = matches!(disk.stage(), Some(MembershipStage::Joining { .. }));
     let dir = pki_dir(config);
     let ca = kontiki_pki::files::read(&dir.join("ca.crt"))?;
@@ -131,11 +139,11 @@ async fn request_keys(
     ca_pem: &str,
     request: &JoinRequest,
 ) -> Result<JoinResponse> {
-    let remote = RestClient::new(&RemoteConfig {
+    let remote = RestClient::new(&RestClientConfig {
         masters: target.masters.clone(),
         ca_pem: ca_pem.to_owned(),
         token: target.token.as_ref().map(BootstrapToken::text),
-        ..RemoteConfig::default()
+        ..RestClientConfig::default()
     })?;
     let body = Bytes::from(serde_json::to_vec(request)?);
     let deadline = tokio::time::Instant::now() + REPLACE_TIMEOUT;
@@ -170,7 +178,7 @@ async fn request_keys(
 
 /// Writes the membership record first, so that the next start can continue from here.
 fn write_membership_and_keys(
-    config: &Config,
+    config: &KontikiConfig,
     disk: &DiskState,
     response: JoinResponse,
     keys: &ClusterKeys,

@@ -17,7 +17,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use super::JoinTarget;
-use crate::config::Config;
+use crate::config::KontikiConfig;
 
 const RETRY_DELAY_INITIAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
@@ -28,7 +28,10 @@ const CONNECTIONS_MAX: usize = 16;
 ///
 /// # Errors
 /// The port is in use, or the master belongs to another cluster.
-pub(super) async fn wait_for_cluster_ca(target: &JoinTarget, config: &Config) -> Result<String> {
+pub(super) async fn wait_for_cluster_ca(
+    target: &JoinTarget,
+    config: &KontikiConfig,
+) -> Result<String> {
     let address = SocketAddr::new(config.bind_address, config.secure_port);
     let listener = TcpListener::bind(address)
         .await

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kontiki_api::Reason;
-use kontiki_client::{Config as RemoteConfig, RestClient};
+use kontiki_client::{RestClient, RestClientConfig};
 use kontiki_join::certificate::{self, Purpose};
 use kontiki_join::preflight::{self, PreflightError};
 use kontiki_pki::files::ReadableBy;
@@ -20,7 +20,7 @@ use super::{JoinTarget, check_port_is_free, with_cluster_settings};
 use crate::agent::{self, JoinedWorker};
 use crate::certificates::node_identity;
 use crate::cluster::{ClusterSettings, DiskState, MembershipRecord, MembershipStage};
-use crate::config::{Config, Options};
+use crate::config::{KontikiConfig, Options};
 use crate::version::VERSION;
 
 /// How long an administrator may take to approve the certificate, if the cluster does not approve nodes automatically.
@@ -31,7 +31,11 @@ const APPROVAL_TIMEOUT: Duration = Duration::from_secs(300);
 ///
 /// # Errors
 /// The cluster refuses, or has another CA; the disk is left unchanged.
-pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) -> Result<Config> {
+pub(crate) async fn join(
+    target: &JoinTarget,
+    options: Options,
+    config: KontikiConfig,
+) -> Result<KontikiConfig> {
     if let Some(joined) = JoinedWorker::read(&config)? {
         check_cluster(target, &joined.ca_pem, &config)?;
         if joined.has_valid_certificate() {
@@ -44,12 +48,12 @@ pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) 
     }
     check_port_is_free(config.bind_address, config.kubelet_port, "a kubelet")?;
     let ca_pem = target.discover_ca().await?;
-    let remote = RestClient::new(&RemoteConfig {
+    let remote = RestClient::new(&RestClientConfig {
         masters: target.masters.clone(),
         ca_pem: ca_pem.clone(),
         identity: target.identity.clone(),
         token: target.token.as_ref().map(BootstrapToken::text),
-        ..RemoteConfig::default()
+        ..RestClientConfig::default()
     })?;
     let client = Client::new(Arc::new(remote.clone()), "kontiki");
     let settings = match preflight::run(&remote, &client, VERSION).await {
@@ -83,7 +87,7 @@ pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) 
 }
 
 /// Refuses if this machine is a worker of another cluster: its CA does not match the pins (hashes of the CA's public key) of the target.
-fn check_cluster(target: &JoinTarget, ca_pem: &str, config: &Config) -> Result<()> {
+fn check_cluster(target: &JoinTarget, ca_pem: &str, config: &KontikiConfig) -> Result<()> {
     if !target.matches_ca(ca_pem)? {
         bail!(
             "{} holds a worker of another cluster, whose CA has pin {}: remove it with `kontiki leave`, or, if that cluster is gone, \
@@ -96,7 +100,7 @@ fn check_cluster(target: &JoinTarget, ca_pem: &str, config: &Config) -> Result<(
 }
 
 /// Refuses if the disk belongs to a master, or has the CA of another cluster.
-fn check_disk(target: &JoinTarget, config: &Config) -> Result<()> {
+fn check_disk(target: &JoinTarget, config: &KontikiConfig) -> Result<()> {
     let disk = DiskState::read(config)?;
     let is_member = matches!(
         disk.stage(),
@@ -118,7 +122,7 @@ fn check_disk(target: &JoinTarget, config: &Config) -> Result<()> {
 
 /// Writes the certificates, and then the membership record.
 fn write(
-    config: &Config,
+    config: &KontikiConfig,
     ca_pem: &str,
     identity: &Identity,
     target: &JoinTarget,

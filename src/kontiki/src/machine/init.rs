@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use anyhow::{Result, bail};
 use kontiki_machine::config::{ApiConfig, ClusterConfig, InitConfig, KeyPair};
-use kontiki_machine::{MachineConfig, Role};
+use kontiki_machine::{MachineConfig, MachineRole};
 use kontiki_pki::files::ReadableBy;
 use kontiki_pki::{BootstrapToken, Ca, CertificateProfile, Identity, Lifetime, files, kubeconfig};
 use serde_json::{Value, json};
@@ -85,7 +85,7 @@ impl Secrets {
                 init: Some(init),
                 ..ClusterConfig::default()
             },
-            ..MachineConfig::new(Role::Master)
+            ..MachineConfig::new(MachineRole::Master)
         }
     }
 
@@ -96,9 +96,9 @@ impl Secrets {
         pods_on_masters: bool,
     ) -> Result<[MachineConfig; 2]> {
         let master = if pods_on_masters {
-            Role::MasterWorker
+            MachineRole::MasterWorker
         } else {
-            Role::Master
+            MachineRole::Master
         };
         let pin = self.ca.public_key_pin()?;
         let config = |role, token: &BootstrapToken| MachineConfig {
@@ -117,7 +117,7 @@ impl Secrets {
         };
         Ok([
             config(master, &self.master_token),
-            config(Role::Worker, &self.worker_token),
+            config(MachineRole::Worker, &self.worker_token),
         ])
     }
 
@@ -230,7 +230,7 @@ pub(super) mod tests {
         assert_eq!(master.cluster.ca_pin, worker.cluster.ca_pin);
         assert_eq!(
             (master.role, worker.role),
-            (Role::MasterWorker, Role::Worker)
+            (MachineRole::MasterWorker, MachineRole::Worker)
         );
         // The secrets of a cluster are not overwritten.
         let e = run_machine_init(dir.path(), false).expect_err("there already");

@@ -4,17 +4,17 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, anyhow};
-use kontiki_cli::token::{self, Role, TokenSpec};
+use kontiki_cli::token::{self, JoinRole, TokenSpec};
 use kontiki_pki::files::{self, ReadableBy};
 use serde_json::Value;
 
 use super::init::TERRAFORM_VARIABLES_FILE;
 use crate::cluster_access::ClusterAccess;
 
-/// The variables with the tokens, and their roles. `Role::Server` is the role of masters.
-const TOKENS: [(&str, Role); 2] = [
-    ("master_token", Role::Server),
-    ("worker_token", Role::Worker),
+/// The variables with the tokens, and their roles. `JoinRole::Server` is the role of masters.
+const TOKENS: [(&str, JoinRole); 2] = [
+    ("master_token", JoinRole::Server),
+    ("worker_token", JoinRole::Worker),
 ];
 
 /// Options of `machine renew`.

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::{KeysAndSettingsSection, open_snapshot, transfer};
 use crate::cluster::{self, ClusterSettings, MembershipRecord, MembershipStage};
-use crate::config::{Config, Options};
+use crate::config::{KontikiConfig, Options};
 use crate::{args, certificates};
 
 /// How long `/readyz` may take to answer.
@@ -26,7 +26,7 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) async fn restore(
     args: &args::SnapshotRestoreArgs,
     options: &Options,
-    config: &Config,
+    config: &KontikiConfig,
 ) -> Result<()> {
     let store = cluster::store_path(config);
     ensure_cluster_is_down(config).await?;
@@ -98,7 +98,7 @@ pub(crate) async fn restore(
 }
 
 /// Refuses if the cluster of the admin kubeconfig is ready.
-async fn ensure_cluster_is_down(config: &Config) -> Result<()> {
+async fn ensure_cluster_is_down(config: &KontikiConfig) -> Result<()> {
     let path = config.config_dir.join("admin.kubeconfig");
     if !path.exists() {
         return Ok(());

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use futures::StreamExt;
-use kontiki_backup::{Destination, SnapshotName, retention, schedule};
+use kontiki_backup::{BackupDestination, SnapshotName, retention, schedule};
 use kontiki_base::{Metrics, Tasks};
 use kontiki_raft::Leadership;
 use prometheus_client::metrics::counter::Counter;
@@ -60,7 +60,7 @@ impl SnapshotMetrics {
 struct SnapshotSchedule {
     config: SnapshotConfig,
     interval: Duration,
-    destination: Destination,
+    destination: BackupDestination,
     source: Arc<SnapshotSource>,
     leadership: watch::Receiver<Leadership>,
     metrics: SnapshotMetrics,

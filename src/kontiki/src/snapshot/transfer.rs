@@ -19,7 +19,7 @@ pub(super) async fn copy(
     mut chunks: BoxStream<'static, io::Result<Bytes>>,
     upload: &mut Upload,
 ) -> Result<()> {
-    let mut progress = Progress::new();
+    let mut progress = TransferProgress::new();
     while let Some(chunk) = chunks.next().await {
         let chunk = chunk.context("the snapshot transfer was interrupted")?;
         progress.add(chunk.len());
@@ -62,16 +62,16 @@ where
 }
 
 /// The progress of a transfer on stderr.
-struct Progress {
+struct TransferProgress {
     bytes: u64,
     /// `None` if stderr is not a terminal.
     last_shown: Option<Instant>,
 }
 
-impl Progress {
-    fn new() -> Progress {
+impl TransferProgress {
+    fn new() -> TransferProgress {
         use io::IsTerminal;
-        Progress {
+        TransferProgress {
             bytes: 0,
             last_shown: io::stderr().is_terminal().then(Instant::now),
         }

@@ -23,7 +23,7 @@ const RENEWALS_PER_ANNOUNCEMENT: u32 = 60;
 
 /// The claim of this master to the address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Claim {
+pub(super) enum VirtualIpClaim {
     /// The master has no claim.
     None,
     /// This many probes were not answered.
@@ -36,7 +36,7 @@ pub(super) enum Claim {
 
 /// The next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum VirtualIpStep {
     /// Do nothing.
     Wait,
     /// Remove the address.
@@ -52,15 +52,19 @@ pub(super) enum Step {
 }
 
 /// Returns the next step, given whether this master is the leader.
-pub(super) fn next_step(leads: bool, claim: Claim) -> Step {
+pub(super) fn next_step(leads: bool, claim: VirtualIpClaim) -> VirtualIpStep {
     match claim {
-        Claim::Held { .. } if !leads => Step::Release,
-        _ if !leads => Step::Wait,
-        Claim::Unanswered { probes } if probes >= UNANSWERED_PROBES => Step::Acquire,
-        Claim::None | Claim::Unanswered { .. } | Claim::Answered { .. } => Step::Probe,
-        Claim::Held { renewals } => match (renewals + 1) % RENEWALS_PER_ANNOUNCEMENT {
-            0 => Step::CheckDuplicate,
-            n => Step::Renew {
+        VirtualIpClaim::Held { .. } if !leads => VirtualIpStep::Release,
+        _ if !leads => VirtualIpStep::Wait,
+        VirtualIpClaim::Unanswered { probes } if probes >= UNANSWERED_PROBES => {
+            VirtualIpStep::Acquire
+        }
+        VirtualIpClaim::None
+        | VirtualIpClaim::Unanswered { .. }
+        | VirtualIpClaim::Answered { .. } => VirtualIpStep::Probe,
+        VirtualIpClaim::Held { renewals } => match (renewals + 1) % RENEWALS_PER_ANNOUNCEMENT {
+            0 => VirtualIpStep::CheckDuplicate,
+            n => VirtualIpStep::Renew {
                 announce: n == 1 || renewals < ANNOUNCED_RENEWALS,
             },
         },
@@ -68,38 +72,42 @@ pub(super) fn next_step(leads: bool, claim: Claim) -> Step {
 }
 
 /// The time until the next step; `None` if there is no step until the leadership changes.
-pub(super) fn delay_until_next_step(leads: bool, claim: Claim) -> Option<Duration> {
+pub(super) fn delay_until_next_step(leads: bool, claim: VirtualIpClaim) -> Option<Duration> {
     leads.then_some(match claim {
-        Claim::Unanswered { .. } => Duration::ZERO,
-        Claim::Answered { probes, .. } if probes < HANDOVER_PROBES_MAX => HANDOVER_INTERVAL,
-        Claim::None | Claim::Answered { .. } => RETRY_INTERVAL,
-        Claim::Held { .. } => RENEWAL_INTERVAL,
+        VirtualIpClaim::Unanswered { .. } => Duration::ZERO,
+        VirtualIpClaim::Answered { probes, .. } if probes < HANDOVER_PROBES_MAX => {
+            HANDOVER_INTERVAL
+        }
+        VirtualIpClaim::None | VirtualIpClaim::Answered { .. } => RETRY_INTERVAL,
+        VirtualIpClaim::Held { .. } => RENEWAL_INTERVAL,
     })
 }
 
-impl Claim {
+impl VirtualIpClaim {
     /// Whether this master holds the address.
     pub(super) fn is_held(self) -> bool {
-        matches!(self, Claim::Held { .. })
+        matches!(self, VirtualIpClaim::Held { .. })
     }
 
     /// The claim after another probe.
-    pub(super) fn after_probe(self, answer: Option<Mac>) -> Claim {
+    pub(super) fn after_probe(self, answer: Option<Mac>) -> VirtualIpClaim {
         match (answer, self) {
-            (None, Claim::Unanswered { probes }) => Claim::Unanswered { probes: probes + 1 },
-            (None, _) => Claim::Unanswered { probes: 1 },
-            (Some(owner), Claim::Answered { probes, .. }) => Claim::Answered {
+            (None, VirtualIpClaim::Unanswered { probes }) => {
+                VirtualIpClaim::Unanswered { probes: probes + 1 }
+            }
+            (None, _) => VirtualIpClaim::Unanswered { probes: 1 },
+            (Some(owner), VirtualIpClaim::Answered { probes, .. }) => VirtualIpClaim::Answered {
                 owner,
                 probes: probes.saturating_add(1),
             },
-            (Some(owner), _) => Claim::Answered { owner, probes: 1 },
+            (Some(owner), _) => VirtualIpClaim::Answered { owner, probes: 1 },
         }
     }
 
     /// The claim after another renewal.
-    pub(super) fn after_renewal(self) -> Claim {
+    pub(super) fn after_renewal(self) -> VirtualIpClaim {
         match self {
-            Claim::Held { renewals } => Claim::Held {
+            VirtualIpClaim::Held { renewals } => VirtualIpClaim::Held {
                 renewals: renewals.wrapping_add(1),
             },
             other => other,
@@ -109,7 +117,9 @@ impl Claim {
     /// Returns the MAC address of an unrelated machine that holds the address, only at the probe that confirms the conflict.
     pub(super) fn confirmed_conflict(self) -> Option<Mac> {
         match self {
-            Claim::Answered { owner, probes } if probes == HANDOVER_PROBES_MAX => Some(owner),
+            VirtualIpClaim::Answered { owner, probes } if probes == HANDOVER_PROBES_MAX => {
+                Some(owner)
+            }
             _ => None,
         }
     }
@@ -123,26 +133,26 @@ mod tests {
 
     #[test]
     fn only_the_leader_holds_the_address_and_only_if_it_is_free() {
-        let unanswered = |probes| Claim::Unanswered { probes };
-        let answered = |probes| Claim::Answered {
+        let unanswered = |probes| VirtualIpClaim::Unanswered { probes };
+        let answered = |probes| VirtualIpClaim::Answered {
             owner: OWNER,
             probes,
         };
-        let held = |renewals| Claim::Held { renewals };
-        let renew = |announce| Step::Renew { announce };
+        let held = |renewals| VirtualIpClaim::Held { renewals };
+        let renew = |announce| VirtualIpStep::Renew { announce };
         for (leads, claim, want) in [
-            (false, Claim::None, Step::Wait),
-            (false, unanswered(2), Step::Wait),
-            (false, answered(1), Step::Wait),
-            (false, held(7), Step::Release),
-            (true, Claim::None, Step::Probe),
-            (true, unanswered(1), Step::Probe),
-            (true, unanswered(2), Step::Acquire),
-            (true, answered(1), Step::Probe),
-            (true, answered(1000), Step::Probe),
+            (false, VirtualIpClaim::None, VirtualIpStep::Wait),
+            (false, unanswered(2), VirtualIpStep::Wait),
+            (false, answered(1), VirtualIpStep::Wait),
+            (false, held(7), VirtualIpStep::Release),
+            (true, VirtualIpClaim::None, VirtualIpStep::Probe),
+            (true, unanswered(1), VirtualIpStep::Probe),
+            (true, unanswered(2), VirtualIpStep::Acquire),
+            (true, answered(1), VirtualIpStep::Probe),
+            (true, answered(1000), VirtualIpStep::Probe),
             (true, held(0), renew(true)),
             (true, held(5), renew(false)),
-            (true, held(59), Step::CheckDuplicate),
+            (true, held(59), VirtualIpStep::CheckDuplicate),
             (true, held(60), renew(true)),
             (true, held(61), renew(false)),
         ] {
@@ -152,7 +162,7 @@ mod tests {
 
     #[test]
     fn a_neighbour_that_keeps_the_address_is_reported_once() {
-        let mut claim = Claim::None;
+        let mut claim = VirtualIpClaim::None;
         let mut waited = Duration::ZERO;
         let mut reported = Vec::new();
         for _ in 0..40 {
@@ -165,7 +175,7 @@ mod tests {
         assert!(reported[0] > Duration::from_secs(4), "{reported:?}");
         // An unanswered probe restarts the count.
         let claim = claim.after_probe(None);
-        assert_eq!(claim, Claim::Unanswered { probes: 1 });
+        assert_eq!(claim, VirtualIpClaim::Unanswered { probes: 1 });
         let again = claim.after_probe(Some(OWNER));
         assert_eq!(delay_until_next_step(true, again), Some(HANDOVER_INTERVAL));
         assert_eq!(delay_until_next_step(false, again), None);

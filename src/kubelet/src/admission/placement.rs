@@ -7,7 +7,7 @@ use kontiki_api::taints::{NO_EXECUTE, Taint, is_tolerated};
 use kontiki_reconcile::View;
 use serde::Deserialize;
 
-use crate::config::Config;
+use crate::config::KubeletConfig;
 use crate::machine_info::MachineInfo;
 use crate::node_status;
 use crate::pod::Pod;
@@ -36,7 +36,10 @@ impl View for NodePlacement {
 
 impl NodePlacement {
     /// The Node as the kubelet would register it.
-    pub(crate) fn as_at_registration(config: &Config, machine: &MachineInfo) -> NodePlacement {
+    pub(crate) fn as_at_registration(
+        config: &KubeletConfig,
+        machine: &MachineInfo,
+    ) -> NodePlacement {
         NodePlacement {
             metadata: ObjectMeta {
                 name: config.node_name.clone(),

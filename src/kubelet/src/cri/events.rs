@@ -8,7 +8,7 @@ use super::{Runtime, RuntimeError, call_error, containerd, v1};
 
 /// A change of a sandbox or container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum RuntimeChange {
     /// The sandbox or container was created.
     Created,
     /// The sandbox or container was started.
@@ -25,14 +25,14 @@ pub struct RuntimeEvent {
     /// The id of the sandbox or container.
     pub id: String,
     /// The kind of change.
-    pub change: Change,
+    pub change: RuntimeChange,
 }
 
-const TOPICS: [(&str, Change); 4] = [
-    ("/containers/create", Change::Created),
-    ("/tasks/start", Change::Started),
-    ("/tasks/exit", Change::Exited),
-    ("/containers/delete", Change::Removed),
+const TOPICS: [(&str, RuntimeChange); 4] = [
+    ("/containers/create", RuntimeChange::Created),
+    ("/tasks/start", RuntimeChange::Started),
+    ("/tasks/exit", RuntimeChange::Exited),
+    ("/containers/delete", RuntimeChange::Removed),
 ];
 
 impl Runtime {
@@ -72,7 +72,7 @@ impl Runtime {
 fn from_containerd_event(event: &containerd::Envelope) -> Option<RuntimeEvent> {
     let (_, change) = TOPICS.iter().find(|(topic, _)| *topic == event.topic)?;
     let body = &event.event.as_ref()?.value[..];
-    let id = if *change == Change::Exited {
+    let id = if *change == RuntimeChange::Exited {
         let exit = containerd::TaskExit::decode(body).ok()?;
         Some(exit.container_id).filter(|id| *id == exit.id)?
     } else {
@@ -86,10 +86,10 @@ fn from_containerd_event(event: &containerd::Envelope) -> Option<RuntimeEvent> {
 
 fn from_cri_event(event: v1::ContainerEventResponse) -> RuntimeEvent {
     let change = match event.container_event_type() {
-        v1::ContainerEventType::ContainerCreatedEvent => Change::Created,
-        v1::ContainerEventType::ContainerStartedEvent => Change::Started,
-        v1::ContainerEventType::ContainerStoppedEvent => Change::Exited,
-        v1::ContainerEventType::ContainerDeletedEvent => Change::Removed,
+        v1::ContainerEventType::ContainerCreatedEvent => RuntimeChange::Created,
+        v1::ContainerEventType::ContainerStartedEvent => RuntimeChange::Started,
+        v1::ContainerEventType::ContainerStoppedEvent => RuntimeChange::Exited,
+        v1::ContainerEventType::ContainerDeletedEvent => RuntimeChange::Removed,
     };
     RuntimeEvent {
         id: event.container_id,
@@ -119,7 +119,7 @@ mod tests {
         };
         let event = RuntimeEvent {
             id: "c".into(),
-            change: Change::Exited,
+            change: RuntimeChange::Exited,
         };
         assert_eq!((exit("c"), exit("probe")), (Some(event), None));
     }

@@ -135,14 +135,14 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::device_manager::Device;
+    use crate::device_manager::PluginDevice;
     use crate::pod::ContainerLifetime::{Init, LongRunning};
 
     /// `a` has no NUMA node, `b` and `c` are on node 0, `d` to `g` on node 1. `f` is assigned, and `g` is not healthy.
     fn pool() -> DevicePool {
         let device = |id: char| {
             let node = (id != 'a').then_some(u32::from(id >= 'd'));
-            let device = Device {
+            let device = PluginDevice {
                 is_healthy: id != 'g',
                 numa_nodes: NumaMask::of(node),
             };

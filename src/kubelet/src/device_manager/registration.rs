@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::v1beta1::registration_server::{Registration, RegistrationServer};
 use super::{
-    Device, DeviceManager, DevicePlugin, DeviceResource, PLUGIN_RESOURCES_MAX, PluginState,
+    DeviceManager, DevicePlugin, DeviceResource, PLUGIN_RESOURCES_MAX, PluginDevice, PluginState,
     v1beta1 as api,
 };
 use crate::grpc_server;
@@ -44,9 +44,9 @@ fn validate(name: &str, versions: &[String]) -> Result<(), String> {
     Ok(())
 }
 
-fn device(listed: api::Device) -> (String, Device) {
+fn device(listed: api::Device) -> (String, PluginDevice) {
     let nodes = listed.topology.unwrap_or_default().nodes;
-    let device = Device {
+    let device = PluginDevice {
         is_healthy: listed.health == HEALTHY,
         numa_nodes: NumaMask::of(nodes.iter().filter_map(|n| u32::try_from(n.id).ok())),
     };

@@ -58,7 +58,7 @@ impl ClaimRecord {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Checkpoint {
+struct DraCheckpoint {
     version: u32,
     claims: Vec<ClaimRecord>,
 }
@@ -81,7 +81,7 @@ pub(super) fn read(pod_dir: &Path) -> Result<Vec<ClaimRecord>, String> {
         }
         read => read.map_err(|e| failed(e.to_string()))?,
     };
-    let file: Checkpoint = serde_json::from_slice(&bytes).map_err(|e| failed(e.to_string()))?;
+    let file: DraCheckpoint = serde_json::from_slice(&bytes).map_err(|e| failed(e.to_string()))?;
     if file.version != FORMAT_VERSION {
         return Err(failed(format!(
             "unsupported checkpoint version {}",
@@ -100,7 +100,7 @@ pub(super) async fn write(pod_dir: PathBuf, claims: Vec<ClaimRecord>) -> Result<
         let version = FORMAT_VERSION;
         let new = pod_dir.join(format!("{FILE}.{:x}", rand::random::<u64>()));
         let mut file = File::create(&new)?;
-        let bytes = serde_json::to_vec(&Checkpoint { version, claims })?;
+        let bytes = serde_json::to_vec(&DraCheckpoint { version, claims })?;
         let written = file.write_all(&bytes).and_then(|()| file.sync_all());
         if let Err(e) = written.and_then(|()| fs::rename(&new, pod_dir.join(FILE))) {
             // A cleanup error is ignored so that the original error is reported.

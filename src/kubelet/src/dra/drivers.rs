@@ -34,7 +34,7 @@ pub(crate) enum DriverCheck {
     Driver(String),
 }
 
-struct Registration {
+struct DraRegistration {
     name: String,
     driver: DraDriver,
     registration_socket: PathBuf,
@@ -53,7 +53,7 @@ pub(crate) struct DraDrivers {
     client: Client,
     wiping_delay: Duration,
     /// The registrations, newest last. During a rolling update a driver has two.
-    registrations: Mutex<Vec<Registration>>,
+    registrations: Mutex<Vec<DraRegistration>>,
     absences: Mutex<HashMap<String, Absence>>,
     queue: WorkQueue<DriverCheck>,
     pub(crate) health: Arc<DeviceHealth>,
@@ -199,7 +199,7 @@ impl PluginHandler for DraDrivers {
         };
         let mut registrations = self.registrations.lock();
         registrations.retain(|r| r.registration_socket != plugin.registration_socket);
-        registrations.push(Registration {
+        registrations.push(DraRegistration {
             name: name.clone(),
             driver: DraDriver {
                 socket: plugin.endpoint,

@@ -54,7 +54,7 @@ pub fn has_storage_limits(pod: &Pod) -> bool {
 
 /// A limit that a pod exceeds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Violation {
+pub struct StorageLimitViolation {
     /// The name of the limit in upstream's metrics.
     pub signal: &'static str,
     /// Upstream's message.
@@ -67,7 +67,7 @@ pub fn violation(
     pod: &Pod,
     usage: &StorageUsage,
     has_dedicated_image_fs: bool,
-) -> Option<Violation> {
+) -> Option<StorageLimitViolation> {
     let exceeds = |used: DiskUsage, limit: Quantity| {
         i64::try_from(used.bytes).unwrap_or(i64::MAX) > limit.to_int_rounded_up()
     };
@@ -78,7 +78,7 @@ pub fn violation(
         if let Some(limit) =
             size_limit(volume).filter(|l| exceeds(usage_of(&usage.volumes, name), *l))
         {
-            return Some(Violation {
+            return Some(StorageLimitViolation {
                 signal: "emptydirfs.limit",
                 message: format!(
                     "Usage of EmptyDir volume \"{name}\" exceeds the limit \"{limit}\". "
@@ -87,7 +87,7 @@ pub fn violation(
         }
     }
     if let Some(limit) = storage_limit(pod).filter(|l| exceeds(usage.total(), *l)) {
-        return Some(Violation {
+        return Some(StorageLimitViolation {
             signal: "ephemeralpodfs.limit",
             message: format!(
                 "Pod ephemeral local storage usage exceeds the total limit of containers {limit}. "
@@ -104,7 +104,7 @@ pub fn violation(
     };
     pod.spec.containers.iter().find_map(|c| {
         let limit = c.resources.limit(EPHEMERAL_STORAGE)?;
-        exceeds(used(c), limit).then(|| Violation {
+        exceeds(used(c), limit).then(|| StorageLimitViolation {
             signal: "ephemeralcontainerfs.limit",
             message: format!(
                 "Container {} exceeded its local ephemeral storage limit \"{limit}\". ",

@@ -8,7 +8,7 @@ use crate::pod::Pod;
 
 /// A pod that can be evicted.
 #[derive(Clone, Debug)]
-pub struct Candidate {
+pub struct EvictionCandidate {
     /// The pod.
     pub pod: Arc<Pod>,
     /// The pod's usage of the starved resource, if known.
@@ -19,7 +19,7 @@ pub struct Candidate {
 
 /// Sorts pods in eviction order: pods whose usage exceeds their request first, then by priority, then by the excess. Requests are ignored
 /// for PIDs.
-pub fn rank(resource: StarvedResource, candidates: &mut [Candidate]) {
+pub fn rank(resource: StarvedResource, candidates: &mut [EvictionCandidate]) {
     candidates.sort_by_key(|c| {
         let usage = c.usage.unwrap_or(0);
         let exceeds = resource != StarvedResource::Pids && usage > c.request;
@@ -38,9 +38,9 @@ mod tests {
 
     use super::*;
 
-    fn candidate(name: &str, priority: i64, usage: Option<i64>, request: i64) -> Candidate {
+    fn candidate(name: &str, priority: i64, usage: Option<i64>, request: i64) -> EvictionCandidate {
         let pod = json!({"metadata": {"name": name}, "spec": {"priority": priority}});
-        Candidate {
+        EvictionCandidate {
             pod: Arc::new(serde_json::from_value(pod).expect("a pod")),
             usage,
             request,

@@ -18,7 +18,7 @@ use crate::fake_runtime::FakeRuntime;
 use crate::host_stats::FakeStats;
 use crate::testing::csi_driver::FakeDriver;
 use crate::testing::faults::{FaultyService, SeededFaults};
-use crate::{Config, Host, Kubelet, testing};
+use crate::{Host, Kubelet, KubeletConfig, testing};
 
 /// A kubelet with its own async runtime (the executor). Dropping the runtime simulates SIGKILL: each task ends where it waits, and cannot
 /// clean up.
@@ -32,7 +32,7 @@ pub(super) struct FaultyNode {
     kubelet: Option<KubeletProcess>,
     /// Runs the fakes.
     executor: tokio::runtime::Runtime,
-    pub(super) config: Config,
+    pub(super) config: KubeletConfig,
     pub(super) faults: SeededFaults,
     pub(super) api: FakeApi,
     pub(super) runtime: FakeRuntime,

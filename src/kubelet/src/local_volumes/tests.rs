@@ -19,7 +19,7 @@ struct TestNode {
     dir: tempfile::TempDir,
     api: FakeApi,
     cgroups: Arc<FakeCgroups>,
-    config: Config,
+    config: KubeletConfig,
     tasks: Tasks,
 }
 

@@ -36,7 +36,7 @@ pub struct LogOptions {
 
 /// A line of a log file.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Line<'a> {
+pub(crate) struct ContainerLogLine<'a> {
     pub(super) time: &'a str,
     pub(super) stream: LogStream,
     /// Whether the container's line ends here.
@@ -45,7 +45,7 @@ pub(crate) struct Line<'a> {
 }
 
 /// Parses a line without its newline; `None` if it is not in the format.
-pub(crate) fn parse(line: &[u8]) -> Option<Line<'_>> {
+pub(crate) fn parse(line: &[u8]) -> Option<ContainerLogLine<'_>> {
     let mut parts = line.splitn(4, |b| *b == b' ');
     let time = std::str::from_utf8(parts.next()?).ok()?;
     let stream = match parts.next()? {
@@ -59,7 +59,7 @@ pub(crate) fn parse(line: &[u8]) -> Option<Line<'_>> {
         b"P" => false,
         _ => return None,
     };
-    Some(Line {
+    Some(ContainerLogLine {
         time,
         stream,
         ends_line: full,

@@ -32,7 +32,7 @@ const LAST_WRITE_DELAY: Duration = Duration::from_millis(100);
 pub type IsContainerRunning = Box<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>;
 
 /// Reads the log of one container. It reads on demand, so a slow client costs one block.
-pub struct Reader {
+pub struct ContainerLogReader {
     path: PathBuf,
     file: File,
     formatter: Formatter,
@@ -50,7 +50,7 @@ struct FollowState {
     container_exited: bool,
 }
 
-impl Reader {
+impl ContainerLogReader {
     /// Opens a log.
     ///
     /// # Errors
@@ -59,7 +59,7 @@ impl Reader {
         path: &Path,
         options: LogOptions,
         is_running: IsContainerRunning,
-    ) -> io::Result<Reader> {
+    ) -> io::Result<ContainerLogReader> {
         // The watch starts before the file is opened, so that no later change is missed.
         let follow = options.follow.then(|| FollowState {
             is_running,
@@ -79,7 +79,7 @@ impl Reader {
             file.seek(SeekFrom::Start(start)).await?;
         }
         let formatter = Formatter::new(options);
-        Ok(Reader {
+        Ok(ContainerLogReader {
             path: path.to_owned(),
             file,
             formatter,
@@ -189,18 +189,18 @@ mod tests {
         f.write_all(line(text).as_bytes()).expect("written");
     }
 
-    async fn open(path: &Path, options: LogOptions, runs: &Arc<AtomicBool>) -> Reader {
+    async fn open(path: &Path, options: LogOptions, runs: &Arc<AtomicBool>) -> ContainerLogReader {
         let runs = runs.clone();
         let is_running: IsContainerRunning = Box::new(move || {
             let runs = runs.load(Ordering::SeqCst);
             Box::pin(async move { runs })
         });
-        Reader::open(path, options, is_running)
+        ContainerLogReader::open(path, options, is_running)
             .await
             .expect("opened")
     }
 
-    async fn next(r: &mut Reader) -> Option<String> {
+    async fn next(r: &mut ContainerLogReader) -> Option<String> {
         let read = tokio::time::timeout(LIMIT, r.next())
             .await
             .expect("in time")
@@ -228,7 +228,7 @@ mod tests {
         assert_eq!(next(&mut reader).await.as_deref(), Some("two\nthree\n"));
         assert_eq!(next(&mut reader).await, None);
         let nowhere = dir.path().join("1.log");
-        let missing = Reader::open(
+        let missing = ContainerLogReader::open(
             &nowhere,
             LogOptions::default(),
             Box::new(|| Box::pin(async { true })),

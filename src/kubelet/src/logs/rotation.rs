@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use kontiki_base::{Tasks, error_chain};
 
-use crate::config::Config;
+use crate::config::KubeletConfig;
 use crate::cri::{Runtime, RuntimeError, v1 as cri};
 use crate::labels::{CONTAINER_NAME_LABEL, POD_NAME_LABEL, POD_NAMESPACE_LABEL, POD_UID_LABEL};
 use crate::logs::pod_log_dir_name;
@@ -215,7 +215,12 @@ async fn rotate_all(
 }
 
 /// Rotates and removes logs periodically until the tasks are stopped.
-pub fn start_rotation(config: &Config, runtime: &Runtime, pods: Arc<dyn PodLister>, tasks: &Tasks) {
+pub fn start_rotation(
+    config: &KubeletConfig,
+    runtime: &Runtime,
+    pods: Arc<dyn PodLister>,
+    tasks: &Tasks,
+) {
     let (root, runtime, token) = (
         config.pod_logs_dir.clone(),
         runtime.clone(),

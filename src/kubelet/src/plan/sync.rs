@@ -6,13 +6,13 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kontiki_host::cgroups::CgroupLimits;
 
-use super::{Command, PlanInput, PodWorkerPlan};
+use super::{PlanInput, PodCommand, PodWorkerPlan};
 use crate::allocation::{ContainerResize, ResizeDiff, container_resize};
 use crate::container_config::hash;
 use crate::crash_backoff::{CrashBackoff, saturating_add};
 use crate::pod::resources::{higher_of_each_limit, pod_limits};
 use crate::pod::{Container, ContainerStatusView, Pod, RestartPolicy};
-use crate::pod_state::{Operation, PodSetupState, PodState, PodWorkerState};
+use crate::pod_state::{PodOperation, PodSetupState, PodState, PodWorkerState};
 use crate::restart_rounds;
 use crate::runtime_status::{
     ContainerState, ContainerStatus, PodRuntimeStatus, RestartReason, SandboxStatus,
@@ -25,7 +25,7 @@ const CONTAINERS_KEPT: u32 = 2;
 
 pub(super) fn sync_pod(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
     let PodSetupState::Ready { refreshed_at, .. } = input.state.setup else {
-        return plan.push_pod_command_when_due(input, Command::SetUp);
+        return plan.push_pod_command_when_due(input, PodCommand::SetUp);
     };
     refresh_volumes(input, plan, refreshed_at);
     let Some(sandbox) = input.observed().ready_sandbox() else {
@@ -72,7 +72,7 @@ pub(super) fn sync_pod(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
         {
             sync_container(input, plan, sandbox, c);
         }
-        let is_its_start = |command: &Command| matches!(command, Command::StartContainer { name, .. } if *name == c.name);
+        let is_its_start = |command: &PodCommand| matches!(command, PodCommand::StartContainer { name, .. } if *name == c.name);
         awaits_hook |= c.has_post_start_hook()
             && (input.is_starting(&c.name) || plan.commands.iter().any(is_its_start));
     }
@@ -137,7 +137,7 @@ fn refresh_volumes(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, refreshed_at
         || input
             .state
             .running_operations
-            .contains(&Operation::RefreshVolumes)
+            .contains(&PodOperation::RefreshVolumes)
     {
         return;
     }
@@ -145,20 +145,24 @@ fn refresh_volumes(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, refreshed_at
     if due > input.now {
         plan.wake_no_later_than(due);
     } else {
-        plan.commands.push(Command::RefreshVolumes);
+        plan.commands.push(PodCommand::RefreshVolumes);
     }
 }
 
 fn resize(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
     let limits = input.state.cgroup_limits.as_ref();
     let diff = ResizeDiff::new(input.pod, input.observed(), input.applied_resources, limits);
-    if !diff.needs_in_place_update() || input.state.running_operations.contains(&Operation::Resize)
+    if !diff.needs_in_place_update()
+        || input
+            .state
+            .running_operations
+            .contains(&PodOperation::Resize)
     {
         return;
     }
     match input.state.resize.failure {
         Some(f) if f.retry_at > input.now => plan.wake_no_later_than(f.retry_at),
-        _ => plan.commands.push(Command::Resize),
+        _ => plan.commands.push(PodCommand::Resize),
     }
 }
 
@@ -178,7 +182,7 @@ fn replace_sandbox(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
         Some(old) => old.attempt.checked_add(1),
     };
     if let Some(attempt) = attempt {
-        plan.push_pod_command_when_due(input, Command::CreateSandbox { attempt });
+        plan.push_pod_command_when_due(input, PodCommand::CreateSandbox { attempt });
     }
 }
 
@@ -202,15 +206,15 @@ fn remove_superseded(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, current: &
     // Containers in old sandboxes that are kept are removed too: one that was never started there reserves the name of its successor.
     obsolete.retain(|c| c.sandbox_id == current.id || in_use.contains(&*c.sandbox_id));
     for c in obsolete {
-        plan.push_unless_in_progress(input, Command::RemoveContainer { id: c.id.clone() });
+        plan.push_unless_in_progress(input, PodCommand::RemoveContainer { id: c.id.clone() });
     }
     let sandboxes = input.observed().sandboxes.iter();
     for old in sandboxes.filter(|s| s.id != current.id) {
         let id = old.id.clone();
         if !in_use.contains(&*id) {
-            plan.push_unless_in_progress(input, Command::RemoveSandbox { id });
+            plan.push_unless_in_progress(input, PodCommand::RemoveSandbox { id });
         } else if !input.state.runtime.released_sandboxes.contains(&id) {
-            plan.push_unless_in_progress(input, Command::ReleaseSandboxNetwork { id });
+            plan.push_unless_in_progress(input, PodCommand::ReleaseSandboxNetwork { id });
         }
     }
 }
@@ -322,8 +326,8 @@ fn start_ephemeral(
     let mut volumes = input.pod.spec.volumes.iter();
     if volumes.all(|v| !container.uses_volume(&v.name) || is_set_up(&v.name)) {
         start(input, plan, sandbox, container);
-    } else if !plan.commands.contains(&Command::SetUp) {
-        plan.push_pod_command_when_due(input, Command::SetUp);
+    } else if !plan.commands.contains(&PodCommand::SetUp) {
+        plan.push_pod_command_when_due(input, PodCommand::SetUp);
     }
 }
 
@@ -364,7 +368,7 @@ fn start(
     if latest.is_some_and(|s| s.state == ContainerState::Created) {
         return;
     }
-    plan.commands.push(Command::StartContainer {
+    plan.commands.push(PodCommand::StartContainer {
         name: container.name.clone(),
         attempt: next_attempt(input.pod, input.observed(), &container.name),
         sandbox_id: sandbox.id.clone(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-use super::{Command, PlanInput, PodWorkerPlan};
+use super::{PlanInput, PodCommand, PodWorkerPlan};
 use crate::crash_backoff::saturating_add;
 use crate::pod_state::PodSetupState;
 use crate::runtime_status::ContainerStatus;
@@ -30,7 +30,7 @@ pub(super) fn sync_terminating_pod(
         return;
     }
     if let Some(s) = input.observed().ready_sandbox() {
-        plan.push_pod_command_when_due(input, Command::StopSandbox { id: s.id.clone() });
+        plan.push_pod_command_when_due(input, PodCommand::StopSandbox { id: s.id.clone() });
     }
 }
 
@@ -44,7 +44,7 @@ pub(super) fn sync_terminated_pod(
         return;
     }
     if input.state.has_prepared_claims {
-        return plan.push_pod_command_when_due(input, Command::UnprepareClaims);
+        return plan.push_pod_command_when_due(input, PodCommand::UnprepareClaims);
     }
     let is_deleted = input.state.is_removed_from_api;
     if !is_deleted && !input.pod.metadata.is_deleting() {
@@ -53,14 +53,14 @@ pub(super) fn sync_terminated_pod(
             PodSetupState::RemovedExceptLogs | PodSetupState::Removed
         );
         if !is_released {
-            plan.push_pod_command_when_due(input, Command::CleanUp);
+            plan.push_pod_command_when_due(input, PodCommand::CleanUp);
         }
         // A sandbox that has died, or whose stop has failed, still has its address and host ports.
         let sandboxes = input.observed().sandboxes.iter();
         for s in sandboxes.filter(|s| !input.state.runtime.released_sandboxes.contains(&s.id)) {
             plan.push_unless_in_progress(
                 input,
-                Command::ReleaseSandboxNetwork { id: s.id.clone() },
+                PodCommand::ReleaseSandboxNetwork { id: s.id.clone() },
             );
         }
         return remove_evicted_containers(input, plan, since);
@@ -71,12 +71,12 @@ pub(super) fn sync_terminated_pod(
     }
     if !input.observed().sandboxes.is_empty() {
         for s in &input.observed().sandboxes {
-            plan.push_unless_in_progress(input, Command::RemoveSandbox { id: s.id.clone() });
+            plan.push_unless_in_progress(input, PodCommand::RemoveSandbox { id: s.id.clone() });
         }
     } else if !matches!(input.state.setup, PodSetupState::Removed) {
-        plan.push_pod_command_when_due(input, Command::CleanUp);
+        plan.push_pod_command_when_due(input, PodCommand::CleanUp);
     } else if !is_deleted {
-        plan.push_pod_command_when_due(input, Command::DeletePod);
+        plan.push_pod_command_when_due(input, PodCommand::DeletePod);
     }
 }
 
@@ -95,7 +95,7 @@ fn remove_evicted_containers(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, si
         return plan.wake_no_later_than(due);
     }
     for c in &input.observed().containers {
-        plan.push_unless_in_progress(input, Command::RemoveContainer { id: c.id.clone() });
+        plan.push_unless_in_progress(input, PodCommand::RemoveContainer { id: c.id.clone() });
     }
 }
 

@@ -130,7 +130,7 @@ impl PlanFixture {
         })
     }
 
-    fn commands(&self) -> Vec<Command> {
+    fn commands(&self) -> Vec<PodCommand> {
         self.plan().commands
     }
 }
@@ -150,19 +150,19 @@ fn failures_with_backoff(backoff: CrashBackoff) -> ContainerFailures {
     }
 }
 
-fn start_operation(name: &str) -> Operation {
-    Operation::StartContainer(name.into())
+fn start_operation(name: &str) -> PodOperation {
+    PodOperation::StartContainer(name.into())
 }
 
-fn stop_operation(name: &str, grace_seconds: i64) -> Operation {
-    Operation::StopContainer {
+fn stop_operation(name: &str, grace_seconds: i64) -> PodOperation {
+    PodOperation::StopContainer {
         name: name.into(),
         grace_seconds,
     }
 }
 
-fn start_command(name: &str, attempt: u32) -> Command {
-    Command::StartContainer {
+fn start_command(name: &str, attempt: u32) -> PodCommand {
+    PodCommand::StartContainer {
         name: name.into(),
         attempt,
         sandbox_id: "s".into(),
@@ -174,10 +174,10 @@ fn start_command(name: &str, attempt: u32) -> Command {
 fn a_new_pod_is_set_up_before_its_sandbox_and_containers() {
     let mut case = PlanFixture::with_pod(web_pod());
     let ready = std::mem::take(&mut case.state.setup);
-    assert_eq!(case.commands(), [Command::SetUp]);
+    assert_eq!(case.commands(), [PodCommand::SetUp]);
     case.state.setup = ready;
-    assert_eq!(case.commands(), [Command::CreateSandbox { attempt: 0 }]);
-    case.state.running_operations.insert(Operation::Pod);
+    assert_eq!(case.commands(), [PodCommand::CreateSandbox { attempt: 0 }]);
+    case.state.running_operations.insert(PodOperation::Pod);
     assert_eq!(case.commands(), []);
     case.state.running_operations.clear();
     let mut case = case.with_ready_sandbox("s", 0);
@@ -237,7 +237,7 @@ fn a_failed_init_container_terminates_a_pod_with_restart_policy_never() {
         .with_container("a", 0, ContainerState::Exited, 1);
     let plan = case.plan();
     assert!(plan.is_terminating());
-    assert_eq!(plan.commands, [Command::StopSandbox { id: "s".into() }]);
+    assert_eq!(plan.commands, [PodCommand::StopSandbox { id: "s".into() }]);
 }
 
 #[test]
@@ -256,10 +256,10 @@ fn sidecars_start_first_and_stop_last() {
     assert_eq!(case.commands(), []);
     case.pod.metadata.deletion_timestamp = Some("now".into());
     case.state.worker_state = PodWorkerState::Terminating { since: time_at(95) };
-    let names = |cmds: Vec<Command>| -> Vec<(String, i64)> {
+    let names = |cmds: Vec<PodCommand>| -> Vec<(String, i64)> {
         cmds.into_iter()
             .map(|c| match c {
-                Command::StopContainer {
+                PodCommand::StopContainer {
                     name,
                     grace_seconds,
                     ..
@@ -336,14 +336,17 @@ fn a_completed_pod_releases_its_network_and_volumes() {
     let case = PlanFixture::with_pod(pod(spec.clone()))
         .with_ready_sandbox("s", 0)
         .with_container("web", 0, ContainerState::Exited, 0);
-    assert_eq!(case.commands(), [Command::StopSandbox { id: "s".into() }]);
+    assert_eq!(
+        case.commands(),
+        [PodCommand::StopSandbox { id: "s".into() }]
+    );
     let mut case = PlanFixture::with_pod(pod(spec))
         .with_stopped_sandbox("s", 0)
         .with_container("web", 0, ContainerState::Exited, 0);
-    let release = Command::ReleaseSandboxNetwork { id: "s".into() };
+    let release = PodCommand::ReleaseSandboxNetwork { id: "s".into() };
     assert_eq!(
         case.commands(),
-        [Command::CleanUp, release],
+        [PodCommand::CleanUp, release],
         "the sandbox has died"
     );
     case.state.runtime.released_sandboxes.insert("s".into());
@@ -371,7 +374,7 @@ fn a_failed_probe_or_a_new_image_stops_the_container() {
     assert!(
         matches!(
             &case.commands()[..],
-            [Command::StopContainer {
+            [PodCommand::StopContainer {
                 grace_seconds: 3,
                 ..
             }]
@@ -389,7 +392,7 @@ fn a_failed_probe_or_a_new_image_stops_the_container() {
     case.pod.spec.containers[0].image = "other".into();
     assert!(matches!(
         &case.commands()[..],
-        [Command::StopContainer {
+        [PodCommand::StopContainer {
             grace_seconds: 30,
             ..
         }]
@@ -403,7 +406,7 @@ fn an_unstarted_container_is_removed_from_a_sandbox_that_is_kept() {
         .with_container("web", 0, ContainerState::Exited, 1)
         .with_container("web", 1, ContainerState::Created, 0)
         .with_ready_sandbox("s", 1);
-    let removal = Command::RemoveContainer { id: "web-1".into() };
+    let removal = PodCommand::RemoveContainer { id: "web-1".into() };
     assert!(case.commands().contains(&removal));
 }
 
@@ -414,19 +417,19 @@ fn a_broken_sandbox_is_replaced_and_removed() {
         .with_container("web", 0, ContainerState::Running, 0);
     assert!(matches!(
         &case.commands()[..],
-        [Command::StopContainer { .. }]
+        [PodCommand::StopContainer { .. }]
     ));
     let case = PlanFixture::with_pod(web_pod())
         .with_stopped_sandbox("old", 0)
         .with_container("web", 0, ContainerState::Exited, 137);
-    assert_eq!(case.commands(), [Command::CreateSandbox { attempt: 1 }]);
+    assert_eq!(case.commands(), [PodCommand::CreateSandbox { attempt: 1 }]);
     // The old sandbox is kept as long as it holds the previous container.
     let old = || "old".to_owned();
     let mut case = case.with_ready_sandbox("s", 1);
     assert_eq!(
         case.commands(),
         [
-            Command::ReleaseSandboxNetwork { id: old() },
+            PodCommand::ReleaseSandboxNetwork { id: old() },
             start_command("web", 1)
         ]
     );
@@ -434,7 +437,7 @@ fn a_broken_sandbox_is_replaced_and_removed() {
     let case = case.with_container("web", 1, ContainerState::Exited, 1);
     assert_eq!(case.commands(), [start_command("web", 2)]);
     let case = case.with_container("web", 2, ContainerState::Running, 0);
-    assert_eq!(case.commands(), [Command::RemoveSandbox { id: old() }]);
+    assert_eq!(case.commands(), [PodCommand::RemoveSandbox { id: old() }]);
 }
 
 #[test]
@@ -446,7 +449,7 @@ fn a_deleted_pod_is_stopped_and_reported_before_it_is_removed() {
     case.pod.metadata.deletion_grace_period_seconds = Some(5);
     assert!(matches!(
         &case.commands()[..],
-        [Command::StopContainer {
+        [PodCommand::StopContainer {
             grace_seconds: 5,
             ..
         }]
@@ -459,7 +462,7 @@ fn a_deleted_pod_is_stopped_and_reported_before_it_is_removed() {
     assert!(
         matches!(
             &case.commands()[..],
-            [Command::StopContainer {
+            [PodCommand::StopContainer {
                 grace_seconds: 0,
                 ..
             }]
@@ -468,15 +471,21 @@ fn a_deleted_pod_is_stopped_and_reported_before_it_is_removed() {
     );
     case.state.running_operations.clear();
     case.observed().containers[0].state = ContainerState::Exited;
-    assert_eq!(case.commands(), [Command::StopSandbox { id: "s".into() }]);
+    assert_eq!(
+        case.commands(),
+        [PodCommand::StopSandbox { id: "s".into() }]
+    );
     case.observed().sandboxes[0].ready = false;
     assert_eq!(case.commands(), [], "the final status is reported first");
     case.state.status.is_final = true;
-    assert_eq!(case.commands(), [Command::RemoveSandbox { id: "s".into() }]);
+    assert_eq!(
+        case.commands(),
+        [PodCommand::RemoveSandbox { id: "s".into() }]
+    );
     case.state.runtime.observed = PodRuntimeStatus::default();
-    assert_eq!(case.commands(), [Command::CleanUp]);
+    assert_eq!(case.commands(), [PodCommand::CleanUp]);
     case.state.setup = PodSetupState::Removed;
-    assert_eq!(case.commands(), [Command::DeletePod]);
+    assert_eq!(case.commands(), [PodCommand::DeletePod]);
     case.state.is_removed_from_api = true;
     assert_eq!(case.commands(), []);
 }
@@ -489,7 +498,7 @@ fn without_a_pod_object_the_grace_period_comes_from_the_containers() {
     case.state.is_removed_from_api = true;
     assert!(matches!(
         &case.commands()[..],
-        [Command::StopContainer {
+        [PodCommand::StopContainer {
             grace_seconds: 7,
             ..
         }]
@@ -547,8 +556,8 @@ fn fixture_with_resize(policy: &str) -> PlanFixture {
 #[test]
 fn a_running_container_is_resized_in_place() {
     let mut case = fixture_with_resize("NotRequired");
-    assert_eq!(case.commands(), [Command::Resize]);
-    case.state.running_operations.insert(Operation::Resize);
+    assert_eq!(case.commands(), [PodCommand::Resize]);
+    case.state.running_operations.insert(PodOperation::Resize);
     assert_eq!(case.commands(), []);
     case.state.running_operations.clear();
     case.state.resize.failure = failure(time_at(130));
@@ -562,8 +571,8 @@ fn a_resize_restarts_a_container_whose_policy_requires_it() {
         matches!(
             &case.commands()[..],
             [
-                Command::Resize,
-                Command::StopContainer {
+                PodCommand::Resize,
+                PodCommand::StopContainer {
                     restart: Some(RestartReason::SpecChanged),
                     ..
                 }
@@ -580,7 +589,7 @@ fn a_resize_restarts_a_container_whose_policy_requires_it() {
     case.state
         .container_failures
         .insert("web".into(), failures_with_backoff(crash));
-    assert_eq!(case.commands(), [Command::Resize]);
+    assert_eq!(case.commands(), [PodCommand::Resize]);
     case.state.cgroup_limits = Some(pod_limits(&case.pod));
     assert_eq!(case.commands(), [start_command("web", 1)]);
 }
@@ -604,6 +613,6 @@ fn only_the_last_two_containers_of_a_name_are_kept() {
         .with_container("web", 2, ContainerState::Running, 0);
     assert_eq!(
         case.commands(),
-        [Command::RemoveContainer { id: "web-0".into() }]
+        [PodCommand::RemoveContainer { id: "web-0".into() }]
     );
 }

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use super::{ItemPhase, ListedItems};
-use crate::cri::events::{Change, RuntimeEvent};
+use crate::cri::events::{RuntimeChange, RuntimeEvent};
 
 /// The delay after the first relist that does not show an event's change. It doubles with each further relist.
 const RELIST_DELAY_INITIAL: Duration = Duration::from_millis(5);
@@ -21,7 +21,7 @@ pub(super) struct PendingEvents(HashMap<String, PendingEvent>);
 
 #[derive(Debug)]
 struct PendingEvent {
-    change: Change,
+    change: RuntimeChange,
     relists: u32,
 }
 
@@ -51,12 +51,12 @@ impl PendingEvents {
 }
 
 /// Whether an item has reached the phase that follows from a change, or a later one.
-fn is_visible(change: Change, phase: Option<ItemPhase>) -> bool {
+fn is_visible(change: RuntimeChange, phase: Option<ItemPhase>) -> bool {
     match change {
-        Change::Created => phase.is_some(),
-        Change::Started => phase.is_some_and(|p| p != ItemPhase::Created),
-        Change::Exited => phase.is_none_or(|p| p == ItemPhase::Exited),
-        Change::Removed => phase.is_none(),
+        RuntimeChange::Created => phase.is_some(),
+        RuntimeChange::Started => phase.is_some_and(|p| p != ItemPhase::Created),
+        RuntimeChange::Exited => phase.is_none_or(|p| p == ItemPhase::Exited),
+        RuntimeChange::Removed => phase.is_none(),
     }
 }
 
@@ -74,22 +74,22 @@ mod tests {
     fn an_event_is_pending_until_a_relist_shows_it() {
         let all = [
             (
-                Change::Created,
+                RuntimeChange::Created,
                 ListedItems::new(),
                 listed(ItemPhase::Created),
             ),
             (
-                Change::Started,
+                RuntimeChange::Started,
                 listed(ItemPhase::Created),
                 listed(ItemPhase::Running),
             ),
             (
-                Change::Exited,
+                RuntimeChange::Exited,
                 listed(ItemPhase::Running),
                 listed(ItemPhase::Exited),
             ),
             (
-                Change::Removed,
+                RuntimeChange::Removed,
                 listed(ItemPhase::Exited),
                 ListedItems::new(),
             ),
@@ -117,7 +117,7 @@ mod tests {
         let mut pending = PendingEvents::default();
         pending.add(RuntimeEvent {
             id: "c".into(),
-            change: Change::Started,
+            change: RuntimeChange::Started,
         });
         let delays: Vec<Duration> =
             std::iter::from_fn(|| pending.observe_relist(&ListedItems::new()))

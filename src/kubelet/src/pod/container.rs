@@ -6,7 +6,7 @@ use serde::Deserialize;
 use super::handler::{Lifecycle, Probe};
 use super::security_context::SecurityContext;
 use super::volume::{VolumeDevice, VolumeMount};
-use super::{JsonQuantity, Resources, RestartPolicy};
+use super::{JsonQuantity, ResourceRequirements, RestartPolicy};
 
 /// Whether a container exits before the next one of its pod starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub struct Container {
     #[serde(deserialize_with = "null_is_default")]
     pub env: Vec<EnvVar>,
     #[serde(deserialize_with = "null_is_default")]
-    pub resources: Resources,
+    pub resources: ResourceRequirements,
     #[serde(deserialize_with = "null_is_default")]
     pub resize_policy: Vec<ResizePolicy>,
     pub restart_policy: Option<RestartPolicy>,

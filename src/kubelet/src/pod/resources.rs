@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kontiki_api::Quantity;
 use kontiki_api::meta::null_is_default;
-use kontiki_api::quantity::Format;
+use kontiki_api::quantity::QuantityFormat;
 use kontiki_host::cgroups::CgroupLimits;
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +30,7 @@ pub const RESIZABLE_RESOURCES: [&str; 2] = ["cpu", "memory"];
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[allow(missing_docs, reason = "the fields are core/v1's")]
-pub struct Resources {
+pub struct ResourceRequirements {
     #[serde(
         deserialize_with = "null_is_default",
         skip_serializing_if = "BTreeMap::is_empty"
@@ -48,9 +48,9 @@ pub struct Resources {
     pub claims: Vec<serde_json::Value>,
 }
 
-impl Resources {
+impl ResourceRequirements {
     /// Whether the request or the limit of a resource differs, whatever the notation of the quantities.
-    pub fn differs(&self, other: &Resources, resource: &str) -> bool {
+    pub fn differs(&self, other: &ResourceRequirements, resource: &str) -> bool {
         let amount =
             |m: &BTreeMap<String, JsonQuantity>| m.get(resource).map(JsonQuantity::quantity);
         amount(&self.requests) != amount(&other.requests)
@@ -93,7 +93,7 @@ impl Qos {
             _ => {}
         }
         let (mut has_resources, mut guaranteed) = (false, true);
-        let mut count = |resources: &Resources| {
+        let mut count = |resources: &ResourceRequirements| {
             for r in RESIZABLE_RESOURCES {
                 let (request, limit) = (
                     resources.request(r).filter(|q| !q.is_zero()),
@@ -222,8 +222,8 @@ pub fn storage_limit(pod: &Pod) -> Option<Quantity> {
             .map(Quantity::to_int_rounded_up)
     });
     Some(match format {
-        Format::BinarySi => Quantity::from_bytes(sum),
-        Format::DecimalExponent | Format::DecimalSi => Quantity::from_units(sum),
+        QuantityFormat::BinarySi => Quantity::from_bytes(sum),
+        QuantityFormat::DecimalExponent | QuantityFormat::DecimalSi => Quantity::from_units(sum),
     })
 }
 

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::PodWorkers;
 use crate::cri::{RuntimeError, v1 as cri};
-use crate::plan::Command;
+use crate::plan::PodCommand;
 use crate::pod::Pod;
 use crate::pod_state::{OperationFailure, PodState, RetryDelay, SharedPodState};
 
@@ -32,17 +32,22 @@ const TERMINATION_RETRY: RetryDelay = RetryDelay {
 };
 
 impl PodWorkers {
-    pub(super) async fn execute(&self, state: &SharedPodState, pod: &Arc<Pod>, command: Command) {
+    pub(super) async fn execute(
+        &self,
+        state: &SharedPodState,
+        pod: &Arc<Pod>,
+        command: PodCommand,
+    ) {
         match command {
-            Command::SetUp => self.set_up(state, pod).await,
-            Command::RefreshVolumes => self.refresh_volumes(state, pod).await,
-            Command::CreateSandbox { attempt } => self.create_sandbox(state, pod, attempt).await,
-            Command::StopSandbox { id } => self.stop_sandbox(state, pod, id).await,
-            Command::ReleaseSandboxNetwork { id } => {
+            PodCommand::SetUp => self.set_up(state, pod).await,
+            PodCommand::RefreshVolumes => self.refresh_volumes(state, pod).await,
+            PodCommand::CreateSandbox { attempt } => self.create_sandbox(state, pod, attempt).await,
+            PodCommand::StopSandbox { id } => self.stop_sandbox(state, pod, id).await,
+            PodCommand::ReleaseSandboxNetwork { id } => {
                 self.release_sandbox_network(state, pod, id).await;
             }
-            Command::RemoveSandbox { id } => self.remove_sandbox(pod, id).await,
-            Command::StartContainer {
+            PodCommand::RemoveSandbox { id } => self.remove_sandbox(pod, id).await,
+            PodCommand::StartContainer {
                 name,
                 attempt,
                 sandbox_id,
@@ -56,7 +61,7 @@ impl PodWorkers {
                 };
                 self.start_container(state, pod, &name, planned).await;
             }
-            Command::StopContainer {
+            PodCommand::StopContainer {
                 id,
                 name,
                 grace_seconds,
@@ -73,11 +78,11 @@ impl PodWorkers {
                 self.stop_container(state, pod, &name, &id, grace_seconds, &message)
                     .await;
             }
-            Command::RemoveContainer { id } => self.remove_container(id).await,
-            Command::Resize => self.resize(state, pod).await,
-            Command::UnprepareClaims => self.unprepare_claims(state, pod).await,
-            Command::CleanUp => self.clean_up(state, pod).await,
-            Command::DeletePod => self.delete_pod(state, pod).await,
+            PodCommand::RemoveContainer { id } => self.remove_container(id).await,
+            PodCommand::Resize => self.resize(state, pod).await,
+            PodCommand::UnprepareClaims => self.unprepare_claims(state, pod).await,
+            PodCommand::CleanUp => self.clean_up(state, pod).await,
+            PodCommand::DeletePod => self.delete_pod(state, pod).await,
         }
     }
 

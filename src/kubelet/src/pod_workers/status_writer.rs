@@ -15,7 +15,7 @@ use crate::crash_backoff::{CrashBackoff, saturating_add};
 use crate::events;
 use crate::images::is_pull_failure;
 use crate::pod::Pod;
-use crate::pod_state::{Operation, PodState, PodWorkerState, SharedPodState, StatusReason};
+use crate::pod_state::{PodOperation, PodState, PodWorkerState, SharedPodState, StatusReason};
 use crate::runtime_status::ContainerState;
 
 /// How long a container shows `ErrImagePull` before it shows `ImagePullBackOff`.
@@ -77,7 +77,7 @@ impl PodWorkers {
             let finished_at = exited.finished_at.unwrap_or(exited.created_at);
             let restart_at =
                 CrashBackoff::restart_at(state.crash_backoff(&c.name), finished_at, now);
-            let start = Operation::StartContainer(c.name.clone());
+            let start = PodOperation::StartContainer(c.name.clone());
             if restart_at <= now || state.running_operations.contains(&start) {
                 continue;
             }

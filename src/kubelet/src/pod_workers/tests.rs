@@ -392,7 +392,7 @@ async fn the_periodic_update_of_volumes_does_not_read_the_runtime() {
         // Dropping the guard ends the operation. Any other operation would discard the observation of the runtime.
         drop(OperationGuard {
             state: state.clone(),
-            operation: Operation::RefreshVolumes,
+            operation: PodOperation::RefreshVolumes,
             uid: "u".into(),
             queue: WorkQueue::default(),
         });

@@ -13,7 +13,7 @@ const REQUESTS_MAX: usize = 10;
 
 /// The target of one request.
 #[derive(Clone, Debug)]
-struct Location<'a> {
+struct ProbeLocation<'a> {
     is_https: bool,
     host: &'a str,
     port: u16,
@@ -23,9 +23,9 @@ struct Location<'a> {
     keeps_host_header: bool,
 }
 
-impl<'a> Location<'a> {
-    /// Resolves the `Location` header of a redirect (RFC 3986, section 5.2). Returns `None` if it names another host.
-    fn follow(&self, header: &str) -> Result<Option<Location<'a>>, String> {
+impl<'a> ProbeLocation<'a> {
+    /// Resolves the `ProbeLocation` header of a redirect (RFC 3986, section 5.2). Returns `None` if it names another host.
+    fn follow(&self, header: &str) -> Result<Option<ProbeLocation<'a>>, String> {
         let reference = header
             .split('#')
             .next()
@@ -100,7 +100,7 @@ pub(super) async fn status_after_redirects(
 ) -> Result<u16, String> {
     let port = action.port.resolve(target.container);
     let path = action.path.as_deref().unwrap_or_default();
-    let mut location = Location {
+    let mut location = ProbeLocation {
         is_https: action
             .scheme
             .as_deref()
@@ -128,7 +128,7 @@ pub(super) async fn status_after_redirects(
     Err(format!("stopped after {REQUESTS_MAX} redirects"))
 }
 
-async fn get(location: &Location<'_>, action: &HttpGetAction) -> Result<Parts, String> {
+async fn get(location: &ProbeLocation<'_>, action: &HttpGetAction) -> Result<Parts, String> {
     let (host, port) = (location.host, location.port);
     let authority = if host.contains(':') {
         format!("[{host}]:{port}")
@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn a_redirect_is_resolved_against_its_request() {
-        let base = Location {
+        let base = ProbeLocation {
             is_https: false,
             host: "::1",
             port: 8080,

@@ -19,7 +19,7 @@ const BUCKETS: [f64; 11] = [
 ];
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct ResultLabels {
+struct ProbeResultLabels {
     probe_type: &'static str,
     result: &'static str,
     container: String,
@@ -29,7 +29,7 @@ struct ResultLabels {
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-struct DurationLabels {
+struct ProbeDurationLabels {
     probe_type: &'static str,
     container: String,
     pod: String,
@@ -41,8 +41,8 @@ struct DurationLabels {
 pub(crate) struct ProbeMetrics {
     /// A registry that holds only the probe metrics.
     pub(crate) registry: Metrics,
-    results: Family<ResultLabels, Counter>,
-    durations: Family<DurationLabels, Histogram>,
+    results: Family<ProbeResultLabels, Counter>,
+    durations: Family<ProbeDurationLabels, Histogram>,
 }
 
 impl Default for ProbeMetrics {
@@ -70,8 +70,8 @@ fn result_labels(
     container: &str,
     probe_type: &'static str,
     result: &'static str,
-) -> ResultLabels {
-    ResultLabels {
+) -> ProbeResultLabels {
+    ProbeResultLabels {
         probe_type,
         result,
         container: container.to_owned(),
@@ -81,8 +81,8 @@ fn result_labels(
     }
 }
 
-fn duration_labels(pod: &Pod, container: &str, probe_type: &'static str) -> DurationLabels {
-    DurationLabels {
+fn duration_labels(pod: &Pod, container: &str, probe_type: &'static str) -> ProbeDurationLabels {
+    ProbeDurationLabels {
         probe_type,
         container: container.to_owned(),
         pod: pod.metadata.name.clone(),

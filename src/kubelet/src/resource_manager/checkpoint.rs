@@ -60,7 +60,7 @@ impl PodAssignment {
 
 /// The content of the file.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Checkpoint {
+pub(super) struct ResourceManagerCheckpoint {
     version: u32,
     boot_id: String,
     /// The resource names of device plugins. After a restart, pods that request them wait for their plugins.
@@ -69,13 +69,13 @@ pub(super) struct Checkpoint {
     pub(super) pods: BTreeMap<String, PodAssignment>,
 }
 
-impl Checkpoint {
+impl ResourceManagerCheckpoint {
     pub(super) fn new(
         boot_id: String,
         resources: BTreeSet<String>,
         pods: BTreeMap<String, PodAssignment>,
-    ) -> Checkpoint {
-        Checkpoint {
+    ) -> ResourceManagerCheckpoint {
+        ResourceManagerCheckpoint {
             version: VERSION,
             boot_id,
             resources,
@@ -121,26 +121,26 @@ impl Checkpoint {
 /// The checkpoint file, with the content that was last written to it.
 pub(super) struct CheckpointFile {
     path: PathBuf,
-    written: Option<Checkpoint>,
+    written: Option<ResourceManagerCheckpoint>,
 }
 
 impl CheckpointFile {
     /// Reads the file. A corrupt file is treated as empty.
-    pub(super) fn open(root_dir: &Path) -> (CheckpointFile, Checkpoint) {
+    pub(super) fn open(root_dir: &Path) -> (CheckpointFile, ResourceManagerCheckpoint) {
         let path = root_dir.join(FILE);
         let read = fs::read(&path).and_then(|text| Ok(serde_json::from_slice(&text)?));
         let checkpoint = read.unwrap_or_else(|error: io::Error| {
             if error.kind() != io::ErrorKind::NotFound {
                 tracing::warn!(%error, path = %path.display(), "cannot read the checkpoint; the CPU, memory and device assignments of containers are lost");
             }
-            Checkpoint::default()
+            ResourceManagerCheckpoint::default()
         });
         let written = None;
         (CheckpointFile { path, written }, checkpoint)
     }
 
     /// Replaces the file durably, unless its content is unchanged. This call blocks.
-    pub(super) fn write(&mut self, checkpoint: Checkpoint) -> Result<(), String> {
+    pub(super) fn write(&mut self, checkpoint: ResourceManagerCheckpoint) -> Result<(), String> {
         if self.written.as_ref() == Some(&checkpoint) {
             return Ok(());
         }

@@ -16,7 +16,7 @@ use crate::testing::plugin::wait_until;
 
 /// A machine whose NUMA nodes have four CPUs and 8 GiB each, with static policies. CPU 0 is reserved.
 struct TestNode {
-    config: Config,
+    config: KubeletConfig,
     machine: MachineInfo,
     _dir: tempfile::TempDir,
 }

@@ -1,6 +1,6 @@
 //! Rejects pods whose security context the node does not allow or cannot enforce, with upstream's reasons. No I/O.
 
-use crate::config::Config;
+use crate::config::KubeletConfig;
 use crate::config::sysctls::HostNamespaces;
 use crate::machine_info::MachineInfo;
 use crate::pod::Pod;
@@ -10,7 +10,7 @@ use crate::runtime_features::PodRuntimeFeatures;
 /// Returns the reason for rejecting a new pod, or `None` to admit it.
 pub(crate) fn rejection(
     pod: &Pod,
-    config: &Config,
+    config: &KubeletConfig,
     machine: &MachineInfo,
     features: &PodRuntimeFeatures,
 ) -> Option<StatusReason> {

@@ -43,13 +43,13 @@ fn seconds(nanos: u64) -> f64 {
 }
 
 /// Reads the value of a metric; `None` if the cgroup does not have it.
-type MetricReader = fn(&CgroupSample) -> Option<f64>;
+type CgroupMetricReader = fn(&CgroupSample) -> Option<f64>;
 
 #[expect(
     clippy::cast_precision_loss,
     reason = "metrics are floating-point numbers"
 )]
-const USAGE: [(&str, &str, MetricReader); 24] = [
+const USAGE: [(&str, &str, CgroupMetricReader); 24] = [
     ("container_cpu_user_seconds_total", "counter", |g| {
         Some(seconds(g.usage.cpu_user_nanos))
     }),

@@ -19,7 +19,7 @@ pub(super) const RESIZE: u8 = 4;
 const CLOSE: u8 = 255;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Version {
+enum ChannelProtocolVersion {
     V1,
     V4,
     V5,
@@ -30,11 +30,15 @@ enum Version {
 pub(super) struct ChannelProtocol {
     /// The protocol's name; empty if the client offered none.
     pub(super) name: &'static str,
-    version: Version,
+    version: ChannelProtocolVersion,
     base64: bool,
 }
 
-const fn protocol(name: &'static str, version: Version, base64: bool) -> ChannelProtocol {
+const fn protocol(
+    name: &'static str,
+    version: ChannelProtocolVersion,
+    base64: bool,
+) -> ChannelProtocol {
     ChannelProtocol {
         name,
         version,
@@ -44,11 +48,11 @@ const fn protocol(name: &'static str, version: Version, base64: bool) -> Channel
 
 /// The supported protocols: name, version, and whether the data is in base64.
 const PROTOCOLS: [ChannelProtocol; 5] = [
-    protocol("v5.channel.k8s.io", Version::V5, false),
-    protocol("v4.channel.k8s.io", Version::V4, false),
-    protocol("v4.base64.channel.k8s.io", Version::V4, true),
-    protocol("channel.k8s.io", Version::V1, false),
-    protocol("base64.channel.k8s.io", Version::V1, true),
+    protocol("v5.channel.k8s.io", ChannelProtocolVersion::V5, false),
+    protocol("v4.channel.k8s.io", ChannelProtocolVersion::V4, false),
+    protocol("v4.base64.channel.k8s.io", ChannelProtocolVersion::V4, true),
+    protocol("channel.k8s.io", ChannelProtocolVersion::V1, false),
+    protocol("base64.channel.k8s.io", ChannelProtocolVersion::V1, true),
 ];
 
 /// A message of a client.
@@ -69,7 +73,7 @@ pub(super) fn negotiate_protocol<'a>(
     mut offered: impl Iterator<Item = &'a str>,
 ) -> Option<ChannelProtocol> {
     let Some(first) = offered.next() else {
-        return Some(protocol("", Version::V1, false));
+        return Some(protocol("", ChannelProtocolVersion::V1, false));
     };
     std::iter::once(first)
         .chain(offered)
@@ -104,7 +108,7 @@ impl ChannelProtocol {
             }
         };
         Some(match (channel, &data[..]) {
-            (CLOSE, [closed]) if self.version == Version::V5 => {
+            (CLOSE, [closed]) if self.version == ChannelProtocolVersion::V5 => {
                 ChannelMessage::CloseChannel(*closed)
             }
             (_, []) => ChannelMessage::Empty,
@@ -114,7 +118,7 @@ impl ChannelProtocol {
 
     /// Converts the runtime's `Status` to the last message on the error channel; `None` if the protocol sends nothing on success.
     pub(super) fn encode_status(self, status: Bytes) -> Option<Bytes> {
-        if self.version >= Version::V4 {
+        if self.version >= ChannelProtocolVersion::V4 {
             return Some(status);
         }
         let Ok(parsed) = serde_json::from_slice::<Value>(&status) else {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kontiki_api::Quantity;
 use serde_json::{Value, json};
 
-use crate::config::Config;
+use crate::config::KubeletConfig;
 use crate::config::threshold::{Signal, Threshold, ThresholdValue};
 use crate::go_duration::go_duration;
 
@@ -35,7 +35,7 @@ fn thresholds(
 }
 
 /// Returns the response body.
-pub(super) fn configuration(config: &Config) -> Value {
+pub(super) fn configuration(config: &KubeletConfig) -> Value {
     let eviction = &config.eviction;
     let all = &eviction.thresholds;
     let is_soft = |t: &Threshold| !t.is_hard();

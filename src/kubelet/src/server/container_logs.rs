@@ -12,16 +12,16 @@ use kontiki_api::{ApiError, Reason};
 use serde_json::Value;
 
 use super::containers::ContainerRef;
-use super::query::Query;
-use super::response::{self, Body, runtime_error};
+use super::query::KubeletQuery;
+use super::response::{self, KubeletResponseBody, runtime_error};
 use super::router::ServerState;
 use crate::cri::{Runtime, v1 as cri};
 use crate::labels::POD_UID_LABEL;
-use crate::logs::{IsContainerRunning, LogOptions, LogStream, Reader};
+use crate::logs::{ContainerLogReader, IsContainerRunning, LogOptions, LogStream};
 use crate::pod::Pod;
 
 /// Parses the parameters of PodLogOptions.
-fn options(query: &Query, now: Timestamp) -> Result<LogOptions, ApiError> {
+fn options(query: &KubeletQuery, now: Timestamp) -> Result<LogOptions, ApiError> {
     let since = match (query.get("sinceTime"), query.number("sinceSeconds")?) {
         (Some(_), Some(_)) => {
             return Err(ApiError::bad_request(
@@ -151,8 +151,8 @@ fn running_check(runtime: &Runtime, id: &str) -> IsContainerRunning {
 pub(super) async fn handle(
     state: &Arc<ServerState>,
     container_ref: ContainerRef<'_>,
-    query: &Query,
-) -> Result<Response<Body>, ApiError> {
+    query: &KubeletQuery,
+) -> Result<Response<KubeletResponseBody>, ApiError> {
     let options = options(query, Timestamp::now())?;
     let previous = query.flag("previous");
     // `None` until the pods have been listed from the API server once.
@@ -177,7 +177,7 @@ pub(super) async fn handle(
         Err(e) if e.is_not_found() => return Err(no_log()),
         Err(e) => return Err(runtime_error(&e)),
     };
-    let opened = Reader::open(
+    let opened = ContainerLogReader::open(
         path.as_ref(),
         options,
         running_check(&state.runtime, &container.id),
@@ -237,7 +237,7 @@ mod tests {
     #[test]
     fn log_options_are_parsed() {
         let now = "2026-11-20T10:00:00Z".parse().expect("a time");
-        let parse = |q: &str| options(&Query::parse(Some(q)), now);
+        let parse = |q: &str| options(&KubeletQuery::parse(Some(q)), now);
         let got = parse(
             "follow=true&tailLines=3&sinceSeconds=60&timestamps=true&limitBytes=9&stream=Stderr",
         )

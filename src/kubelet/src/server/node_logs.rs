@@ -21,8 +21,8 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, timeout_at};
 
-use super::query::Query;
-use super::response::{self, Body};
+use super::query::KubeletQuery;
+use super::response::{self, KubeletResponseBody};
 
 /// The directory of the node's logs.
 pub(super) const LOG_DIR: &str = "/var/log";
@@ -79,7 +79,7 @@ fn streaming_body(
     source: impl AsyncRead + Send + Unpin + 'static,
     process: Option<Child>,
     deadline: Option<Instant>,
-) -> Body {
+) -> KubeletResponseBody {
     let state = (source, process);
     let frames = stream::try_unfold(state, move |(mut source, process)| async move {
         let mut block = vec![0; BLOCK_BYTES];
@@ -95,7 +95,7 @@ fn streaming_body(
     StreamBody::new(frames).boxed_unsync()
 }
 
-fn file_response(opened: File) -> Response<Body> {
+fn file_response(opened: File) -> Response<KubeletResponseBody> {
     response::with_content_type(
         "text/plain; charset=utf-8",
         streaming_body(tokio::fs::File::from_std(opened), None, None),
@@ -110,8 +110,8 @@ fn not_found() -> ApiError {
 pub(super) async fn handle(
     dir: &Path,
     path: &str,
-    query: &Query,
-) -> Result<Response<Body>, ApiError> {
+    query: &KubeletQuery,
+) -> Result<Response<KubeletResponseBody>, ApiError> {
     let queried: Vec<&str> = query
         .all("query")
         .filter(|q| !q.trim().is_empty())
@@ -145,7 +145,7 @@ pub(super) async fn handle(
 }
 
 /// The arguments of `journalctl` for the options of a query.
-fn journal_arguments(services: &[&str], query: &Query) -> Result<Vec<String>, ApiError> {
+fn journal_arguments(services: &[&str], query: &KubeletQuery) -> Result<Vec<String>, ApiError> {
     let is_safe = |c: char| c.is_ascii_alphanumeric() || "-.:\\@_".contains(c);
     if let Some(invalid) = services.iter().find(|s| !s.chars().all(is_safe)) {
         let message =
@@ -210,8 +210,8 @@ fn journal_arguments(services: &[&str], query: &Query) -> Result<Vec<String>, Ap
 async fn services(
     dir: &Path,
     services: &[&str],
-    query: &Query,
-) -> Result<Response<Body>, ApiError> {
+    query: &KubeletQuery,
+) -> Result<Response<KubeletResponseBody>, ApiError> {
     let arguments = journal_arguments(services, query)?;
     let deadline = Instant::now() + JOURNAL_TIMEOUT;
     let mut command = Command::new("journalctl");
@@ -259,7 +259,7 @@ mod tests {
     use super::*;
 
     async fn get(dir: &Path, path: &str, query: &str) -> Result<String, ApiError> {
-        let response = handle(dir, path, &Query::parse(Some(query))).await?;
+        let response = handle(dir, path, &KubeletQuery::parse(Some(query))).await?;
         let body = response.into_body().collect().await.expect("read");
         Ok(String::from_utf8(body.to_bytes().into()).expect("text"))
     }
@@ -290,7 +290,7 @@ mod tests {
     #[test]
     fn a_query_cannot_inject_journalctl_options() {
         let arguments = |services: &[&str], query: &str| {
-            let all = journal_arguments(services, &Query::parse(Some(query)));
+            let all = journal_arguments(services, &KubeletQuery::parse(Some(query)));
             all.map(|a| a.join(" ")).map_err(|e| e.0.message)
         };
         let query = "sinceTime=2026-01-02T03:04:05Z&tailLines=5&pattern=--file=x&boot=-1";

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use kontiki_api::user::{AUTHENTICATED, MASTERS, UserInfo};
-use kontiki_pki::Subject;
+use kontiki_pki::CertificateSubject;
 use kontiki_pki::rotation::Validity;
 use rustls_pki_types::CertificateDer;
 
@@ -17,7 +17,7 @@ impl Peer {
     pub(super) fn from_certificates(certificates: Option<&[CertificateDer<'_>]>) -> Peer {
         let first = certificates.and_then(<[_]>::first);
         Peer(first.and_then(|certificate| {
-            let subject = Subject::from_certificate(certificate).ok()?;
+            let subject = CertificateSubject::from_certificate(certificate).ok()?;
             Some((
                 user(subject),
                 Validity::from_der(certificate).ok()?.not_after,
@@ -38,7 +38,7 @@ pub(super) fn is_api_server_or_in_system_masters(user: &UserInfo) -> bool {
     user.name == API_SERVER_USER || user.is_in_group(MASTERS)
 }
 
-fn user(subject: Subject) -> UserInfo {
+fn user(subject: CertificateSubject) -> UserInfo {
     let mut groups = subject.groups;
     groups.push(AUTHENTICATED.to_owned());
     UserInfo {
@@ -52,7 +52,7 @@ fn user(subject: Subject) -> UserInfo {
 impl Peer {
     /// A client with a certificate of this user and group.
     pub(super) fn fake(name: &str, group: &str) -> Peer {
-        let subject = Subject {
+        let subject = CertificateSubject {
             user: name.into(),
             groups: vec![group.into()],
         };

@@ -16,7 +16,7 @@ use super::channel_protocol::{ChannelMessage, ChannelProtocol};
 use super::remote_command::{
     ClientSocket, PINGS_MAX, RuntimeStreams, close, next_message, queue_ping,
 };
-use super::spdy::Frame;
+use super::spdy::SpdyFrame;
 
 /// The read buffer of a tunnel.
 const BLOCK_BYTES: usize = 32 << 10;
@@ -81,7 +81,7 @@ pub(super) async fn forward_channels(
                 ("requestid", index.to_string()),
             ];
             if to_runtime
-                .send(Frame::Open { stream, headers })
+                .send(SpdyFrame::Open { stream, headers })
                 .await
                 .is_err()
             {
@@ -111,7 +111,7 @@ pub(super) async fn forward_channels(
 async fn forward_input(
     from: &mut (impl Stream<Item = Result<Message, tungstenite::Error>> + Unpin),
     protocol: ChannelProtocol,
-    to: &mut (impl SinkExt<Frame> + Unpin),
+    to: &mut (impl SinkExt<SpdyFrame> + Unpin),
     port_count: usize,
     mut pending_pings: mpsc::Receiver<u32>,
 ) {
@@ -128,7 +128,7 @@ async fn forward_input(
             continue;
         }
         if to
-            .send(Frame::Data {
+            .send(SpdyFrame::Data {
                 stream: stream_ids(index).1,
                 last,
                 data,
@@ -143,7 +143,7 @@ async fn forward_input(
 
 /// Forwards data from the runtime to the client until the streams of all ports are closed.
 async fn forward_output(
-    from: &mut (impl Stream<Item = io::Result<Frame>> + Unpin),
+    from: &mut (impl Stream<Item = io::Result<SpdyFrame>> + Unpin),
     protocol: ChannelProtocol,
     to: &mut (impl SinkExt<Message> + Unpin),
     port_count: usize,
@@ -154,13 +154,13 @@ async fn forward_output(
         .collect();
     while !open.is_empty() {
         let (stream, last, data) = match from.next().await {
-            Some(Ok(Frame::Data { stream, last, data })) => (stream, last, data),
-            Some(Ok(Frame::Reset { stream })) => (stream, true, Bytes::new()),
-            Some(Ok(Frame::Ping { id })) => {
+            Some(Ok(SpdyFrame::Data { stream, last, data })) => (stream, last, data),
+            Some(Ok(SpdyFrame::Reset { stream })) => (stream, true, Bytes::new()),
+            Some(Ok(SpdyFrame::Ping { id })) => {
                 queue_ping(pings, id);
                 continue;
             }
-            None | Some(Err(_) | Ok(Frame::GoAway)) => return,
+            None | Some(Err(_) | Ok(SpdyFrame::GoAway)) => return,
             Some(Ok(_)) => continue,
         };
         if !open.contains(&stream) {
@@ -192,7 +192,7 @@ mod tests {
         let mut frames = Vec::new();
         let mut to = Box::pin(sink::unfold(
             &mut frames,
-            |list: &mut Vec<Frame>, f| async move {
+            |list: &mut Vec<SpdyFrame>, f| async move {
                 list.push(f);
                 Ok::<_, ()>(list)
             },
@@ -207,7 +207,7 @@ mod tests {
         drop(to);
         assert_eq!(
             frames,
-            [Frame::Data {
+            [SpdyFrame::Data {
                 stream: 7,
                 last: false,
                 data: Bytes::from_static(b"to the second")
@@ -223,7 +223,7 @@ mod tests {
             },
         ));
         let data = |stream, last, data: &'static [u8]| {
-            Ok(Frame::Data {
+            Ok(SpdyFrame::Data {
                 stream,
                 last,
                 data: Bytes::from_static(data),
@@ -234,7 +234,7 @@ mod tests {
             data(1, true, b"refused"),
             data(3, true, b""),
             data(7, true, b"b"),
-            Ok(Frame::Reset { stream: 5 }),
+            Ok(SpdyFrame::Reset { stream: 5 }),
             data(3, false, b"late"),
         ];
         forward_output(&mut stream::iter(got), v4, &mut to, 2, &mpsc::channel(1).0).await;
@@ -253,10 +253,10 @@ mod tests {
     async fn pings_of_the_runtime_are_answered() {
         let v4 = negotiate_protocol(std::iter::once("v4.channel.k8s.io")).expect("known");
         let (pings, pending_pings) = mpsc::channel(PINGS_MAX);
-        let mut from_runtime = stream::iter([2, 3, 4].map(|id| Ok(Frame::Ping { id })));
+        let mut from_runtime = stream::iter([2, 3, 4].map(|id| Ok(SpdyFrame::Ping { id })));
         forward_output(&mut from_runtime, v4, &mut sink::drain(), 1, &pings).await;
-        let mut answers: Vec<Frame> = Vec::new();
+        let mut answers: Vec<SpdyFrame> = Vec::new();
         forward_input(&mut stream::empty(), v4, &mut answers, 1, pending_pings).await;
-        assert_eq!(answers, [2, 4].map(|id| Frame::Ping { id }));
+        assert_eq!(answers, [2, 4].map(|id| SpdyFrame::Ping { id }));
     }
 }

@@ -4,12 +4,12 @@ use kontiki_api::ApiError;
 
 /// The decoded parameters in their order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Query(Vec<(String, String)>);
+pub(super) struct KubeletQuery(Vec<(String, String)>);
 
-impl Query {
-    pub(super) fn parse(query: Option<&str>) -> Query {
+impl KubeletQuery {
+    pub(super) fn parse(query: Option<&str>) -> KubeletQuery {
         let pairs = form_urlencoded::parse(query.unwrap_or_default().as_bytes());
-        Query(pairs.into_owned().collect())
+        KubeletQuery(pairs.into_owned().collect())
     }
 
     pub(super) fn all(&self, name: &str) -> impl Iterator<Item = &str> {
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn values_are_decoded_and_repeated_names_kept() {
-        let q = Query::parse(Some(
+        let q = KubeletQuery::parse(Some(
             "command=sh&command=-c&command=echo%20%22a+b%22%2&tty=1&stdin=false&follow",
         ));
         assert_eq!(
@@ -68,6 +68,6 @@ mod tests {
             (Some(Some(1)), Some(None))
         );
         assert!(q.number("command").is_err());
-        assert_eq!(Query::parse(None), Query::default());
+        assert_eq!(KubeletQuery::parse(None), KubeletQuery::default());
     }
 }

@@ -14,7 +14,7 @@ use tokio_tungstenite::tungstenite::{self, Message};
 use tokio_util::codec::Framed;
 
 use super::channel_protocol::{self as channels, ChannelMessage, ChannelProtocol};
-use super::spdy::{Codec, Frame};
+use super::spdy::{Codec, SpdyFrame};
 
 /// The timeout of the client's closing handshake.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -98,7 +98,7 @@ pub(super) async fn run(
     let (mut to_runtime, mut from_runtime) = runtime.split();
     let (mut to_client, mut from_client) = client.split();
     for (index, (_, name)) in streams.list().into_iter().enumerate() {
-        let open = Frame::Open {
+        let open = SpdyFrame::Open {
             stream: stream_id(index),
             headers: vec![("streamtype", name.to_owned())],
         };
@@ -140,13 +140,13 @@ pub(super) fn queue_ping(pings: &mpsc::Sender<u32>, id: u32) {
 /// Waits for the client's next message, and answers the runtime's pings meanwhile. Returns `None` if either side has disconnected.
 pub(super) async fn next_message(
     from: &mut (impl Stream<Item = Result<Message, tungstenite::Error>> + Unpin),
-    to: &mut (impl SinkExt<Frame> + Unpin),
+    to: &mut (impl SinkExt<SpdyFrame> + Unpin),
     pending_pings: &mut mpsc::Receiver<u32>,
 ) -> Option<Message> {
     loop {
         tokio::select! {
             biased;
-            Some(id) = pending_pings.recv() => to.send(Frame::Ping { id }).await.ok()?,
+            Some(id) = pending_pings.recv() => to.send(SpdyFrame::Ping { id }).await.ok()?,
             message = from.next() => return message?.ok(),
         }
     }
@@ -156,7 +156,7 @@ pub(super) async fn next_message(
 async fn forward_input(
     from: &mut (impl Stream<Item = Result<Message, tungstenite::Error>> + Unpin),
     protocol: ChannelProtocol,
-    to: &mut (impl SinkExt<Frame> + Unpin),
+    to: &mut (impl SinkExt<SpdyFrame> + Unpin),
     streams: RequestedStreams,
     mut pending_pings: mpsc::Receiver<u32>,
 ) {
@@ -179,7 +179,11 @@ async fn forward_input(
         } else if last {
             continue;
         }
-        if to.send(Frame::Data { stream, last, data }).await.is_err() {
+        if to
+            .send(SpdyFrame::Data { stream, last, data })
+            .await
+            .is_err()
+        {
             return;
         }
     }
@@ -187,7 +191,7 @@ async fn forward_input(
 
 /// Forwards data from the runtime to the client, and the status at the end. Returns false if the client has disconnected.
 async fn forward_output(
-    from: &mut (impl Stream<Item = std::io::Result<Frame>> + Unpin),
+    from: &mut (impl Stream<Item = std::io::Result<SpdyFrame>> + Unpin),
     protocol: ChannelProtocol,
     to: &mut (impl SinkExt<Message> + Unpin),
     streams: RequestedStreams,
@@ -196,7 +200,7 @@ async fn forward_output(
     let mut status = BytesMut::new();
     loop {
         match from.next().await {
-            Some(Ok(Frame::Data { stream, data, .. })) if !data.is_empty() => {
+            Some(Ok(SpdyFrame::Data { stream, data, .. })) if !data.is_empty() => {
                 let channel = streams.channel_of_stream(stream);
                 if channel == Some(channels::ERROR) {
                     let free_bytes = STATUS_BYTES_MAX - status.len();
@@ -207,9 +211,9 @@ async fn forward_output(
                     return false;
                 }
             }
-            Some(Ok(Frame::Ping { id })) => queue_ping(pings, id),
+            Some(Ok(SpdyFrame::Ping { id })) => queue_ping(pings, id),
             // The runtime has sent everything before it closes the connection.
-            None | Some(Err(_) | Ok(Frame::GoAway)) => break,
+            None | Some(Err(_) | Ok(SpdyFrame::GoAway)) => break,
             Some(Ok(_)) => {}
         }
     }
@@ -265,8 +269,8 @@ mod tests {
         }))
     }
 
-    fn data(stream: u32, last: bool, data: &'static [u8]) -> Frame {
-        Frame::Data {
+    fn data(stream: u32, last: bool, data: &'static [u8]) -> SpdyFrame {
+        SpdyFrame::Data {
             stream,
             last,
             data: Bytes::from_static(data),
@@ -330,7 +334,7 @@ mod tests {
         );
     }
 
-    async fn forwarded(name: &str, frames: Vec<Frame>) -> Vec<Message> {
+    async fn forwarded(name: &str, frames: Vec<SpdyFrame>) -> Vec<Message> {
         let (mut messages, (pings, _pinged)) = (Vec::new(), mpsc::channel(1));
         let mut from = stream::iter(frames.into_iter().map(Ok));
         assert!(
@@ -352,7 +356,7 @@ mod tests {
             data(1, false, b"{\"status\":"),
             data(5, false, b"out"),
             data(1, true, b"\"Success\"}"),
-            Frame::GoAway,
+            SpdyFrame::GoAway,
         ];
         let want = [
             Message::binary(&b"\x01out"[..]),

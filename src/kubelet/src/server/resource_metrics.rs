@@ -6,9 +6,9 @@ use super::cgroup_usage::{CgroupOwner, CgroupSample, CgroupScope};
 use super::stats::{NodeUsage, nanos_to_seconds};
 
 /// Reads the value of a metric.
-type MetricReader = fn(&CgroupSample) -> String;
+type ResourceMetricReader = fn(&CgroupSample) -> String;
 
-const METRICS: [(&str, &str, MetricReader); 3] = [
+const METRICS: [(&str, &str, ResourceMetricReader); 3] = [
     ("cpu_usage_seconds_total", "counter", |g| {
         nanos_to_seconds(g.usage.cpu_nanos).to_string()
     }),

@@ -12,17 +12,20 @@ use serde_json::Value;
 use crate::cri::RuntimeError;
 
 /// The body of a response. An error aborts the connection, so that the client notices it.
-pub(super) type Body = UnsyncBoxBody<Bytes, std::io::Error>;
+pub(super) type KubeletResponseBody = UnsyncBoxBody<Bytes, std::io::Error>;
 
 /// Returns a body with fixed content.
-pub(super) fn full_body(bytes: impl Into<Bytes>) -> Body {
+pub(super) fn full_body(bytes: impl Into<Bytes>) -> KubeletResponseBody {
     Full::new(bytes.into())
         .map_err(|never| match never {})
         .boxed_unsync()
 }
 
 /// A response with this content type.
-pub(super) fn with_content_type(content_type: &'static str, body: Body) -> Response<Body> {
+pub(super) fn with_content_type(
+    content_type: &'static str,
+    body: KubeletResponseBody,
+) -> Response<KubeletResponseBody> {
     let mut response = Response::new(body);
     response
         .headers_mut()
@@ -31,12 +34,12 @@ pub(super) fn with_content_type(content_type: &'static str, body: Body) -> Respo
 }
 
 /// A JSON response.
-pub(super) fn json(value: &Value) -> Response<Body> {
+pub(super) fn json(value: &Value) -> Response<KubeletResponseBody> {
     with_content_type("application/json", full_body(value.to_string()))
 }
 
 /// An error as a `Status`.
-pub(super) fn error(e: &ApiError) -> Response<Body> {
+pub(super) fn error(e: &ApiError) -> Response<KubeletResponseBody> {
     let mut response = json(&e.0.to_value());
     *response.status_mut() =
         StatusCode::from_u16(e.code()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);

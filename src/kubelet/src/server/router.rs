@@ -17,8 +17,8 @@ use super::access::AccessControl;
 use super::cgroup_usage::StatsSources;
 use super::containers::ContainerRef;
 use super::peer::Peer;
-use super::query::Query;
-use super::response::{self, Body};
+use super::query::KubeletQuery;
+use super::response::{self, KubeletResponseBody};
 use super::streams::StreamKind;
 use super::{
     cadvisor, container_logs, node_logs, resource_metrics, stats, streams, summary_details,
@@ -29,12 +29,12 @@ use crate::pod::PodLister;
 
 /// The labels of the request counter.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
-pub(super) struct RequestLabels {
+pub(super) struct KubeletRequestLabels {
     path: &'static str,
     code: u16,
 }
 
-pub(super) fn requests_metric(metrics: &Metrics) -> Family<RequestLabels, Counter> {
+pub(super) fn requests_metric(metrics: &Metrics) -> Family<KubeletRequestLabels, Counter> {
     metrics.register(
         "kubelet_http_requests",
         "HTTP requests to the kubelet.",
@@ -54,13 +54,13 @@ pub(super) struct ServerState {
     pub(super) probe_metrics: Metrics,
     /// The response body of `/configz`.
     pub(super) configuration: Value,
-    pub(super) request_counter: Family<RequestLabels, Counter>,
+    pub(super) request_counter: Family<KubeletRequestLabels, Counter>,
     pub(super) stream_permits: Arc<Semaphore>,
 }
 
 /// The handler of a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Route<'a> {
+enum KubeletRoute<'a> {
     Health,
     Pods,
     RunningPods,
@@ -76,8 +76,8 @@ enum Route<'a> {
     Stream(StreamKind, ContainerRef<'a>),
 }
 
-impl<'a> Route<'a> {
-    fn parse(path: &'a str) -> Option<Route<'a>> {
+impl<'a> KubeletRoute<'a> {
+    fn parse(path: &'a str) -> Option<KubeletRoute<'a>> {
         let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
         let container_ref = |has_container: bool| -> Option<ContainerRef<'a>> {
             let (namespace, pod, uid, container) = match (parts.get(1..)?, has_container) {
@@ -95,46 +95,50 @@ impl<'a> Route<'a> {
             })
         };
         Some(match (parts[0], &parts[1..]) {
-            ("healthz", []) => Route::Health,
-            ("pods", []) => Route::Pods,
-            ("runningpods", []) => Route::RunningPods,
-            ("metrics", []) => Route::Metrics,
-            ("metrics", ["resource"]) => Route::ResourceMetrics,
-            ("metrics", ["cadvisor"]) => Route::CadvisorMetrics,
-            ("metrics", ["probes"]) => Route::ProbeMetrics,
-            ("configz", []) => Route::Configuration,
-            ("logs", _) => Route::NodeLogs(path.trim_start_matches('/').strip_prefix("logs")?),
-            ("stats", ["summary"]) => Route::Summary,
-            ("containerLogs", [_, _, _]) => Route::ContainerLogs(container_ref(true)?),
-            ("exec", _) => Route::Stream(StreamKind::Exec, container_ref(true)?),
-            ("attach", _) => Route::Stream(StreamKind::Attach, container_ref(true)?),
-            ("portForward", _) => Route::Stream(StreamKind::PortForward, container_ref(false)?),
+            ("healthz", []) => KubeletRoute::Health,
+            ("pods", []) => KubeletRoute::Pods,
+            ("runningpods", []) => KubeletRoute::RunningPods,
+            ("metrics", []) => KubeletRoute::Metrics,
+            ("metrics", ["resource"]) => KubeletRoute::ResourceMetrics,
+            ("metrics", ["cadvisor"]) => KubeletRoute::CadvisorMetrics,
+            ("metrics", ["probes"]) => KubeletRoute::ProbeMetrics,
+            ("configz", []) => KubeletRoute::Configuration,
+            ("logs", _) => {
+                KubeletRoute::NodeLogs(path.trim_start_matches('/').strip_prefix("logs")?)
+            }
+            ("stats", ["summary"]) => KubeletRoute::Summary,
+            ("containerLogs", [_, _, _]) => KubeletRoute::ContainerLogs(container_ref(true)?),
+            ("exec", _) => KubeletRoute::Stream(StreamKind::Exec, container_ref(true)?),
+            ("attach", _) => KubeletRoute::Stream(StreamKind::Attach, container_ref(true)?),
+            ("portForward", _) => {
+                KubeletRoute::Stream(StreamKind::PortForward, container_ref(false)?)
+            }
             _ => return None,
         })
     }
 
     fn label(self) -> &'static str {
         match self {
-            Route::Health => "healthz",
-            Route::Pods => "pods",
-            Route::RunningPods => "runningpods",
-            Route::Metrics
-            | Route::ResourceMetrics
-            | Route::CadvisorMetrics
-            | Route::ProbeMetrics => "metrics",
-            Route::Configuration => "configz",
-            Route::NodeLogs(_) => "logs",
-            Route::Summary => "stats",
-            Route::ContainerLogs(_) => "containerLogs",
-            Route::Stream(StreamKind::Exec, _) => "exec",
-            Route::Stream(StreamKind::Attach, _) => "attach",
-            Route::Stream(StreamKind::PortForward, _) => "portForward",
+            KubeletRoute::Health => "healthz",
+            KubeletRoute::Pods => "pods",
+            KubeletRoute::RunningPods => "runningpods",
+            KubeletRoute::Metrics
+            | KubeletRoute::ResourceMetrics
+            | KubeletRoute::CadvisorMetrics
+            | KubeletRoute::ProbeMetrics => "metrics",
+            KubeletRoute::Configuration => "configz",
+            KubeletRoute::NodeLogs(_) => "logs",
+            KubeletRoute::Summary => "stats",
+            KubeletRoute::ContainerLogs(_) => "containerLogs",
+            KubeletRoute::Stream(StreamKind::Exec, _) => "exec",
+            KubeletRoute::Stream(StreamKind::Attach, _) => "attach",
+            KubeletRoute::Stream(StreamKind::PortForward, _) => "portForward",
         }
     }
 
     fn allows(self, method: &Method) -> bool {
         match self {
-            Route::Stream(..) => [Method::GET, Method::POST].contains(method),
+            KubeletRoute::Stream(..) => [Method::GET, Method::POST].contains(method),
             _ => [Method::GET, Method::HEAD].contains(method),
         }
     }
@@ -146,10 +150,10 @@ pub(super) async fn handle(
     peer: &Peer,
     has_access: &AtomicBool,
     req: Request<Incoming>,
-) -> Response<Body> {
+) -> Response<KubeletResponseBody> {
     let path = req.uri().path().to_owned();
-    let route = Route::parse(&path);
-    let is_stream = matches!(route, Some(Route::Stream(..)));
+    let route = KubeletRoute::parse(&path);
+    let is_stream = matches!(route, Some(KubeletRoute::Stream(..)));
     let (method, headers) = (req.method(), req.headers());
     let access = &state.access;
     let result = match access.check(peer, method, &path, headers, is_stream).await {
@@ -167,8 +171,8 @@ pub(super) async fn handle(
         }
     };
     let response = result.unwrap_or_else(|e| response::error(&e));
-    let labels = RequestLabels {
-        path: route.map_or("", Route::label),
+    let labels = KubeletRequestLabels {
+        path: route.map_or("", KubeletRoute::label),
         code: response.status().as_u16(),
     };
     state.request_counter.get_or_create(&labels).inc();
@@ -178,7 +182,7 @@ pub(super) async fn handle(
     response
 }
 
-fn prometheus(text: String) -> Response<Body> {
+fn prometheus(text: String) -> Response<KubeletResponseBody> {
     response::with_content_type(
         "text/plain; version=0.0.4; charset=utf-8",
         response::full_body(text),
@@ -187,50 +191,54 @@ fn prometheus(text: String) -> Response<Body> {
 
 async fn dispatch(
     state: &Arc<ServerState>,
-    route: Route<'_>,
+    route: KubeletRoute<'_>,
     req: Request<Incoming>,
-) -> Result<Response<Body>, ApiError> {
-    let query = Query::parse(req.uri().query());
+) -> Result<Response<KubeletResponseBody>, ApiError> {
+    let query = KubeletQuery::parse(req.uri().query());
     match route {
-        Route::Health => Ok(response::with_content_type(
+        KubeletRoute::Health => Ok(response::with_content_type(
             "text/plain; charset=utf-8",
             response::full_body("ok"),
         )),
-        Route::Pods => Ok(response::json(&stats::pod_list(
+        KubeletRoute::Pods => Ok(response::json(&stats::pod_list(
             &state.pods.list().unwrap_or_default(),
         ))),
-        Route::RunningPods => stats::running_pods(&state.runtime)
+        KubeletRoute::RunningPods => stats::running_pods(&state.runtime)
             .await
             .map(|v| response::json(&v)),
-        Route::Metrics => Ok(response::with_content_type(
+        KubeletRoute::Metrics => Ok(response::with_content_type(
             metrics::CONTENT_TYPE,
             response::full_body(state.metrics.encode()),
         )),
-        Route::ResourceMetrics => {
+        KubeletRoute::ResourceMetrics => {
             let groups = state.stats_sources.sample_cgroups(&state.runtime).await?;
             let node = stats::NodeUsage::read(&state.stats_sources.root_dir);
             Ok(prometheus(resource_metrics::encode(&groups, &node)))
         }
-        Route::CadvisorMetrics => {
+        KubeletRoute::CadvisorMetrics => {
             let groups = state.stats_sources.sample_cgroups(&state.runtime).await?;
             Ok(prometheus(cadvisor::encode(&state.stats_sources, &groups)))
         }
-        Route::ProbeMetrics => Ok(response::with_content_type(
+        KubeletRoute::ProbeMetrics => Ok(response::with_content_type(
             metrics::CONTENT_TYPE,
             response::full_body(state.probe_metrics.encode()),
         )),
-        Route::Configuration => Ok(response::json(&state.configuration)),
-        Route::NodeLogs(path) => node_logs::handle(node_logs::LOG_DIR.as_ref(), path, &query).await,
-        Route::Summary => Ok(response::json(&summary(state, &query).await?)),
-        Route::ContainerLogs(container) => container_logs::handle(state, container, &query).await,
-        Route::Stream(kind, container) => {
+        KubeletRoute::Configuration => Ok(response::json(&state.configuration)),
+        KubeletRoute::NodeLogs(path) => {
+            node_logs::handle(node_logs::LOG_DIR.as_ref(), path, &query).await
+        }
+        KubeletRoute::Summary => Ok(response::json(&summary(state, &query).await?)),
+        KubeletRoute::ContainerLogs(container) => {
+            container_logs::handle(state, container, &query).await
+        }
+        KubeletRoute::Stream(kind, container) => {
             streams::handle(state, kind, container, &query, req).await
         }
     }
 }
 
 /// `/stats/summary`. With `only_cpu_and_memory` no directory is read.
-async fn summary(state: &ServerState, query: &Query) -> Result<Value, ApiError> {
+async fn summary(state: &ServerState, query: &KubeletQuery) -> Result<Value, ApiError> {
     let usage = stats::container_usage_from_runtime(&state.runtime).await?;
     let node_usage = stats::NodeUsage::read(&state.stats_sources.root_dir);
     let mut summary = stats::summary(&state.node_name, &usage, &node_usage);
@@ -261,34 +269,37 @@ mod tests {
             container_name: "c",
         };
         assert_eq!(
-            Route::parse("/containerLogs/n/p/c"),
-            Some(Route::ContainerLogs(container))
+            KubeletRoute::parse("/containerLogs/n/p/c"),
+            Some(KubeletRoute::ContainerLogs(container))
         );
         assert_eq!(
-            Route::parse("/exec/n/p/c"),
-            Some(Route::Stream(StreamKind::Exec, container))
+            KubeletRoute::parse("/exec/n/p/c"),
+            Some(KubeletRoute::Stream(StreamKind::Exec, container))
         );
         let with_uid = ContainerRef {
             uid: Some("u"),
             ..container
         };
         assert_eq!(
-            Route::parse("/attach/n/p/u/c"),
-            Some(Route::Stream(StreamKind::Attach, with_uid))
+            KubeletRoute::parse("/attach/n/p/u/c"),
+            Some(KubeletRoute::Stream(StreamKind::Attach, with_uid))
         );
         let pod = ContainerRef {
             container_name: "",
             ..container
         };
         assert_eq!(
-            Route::parse("/portForward/n/p"),
-            Some(Route::Stream(StreamKind::PortForward, pod))
+            KubeletRoute::parse("/portForward/n/p"),
+            Some(KubeletRoute::Stream(StreamKind::PortForward, pod))
         );
-        assert_eq!(Route::parse("/runningpods/"), Some(Route::RunningPods));
-        let cadvisor = Route::parse("/metrics/cadvisor");
-        assert_eq!(cadvisor, Some(Route::CadvisorMetrics));
-        let log = Route::parse("/logs/app/x.log");
-        assert_eq!(log, Some(Route::NodeLogs("/app/x.log")));
+        assert_eq!(
+            KubeletRoute::parse("/runningpods/"),
+            Some(KubeletRoute::RunningPods)
+        );
+        let cadvisor = KubeletRoute::parse("/metrics/cadvisor");
+        assert_eq!(cadvisor, Some(KubeletRoute::CadvisorMetrics));
+        let log = KubeletRoute::parse("/logs/app/x.log");
+        assert_eq!(log, Some(KubeletRoute::NodeLogs("/app/x.log")));
         for wrong in [
             "/",
             "/exec/n/p",
@@ -298,8 +309,8 @@ mod tests {
             "/stats",
             "/pods/x",
         ] {
-            assert_eq!(Route::parse(wrong), None, "{wrong}");
+            assert_eq!(KubeletRoute::parse(wrong), None, "{wrong}");
         }
-        assert!(!Route::Pods.allows(&Method::DELETE));
+        assert!(!KubeletRoute::Pods.allows(&Method::DELETE));
     }
 }

@@ -32,7 +32,7 @@ const GOAWAY: u16 = 7;
 
 /// A frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Frame {
+pub(super) enum SpdyFrame {
     /// Opens a stream. The ids of a client's streams are odd and increasing.
     Open {
         stream: u32,
@@ -101,12 +101,12 @@ impl Codec {
     }
 }
 
-impl Encoder<Frame> for Codec {
+impl Encoder<SpdyFrame> for Codec {
     type Error = io::Error;
 
-    fn encode(&mut self, frame: Frame, out: &mut BytesMut) -> io::Result<()> {
+    fn encode(&mut self, frame: SpdyFrame, out: &mut BytesMut) -> io::Result<()> {
         match frame {
-            Frame::Open { stream, headers } => {
+            SpdyFrame::Open { stream, headers } => {
                 let mut payload = BytesMut::new();
                 payload.put_u32(stream);
                 // No associated stream, highest priority, no credential.
@@ -114,7 +114,7 @@ impl Encoder<Frame> for Codec {
                 payload.extend_from_slice(&self.header_block(&headers));
                 put_control(out, SYN_STREAM, &payload);
             }
-            Frame::Data {
+            SpdyFrame::Data {
                 stream,
                 last,
                 mut data,
@@ -131,7 +131,7 @@ impl Encoder<Frame> for Codec {
                     break;
                 }
             },
-            Frame::Reset { stream } => {
+            SpdyFrame::Reset { stream } => {
                 // 5 is CANCEL.
                 put_control(
                     out,
@@ -139,19 +139,19 @@ impl Encoder<Frame> for Codec {
                     &[stream.to_be_bytes(), 5_u32.to_be_bytes()].concat(),
                 );
             }
-            Frame::Ping { id } => put_control(out, PING, &id.to_be_bytes()),
-            Frame::GoAway => put_control(out, GOAWAY, &[0; 8]),
-            Frame::Other => {}
+            SpdyFrame::Ping { id } => put_control(out, PING, &id.to_be_bytes()),
+            SpdyFrame::GoAway => put_control(out, GOAWAY, &[0; 8]),
+            SpdyFrame::Other => {}
         }
         Ok(())
     }
 }
 
 impl Decoder for Codec {
-    type Item = Frame;
+    type Item = SpdyFrame;
     type Error = io::Error;
 
-    fn decode(&mut self, bytes: &mut BytesMut) -> io::Result<Option<Frame>> {
+    fn decode(&mut self, bytes: &mut BytesMut) -> io::Result<Option<SpdyFrame>> {
         let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why.to_owned());
         let Some(mut head) = bytes.get(..HEADER_BYTES) else {
             return Ok(None);
@@ -171,7 +171,7 @@ impl Decoder for Codec {
         bytes.advance(HEADER_BYTES);
         let mut payload = bytes.split_to(length).freeze();
         if first_word & !STREAM_MASK == 0 {
-            return Ok(Some(Frame::Data {
+            return Ok(Some(SpdyFrame::Data {
                 stream: first_word,
                 last: flags & FLAG_FIN != 0,
                 data: payload,
@@ -186,17 +186,17 @@ impl Decoder for Codec {
                 .map_err(|_| invalid("a SPDY frame is too short"))
         };
         Ok(Some(match (first_word & 0xffff) as u16 {
-            RST_STREAM => Frame::Reset {
+            RST_STREAM => SpdyFrame::Reset {
                 stream: number()? & STREAM_MASK,
             },
-            PING => Frame::Ping { id: number()? },
-            GOAWAY => Frame::GoAway,
-            SYN_REPLY if flags & FLAG_FIN != 0 => Frame::Data {
+            PING => SpdyFrame::Ping { id: number()? },
+            GOAWAY => SpdyFrame::GoAway,
+            SYN_REPLY if flags & FLAG_FIN != 0 => SpdyFrame::Data {
                 stream: number()? & STREAM_MASK,
                 last: true,
                 data: Bytes::new(),
             },
-            _ => Frame::Other,
+            _ => SpdyFrame::Other,
         }))
     }
 }
@@ -205,7 +205,7 @@ impl Decoder for Codec {
 mod tests {
     use super::*;
 
-    fn encoded(codec: &mut Codec, frame: Frame) -> Vec<u8> {
+    fn encoded(codec: &mut Codec, frame: SpdyFrame) -> Vec<u8> {
         let mut out = BytesMut::new();
         codec.encode(frame, &mut out).expect("encoded");
         out.to_vec()
@@ -214,7 +214,7 @@ mod tests {
     #[test]
     fn headers_are_sent_in_stored_blocks() {
         let mut codec = Codec::default();
-        let open = |stream| Frame::Open {
+        let open = |stream| SpdyFrame::Open {
             stream,
             headers: vec![("k", "vv".into())],
         };
@@ -251,7 +251,7 @@ mod tests {
         let mut bytes = BytesMut::from(
             &encoded(
                 &mut codec,
-                Frame::Data {
+                SpdyFrame::Data {
                     stream: 5,
                     last: true,
                     data: data.clone(),
@@ -260,7 +260,7 @@ mod tests {
         );
         let mut decoded_frames = Vec::new();
         let mut lasts = Vec::new();
-        while let Some(Frame::Data {
+        while let Some(SpdyFrame::Data {
             stream: 5,
             last,
             data,
@@ -279,14 +279,14 @@ mod tests {
     fn frames_are_decoded_from_single_bytes() {
         let mut codec = Codec::default();
         let frames = [
-            Frame::Ping { id: 2 },
-            Frame::Reset { stream: 3 },
-            Frame::Data {
+            SpdyFrame::Ping { id: 2 },
+            SpdyFrame::Reset { stream: 3 },
+            SpdyFrame::Data {
                 stream: 1,
                 last: true,
                 data: Bytes::new(),
             },
-            Frame::GoAway,
+            SpdyFrame::GoAway,
         ];
         let bytes: Vec<u8> = frames
             .iter()
@@ -317,7 +317,7 @@ mod tests {
         );
         assert_eq!(
             decode(b"\x80\x03\x00\x04\x00\x00\x00\x00").expect("decoded"),
-            Some(Frame::Other)
+            Some(SpdyFrame::Other)
         );
     }
 }

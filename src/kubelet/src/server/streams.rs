@@ -19,9 +19,9 @@ use tokio_util::codec::Framed;
 use super::channel_protocol::{self, ChannelProtocol};
 use super::containers::ContainerRef;
 use super::port_forward;
-use super::query::Query;
+use super::query::KubeletQuery;
 use super::remote_command::{self, RequestedStreams};
-use super::response::{self, Body, runtime_error};
+use super::response::{self, KubeletResponseBody, runtime_error};
 use super::router::ServerState;
 use super::spdy::{self, Codec};
 use super::streaming_client::{PROTOCOL_HEADER, RuntimeConnection, connect};
@@ -47,7 +47,7 @@ pub(super) enum StreamKind {
 
 /// The protocol that a client upgrades to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Upgrade {
+enum StreamUpgrade {
     /// SPDY/3.1, which is passed through to the runtime.
     Spdy,
     /// A WebSocket with its key and the offered subprotocols.
@@ -57,13 +57,13 @@ enum Upgrade {
     },
 }
 
-fn upgrade(headers: &HeaderMap) -> Result<Upgrade, ApiError> {
+fn upgrade(headers: &HeaderMap) -> Result<StreamUpgrade, ApiError> {
     let requested = headers
         .get(UPGRADE)
         .and_then(|v| v.to_str().ok())
         .unwrap_or_default();
     if requested.eq_ignore_ascii_case(spdy::UPGRADE_PROTOCOL) {
-        return Ok(Upgrade::Spdy);
+        return Ok(StreamUpgrade::Spdy);
     }
     if !requested.eq_ignore_ascii_case("websocket") {
         return Err(ApiError::bad_request("Upgrade request required"));
@@ -84,7 +84,7 @@ fn upgrade(headers: &HeaderMap) -> Result<Upgrade, ApiError> {
         .flat_map(|l| l.split(','))
         .map(|p| p.trim().to_owned())
         .collect();
-    Ok(Upgrade::WebSocket { key, offered })
+    Ok(StreamUpgrade::WebSocket { key, offered })
 }
 
 /// How the data is framed in a WebSocket.
@@ -117,7 +117,7 @@ fn choose_framing(kind: StreamKind, offered: &[String]) -> Result<WebSocketFrami
         .ok_or_else(unknown)
 }
 
-fn requested_streams(query: &Query) -> Result<RequestedStreams, ApiError> {
+fn requested_streams(query: &KubeletQuery) -> Result<RequestedStreams, ApiError> {
     let tty = query.flag("tty");
     // A terminal has a single output stream, and the runtime rejects a separate stderr.
     let streams = RequestedStreams {
@@ -135,7 +135,7 @@ fn requested_streams(query: &Query) -> Result<RequestedStreams, ApiError> {
 }
 
 /// The ports of a port-forward over channels.
-fn ports(query: &Query) -> Result<Vec<u16>, ApiError> {
+fn ports(query: &KubeletQuery) -> Result<Vec<u16>, ApiError> {
     let invalid = |p: &str| ApiError::bad_request(format!("{p:?} is not a port"));
     let list = query
         .all("port")
@@ -160,7 +160,7 @@ async fn runtime_url(
     state: &ServerState,
     kind: StreamKind,
     container: ContainerRef<'_>,
-    query: &Query,
+    query: &KubeletQuery,
     streams: RequestedStreams,
 ) -> Result<String, ApiError> {
     let runtime = &state.runtime;
@@ -216,7 +216,7 @@ async fn runtime_url(
     url.map_err(|e| runtime_error(&e))
 }
 
-fn switching_protocols(upgrade: &'static str) -> Response<Body> {
+fn switching_protocols(upgrade: &'static str) -> Response<KubeletResponseBody> {
     let mut response = Response::new(response::full_body(""));
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     response
@@ -228,7 +228,7 @@ fn switching_protocols(upgrade: &'static str) -> Response<Body> {
     response
 }
 
-fn switching_to_websocket(key: &HeaderValue, protocol: &str) -> Response<Body> {
+fn switching_to_websocket(key: &HeaderValue, protocol: &str) -> Response<KubeletResponseBody> {
     let mut response = switching_protocols("websocket");
     let accept = HeaderValue::from_str(&derive_accept_key(key.as_bytes()))
         .expect("base64 is a header's value");
@@ -253,9 +253,9 @@ pub(super) async fn handle(
     state: &Arc<ServerState>,
     kind: StreamKind,
     container: ContainerRef<'_>,
-    query: &Query,
+    query: &KubeletQuery,
     mut req: Request<Incoming>,
-) -> Result<Response<Body>, ApiError> {
+) -> Result<Response<KubeletResponseBody>, ApiError> {
     let upgrade = upgrade(req.headers())?;
     let streams = if kind == StreamKind::PortForward {
         RequestedStreams::default()
@@ -270,8 +270,10 @@ pub(super) async fn handle(
         .try_acquire_owned()
         .map_err(|_| too_many())?;
     let (framing, key) = match &upgrade {
-        Upgrade::Spdy => (None, None),
-        Upgrade::WebSocket { key, offered } => (Some(choose_framing(kind, offered)?), Some(key)),
+        StreamUpgrade::Spdy => (None, None),
+        StreamUpgrade::WebSocket { key, offered } => {
+            (Some(choose_framing(kind, offered)?), Some(key))
+        }
     };
     let ports = match (&framing, kind) {
         (Some(WebSocketFraming::Channels(_)), StreamKind::PortForward) => ports(query)?,
@@ -367,7 +369,7 @@ mod tests {
     fn the_upgrade_is_spdy_or_websocket() {
         assert_eq!(
             upgrade(&headers(&[("upgrade", "SPDY/3.1")])).expect("valid"),
-            Upgrade::Spdy
+            StreamUpgrade::Spdy
         );
         let ws = [
             ("upgrade", "WebSocket"),
@@ -386,7 +388,7 @@ mod tests {
             "v5.channel.k8s.io".to_owned(),
             "v4.channel.k8s.io".to_owned(),
         ];
-        let want = Upgrade::WebSocket {
+        let want = StreamUpgrade::WebSocket {
             key: HeaderValue::from_static("k"),
             offered,
         };
@@ -430,7 +432,7 @@ mod tests {
 
     #[test]
     fn a_terminal_has_one_output() {
-        let of = |q| requested_streams(&Query::parse(Some(q))).map_err(|e| e.code());
+        let of = |q| requested_streams(&KubeletQuery::parse(Some(q))).map_err(|e| e.code());
         let streams = RequestedStreams {
             stdin: true,
             stdout: true,
@@ -443,7 +445,7 @@ mod tests {
 
     #[test]
     fn ports_are_valid_and_limited_in_number() {
-        let of = |q: &str| ports(&Query::parse(Some(q))).map_err(|e| e.code());
+        let of = |q: &str| ports(&KubeletQuery::parse(Some(q))).map_err(|e| e.code());
         assert_eq!(of("port=80&port=81,82"), Ok(vec![80, 81, 82]));
         for wrong in [
             "",

@@ -9,7 +9,7 @@ use kontiki_host::mounts::FakeMounts;
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 
-use crate::config::Config;
+use crate::config::KubeletConfig;
 use crate::fake_runtime::FakeRuntime;
 use crate::pod_workers::PodWorkers;
 
@@ -28,12 +28,15 @@ impl TestKubelet {
     }
 
     /// Starts with a configuration that differs from [`super::config`].
-    pub(crate) fn start_with(configure: impl FnOnce(&mut Config)) -> TestKubelet {
+    pub(crate) fn start_with(configure: impl FnOnce(&mut KubeletConfig)) -> TestKubelet {
         TestKubelet::start_with_api(FakeApi::default(), configure)
     }
 
     /// Starts with a given fake API server, which can already have objects or be unreachable.
-    pub(crate) fn start_with_api(api: FakeApi, configure: impl FnOnce(&mut Config)) -> TestKubelet {
+    pub(crate) fn start_with_api(
+        api: FakeApi,
+        configure: impl FnOnce(&mut KubeletConfig),
+    ) -> TestKubelet {
         let dir = tempfile::tempdir().expect("a directory");
         let mut config = super::config();
         config.cri_socket = dir.path().join("cri.sock");

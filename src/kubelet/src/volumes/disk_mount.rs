@@ -4,29 +4,29 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use kontiki_host::command::{CommandError, Program};
+use kontiki_host::command::{CommandError, HostProgram};
 
 use super::host_tools::HostTools;
 use super::{VolumeError, file_error};
 use crate::blocking;
 
-const BLKID: Program = Program {
+const BLKID: HostProgram = HostProgram {
     name: "blkid",
     package: "util-linux",
 };
-const MOUNT: Program = Program {
+const MOUNT: HostProgram = HostProgram {
     name: "mount",
     package: "mount",
 };
-const UMOUNT: Program = Program {
+const UMOUNT: HostProgram = HostProgram {
     name: "umount",
     package: "mount",
 };
 /// The programs that create file systems, with the arguments that upstream's kubelet gives them.
-const MKFS: [(&str, Program, &[&str]); 3] = [
+const MKFS: [(&str, HostProgram, &[&str]); 3] = [
     (
         "ext4",
-        Program {
+        HostProgram {
             name: "mkfs.ext4",
             package: "e2fsprogs",
         },
@@ -34,7 +34,7 @@ const MKFS: [(&str, Program, &[&str]); 3] = [
     ),
     (
         "ext3",
-        Program {
+        HostProgram {
             name: "mkfs.ext3",
             package: "e2fsprogs",
         },
@@ -42,7 +42,7 @@ const MKFS: [(&str, Program, &[&str]); 3] = [
     ),
     (
         "xfs",
-        Program {
+        HostProgram {
             name: "mkfs.xfs",
             package: "xfsprogs",
         },

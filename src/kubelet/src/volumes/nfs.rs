@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kontiki_host::command::{CommandError, Program};
+use kontiki_host::command::{CommandError, HostProgram};
 use kontiki_host::mounts::{BindOptions, Mounts};
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
@@ -21,7 +21,7 @@ mod kernel;
 
 use kernel::MountPlan;
 
-const MOUNT: Program = Program {
+const MOUNT: HostProgram = HostProgram {
     name: "mount",
     package: "mount",
 };

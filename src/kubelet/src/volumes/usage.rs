@@ -189,10 +189,10 @@ fn usage_of_file_system(path: &Path) -> std::io::Result<VolumeUsage> {
 }
 
 /// Reads the value of a metric.
-type MetricReader = fn(&VolumeUsage) -> i64;
+type VolumeMetricReader = fn(&VolumeUsage) -> i64;
 
 /// The metrics, under upstream's names.
-const METRICS: [(&str, &str, MetricReader); 6] = [
+const METRICS: [(&str, &str, VolumeMetricReader); 6] = [
     ("capacity_bytes", "Capacity in bytes of the volume", |u| {
         u.capacity_bytes
     }),
@@ -216,11 +216,11 @@ const METRICS: [(&str, &str, MetricReader); 6] = [
 ];
 
 #[derive(Clone)]
-struct UsageMetrics(Vec<(Family<ClaimLabels, Gauge>, MetricReader)>);
+struct UsageMetrics(Vec<(Family<ClaimLabels, Gauge>, VolumeMetricReader)>);
 
 impl UsageMetrics {
     fn new(metrics: &Metrics) -> UsageMetrics {
-        let register = |(name, help, value): (&str, &str, MetricReader)| {
+        let register = |(name, help, value): (&str, &str, VolumeMetricReader)| {
             let name = format!("kubelet_volume_stats_{name}");
             (metrics.register(&name, help, Family::default()), value)
         };

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use evaluate::RenderedConfig;
 use hcl::{Map, Value, value};
-use kontiki_machine::Role;
+use kontiki_machine::MachineRole;
 use module::Module;
 
 fn terraform_directory(name: &str) -> PathBuf {
@@ -77,7 +77,7 @@ fn the_machine_configs_of_all_examples_are_valid() {
             let launch = config.launch_spec();
             assert_eq!(launch.arguments[0], "join", "{}", dir.display());
         }
-        let single_node = configs.iter().any(|c| c.role == Role::MasterWorker);
+        let single_node = configs.iter().any(|c| c.role == MachineRole::MasterWorker);
         assert_eq!(single_node, dir.ends_with("one-node"));
     }
 }

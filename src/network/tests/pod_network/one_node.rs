@@ -125,10 +125,10 @@ async fn invalid_configurations_are_refused_without_changes() {
     let dir = tempfile::tempdir().expect("a directory");
     let valid = node_config("n1", ADDRESS.into(), dir.path());
     let (host, fakes) = fake_host().await;
-    let foreign = kontiki_host::Route {
+    let foreign = kontiki_host::KernelRoute {
         destination: "10.244.3.0/24".parse().expect("valid"),
         link: "eth0".into(),
-        ..kontiki_host::Route::default()
+        ..kontiki_host::KernelRoute::default()
     };
     let refused = async |config: &NetworkConfig| -> NetworkError {
         let (api, tasks) = (FakeApi::default(), Tasks::default());

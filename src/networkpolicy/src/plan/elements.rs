@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use kontiki_host::Protocol;
-use kontiki_host::nft::elements::{Element, Field, Value};
+use kontiki_host::nft::elements::{Element, ElementField, ElementValue};
 
 /// The key of an element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,14 +20,14 @@ pub(crate) enum ElementKey {
 
 impl ElementKey {
     /// The key as nft fields.
-    fn fields(self) -> Vec<Field> {
+    fn fields(self) -> Vec<ElementField> {
         match self {
-            ElementKey::Address(ip) => vec![Field::Ip(ip)],
-            ElementKey::SameSourceAndDestination(ip) => vec![Field::Ip(ip); 2],
+            ElementKey::Address(ip) => vec![ElementField::Ip(ip)],
+            ElementKey::SameSourceAndDestination(ip) => vec![ElementField::Ip(ip); 2],
             ElementKey::Port(ip, protocol, port) => vec![
-                Field::Ip(ip),
-                Field::Protocol(protocol.number()),
-                Field::Port(port),
+                ElementField::Ip(ip),
+                ElementField::Protocol(protocol.number()),
+                ElementField::Port(port),
             ],
         }
     }
@@ -109,8 +109,8 @@ fn element(set: &Arc<str>, key: ElementKey, value: &GotoChain) -> Element {
         set: set.to_string().into(),
         key: key.fields(),
         value: match value {
-            Some(chain) => Value::Goto(chain.to_string()),
-            None => Value::None,
+            Some(chain) => ElementValue::Goto(chain.to_string()),
+            None => ElementValue::None,
         },
     }
 }

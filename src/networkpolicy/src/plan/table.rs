@@ -13,7 +13,7 @@ use kontiki_host::nft::{self, elements::Element};
 use super::elements::{ElementKey, ElementStore};
 use super::rules;
 
-use crate::policy::{Direction, MergedRules, Namespaces, PodPeer};
+use crate::policy::{Direction, LabelsByNamespace, MergedRules, PodPeer};
 use crate::views::PodView;
 
 /// The name of the table.
@@ -22,7 +22,7 @@ pub const TABLE_NAME: &str = "kontiki-network-policy";
 /// The pods of the cluster.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterPods {
-    pub(crate) namespaces: Namespaces,
+    pub(crate) namespaces: LabelsByNamespace,
     /// The pod that has each address.
     pub(crate) by_address: BTreeMap<IpAddr, Arc<PodView>>,
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures::{Stream, TryStreamExt};
 use kontiki_machine::config::InitConfig;
-use kontiki_machine::{Secret, boot_entry};
+use kontiki_machine::{SecretString, boot_entry};
 use kontiki_pki::{Identity, MACHINE_API_DNS_NAME};
 use sha2::{Digest, Sha256};
 use tokio::io::AsyncReadExt;
@@ -176,7 +176,9 @@ impl MachineClient {
     /// # Errors
     /// See [`MachineClient::status`].
     pub async fn bootstrap(&mut self, init: &InitConfig) -> Result<(), ClientError> {
-        let text = |secret: &Option<Secret>| secret.as_ref().map_or("", Secret::expose).to_owned();
+        let text = |secret: &Option<SecretString>| {
+            secret.as_ref().map_or("", SecretString::expose).to_owned()
+        };
         let ca = init.ca.as_ref();
         let request = BootstrapRequest {
             ca_certificate: ca.map_or("", |c| &c.certificate).to_owned(),

@@ -35,8 +35,8 @@ pub enum UpgradeError {
     Corrupt(&'static str),
 }
 
-/// An upgrade in progress. The new version does not boot before [`Upgrade::finish`].
-pub struct Upgrade {
+/// An upgrade in progress. The new version does not boot before [`OsUpgrade::finish`].
+pub struct OsUpgrade {
     /// The unified kernel image.
     pub kernel: UpgradePart,
     /// The root file system.
@@ -53,12 +53,12 @@ pub struct UpgradePart {
     is_complete: bool,
 }
 
-impl Upgrade {
+impl OsUpgrade {
     /// Discards the contents of the inactive slot and opens it for writing.
     ///
     /// # Errors
     /// The machine has no slots, the running version is on trial, or the slot cannot be opened.
-    pub fn begin() -> Result<Upgrade, UpgradeError> {
+    pub fn begin() -> Result<OsUpgrade, UpgradeError> {
         let write_error = |what| move |source| UpgradeError::Write { what, source };
         let entries = BootEntries::open()
             .map_err(write_error("boot loader entry"))?
@@ -81,7 +81,7 @@ impl Upgrade {
             })
         };
         let kernel = std::fs::File::create(entries.esp.join(slot.kernel_path()));
-        Ok(Upgrade {
+        Ok(OsUpgrade {
             kernel: part("kernel", kernel)?,
             root: part("root", std::fs::File::options().write(true).open(device))?,
             entries,

@@ -82,7 +82,7 @@ async fn static_addresses_and_routes_are_set() {
 async fn the_mtu_of_the_config_takes_precedence_over_a_lease() {
     let (host, fake) = HostNetwork::fake();
     fake.links.ensure_bridge("eth0").await.expect("made");
-    let mut lease = Lease::default();
+    let mut lease = DhcpLease::default();
     lease.address = "192.0.2.7/24".parse().expect("an address");
     lease.mtu_bytes = Some(9000);
     for (mtu_bytes, want) in [(None, 9000), (Some(1400), 1400)] {

@@ -35,13 +35,13 @@ pub(super) enum SessionError {
     Refused(NotificationMessage),
 }
 
-struct Connection {
+struct BgpConnection {
     stream: TcpStream,
     /// The received bytes of incomplete messages.
     buffer: BytesMut,
 }
 
-impl Connection {
+impl BgpConnection {
     async fn send(&mut self, message: &Message) -> io::Result<()> {
         let bytes = encode_message(message).map_err(io::Error::other)?;
         timeout(STEP_TIMEOUT, self.stream.write_all(&bytes)).await?
@@ -88,7 +88,7 @@ pub(super) async fn run(
 ) -> SessionError {
     let connected = timeout(STEP_TIMEOUT, TcpStream::connect(peer.address)).await;
     let mut connection = match connected.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-        Ok(stream) => Connection {
+        Ok(stream) => BgpConnection {
             stream,
             buffer: BytesMut::new(),
         },
@@ -105,7 +105,7 @@ pub(super) async fn run(
 }
 
 async fn announce(
-    connection: &mut Connection,
+    connection: &mut BgpConnection,
     local: LocalSpeaker,
     peer: BgpPeer,
     addresses: &mut watch::Receiver<BTreeSet<IpAddr>>,
@@ -182,7 +182,7 @@ mod tests {
         let router = async {
             let (mut stream, _) = listener.accept().await.expect("accepted");
             stream.write_all(bytes).await.expect("sent");
-            let mut connection = Connection {
+            let mut connection = BgpConnection {
                 stream,
                 buffer: BytesMut::new(),
             };

@@ -6,22 +6,23 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use ipvs_rs::{
-    Command, Destination, DestinationEntry, Persistence, Service, ServiceFlags, ServiceKey,
+    DestinationEntry, IpvsCommand, IpvsDestination, Persistence, ServiceFlags, ServiceKey,
+    VirtualService,
 };
 
-use crate::plan::{Frontend, Protocol, Scheduler, ServiceRoute, Target};
+use crate::plan::{Frontend, PacketTarget, Protocol, Scheduler, ServiceRoute};
 
 /// The desired state of a virtual service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DesiredService {
-    pub(super) service: Service,
+    pub(super) service: VirtualService,
     pub(super) endpoints: Vec<SocketAddr>,
 }
 
 /// The current state of a virtual service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct CurrentService {
-    pub(super) service: Service,
+    pub(super) service: VirtualService,
     pub(super) destinations: Vec<DestinationEntry>,
 }
 
@@ -46,10 +47,10 @@ fn scheduler(scheduler: Scheduler) -> ipvs_rs::Scheduler {
 
 /// The desired virtual service of a route; `None` without endpoints.
 pub(super) fn desired(key: ServiceKey, route: &ServiceRoute) -> Option<DesiredService> {
-    let Target::Endpoints(endpoints) = &route.target else {
+    let PacketTarget::Endpoints(endpoints) = &route.target else {
         return None;
     };
-    let mut service = Service::new(key, scheduler(route.scheduler));
+    let mut service = VirtualService::new(key, scheduler(route.scheduler));
     // With the fallback flag, clients of a drained endpoint get the next one. Without it they are refused.
     match route.scheduler {
         Scheduler::Sh => service.flags |= ServiceFlags::SH_FALLBACK,
@@ -68,7 +69,7 @@ pub(super) fn desired(key: ServiceKey, route: &ServiceRoute) -> Option<DesiredSe
 /// The update of a virtual service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ServiceUpdate {
-    pub(super) commands: Vec<Command>,
+    pub(super) commands: Vec<IpvsCommand>,
     /// Whether removed endpoints still have connections, so that another update is necessary later.
     pub(super) is_draining: bool,
 }
@@ -92,7 +93,7 @@ pub(super) fn plan_update(
         && current.map(|service_state| &service_state.service) != Some(&desired.service)
     {
         let service = desired.service.clone();
-        out.commands.push(Command::SetService(service));
+        out.commands.push(IpvsCommand::SetService(service));
     }
     let destinations = current.map_or(&[][..], |service_state| &service_state.destinations);
     let existing: BTreeMap<SocketAddr, &DestinationEntry> = destinations
@@ -101,9 +102,9 @@ pub(super) fn plan_update(
         .collect();
     let endpoints = desired.map_or(&[][..], |desired_state| &desired_state.endpoints);
     for address in endpoints {
-        let destination = Destination::new(*address);
+        let destination = IpvsDestination::new(*address);
         if existing.get(address).map(|d| d.destination) != Some(destination) {
-            let set = Command::SetDestination(key, destination);
+            let set = IpvsCommand::SetDestination(key, destination);
             out.commands.push(set);
         }
     }
@@ -115,28 +116,28 @@ pub(super) fn plan_update(
         }
         let is_idle = entry.destination.weight == 0 && entry.active_connections == 0;
         if is_udp || is_idle {
-            let remove = Command::RemoveDestination(key, address);
+            let remove = IpvsCommand::RemoveDestination(key, address);
             out.commands.push(remove);
             continue;
         }
         out.is_draining = true;
         if entry.destination.weight > 0 {
-            let drained = Destination {
+            let drained = IpvsDestination {
                 weight: 0,
                 ..entry.destination
             };
-            out.commands.push(Command::SetDestination(key, drained));
+            out.commands.push(IpvsCommand::SetDestination(key, drained));
         }
     }
     if desired.is_none() && current.is_some() && !out.is_draining {
-        out.commands = vec![Command::RemoveService(key)];
+        out.commands = vec![IpvsCommand::RemoveService(key)];
     }
     out
 }
 
 #[cfg(test)]
 mod tests {
-    use ipvs_rs::Stats;
+    use ipvs_rs::IpvsStats;
 
     use super::*;
 
@@ -155,7 +156,7 @@ mod tests {
 
     fn desired_service(key: ServiceKey, endpoints: &[u8]) -> DesiredService {
         DesiredService {
-            service: Service::new(key, ipvs_rs::Scheduler::RR),
+            service: VirtualService::new(key, ipvs_rs::Scheduler::RR),
             endpoints: endpoints.iter().map(|e| address(*e)).collect(),
         }
     }
@@ -163,17 +164,17 @@ mod tests {
     /// The current state; destinations as address, weight and connections.
     fn current_service(key: ServiceKey, destinations: &[(u8, u32, u32)]) -> CurrentService {
         let entry = |(last, weight, active): &(u8, u32, u32)| DestinationEntry {
-            destination: Destination {
+            destination: IpvsDestination {
                 weight: *weight,
-                ..Destination::new(address(*last))
+                ..IpvsDestination::new(address(*last))
             },
             active_connections: *active,
             inactive_connections: 0,
             persistent_connections: 0,
-            stats: Stats::default(),
+            stats: IpvsStats::default(),
         };
         CurrentService {
-            service: Service::new(key, ipvs_rs::Scheduler::RR),
+            service: VirtualService::new(key, ipvs_rs::Scheduler::RR),
             destinations: destinations.iter().map(entry).collect(),
         }
     }
@@ -183,8 +184,8 @@ mod tests {
         let key = frontend(Protocol::Tcp);
         let desired = desired_service(key, &[2]);
         let weight = |last, weight| {
-            let to = Destination::new(address(last));
-            Command::SetDestination(key, Destination { weight, ..to })
+            let to = IpvsDestination::new(address(last));
+            IpvsCommand::SetDestination(key, IpvsDestination { weight, ..to })
         };
         let first = plan_update(
             key,
@@ -201,7 +202,10 @@ mod tests {
         );
         let idle = current_service(key, &[(1, 0, 0), (2, 1, 0)]);
         let last = plan_update(key, Some(&desired), Some(&idle));
-        assert_eq!(last.commands, [Command::RemoveDestination(key, address(1))]);
+        assert_eq!(
+            last.commands,
+            [IpvsCommand::RemoveDestination(key, address(1))]
+        );
         assert!(!last.is_draining);
         let readded = plan_update(key, Some(&desired_service(key, &[1, 2])), Some(&busy));
         assert_eq!(readded.commands, [weight(1, 1)], "it was added again");
@@ -213,7 +217,7 @@ mod tests {
         let first = plan_update(key, None, Some(&current_service(key, &[(1, 1, 1)])));
         assert_eq!((first.commands.len(), first.is_draining), (1, true));
         let idle = plan_update(key, None, Some(&current_service(key, &[(1, 0, 0)])));
-        assert_eq!(idle.commands, [Command::RemoveService(key)]);
+        assert_eq!(idle.commands, [IpvsCommand::RemoveService(key)]);
         assert_eq!(plan_update(key, None, None), ServiceUpdate::default());
     }
 
@@ -227,9 +231,9 @@ mod tests {
         );
         assert_eq!(
             removal.commands,
-            [Command::RemoveDestination(key, address(1))]
+            [IpvsCommand::RemoveDestination(key, address(1))]
         );
         let removal = plan_update(key, None, Some(&current_service(key, &[(1, 1, 9)])));
-        assert_eq!(removal.commands, [Command::RemoveService(key)]);
+        assert_eq!(removal.commands, [IpvsCommand::RemoveService(key)]);
     }
 }

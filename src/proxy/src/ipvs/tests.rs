@@ -3,12 +3,12 @@
 //! `replace` programs a whole plan. Its second argument, the node's load balancer addresses, is empty in these tests.
 
 use ipvs_rs::fake::Kernel;
-use ipvs_rs::{Destination, Service};
+use ipvs_rs::{IpvsDestination, VirtualService};
 use kontiki_host::{FakeNft, FakeSysctls};
 
 use super::*;
 use crate::nftables::NftablesConfig;
-use crate::plan::{Endpoint, Frontend, Protocol, ServiceName, Target};
+use crate::plan::{Frontend, PacketTarget, PlannedEndpoint, Protocol, ServiceName};
 
 fn service_cidr() -> IpNet {
     "10.96.0.0/12".parse().expect("valid")
@@ -46,14 +46,16 @@ fn set_service(
         namespace: "default".into(),
         name: name.into(),
     });
-    let endpoint = |ip: &[u8; 4]| Endpoint {
+    let endpoint = |ip: &[u8; 4]| PlannedEndpoint {
         ip: (*ip).into(),
         port: 8080,
         local: false,
     };
     let route = ServiceRoute {
         service: service.clone(),
-        ..ServiceRoute::with_target(Target::Endpoints(endpoints.iter().map(endpoint).collect()))
+        ..ServiceRoute::with_target(PacketTarget::Endpoints(
+            endpoints.iter().map(endpoint).collect(),
+        ))
     };
     let frontend = Frontend {
         address: Some(ip.into()),
@@ -94,11 +96,11 @@ async fn virtual_services_outside_of_the_service_range_are_kept() {
     let (kernel, nft) = (Kernel::default(), Arc::new(FakeNft::default()));
     let ipvs = kernel.connect().await.expect("it has IPVS");
     let address = "192.0.2.7:80".parse().expect("valid");
-    let foreign = Service::new((ipvs_rs::Protocol::Tcp, address), ipvs_rs::Scheduler::WLC);
-    let server = Destination::new("10.0.0.9:80".parse().expect("valid"));
+    let foreign = VirtualService::new((ipvs_rs::Protocol::Tcp, address), ipvs_rs::Scheduler::WLC);
+    let server = IpvsDestination::new("10.0.0.9:80".parse().expect("valid"));
     let commands = [
-        Command::SetService(foreign.clone()),
-        Command::SetDestination(foreign.key, server),
+        IpvsCommand::SetService(foreign.clone()),
+        IpvsCommand::SetDestination(foreign.key, server),
     ];
     ipvs.run_all(&commands).await.expect("works");
     let before = virtual_services(&kernel).await;

@@ -8,7 +8,7 @@ use kontiki_host::nft;
 
 use super::NftablesConfig;
 use super::endpoint_chain::ClientScope;
-use crate::plan::{Endpoint, Frontend, ServiceRoute, Target};
+use crate::plan::{Frontend, PacketTarget, PlannedEndpoint, ServiceRoute};
 
 /// The chains and sets of a frontend with session affinity.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub(super) fn rules(
         .into_iter()
         .chain(external_target)
     {
-        if let Target::Endpoints(endpoints) = target {
+        if let PacketTarget::Endpoints(endpoints) = target {
             let rules = clients.masquerade_mark_rule(config).into_iter();
             let rules = rules.chain(endpoint_selection_rules(
                 config, frontend, endpoints, seconds, &mut out,
@@ -69,7 +69,7 @@ pub(super) fn rules(
 fn endpoint_selection_rules(
     config: &NftablesConfig,
     frontend: &Frontend,
-    endpoints: &[Endpoint],
+    endpoints: &[PlannedEndpoint],
     seconds: u32,
     out: &mut AffinityRules,
 ) -> Vec<String> {

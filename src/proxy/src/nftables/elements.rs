@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_host::nft::elements::{Element, Field, Value};
+use kontiki_host::nft::elements::{Element, ElementField, ElementValue};
 
 use super::NftablesConfig;
 use super::affinity::chain_name;
@@ -16,7 +16,7 @@ use super::static_rules::{
     self, ALLOWED_SOURCES, IPVS_CHAIN, IPVS_SERVICES, NODE_PORTS, OUTSIDE_IPS, OUTSIDE_NODE_PORTS,
     REFUSED_IPS, REFUSED_NODE_PORTS, SERVICE_IPS, SOURCE_RESTRICTED_IPS,
 };
-use crate::plan::{Frontend, ServiceRoute, Target};
+use crate::plan::{Frontend, PacketTarget, ServiceRoute};
 
 /// The elements of a frontend in the sets and maps of the static part.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,11 +26,11 @@ pub(super) struct FrontendElements {
     pub(super) endpoint_chains: Vec<EndpointChain>,
 }
 
-fn key(frontend: &Frontend) -> Vec<Field> {
-    let address = frontend.address.map(Field::Ip);
+fn key(frontend: &Frontend) -> Vec<ElementField> {
+    let address = frontend.address.map(ElementField::Ip);
     let rest = [
-        Field::Protocol(frontend.protocol.number()),
-        Field::Port(frontend.port),
+        ElementField::Protocol(frontend.protocol.number()),
+        ElementField::Port(frontend.port),
     ];
     address.into_iter().chain(rest).collect()
 }
@@ -43,9 +43,9 @@ pub(super) fn frontend_elements(
 ) -> FrontendElements {
     let mut out = FrontendElements::default();
     if config.uses_ipvs(route) {
-        let chain = Value::Goto(IPVS_CHAIN.to_owned());
+        let chain = ElementValue::Goto(IPVS_CHAIN.to_owned());
         out.add(SERVICE_IPS, key(frontend), chain);
-        out.add(IPVS_SERVICES, key(frontend), Value::None);
+        out.add(IPVS_SERVICES, key(frontend), ElementValue::None);
         return out;
     }
     // With IPVS, a Service with a scheduler annotation gets its cluster IP as the only endpoint here, so that IPVS balances it there.
@@ -76,20 +76,20 @@ pub(super) fn frontend_elements(
     let is_in_service_range = frontend
         .address
         .is_some_and(|ip| config.service_cidr.contains(&ip));
-    if route.target == Target::Reject && !is_in_service_range {
+    if route.target == PacketTarget::Reject && !is_in_service_range {
         let set = if is_node_port {
             REFUSED_NODE_PORTS
         } else {
             REFUSED_IPS
         };
-        out.add(set, key(frontend), Value::None);
+        out.add(set, key(frontend), ElementValue::None);
     }
     if !route.source_ranges.is_empty() && !is_node_port {
-        out.add(SOURCE_RESTRICTED_IPS, key(frontend), Value::None);
+        out.add(SOURCE_RESTRICTED_IPS, key(frontend), ElementValue::None);
         for range in &route.source_ranges {
             let mut key = key(frontend);
-            key.push(Field::Range(*range));
-            out.add(ALLOWED_SOURCES, key, Value::None);
+            key.push(ElementField::Range(*range));
+            out.add(ALLOWED_SOURCES, key, ElementValue::None);
         }
     }
     out
@@ -99,20 +99,20 @@ pub(super) fn frontend_elements(
 fn add_target(
     frontend: &Frontend,
     route: &ServiceRoute,
-    target: &Target,
+    target: &PacketTarget,
     clients: ClientScope,
     set: &'static str,
     out: &mut FrontendElements,
 ) {
     let endpoints = match target {
-        Target::Endpoints(endpoints) => endpoints,
-        Target::Drop => return out.add(set, key(frontend), Value::Drop),
+        PacketTarget::Endpoints(endpoints) => endpoints,
+        PacketTarget::Drop => return out.add(set, key(frontend), ElementValue::Drop),
         // Packets without an element are rejected.
-        Target::Reject => return,
+        PacketTarget::Reject => return,
     };
     if route.affinity_seconds.is_some() {
         let chain = chain_name(frontend, clients);
-        return out.add(set, key(frontend), Value::Goto(chain));
+        return out.add(set, key(frontend), ElementValue::Goto(chain));
     }
     let is_node_port = frontend.address.is_none();
     let endpoint_chain = EndpointChain {
@@ -122,7 +122,11 @@ fn add_target(
         is_node_port,
         endpoint_count: endpoints.len(),
     };
-    out.add(set, key(frontend), Value::Goto(endpoint_chain.to_string()));
+    out.add(
+        set,
+        key(frontend),
+        ElementValue::Goto(endpoint_chain.to_string()),
+    );
     out.endpoint_chains.push(endpoint_chain);
     // The endpoints of a frontend are numbered in one map. Those for outside clients start at an offset, so that the numbers do not collide.
     let first = match clients {
@@ -135,16 +139,19 @@ fn add_target(
         static_rules::endpoints_map_name(frontend.protocol)
     };
     for (number, e) in (first..).zip(endpoints.iter()) {
-        let address = frontend.address.map(Field::Ip);
-        let rest = [Field::Port(frontend.port), Field::Number(number)];
+        let address = frontend.address.map(ElementField::Ip);
+        let rest = [
+            ElementField::Port(frontend.port),
+            ElementField::Number(number),
+        ];
         let key = address.into_iter().chain(rest).collect();
-        let to = vec![Field::Ip(e.ip), Field::Port(e.port)];
-        out.add(set, key, Value::Fields(to));
+        let to = vec![ElementField::Ip(e.ip), ElementField::Port(e.port)];
+        out.add(set, key, ElementValue::Fields(to));
     }
 }
 
 impl FrontendElements {
-    fn add(&mut self, set: &'static str, key: Vec<Field>, value: Value) {
+    fn add(&mut self, set: &'static str, key: Vec<ElementField>, value: ElementValue) {
         let set = set.into();
         self.all.insert(Element { set, key, value });
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use kontiki_base::IpFamily;
-use kontiki_host::nft::elements::{Element, Field, Value};
+use kontiki_host::nft::elements::{Element, ElementField, ElementValue};
 use kontiki_host::nft::{self, NEIGHBOUR_DISCOVERY};
 
 use super::endpoint_chain::ClientScope;
@@ -413,16 +413,20 @@ pub(super) fn write(config: &NftablesConfig, is_new: bool, out: &mut NftScript) 
 }
 
 fn static_elements(config: &NftablesConfig) -> Vec<Element> {
-    let field = |p: Protocol| Field::Protocol(p.number());
+    let field = |p: Protocol| ElementField::Protocol(p.number());
     let vips = config.local_vips.iter().map(|v| Element {
         set: LOCAL_VIPS.into(),
-        key: vec![Field::Ip(v.ip), field(v.protocol), Field::Port(v.port)],
-        value: Value::None,
+        key: vec![
+            ElementField::Ip(v.ip),
+            field(v.protocol),
+            ElementField::Port(v.port),
+        ],
+        value: ElementValue::None,
     });
     let ports = config.host_ports.iter().map(|port| Element {
         set: HOST_PORTS.into(),
-        key: vec![field(Protocol::Tcp), Field::Port(*port)],
-        value: Value::None,
+        key: vec![field(Protocol::Tcp), ElementField::Port(*port)],
+        value: ElementValue::None,
     });
     vips.chain(ports).collect()
 }

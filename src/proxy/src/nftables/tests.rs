@@ -8,7 +8,7 @@ use kontiki_host::nft::FakeTable;
 use proptest::prelude::*;
 
 use super::*;
-use crate::plan::{Endpoint, Frontend, Masquerade, Protocol, ServiceName, Target};
+use crate::plan::{Frontend, Masquerade, PacketTarget, PlannedEndpoint, Protocol, ServiceName};
 
 fn config() -> NftablesConfig {
     NftablesConfig {
@@ -25,17 +25,17 @@ fn config() -> NftablesConfig {
     }
 }
 
-fn any_target() -> impl Strategy<Value = Target> {
-    let endpoint = (1u8..4, any::<bool>()).prop_map(|(n, local)| Endpoint {
+fn any_target() -> impl Strategy<Value = PacketTarget> {
+    let endpoint = (1u8..4, any::<bool>()).prop_map(|(n, local)| PlannedEndpoint {
         ip: [10, 244, 0, n].into(),
         port: 80,
         local,
     });
     let endpoints = proptest::collection::btree_set(endpoint, 1..4);
     prop_oneof![
-        1 => Just(Target::Reject),
-        1 => Just(Target::Drop),
-        5 => endpoints.prop_map(|e| Target::Endpoints(e.into_iter().collect())),
+        1 => Just(PacketTarget::Reject),
+        1 => Just(PacketTarget::Drop),
+        5 => endpoints.prop_map(|e| PacketTarget::Endpoints(e.into_iter().collect())),
     ]
 }
 
@@ -189,7 +189,7 @@ proptest! {
 }
 
 fn routes_to(endpoints: &[[u8; 4]]) -> Routes {
-    let endpoint = |ip: &[u8; 4]| Endpoint {
+    let endpoint = |ip: &[u8; 4]| PlannedEndpoint {
         ip: (*ip).into(),
         port: 8080,
         local: false,
@@ -199,7 +199,7 @@ fn routes_to(endpoints: &[[u8; 4]]) -> Routes {
         protocol: Protocol::Tcp,
         port: 80,
     };
-    let target = Target::Endpoints(endpoints.iter().map(endpoint).collect());
+    let target = PacketTarget::Endpoints(endpoints.iter().map(endpoint).collect());
     let route = ServiceRoute::with_target(target);
     vec![(frontend, Arc::new(route))]
 }

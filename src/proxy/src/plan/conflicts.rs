@@ -16,7 +16,7 @@ struct ClaimPriority {
 }
 
 #[derive(Clone, Debug)]
-struct Claim {
+struct RouteClaim {
     priority: ClaimPriority,
     route: Arc<ServiceRoute>,
 }
@@ -25,7 +25,7 @@ struct Claim {
 #[derive(Clone, Debug, Default)]
 pub struct ProxyPlan {
     /// The claims of each frontend by priority; usually there is one.
-    claims: BTreeMap<Frontend, Vec<Claim>>,
+    claims: BTreeMap<Frontend, Vec<RouteClaim>>,
     /// The frontends that each Service claims.
     services: HashMap<Arc<ServiceName>, Vec<Frontend>>,
 }
@@ -134,7 +134,7 @@ impl ProxyPlan {
             .entry(frontend)
             .or_insert_with(|| Vec::with_capacity(1));
         let index = claims.partition_point(|c| c.priority < priority);
-        claims.insert(index, Claim { priority, route });
+        claims.insert(index, RouteClaim { priority, route });
     }
 
     /// Records a change of a frontend, merged with an earlier one in `changes`.

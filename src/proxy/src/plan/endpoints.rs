@@ -7,7 +7,7 @@ use std::sync::Arc;
 use kontiki_api::well_known::HEADLESS_SERVICE_LABEL;
 use kontiki_base::HasIpFamily;
 
-use super::{Endpoint, NodeTopology, Protocol, Target};
+use super::{NodeTopology, PacketTarget, PlannedEndpoint, Protocol};
 use crate::views::{EndpointSliceView, EndpointView, ServicePortView};
 
 /// The maximum number of endpoints per port; upstream supports 250. Further endpoints, in address order, are ignored.
@@ -15,8 +15,8 @@ const ENDPOINTS_MAX: usize = 10_000;
 
 /// An endpoint of a slice, before traffic policies are applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Candidate {
-    endpoint: Endpoint,
+struct EndpointCandidate {
+    endpoint: PlannedEndpoint,
     ready: bool,
     /// Terminating, but still serving: used if no endpoint is ready.
     serving_terminating: bool,
@@ -44,8 +44,8 @@ pub(super) enum TrafficPolicy {
 /// The endpoints of a Service port for each traffic policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct CategorizedEndpoints {
-    cluster: Option<Arc<[Endpoint]>>,
-    local: Option<Arc<[Endpoint]>>,
+    cluster: Option<Arc<[PlannedEndpoint]>>,
+    local: Option<Arc<[PlannedEndpoint]>>,
     /// The number of ready endpoints on this node, for health checks of load balancers.
     pub(super) local_ready_count: usize,
 }
@@ -58,7 +58,8 @@ impl CategorizedEndpoints {
         node: &NodeTopology,
     ) -> CategorizedEndpoints {
         let all = candidates(slices, port, protocol, node);
-        let local: Vec<Candidate> = all.iter().filter(|c| c.endpoint.local).copied().collect();
+        let local: Vec<EndpointCandidate> =
+            all.iter().filter(|c| c.endpoint.local).copied().collect();
         CategorizedEndpoints {
             cluster: non_empty(ready_or_terminating(&apply_hints(&all))),
             local_ready_count: local.iter().filter(|c| c.ready).count(),
@@ -67,26 +68,26 @@ impl CategorizedEndpoints {
     }
 
     /// The target for a traffic policy.
-    pub(super) fn target(&self, policy: TrafficPolicy) -> Target {
+    pub(super) fn target(&self, policy: TrafficPolicy) -> PacketTarget {
         let selected = match policy {
             TrafficPolicy::Cluster => &self.cluster,
             TrafficPolicy::Local => &self.local,
         };
         match (selected, &self.cluster) {
-            (Some(endpoints), _) => Target::Endpoints(endpoints.clone()),
-            (None, Some(_)) => Target::Drop,
-            (None, None) => Target::Reject,
+            (Some(endpoints), _) => PacketTarget::Endpoints(endpoints.clone()),
+            (None, Some(_)) => PacketTarget::Drop,
+            (None, None) => PacketTarget::Reject,
         }
     }
 }
 
-fn non_empty(endpoints: Vec<Endpoint>) -> Option<Arc<[Endpoint]>> {
+fn non_empty(endpoints: Vec<PlannedEndpoint>) -> Option<Arc<[PlannedEndpoint]>> {
     (!endpoints.is_empty()).then(|| endpoints.into())
 }
 
 /// The ready endpoints; if there are none, the terminating endpoints that are still serving.
-fn ready_or_terminating(candidates: &[Candidate]) -> Vec<Endpoint> {
-    let select = |condition: fn(&Candidate) -> bool| -> Vec<Endpoint> {
+fn ready_or_terminating(candidates: &[EndpointCandidate]) -> Vec<PlannedEndpoint> {
+    let select = |condition: fn(&EndpointCandidate) -> bool| -> Vec<PlannedEndpoint> {
         let selected = candidates.iter().filter(|c| condition(c));
         selected.map(|c| c.endpoint).collect()
     };
@@ -100,7 +101,7 @@ fn ready_or_terminating(candidates: &[Candidate]) -> Vec<Endpoint> {
 
 /// Selects the endpoints with a hint for this node, else the endpoints with a hint for its zone. Hints are ignored unless all ready
 /// endpoints have them, and one matches. (<https://kubernetes.io/docs/reference/networking/virtual-ips/#traffic-distribution>)
-fn apply_hints(endpoints: &[Candidate]) -> Vec<Candidate> {
+fn apply_hints(endpoints: &[EndpointCandidate]) -> Vec<EndpointCandidate> {
     let ready = || endpoints.iter().filter(|c| c.ready);
     let select = |has_hint: fn(&TopologyHints) -> bool, matches: fn(&TopologyHints) -> bool| {
         let is_usable = ready().all(|c| has_hint(&c.hints)) && ready().any(|c| matches(&c.hints));
@@ -119,9 +120,9 @@ fn candidates(
     port: &ServicePortView,
     protocol: Protocol,
     node: &NodeTopology,
-) -> Vec<Candidate> {
+) -> Vec<EndpointCandidate> {
     // An endpoint can be in two slices while controllers move it. The ready one is used.
-    let mut found: BTreeMap<(IpAddr, u16), Candidate> = BTreeMap::new();
+    let mut found: BTreeMap<(IpAddr, u16), EndpointCandidate> = BTreeMap::new();
     let relevant = slices.iter().filter(|s| {
         s.address_type == node.service_cidr.family().name()
             && !s.metadata.labels.contains_key(HEADLESS_SERVICE_LABEL)
@@ -147,7 +148,7 @@ fn candidates(
     found.into_values().take(ENDPOINTS_MAX).collect()
 }
 
-fn candidate(view: &EndpointView, port: u16, node: &NodeTopology) -> Option<Candidate> {
+fn candidate(view: &EndpointView, port: u16, node: &NodeTopology) -> Option<EndpointCandidate> {
     let ip: IpAddr = node
         .service_cidr
         .family()
@@ -159,8 +160,8 @@ fn candidate(view: &EndpointView, port: u16, node: &NodeTopology) -> Option<Cand
     let serving = view.conditions.serving.unwrap_or(true);
     let (nodes, zones) = (&view.hints.for_nodes, &view.hints.for_zones);
     let zone = node.zone.as_deref();
-    Some(Candidate {
-        endpoint: Endpoint {
+    Some(EndpointCandidate {
+        endpoint: PlannedEndpoint {
             ip,
             port,
             local: view.node_name.as_deref() == Some(&*node.node_name),

@@ -11,8 +11,8 @@ use kontiki_base::{HasIpFamily, IpFamily};
 
 use super::endpoints::{CategorizedEndpoints, TrafficPolicy};
 use super::{
-    Frontend, Masquerade, Protocol, SCHEDULER_ANNOTATION, Scheduler, ServiceName, ServiceRoute,
-    Target,
+    Frontend, Masquerade, PacketTarget, Protocol, SCHEDULER_ANNOTATION, Scheduler, ServiceName,
+    ServiceRoute,
 };
 use crate::views::{EndpointSliceView, PROXY_NAME_LABEL, ServicePortView, ServiceView};
 
@@ -187,7 +187,7 @@ impl PortRoutes<'_> {
             // The scheduler is the algorithm that chooses an endpoint.
             // A backend that has it only for cluster IPs forwards to `cluster_address_for_scheduler`.
             let has_scheduler =
-                route.scheduler != Scheduler::Default && route.target != Target::Reject;
+                route.scheduler != Scheduler::Default && route.target != PacketTarget::Reject;
             let first = cluster_ips.first().filter(|_| has_scheduler);
             route.cluster_address_for_scheduler =
                 first.map(|ip| SocketAddr::new(*ip, self.port.port));

@@ -56,7 +56,7 @@ fn cluster_ip_route(spec: Value, endpoints: Value) -> ServiceRoute {
     planned_routes(spec, endpoints)["10.96.0.20/tcp/80"].clone()
 }
 
-fn endpoint_addresses(target: &Target) -> Vec<String> {
+fn endpoint_addresses(target: &PacketTarget) -> Vec<String> {
     target
         .endpoints()
         .iter()
@@ -80,7 +80,7 @@ fn terminating_endpoints_are_used_only_if_none_is_ready() {
         endpoint_addresses(&target(json!([terminating, terminated, unready]))),
         ["10.0.0.2:8080"]
     );
-    assert_eq!(target(json!([terminated, unready])), Target::Reject);
+    assert_eq!(target(json!([terminated, unready])), PacketTarget::Reject);
     // A missing condition `serving` is true.
     let unstated =
         json!({"addresses": ["10.0.0.5"], "conditions": {"ready": false, "terminating": true}});
@@ -173,16 +173,19 @@ fn local_traffic_policies_use_endpoints_of_the_node_or_drop() {
         (2, vec!["10.0.0.1:8080".into()])
     );
     let all = planned_routes(spec.clone(), json!([on_other_node]));
-    assert_eq!(external_target(&all["node/tcp/30080"]), Target::Drop);
+    assert_eq!(external_target(&all["node/tcp/30080"]), PacketTarget::Drop);
     let all = planned_routes(spec, json!([]));
-    assert_eq!(external_target(&all["node/tcp/30080"]), Target::Reject);
+    assert_eq!(
+        external_target(&all["node/tcp/30080"]),
+        PacketTarget::Reject
+    );
     let local =
         |endpoints| cluster_ip_route(json!({"internalTrafficPolicy": "Local"}), endpoints).target;
     assert_eq!(
         endpoint_addresses(&local(json!([on_node, on_other_node]))),
         ["10.0.0.1:8080"]
     );
-    assert_eq!(local(json!([on_other_node])), Target::Drop);
+    assert_eq!(local(json!([on_other_node])), PacketTarget::Drop);
     // A terminating local endpoint is used if no local one is ready.
     let terminating = json!({"addresses": ["10.0.0.3"], "nodeName": "n1",
         "conditions": {"ready": false, "serving": true, "terminating": true}});
@@ -338,7 +341,7 @@ fn route_of(service: &Arc<ServiceName>, is_cluster_ip_in_range: bool) -> Arc<Ser
     Arc::new(ServiceRoute {
         service: service.clone(),
         is_cluster_ip_in_service_cidr: is_cluster_ip_in_range,
-        ..ServiceRoute::with_target(Target::Reject)
+        ..ServiceRoute::with_target(PacketTarget::Reject)
     })
 }
 

@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use kontiki_api::catalogue::known;
-use kontiki_base::logging::Format;
+use kontiki_base::logging::LogFormat;
 use kontiki_base::{Metrics, Tasks};
 use kontiki_host::HostNetwork;
 use kontiki_proxy::{LocalVip, Protocol, Proxy, ProxyConfig, ProxyFamily, ProxyMode};
@@ -51,7 +51,7 @@ impl TestProxy {
         let (stop, stopped) = mpsc::channel::<()>();
         let (ready, is_ready) = mpsc::channel();
         // The log is shown when a test fails.
-        kontiki_base::logging::init("info", Format::Text).expect("a valid filter");
+        kontiki_base::logging::init("info", LogFormat::Text).expect("a valid filter");
         let api = api.api();
         let thread = node.node.spawn_thread(move || {
             let runtime = tokio::runtime::Builder::new_current_thread()

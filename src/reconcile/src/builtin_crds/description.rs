@@ -15,12 +15,12 @@ use super::DefinitionBundle;
 const RULE: &str = "rule ";
 
 #[derive(Clone, Copy)]
-struct Line<'a> {
+struct DescriptionLine<'a> {
     indent: usize,
     text: &'a str,
 }
 
-type Groups<'a> = BTreeMap<&'a str, &'a [Line<'a>]>;
+type Groups<'a> = BTreeMap<&'a str, &'a [DescriptionLine<'a>]>;
 
 /// The CustomResourceDefinitions of a bundle (one API group), in the order of its `definition_source`, which is in the format above.
 pub(super) fn definitions(bundle: &DefinitionBundle) -> Vec<Value> {
@@ -28,11 +28,11 @@ pub(super) fn definitions(bundle: &DefinitionBundle) -> Vec<Value> {
         .definition_source
         .lines()
         .filter(|l| !l.is_empty() && !l.starts_with('#'));
-    let lines: Vec<Line<'_>> = lines
+    let lines: Vec<DescriptionLine<'_>> = lines
         .map(|line| {
             let text = line.trim_start();
             let indent = line.len() - text.len();
-            Line { indent, text }
+            DescriptionLine { indent, text }
         })
         .collect();
     let (mut groups, mut out) = (Groups::new(), Vec::new());
@@ -49,7 +49,9 @@ pub(super) fn definitions(bundle: &DefinitionBundle) -> Vec<Value> {
 }
 
 /// The lines with the smallest indentation, each with the lines below it.
-fn sections<'a>(lines: &'a [Line<'a>]) -> Vec<(Line<'a>, &'a [Line<'a>])> {
+fn sections<'a>(
+    lines: &'a [DescriptionLine<'a>],
+) -> Vec<(DescriptionLine<'a>, &'a [DescriptionLine<'a>])> {
     let mut out = Vec::new();
     let mut rest = lines;
     while let [head, after @ ..] = rest {
@@ -64,7 +66,7 @@ fn sections<'a>(lines: &'a [Line<'a>]) -> Vec<(Line<'a>, &'a [Line<'a>])> {
 fn definition(
     bundle: &DefinitionBundle,
     names: &str,
-    body: &[Line<'_>],
+    body: &[DescriptionLine<'_>],
     groups: &Groups<'_>,
 ) -> Value {
     let mut words = names.split(' ');
@@ -133,7 +135,10 @@ fn definition(
 }
 
 /// The schema of an object with these fields.
-fn object_schema(fields: &[(Line<'_>, &[Line<'_>])], groups: &Groups<'_>) -> Value {
+fn object_schema(
+    fields: &[(DescriptionLine<'_>, &[DescriptionLine<'_>])],
+    groups: &Groups<'_>,
+) -> Value {
     let (mut properties, mut required) = (Map::new(), Vec::new());
     add_fields(fields, groups, &mut properties, &mut required);
     let mut out = json!({"type": "object", "properties": properties});
@@ -153,7 +158,7 @@ fn object_schema(fields: &[(Line<'_>, &[Line<'_>])], groups: &Groups<'_>) -> Val
 }
 
 fn add_fields(
-    fields: &[(Line<'_>, &[Line<'_>])],
+    fields: &[(DescriptionLine<'_>, &[DescriptionLine<'_>])],
     groups: &Groups<'_>,
     properties: &mut Map<String, Value>,
     required: &mut Vec<String>,

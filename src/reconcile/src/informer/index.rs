@@ -4,7 +4,7 @@ use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
 
 /// Namespace and name.
-type Key = (String, String);
+type IndexedObjectKey = (String, String);
 
 /// For each value, the keys of its objects in order.
 #[derive(Default)]
@@ -12,13 +12,13 @@ pub(super) struct Index(HashMap<String, Keys>);
 
 /// The keys for one value. Most values have a single key, for which a tree would waste half a kilobyte.
 enum Keys {
-    One(Key),
-    Many(BTreeSet<Key>),
+    One(IndexedObjectKey),
+    Many(BTreeSet<IndexedObjectKey>),
 }
 
 impl Index {
     /// Indexes an object under a value.
-    pub(super) fn add(&mut self, value: String, key: &Key) {
+    pub(super) fn add(&mut self, value: String, key: &IndexedObjectKey) {
         let mut keys = match self.0.entry(value) {
             Entry::Occupied(keys) => keys,
             Entry::Vacant(none) => {
@@ -39,7 +39,7 @@ impl Index {
     }
 
     /// Removes an object from the entry of a value.
-    pub(super) fn remove(&mut self, value: &str, key: &Key) {
+    pub(super) fn remove(&mut self, value: &str, key: &IndexedObjectKey) {
         let is_last = match self.0.get_mut(value) {
             None => false,
             Some(Keys::One(only)) => only == key,
@@ -54,7 +54,7 @@ impl Index {
     }
 
     /// The keys of a value's objects.
-    pub(super) fn get(&self, value: &str) -> impl Iterator<Item = &Key> {
+    pub(super) fn get(&self, value: &str) -> impl Iterator<Item = &IndexedObjectKey> {
         let (one, many) = match self.0.get(value) {
             None => (None, None),
             Some(Keys::One(key)) => (Some(key), None),

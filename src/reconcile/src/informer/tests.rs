@@ -43,9 +43,9 @@ fn handlers_and_indexes_follow_every_change() {
     let log = observed.clone();
     informer.add_event_handler(move |e| {
         let kind = match e {
-            Event::Added(_) => "added",
-            Event::Updated { .. } => "updated",
-            Event::Deleted(_) => "deleted",
+            InformerEvent::Added(_) => "added",
+            InformerEvent::Updated { .. } => "updated",
+            InformerEvent::Deleted(_) => "deleted",
         };
         log.lock().push((kind, e.object().metadata.key()));
     });

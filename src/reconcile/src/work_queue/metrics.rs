@@ -8,13 +8,13 @@ use prometheus_client::metrics::family::{Family, MetricConstructor};
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
-type Labels = [(&'static str, &'static str); 1];
+type QueueMetricLabels = [(&'static str, &'static str); 1];
 
 /// The constructor of histograms with client-go's buckets, from 10 ns to 10 s.
 #[derive(Clone)]
-struct Durations;
+struct QueueDurationBuckets;
 
-impl MetricConstructor<Histogram> for Durations {
+impl MetricConstructor<Histogram> for QueueDurationBuckets {
     fn new_metric(&self) -> Histogram {
         Histogram::new(exponential_buckets(1e-8, 10.0, 10))
     }
@@ -22,19 +22,19 @@ impl MetricConstructor<Histogram> for Durations {
 
 /// The metrics are global, because the components that own queues have no metrics registry.
 struct Families {
-    depth: Family<Labels, Gauge>,
-    adds: Family<Labels, Counter>,
-    retries: Family<Labels, Counter>,
-    queue_duration: Family<Labels, Histogram, Durations>,
-    work_duration: Family<Labels, Histogram, Durations>,
+    depth: Family<QueueMetricLabels, Gauge>,
+    adds: Family<QueueMetricLabels, Counter>,
+    retries: Family<QueueMetricLabels, Counter>,
+    queue_duration: Family<QueueMetricLabels, Histogram, QueueDurationBuckets>,
+    work_duration: Family<QueueMetricLabels, Histogram, QueueDurationBuckets>,
 }
 
 static FAMILIES: LazyLock<Families> = LazyLock::new(|| Families {
     depth: Family::default(),
     adds: Family::default(),
     retries: Family::default(),
-    queue_duration: Family::new_with_constructor(Durations),
-    work_duration: Family::new_with_constructor(Durations),
+    queue_duration: Family::new_with_constructor(QueueDurationBuckets),
+    work_duration: Family::new_with_constructor(QueueDurationBuckets),
 });
 
 /// Registers the metrics `workqueue_*`.

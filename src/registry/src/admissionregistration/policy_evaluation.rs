@@ -7,7 +7,7 @@ use kontiki_cel::{EvaluationError, Value as CelValue};
 use serde_json::Value;
 
 use super::policy_expressions::{
-    EvaluationResult, Expression, Mutation, PolicyExpressions, Validation,
+    EvaluationResult, Mutation, PolicyExpression, PolicyExpressions, Validation,
 };
 use super::policy_variables::PolicyVariables;
 
@@ -92,9 +92,11 @@ impl PolicyExpressions {
                     reason: validation.reason.clone(),
                     ..PolicyRefusal::default()
                 },
-                Err(Failure::OutOfBudget) => return self.decision_on_failure(OUT_OF_BUDGET),
+                Err(ExpressionFailure::OutOfBudget) => {
+                    return self.decision_on_failure(OUT_OF_BUDGET);
+                }
                 Err(_) if self.ignores_failures => continue,
-                Err(Failure::Failed(message)) => PolicyRefusal {
+                Err(ExpressionFailure::Failed(message)) => PolicyRefusal {
                     message,
                     ..PolicyRefusal::default()
                 },
@@ -109,9 +111,11 @@ impl PolicyExpressions {
                     let value = value.map(|v| (annotation.key.clone(), v.to_owned()));
                     decision.annotations.extend(value);
                 }
-                Err(Failure::OutOfBudget) => return self.decision_on_failure(OUT_OF_BUDGET),
+                Err(ExpressionFailure::OutOfBudget) => {
+                    return self.decision_on_failure(OUT_OF_BUDGET);
+                }
                 Err(_) if self.ignores_failures => {}
-                Err(Failure::Failed(message)) => decision.refusals.push(PolicyRefusal {
+                Err(ExpressionFailure::Failed(message)) => decision.refusals.push(PolicyRefusal {
                     message,
                     ignores_validation_actions: true,
                     ..PolicyRefusal::default()
@@ -167,13 +171,17 @@ impl PolicyExpressions {
             Ok(value) => value
                 .to_apply_configuration()
                 .map(PolicyPatch::ApplyConfiguration),
-            Err(Failure::OutOfBudget) => Err(OUT_OF_BUDGET.to_owned()),
-            Err(Failure::Failed(why)) => Err(why),
+            Err(ExpressionFailure::OutOfBudget) => Err(OUT_OF_BUDGET.to_owned()),
+            Err(ExpressionFailure::Failed(why)) => Err(why),
         }
     }
 
-    fn evaluation<'a>(&'a self, variables: &'a PolicyVariables<'a>, budget: u64) -> Evaluation<'a> {
-        Evaluation {
+    fn evaluation<'a>(
+        &'a self,
+        variables: &'a PolicyVariables<'a>,
+        budget: u64,
+    ) -> PolicyEvaluation<'a> {
+        PolicyEvaluation {
             policy: self,
             variables,
             values: vec![None; self.variables.len()],
@@ -183,14 +191,14 @@ impl PolicyExpressions {
 }
 
 /// Why an expression has no value.
-enum Failure {
+enum ExpressionFailure {
     /// The cost budget is exhausted; no further expression is evaluated.
     OutOfBudget,
     Failed(String),
 }
 
 /// The evaluation of a policy for one request.
-struct Evaluation<'a> {
+struct PolicyEvaluation<'a> {
     policy: &'a PolicyExpressions,
     variables: &'a PolicyVariables<'a>,
     /// The values of the policy's variables that were needed so far.
@@ -198,14 +206,17 @@ struct Evaluation<'a> {
     budget: u64,
 }
 
-impl<'a> Evaluation<'a> {
+impl<'a> PolicyEvaluation<'a> {
     fn resolve(&self, name: &str) -> Option<EvaluationResult<'a>> {
         let value = self.variables.resolve(name);
         value.or_else(|| self.values[*self.policy.variable_indexes.get(name)?].clone())
     }
 
     /// Evaluates the variables that an expression needs, in their order.
-    fn evaluate_needed_variables(&mut self, expression: &'a Expression) -> Result<(), Failure> {
+    fn evaluate_needed_variables(
+        &mut self,
+        expression: &'a PolicyExpression,
+    ) -> Result<(), ExpressionFailure> {
         let mut needed = BTreeSet::new();
         let mut next: Vec<usize> = expression.needed_variables.clone();
         while let Some(variable) = next.pop() {
@@ -232,24 +243,32 @@ impl<'a> Evaluation<'a> {
         Ok(())
     }
 
-    fn evaluate(&mut self, expression: &'a Expression) -> Result<CelValue<'a>, Failure> {
+    fn evaluate(
+        &mut self,
+        expression: &'a PolicyExpression,
+    ) -> Result<CelValue<'a>, ExpressionFailure> {
         if let Err(why) = &expression.program {
-            return Err(Failure::Failed(format!("compilation error: {why}")));
+            return Err(ExpressionFailure::Failed(format!(
+                "compilation error: {why}"
+            )));
         }
         self.evaluate_needed_variables(expression)?;
         self.run(expression)?.map_err(|why| {
             let source = &expression.source;
-            Failure::Failed(format!("expression '{source}' resulted in error: {why}"))
+            ExpressionFailure::Failed(format!("expression '{source}' resulted in error: {why}"))
         })
     }
 
-    fn run(&mut self, expression: &'a Expression) -> Result<EvaluationResult<'a>, Failure> {
+    fn run(
+        &mut self,
+        expression: &'a PolicyExpression,
+    ) -> Result<EvaluationResult<'a>, ExpressionFailure> {
         let Ok(program) = &expression.program else {
             return Ok(Err(EvaluationError::Failed(String::new())));
         };
         let outcome = program.evaluate(&|name| self.resolve(name), EVALUATION_COST_MAX);
         let budget_left = self.budget.checked_sub(outcome.cost);
-        self.budget = budget_left.ok_or(Failure::OutOfBudget)?;
+        self.budget = budget_left.ok_or(ExpressionFailure::OutOfBudget)?;
         Ok(outcome.value)
     }
 
@@ -259,8 +278,8 @@ impl<'a> Evaluation<'a> {
             match self.evaluate(condition) {
                 Ok(CelValue::Bool(false)) => return Ok(false),
                 Ok(_) => {}
-                Err(Failure::OutOfBudget) => return Err(OUT_OF_BUDGET.to_owned()),
-                Err(Failure::Failed(why)) => errors.push(why),
+                Err(ExpressionFailure::OutOfBudget) => return Err(OUT_OF_BUDGET.to_owned()),
+                Err(ExpressionFailure::Failed(why)) => errors.push(why),
             }
         }
         match &errors[..] {

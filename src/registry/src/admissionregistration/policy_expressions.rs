@@ -18,10 +18,10 @@ pub(super) type EvaluationResult<'a> = Result<CelValue<'a>, EvaluationError>;
 #[derive(Debug, Default)]
 pub struct PolicyExpressions {
     pub(super) ignores_failures: bool,
-    pub(super) variables: Vec<Expression>,
+    pub(super) variables: Vec<PolicyExpression>,
     /// The index of each variable, by its name `variables.<name>`.
     pub(super) variable_indexes: BTreeMap<String, usize>,
-    pub(super) conditions: Vec<Expression>,
+    pub(super) conditions: Vec<PolicyExpression>,
     pub(super) validations: Vec<Validation>,
     pub(super) annotations: Vec<Annotation>,
     pub(super) mutations: Vec<Mutation>,
@@ -29,27 +29,27 @@ pub struct PolicyExpressions {
 
 #[derive(Debug)]
 pub(super) struct Validation {
-    pub(super) expression: Expression,
+    pub(super) expression: PolicyExpression,
     pub(super) message: String,
-    pub(super) message_expression: Option<Expression>,
+    pub(super) message_expression: Option<PolicyExpression>,
     pub(super) reason: String,
 }
 
 #[derive(Debug)]
 pub(super) struct Annotation {
     pub(super) key: String,
-    pub(super) expression: Expression,
+    pub(super) expression: PolicyExpression,
 }
 
 #[derive(Debug)]
 pub(super) struct Mutation {
     /// Whether the expression returns a JSON patch rather than an apply configuration.
     pub(super) is_json_patch: bool,
-    pub(super) expression: Expression,
+    pub(super) expression: PolicyExpression,
 }
 
 #[derive(Debug)]
-pub(super) struct Expression {
+pub(super) struct PolicyExpression {
     pub(super) source: String,
     pub(super) program: Result<Program, String>,
     /// The indexes of the variables that the expression reads. They are all defined earlier.
@@ -67,19 +67,19 @@ impl ExpressionErrors {
 }
 
 /// Compiles expressions, and collects their errors.
-struct Compiler {
+struct PolicyCompiler {
     variable_indexes: BTreeMap<String, usize>,
     errors: BTreeMap<String, Error>,
 }
 
-impl Compiler {
+impl PolicyCompiler {
     /// Compiles the expression in this field. Its result must have one of these types; an empty list allows any type.
     fn compile(
         &mut self,
         environment: &Environment,
         (source, at): (&str, Path),
         result_types: &[Type],
-    ) -> Expression {
+    ) -> PolicyExpression {
         let program = match Program::compile(environment, source) {
             Ok(program)
                 if result_types.is_empty() || result_types.contains(program.result_type()) =>
@@ -95,7 +95,7 @@ impl Compiler {
         }
         let read = program.iter().flat_map(Program::variables);
         let needs = read.filter_map(|name| self.variable_indexes.get(name).copied());
-        Expression {
+        PolicyExpression {
             source: source.to_owned(),
             needed_variables: needs.collect(),
             program,
@@ -141,7 +141,7 @@ impl PolicyExpressions {
             let items = list(spec, &[key]).iter().enumerate();
             items.map(move |(i, item)| (item, at.index(i)))
         };
-        let mut compiler = Compiler {
+        let mut compiler = PolicyCompiler {
             variable_indexes: BTreeMap::new(),
             errors: BTreeMap::new(),
         };

@@ -8,7 +8,7 @@ use kontiki_api::field::Path;
 use kontiki_api::object::{list, text};
 use kontiki_apiextensions::Definition;
 use kontiki_cel::{Declaration, Environment, Program};
-use kontiki_schema::{Schema, Schemas, Type};
+use kontiki_schema::{Schema, SchemaType, Schemas};
 use serde_json::{Map, Value, json};
 
 use super::policy_expressions::declare_policy_variable;
@@ -162,7 +162,7 @@ fn to_structural_schema<'a>(schema: &'a Schema, enclosing: &mut Vec<&'a str>) ->
         enclosing.push(&schema.name);
     }
     let shape = match schema.ty {
-        Type::Struct | Type::Map | Type::RawObject => {
+        SchemaType::Struct | SchemaType::Map | SchemaType::RawObject => {
             let mut shape = json!({"type": "object"});
             if !schema.properties.is_empty() {
                 let properties = schema.properties.iter();
@@ -179,20 +179,24 @@ fn to_structural_schema<'a>(schema: &'a Schema, enclosing: &mut Vec<&'a str>) ->
             }
             shape
         }
-        Type::Array => match &schema.items {
+        SchemaType::Array => match &schema.items {
             Some(items) => {
                 json!({"type": "array", "items": to_structural_schema(items, enclosing)})
             }
             None => json!({"type": "array"}),
         },
-        Type::String => json!({"type": "string"}),
-        Type::Bytes => json!({"type": "string", "format": "byte"}),
-        Type::Int32 | Type::Int64 => json!({"type": "integer"}),
-        Type::Number => json!({"type": "number"}),
-        Type::Boolean => json!({"type": "boolean"}),
-        Type::Time | Type::MicroTime => json!({"type": "string", "format": "date-time"}),
-        Type::Quantity | Type::IntOrString => json!({"x-kubernetes-int-or-string": true}),
-        Type::Any | Type::Json | Type::JsonSchemaUnion => json!({}),
+        SchemaType::String => json!({"type": "string"}),
+        SchemaType::Bytes => json!({"type": "string", "format": "byte"}),
+        SchemaType::Int32 | SchemaType::Int64 => json!({"type": "integer"}),
+        SchemaType::Number => json!({"type": "number"}),
+        SchemaType::Boolean => json!({"type": "boolean"}),
+        SchemaType::Time | SchemaType::MicroTime => {
+            json!({"type": "string", "format": "date-time"})
+        }
+        SchemaType::Quantity | SchemaType::IntOrString => {
+            json!({"x-kubernetes-int-or-string": true})
+        }
+        SchemaType::Any | SchemaType::Json | SchemaType::JsonSchemaUnion => json!({}),
     };
     if is_definition {
         enclosing.pop();

@@ -8,7 +8,9 @@ use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{list, name, text};
 use kontiki_api::{interned, names};
-use kontiki_apiextensions::{Definition, EncodedDefault, JsonPath, PrinterColumn, Version};
+use kontiki_apiextensions::{
+    CustomResourceVersion, Definition, EncodedDefault, JsonPath, PrinterColumn,
+};
 use serde_json::Value;
 
 use crate::printers::{AGE, Column, NAME, format_time_since};
@@ -81,7 +83,7 @@ impl CustomResource {
     }
 
     /// The version.
-    pub fn version(&self) -> &Version {
+    pub fn version(&self) -> &CustomResourceVersion {
         &self.definition.versions[self.version]
     }
 

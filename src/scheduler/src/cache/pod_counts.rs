@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use super::selectors::{Namespaces, PodSelector, SelectorIndex};
+use super::selectors::{PodSelector, SelectedNamespaces, SelectorIndex};
 use crate::pod::Pod;
 
 /// The maximum number of tracked filters. At the limit all are dropped, and recounted on demand.
@@ -182,8 +182,8 @@ impl PodCounts {
         };
         let first = filter.selectors.first().expect("a filter has a selector");
         match &first.namespaces {
-            Namespaces::All => self.groups.values_mut().for_each(count),
-            Namespaces::Named(names) => {
+            SelectedNamespaces::All => self.groups.values_mut().for_each(count),
+            SelectedNamespaces::Named(names) => {
                 // The API does not refuse a namespace that is named twice.
                 let mut names: Vec<&String> = names.iter().collect();
                 names.sort_unstable();

@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{Hash, Hasher};
 
-use kontiki_api::labels::{Operator, Selector};
+use kontiki_api::labels::{LabelOperator, Selector};
 
 use crate::pod::Pod;
 
 /// The namespaces of pods.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Namespaces {
+pub enum SelectedNamespaces {
     /// Every namespace.
     All,
     /// These namespaces.
@@ -21,7 +21,7 @@ pub enum Namespaces {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PodSelector {
     /// The namespaces of the selected pods.
-    pub namespaces: Namespaces,
+    pub namespaces: SelectedNamespaces,
     /// The label selector.
     pub labels: Selector,
 }
@@ -31,8 +31,8 @@ impl PodSelector {
     pub fn matches(&self, pod: &Pod) -> bool {
         let m = &pod.metadata;
         let in_namespace = match &self.namespaces {
-            Namespaces::All => true,
-            Namespaces::Named(names) => names.contains(&m.namespace),
+            SelectedNamespaces::All => true,
+            SelectedNamespaces::Named(names) => names.contains(&m.namespace),
         };
         in_namespace && self.labels.matches(&m.labels)
     }
@@ -67,7 +67,9 @@ impl SelectorIndex {
     fn required_label(selector: &Selector) -> Option<(&str, &str)> {
         let mut requirements = selector.requirements().iter();
         requirements.find_map(|r| match (r.operator, r.values.as_slice()) {
-            (Operator::Equals | Operator::In, [value]) => Some((r.key.as_str(), value.as_str())),
+            (LabelOperator::Equals | LabelOperator::In, [value]) => {
+                Some((r.key.as_str(), value.as_str()))
+            }
             _ => None,
         })
     }

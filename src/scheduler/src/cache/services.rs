@@ -1,4 +1,4 @@
-//! [`Services`]: the selectors of all Services. The default topology spread constraints use them for pods without their own constraints.
+//! [`ServicesByNamespace`]: the selectors of all Services. The default topology spread constraints use them for pods without their own constraints.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -67,9 +67,9 @@ impl ServicesOfNamespace {
 
 /// The Services with a selector, by namespace.
 #[derive(Debug, Default)]
-pub struct Services(HashMap<String, ServicesOfNamespace>);
+pub struct ServicesByNamespace(HashMap<String, ServicesOfNamespace>);
 
-impl Services {
+impl ServicesByNamespace {
     /// Stores a Service, or removes a deleted one.
     pub fn set(&mut self, service: &Service, update: CacheUpdate) {
         let (metadata, selector) = (&service.metadata, &service.spec.selector);

@@ -56,7 +56,7 @@ pub enum AllocationError {
 type SearchResult<T = bool> = Result<T, AllocationError>;
 
 /// A device that the node can access.
-struct Candidate<'a> {
+struct DeviceCandidate<'a> {
     pool: &'a PoolId,
     pool_content: &'a PoolContent,
     /// The usage of the pool's devices by other claims.
@@ -91,7 +91,7 @@ struct Pick {
 
 struct Search<'a> {
     claims: &'a [&'a ResourceClaim],
-    candidates: Vec<Candidate<'a>>,
+    candidates: Vec<DeviceCandidate<'a>>,
     /// The first pool whose devices cannot be used.
     unusable_pool: Option<(&'a PoolId, PoolState)>,
     alternatives: Vec<Alternative<'a>>,
@@ -136,13 +136,15 @@ pub fn allocate(
             .devices
             .iter()
             .filter(|d| d.node_selection().matches(node));
-        search.candidates.extend(devices.map(|device| Candidate {
-            pool: id,
-            pool_content: content,
-            pool_usage,
-            usage_by_other_claims: pool_usage.and_then(|u| u.get(&device.spec().name)),
-            device,
-        }));
+        search
+            .candidates
+            .extend(devices.map(|device| DeviceCandidate {
+                pool: id,
+                pool_content: content,
+                pool_usage,
+                usage_by_other_claims: pool_usage.and_then(|u| u.get(&device.spec().name)),
+                device,
+            }));
     }
     let found = search
         .add_requests(objects)

@@ -1,4 +1,4 @@
-//! [`Pool`]: the ResourceSlices with the same driver and pool name, and their devices. Only slices of the newest generation count.
+//! [`ResourceSlicePool`]: the ResourceSlices with the same driver and pool name, and their devices. Only slices of the newest generation count.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, OnceLock};
@@ -35,7 +35,7 @@ pub(super) enum PoolState {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Pool {
+pub(super) struct ResourceSlicePool {
     /// The slices by name.
     slices: BTreeMap<String, Arc<ResourceSlice>>,
     /// Computed on demand, and dropped when slices change.
@@ -85,7 +85,7 @@ impl PoolDevice {
     }
 }
 
-impl Pool {
+impl ResourceSlicePool {
     pub(super) fn insert(&mut self, slice: &Arc<ResourceSlice>) {
         self.newest_generation.take();
         self.slices

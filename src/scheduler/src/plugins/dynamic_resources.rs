@@ -7,7 +7,7 @@ use std::sync::Arc;
 use kontiki_reconcile::devices::{AllocationResult, DeviceRequest, ResourceClaim};
 use parking_lot::Mutex;
 
-use super::{Plugin, Rejection};
+use super::{NodeRejection, Plugin};
 use crate::cache::SchedulerCache;
 use crate::cluster_event::ClusterEvent;
 use crate::devices::DeviceObjects;
@@ -74,16 +74,16 @@ pub struct PreFilterState {
     claims: Vec<Arc<ResourceClaim>>,
     /// The extended resources that are backed by a DeviceClass, each with the name of its class.
     extended_resources: Vec<(String, String)>,
-    progress: Mutex<Progress>,
+    progress: Mutex<AllocationProgress>,
 }
 
 #[derive(Debug)]
-struct Progress {
+struct AllocationProgress {
     work_left: u64,
     /// The first error of a claim or a class.
     first_error: Option<String>,
     /// The score or the rejection of each filtered node, by its index. Other pods do not change it, so that preemption reuses it.
-    node_results: HashMap<usize, Result<i64, Rejection>>,
+    node_results: HashMap<usize, Result<i64, NodeRejection>>,
 }
 
 impl PreFilterState {
@@ -91,9 +91,13 @@ impl PreFilterState {
     ///
     /// # Errors
     /// A claim or a class is missing, or a claim cannot be used now.
-    pub fn new(pod: &Pod, objects: &DeviceObjects) -> Result<Option<PreFilterState>, Rejection> {
-        let reject =
-            |reason: String| Rejection::unresolvable_on_all_nodes(Plugin::DynamicResources, reason);
+    pub fn new(
+        pod: &Pod,
+        objects: &DeviceObjects,
+    ) -> Result<Option<PreFilterState>, NodeRejection> {
+        let reject = |reason: String| {
+            NodeRejection::unresolvable_on_all_nodes(Plugin::DynamicResources, reason)
+        };
         let claims = claims_of(pod, objects).map_err(reject)?;
         // A claim for extended resources from an earlier, failed attempt has to be deleted first.
         if objects.leftover_extended_claim(pod).is_some() {
@@ -127,7 +131,7 @@ impl PreFilterState {
                 }
             }
         }
-        let progress = Mutex::new(Progress {
+        let progress = Mutex::new(AllocationProgress {
             work_left: POD_WORK_MAX,
             first_error: None,
             node_results: HashMap::new(),
@@ -155,8 +159,8 @@ impl PreFilterState {
         node: &SchedulerNode,
         index: usize,
         objects: &DeviceObjects,
-    ) -> Result<(), Rejection> {
-        let Progress {
+    ) -> Result<(), NodeRejection> {
+        let AllocationProgress {
             work_left,
             first_error: failure,
             node_results: nodes,
@@ -176,7 +180,7 @@ impl PreFilterState {
                 if let AllocationError::InvalidClaimOrClass(why) = &e {
                     failure.get_or_insert_with(|| why.clone());
                 }
-                Rejection::unresolvable_on_all_nodes(Plugin::DynamicResources, e.to_string())
+                NodeRejection::unresolvable_on_all_nodes(Plugin::DynamicResources, e.to_string())
             })?;
             Ok(self
                 .claims
@@ -189,10 +193,10 @@ impl PreFilterState {
     }
 
     /// The rejection of the pod if a selector has failed on a node. Skipping such nodes would hide the error.
-    pub fn pod_rejection(&self) -> Option<Rejection> {
+    pub fn pod_rejection(&self) -> Option<NodeRejection> {
         let why = self.progress.lock().first_error.clone()?;
         let reason = format!("running \"DynamicResources\" filter plugin: {why}");
-        Some(Rejection::unresolvable_on_all_nodes(
+        Some(NodeRejection::unresolvable_on_all_nodes(
             Plugin::DynamicResources,
             reason,
         ))
@@ -279,7 +283,7 @@ pub fn new_allocations(pod: &Pod, node: &SchedulerNode, objects: &DeviceObjects)
 /// Deallocating it may make the pod fit.
 pub fn claim_to_deallocate(
     pod: &Pod,
-    rejections: &[(usize, Rejection)],
+    rejections: &[(usize, NodeRejection)],
     cache: &SchedulerCache,
 ) -> Option<Arc<ResourceClaim>> {
     if let Some(leftover) = cache.devices.leftover_extended_claim(pod) {

@@ -3,10 +3,10 @@
 use kontiki_api::labels::Selector;
 
 use super::Profile;
-use super::{Plugin, PodDelta, Rejection, SCORE_MAX};
+use super::{NodeRejection, Plugin, PodDelta, SCORE_MAX};
 use crate::cache::{
-    AssignedPodTerm, DomainCounts, Namespaces, NodeInfo, PodFilter, PodSelector, SchedulerCache,
-    TermKind,
+    AssignedPodTerm, DomainCounts, NodeInfo, PodFilter, PodSelector, SchedulerCache,
+    SelectedNamespaces, TermKind,
 };
 use crate::cluster_event::ClusterEvent;
 use crate::constraints::PodAffinityTerm;
@@ -124,7 +124,7 @@ impl PreFilterState {
 
     /// Rejects nodes that violate required affinity, anti-affinity, or the anti-affinity of existing pods.
     #[inline]
-    pub fn filter(&self, node: usize) -> Result<(), Rejection> {
+    pub fn filter(&self, node: usize) -> Result<(), NodeRejection> {
         let has_pods = |pods: &DomainCounts| pods.count_in_domain_of(node).is_some_and(|n| n > 0);
         if let Some(affinity) = &self.affinity
             && !affinity.counts_by_term.iter().all(has_pods)
@@ -138,7 +138,7 @@ impl PreFilterState {
                     .all(|p| p.count_in_domain_of(node).is_some());
             if !is_first {
                 let text = "node(s) didn't match pod affinity rules";
-                return Err(Rejection::unresolvable(Plugin::InterPodAffinity, text));
+                return Err(NodeRejection::unresolvable(Plugin::InterPodAffinity, text));
             }
         }
         if self
@@ -148,11 +148,11 @@ impl PreFilterState {
             .any(has_pods)
         {
             let text = "node(s) didn't match pod anti-affinity rules";
-            return Err(Rejection::unschedulable(Plugin::InterPodAffinity, text));
+            return Err(NodeRejection::unschedulable(Plugin::InterPodAffinity, text));
         }
         if self.existing_anti_affinity.iter().any(has_pods) {
             let text = "node(s) didn't satisfy existing pods anti-affinity rules";
-            return Err(Rejection::unschedulable(Plugin::InterPodAffinity, text));
+            return Err(NodeRejection::unschedulable(Plugin::InterPodAffinity, text));
         }
         Ok(())
     }
@@ -178,7 +178,7 @@ fn counts_for_key<'a>(
 fn pod_selector_of(term: &PodAffinityTerm, owner: &Pod, cache: &SchedulerCache) -> PodSelector {
     let by_labels = &term.namespace_selector.0;
     let namespaces = if by_labels.is_everything() {
-        Namespaces::All
+        SelectedNamespaces::All
     } else {
         let mut names = term.namespaces.clone();
         if *by_labels != Selector::nothing() {
@@ -190,7 +190,7 @@ fn pod_selector_of(term: &PodAffinityTerm, owner: &Pod, cache: &SchedulerCache) 
         } else if names.is_empty() {
             names.push(owner.metadata.namespace.clone());
         }
-        Namespaces::Named(names)
+        SelectedNamespaces::Named(names)
     };
     PodSelector {
         namespaces,

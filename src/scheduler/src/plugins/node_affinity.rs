@@ -3,16 +3,16 @@
 use kontiki_api::node_selector::NodeSelectorTerm;
 
 use super::Profile;
-use super::{Plugin, Rejection};
+use super::{NodeRejection, Plugin};
 use crate::cluster_event::ClusterEvent;
 use crate::node::SchedulerNode;
 use crate::pod::Pod;
 
 /// Rejects a pod if each term of its required node affinity selects nodes by name, and no name can satisfy any term.
-pub fn pre_filter(pod: &Pod) -> Result<(), Rejection> {
+pub fn pre_filter(pod: &Pod) -> Result<(), NodeRejection> {
     if node_names(pod).is_some_and(|names| names.is_empty()) {
         let text = "pod affinity terms conflict".to_owned();
-        return Err(Rejection::unresolvable_on_all_nodes(
+        return Err(NodeRejection::unresolvable_on_all_nodes(
             Plugin::NodeAffinity,
             text,
         ));
@@ -49,8 +49,8 @@ fn names_of_term(term: &NodeSelectorTerm) -> Option<Vec<&str>> {
 }
 
 /// Rejects nodes that the node selector or the required node affinity of the pod or of the profile does not match.
-pub fn filter(pod: &Pod, node: &SchedulerNode, profile: &Profile) -> Result<(), Rejection> {
-    let reject = |text| Err(Rejection::unresolvable(Plugin::NodeAffinity, text));
+pub fn filter(pod: &Pod, node: &SchedulerNode, profile: &Profile) -> Result<(), NodeRejection> {
+    let reject = |text| Err(NodeRejection::unresolvable(Plugin::NodeAffinity, text));
     let added = profile.added_affinity.required.as_ref();
     if added.is_some_and(|a| !a.matches(&node.metadata)) {
         return reject("node(s) didn't match scheduler-enforced node affinity");
@@ -100,7 +100,7 @@ mod tests {
     use super::super::testing::{node, pod};
     use super::*;
 
-    fn filter(pod: &Pod, node: &SchedulerNode) -> Result<(), Rejection> {
+    fn filter(pod: &Pod, node: &SchedulerNode) -> Result<(), NodeRejection> {
         super::filter(pod, node, &Profile::default())
     }
 
@@ -182,7 +182,10 @@ mod tests {
         assert!(super::filter(&p, &in_pool, &profile).is_ok());
         let r = super::filter(&p, &node("m", &json!({}), &json!({})), &profile);
         let text = "node(s) didn't match scheduler-enforced node affinity";
-        assert_eq!(r, Err(Rejection::unresolvable(Plugin::NodeAffinity, text)));
+        assert_eq!(
+            r,
+            Err(NodeRejection::unresolvable(Plugin::NodeAffinity, text))
+        );
     }
 
     #[test]

@@ -1,17 +1,17 @@
 //! The plugin `NodePorts`: two pods cannot use the same host port of a node.
 
-use super::{Plugin, Rejection};
+use super::{NodeRejection, Plugin};
 use crate::cache::NodeInfo;
 use crate::cluster_event::ClusterEvent;
 use crate::pod::Pod;
 
 /// Rejects nodes on which a host port of the pod is in use.
-pub fn filter(pod: &Pod, info: &NodeInfo) -> Result<(), Rejection> {
+pub fn filter(pod: &Pod, info: &NodeInfo) -> Result<(), NodeRejection> {
     let mut wanted = pod.spec.host_ports.iter();
     if !wanted.any(|a| info.host_ports.iter().any(|b| a.conflicts(b))) {
         return Ok(());
     }
-    Err(Rejection::unschedulable(
+    Err(NodeRejection::unschedulable(
         Plugin::NodePorts,
         "node(s) didn't have free ports for the requested pod ports",
     ))

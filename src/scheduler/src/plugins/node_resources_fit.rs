@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use super::{Plugin, Reasons, Rejection};
+use super::{NodeRejection, Plugin, Reasons};
 use crate::cache::NodeInfo;
 use crate::cluster_event::ClusterEvent;
 use crate::devices::extended::has_device_plugin_for;
@@ -14,7 +14,7 @@ use crate::resources::Resources;
 
 /// Rejects nodes without enough free resources. The rejection names all insufficient resources.
 #[inline]
-pub fn filter(pod: &Pod, node: &SchedulerNode, info: &NodeInfo) -> Result<(), Rejection> {
+pub fn filter(pod: &Pod, node: &SchedulerNode, info: &NodeInfo) -> Result<(), NodeRejection> {
     let (want, used, allocatable) = (&pod.spec.request, &info.requested, &node.allocatable);
     let has_room = i64::try_from(info.pods.len()).unwrap_or(i64::MAX) < node.pods_max;
     if has_room
@@ -42,7 +42,7 @@ pub fn filter_ignoring_claimed<'a>(
     node: &SchedulerNode,
     info: &NodeInfo,
     claimed: impl Iterator<Item = &'a String>,
-) -> Result<(), Rejection> {
+) -> Result<(), NodeRejection> {
     let mut want = pod.spec.request.clone();
     for resource in claimed {
         want.extended.remove(resource);
@@ -59,7 +59,7 @@ fn fits(want: i64, used: i64, allocatable: i64) -> bool {
 fn filter_with_reasons(
     (want, used, allocatable): (&Resources, &Resources, &Resources),
     has_room: bool,
-) -> Result<(), Rejection> {
+) -> Result<(), NodeRejection> {
     let mut reasons: Vec<Cow<'static, str>> = Vec::new();
     let mut is_resolvable = true;
     if !has_room {
@@ -104,7 +104,7 @@ fn filter_with_reasons(
     if reasons.is_empty() {
         return Ok(());
     }
-    Err(Rejection {
+    Err(NodeRejection {
         plugin: Plugin::NodeResourcesFit,
         reasons: Reasons::Many(reasons),
         is_resolvable_by_preemption: is_resolvable,

@@ -2,13 +2,13 @@
 
 use kontiki_api::taints::{NO_SCHEDULE, Taint, UNSCHEDULABLE, is_tolerated};
 
-use super::{Plugin, Rejection};
+use super::{NodeRejection, Plugin};
 use crate::cluster_event::ClusterEvent;
 use crate::node::SchedulerNode;
 use crate::pod::Pod;
 
 /// Rejects a cordoned node if the pod does not tolerate it.
-pub fn filter(pod: &Pod, node: &SchedulerNode) -> Result<(), Rejection> {
+pub fn filter(pod: &Pod, node: &SchedulerNode) -> Result<(), NodeRejection> {
     if !node.unschedulable {
         return Ok(());
     }
@@ -20,7 +20,7 @@ pub fn filter(pod: &Pod, node: &SchedulerNode) -> Result<(), Rejection> {
     if is_tolerated(&pod.spec.tolerations, &taint) {
         return Ok(());
     }
-    Err(Rejection::unresolvable(
+    Err(NodeRejection::unresolvable(
         Plugin::NodeUnschedulable,
         "node(s) were unschedulable",
     ))

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::{Plugin, Rejection};
+use super::{NodeRejection, Plugin};
 use crate::cache::NodeInfo;
 use crate::cluster_event::ClusterEvent;
 use crate::pod::Pod;
@@ -22,7 +22,7 @@ impl PreFilterState {
     }
 
     /// Rejects nodes to which the volumes of the pod cannot be attached in addition.
-    pub fn filter(&self, info: &NodeInfo, storage: &StorageObjects) -> Result<(), Rejection> {
+    pub fn filter(&self, info: &NodeInfo, storage: &StorageObjects) -> Result<(), NodeRejection> {
         let Some(node) = storage.csi.node(&info.name).filter(|_| !self.0.is_empty()) else {
             return Ok(());
         };
@@ -50,7 +50,7 @@ impl PreFilterState {
             let added = new.iter().filter(|v| has_driver(v)).count();
             if added > 0 && attached.iter().filter(has_driver).count() + added > limit {
                 let text = "node(s) exceed max volume count";
-                return Err(Rejection::unschedulable(Plugin::NodeVolumeLimits, text));
+                return Err(NodeRejection::unschedulable(Plugin::NodeVolumeLimits, text));
             }
         }
         Ok(())

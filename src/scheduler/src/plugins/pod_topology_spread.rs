@@ -11,9 +11,9 @@ use kontiki_api::taints::{NO_EXECUTE, NO_SCHEDULE, is_tolerated};
 use kontiki_api::well_known::HOSTNAME_LABEL;
 
 use super::Profile;
-use super::{Plugin, PodDelta, Rejection, SCORE_MAX, node_affinity};
+use super::{NodeRejection, Plugin, PodDelta, SCORE_MAX, node_affinity};
 use crate::cache::{
-    Namespaces, NodeCounts, NodeCriteria, NodeInfo, PodFilter, PodSelector, SchedulerCache,
+    NodeCounts, NodeCriteria, NodeInfo, PodFilter, PodSelector, SchedulerCache, SelectedNamespaces,
     TopologyDomains,
 };
 use crate::cluster_event::ClusterEvent;
@@ -113,7 +113,7 @@ fn explicit_constraints(pod: &Pod, when: &str, cache: &SchedulerCache) -> Vec<Co
 fn in_namespace(pod: &Pod, labels: Selector) -> PodFilter {
     PodFilter {
         selectors: vec![PodSelector {
-            namespaces: Namespaces::Named(vec![pod.metadata.namespace.clone()]),
+            namespaces: SelectedNamespaces::Named(vec![pod.metadata.namespace.clone()]),
             labels,
         }],
         controller_uid: None,
@@ -279,17 +279,20 @@ impl PreFilterState {
 
     /// Rejects nodes in whose domain the pod would exceed `maxSkew`.
     #[inline]
-    pub fn filter(&self, node: usize) -> Result<(), Rejection> {
+    pub fn filter(&self, node: usize) -> Result<(), NodeRejection> {
         for c in &self.0 {
             let Some(domain) = c.constraint.domains.domain_of(node) else {
                 let text =
                     "node(s) didn't match pod topology spread constraints (missing required label)";
-                return Err(Rejection::unresolvable(Plugin::PodTopologySpread, text));
+                return Err(NodeRejection::unresolvable(Plugin::PodTopologySpread, text));
             };
             let pods_in_domain = c.pods_by_domain[domain].unwrap_or(0);
             if pods_in_domain + i64::from(c.counts_itself) - c.pods_min > c.constraint.max_skew {
                 let text = "node(s) didn't match pod topology spread constraints";
-                return Err(Rejection::unschedulable(Plugin::PodTopologySpread, text));
+                return Err(NodeRejection::unschedulable(
+                    Plugin::PodTopologySpread,
+                    text,
+                ));
             }
         }
         Ok(())

@@ -2,13 +2,13 @@
 
 use kontiki_api::taints::{NO_EXECUTE, NO_SCHEDULE, PREFER_NO_SCHEDULE, is_tolerated};
 
-use super::{Plugin, Rejection};
+use super::{NodeRejection, Plugin};
 use crate::cluster_event::ClusterEvent;
 use crate::node::SchedulerNode;
 use crate::pod::Pod;
 
 /// Rejects nodes with a `NoSchedule` or `NoExecute` taint that the pod does not tolerate. Preemption cannot resolve that.
-pub fn filter(pod: &Pod, node: &SchedulerNode) -> Result<(), Rejection> {
+pub fn filter(pod: &Pod, node: &SchedulerNode) -> Result<(), NodeRejection> {
     let forbids_scheduling = |effect: &str| matches!(effect, NO_SCHEDULE | NO_EXECUTE);
     if node
         .taints
@@ -17,7 +17,7 @@ pub fn filter(pod: &Pod, node: &SchedulerNode) -> Result<(), Rejection> {
     {
         return Ok(());
     }
-    Err(Rejection::unresolvable(
+    Err(NodeRejection::unresolvable(
         Plugin::TaintToleration,
         "node(s) had untolerated taint(s)",
     ))

@@ -6,7 +6,7 @@ use kontiki_api::local_volumes::{self, DATA_SOURCE_NODE_ANNOTATION};
 use kontiki_api::well_known::NO_PROVISIONER;
 use kontiki_reconcile::volumes::{PersistentVolume, PersistentVolumeClaim, StorageClass};
 
-use super::{Plugin, Reasons, Rejection};
+use super::{NodeRejection, Plugin, Reasons};
 use crate::cluster_event::ClusterEvent;
 use crate::node::SchedulerNode;
 use crate::pod::Pod;
@@ -77,8 +77,8 @@ impl PreFilterState {
     ///
     /// # Errors
     /// A claim cannot be used now on any node.
-    pub fn new(pod: &Pod, storage: &StorageObjects) -> Result<PreFilterState, Rejection> {
-        let reject = |text| Rejection::unresolvable_on_all_nodes(Plugin::VolumeBinding, text);
+    pub fn new(pod: &Pod, storage: &StorageObjects) -> Result<PreFilterState, NodeRejection> {
+        let reject = |text| NodeRejection::unresolvable_on_all_nodes(Plugin::VolumeBinding, text);
         let find = |c| find_claim(pod, c, storage).map_err(reject);
         let claims = pod.spec.pvcs.iter().map(find);
         let claims: Vec<Arc<PersistentVolumeClaim>> = claims.collect::<Result<_, _>>()?;
@@ -105,7 +105,11 @@ impl PreFilterState {
     }
 
     /// Rejects nodes on which a volume of the pod cannot be used.
-    pub fn filter(&self, node: &SchedulerNode, storage: &StorageObjects) -> Result<(), Rejection> {
+    pub fn filter(
+        &self,
+        node: &SchedulerNode,
+        storage: &StorageObjects,
+    ) -> Result<(), NodeRejection> {
         let mut reasons = Vec::new();
         // Upstream stops at the first volume that has a conflict.
         let bound = self.bound_volumes.iter().map(|v| match v {
@@ -116,8 +120,8 @@ impl PreFilterState {
         reasons.extend(self.choose_volumes(node, storage).err());
         match reasons[..] {
             [] => Ok(()),
-            [reason] => Err(Rejection::unresolvable(Plugin::VolumeBinding, reason)),
-            _ => Err(Rejection {
+            [reason] => Err(NodeRejection::unresolvable(Plugin::VolumeBinding, reason)),
+            _ => Err(NodeRejection {
                 plugin: Plugin::VolumeBinding,
                 reasons: Reasons::Many(reasons.into_iter().map(Into::into).collect()),
                 is_resolvable_by_preemption: false,

@@ -2,7 +2,7 @@
 
 use kontiki_reconcile::View;
 
-use super::{Plugin, PodDelta, Rejection};
+use super::{NodeRejection, Plugin, PodDelta};
 use crate::cache::{NodeInfo, SchedulerCache};
 use crate::cluster_event::ClusterEvent;
 use crate::pod::Pod;
@@ -21,14 +21,14 @@ impl PreFilterState {
     ///
     /// # Errors
     /// A claim does not exist.
-    pub fn new(pod: &Pod, cache: &SchedulerCache) -> Result<PreFilterState, Rejection> {
+    pub fn new(pod: &Pod, cache: &SchedulerCache) -> Result<PreFilterState, NodeRejection> {
         let namespace = &pod.metadata.namespace;
         let mut out = PreFilterState::default();
         for claim in pod.spec.pvcs.iter().filter(|c| !c.is_ephemeral) {
             let name = &claim.name;
             let Some(object) = cache.storage.claim(namespace, name) else {
                 let text = format!("persistentvolumeclaim {name:?} not found");
-                return Err(Rejection::unresolvable_on_all_nodes(
+                return Err(NodeRejection::unresolvable_on_all_nodes(
                     Plugin::VolumeRestrictions,
                     text,
                 ));
@@ -57,8 +57,13 @@ impl PreFilterState {
     }
 
     /// Rejects all nodes while a claim is in use, and nodes on which a disk of the pod is in use.
-    pub fn filter(&self, pod: &Pod, info: &NodeInfo) -> Result<(), Rejection> {
-        let reject = |text| Err(Rejection::unschedulable(Plugin::VolumeRestrictions, text));
+    pub fn filter(&self, pod: &Pod, info: &NodeInfo) -> Result<(), NodeRejection> {
+        let reject = |text| {
+            Err(NodeRejection::unschedulable(
+                Plugin::VolumeRestrictions,
+                text,
+            ))
+        };
         let is_used = |d| {
             let mut used = info.pods.iter().flat_map(|p| &p.spec.inline_network_disks);
             used.any(|other| other.conflicts(d))

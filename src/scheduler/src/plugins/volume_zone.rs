@@ -3,7 +3,7 @@
 use kontiki_api::well_known::ZONE_LABEL;
 use kontiki_reconcile::volumes::PersistentVolume;
 
-use super::{Plugin, Rejection};
+use super::{NodeRejection, Plugin};
 use crate::cluster_event::ClusterEvent;
 use crate::node::SchedulerNode;
 use crate::pod::Pod;
@@ -36,9 +36,9 @@ impl PreFilterState {
     ///
     /// # Errors
     /// A claim, or the volume that it is bound to, does not exist.
-    pub fn new(pod: &Pod, storage: &StorageObjects) -> Result<PreFilterState, Rejection> {
+    pub fn new(pod: &Pod, storage: &StorageObjects) -> Result<PreFilterState, NodeRejection> {
         let reject = |text| {
-            Err(Rejection::unresolvable_on_all_nodes(
+            Err(NodeRejection::unresolvable_on_all_nodes(
                 Plugin::VolumeZone,
                 text,
             ))
@@ -68,7 +68,7 @@ impl PreFilterState {
     }
 
     /// Rejects nodes in other zones. Nodes without any zone label are accepted.
-    pub fn filter(&self, node: &SchedulerNode) -> Result<(), Rejection> {
+    pub fn filter(&self, node: &SchedulerNode) -> Result<(), NodeRejection> {
         let labels = &node.metadata.labels;
         let is_in = |z: &VolumeZones| {
             let value = labels.get(z.label).or_else(|| labels.get(z.newer_label));
@@ -78,7 +78,7 @@ impl PreFilterState {
             return Ok(());
         }
         let text = "node(s) had no available volume zone";
-        Err(Rejection::unresolvable(Plugin::VolumeZone, text))
+        Err(NodeRejection::unresolvable(Plugin::VolumeZone, text))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kontiki_reconcile::{Event, Informer, View};
+use kontiki_reconcile::{Informer, InformerEvent, View};
 use tokio::time::Instant;
 
 use super::{Namespace, SchedulingLoop};
@@ -106,19 +106,19 @@ impl SchedulingLoop {
         });
     }
 
-    fn on_namespace_event(&self, event: &Event<Namespace>) {
+    fn on_namespace_event(&self, event: &InformerEvent<Namespace>) {
         let m = &event.object().metadata;
-        let labels = (!matches!(event, Event::Deleted(_))).then(|| m.labels.clone());
+        let labels = (!matches!(event, InformerEvent::Deleted(_))).then(|| m.labels.clone());
         self.state.lock().cache.set_namespace(&m.name, labels);
     }
 
-    fn on_pod_event(&self, event: &Event<Pod>) {
-        if let Event::Updated { old, new } = event
+    fn on_pod_event(&self, event: &InformerEvent<Pod>) {
+        if let InformerEvent::Updated { old, new } = event
             && old.metadata.uid != new.metadata.uid
         {
             // The watch has skipped a deletion: this is another pod with the same name.
-            self.on_pod_event(&Event::Deleted(old.clone()));
-            self.on_pod_event(&Event::Added(new.clone()));
+            self.on_pod_event(&InformerEvent::Deleted(old.clone()));
+            self.on_pod_event(&InformerEvent::Added(new.clone()));
             return;
         }
         let (pod, now) = (event.object(), Instant::now());
@@ -126,10 +126,10 @@ impl SchedulingLoop {
         let mut guard = self.state.lock();
         let state = &mut *guard;
         let old = match event {
-            Event::Updated { old, .. } => Some(old),
+            InformerEvent::Updated { old, .. } => Some(old),
             _ => None,
         };
-        if matches!(event, Event::Deleted(_)) || pod.is_terminated {
+        if matches!(event, InformerEvent::Deleted(_)) || pod.is_terminated {
             self.volumes_or_devices_changed.send_replace(());
             state.queue.remove(uid);
             if state.cache.remove_pod(uid).is_some() {
@@ -184,13 +184,13 @@ impl SchedulingLoop {
         self.queue_changed.notify_one();
     }
 
-    fn on_node_event(&self, event: &Event<SchedulerNode>) {
+    fn on_node_event(&self, event: &InformerEvent<SchedulerNode>) {
         let (node, now) = (event.object(), Instant::now());
         let mut state = self.state.lock();
         let old = match event {
-            Event::Added(_) => None,
-            Event::Updated { old, .. } => Some(old.clone()),
-            Event::Deleted(_) => {
+            InformerEvent::Added(_) => None,
+            InformerEvent::Updated { old, .. } => Some(old.clone()),
+            InformerEvent::Deleted(_) => {
                 state.cache.remove_node(&node.metadata.name);
                 state
                     .queue
@@ -214,19 +214,19 @@ impl SchedulingLoop {
     }
 }
 
-fn cache_update<V>(event: &Event<V>) -> CacheUpdate {
+fn cache_update<V>(event: &InformerEvent<V>) -> CacheUpdate {
     match event {
-        Event::Added(_) | Event::Updated { .. } => CacheUpdate::Store,
-        Event::Deleted(_) => CacheUpdate::Remove,
+        InformerEvent::Added(_) | InformerEvent::Updated { .. } => CacheUpdate::Store,
+        InformerEvent::Deleted(_) => CacheUpdate::Remove,
     }
 }
 
 /// The previous state of a pod that no longer claims its nominated node. Other pods may wait for the resources that were kept for it.
-fn ended_nomination(event: &Event<Pod>) -> Option<&Arc<Pod>> {
+fn ended_nomination(event: &InformerEvent<Pod>) -> Option<&Arc<Pod>> {
     let (old, new) = match event {
-        Event::Added(_) => return None,
-        Event::Updated { old, new } => (old, Some(new)),
-        Event::Deleted(old) => (old, None),
+        InformerEvent::Added(_) => return None,
+        InformerEvent::Updated { old, new } => (old, Some(new)),
+        InformerEvent::Deleted(old) => (old, None),
     };
     let node = &old.nominated_node_name;
     if node.is_empty() || !old.node_name.is_empty() {

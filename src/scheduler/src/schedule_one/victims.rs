@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::SchedulingLoop;
 use crate::pod::{PREEMPTION_REASON, Pod};
-use crate::preemption::Candidate;
+use crate::preemption::PreemptionCandidate;
 
 /// The condition of pods that are about to be disrupted.
 const DISRUPTION_TARGET: &str = "DisruptionTarget";
@@ -33,7 +33,7 @@ impl SchedulingLoop {
     }
 
     /// Deletes the victims of a pod. Returns whether all of them were deleted.
-    pub(super) async fn delete_victims(&self, pod: &Pod, candidate: &Candidate) -> bool {
+    pub(super) async fn delete_victims(&self, pod: &Pod, candidate: &PreemptionCandidate) -> bool {
         let mut are_all_deleted = true;
         let victims = candidate.victims.iter();
         for victim in victims.filter(|v| !v.metadata.is_deleting()) {

@@ -9,7 +9,7 @@ fn every_kind_of_the_catalogue_has_a_schema() {
     for r in catalogue::all() {
         let schema = Schemas::builtin().get(r.group, r.version, r.kind);
         let schema = schema.unwrap_or_else(|| panic!("{} {} has no schema", r.group, r.kind));
-        assert_eq!(schema.ty, Type::Struct);
+        assert_eq!(schema.ty, SchemaType::Struct);
         assert!(schema.property("apiVersion").is_some(), "{}", schema.name);
         for s in r
             .subresources

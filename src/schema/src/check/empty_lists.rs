@@ -4,13 +4,13 @@
 
 use serde_json::Value;
 
-use crate::schema::{Omit, Property, Schema, Type};
+use crate::schema::{Omit, Property, Schema, SchemaType};
 
 /// Whether an empty value of this property is stored as null. `owner` is the name of the containing
 /// struct.
 pub(super) fn is_null_if_empty(owner: &str, property: &Property) -> bool {
     property.omit == Omit::Never
-        && matches!(property.schema.ty, Type::Array | Type::Map)
+        && matches!(property.schema.ty, SchemaType::Array | SchemaType::Map)
         && owner.starts_with("io.k8s.api.")
 }
 

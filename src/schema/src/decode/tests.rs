@@ -10,7 +10,7 @@ const POD: ExpectedKind<'static> = ExpectedKind {
     kind: "Pod",
 };
 
-fn decode_pod(body: &str, strictness: Strictness) -> Result<Decoded, String> {
+fn decode_pod(body: &str, strictness: Strictness) -> Result<DecodedObject, String> {
     let schema = Schemas::builtin().get("", "v1", "Pod").unwrap();
     decode(body.as_bytes(), schema, POD, strictness).map_err(|e| e.to_string())
 }

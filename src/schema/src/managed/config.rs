@@ -9,7 +9,7 @@ use super::fields::format_step;
 use super::list_items::{is_atomic_list, item_step};
 use super::{ApplyError, WriteContext};
 use crate::cursor::SchemaCursor;
-use crate::schema::Type;
+use crate::schema::SchemaType;
 
 /// Refuses configurations that cannot be applied to this kind.
 pub(super) fn check(
@@ -72,16 +72,19 @@ fn check_value(
     let Some(cursor) = cursor else { return };
     let expected = match (cursor.ty(), value) {
         (_, Value::Null) => None,
-        (Type::Struct | Type::Map, Value::Object(_)) | (Type::Array, Value::Array(_)) => None,
-        (Type::Struct | Type::Map, _) => Some("map"),
-        (Type::Array, _) => Some("list"),
-        (Type::String | Type::Bytes | Type::Time | Type::MicroTime, v) if !v.is_string() => {
+        (SchemaType::Struct | SchemaType::Map, Value::Object(_))
+        | (SchemaType::Array, Value::Array(_)) => None,
+        (SchemaType::Struct | SchemaType::Map, _) => Some("map"),
+        (SchemaType::Array, _) => Some("list"),
+        (SchemaType::String | SchemaType::Bytes | SchemaType::Time | SchemaType::MicroTime, v)
+            if !v.is_string() =>
+        {
             Some("string")
         }
-        (Type::Int32 | Type::Int64 | Type::Number, v) if !v.is_number() => {
+        (SchemaType::Int32 | SchemaType::Int64 | SchemaType::Number, v) if !v.is_number() => {
             Some("numeric (int or float)")
         }
-        (Type::Boolean, v) if !v.is_boolean() => Some("boolean"),
+        (SchemaType::Boolean, v) if !v.is_boolean() => Some("boolean"),
         _ => None,
     };
     if let Some(expected) = expected {
@@ -97,7 +100,9 @@ fn check_value(
                 let path = format!("{path}.{name}");
                 match cursor.field(name) {
                     Some(field_schema) => check_value(Some(field_schema), value, &path, errors),
-                    None if cursor.ty() == Type::Struct && !cursor.preserves_unknown_fields() => {
+                    None if cursor.ty() == SchemaType::Struct
+                        && !cursor.preserves_unknown_fields() =>
+                    {
                         errors.push(format!("{path}: field not declared in schema"));
                     }
                     None => {}

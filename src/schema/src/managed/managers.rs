@@ -13,14 +13,14 @@ const ANCIENT_CHANGES_MANAGER: &str = "ancient-changes";
 
 /// The operation by which a manager owns fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Operation {
+pub enum ManagerOperation {
     /// Server-side apply.
     Apply,
     /// Any other write.
     Update,
 }
 
-impl Operation {
+impl ManagerOperation {
     fn as_str(self) -> &'static str {
         match self {
             Self::Apply => "Apply",
@@ -32,7 +32,7 @@ impl Operation {
 /// One entry of `managedFields`. The struct's field order is the sort order of the list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Manager {
-    pub(super) operation: Operation,
+    pub(super) operation: ManagerOperation,
     /// RFC 3339 with seconds, in UTC; empty if unknown.
     pub(super) time: String,
     pub(super) name: String,
@@ -47,7 +47,7 @@ impl Manager {
         self.operation == other.operation
             && self.name == other.name
             && self.subresource == other.subresource
-            && (self.operation == Operation::Apply || self.api_version == other.api_version)
+            && (self.operation == ManagerOperation::Apply || self.api_version == other.api_version)
     }
 
     /// The manager, formatted as in conflict messages.
@@ -56,7 +56,7 @@ impl Manager {
         if !self.subresource.is_empty() {
             text += &format!(" with subresource {:?}", self.subresource);
         }
-        if self.operation == Operation::Update {
+        if self.operation == ManagerOperation::Update {
             text += &format!(" using {}", self.api_version);
         }
         text
@@ -83,8 +83,8 @@ impl Manager {
         let (time, name) = (text("time"), text("manager"));
         let (api_version, subresource) = (text("apiVersion"), text("subresource"));
         let operation = match entry.get("operation")?.as_str()? {
-            "Apply" => Operation::Apply,
-            "Update" => Operation::Update,
+            "Apply" => ManagerOperation::Apply,
+            "Update" => ManagerOperation::Update,
             _ => return None,
         };
         let fields = entry
@@ -177,7 +177,7 @@ pub(super) fn add_or_merge(managers: &mut Vec<Manager>, changed: Manager) {
 /// Merges the oldest updates beyond [`UPDATE_MANAGERS_MAX`] into one entry for each version.
 pub(super) fn cap_update_managers(managers: &mut Vec<Manager>) {
     let mut updates: Vec<usize> = (0..managers.len())
-        .filter(|i| managers[*i].operation == Operation::Update)
+        .filter(|i| managers[*i].operation == ManagerOperation::Update)
         .collect();
     let mut count = updates.len();
     if count <= UPDATE_MANAGERS_MAX {

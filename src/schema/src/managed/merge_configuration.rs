@@ -7,7 +7,7 @@ use super::config::type_errors;
 use super::list_items::is_atomic_list;
 use super::merge::{drop_nulls, merge};
 use crate::cursor::SchemaCursor;
-use crate::schema::{Schema, Type};
+use crate::schema::{Schema, SchemaType};
 
 /// Merges a configuration into an object. Lists and maps are merged as in server-side apply.
 ///
@@ -50,7 +50,7 @@ fn find_atomic(cursor: SchemaCursor<'_>, value: &Value, path: &str, found: &mut 
                 }
             }
         }
-        Value::Array(items) if cursor.ty() == Type::Array => {
+        Value::Array(items) if cursor.ty() == SchemaType::Array => {
             if is_atomic_list(Some(cursor)) {
                 found.push(path.to_owned());
             }

@@ -9,9 +9,9 @@ use serde_json::Value;
 
 /// A message that is being encoded.
 #[derive(Default)]
-struct Message(Vec<u8>);
+struct GnosticMessage(Vec<u8>);
 
-impl Message {
+impl GnosticMessage {
     fn bytes(&mut self, field: u32, bytes: &[u8]) {
         encode_key(field, WireType::LengthDelimited, &mut self.0);
         encode_varint(bytes.len() as u64, &mut self.0);
@@ -42,13 +42,13 @@ impl Message {
         }
     }
 
-    fn message(&mut self, field: u32, m: &Message) {
+    fn message(&mut self, field: u32, m: &GnosticMessage) {
         self.bytes(field, &m.0);
     }
 
     /// A repeated field of `{name = 1, value = 2}` entries.
-    fn named_entry(&mut self, field: u32, name: &str, value: &Message) {
-        let mut entry = Message::default();
+    fn named_entry(&mut self, field: u32, name: &str, value: &GnosticMessage) {
+        let mut entry = GnosticMessage::default();
         entry.bytes(1, name.as_bytes());
         entry.message(2, value);
         self.message(field, &entry);
@@ -67,33 +67,33 @@ impl Message {
     }
 }
 
-fn any_message(value: &Value) -> Message {
-    let mut m = Message::default();
+fn any_message(value: &Value) -> GnosticMessage {
+    let mut m = GnosticMessage::default();
     m.bytes(2, format!("{value}\n").as_bytes());
     m
 }
 
 /// A document that is being encoded; its parts can be added in any order.
-pub(super) struct Document {
-    out: Message,
-    paths: Message,
-    definitions: Message,
-    parameters: Message,
+pub(super) struct GnosticDocument {
+    out: GnosticMessage,
+    paths: GnosticMessage,
+    definitions: GnosticMessage,
+    parameters: GnosticMessage,
 }
 
-impl Document {
-    pub(super) fn new(swagger: &str, info: &Value) -> Document {
-        let mut out = Message::default();
+impl GnosticDocument {
+    pub(super) fn new(swagger: &str, info: &Value) -> GnosticDocument {
+        let mut out = GnosticMessage::default();
         out.bytes(1, swagger.as_bytes());
-        let mut m = Message::default();
+        let mut m = GnosticMessage::default();
         m.text(1, &info["title"]);
         m.text(2, &info["version"]);
         out.message(2, &m);
-        Document {
+        GnosticDocument {
             out,
-            paths: Message::default(),
-            definitions: Message::default(),
-            parameters: Message::default(),
+            paths: GnosticMessage::default(),
+            definitions: GnosticMessage::default(),
+            parameters: GnosticMessage::default(),
         }
     }
 
@@ -114,24 +114,24 @@ impl Document {
         self.out.message(8, &self.paths);
         self.out.message(9, &self.definitions);
         self.out.message(10, &self.parameters);
-        let mut requirement = Message::default();
-        requirement.named_entry(1, scheme, &Message::default());
+        let mut requirement = GnosticMessage::default();
+        requirement.named_entry(1, scheme, &GnosticMessage::default());
         self.out.message(12, &requirement);
-        let mut key = Message::default();
+        let mut key = GnosticMessage::default();
         for (field, name) in [(1, "type"), (2, "name"), (3, "in"), (4, "description")] {
             key.text(field, &value[name]);
         }
-        let mut item = Message::default();
+        let mut item = GnosticMessage::default();
         item.message(2, &key);
-        let mut definitions = Message::default();
+        let mut definitions = GnosticMessage::default();
         definitions.named_entry(1, scheme, &item);
         self.out.message(13, &definitions);
         self.out.0
     }
 }
 
-fn path_item(value: &Value) -> Message {
-    let mut m = Message::default();
+fn path_item(value: &Value) -> GnosticMessage {
+    let mut m = GnosticMessage::default();
     let methods = [
         (2, "get"),
         (3, "put"),
@@ -152,8 +152,8 @@ fn path_item(value: &Value) -> Message {
     m
 }
 
-fn operation(json: &Value) -> Message {
-    let mut m = Message::default();
+fn operation(json: &Value) -> GnosticMessage {
+    let mut m = GnosticMessage::default();
     m.texts(1, &json["tags"]);
     m.text(3, &json["description"]);
     m.text(5, &json["operationId"]);
@@ -162,16 +162,16 @@ fn operation(json: &Value) -> Message {
     for p in json["parameters"].as_array().into_iter().flatten() {
         m.message(8, &parameters_item(p));
     }
-    let mut responses = Message::default();
+    let mut responses = GnosticMessage::default();
     for (code, r) in json["responses"].as_object().into_iter().flatten() {
-        let mut response = Message::default();
+        let mut response = GnosticMessage::default();
         response.text(1, &r["description"]);
         if let Some(s) = r.get("schema") {
-            let mut item = Message::default();
+            let mut item = GnosticMessage::default();
             item.message(1, &schema(s));
             response.message(2, &item);
         }
-        let mut value = Message::default();
+        let mut value = GnosticMessage::default();
         value.message(1, &response);
         responses.named_entry(1, code, &value);
     }
@@ -181,10 +181,10 @@ fn operation(json: &Value) -> Message {
     m
 }
 
-fn parameters_item(value: &Value) -> Message {
-    let mut m = Message::default();
+fn parameters_item(value: &Value) -> GnosticMessage {
+    let mut m = GnosticMessage::default();
     if value.get("$ref").is_some() {
-        let mut reference = Message::default();
+        let mut reference = GnosticMessage::default();
         reference.text(1, &value["$ref"]);
         m.message(2, &reference);
     } else {
@@ -193,9 +193,9 @@ fn parameters_item(value: &Value) -> Message {
     m
 }
 
-fn parameter(value: &Value) -> Message {
-    let mut m = Message::default();
-    let mut inner = Message::default();
+fn parameter(value: &Value) -> GnosticMessage {
+    let mut m = GnosticMessage::default();
+    let mut inner = GnosticMessage::default();
     let location = value["in"].as_str().unwrap_or_default();
     if location == "body" {
         inner.text(1, &value["description"]);
@@ -218,14 +218,14 @@ fn parameter(value: &Value) -> Message {
     };
     inner.text(ty, &value["type"]);
     inner.boolean(unique, &value["uniqueItems"]);
-    let mut non_body = Message::default();
+    let mut non_body = GnosticMessage::default();
     non_body.message(field, &inner);
     m.message(2, &non_body);
     m
 }
 
-fn schema(json: &Value) -> Message {
-    let mut m = Message::default();
+fn schema(json: &Value) -> GnosticMessage {
+    let mut m = GnosticMessage::default();
     m.text(1, &json["$ref"]);
     m.text(2, &json["format"]);
     m.text(4, &json["description"]);
@@ -237,22 +237,22 @@ fn schema(json: &Value) -> Message {
         m.message(20, &any_message(value));
     }
     if let Some(additional) = json.get("additionalProperties") {
-        let mut item = Message::default();
+        let mut item = GnosticMessage::default();
         item.message(1, &schema(additional));
         m.message(21, &item);
     }
     if json.get("type").is_some() {
-        let mut item = Message::default();
+        let mut item = GnosticMessage::default();
         item.text(1, &json["type"]);
         m.message(22, &item);
     }
     if let Some(items) = json.get("items") {
-        let mut item = Message::default();
+        let mut item = GnosticMessage::default();
         item.message(1, &schema(items));
         m.message(23, &item);
     }
     if let Some(properties) = json["properties"].as_object() {
-        let mut named_schemas = Message::default();
+        let mut named_schemas = GnosticMessage::default();
         for (name, p) in properties {
             named_schemas.named_entry(1, name, &schema(p));
         }

@@ -11,7 +11,7 @@ mod resource;
 
 /// The body of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Body {
+pub(super) enum OperationBody {
     /// An object of this definition.
     Required(String),
     /// `DeleteOptions`, which are optional.
@@ -22,7 +22,7 @@ pub(super) enum Body {
 
 /// The response of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Response {
+pub(super) enum OperationResponse {
     /// An object of this definition.
     Object(String),
     /// A list or watch event of this definition, from an operation that can stream a watch.
@@ -37,7 +37,7 @@ pub(super) enum Response {
 
 /// One operation.
 #[derive(Clone, Debug)]
-pub(super) struct Operation {
+pub(super) struct OpenApiOperation {
     /// The HTTP method, in lower case.
     pub(super) method: &'static str,
     pub(super) id: String,
@@ -48,22 +48,22 @@ pub(super) struct Operation {
     /// The kind of the object.
     pub(super) gvk: Option<GroupVersionKind>,
     pub(super) parameters: Vec<Parameter>,
-    pub(super) body: Option<Body>,
-    pub(super) response: Response,
+    pub(super) body: Option<OperationBody>,
+    pub(super) response: OperationResponse,
     /// The status codes of successful responses.
     pub(super) success_codes: &'static [u16],
     /// Whether the operation belongs to a custom resource.
     pub(super) is_for_custom_resource: bool,
 }
 
-impl Operation {
+impl OpenApiOperation {
     /// The media types of a response with an object or a list. Custom resources have no protobuf form.
     pub(super) fn response_types(&self) -> Vec<&'static str> {
         let mut types = vec!["application/json", "application/yaml"];
         types.extend(
             (!self.is_for_custom_resource).then_some("application/vnd.kubernetes.protobuf"),
         );
-        if matches!(self.response, Response::Watchable(_)) {
+        if matches!(self.response, OperationResponse::Watchable(_)) {
             types.push("application/json;stream=watch");
             types.extend(
                 (!self.is_for_custom_resource)
@@ -92,7 +92,7 @@ impl Operation {
 pub(super) struct PathItem {
     /// The parameters in the path.
     pub(super) parameters: Vec<Parameter>,
-    pub(super) operations: Vec<Operation>,
+    pub(super) operations: Vec<OpenApiOperation>,
 }
 
 /// Operations by path.
@@ -125,7 +125,7 @@ pub(super) fn group_version_paths(api: &ServedApi<'_>, group: &str, version: &st
                 id,
                 operation_tag(group, version),
                 "get available resources",
-                Response::Object(list),
+                OperationResponse::Object(list),
             ),
         );
     }
@@ -154,7 +154,7 @@ pub(super) fn non_resource_paths(api: &ServedApi<'_>, name: &str) -> Paths {
             meta_response("APIGroupList"),
         ),
         "version" => {
-            let info = Response::Object("io.k8s.apimachinery.pkg.version.Info".into());
+            let info = OperationResponse::Object("io.k8s.apimachinery.pkg.version.Info".into());
             single_path(
                 "getCodeVersion",
                 "version",
@@ -166,13 +166,13 @@ pub(super) fn non_resource_paths(api: &ServedApi<'_>, name: &str) -> Paths {
             "getServiceAccountIssuerOpenIDConfiguration",
             "WellKnown",
             "get service account issuer OpenID configuration, also known as the 'OIDC discovery doc'",
-            Response::UntypedJson,
+            OperationResponse::UntypedJson,
         ),
         "openid/v1/jwks" => single_path(
             "getServiceAccountIssuerOpenIDKeyset",
             "openid",
             "get service account issuer OpenID JSON Web Key Set (contains public token verification keys)",
-            Response::UntypedJson,
+            OperationResponse::UntypedJson,
         ),
         _ => match name.strip_prefix("apis/") {
             Some(group) if api.resources.iter().any(|r| r.group == group) => {
@@ -191,12 +191,17 @@ pub(super) fn non_resource_paths(api: &ServedApi<'_>, name: &str) -> Paths {
     }
 }
 
-fn meta_response(kind: &str) -> Response {
-    Response::Object(format!("{META_V1_PACKAGE}.{kind}"))
+fn meta_response(kind: &str) -> OperationResponse {
+    OperationResponse::Object(format!("{META_V1_PACKAGE}.{kind}"))
 }
 
-fn discovery_path_item(id: String, tag: String, description: &str, answer: Response) -> PathItem {
-    let operation = Operation {
+fn discovery_path_item(
+    id: String,
+    tag: String,
+    description: &str,
+    answer: OperationResponse,
+) -> PathItem {
+    let operation = OpenApiOperation {
         method: "get",
         id,
         tag,

@@ -7,22 +7,24 @@ use serde_json::{Map, Value, json};
 
 use super::{GroupVersionKind, ServedApi};
 use crate::builtin::{Schemas, definition_name};
-use crate::schema::Definition;
-use crate::schema::{ListType, MapType, PatchStrategy, Property, Schema, SchemaRef, Text, Type};
+use crate::schema::SchemaDefinition;
+use crate::schema::{
+    ListType, MapType, PatchStrategy, Property, Schema, SchemaRef, SchemaText, SchemaType,
+};
 
 /// The version of OpenAPI.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Version {
+pub(super) enum OpenApiVersion {
     V2,
     V3,
 }
 
-impl Version {
+impl OpenApiVersion {
     /// A reference to a definition.
     pub(super) fn reference(self, name: &str) -> Value {
         let prefix = match self {
-            Version::V2 => "#/definitions/",
-            Version::V3 => "#/components/schemas/",
+            OpenApiVersion::V2 => "#/definitions/",
+            OpenApiVersion::V3 => "#/components/schemas/",
         };
         json!({"$ref": format!("{prefix}{name}")})
     }
@@ -128,7 +130,7 @@ fn to_version_2(schema: &Value) -> Value {
 /// The given definitions and all definitions that they refer to, by name.
 pub(super) fn reachable_definitions(
     roots: BTreeSet<String>,
-) -> BTreeMap<&'static str, &'static Definition> {
+) -> BTreeMap<&'static str, &'static SchemaDefinition> {
     let mut definitions = BTreeMap::new();
     for name in roots {
         let definition = Schemas::builtin().definition(&name);
@@ -142,14 +144,14 @@ pub(super) fn reachable_definitions(
 }
 
 fn visit(
-    definition: &'static Definition,
-    visited: &mut BTreeMap<&'static str, &'static Definition>,
+    definition: &'static SchemaDefinition,
+    visited: &mut BTreeMap<&'static str, &'static SchemaDefinition>,
 ) {
     if visited.insert(definition.name, definition).is_some() {
         return;
     }
     let schema = definition.schema();
-    if schema.ty == Type::JsonSchemaUnion {
+    if schema.ty == SchemaType::JsonSchemaUnion {
         // OpenAPI documents these types (upstream's `JSONSchemaPropsOr…`) as arbitrary values.
         return;
     }
@@ -158,7 +160,10 @@ fn visit(
     }
 }
 
-fn visit_references(schema: &SchemaRef, visited: &mut BTreeMap<&'static str, &'static Definition>) {
+fn visit_references(
+    schema: &SchemaRef,
+    visited: &mut BTreeMap<&'static str, &'static SchemaDefinition>,
+) {
     match schema {
         SchemaRef::Named(d) => visit(d, visited),
         SchemaRef::Inline(s) => {
@@ -227,13 +232,13 @@ pub(super) fn definition(
     name: &str,
     schema: &Schema,
     gvks: &[GroupVersionKind],
-    version: Version,
+    version: OpenApiVersion,
 ) -> Value {
     let mut out = inline_schema(schema, &[], version);
     if !schema.description.is_empty() {
         out.insert("description".into(), text(&schema.description));
     }
-    if name.ends_with(".JSON") || schema.ty == Type::JsonSchemaUnion {
+    if name.ends_with(".JSON") || schema.ty == SchemaType::JsonSchemaUnion {
         out.remove("type");
     }
     if !gvks.is_empty() {
@@ -256,11 +261,11 @@ pub(super) fn definition(
     Value::Object(out)
 }
 
-fn text(t: &Text) -> Value {
+fn text(t: &SchemaText) -> Value {
     Value::String(t.clone().into_owned())
 }
 
-fn schema_ref(n: &SchemaRef, values: &[Text], version: Version) -> Value {
+fn schema_ref(n: &SchemaRef, values: &[SchemaText], version: OpenApiVersion) -> Value {
     match n {
         SchemaRef::Named(d) => version.reference(d.name),
         SchemaRef::Inline(s) => Value::Object(inline_schema(s, values, version)),
@@ -268,7 +273,11 @@ fn schema_ref(n: &SchemaRef, values: &[Text], version: Version) -> Value {
 }
 
 /// A schema without its description; `values` are the enum values of its scalars.
-fn inline_schema(schema: &Schema, values: &[Text], version: Version) -> Map<String, Value> {
+fn inline_schema(
+    schema: &Schema,
+    values: &[SchemaText],
+    version: OpenApiVersion,
+) -> Map<String, Value> {
     let mut out = Map::new();
     let mut put = |k: &str, v: Value| out.insert(k.to_owned(), v);
     let (ty, format) = type_and_format(schema.ty, version);
@@ -279,16 +288,16 @@ fn inline_schema(schema: &Schema, values: &[Text], version: Version) -> Map<Stri
         put("format", format.into());
     }
     match (schema.ty, version) {
-        (Type::Quantity, Version::V3) => {
+        (SchemaType::Quantity, OpenApiVersion::V3) => {
             put("oneOf", json!([{"type": "string"}, {"type": "number"}]));
         }
-        (Type::IntOrString, Version::V3) => {
+        (SchemaType::IntOrString, OpenApiVersion::V3) => {
             put("oneOf", json!([{"type": "integer"}, {"type": "string"}]));
         }
         _ => {}
     }
-    if schema.ty == Type::Struct {
-        let mut required: Vec<(u16, &Text)> = schema
+    if schema.ty == SchemaType::Struct {
+        let mut required: Vec<(u16, &SchemaText)> = schema
             .properties
             .iter()
             .filter_map(|p| Some((p.index_in_required_list?, &p.name)))
@@ -309,7 +318,7 @@ fn inline_schema(schema: &Schema, values: &[Text], version: Version) -> Map<Stri
             put("properties", Value::Object(properties));
         }
     }
-    if let (Type::Map, Some(field_schema)) = (schema.ty, &schema.additional_properties) {
+    if let (SchemaType::Map, Some(field_schema)) = (schema.ty, &schema.additional_properties) {
         put(
             "additionalProperties",
             schema_ref(field_schema, values, version),
@@ -337,21 +346,32 @@ fn inline_schema(schema: &Schema, values: &[Text], version: Version) -> Map<Stri
     out
 }
 
-fn type_and_format(ty: Type, version: Version) -> (&'static str, &'static str) {
+fn type_and_format(ty: SchemaType, version: OpenApiVersion) -> (&'static str, &'static str) {
     match ty {
-        Type::Any | Type::Json | Type::JsonSchemaUnion => ("", ""),
-        Type::Struct | Type::Map | Type::RawObject => ("object", ""),
-        Type::Array => ("array", ""),
-        Type::String => ("string", ""),
-        Type::Bytes => ("string", "byte"),
-        Type::Int32 => ("integer", "int32"),
-        Type::Int64 => ("integer", "int64"),
-        Type::Number => ("number", "double"),
-        Type::Boolean => ("boolean", ""),
-        Type::Time | Type::MicroTime => ("string", "date-time"),
-        Type::Quantity => (if version == Version::V2 { "string" } else { "" }, ""),
-        Type::IntOrString => (
-            if version == Version::V2 { "string" } else { "" },
+        SchemaType::Any | SchemaType::Json | SchemaType::JsonSchemaUnion => ("", ""),
+        SchemaType::Struct | SchemaType::Map | SchemaType::RawObject => ("object", ""),
+        SchemaType::Array => ("array", ""),
+        SchemaType::String => ("string", ""),
+        SchemaType::Bytes => ("string", "byte"),
+        SchemaType::Int32 => ("integer", "int32"),
+        SchemaType::Int64 => ("integer", "int64"),
+        SchemaType::Number => ("number", "double"),
+        SchemaType::Boolean => ("boolean", ""),
+        SchemaType::Time | SchemaType::MicroTime => ("string", "date-time"),
+        SchemaType::Quantity => (
+            if version == OpenApiVersion::V2 {
+                "string"
+            } else {
+                ""
+            },
+            "",
+        ),
+        SchemaType::IntOrString => (
+            if version == OpenApiVersion::V2 {
+                "string"
+            } else {
+                ""
+            },
             "int-or-string",
         ),
     }
@@ -365,10 +385,10 @@ fn map_type(t: MapType) -> Option<&'static str> {
     }
 }
 
-fn property(prop: &Property, version: Version) -> Value {
+fn property(prop: &Property, version: OpenApiVersion) -> Value {
     let mut out = match &prop.schema {
         // OpenAPI v3 allows no other keywords beside a reference.
-        SchemaRef::Named(d) if version == Version::V3 => {
+        SchemaRef::Named(d) if version == OpenApiVersion::V3 => {
             Map::from_iter([("allOf".to_owned(), json!([version.reference(d.name)]))])
         }
         n => match schema_ref(n, &prop.enum_values, version) {
@@ -381,7 +401,7 @@ fn property(prop: &Property, version: Version) -> Value {
         put("description", text(&prop.description));
     }
     // Upstream publishes OpenAPI v2 without defaults.
-    if let (Some(default), Version::V3) = (&prop.default, version) {
+    if let (Some(default), OpenApiVersion::V3) = (&prop.default, version) {
         put("default", default.clone());
     }
     if let Some(t) = map_type(prop.map_type) {

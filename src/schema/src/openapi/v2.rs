@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 
-use super::operations::{self, Body, Operation, PathItem, Paths, Response};
+use super::operations::{
+    self, OpenApiOperation, OperationBody, OperationResponse, PathItem, Paths,
+};
 use super::parameters::Parameter;
-use super::schemas::{self, Version};
+use super::schemas::{self, OpenApiVersion};
 use super::v3::{add_extensions, referenced_definitions, status_description};
 use super::{
     AggregatedApiDocument, JsonObjectWriter, ServedApi, bearer_token_scheme, gnostic, info,
@@ -100,7 +102,7 @@ pub(super) fn json(api: &ServedApi<'_>, aggregated: &[Arc<AggregatedApiDocument>
 /// The document as protobuf.
 pub(super) fn protobuf(api: &ServedApi<'_>, aggregated: &[Arc<AggregatedApiDocument>]) -> Vec<u8> {
     let paths = paths(api);
-    let mut document = gnostic::Document::new("2.0", &info(api));
+    let mut document = gnostic::GnosticDocument::new("2.0", &info(api));
     for (path, item) in &paths {
         document.path(path, &path_item(item));
     }
@@ -161,7 +163,7 @@ fn definitions(api: &ServedApi<'_>, paths: &Paths, mut add: impl FnMut(&str, Val
         let gvks = kinds.get(name).map_or(&[][..], Vec::as_slice);
         add(
             name,
-            schemas::definition(name, d.schema(), gvks, Version::V2),
+            schemas::definition(name, d.schema(), gvks, OpenApiVersion::V2),
         );
     }
 }
@@ -193,14 +195,14 @@ fn path_item(item: &PathItem) -> Value {
     Value::Object(out)
 }
 
-fn operation(op: &Operation) -> Value {
+fn operation(op: &OpenApiOperation) -> Value {
     let (schema, produces): (Value, Vec<&str>) = match &op.response {
-        Response::Object(name) | Response::Watchable(name) => {
-            (Version::V2.reference(name), op.response_types())
+        OperationResponse::Object(name) | OperationResponse::Watchable(name) => {
+            (OpenApiVersion::V2.reference(name), op.response_types())
         }
-        Response::Text => (json!({"type": "string"}), vec!["text/plain"]),
-        Response::Stream => (json!({"type": "string"}), vec!["*/*"]),
-        Response::UntypedJson => (json!({"type": "string"}), vec!["application/json"]),
+        OperationResponse::Text => (json!({"type": "string"}), vec!["text/plain"]),
+        OperationResponse::Stream => (json!({"type": "string"}), vec!["*/*"]),
+        OperationResponse::UntypedJson => (json!({"type": "string"}), vec!["application/json"]),
     };
     let mut responses: Map<String, Value> = op
         .success_codes
@@ -218,7 +220,7 @@ fn operation(op: &Operation) -> Value {
     );
     let body = |name: &str, required: bool| {
         let mut json_value =
-            json!({"in": "body", "name": "body", "schema": Version::V2.reference(name)});
+            json!({"in": "body", "name": "body", "schema": OpenApiVersion::V2.reference(name)});
         if required {
             json_value["required"] = true.into();
         }
@@ -227,9 +229,9 @@ fn operation(op: &Operation) -> Value {
     let mut parameters = Vec::new();
     let mut consumes = vec!["*/*"];
     match &op.body {
-        Some(Body::Required(name)) => parameters.push(body(name, true)),
-        Some(Body::Optional(name)) => parameters.push(body(name, false)),
-        Some(Body::Patch) => {
+        Some(OperationBody::Required(name)) => parameters.push(body(name, true)),
+        Some(OperationBody::Optional(name)) => parameters.push(body(name, false)),
+        Some(OperationBody::Patch) => {
             parameters.push(body(PATCH, true));
             consumes = op.patch_types();
         }

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
-use super::operations::{Body, Operation, PathItem, Paths, Response};
+use super::operations::{OpenApiOperation, OperationBody, OperationResponse, PathItem, Paths};
 use super::parameters::Parameter;
-use super::schemas::{self, Version};
+use super::schemas::{self, OpenApiVersion};
 use super::{JsonObjectWriter, ServedApi, bearer_token_scheme, info};
 
 const PATCH: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
@@ -28,7 +28,7 @@ pub(super) fn document(api: &ServedApi<'_>, paths: &Paths) -> Vec<u8> {
                 let gvks = kinds.get(name).map_or(&[][..], Vec::as_slice);
                 writer.add(
                     name,
-                    &schemas::definition(name, d.schema(), gvks, Version::V3),
+                    &schemas::definition(name, d.schema(), gvks, OpenApiVersion::V3),
                 );
             }
         });
@@ -52,12 +52,18 @@ pub(super) fn referenced_definitions(paths: &Paths) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for o in paths.values().flat_map(|i| &i.operations) {
         match &o.response {
-            Response::Object(name) | Response::Watchable(name) => names.insert(name.clone()),
-            Response::Text | Response::Stream | Response::UntypedJson => false,
+            OperationResponse::Object(name) | OperationResponse::Watchable(name) => {
+                names.insert(name.clone())
+            }
+            OperationResponse::Text
+            | OperationResponse::Stream
+            | OperationResponse::UntypedJson => false,
         };
         match &o.body {
-            Some(Body::Required(name) | Body::Optional(name)) => names.insert(name.clone()),
-            Some(Body::Patch) => names.insert(PATCH.to_owned()),
+            Some(OperationBody::Required(name) | OperationBody::Optional(name)) => {
+                names.insert(name.clone())
+            }
+            Some(OperationBody::Patch) => names.insert(PATCH.to_owned()),
             None => false,
         };
     }
@@ -96,14 +102,16 @@ fn content(types: &[&str], schema: &Value) -> Value {
         .collect()
 }
 
-fn operation(op: &Operation) -> Value {
+fn operation(op: &OpenApiOperation) -> Value {
     let answer = match &op.response {
-        Response::Object(name) | Response::Watchable(name) => {
-            content(&op.response_types(), &Version::V3.reference(name))
+        OperationResponse::Object(name) | OperationResponse::Watchable(name) => {
+            content(&op.response_types(), &OpenApiVersion::V3.reference(name))
         }
-        Response::Text => content(&["text/plain"], &json!({"type": "string"})),
-        Response::Stream => content(&["*/*"], &json!({"type": "string"})),
-        Response::UntypedJson => content(&["application/json"], &json!({"type": "string"})),
+        OperationResponse::Text => content(&["text/plain"], &json!({"type": "string"})),
+        OperationResponse::Stream => content(&["*/*"], &json!({"type": "string"})),
+        OperationResponse::UntypedJson => {
+            content(&["application/json"], &json!({"type": "string"}))
+        }
     };
     let mut responses: Map<String, Value> = op
         .success_codes
@@ -126,16 +134,16 @@ fn operation(op: &Operation) -> Value {
         json_value["parameters"] = op.parameters.iter().map(parameter).collect();
     }
     match &op.body {
-        Some(Body::Required(name)) => {
-            let content = content(&["*/*"], &Version::V3.reference(name));
+        Some(OperationBody::Required(name)) => {
+            let content = content(&["*/*"], &OpenApiVersion::V3.reference(name));
             json_value["requestBody"] = json!({"required": true, "content": content});
         }
-        Some(Body::Optional(name)) => {
+        Some(OperationBody::Optional(name)) => {
             json_value["requestBody"] =
-                json!({"content": content(&["*/*"], &Version::V3.reference(name))});
+                json!({"content": content(&["*/*"], &OpenApiVersion::V3.reference(name))});
         }
-        Some(Body::Patch) => {
-            let content = content(&op.patch_types(), &Version::V3.reference(PATCH));
+        Some(OperationBody::Patch) => {
+            let content = content(&op.patch_types(), &OpenApiVersion::V3.reference(PATCH));
             json_value["requestBody"] = json!({"required": true, "content": content});
         }
         None => {}
@@ -145,7 +153,7 @@ fn operation(op: &Operation) -> Value {
 }
 
 /// The extensions of an operation, the same in both versions.
-pub(super) fn add_extensions(operation: &Operation, value: &mut Value) {
+pub(super) fn add_extensions(operation: &OpenApiOperation, value: &mut Value) {
     if !operation.action.is_empty() {
         value["x-kubernetes-action"] = operation.action.into();
     }

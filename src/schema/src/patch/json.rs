@@ -6,7 +6,7 @@
 use serde_json::{Map, Value};
 
 use super::{JSON_PATCH_OPERATIONS_MAX, JSON_PATCH_SHIFTS_MAX, PatchError, parse};
-use crate::budget::Budget;
+use crate::budget::DecodeBudget;
 use crate::json::type_name;
 
 /// The known fields of an operation.
@@ -85,7 +85,7 @@ pub fn apply(document: &mut Value, patch: JsonPatch) -> Result<(), PatchError> {
 /// The budget of a patch, which all of its operations share.
 #[derive(Default)]
 struct PatchBudget {
-    values: Budget,
+    values: DecodeBudget,
     shifts: usize,
 }
 

@@ -21,7 +21,7 @@ const RETAIN_KEYS: &str = "$retainKeys";
 const DELETE_FROM_LIST: &str = "$deleteFromPrimitiveList";
 const SET_ORDER: &str = "$setElementOrder";
 
-type Object = Map<String, Value>;
+type JsonObject = Map<String, Value>;
 
 /// Parses a strategic merge patch from the body of a request.
 pub fn parse_patch(body: &[u8]) -> Result<Value, PatchError> {
@@ -66,7 +66,7 @@ fn malformed(text: &str) -> PatchError {
     PatchError::Malformed(text.into())
 }
 
-fn bad_directive(directive: &Value, map: &Object) -> PatchError {
+fn bad_directive(directive: &Value, map: &JsonObject) -> PatchError {
     strategic_error(format!(
         "unknown patch type: {} in map: {}",
         format_like_go(directive),
@@ -74,7 +74,7 @@ fn bad_directive(directive: &Value, map: &Object) -> PatchError {
     ))
 }
 
-fn no_merge_key(map: &Object, key: &str) -> PatchError {
+fn no_merge_key(map: &JsonObject, key: &str) -> PatchError {
     strategic_error(format!(
         "map: {} does not contain declared merge key: {key}",
         go_map(map)
@@ -88,16 +88,16 @@ fn bad_type(expected: &str, actual: &Value) -> PatchError {
     ))
 }
 
-fn go_map(map: &Object) -> String {
+fn go_map(map: &JsonObject) -> String {
     format_like_go(&Value::Object(map.clone()))
 }
 
 /// Merges `patch` into `original` according to its directives.
 fn merge_map(
     cursor: Option<SchemaCursor<'_>>,
-    mut original: Object,
-    mut patch: Object,
-) -> Result<Object, PatchError> {
+    mut original: JsonObject,
+    mut patch: JsonObject,
+) -> Result<JsonObject, PatchError> {
     if let Some(directive) = patch.get(PATCH_DIRECTIVE) {
         return match directive.as_str() {
             Some("replace") => {
@@ -156,7 +156,7 @@ fn merge_map(
 }
 
 /// Sets a value of a patch, without its directives.
-fn set_from_patch(original: &mut Object, key: String, mut value: Value) {
+fn set_from_patch(original: &mut JsonObject, key: String, mut value: Value) {
     discard_nulls(&mut value);
     match without_directives(value) {
         Some(value) => original.insert(key, value),
@@ -208,7 +208,7 @@ fn is_directive(key: &str) -> bool {
 }
 
 /// `$retainKeys`: fields that it does not list are removed, and the patch may not set them.
-fn retain_keys(original: &mut Object, patch: &mut Object) -> Result<(), PatchError> {
+fn retain_keys(original: &mut JsonObject, patch: &mut JsonObject) -> Result<(), PatchError> {
     let Some(directive) = patch.remove(RETAIN_KEYS) else {
         return Ok(());
     };
@@ -229,8 +229,8 @@ fn retain_keys(original: &mut Object, patch: &mut Object) -> Result<(), PatchErr
 /// `$setElementOrder/<list>`: merges the list, and orders the result.
 fn apply_element_orders(
     cursor: Option<SchemaCursor<'_>>,
-    original: &mut Object,
-    patch: &mut Object,
+    original: &mut JsonObject,
+    patch: &mut JsonObject,
 ) -> Result<(), PatchError> {
     let directives: Vec<String> = patch
         .keys()
@@ -261,7 +261,7 @@ fn apply_element_orders(
     Ok(())
 }
 
-fn take_list(map: &mut Object, name: &str) -> Result<Option<Vec<Value>>, PatchError> {
+fn take_list(map: &mut JsonObject, name: &str) -> Result<Option<Vec<Value>>, PatchError> {
     match map.remove(name) {
         Some(Value::Array(items)) => Ok(Some(items)),
         Some(other) => Err(bad_type("list", &other)),

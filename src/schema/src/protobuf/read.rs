@@ -5,21 +5,21 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use serde_json::{Map, Number, Value};
 
-use super::table::{Cardinality, Field, Message, json_schema_props_message, message_at};
-use super::wire::{self, Reader};
+use super::table::{Cardinality, Field, MessageDescriptor, json_schema_props_message, message_at};
+use super::wire::{self, WireReader};
 use super::{FieldType, ProtobufError, decode_with_budget, is_protobuf};
-use crate::budget::Budget;
+use crate::budget::DecodeBudget;
 use crate::json::{self, SyntaxError};
 
 /// Decodes a message into the fields of an object. The caller has already entered the object in the
 /// budget. Unknown fields are skipped.
 pub(super) fn message(
-    message: &Message,
+    message: &MessageDescriptor,
     bytes: &[u8],
     fields: &mut Map<String, Value>,
-    budget: &mut Budget,
+    budget: &mut DecodeBudget,
 ) -> Result<(), ProtobufError> {
-    let mut reader = Reader::new(bytes);
+    let mut reader = WireReader::new(bytes);
     while let Some(raw) = reader.next_field()? {
         budget.charge_value()?;
         let Some(field) = message.field(raw.number) else {
@@ -72,8 +72,8 @@ pub(super) fn message(
 /// the names in its path.
 fn in_nested_budget<T>(
     name: &str,
-    budget: &mut Budget,
-    read: impl FnOnce(&mut Budget) -> Result<T, ProtobufError>,
+    budget: &mut DecodeBudget,
+    read: impl FnOnce(&mut DecodeBudget) -> Result<T, ProtobufError>,
 ) -> Result<T, ProtobufError> {
     budget.enter(name.len())?;
     let read = read(budget)?;
@@ -97,7 +97,7 @@ fn list_at<'a>(fields: &'a mut Map<String, Value>, name: &str) -> &'a mut Vec<Va
 fn map_entry(
     field: &Field,
     raw: wire::Field<'_>,
-    budget: &mut Budget,
+    budget: &mut DecodeBudget,
 ) -> Result<(String, Value), ProtobufError> {
     let key = last_field(raw, 1)?.map_or_else(|| Ok(String::new()), wire::Field::string)?;
     let value = match last_field(raw, 2)? {
@@ -123,7 +123,7 @@ fn single_value(
     field: &Field,
     raw: wire::Field<'_>,
     earlier_part: Option<Value>,
-    budget: &mut Budget,
+    budget: &mut DecodeBudget,
 ) -> Result<Value, ProtobufError> {
     Ok(match field.kind {
         FieldType::String => raw.string()?.into(),
@@ -190,7 +190,7 @@ fn last_field(
     message: wire::Field<'_>,
     number: u32,
 ) -> Result<Option<wire::Field<'_>>, ProtobufError> {
-    let mut reader = Reader::new(message.bytes()?);
+    let mut reader = WireReader::new(message.bytes()?);
     let mut found = None;
     while let Some(field) = reader.next_field()? {
         if field.number == number {
@@ -205,7 +205,7 @@ fn repeated_field(
     number: u32,
     mut read: impl FnMut(wire::Field<'_>) -> Result<Value, ProtobufError>,
 ) -> Result<Vec<Value>, ProtobufError> {
-    let mut reader = Reader::new(message.bytes()?);
+    let mut reader = WireReader::new(message.bytes()?);
     let mut items = Vec::new();
     while let Some(field) = reader.next_field()? {
         if field.number == number {
@@ -218,7 +218,7 @@ fn repeated_field(
 fn strings(
     message: wire::Field<'_>,
     number: u32,
-    budget: &mut Budget,
+    budget: &mut DecodeBudget,
 ) -> Result<Vec<Value>, ProtobufError> {
     repeated_field(message, number, |field| {
         budget.charge_value()?;
@@ -226,7 +226,10 @@ fn strings(
     })
 }
 
-fn json_schema_props(field: wire::Field<'_>, budget: &mut Budget) -> Result<Value, ProtobufError> {
+fn json_schema_props(
+    field: wire::Field<'_>,
+    budget: &mut DecodeBudget,
+) -> Result<Value, ProtobufError> {
     budget.charge_value()?;
     let mut fields = Map::new();
     in_nested_budget("", budget, |budget| {

@@ -5,25 +5,25 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use crate::builtin::Schemas;
-use crate::schema::Definition;
+use crate::schema::SchemaDefinition;
 use crate::schema::{Omit, Property};
 
 static TEXT: &str = include_str!(concat!(env!("OUT_DIR"), "/protobuf.tsv"));
 
-static MESSAGES: LazyLock<Vec<Message>> = LazyLock::new(|| {
-    let mut messages: Vec<Message> = TEXT.lines().map(parse).collect();
+static MESSAGES: LazyLock<Vec<MessageDescriptor>> = LazyLock::new(|| {
+    let mut messages: Vec<MessageDescriptor> = TEXT.lines().map(parse).collect();
     mark_encoded_when_empty(&mut messages);
     messages
 });
 
 /// A message: its definition's name and its fields in the order of the table.
 #[derive(Debug)]
-pub(super) struct Message {
+pub(super) struct MessageDescriptor {
     name: &'static str,
     pub(super) fields: Vec<Field>,
 }
 
-impl Message {
+impl MessageDescriptor {
     /// The field of this number.
     pub(super) fn field(&self, number: u32) -> Option<&Field> {
         self.fields.iter().find(|f| f.number == number)
@@ -78,7 +78,7 @@ pub(super) enum FieldType {
 }
 
 /// The message of this definition.
-pub(super) fn message_by_name(name: &str) -> Option<&'static Message> {
+pub(super) fn message_by_name(name: &str) -> Option<&'static MessageDescriptor> {
     MESSAGES
         .binary_search_by(|m| m.name.cmp(name))
         .ok()
@@ -86,19 +86,19 @@ pub(super) fn message_by_name(name: &str) -> Option<&'static Message> {
 }
 
 /// The message with this index.
-pub(super) fn message_at(index: usize) -> &'static Message {
+pub(super) fn message_at(index: usize) -> &'static MessageDescriptor {
     &MESSAGES[index]
 }
 
 /// The message of a JSON schema, for the types `JSONSchemaPropsOr…`.
-pub(super) fn json_schema_props_message() -> &'static Message {
+pub(super) fn json_schema_props_message() -> &'static MessageDescriptor {
     const NAME: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
     message_by_name(NAME).expect("the table is made by the build script, with this message")
 }
 
 /// Finds the fields that are always encoded. Fields of inline messages are described by the surrounding definition.
-fn mark_encoded_when_empty(messages: &mut [Message]) {
-    let mut described: HashMap<usize, &'static Definition> = HashMap::new();
+fn mark_encoded_when_empty(messages: &mut [MessageDescriptor]) {
+    let mut described: HashMap<usize, &'static SchemaDefinition> = HashMap::new();
     for (index, message) in messages.iter().enumerate() {
         described.extend(
             Schemas::builtin()
@@ -153,10 +153,10 @@ fn is_encoded_when_empty(property: &Property, kind: FieldType) -> bool {
     }
 }
 
-fn parse(line: &'static str) -> Message {
+fn parse(line: &'static str) -> MessageDescriptor {
     let mut columns = line.split('\t');
     let name = columns.next().unwrap_or_default();
-    Message {
+    MessageDescriptor {
         name,
         fields: columns.map(parse_field).collect(),
     }

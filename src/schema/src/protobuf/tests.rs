@@ -234,7 +234,7 @@ fn the_table_is_consistent() {
             continue;
         };
         let mut fields = Map::new();
-        read::message(message, &[], &mut fields, &mut Budget::default()).unwrap();
+        read::message(message, &[], &mut fields, &mut DecodeBudget::default()).unwrap();
         assert!(fields.is_empty());
         for field in &message.fields {
             if let FieldType::Message(table_index) = field.kind {

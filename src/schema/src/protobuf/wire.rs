@@ -84,7 +84,7 @@ impl<'a> Field<'a> {
         let WireValue::Bytes(bytes) = self.value else {
             return Ok(vec![self.int()?]);
         };
-        let mut reader = Reader::new(bytes);
+        let mut reader = WireReader::new(bytes);
         let mut ints = Vec::new();
         while !reader.rest.is_empty() {
             ints.push(reader.varint()?.cast_signed());
@@ -95,13 +95,13 @@ impl<'a> Field<'a> {
 
 /// An iterator over the fields of a message.
 #[derive(Debug)]
-pub(super) struct Reader<'a> {
+pub(super) struct WireReader<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Reader<'a> {
+impl<'a> WireReader<'a> {
     pub(super) fn new(message: &'a [u8]) -> Self {
-        Reader { rest: message }
+        WireReader { rest: message }
     }
 
     /// The next field, known or unknown.

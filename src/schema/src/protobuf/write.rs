@@ -5,14 +5,14 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use serde_json::{Map, Value};
 
-use super::table::{Cardinality, Field, Message, json_schema_props_message, message_at};
+use super::table::{Cardinality, Field, MessageDescriptor, json_schema_props_message, message_at};
 use super::wire::{put_bytes, put_double, put_int};
 use super::{FieldType, ProtobufError};
 use crate::budget::{DEPTH_MAX, LimitExceeded};
 
 /// Encodes the fields of an object. Fields that the message does not have are skipped.
 pub(super) fn message(
-    message: &Message,
+    message: &MessageDescriptor,
     fields: &Map<String, Value>,
     out: &mut Vec<u8>,
     depth: usize,

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use kontiki_raft::Change;
+use kontiki_raft::StoreChange;
 
 use super::Violation;
 use super::states_are_equal::{AppliedStates, KeyChange};
@@ -40,7 +40,7 @@ impl WatchPosition {
 
     pub(crate) fn advance(
         &mut self,
-        change: &Arc<Change>,
+        change: &Arc<StoreChange>,
         applied: &AppliedStates,
     ) -> Result<(), Violation> {
         let revision = self.revision + 1;
@@ -99,8 +99,8 @@ mod tests {
         applied
     }
 
-    fn change(revision: u64, key: &'static str) -> Arc<Change> {
-        Arc::new(Change {
+    fn change(revision: u64, key: &'static str) -> Arc<StoreChange> {
+        Arc::new(StoreChange {
             revision: Revision(revision),
             key: Bytes::from_static(key.as_bytes()),
             value: None,

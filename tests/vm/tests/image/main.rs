@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use kontiki_image::Image;
+use kontiki_image::NodeImageFiles;
 use kontiki_vm::node_vm::{self, NodeVm};
 use kontiki_vm::{ClusterConfigs, QemuProcess, print_line};
 
@@ -20,7 +20,7 @@ const VM_LIFETIME_MAX: Duration = Duration::from_secs(1000);
 /// A machine that runs from its own disk, as a cluster of one node.
 struct SingleNode {
     configs: ClusterConfigs,
-    image: Image,
+    image: NodeImageFiles,
     machine: QemuProcess,
     machine_api_port: u16,
     /// The path of a kubeconfig for the forwarded port of the API server.

@@ -5,7 +5,7 @@ use kontiki_api::UserInfo;
 use serde_json::json;
 
 use super::*;
-use crate::admission::{Operation, testing};
+use crate::admission::{AdmissionOperation, testing};
 use crate::options::WriteOptions;
 use kontiki_api::FakeObjectReader;
 
@@ -45,9 +45,9 @@ fn admit_as_kubelet(target: &str, new: Option<&Value>, old: Option<&Value>) -> R
     };
     let options = WriteOptions::default();
     let operation = match (new, old) {
-        (Some(_), None) => Operation::Create,
-        (Some(_), Some(_)) => Operation::Update,
-        (None, _) => Operation::Delete,
+        (Some(_), None) => AdmissionOperation::Create,
+        (Some(_), Some(_)) => AdmissionOperation::Update,
+        (None, _) => AdmissionOperation::Delete,
     };
     let mut request = AdmissionRequest {
         operation,

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::pod_security_standards::{
-    Level, LevelVersion, NamespacePolicy, Version, namespace_label_key,
+    LevelVersion, NamespacePolicy, PodSecurityLevel, PodSecurityVersion, namespace_label_key,
 };
 
 /// `PodSecurityConfiguration` of `pod-security.admission.config.k8s.io/v1`.
@@ -29,16 +29,16 @@ struct Exemptions {
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
-struct Document {
+struct PodSecurityDocument {
     api_version: String,
     kind: String,
-    defaults: Defaults,
+    defaults: PodSecurityDefaults,
     exemptions: Exemptions,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
-struct Defaults {
+struct PodSecurityDefaults {
     enforce: String,
     enforce_version: String,
     audit: String,
@@ -59,7 +59,8 @@ impl PodSecurityConfiguration {
     /// # Errors
     /// The document has another type, an unknown field or an invalid value.
     pub(crate) fn parse(document: Value) -> Result<PodSecurityConfiguration, String> {
-        let document: Document = serde_json::from_value(document).map_err(|e| e.to_string())?;
+        let document: PodSecurityDocument =
+            serde_json::from_value(document).map_err(|e| e.to_string())?;
         if document.kind != "PodSecurityConfiguration"
             || !API_VERSIONS.contains(&document.api_version.as_str())
         {
@@ -78,8 +79,8 @@ impl PodSecurityConfiguration {
                 non_empty_or(version, "latest"),
             );
             Ok(LevelVersion {
-                level: Level::parse(level).map_err(|why| refuse(key, level, why))?,
-                version: Version::parse(version)
+                level: PodSecurityLevel::parse(level).map_err(|why| refuse(key, level, why))?,
+                version: PodSecurityVersion::parse(version)
                     .map_err(|why| refuse(&format!("{key}-version"), version, why))?,
             })
         };
@@ -145,7 +146,7 @@ impl PodSecurityConfiguration {
         ];
         let requested = modes
             .into_iter()
-            .filter(|(mode, m)| m.level != Level::Privileged && is_set(mode));
+            .filter(|(mode, m)| m.level != PodSecurityLevel::Privileged && is_set(mode));
         Some(
             requested
                 .map(|(mode, m)| format!("{mode}={m}"))

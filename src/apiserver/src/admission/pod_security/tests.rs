@@ -54,7 +54,7 @@ impl Cluster {
             request.name = "ns";
         }
         if old.is_some() {
-            request.operation = Operation::Update;
+            request.operation = AdmissionOperation::Update;
             request.old_object = old;
         }
         let mut cx = testing::context(&objects);
@@ -140,7 +140,7 @@ fn updates_that_are_checked_depend_on_the_revision_of_the_namespace() {
     let old = pod("x", true);
     let preconditions = |new: Value| {
         let mut request = testing::create_request(known::pods(), new, &options, &user);
-        (request.operation, request.old_object) = (Operation::Update, Some(&old));
+        (request.operation, request.old_object) = (AdmissionOperation::Update, Some(&old));
         let mut cx = testing::context(&objects);
         testing::validate(&plugin, &request, &mut cx).expect("allowed");
         let dependencies = cx.effects.object_dependencies.into_iter();

@@ -17,7 +17,7 @@ use crate::admission::{AdmissionPhase, AdmissionRequest};
 use crate::cache::{CacheFollower, Entry};
 
 /// A parsed MutatingAdmissionPolicy or ValidatingAdmissionPolicy.
-pub(in crate::admission) struct Policy {
+pub(in crate::admission) struct ParsedAdmissionPolicy {
     pub(in crate::admission) name: String,
     pub(super) criteria: MatchCriteria,
     /// Whether a request is admitted if the policy cannot be evaluated.
@@ -31,11 +31,11 @@ pub(in crate::admission) struct Policy {
     expressions: OnceLock<PolicyExpressions>,
 }
 
-impl Policy {
-    fn new(definition: Value) -> Policy {
+impl ParsedAdmissionPolicy {
+    fn new(definition: Value) -> ParsedAdmissionPolicy {
         let spec = definition.get("spec").unwrap_or(&Value::Null);
         let param_kind = get(spec, &["paramKind"]).filter(|p| p.is_object());
-        Policy {
+        ParsedAdmissionPolicy {
             name: name(&definition).to_owned(),
             criteria: MatchCriteria::from_policy(
                 spec.get("matchConstraints").unwrap_or(&Value::Null),
@@ -58,7 +58,7 @@ impl Policy {
 }
 
 /// A binding of a policy.
-pub(in crate::admission) struct Binding {
+pub(in crate::admission) struct PolicyBinding {
     pub(in crate::admission) name: String,
     policy: String,
     /// The binding's `matchResources`; `None` matches every request that the policy matches.
@@ -80,13 +80,13 @@ pub(super) struct ParamsReference {
     pub(super) denies_if_not_found: bool,
 }
 
-impl Binding {
-    fn new(object: &Value) -> Binding {
+impl PolicyBinding {
+    fn new(object: &Value) -> PolicyBinding {
         let spec = object.get("spec").unwrap_or(&Value::Null);
         let actions = list(spec, &["validationActions"]);
         let has_action = |action: &str| actions.iter().any(|a| a == action);
         let is_set = |v: &&Value| !v.is_null();
-        Binding {
+        PolicyBinding {
             name: name(object).to_owned(),
             policy: text(spec, &["policyName"]).to_owned(),
             criteria: (spec.get("matchResources").filter(is_set)).map(MatchCriteria::from_policy),
@@ -108,7 +108,7 @@ impl Binding {
 }
 
 /// The policies that have at least one binding, each with its bindings.
-type BoundPolicyList = Arc<[(Arc<Policy>, Vec<Arc<Binding>>)]>;
+type BoundPolicyList = Arc<[(Arc<ParsedAdmissionPolicy>, Vec<Arc<PolicyBinding>>)]>;
 
 /// What the objects of a resource are.
 #[derive(Clone, Copy, Debug)]
@@ -119,14 +119,14 @@ enum PolicyObjectKind {
 
 #[derive(Default)]
 struct BoundPolicies {
-    policies: BTreeMap<Box<str>, Arc<Policy>>,
-    bindings: BTreeMap<Box<str>, Arc<Binding>>,
+    policies: BTreeMap<Box<str>, Arc<ParsedAdmissionPolicy>>,
+    bindings: BTreeMap<Box<str>, Arc<PolicyBinding>>,
     bound_policies: BoundPolicyList,
 }
 
 impl BoundPolicies {
     fn rebuild_bound_policies(&mut self) {
-        let mut bindings: BTreeMap<&str, Vec<Arc<Binding>>> = BTreeMap::new();
+        let mut bindings: BTreeMap<&str, Vec<Arc<PolicyBinding>>> = BTreeMap::new();
         for binding in self.bindings.values() {
             bindings
                 .entry(&binding.policy)
@@ -146,11 +146,12 @@ impl BoundPolicies {
         match (kind, object) {
             (PolicyObjectKind::Binding, Some(object)) => {
                 self.bindings
-                    .insert(key.into(), Binding::new(&object).into());
+                    .insert(key.into(), PolicyBinding::new(&object).into());
             }
             (PolicyObjectKind::Binding, None) => drop(self.bindings.remove(key)),
             (PolicyObjectKind::Policy, Some(object)) => {
-                self.policies.insert(key.into(), Policy::new(object).into());
+                self.policies
+                    .insert(key.into(), ParsedAdmissionPolicy::new(object).into());
             }
             (PolicyObjectKind::Policy, None) => drop(self.policies.remove(key)),
         }
@@ -182,11 +183,15 @@ impl PolicyList {
         let mut state = BoundPolicies::default();
         for policy in policies {
             let key = name(&policy).into();
-            state.policies.insert(key, Policy::new(policy).into());
+            state
+                .policies
+                .insert(key, ParsedAdmissionPolicy::new(policy).into());
         }
         for binding in bindings {
             let key = name(binding).into();
-            state.bindings.insert(key, Binding::new(binding).into());
+            state
+                .bindings
+                .insert(key, PolicyBinding::new(binding).into());
         }
         state.rebuild_bound_policies();
         PolicyList(RwLock::new(state))

@@ -5,24 +5,24 @@ use std::sync::Arc;
 use kontiki_api::Resource;
 use serde_json::Value;
 
-use super::definitions::{Binding, Policy, PolicyList};
+use super::definitions::{ParsedAdmissionPolicy, PolicyBinding, PolicyList};
 use super::params;
 use crate::admission::{AdmissionContext, AdmissionRequest};
 
 /// A policy that a request matches, with a binding and one of its parameters.
 pub(in crate::admission) struct Invocation {
-    pub(in crate::admission) policy: Arc<Policy>,
-    pub(in crate::admission) binding: Arc<Binding>,
+    pub(in crate::admission) policy: Arc<ParsedAdmissionPolicy>,
+    pub(in crate::admission) binding: Arc<PolicyBinding>,
     /// The resource that the policy's rules name. Its version can differ from the version in the request.
     pub(in crate::admission) resource: &'static Resource,
     pub(in crate::admission) params: Option<Value>,
 }
 
 /// An error in a policy or binding that prevents matching the request or resolving the parameters.
-pub(in crate::admission) struct ConfigurationError {
-    pub(in crate::admission) policy: Arc<Policy>,
+pub(in crate::admission) struct PolicyConfigurationError {
+    pub(in crate::admission) policy: Arc<ParsedAdmissionPolicy>,
     /// The faulty binding, or `None` if the policy itself is faulty.
-    pub(in crate::admission) binding: Option<Arc<Binding>>,
+    pub(in crate::admission) binding: Option<Arc<PolicyBinding>>,
     pub(in crate::admission) message: String,
 }
 
@@ -31,16 +31,16 @@ pub(in crate::admission) fn matching_invocations(
     policies: &PolicyList,
     request: &AdmissionRequest<'_>,
     cx: &AdmissionContext<'_>,
-) -> Vec<Result<Invocation, ConfigurationError>> {
+) -> Vec<Result<Invocation, PolicyConfigurationError>> {
     let mut found = Vec::new();
     for (policy, bindings) in &*policies.bound_policies() {
-        let error = |binding: Option<&Arc<Binding>>, why: String| {
+        let error = |binding: Option<&Arc<PolicyBinding>>, why: String| {
             let subject = if binding.is_some() {
                 "binding"
             } else {
                 "policy"
             };
-            let error = ConfigurationError {
+            let error = PolicyConfigurationError {
                 policy: policy.clone(),
                 binding: binding.cloned(),
                 message: format!("failed to configure {subject}: {why}"),

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::definitions::{Binding, Policy};
+use super::definitions::{ParsedAdmissionPolicy, PolicyBinding};
 use crate::admission::webhook::matches_object_labels;
 use crate::admission::{AdmissionContext, AdmissionRequest};
 
@@ -14,8 +14,8 @@ const PARAMS_MAX: usize = 100;
 /// # Errors
 /// There are none, or too many, or the reference cannot be followed.
 pub(super) fn resolve(
-    policy: &Policy,
-    binding: &Binding,
+    policy: &ParsedAdmissionPolicy,
+    binding: &PolicyBinding,
     request: &AdmissionRequest<'_>,
     cx: &AdmissionContext<'_>,
 ) -> Result<Vec<Option<Value>>, String> {

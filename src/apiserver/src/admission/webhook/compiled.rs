@@ -9,7 +9,7 @@ use kontiki_registry::MatchConditions;
 use serde_json::{Value, json};
 
 use super::criteria::MatchCriteria;
-use crate::webhook_client::{Endpoint, ReviewVersion};
+use crate::webhook_client::{ReviewVersion, WebhookEndpoint};
 
 /// The timeout of webhooks that specify none; it equals the API default.
 const TIMEOUT_DEFAULT_SECONDS: u64 = 10;
@@ -31,7 +31,7 @@ pub(crate) struct Webhook {
     pub(super) timeout: Duration,
     /// The first entry of `admissionReviewVersions` that this server supports.
     pub(super) review_version: Option<ReviewVersion>,
-    pub(super) endpoint: Endpoint,
+    pub(super) endpoint: WebhookEndpoint,
 }
 
 impl Webhook {
@@ -61,7 +61,7 @@ impl Webhook {
                 webhook,
                 &["admissionReviewVersions"],
             )),
-            endpoint: Endpoint::new(webhook.get("clientConfig").unwrap_or(&Value::Null)),
+            endpoint: WebhookEndpoint::new(webhook.get("clientConfig").unwrap_or(&Value::Null)),
         }
     }
 

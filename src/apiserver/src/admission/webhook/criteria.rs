@@ -7,16 +7,16 @@ use kontiki_api::{ApiError, Resource, catalogue};
 use serde_json::Value;
 
 use super::KindVersions;
-use super::rules::Rule;
-use crate::admission::{AdmissionContext, AdmissionRequest, NamespaceReader, Operation};
+use super::rules::WebhookRule;
+use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionRequest, NamespaceReader};
 
 /// The rules and selectors of a webhook, a policy or a policy binding.
 #[derive(Debug)]
 pub(in crate::admission) struct MatchCriteria {
     /// The resource rules; `None` matches all resources.
-    rules: Option<Vec<Rule>>,
+    rules: Option<Vec<WebhookRule>>,
     /// Exceptions from the rules.
-    excluded_rules: Vec<Rule>,
+    excluded_rules: Vec<WebhookRule>,
     /// Whether the rules also match other versions of a resource (`matchPolicy: Equivalent`).
     matches_equivalents: bool,
     /// The namespace selector. If it is invalid, requests that match the rules are rejected.
@@ -41,7 +41,11 @@ impl MatchCriteria {
         )
     }
 
-    fn new(value: &Value, rules: Option<Vec<Rule>>, excluded: Vec<Rule>) -> MatchCriteria {
+    fn new(
+        value: &Value,
+        rules: Option<Vec<WebhookRule>>,
+        excluded: Vec<WebhookRule>,
+    ) -> MatchCriteria {
         MatchCriteria {
             rules,
             excluded_rules: excluded,
@@ -86,7 +90,7 @@ impl MatchCriteria {
 
     fn resource_matched_by_rules(
         &self,
-        rules: &[Rule],
+        rules: &[WebhookRule],
         request: &AdmissionRequest<'_>,
         kinds: &dyn KindVersions,
     ) -> Option<&'static Resource> {
@@ -96,8 +100,9 @@ impl MatchCriteria {
             return Some(request.resource);
         }
         // Versions of a kind differ in group and version only.
-        let matches_any_version =
-            |r: &Rule| r.matches_ignoring_group_version(operation, request.resource, subresource);
+        let matches_any_version = |r: &WebhookRule| {
+            r.matches_ignoring_group_version(operation, request.resource, subresource)
+        };
         if !self.matches_equivalents || !rules.clone().any(matches_any_version) {
             return None;
         }
@@ -113,7 +118,7 @@ impl MatchCriteria {
     fn matches_object(&self, request: &AdmissionRequest<'_>) -> Result<bool, ApiError> {
         let selector = self.object_selector.as_ref().map_err(ApiError::internal)?;
         // The object of a CONNECT request is its options, such as `PodExecOptions`, which have no metadata.
-        let has_metadata = request.operation != Operation::Connect;
+        let has_metadata = request.operation != AdmissionOperation::Connect;
         let matches = |o: Option<&Value>| {
             o.is_some_and(|o| has_metadata && matches_object_labels(selector, o))
         };
@@ -136,7 +141,10 @@ impl MatchCriteria {
         }
         let writes_namespace = request.is_for("", "namespaces")
             && request.subresource.is_empty()
-            && matches!(request.operation, Operation::Create | Operation::Update);
+            && matches!(
+                request.operation,
+                AdmissionOperation::Create | AdmissionOperation::Update
+            );
         if let (true, Some(namespace)) = (writes_namespace, &request.object) {
             return Ok(matches_object_labels(selector, namespace));
         }
@@ -147,8 +155,8 @@ impl MatchCriteria {
     }
 }
 
-fn parse_rules(value: &Value, key: &str) -> Vec<Rule> {
-    list(value, &[key]).iter().map(Rule::new).collect()
+fn parse_rules(value: &Value, key: &str) -> Vec<WebhookRule> {
+    list(value, &[key]).iter().map(WebhookRule::new).collect()
 }
 
 /// Parses a label selector. A missing one matches everything.

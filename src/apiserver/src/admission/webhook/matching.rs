@@ -110,7 +110,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::admission::{Operation, testing};
+    use crate::admission::{AdmissionOperation, testing};
     use crate::options::WriteOptions;
 
     fn webhook(mut fields: Value) -> std::sync::Arc<Webhook> {
@@ -167,7 +167,7 @@ mod tests {
         assert_eq!(matched_version(&by_object, &production, &[]), v1());
         let old = json!({"metadata": {"labels": {"stage": "production"}}});
         let update = AdmissionRequest {
-            operation: Operation::Update,
+            operation: AdmissionOperation::Update,
             old_object: Some(&old),
             ..create
         };
@@ -194,7 +194,7 @@ mod tests {
             Ok(Some("v1".into()))
         );
         let delete = AdmissionRequest {
-            operation: Operation::Delete,
+            operation: AdmissionOperation::Delete,
             object: None,
             ..create
         };

@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::KindVersions;
-use crate::admission::{AdmissionRequest, Operation};
+use crate::admission::{AdmissionOperation, AdmissionRequest};
 use crate::options::{DeleteOptions, FieldValidation, Propagation};
 use crate::webhook_client::ReviewVersion;
 
@@ -27,7 +27,7 @@ pub(in crate::admission) struct ReviewRequest<'a> {
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct RequestBody<'a> {
+struct AdmissionRequestBody<'a> {
     uid: &'a str,
     kind: Value,
     resource: Value,
@@ -88,7 +88,7 @@ impl<'a> ReviewRequest<'a> {
         };
         // For an eviction the old object is a Pod, while the new object is an Eviction.
         let old_object = request.old_object;
-        let old_object = old_object.filter(|_| request.operation != Operation::Create);
+        let old_object = old_object.filter(|_| request.operation != AdmissionOperation::Create);
         ReviewRequest {
             request,
             resource,
@@ -118,7 +118,7 @@ impl<'a> ReviewRequest<'a> {
         Ok(())
     }
 
-    fn body(&self, uid: &'a str) -> RequestBody<'_> {
+    fn body(&self, uid: &'a str) -> AdmissionRequestBody<'_> {
         let request = self.request;
         let kind = |resource| {
             let (group, version, kind) = request_gvk(resource, request.subresource);
@@ -126,7 +126,7 @@ impl<'a> ReviewRequest<'a> {
         };
         let resource =
             |r: &Resource| json!({"group": r.group, "version": r.version, "resource": r.plural});
-        RequestBody {
+        AdmissionRequestBody {
             uid,
             kind: kind(self.resource),
             resource: resource(self.resource),
@@ -152,7 +152,7 @@ impl<'a> ReviewRequest<'a> {
         struct Review<'a> {
             kind: &'static str,
             api_version: String,
-            request: RequestBody<'a>,
+            request: AdmissionRequestBody<'a>,
         }
         let review = Review {
             kind: KIND,
@@ -165,7 +165,7 @@ impl<'a> ReviewRequest<'a> {
 
     /// The variable `request` of match conditions, which has no objects.
     pub(in crate::admission) fn to_cel_request(&self) -> Value {
-        let body = RequestBody {
+        let body = AdmissionRequestBody {
             object: None,
             old_object: None,
             ..self.body("")
@@ -181,10 +181,10 @@ impl<'a> ReviewRequest<'a> {
 /// The options of the operation, as an object of `meta.k8s.io/v1`.
 fn operation_options(request: &AdmissionRequest<'_>) -> Option<Value> {
     let kind = match request.operation {
-        Operation::Create => "CreateOptions",
-        Operation::Update => "UpdateOptions",
-        Operation::Delete => "DeleteOptions",
-        Operation::Connect => return None,
+        AdmissionOperation::Create => "CreateOptions",
+        AdmissionOperation::Update => "UpdateOptions",
+        AdmissionOperation::Delete => "DeleteOptions",
+        AdmissionOperation::Connect => return None,
     };
     let mut out = json!({"kind": kind, "apiVersion": "meta.k8s.io/v1"});
     if request.is_dry_run() {

@@ -4,13 +4,13 @@ use kontiki_api::Resource;
 use kontiki_api::object::{list, text};
 use serde_json::Value;
 
-use crate::admission::Operation;
+use crate::admission::AdmissionOperation;
 
 const ANY: &str = "*";
 
 /// One of the rules of a webhook.
 #[derive(Debug)]
-pub(super) struct Rule {
+pub(super) struct WebhookRule {
     operations: Vec<String>,
     groups: Vec<String>,
     versions: Vec<String>,
@@ -18,11 +18,11 @@ pub(super) struct Rule {
     resources: Vec<(String, String)>,
     /// The `resourceNames`; empty matches all objects.
     names: Vec<String>,
-    scope: Scope,
+    scope: WebhookRuleScope,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Scope {
+enum WebhookRuleScope {
     All,
     Cluster,
     Namespaced,
@@ -34,25 +34,25 @@ fn contains_or_wildcard(items: &[String], wanted: &str) -> bool {
     items.iter().any(|item| item == ANY || item == wanted)
 }
 
-impl Rule {
+impl WebhookRule {
     /// Parses a rule of a configuration.
-    pub(super) fn new(rule: &Value) -> Rule {
+    pub(super) fn new(rule: &Value) -> WebhookRule {
         let texts = |key: &str| list(rule, &[key]).iter().filter_map(Value::as_str);
         let split = |resource: &str| {
             let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
             (resource.to_owned(), subresource.to_owned())
         };
-        Rule {
+        WebhookRule {
             operations: texts("operations").map(str::to_owned).collect(),
             groups: texts("apiGroups").map(str::to_owned).collect(),
             versions: texts("apiVersions").map(str::to_owned).collect(),
             resources: texts("resources").map(split).collect(),
             names: texts("resourceNames").map(str::to_owned).collect(),
             scope: match text(rule, &["scope"]) {
-                "" | ANY => Scope::All,
-                "Cluster" => Scope::Cluster,
-                "Namespaced" => Scope::Namespaced,
-                _ => Scope::Unknown,
+                "" | ANY => WebhookRuleScope::All,
+                "Cluster" => WebhookRuleScope::Cluster,
+                "Namespaced" => WebhookRuleScope::Namespaced,
+                _ => WebhookRuleScope::Unknown,
             },
         }
     }
@@ -60,7 +60,7 @@ impl Rule {
     /// Whether the rule matches this operation on exactly this group, version and resource.
     pub(super) fn matches(
         &self,
-        operation: Operation,
+        operation: AdmissionOperation,
         resource: &Resource,
         subresource: &str,
     ) -> bool {
@@ -72,15 +72,15 @@ impl Rule {
     /// Whether the rule matches this operation on the resource, ignoring group and version.
     pub(super) fn matches_ignoring_group_version(
         &self,
-        operation: Operation,
+        operation: AdmissionOperation,
         resource: &Resource,
         subresource: &str,
     ) -> bool {
         let is_in_scope = match self.scope {
-            Scope::All => true,
-            Scope::Cluster => !resource.namespaced,
-            Scope::Namespaced => resource.namespaced,
-            Scope::Unknown => false,
+            WebhookRuleScope::All => true,
+            WebhookRuleScope::Cluster => !resource.namespaced,
+            WebhookRuleScope::Namespaced => resource.namespaced,
+            WebhookRuleScope::Unknown => false,
         };
         let names_resource = |(r, s): &(String, String)| {
             (r == ANY || r == resource.plural) && (s == ANY || s == subresource)
@@ -111,9 +111,9 @@ mod tests {
 
     #[test]
     fn rules_match_by_operation_resource_and_scope() {
-        use Operation::{Connect, Create, Delete, Update};
+        use AdmissionOperation::{Connect, Create, Delete, Update};
         let matches = |rule: &Value, operation, resource, subresource| {
-            Rule::new(rule).matches(operation, resource, subresource)
+            WebhookRule::new(rule).matches(operation, resource, subresource)
         };
         let rule = |operations: Value, resources: Value, scope: &str| json!({"operations": operations, "apiGroups": [""], "apiVersions": ["v1"], "resources": resources, "scope": scope});
         let (pods, nodes) = (known::pods(), known::nodes());

@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use futures::future::BoxFuture;
 use kontiki_api::ApiError;
 
-use crate::cache::{Entry, Event, EventKind, Filter, FormId, WatcherEvent};
+use crate::cache::{CacheEvent, CacheFilter, Entry, EventKind, FormId, WatcherEvent};
 use crate::conversion::Converter;
 use crate::kind::Kind;
 
@@ -23,7 +23,7 @@ pub(super) struct WatchConversion {
     kind: Arc<Kind>,
     /// The API version of the watch, at one revision of the CustomResourceDefinition.
     form: FormId,
-    filter: Filter,
+    filter: CacheFilter,
     /// The conversion in progress. Later events wait for it, to keep their order.
     pending: Option<BoxFuture<'static, Converted>>,
 }
@@ -33,7 +33,7 @@ impl WatchConversion {
     pub(super) fn new(
         converter: &Arc<Converter>,
         kind: &Arc<Kind>,
-        filter: Filter,
+        filter: CacheFilter,
     ) -> Option<WatchConversion> {
         let form = kind.crd_converter.as_ref()?.form_id(kind.resource.version);
         Some(WatchConversion {
@@ -117,8 +117,8 @@ impl WatchConversion {
 
 /// The event for a watcher with this filter. `old` and `new` are its objects in the version of the watch.
 fn filter_converted_event(
-    filter: &Filter,
-    event: &Arc<Event>,
+    filter: &CacheFilter,
+    event: &Arc<CacheEvent>,
     old: Option<Arc<Entry>>,
     new: Option<Arc<Entry>>,
 ) -> Option<WatcherEvent> {

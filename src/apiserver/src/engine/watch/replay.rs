@@ -10,7 +10,7 @@ use std::time::Duration;
 use kontiki_raft::{Range, Revision, Store};
 use tokio::sync::Semaphore;
 
-use crate::cache::{Cache, Filter, Subscription, WatchStart, WatcherEvent};
+use crate::cache::{Cache, CacheFilter, Subscription, WatchStart, WatcherEvent};
 
 /// The most revisions, of all resources, that one replay scans.
 const REVISIONS_MAX: u64 = 100_000;
@@ -40,7 +40,7 @@ impl WatchReplayer {
     pub(super) async fn subscribe(
         &self,
         cache: &Arc<Cache>,
-        filter: &Filter,
+        filter: &CacheFilter,
         after: u64,
         current_revision: u64,
     ) -> Option<Subscription> {
@@ -76,7 +76,7 @@ impl WatchReplayer {
 fn read_events(
     store: &dyn Store,
     cache: &Cache,
-    filter: &Filter,
+    filter: &CacheFilter,
     after: u64,
     until: u64,
 ) -> Option<Vec<WatcherEvent>> {

@@ -4,25 +4,25 @@
 use kontiki_api::object::{int, is_true, list, text};
 use serde_json::Value;
 
-use super::Violation;
+use super::PodSecurityViolation;
 use crate::pod_security_standards::pod::{
     PodMetadataAndSpec, SortedValues, describe_violators, noun_with_names, quoted,
     security_context_field, singular_or_plural,
 };
 
-pub(super) fn namespaces(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+pub(super) fn namespaces(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let shared = ["hostNetwork", "hostPID", "hostIPC"].into_iter();
     let shared: Vec<String> = shared
         .filter(|key| is_true(pod.spec, &[key]))
         .map(|key| format!("{key}=true"))
         .collect();
-    (!shared.is_empty()).then(|| Violation {
+    (!shared.is_empty()).then(|| PodSecurityViolation {
         reason: "host namespaces",
         detail: shared.join(", "),
     })
 }
 
-pub(super) fn ports(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+pub(super) fn ports(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let mut used = std::collections::BTreeSet::new();
     let names = pod.container_names_where(|c| {
         let ports = list(c, &["ports"])
@@ -34,7 +34,7 @@ pub(super) fn ports(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
         uses_some
     });
     let ports: Vec<String> = used.into_iter().collect();
-    (!names.is_empty()).then(|| Violation {
+    (!names.is_empty()).then(|| PodSecurityViolation {
         reason: "hostPort",
         detail: format!(
             "{} {} {} {}",
@@ -47,7 +47,7 @@ pub(super) fn ports(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
 }
 
 /// Probes and lifecycle handlers run on the node, and could reach whatever it reaches.
-pub(super) fn probes_and_lifecycle(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+pub(super) fn probes_and_lifecycle(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     const HANDLERS: [&[&str]; 5] = [
         &["livenessProbe"],
         &["readinessProbe"],
@@ -74,7 +74,7 @@ pub(super) fn probes_and_lifecycle(pod: PodMetadataAndSpec<'_>) -> Option<Violat
         .collect::<SortedValues<'_>>()
         .into_iter()
         .collect();
-    (!names.is_empty()).then(|| Violation {
+    (!names.is_empty()).then(|| PodSecurityViolation {
         reason: "probe or lifecycle host",
         detail: format!(
             "{} {} {} {}",
@@ -86,13 +86,13 @@ pub(super) fn probes_and_lifecycle(pod: PodMetadataAndSpec<'_>) -> Option<Violat
     })
 }
 
-pub(super) fn windows_process(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+pub(super) fn windows_process(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let is_set = |spec_or_container: &Value| {
         security_context_field(spec_or_container, &["windowsOptions", "hostProcess"])
             == Some(&Value::Bool(true))
     };
     let violators = describe_violators(is_set(pod.spec), &pod.container_names_where(is_set))?;
-    Some(Violation {
+    Some(PodSecurityViolation {
         reason: "hostProcess",
         detail: format!("{violators} must not set securityContext.windowsOptions.hostProcess=true"),
     })

@@ -3,7 +3,7 @@
 use kontiki_api::object::list;
 use serde_json::Value;
 
-use super::Violation;
+use super::PodSecurityViolation;
 use crate::pod_security_standards::pod::{
     PodMetadataAndSpec, SortedValues, noun_with_names, quoted, security_context_field,
 };
@@ -27,11 +27,11 @@ const BASELINE_CAPABILITIES: [&str; 13] = [
 /// The only capability that `restricted` allows containers to add.
 const NET_BIND_SERVICE: &str = "NET_BIND_SERVICE";
 
-pub(super) fn privileged(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+pub(super) fn privileged(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let names = pod.container_names_where(|c| {
         security_context_field(c, &["privileged"]) == Some(&Value::Bool(true))
     });
-    (!names.is_empty()).then(|| Violation {
+    (!names.is_empty()).then(|| PodSecurityViolation {
         reason: "privileged",
         detail: format!(
             "{} must not set securityContext.privileged=true",
@@ -40,12 +40,12 @@ pub(super) fn privileged(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
     })
 }
 
-pub(super) fn escalation(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+pub(super) fn escalation(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let is_off = |c: &Value| {
         security_context_field(c, &["allowPrivilegeEscalation"]) == Some(&Value::Bool(false))
     };
     let names = pod.container_names_where(|c| !is_off(c));
-    (!names.is_empty()).then(|| Violation {
+    (!names.is_empty()).then(|| PodSecurityViolation {
         reason: "allowPrivilegeEscalation != false",
         detail: format!(
             "{} must set securityContext.allowPrivilegeEscalation=false",
@@ -74,15 +74,15 @@ fn forbidden_additions(pod: PodMetadataAndSpec<'_>, allowed: &[&str]) -> Option<
     })
 }
 
-pub(super) fn baseline_capabilities(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
-    forbidden_additions(pod, &BASELINE_CAPABILITIES).map(|detail| Violation {
+pub(super) fn baseline_capabilities(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
+    forbidden_additions(pod, &BASELINE_CAPABILITIES).map(|detail| PodSecurityViolation {
         reason: "non-default capabilities",
         detail,
     })
 }
 
 /// Checks that containers drop all capabilities, and add none but `NET_BIND_SERVICE`.
-pub(super) fn restricted_capabilities(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+pub(super) fn restricted_capabilities(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let drops_all = |c: &Value| {
         security_context_field(c, &["capabilities"])
             .is_some_and(|all| list(all, &["drop"]).iter().any(|name| name == "ALL"))
@@ -94,13 +94,13 @@ pub(super) fn restricted_capabilities(pod: PodMetadataAndSpec<'_>) -> Option<Vio
     });
     let added = forbidden_additions(pod, &[NET_BIND_SERVICE]);
     let details: Vec<String> = not_dropped.into_iter().chain(added).collect();
-    (!details.is_empty()).then(|| Violation {
+    (!details.is_empty()).then(|| PodSecurityViolation {
         reason: "unrestricted capabilities",
         detail: details.join("; "),
     })
 }
 
-pub(super) fn proc_mount(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+pub(super) fn proc_mount(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let mut forbidden = SortedValues::new();
     let names = pod.container_names_where(|c| {
         let mount = security_context_field(c, &["procMount"]).and_then(Value::as_str);
@@ -108,7 +108,7 @@ pub(super) fn proc_mount(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
         forbidden.extend(mount);
         mount.is_some()
     });
-    (!names.is_empty()).then(|| Violation {
+    (!names.is_empty()).then(|| PodSecurityViolation {
         reason: "procMount",
         detail: format!(
             "{} must not set securityContext.procMount to {}",

@@ -8,7 +8,7 @@ use kontiki_api::well_known::{
 };
 use serde_json::{Map, Value};
 
-use super::Violation;
+use super::PodSecurityViolation;
 use crate::pod_security_standards::pod::{
     PodMetadataAndSpec, SortedValues, describe_violators, noun_with_names, quoted,
     security_context_field, singular_or_plural,
@@ -36,7 +36,7 @@ fn is_confined(kind: &str) -> bool {
     matches!(kind, "RuntimeDefault" | "Localhost")
 }
 
-pub(super) fn app_armor(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+pub(super) fn app_armor(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let mut values = SortedValues::new();
     let mut is_bad = |spec_or_container| {
         let kind =
@@ -65,7 +65,7 @@ pub(super) fn app_armor(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
         .into_iter()
         .chain(annotated.iter().map(String::as_str))
         .collect();
-    (!violators.is_empty()).then(|| Violation {
+    (!violators.is_empty()).then(|| PodSecurityViolation {
         reason: match bad_values.len() {
             1 => "forbidden AppArmor profile",
             _ => "forbidden AppArmor profiles",
@@ -78,7 +78,7 @@ pub(super) fn app_armor(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
     })
 }
 
-pub(super) fn selinux(pod: PodMetadataAndSpec<'_>, types: &[&str]) -> Option<Violation> {
+pub(super) fn selinux(pod: PodMetadataAndSpec<'_>, types: &[&str]) -> Option<PodSecurityViolation> {
     let (mut forbidden, mut sets_user, mut sets_role) = (SortedValues::new(), false, false);
     let mut is_bad = |spec_or_container| {
         let Some(options) = security_context_field(spec_or_container, &["seLinuxOptions"]) else {
@@ -99,7 +99,7 @@ pub(super) fn selinux(pod: PodMetadataAndSpec<'_>, types: &[&str]) -> Option<Vio
     let user = sets_user.then(|| "user may not be set".to_owned());
     let role = sets_role.then(|| "role may not be set".to_owned());
     let forbidden_values: Vec<String> = kinds.into_iter().chain(user).chain(role).collect();
-    Some(Violation {
+    Some(PodSecurityViolation {
         reason: "seLinuxOptions",
         detail: format!(
             "{violators} set forbidden securityContext.seLinuxOptions: {}",
@@ -109,7 +109,7 @@ pub(super) fn selinux(pod: PodMetadataAndSpec<'_>, types: &[&str]) -> Option<Vio
 }
 
 /// Checks the annotations that held seccomp profiles before v1.19.
-pub(super) fn seccomp_annotations(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+pub(super) fn seccomp_annotations(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let is_allowed =
         |v: &str| matches!(v, "runtime/default" | "docker/default") || v.starts_with("localhost/");
     let containers = pod.containers().map(|c| {
@@ -125,7 +125,7 @@ pub(super) fn seccomp_annotations(pod: PodMetadataAndSpec<'_>) -> Option<Violati
             (!is_allowed(value)).then(|| format!("{key}={value:?}"))
         })
         .collect();
-    (!forbidden.is_empty()).then(|| Violation {
+    (!forbidden.is_empty()).then(|| PodSecurityViolation {
         reason: SECCOMP,
         detail: format!(
             "forbidden {} {}",
@@ -137,7 +137,7 @@ pub(super) fn seccomp_annotations(pod: PodMetadataAndSpec<'_>) -> Option<Violati
 
 const SECCOMP: &str = "seccompProfile";
 
-pub(super) fn seccomp(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+pub(super) fn seccomp(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let mut values = SortedValues::new();
     let mut is_bad = |spec_or_container| {
         let kind = profile_type(spec_or_container, SECCOMP).filter(|kind| !is_confined(kind));
@@ -147,7 +147,7 @@ pub(super) fn seccomp(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
     let is_pod_bad = is_bad(pod.spec);
     let containers = pod.container_names_where(is_bad);
     let violators = describe_violators(is_pod_bad, &containers)?;
-    Some(Violation {
+    Some(PodSecurityViolation {
         reason: SECCOMP,
         detail: format!(
             "{violators} must not set securityContext.seccompProfile.type to {}",
@@ -157,13 +157,13 @@ pub(super) fn seccomp(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
 }
 
 /// Every container needs a profile: its own, or that of the pod.
-pub(super) fn required_seccomp(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+pub(super) fn required_seccomp(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     if let Some(violation) = seccomp(pod) {
         return Some(violation);
     }
     let is_missing = |spec_or_container: &Value| profile_type(spec_or_container, SECCOMP).is_none();
     let names = pod.container_names_where(|c| is_missing(c) && is_missing(pod.spec));
-    (!names.is_empty()).then(|| Violation {
+    (!names.is_empty()).then(|| PodSecurityViolation {
         reason: SECCOMP,
         detail: format!(
             "pod or {} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"",

@@ -2,7 +2,7 @@
 
 use kontiki_api::object::{list, text};
 
-use super::Violation;
+use super::PodSecurityViolation;
 use crate::pod_security_standards::pod::PodMetadataAndSpec;
 
 /// The sysctls that affect only the pod, each with the minor version of Kubernetes that first allows it.
@@ -21,19 +21,19 @@ const SAFE_SINCE: [(&str, u32); 12] = [
     ("net.ipv4.tcp_wmem", 32),
 ];
 
-pub(super) fn forbidden_in_v1_0(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+pub(super) fn forbidden_in_v1_0(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     forbidden_in_minor_version(pod, 0)
 }
 
-pub(super) fn forbidden_in_v1_27(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+pub(super) fn forbidden_in_v1_27(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     forbidden_in_minor_version(pod, 27)
 }
 
-pub(super) fn forbidden_in_v1_29(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+pub(super) fn forbidden_in_v1_29(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     forbidden_in_minor_version(pod, 29)
 }
 
-pub(super) fn forbidden_in_v1_32(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+pub(super) fn forbidden_in_v1_32(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     forbidden_in_minor_version(pod, 32)
 }
 
@@ -41,7 +41,7 @@ pub(super) fn forbidden_in_v1_32(pod: PodMetadataAndSpec<'_>) -> Option<Violatio
 fn forbidden_in_minor_version(
     pod: PodMetadataAndSpec<'_>,
     minor_version: u32,
-) -> Option<Violation> {
+) -> Option<PodSecurityViolation> {
     let is_safe = |name: &str| {
         SAFE_SINCE
             .iter()
@@ -50,7 +50,7 @@ fn forbidden_in_minor_version(
     let sysctls = list(pod.spec, &["securityContext", "sysctls"]).iter();
     let names = sysctls.map(|s| text(s, &["name"]));
     let names: Vec<&str> = names.filter(|name| !is_safe(name)).collect();
-    (!names.is_empty()).then(|| Violation {
+    (!names.is_empty()).then(|| PodSecurityViolation {
         reason: "forbidden sysctls",
         detail: names.join(", "),
     })

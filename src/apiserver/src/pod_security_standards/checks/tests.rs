@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::*;
 
-fn violations(level: Level, version: Version, pod: &Value) -> String {
+fn violations(level: PodSecurityLevel, version: PodSecurityVersion, pod: &Value) -> String {
     evaluate(
         LevelVersion { level, version },
         &pod["metadata"],
@@ -15,7 +15,11 @@ fn violations(level: Level, version: Version, pod: &Value) -> String {
 
 /// Returns the violations of `baseline` in the latest version.
 fn baseline_violations(spec: &Value) -> String {
-    violations(Level::Baseline, Version::Latest, &json!({ "spec": spec }))
+    violations(
+        PodSecurityLevel::Baseline,
+        PodSecurityVersion::Latest,
+        &json!({ "spec": spec }),
+    )
 }
 
 /// A pod that `restricted` allows, with additional fields in its spec and in its container.
@@ -39,17 +43,24 @@ fn restricted_pod(spec: Value, container: Value) -> Value {
 fn restricted_reports_every_setting_that_a_default_pod_lacks() {
     let pod = json!({"spec": {"initContainers": [{"name": "i"}], "containers": [{"name": "a"}]}});
     assert_eq!(
-        violations(Level::Restricted, Version::Latest, &pod),
+        violations(
+            PodSecurityLevel::Restricted,
+            PodSecurityVersion::Latest,
+            &pod
+        ),
         "allowPrivilegeEscalation != false (containers \"i\", \"a\" must set securityContext.allowPrivilegeEscalation=false), \
          unrestricted capabilities (containers \"i\", \"a\" must set securityContext.capabilities.drop=[\"ALL\"]), \
          runAsNonRoot != true (pod or containers \"i\", \"a\" must set securityContext.runAsNonRoot=true), \
          seccompProfile (pod or containers \"i\", \"a\" must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\")"
     );
-    assert_eq!(violations(Level::Baseline, Version::Latest, &pod), "");
+    assert_eq!(
+        violations(PodSecurityLevel::Baseline, PodSecurityVersion::Latest, &pod),
+        ""
+    );
     assert_eq!(
         violations(
-            Level::Restricted,
-            Version::Latest,
+            PodSecurityLevel::Restricted,
+            PodSecurityVersion::Latest,
             &restricted_pod(json!({}), json!({}))
         ),
         ""
@@ -99,20 +110,21 @@ fn versions_decide_what_is_checked() {
     let unmasked = restricted_pod(json!({"hostUsers": false}), json!({}));
     let mut unmasked = unmasked;
     unmasked["spec"]["containers"][0]["securityContext"]["procMount"] = "Unmasked".into();
-    let refuses =
-        |level, minor, pod: &Value| !violations(level, Version::Minor(minor), pod).is_empty();
-    assert!(refuses(Level::Baseline, 34, &unmasked));
+    let refuses = |level, minor, pod: &Value| {
+        !violations(level, PodSecurityVersion::Minor(minor), pod).is_empty()
+    };
+    assert!(refuses(PodSecurityLevel::Baseline, 34, &unmasked));
     assert!(
-        !refuses(Level::Baseline, 35, &unmasked),
+        !refuses(PodSecurityLevel::Baseline, 35, &unmasked),
         "a user namespace confines it"
     );
-    assert!(refuses(Level::Restricted, 35, &unmasked));
+    assert!(refuses(PodSecurityLevel::Restricted, 35, &unmasked));
     let windows = json!({"spec": {"os": {"name": "windows"}, "securityContext": {"runAsNonRoot": true}, "containers": [{"name": "a"}]}});
-    assert!(refuses(Level::Restricted, 24, &windows));
-    assert!(!refuses(Level::Restricted, 25, &windows));
+    assert!(refuses(PodSecurityLevel::Restricted, 24, &windows));
+    assert!(!refuses(PodSecurityLevel::Restricted, 25, &windows));
     let annotated = json!({"metadata": {"annotations": {"seccomp.security.alpha.kubernetes.io/pod": "unconfined"}}, "spec": {}});
-    assert!(refuses(Level::Baseline, 18, &annotated));
-    assert!(!refuses(Level::Baseline, 19, &annotated));
+    assert!(refuses(PodSecurityLevel::Baseline, 18, &annotated));
+    assert!(!refuses(PodSecurityLevel::Baseline, 19, &annotated));
 }
 
 #[test]
@@ -120,7 +132,11 @@ fn restricted_allows_few_types_of_volumes() {
     let volumes = json!([{"name": "s", "secret": {}}, {"name": "h", "hostPath": {}}, {"name": "n", "nfs": {}}]);
     let pod = restricted_pod(json!({ "volumes": volumes }), json!({}));
     assert_eq!(
-        violations(Level::Restricted, Version::Latest, &pod),
+        violations(
+            PodSecurityLevel::Restricted,
+            PodSecurityVersion::Latest,
+            &pod
+        ),
         "restricted volume types (volumes \"h\", \"n\" use restricted volume types \"hostPath\", \"nfs\")"
     );
 }
@@ -133,7 +149,7 @@ fn every_replaced_check_exists() {
         let replaced = |id: &str| {
             CHECKS
                 .iter()
-                .any(|c| c.id == id && c.level == Level::Baseline)
+                .any(|c| c.id == id && c.level == PodSecurityLevel::Baseline)
         };
         assert!(
             check.replaced_baseline_id.is_none_or(replaced),

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{CheckFn, Violation};
+use super::{CheckFn, PodSecurityViolation};
 use crate::pod_security_standards::pod::{
     PodMetadataAndSpec, describe_violators, noun_with_names, security_context_field,
 };
@@ -11,7 +11,7 @@ use crate::pod_security_standards::pod::{
 pub(super) fn skip_for_user_namespace_pods(
     pod: PodMetadataAndSpec<'_>,
     check: CheckFn,
-) -> Option<Violation> {
+) -> Option<PodSecurityViolation> {
     if pod.has_user_namespace() {
         None
     } else {
@@ -19,12 +19,12 @@ pub(super) fn skip_for_user_namespace_pods(
     }
 }
 
-pub(super) fn run_as_non_root(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+pub(super) fn run_as_non_root(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let setting = |spec_or_container: &Value| {
         security_context_field(spec_or_container, &["runAsNonRoot"]).and_then(Value::as_bool)
     };
     let violation = |detail| {
-        Some(Violation {
+        Some(PodSecurityViolation {
             reason: "runAsNonRoot != true",
             detail,
         })
@@ -46,12 +46,12 @@ pub(super) fn run_as_non_root(pod: PodMetadataAndSpec<'_>) -> Option<Violation> 
     ))
 }
 
-pub(super) fn run_as_user(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+pub(super) fn run_as_user(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let is_root = |spec_or_container: &Value| {
         security_context_field(spec_or_container, &["runAsUser"]).and_then(Value::as_i64) == Some(0)
     };
     let violators = describe_violators(is_root(pod.spec), &pod.container_names_where(is_root))?;
-    Some(Violation {
+    Some(PodSecurityViolation {
         reason: "runAsUser=0",
         detail: format!("{violators} must not set runAsUser=0"),
     })

@@ -3,7 +3,7 @@
 use kontiki_api::object::{list, text};
 use serde_json::Value;
 
-use super::Violation;
+use super::PodSecurityViolation;
 use super::host::use_or_uses;
 use crate::pod_security_standards::pod::{
     PodMetadataAndSpec, SortedValues, noun_with_names, quoted, singular_or_plural,
@@ -38,17 +38,17 @@ fn violating_names_and_types<'a>(
     bad.map(|v| (text(v, &["name"]), type_of(v))).unzip()
 }
 
-pub(super) fn host_path(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+pub(super) fn host_path(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let (names, _) = violating_names_and_types(pod, |kind| kind == "hostPath");
-    (!names.is_empty()).then(|| Violation {
+    (!names.is_empty()).then(|| PodSecurityViolation {
         reason: "hostPath volumes",
         detail: noun_with_names("volume", &names),
     })
 }
 
-pub(super) fn restricted(pod: PodMetadataAndSpec<'_>) -> Option<Violation> {
+pub(super) fn restricted(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let (names, types) = violating_names_and_types(pod, |kind| !ALLOWED.contains(&kind));
-    (!names.is_empty()).then(|| Violation {
+    (!names.is_empty()).then(|| PodSecurityViolation {
         reason: "restricted volume types",
         detail: format!(
             "{} {} {} {}",

@@ -7,9 +7,9 @@ use kontiki_api::field::{Error, ErrorKind, Path};
 use kontiki_api::names::dns1123_subdomain_errors;
 
 use super::issuer::{Issuer, IssuerLocation, Mapping};
-use super::mapping::{Expression, Rule};
+use super::mapping::{JwtExpression, JwtValidationRule};
 use document::{
-    AnonymousFields, ClaimRuleFields, Document, ExtraFields, IssuerFields, JwtFields,
+    AnonymousFields, AuthenticationDocument, ClaimRuleFields, ExtraFields, IssuerFields, JwtFields,
     MappingFields, UserRuleFields,
 };
 
@@ -31,7 +31,7 @@ enum ClaimPrefix {
 
 /// An invalid configuration.
 #[derive(Debug, thiserror::Error)]
-pub enum ConfigurationError {
+pub enum JwtConfigurationError {
     /// The text is not a YAML document of this kind. The message names the position.
     #[error("{0}")]
     Malformed(#[from] serde_yaml_ng::Error),
@@ -68,8 +68,8 @@ impl AuthenticationConfiguration {
     pub fn parse(
         text: &str,
         service_account_issuers: &[String],
-    ) -> Result<AuthenticationConfiguration, ConfigurationError> {
-        let document: Document = serde_yaml_ng::from_str(text)?;
+    ) -> Result<AuthenticationConfiguration, JwtConfigurationError> {
+        let document: AuthenticationDocument = serde_yaml_ng::from_str(text)?;
         let mut validator = ConfigurationValidator::default();
         validator.check_type_meta(&document);
         let mut issuers = Vec::new();
@@ -77,7 +77,7 @@ impl AuthenticationConfiguration {
         if document.jwt.len() > ISSUERS_MAX {
             let detail = format!("must have at most {ISSUERS_MAX} items");
             validator.add(ErrorKind::TooMany, &Path::new("jwt"), None, &detail);
-            return Err(ConfigurationError::Invalid(validator.errors));
+            return Err(JwtConfigurationError::Invalid(validator.errors));
         }
         for (i, fields) in document.jwt.into_iter().enumerate() {
             let path = Path::new("jwt").index(i);
@@ -94,7 +94,7 @@ impl AuthenticationConfiguration {
         }
         let anonymous = validator.parse_anonymous(document.anonymous);
         if !validator.errors.is_empty() {
-            return Err(ConfigurationError::Invalid(validator.errors));
+            return Err(JwtConfigurationError::Invalid(validator.errors));
         }
         Ok(AuthenticationConfiguration { issuers, anonymous })
     }
@@ -125,7 +125,7 @@ impl ConfigurationValidator {
         self.add(ErrorKind::Duplicate, path, Some(value), "");
     }
 
-    fn check_type_meta(&mut self, document: &Document) {
+    fn check_type_meta(&mut self, document: &AuthenticationDocument) {
         if !API_VERSIONS.contains(&document.api_version.as_str()) {
             let error = Error::not_supported(
                 &Path::new("apiVersion"),
@@ -324,16 +324,16 @@ impl ConfigurationValidator {
     }
 
     /// Compiles a CEL expression that maps claims to a user attribute, or records its error.
-    fn compile_mapping(&mut self, path: &Path, source: &str) -> Option<Expression> {
-        let compiled = Expression::compile("claims", source);
+    fn compile_mapping(&mut self, path: &Path, source: &str) -> Option<JwtExpression> {
+        let compiled = JwtExpression::compile("claims", source);
         compiled
             .map_err(|why| self.invalid(path, source, &why))
             .ok()
     }
 
     /// Compiles the CEL expression of a validation rule over `variable`, or records its error.
-    fn compile_rule(&mut self, path: &Path, variable: &str, source: &str) -> Option<Expression> {
-        let compiled = Expression::compile_rule(variable, source);
+    fn compile_rule(&mut self, path: &Path, variable: &str, source: &str) -> Option<JwtExpression> {
+        let compiled = JwtExpression::compile_rule(variable, source);
         compiled
             .map_err(|why| self.invalid(path, source, &why))
             .ok()
@@ -377,7 +377,11 @@ impl ConfigurationValidator {
         }
     }
 
-    fn parse_extra(&mut self, path: &Path, extra: Vec<ExtraFields>) -> Vec<(String, Expression)> {
+    fn parse_extra(
+        &mut self,
+        path: &Path,
+        extra: Vec<ExtraFields>,
+    ) -> Vec<(String, JwtExpression)> {
         let (mut seen, mut compiled) = (BTreeSet::new(), Vec::new());
         for (i, entry) in extra.into_iter().enumerate() {
             let field_path = path.index(i);
@@ -427,7 +431,7 @@ impl ConfigurationValidator {
         &mut self,
         path: &Path,
         rules: Vec<ClaimRuleFields>,
-    ) -> (Vec<(String, String)>, Vec<Rule>) {
+    ) -> (Vec<(String, String)>, Vec<JwtValidationRule>) {
         let (mut claims, mut compiled) = (Vec::new(), Vec::new());
         let (mut seen_claims, mut seen_expressions) = (BTreeSet::new(), BTreeSet::new());
         for (i, rule) in rules.into_iter().enumerate() {
@@ -466,7 +470,7 @@ impl ConfigurationValidator {
                         continue;
                     }
                     let expression = self.compile_rule(&rule_path, "claims", &rule.expression);
-                    compiled.extend(expression.map(|expression| Rule {
+                    compiled.extend(expression.map(|expression| JwtValidationRule {
                         expression,
                         message: rule.message,
                     }));
@@ -476,7 +480,11 @@ impl ConfigurationValidator {
         (claims, compiled)
     }
 
-    fn parse_user_rules(&mut self, path: &Path, rules: Vec<UserRuleFields>) -> Vec<Rule> {
+    fn parse_user_rules(
+        &mut self,
+        path: &Path,
+        rules: Vec<UserRuleFields>,
+    ) -> Vec<JwtValidationRule> {
         let (mut seen, mut compiled) = (BTreeSet::new(), Vec::new());
         for (i, rule) in rules.into_iter().enumerate() {
             let rule_path = path.index(i).child("expression");
@@ -489,7 +497,7 @@ impl ConfigurationValidator {
                 continue;
             }
             let expression = self.compile_rule(&rule_path, "user", &rule.expression);
-            compiled.extend(expression.map(|expression| Rule {
+            compiled.extend(expression.map(|expression| JwtValidationRule {
                 expression,
                 message: rule.message,
             }));

@@ -6,7 +6,7 @@ use kontiki_api::object;
 use kontiki_api::user::{CREDENTIAL_ID, UserInfo};
 use serde_json::Value;
 
-use super::mapping::{Expression, Rule, to_string_list};
+use super::mapping::{JwtExpression, JwtValidationRule, to_string_list};
 
 /// The location of an issuer's discovery document and keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,11 +28,11 @@ pub(super) struct Issuer {
     pub(super) groups: Option<Mapping>,
     pub(super) uid: Option<Mapping>,
     /// The keys of the user's `extra`, each with its expression.
-    pub(super) extra: Vec<(String, Expression)>,
+    pub(super) extra: Vec<(String, JwtExpression)>,
     /// Claims that a token has to have, with their values.
     pub(super) required_claims: Vec<(String, String)>,
-    pub(super) claim_rules: Vec<Rule>,
-    pub(super) user_rules: Vec<Rule>,
+    pub(super) claim_rules: Vec<JwtValidationRule>,
+    pub(super) user_rules: Vec<JwtValidationRule>,
 }
 
 /// The source of a user attribute.
@@ -42,7 +42,7 @@ pub(super) enum Mapping {
         name: String,
         prefix: String,
     },
-    Expression(Expression),
+    Expression(JwtExpression),
 }
 
 impl Issuer {

@@ -34,21 +34,21 @@ fn declaration(variable: &str) -> &'static Declaration {
 }
 
 /// A compiled expression over one variable: `claims` or `user`.
-pub(super) struct Expression {
+pub(super) struct JwtExpression {
     source: String,
     program: Program,
 }
 
-impl Expression {
+impl JwtExpression {
     /// Compiles an expression with a result of any type.
     ///
     /// # Errors
     /// The expression is invalid.
-    pub(super) fn compile(variable: &str, source: &str) -> Result<Expression, String> {
+    pub(super) fn compile(variable: &str, source: &str) -> Result<JwtExpression, String> {
         let environment = Environment::new().with_variable(variable, declaration(variable).clone());
         let program = Program::compile(&environment, source);
         let program = program.map_err(|e| format!("compilation failed: {e}"))?;
-        Ok(Expression {
+        Ok(JwtExpression {
             source: source.to_owned(),
             program,
         })
@@ -58,8 +58,8 @@ impl Expression {
     ///
     /// # Errors
     /// The expression is invalid, or its result is not a bool.
-    pub(super) fn compile_rule(variable: &str, source: &str) -> Result<Expression, String> {
-        let expression = Expression::compile(variable, source)?;
+    pub(super) fn compile_rule(variable: &str, source: &str) -> Result<JwtExpression, String> {
+        let expression = JwtExpression::compile(variable, source)?;
         if *expression.program.result_type() != Type::Bool {
             return Err("must evaluate to bool".into());
         }
@@ -112,13 +112,13 @@ impl Expression {
 }
 
 /// An expression that has to be true.
-pub(super) struct Rule {
-    pub(super) expression: Expression,
+pub(super) struct JwtValidationRule {
+    pub(super) expression: JwtExpression,
     /// The message for a failed rule, or empty.
     pub(super) message: String,
 }
 
-impl Rule {
+impl JwtValidationRule {
     /// # Errors
     /// The expression is not true.
     pub(super) fn check(&self, variable: &str, value: &Value) -> Result<(), String> {

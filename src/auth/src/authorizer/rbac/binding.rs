@@ -8,11 +8,11 @@ use crate::serviceaccount;
 
 /// A RoleBinding or, without a namespace, a ClusterRoleBinding.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Binding {
+pub struct RbacBinding {
     pub(super) namespace: Box<str>,
     pub(super) name: Box<str>,
     pub(super) role: RoleRef,
-    pub(super) subjects: Vec<Subject>,
+    pub(super) subjects: Vec<RbacSubject>,
 }
 
 /// Identifies a Role or ClusterRole.
@@ -24,7 +24,7 @@ pub struct RoleRef {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Subject {
+pub(super) struct RbacSubject {
     pub(super) is_group: bool,
     /// The user or group; service accounts have their user name.
     pub(super) name: Box<str>,
@@ -82,11 +82,11 @@ impl RoleRef {
     }
 }
 
-impl Subject {
+impl RbacSubject {
     /// Reads a subject of a binding in this namespace; `None` if it can match no user.
-    fn parse(value: &Value, binding_namespace: &str) -> Option<Subject> {
+    fn parse(value: &Value, binding_namespace: &str) -> Option<RbacSubject> {
         let (kind, name) = (text(value, &["kind"]), text(value, &["name"]));
-        let subject = |is_group| Subject {
+        let subject = |is_group| RbacSubject {
             is_group,
             name: name.into(),
             description: format!("{kind} {name:?}").into(),
@@ -99,7 +99,7 @@ impl Subject {
                     "" => binding_namespace,
                     explicit => explicit,
                 };
-                (!namespace.is_empty()).then(|| Subject {
+                (!namespace.is_empty()).then(|| RbacSubject {
                     is_group: false,
                     name: serviceaccount::username(namespace, name).into(),
                     description: format!("{kind} {:?}", format!("{name}/{namespace}")).into(),
@@ -118,16 +118,16 @@ impl Subject {
     }
 }
 
-impl Binding {
-    pub(super) fn new(binding: &Value) -> Binding {
+impl RbacBinding {
+    pub(super) fn new(binding: &Value) -> RbacBinding {
         let namespace = object::namespace(binding);
         let subjects = list(binding, &["subjects"]).iter();
-        Binding {
+        RbacBinding {
             namespace: namespace.into(),
             name: object::name(binding).into(),
             role: RoleRef::from_binding(binding, namespace),
             subjects: subjects
-                .filter_map(|s| Subject::parse(s, namespace))
+                .filter_map(|s| RbacSubject::parse(s, namespace))
                 .collect(),
         }
     }

@@ -20,8 +20,10 @@ fn planned_sizes(replicas: i32, old: (i32, i32), new: (i32, i32)) -> Vec<(String
     });
     // The closure reports that the old ReplicaSet still has pods.
     let commands = plan(&deployment, &sets, |_| true, Timestamp::UNIX_EPOCH).commands;
-    let scaling = |command: Command| match command {
-        Command::Scale { set, replicas, .. } => Some((set.metadata.name.clone(), replicas)),
+    let scaling = |command: DeploymentCommand| match command {
+        DeploymentCommand::Scale { set, replicas, .. } => {
+            Some((set.metadata.name.clone(), replicas))
+        }
         _ => None,
     };
     commands.into_iter().filter_map(scaling).collect()

@@ -66,7 +66,7 @@ impl DeploymentModel {
         )
     }
 
-    fn execute(&mut self, commands: Vec<Command>) {
+    fn execute(&mut self, commands: Vec<DeploymentCommand>) {
         let merge = |to: &mut Value, from: &BTreeMap<String, String>| {
             for (k, v) in from {
                 to["metadata"]["annotations"][k] = v.as_str().into();
@@ -74,7 +74,7 @@ impl DeploymentModel {
         };
         for c in commands {
             match c {
-                Command::CreateReplicaSet {
+                DeploymentCommand::CreateReplicaSet {
                     hash,
                     replicas,
                     annotations,
@@ -94,7 +94,7 @@ impl DeploymentModel {
                             .is_none()
                     );
                 }
-                Command::Scale {
+                DeploymentCommand::Scale {
                     set,
                     replicas,
                     annotations,
@@ -103,7 +103,7 @@ impl DeploymentModel {
                     v["spec"]["replicas"] = replicas.into();
                     merge(v, &annotations);
                 }
-                Command::SetAnnotationsAndMinReadySeconds { set, annotations } => {
+                DeploymentCommand::SetAnnotationsAndMinReadySeconds { set, annotations } => {
                     let min_ready = self.deployment_json["spec"]["minReadySeconds"]
                         .as_i64()
                         .unwrap_or(0);
@@ -111,11 +111,13 @@ impl DeploymentModel {
                     v["spec"]["minReadySeconds"] = min_ready.into();
                     merge(v, &annotations);
                 }
-                Command::DeleteReplicaSet(set) => drop(self.sets.remove(&set.metadata.name)),
-                Command::SetRevision(r) => {
+                DeploymentCommand::DeleteReplicaSet(set) => {
+                    drop(self.sets.remove(&set.metadata.name));
+                }
+                DeploymentCommand::SetRevision(r) => {
                     self.deployment_json["metadata"]["annotations"][REVISION] = r.into();
                 }
-                Command::SetStatus(s) => self.deployment_json["status"] = json!(s),
+                DeploymentCommand::SetStatus(s) => self.deployment_json["status"] = json!(s),
             }
         }
     }
@@ -206,7 +208,10 @@ fn the_first_rollout_creates_one_replica_set_of_full_size() {
     let mut model = DeploymentModel::rolling(3, &json!("25%"), &json!("25%"));
     let first = model.plan().commands;
     assert!(
-        matches!(&first[0], Command::CreateReplicaSet { replicas: 3, .. }),
+        matches!(
+            &first[0],
+            DeploymentCommand::CreateReplicaSet { replicas: 3, .. }
+        ),
         "{first:?}"
     );
     model.finish_rollout();

@@ -1,4 +1,4 @@
-//! Unit tests of the HorizontalPodAutoscaler plan: replicas, conditions and events for given metrics. The numbers in a `Measurement` are
+//! Unit tests of the HorizontalPodAutoscaler plan: replicas, conditions and events for given metrics. The numbers in a `MetricMeasurement` are
 //! thousandths of the metric's unit.
 
 use jiff::SignedDuration;
@@ -56,7 +56,7 @@ fn decide(
     hpa: &HorizontalPodAutoscaler,
     replicas: i32,
     pods: Vec<MeasuredPod>,
-    metrics: Vec<Result<Measurement, String>>,
+    metrics: Vec<Result<MetricMeasurement, String>>,
 ) -> ScalingPlan {
     let replicas = Replicas {
         spec: replicas,
@@ -85,7 +85,7 @@ fn the_target_grows_with_the_usage_of_its_pods() {
             &hpa,
             2,
             pods,
-            vec![Ok(Measurement::Pods(pod_usage(usages)))],
+            vec![Ok(MetricMeasurement::Pods(pod_usage(usages)))],
         )
     };
     let plan = plan_for_usage(&[("a", 100), ("b", 60)], running_pods(2));
@@ -157,7 +157,7 @@ fn failures_have_upstreams_events_and_conditions() {
         &hpa,
         1,
         without_request,
-        vec![Ok(Measurement::Pods(pod_usage(&[("a", 1)])))],
+        vec![Ok(MetricMeasurement::Pods(pod_usage(&[("a", 1)])))],
     );
     let cause = "failed to get cpu utilization: missing request for cpu in container c of Pod a";
     assert_eq!(plan.warnings[0].1, cause);
@@ -171,12 +171,12 @@ fn the_highest_proposal_wins_and_a_failed_metric_prevents_scale_down() {
         json!({"type": "Object", "object": {"describedObject": object, "metric": {"name": "rps"}, "target": {"type": "Value", "value": "10"}}}),
         json!({"type": "External", "external": {"metric": {"name": "jobs", "selector": selector}, "target": {"type": "AverageValue", "averageValue": "5"}}}),
     ]);
-    let external = |n| Ok(Measurement::External(vec![n, 1000]));
+    let external = |n| Ok(MetricMeasurement::External(vec![n, 1000]));
     let plan = decide(
         &hpa,
         2,
         running_pods(2),
-        vec![Ok(Measurement::Object(15_000)), external(19_000)],
+        vec![Ok(MetricMeasurement::Object(15_000)), external(19_000)],
     );
     let reason = "external metric jobs(&LabelSelector{MatchLabels:map[string]string{queue: q,},MatchExpressions:[]LabelSelectorRequirement{},}) above target";
     assert_eq!(
@@ -222,7 +222,7 @@ fn replicas_at_zero_or_out_of_bounds_are_decided_without_metrics() {
 fn an_unchanged_status_is_not_written() {
     let mut hpa = hpa_with_utilization_target();
     let plan = |hpa: &HorizontalPodAutoscaler| {
-        let measured = Measurement::Pods(pod_usage(&[("a", 50)]));
+        let measured = MetricMeasurement::Pods(pod_usage(&[("a", 50)]));
         decide(hpa, 1, running_pods(1), vec![Ok(measured)])
     };
     let patch = plan(&hpa)

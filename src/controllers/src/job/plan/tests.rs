@@ -52,7 +52,7 @@ fn reconcile(job: &mut Job, pods: &mut Vec<Arc<Pod>>) -> usize {
     let plan = plan_pods(&job_pods, outcome.as_ref(), now());
     let mut created = 0;
     match plan.command {
-        Some(Command::Create(new)) => {
+        Some(JobCommand::Create(new)) => {
             created = new.len();
             for new in new {
                 let name = format!("new-{}-{}", pods.len(), job.status.failed);
@@ -65,7 +65,7 @@ fn reconcile(job: &mut Job, pods: &mut Vec<Arc<Pod>>) -> usize {
                 pods.push(Arc::new(pod));
             }
         }
-        Some(Command::DeleteAsFailed(deleted) | Command::DeleteUncounted(deleted)) => {
+        Some(JobCommand::DeleteAsFailed(deleted) | JobCommand::DeleteUncounted(deleted)) => {
             pods.retain(|p| !deleted.iter().any(|d| d.metadata.uid == p.metadata.uid));
         }
         None => {}

@@ -70,7 +70,7 @@ impl StatefulSetModel {
         let count = commands.len();
         for command in commands {
             match command {
-                Command::CreatePod { mut pod, claims } => {
+                StatefulSetCommand::CreatePod { mut pod, claims } => {
                     self.add_claims(claims);
                     self.created_pods += 1;
                     pod["metadata"]["uid"] = format!("pod-{}", self.created_pods).into();
@@ -80,21 +80,21 @@ impl StatefulSetModel {
                     pod["status"] = json!({"phase": "Running", "conditions": [ready]});
                     self.pods.insert(object::name(&pod).to_owned(), pod.clone());
                 }
-                Command::CreateClaims { claims, .. } => self.add_claims(claims),
-                Command::SetClaimOwners(claim, change) => {
+                StatefulSetCommand::CreateClaims { claims, .. } => self.add_claims(claims),
+                StatefulSetCommand::SetClaimOwners(claim, change) => {
                     let claim = self
                         .claims
                         .get_mut(&claim.metadata.name)
                         .expect("it exists");
                     claim["metadata"]["ownerReferences"] = json!(change.owners);
                 }
-                Command::SetIdentityLabels(pod, labels) => {
+                StatefulSetCommand::SetIdentityLabels(pod, labels) => {
                     let pod = self.pods.get_mut(&pod.metadata.name).expect("it exists");
                     for (key, value) in labels {
                         pod["metadata"]["labels"][key] = value.into();
                     }
                 }
-                Command::DeletePod(pod) => drop(self.pods.remove(&pod.metadata.name)),
+                StatefulSetCommand::DeletePod(pod) => drop(self.pods.remove(&pod.metadata.name)),
             }
         }
         count

@@ -11,7 +11,7 @@ use rtnetlink::packet_route::route::{
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 
 use super::address_family;
-use crate::links::{Route, RouteKind, RoutingRule};
+use crate::links::{KernelRoute, RouteKind, RoutingRule};
 
 /// The table of local addresses (`RT_TABLE_LOCAL`).
 const TABLE_LOCAL: u32 = 255;
@@ -34,7 +34,7 @@ fn from_route_address(address: &RouteAddress) -> Option<IpAddr> {
 }
 
 /// Converts a route to a message; `link` is the index of its link, if it has one.
-pub(super) fn route_to_message(route: &Route, link: Option<u32>) -> RouteMessage {
+pub(super) fn route_to_message(route: &KernelRoute, link: Option<u32>) -> RouteMessage {
     let mut builder = RouteMessageBuilder::<IpAddr>::new().protocol(route.protocol.into());
     if let Some(index) = link {
         builder = builder.output_interface(index);
@@ -85,18 +85,18 @@ pub(super) fn route_from_message(
     message: &RouteMessage,
     family: IpFamily,
     link_names_by_index: &[(u32, String)],
-) -> Option<Route> {
+) -> Option<KernelRoute> {
     let kind = match message.header.kind {
         RouteType::Unicast => RouteKind::Unicast,
         RouteType::Unreachable => RouteKind::Unreachable,
         _ => return None,
     };
-    let mut route = Route {
+    let mut route = KernelRoute {
         kind,
         onlink: message.header.flags.contains(RouteFlags::Onlink),
         table: u32::from(message.header.table),
         protocol: message.header.protocol.into(),
-        ..Route::default()
+        ..KernelRoute::default()
     };
     let mut destination = family.unspecified();
     for a in &message.attributes {

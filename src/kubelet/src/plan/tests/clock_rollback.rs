@@ -29,5 +29,5 @@ fn a_retry_does_not_wait_for_a_clock_that_was_set_back() {
     });
     assert_eq!(case.commands(), []);
     case.state.handle_clock_rollback(time_at(100));
-    assert_eq!(case.commands(), [Command::CreateSandbox { attempt: 0 }]);
+    assert_eq!(case.commands(), [PodCommand::CreateSandbox { attempt: 0 }]);
 }

@@ -39,6 +39,6 @@ fn a_shorter_grace_period_overrides_the_running_stop_of_a_sidecar() {
         .insert(stop_operation("side", 25));
     assert_eq!(case.commands(), []);
     case.pod.metadata.deletion_grace_period_seconds = Some(0);
-    let operations: Vec<Operation> = case.commands().iter().map(Command::operation).collect();
+    let operations: Vec<PodOperation> = case.commands().iter().map(PodCommand::operation).collect();
     assert_eq!(operations, [stop_operation("side", 0)]);
 }

@@ -9,13 +9,13 @@ use crate::restart_rounds::mark_containers_of_earlier_rounds;
 fn commands(case: &mut PlanFixture) -> Vec<String> {
     mark_containers_of_earlier_rounds(&case.pod, &mut case.state.runtime.observed);
     let described = case.commands().into_iter().map(|command| match command {
-        Command::StartContainer {
+        PodCommand::StartContainer {
             name,
             attempt,
             round,
             ..
         } => format!("start {name}-{attempt} in round {round}"),
-        Command::StopContainer {
+        PodCommand::StopContainer {
             id, grace_seconds, ..
         } => format!("stop {id} in {grace_seconds} s"),
         other => format!("{other:?}"),

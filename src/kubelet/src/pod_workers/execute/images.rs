@@ -6,7 +6,7 @@ use kontiki_base::error_chain;
 use kontiki_reconcile::events::ObjectRef;
 use tokio::time::Instant;
 
-use super::start::{CONFIG_AGE_MAX, StartError};
+use super::start::{CONFIG_AGE_MAX, ContainerStartError};
 use crate::config_cache::{ConfigObjects, ConfigReferences};
 use crate::cri::{RuntimeError, v1 as cri};
 use crate::events;
@@ -32,7 +32,7 @@ impl PodWorkers {
         &self,
         pod: &Pod,
         container: &Container,
-    ) -> Result<ContainerImages, StartError> {
+    ) -> Result<ContainerImages, ContainerStartError> {
         let object_ref = events::container_ref(pod, &container.name);
         let policy = PullPolicy::of(container.image_pull_policy.as_deref(), &container.image);
         let container_image = self
@@ -62,14 +62,14 @@ impl PodWorkers {
         &self,
         pod: &Pod,
         images: &[(String, cri::Image)],
-    ) -> Result<(), StartError> {
+    ) -> Result<(), ContainerStartError> {
         for (volume, image) in images {
             let uid = &pod.metadata.uid;
             let mounted = self.inner.volumes.mount_image(uid, volume, &image.id).await;
             mounted.map_err(|e| {
                 let error = error_chain(&e);
                 let message = format!("failed to mount the image of volume {volume:?}: {error}");
-                StartError::new("CreateContainerError", message)
+                ContainerStartError::new("CreateContainerError", message)
             })?;
         }
         Ok(())
@@ -82,13 +82,13 @@ impl PodWorkers {
         object_ref: &ObjectRef,
         image: &str,
         policy: PullPolicy,
-    ) -> Result<cri::Image, StartError> {
+    ) -> Result<cri::Image, ContainerStartError> {
         let inner = &self.inner;
         let failed = |event, reason, message: String| {
             inner
                 .recorder
                 .warning(object_ref.clone(), event, message.clone());
-            StartError::new(reason, message).with_unavailable_image(image)
+            ContainerStartError::new(reason, message).with_unavailable_image(image)
         };
         let parsed = ImageReference::parse(image).map_err(|e| {
             let message = format!(
@@ -156,7 +156,7 @@ impl PodWorkers {
                     .warning(object_ref.clone(), "Failed", message);
                 let (reason, message) =
                     pull_failure_reason_and_message(image, &e.runtime_message, &e.grpc_errors);
-                StartError::new(reason, message).with_unavailable_image(image)
+                ContainerStartError::new(reason, message).with_unavailable_image(image)
             })
     }
 

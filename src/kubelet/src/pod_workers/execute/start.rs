@@ -54,7 +54,7 @@ pub(super) struct PlannedStart {
 }
 
 /// Why a container was not started.
-pub(super) struct StartError {
+pub(super) struct ContainerStartError {
     /// The reason in the container's waiting state.
     reason: &'static str,
     message: String,
@@ -62,25 +62,25 @@ pub(super) struct StartError {
     image: Option<String>,
 }
 
-impl StartError {
-    pub(super) fn new(reason: &'static str, message: impl Into<String>) -> StartError {
-        StartError {
+impl ContainerStartError {
+    pub(super) fn new(reason: &'static str, message: impl Into<String>) -> ContainerStartError {
+        ContainerStartError {
             reason,
             message: message.into(),
             image: None,
         }
     }
 
-    pub(super) fn with_unavailable_image(self, image: &str) -> StartError {
-        StartError {
+    pub(super) fn with_unavailable_image(self, image: &str) -> ContainerStartError {
+        ContainerStartError {
             image: Some(image.to_owned()),
             ..self
         }
     }
 }
 
-fn config_error(message: impl Into<String>) -> StartError {
-    StartError::new("CreateContainerConfigError", message)
+fn config_error(message: impl Into<String>) -> ContainerStartError {
+    ContainerStartError::new("CreateContainerConfigError", message)
 }
 
 impl PodWorkers {
@@ -130,7 +130,13 @@ impl PodWorkers {
         }
     }
 
-    fn record_start_failure(&self, state: &Mutex<PodState>, pod: &Pod, name: &str, e: StartError) {
+    fn record_start_failure(
+        &self,
+        state: &Mutex<PodState>,
+        pod: &Pod,
+        name: &str,
+        e: ContainerStartError,
+    ) {
         let inner = &self.inner;
         let (retry, details) = match e.image {
             Some(_) if is_pull_failure(e.reason) => (PULL_RETRY, e.reason),
@@ -164,7 +170,7 @@ impl PodWorkers {
         container: &Container,
         planned: PlannedStart,
         images: ContainerImages,
-    ) -> Result<(), StartError> {
+    ) -> Result<(), ContainerStartError> {
         let (inner, attempt) = (&self.inner, planned.attempt);
         // Read before the new container exists: its predecessor decides whether this start counts as a restart after a crash.
         let (sandbox_attempt, ip, crashed_at) = {
@@ -214,7 +220,8 @@ impl PodWorkers {
         inner.allocations.record_applied_resources(uid, container);
         inner.allocations.save(uid, &inner.volumes.pod_dir(uid));
         let created = inner.runtime.create_container(request).await;
-        let created = created.map_err(|e| StartError::new("CreateContainerError", e.cause()))?;
+        let created =
+            created.map_err(|e| ContainerStartError::new("CreateContainerError", e.cause()))?;
         let id = created.container_id;
         let object_ref = || events::container_ref(pod, &container.name);
         let message = format!("Created container: {}", container.name);
@@ -237,7 +244,7 @@ impl PodWorkers {
             container_id: id.clone(),
         };
         let started = inner.runtime.start_container(request).await;
-        started.map_err(|e| StartError::new("RunContainerError", e.cause()))?;
+        started.map_err(|e| ContainerStartError::new("RunContainerError", e.cause()))?;
         let message = format!("Started container {}", container.name);
         inner.recorder.normal(object_ref(), "Started", message);
         let Some(hook) = container
@@ -273,12 +280,16 @@ impl PodWorkers {
             reason,
         )
         .await;
-        Err(StartError::new("PostStartHookError", message))
+        Err(ContainerStartError::new("PostStartHookError", message))
     }
 
     /// Waits until the containers of the pod may use its network. Static pods do not wait, because NetworkPolicies come from the API
     /// server; the policies apply to them as soon as their mirror pods report their addresses.
-    async fn admit_to_network(&self, state: &Mutex<PodState>, pod: &Pod) -> Result<(), StartError> {
+    async fn admit_to_network(
+        &self,
+        state: &Mutex<PodState>,
+        pod: &Pod,
+    ) -> Result<(), ContainerStartError> {
         let admission = self.inner.config.network_admission.as_ref();
         let Some(admission) = admission.filter(|_| !pod.spec.host_network && !pod.is_static) else {
             return Ok(());
@@ -286,7 +297,7 @@ impl PodWorkers {
         let ips = state.lock().runtime.observed.ips().to_vec();
         let ips: Vec<IpAddr> = ips.iter().filter_map(|ip| ip.parse().ok()).collect();
         let admitted = admission.admit(&pod.metadata, &ips).await;
-        admitted.map_err(|reason| StartError::new("CreateContainerError", reason))
+        admitted.map_err(|reason| ContainerStartError::new("CreateContainerError", reason))
     }
 
     async fn container_inputs(
@@ -296,7 +307,7 @@ impl PodWorkers {
         container: &Container,
         attempt: u32,
         image: cri::Image,
-    ) -> Result<ContainerInputs, StartError> {
+    ) -> Result<ContainerInputs, ContainerStartError> {
         let inner = &self.inner;
         let references = ConfigReferences::from_env(pod);
         let objects = inner
@@ -376,7 +387,7 @@ impl PodWorkers {
         pod: &Pod,
         container: &Container,
         attempt: u32,
-    ) -> Result<PathBuf, StartError> {
+    ) -> Result<PathBuf, ContainerStartError> {
         let pod_dir = self.inner.volumes.pod_dir(&pod.metadata.uid);
         let dir = pod_dir
             .join(termination_message::DIR_NAME)
@@ -397,7 +408,7 @@ impl PodWorkers {
     }
 
     /// Writes the pod's `/etc/hosts`. This is repeated for each container, because the pod's address can have changed.
-    fn write_hosts_file(&self, pod: &Pod, ips: &[String]) -> Result<PathBuf, StartError> {
+    fn write_hosts_file(&self, pod: &Pod, ips: &[String]) -> Result<PathBuf, ContainerStartError> {
         let inner = &self.inner;
         let node_hosts = fs::read_to_string("/etc/hosts").unwrap_or_default();
         let text = hosts_file::hosts_file(pod, ips, &inner.config.cluster_domain, &node_hosts);
@@ -416,7 +427,7 @@ impl PodWorkers {
 
     /// Returns the environment variables for the Services in the pod's namespace, and always for `default/kubernetes`. Fails until the
     /// Services have been listed, except for static pods, which start without an API server.
-    fn service_env(&self, pod: &Pod) -> Result<BTreeMap<String, String>, StartError> {
+    fn service_env(&self, pod: &Pod) -> Result<BTreeMap<String, String>, ContainerStartError> {
         let inner = &self.inner;
         if !pod.is_static && !inner.services.has_synced() {
             return Err(config_error(

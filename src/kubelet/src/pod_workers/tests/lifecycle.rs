@@ -86,7 +86,7 @@ async fn an_event_names_a_volume_that_cannot_be_updated() {
     Box::pin(
         kubelet
             .workers
-            .execute(&state, &pod, Command::RefreshVolumes),
+            .execute(&state, &pod, PodCommand::RefreshVolumes),
     )
     .await;
     let is_reported = |events: &[Value]| events.iter().any(|e| e["reason"] == "FailedMount");

@@ -59,9 +59,9 @@ impl From<Status> for DriverError {
 
 /// The capabilities of a driver's node service.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Capabilities(Vec<rpc::Type>);
+pub(super) struct CsiNodeCapabilities(Vec<rpc::Type>);
 
-impl Capabilities {
+impl CsiNodeCapabilities {
     pub(super) fn has(&self, capability: rpc::Type) -> bool {
         self.0.contains(&capability)
     }
@@ -113,12 +113,12 @@ impl CsiDriverClient {
     ///
     /// # Errors
     /// The call fails or times out.
-    pub(super) async fn capabilities(&self) -> Result<Capabilities, DriverError> {
+    pub(super) async fn capabilities(&self) -> Result<CsiNodeCapabilities, DriverError> {
         let request = v1::NodeGetCapabilitiesRequest {};
         let all = self.node_get_capabilities(request).await?.capabilities;
         let types = all.into_iter().filter_map(|c| match c.r#type? {
             Type::Rpc(Rpc { r#type }) => rpc::Type::try_from(r#type).ok(),
         });
-        Ok(Capabilities(types.collect()))
+        Ok(CsiNodeCapabilities(types.collect()))
     }
 }

@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use kontiki_api::catalogue::known;
 use serde::Deserialize;
 
-use super::client::{Capabilities, CsiDriverClient};
+use super::client::{CsiDriverClient, CsiNodeCapabilities};
 use super::driver_object::DriverOptions;
 use super::layout::{POD_PLUGIN_DIR, PublishedPaths, VolumeData};
 use super::stage::remove_target;
@@ -185,7 +185,7 @@ impl CsiPlugin {
         pod: &Pod,
         volume: &CsiVolume,
         options: &DriverOptions,
-        capabilities: &Capabilities,
+        capabilities: &CsiNodeCapabilities,
         publish_context: HashMap<String, String>,
     ) -> Result<v1::NodePublishVolumeRequest, VolumeError> {
         let metadata = &pod.metadata;

@@ -19,7 +19,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::client::{Capabilities, CsiDriverClient};
+use super::client::{CsiDriverClient, CsiNodeCapabilities};
 use super::driver_object::DriverOptions;
 use super::layout::{StagedPaths, VolumeData};
 use super::v1::node_service_capability::rpc::Type;
@@ -68,7 +68,7 @@ impl CsiPlugin {
         volume: &CsiVolume,
         driver: &CsiDriverClient,
         options: &DriverOptions,
-        capabilities: &Capabilities,
+        capabilities: &CsiNodeCapabilities,
         fs_group: Option<i64>,
     ) -> Result<HashMap<String, String>, VolumeError> {
         let paths = self.layout.staged_paths(volume);

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kontiki_host::command::{CommandError, Program};
+use kontiki_host::command::{CommandError, HostProgram};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -12,7 +12,7 @@ use crate::pod::volume::IscsiSource;
 use crate::volumes::VolumeError;
 use crate::volumes::host_tools::HostTools;
 
-const ISCSIADM: Program = Program {
+const ISCSIADM: HostProgram = HostProgram {
     name: "iscsiadm",
     package: "open-iscsi",
 };

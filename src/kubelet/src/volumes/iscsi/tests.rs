@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use kontiki_base::CancellationToken;
-use kontiki_host::command::{CommandError, Program};
+use kontiki_host::command::{CommandError, HostProgram};
 use kontiki_host::mounts::{BindOptions, FakeMounts, MountError};
 use parking_lot::Mutex;
 
@@ -20,7 +20,7 @@ struct FakeHost {
 
 #[async_trait]
 impl HostTools for FakeHost {
-    async fn run(&self, program: Program, args: &[&str]) -> Result<String, CommandError> {
+    async fn run(&self, program: HostProgram, args: &[&str]) -> Result<String, CommandError> {
         self.calls
             .lock()
             .push(format!("{} {}", program.name, args.join(" ")));
@@ -166,7 +166,7 @@ struct NoTools;
 
 #[async_trait]
 impl HostTools for NoTools {
-    async fn run(&self, program: Program, _: &[&str]) -> Result<String, CommandError> {
+    async fn run(&self, program: HostProgram, _: &[&str]) -> Result<String, CommandError> {
         let (program, package) = (program.name, program.package);
         Err(CommandError::Missing { program, package })
     }

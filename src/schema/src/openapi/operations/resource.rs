@@ -7,8 +7,8 @@ use kontiki_api::catalogue::Subresource;
 use super::super::parameters::{self as p, Parameter};
 use super::super::{GroupVersionKind, ServedApi};
 use super::{
-    Body, META_V1_PACKAGE, OK, Operation, PathItem, Paths, Response, capitalize, group_version_id,
-    meta_response, operation_tag,
+    META_V1_PACKAGE, OK, OpenApiOperation, OperationBody, OperationResponse, PathItem, Paths,
+    capitalize, group_version_id, meta_response, operation_tag,
 };
 use crate::builtin::{definition_name, is_built_in_group};
 
@@ -88,17 +88,17 @@ impl OperationBuilder<'_> {
         action: &'static str,
         description: String,
         parameters: &[Parameter],
-        body: Option<Body>,
-        answer: Response,
+        body: Option<OperationBody>,
+        answer: OperationResponse,
         codes: &'static [u16],
-    ) -> Operation {
+    ) -> OpenApiOperation {
         let gvk = GroupVersionKind::new(
             self.resource.group,
             self.resource.version,
             self.resource.kind,
         );
         let (tag, parameters) = (self.tag.clone(), parameters.to_vec());
-        Operation {
+        OpenApiOperation {
             method,
             id,
             tag,
@@ -116,7 +116,7 @@ impl OperationBuilder<'_> {
     fn add_collection_paths(&self, paths: &mut Paths) {
         let (resource, group_version, scope) =
             (self.resource, &self.group_version_id, self.scope());
-        let list = || Response::Watchable(format!("{}List", self.definition));
+        let list = || OperationResponse::Watchable(format!("{}List", self.definition));
         let kind = resource.kind;
         let mut item = PathItem {
             parameters: self.path_parameters(false),
@@ -166,7 +166,9 @@ impl OperationBuilder<'_> {
                 "deletecollection",
                 description,
                 parameters,
-                Some(Body::Optional(format!("{META_V1_PACKAGE}.DeleteOptions"))),
+                Some(OperationBody::Optional(format!(
+                    "{META_V1_PACKAGE}.DeleteOptions"
+                ))),
                 status,
                 OK,
             ));
@@ -176,8 +178,13 @@ impl OperationBuilder<'_> {
         }
     }
 
-    fn create_operation(&self, id: String, description: String, definition: String) -> Operation {
-        let body = Some(Body::Required(definition.clone()));
+    fn create_operation(
+        &self,
+        id: String,
+        description: String,
+        definition: String,
+    ) -> OpenApiOperation {
+        let body = Some(OperationBody::Required(definition.clone()));
         self.operation(
             "post",
             id,
@@ -185,7 +192,7 @@ impl OperationBuilder<'_> {
             description,
             p::WRITE,
             body,
-            Response::Object(definition),
+            OperationResponse::Object(definition),
             &[200, 201, 202],
         )
     }
@@ -198,10 +205,10 @@ impl OperationBuilder<'_> {
         suffix: &str,
         part_of: &str,
         definition: &str,
-    ) -> Vec<Operation> {
+    ) -> Vec<OpenApiOperation> {
         let (group_version, scope, kind) =
             (&self.group_version_id, self.scope(), self.resource.kind);
-        let answer = || Response::Object(definition.to_owned());
+        let answer = || OperationResponse::Object(definition.to_owned());
         let mut operations = Vec::new();
         for verb in verbs {
             let id = |word: &str| format!("{word}{group_version}{scope}{kind}{suffix}");
@@ -221,7 +228,7 @@ impl OperationBuilder<'_> {
                 }
                 "update" => {
                     let description = format!("replace {part_of}the specified {kind}");
-                    let body = Some(Body::Required(definition.to_owned()));
+                    let body = Some(OperationBody::Required(definition.to_owned()));
                     self.operation(
                         "put",
                         id("replace"),
@@ -235,7 +242,7 @@ impl OperationBuilder<'_> {
                 }
                 "patch" => {
                     let description = format!("partially update {part_of}the specified {kind}");
-                    let body = Some(Body::Patch);
+                    let body = Some(OperationBody::Patch);
                     self.operation(
                         "patch",
                         id("patch"),
@@ -249,7 +256,9 @@ impl OperationBuilder<'_> {
                 }
                 "delete" => {
                     let description = format!("delete {} {kind}", article(kind));
-                    let body = Some(Body::Optional(format!("{META_V1_PACKAGE}.DeleteOptions")));
+                    let body = Some(OperationBody::Optional(format!(
+                        "{META_V1_PACKAGE}.DeleteOptions"
+                    )));
                     let answer = if self.returns_deleted_object {
                         answer()
                     } else {
@@ -305,7 +314,7 @@ impl OperationBuilder<'_> {
         }
         let (group_version, scope, kind) =
             (&self.group_version_id, self.scope(), self.resource.kind);
-        let event = || Response::Watchable(format!("{META_V1_PACKAGE}.WatchEvent"));
+        let event = || OperationResponse::Watchable(format!("{META_V1_PACKAGE}.WatchEvent"));
         let watch = |id: String, action, subject: &str| {
             let description = format!(
                 "watch {subject}. deprecated: use the 'watch' parameter with a list operation instead"
@@ -380,7 +389,7 @@ impl OperationBuilder<'_> {
                 description,
                 p::LOG,
                 None,
-                Response::Text,
+                OperationResponse::Text,
                 OK,
             )];
         } else {
@@ -403,7 +412,11 @@ impl OperationBuilder<'_> {
         paths.insert(path, item);
     }
 
-    fn connect_operations(&self, subresource: &Subresource, id_suffix: &str) -> Vec<Operation> {
+    fn connect_operations(
+        &self,
+        subresource: &Subresource,
+        id_suffix: &str,
+    ) -> Vec<OpenApiOperation> {
         let methods: &[&'static str] = match subresource.name {
             "proxy" => &["delete", "get", "head", "options", "patch", "post", "put"],
             _ => &["get", "post"],
@@ -430,7 +443,7 @@ impl OperationBuilder<'_> {
                 description,
                 &p::connect(subresource.kind),
                 None,
-                Response::Stream,
+                OperationResponse::Stream,
                 OK,
             );
             o.gvk = Some(GroupVersionKind::new(

@@ -5,7 +5,7 @@ use serde::Deserialize;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(super) struct Document {
+pub(super) struct AuthenticationDocument {
     pub(super) api_version: String,
     pub(super) kind: String,
     #[serde(default, deserialize_with = "null_is_default")]
