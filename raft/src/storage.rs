@@ -5,7 +5,7 @@
 //! applied before its local log row is written: if a crash loses the row and keeps the effects, the
 //! log resumes after the applied position. Only the log thread syncs.
 //!
-//! An [`StorageEngine`] stores the rows: [RocksDB](rocksdb), or a simulated disk. The database can be
+//! A [`StorageEngine`] stores the rows: [RocksDB](rocksdb), or a simulated disk. The database can be
 //! replaced as a whole: readers that have [pinned](Db::pin_current_database) the old one finish on it, and it closes
 //! after the last of them.
 

@@ -106,7 +106,7 @@ impl StreamUpstream {
     }
 }
 
-/// An HTTP connection to an [`StreamUpstream`].
+/// An HTTP connection to a [`StreamUpstream`].
 pub(crate) type UpstreamConnection = SendRequest<BoxBody<bytes::Bytes, BodyError>>;
 
 impl StreamProxy {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
+use kontiki_api::well_known::DEFAULT_STORAGE_CLASS_ANNOTATION;
 use kontiki_cli::token::{self, TokenSpec};
 use kontiki_join::bootstrap_object::{ApplyMode, BootstrapObject};
 use kontiki_join::kubeadm::{self, ClusterConfiguration};
@@ -85,7 +86,7 @@ fn local_storage_class() -> Value {
     json!({
         "apiVersion": "storage.k8s.io/v1",
         "kind": "StorageClass",
-        "metadata": {"name": local_volumes::BUILT_IN_CLASS_NAME, "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
+        "metadata": {"name": local_volumes::BUILT_IN_CLASS_NAME, "annotations": {DEFAULT_STORAGE_CLASS_ANNOTATION: "true"}},
         "provisioner": local_volumes::PROVISIONER,
         "reclaimPolicy": "Delete",
         "volumeBindingMode": "WaitForFirstConsumer",

@@ -220,7 +220,7 @@ pub struct PodState {
     pub forced_termination: Option<ForcedTermination>,
     /// The running operations.
     pub running_operations: BTreeSet<PodOperation>,
-    /// The last failure of an [`PodOperation::Pod`].
+    /// The last failure of a [`PodOperation::Pod`].
     pub pod_operation_failure: Option<OperationFailure>,
     /// Cancelled when the pod terminates, which aborts its image pulls.
     pub terminating: CancellationToken,

@@ -33,7 +33,7 @@ const TOPOLOGY_KEYS_MAX: usize = 64;
 /// The labels that identify the zone of a node.
 const ZONE_LABELS: [&str; 2] = [
     "topology.kubernetes.io/region",
-    "topology.kubernetes.io/zone",
+    kontiki_api::well_known::ZONE_LABEL,
 ];
 
 /// A node with its pods.

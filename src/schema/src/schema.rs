@@ -159,7 +159,7 @@ impl SchemaDefinition {
 impl fmt::Debug for SchemaDefinition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Definitions can refer to themselves.
-        f.debug_tuple("Definition").field(&self.name).finish()
+        f.debug_tuple("SchemaDefinition").field(&self.name).finish()
     }
 }
 

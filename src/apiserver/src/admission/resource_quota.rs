@@ -1,4 +1,4 @@
-//! The `ResourceQuotaAdmission` admission plugin: rejects writes that would exceed a quota, and updates the quota's `status.used` in the same
+//! The `ResourceQuota` admission plugin: rejects writes that would exceed a quota, and updates the quota's `status.used` in the same
 //! transaction as the write.
 
 use async_trait::async_trait;

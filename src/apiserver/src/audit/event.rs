@@ -1,4 +1,4 @@
-//! The events of the audit log (`audit.k8s.io/v1`, kind `AuditEvent`), and their encoding as lines of JSON. No I/O.
+//! The events of the audit log (`audit.k8s.io/v1`, kind `Event`), and their encoding as lines of JSON. No I/O.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -281,10 +281,10 @@ pub(super) fn validate_update(new: &Value, old: &Value, kind: &Kind) -> Vec<Erro
         }
     }
     // Upstream reports the errors above twice for the kinds whose labels and annotations it validates more than twice.
-    if kind.options.label_and_annotation_validations_per_update > 2 {
+    if kind.options.metadata_error_repeats > 2 {
         errors.extend(errors.clone());
     }
-    for _ in 0..kind.options.label_and_annotation_validations_per_update {
+    for _ in 0..kind.options.metadata_error_repeats {
         validate_common_fields(new, &meta, kind, &mut errors);
     }
     errors

@@ -1,4 +1,4 @@
-//! Tests of the ResourceClaim controller against the in-memory `FakeApi`. `start`, from `main.rs`, runs it with the volume controllers.
+//! Tests of the ResourceClaim controller against the in-memory `FakeApi`. It runs with the volume controllers.
 
 use super::*;
 

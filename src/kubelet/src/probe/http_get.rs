@@ -24,7 +24,7 @@ struct ProbeLocation<'a> {
 }
 
 impl<'a> ProbeLocation<'a> {
-    /// Resolves the `ProbeLocation` header of a redirect (RFC 3986, section 5.2). Returns `None` if it names another host.
+    /// Resolves the `Location` header of a redirect (RFC 3986, section 5.2). Returns `None` if it names another host.
     fn follow(&self, header: &str) -> Result<Option<ProbeLocation<'a>>, String> {
         let reference = header
             .split('#')

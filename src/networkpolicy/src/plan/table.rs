@@ -88,7 +88,7 @@ impl TableChanges {
     }
 }
 
-/// The part of the table that depends on policies. `elements.put` adds an element to a set with `Some(None)`, and removes it with `None`.
+/// The part of the table that depends on policies.
 #[derive(Debug, Default)]
 pub(crate) struct PolicyTable {
     pub(crate) family: IpFamily,

@@ -10,7 +10,7 @@ use super::{NftScript, NftablesConfig};
 
 pub(super) const TABLE: &str = "inet kontiki-metadata";
 
-/// Writes the rules, or only removes them if `metadata_access` allows pods to reach the metadata services. They are in the forward hook,
+/// Writes the rules, or only removes them if `allows_cloud_metadata` allows pods to reach the metadata services. They are in the forward hook,
 /// which packets of the node itself do not pass.
 pub(super) fn write(config: &NftablesConfig, out: &mut NftScript) {
     for verb in ["add", "delete"] {

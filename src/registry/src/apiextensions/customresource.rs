@@ -47,7 +47,8 @@ impl CustomResource {
             allow_unconditional_update: false,
             allow_unqualified_finalizers: true,
             deprecation_warning: warning.map(interned::text),
-            label_and_annotation_validations_per_update: 2,
+            // Like upstream, an update reports each invalid label or annotation this many times.
+            metadata_error_repeats: 2,
             ..KindOptions::default()
         };
         let (mut columns, mut cells) = (vec![NAME], Vec::new());

@@ -34,7 +34,8 @@ impl Strategy for ApiService {
         KindOptions {
             categories: &["api-extensions"],
             allow_unconditional_update: false,
-            label_and_annotation_validations_per_update: 4,
+            // Like upstream, an update reports each invalid label or annotation this many times.
+            metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }

@@ -27,7 +27,8 @@ static COLUMNS: [Column; 4] = [
 impl Strategy for ControllerRevision {
     fn options(&self) -> KindOptions {
         KindOptions {
-            label_and_annotation_validations_per_update: 5,
+            // Like upstream, an update reports each invalid label or annotation this many times.
+            metadata_error_repeats: 5,
             ..KindOptions::default()
         }
     }

@@ -61,7 +61,8 @@ impl Strategy for Job {
             categories: &["all"],
             has_generation: true,
             garbage_collection: GarbageCollectionPolicy::OrphanDependents,
-            label_and_annotation_validations_per_update: 4,
+            // Like upstream, an update reports each invalid label or annotation this many times.
+            metadata_error_repeats: 4,
             propagation_warning: Some(
                 "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove them or set propagationPolicy=Orphan to suppress this warning",
             ),

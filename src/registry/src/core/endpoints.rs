@@ -34,7 +34,8 @@ impl Strategy for Endpoints {
         KindOptions {
             short_names: &["ep"],
             allow_create_on_update: true,
-            label_and_annotation_validations_per_update: 4,
+            // Like upstream, an update reports each invalid label or annotation this many times.
+            metadata_error_repeats: 4,
             deprecation_warning: Some(
                 "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice",
             ),

@@ -89,7 +89,8 @@ impl Strategy for Event {
             short_names: &["ev"],
             allow_create_on_update: true,
             garbage_collection: GarbageCollectionPolicy::Unsupported,
-            label_and_annotation_validations_per_update: if self.is_events_group { 3 } else { 2 },
+            // Like upstream, an update reports each invalid label or annotation this many times.
+            metadata_error_repeats: if self.is_events_group { 3 } else { 2 },
             ..KindOptions::default()
         }
     }

@@ -30,7 +30,8 @@ impl Strategy for Namespace {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["ns"],
-            label_and_annotation_validations_per_update: 4,
+            // Like upstream, an update reports each invalid label or annotation this many times.
+            metadata_error_repeats: 4,
             has_spec_finalizers: true,
             ..KindOptions::default()
         }

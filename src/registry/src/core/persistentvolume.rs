@@ -102,7 +102,8 @@ impl Strategy for PersistentVolume {
         KindOptions {
             short_names: &["pv"],
             returns_deleted_object: true,
-            label_and_annotation_validations_per_update: 4,
+            // Like upstream, an update reports each invalid label or annotation this many times.
+            metadata_error_repeats: 4,
             unsupported: &[Unsupported::Field(
                 &["spec", "fc"],
                 VOLUME_NOT_MOUNTED_WARNING,

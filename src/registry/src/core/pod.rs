@@ -34,7 +34,8 @@ impl Strategy for Pod {
             categories: &["all"],
             has_generation: true,
             returns_deleted_object: true,
-            label_and_annotation_validations_per_update: 4,
+            // Like upstream, an update reports each invalid label or annotation this many times.
+            metadata_error_repeats: 4,
             unsupported: &[Unsupported::Field(
                 &["spec", "volumes", "*", "fc"],
                 VOLUME_NOT_MOUNTED_WARNING,

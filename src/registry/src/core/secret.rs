@@ -34,7 +34,8 @@ static COLUMNS: [Column; 4] = [
 impl Strategy for Secret {
     fn options(&self) -> KindOptions {
         KindOptions {
-            label_and_annotation_validations_per_update: 4,
+            // Like upstream, an update reports each invalid label or annotation this many times.
+            metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }

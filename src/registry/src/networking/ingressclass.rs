@@ -32,7 +32,8 @@ impl Strategy for IngressClass {
     fn options(&self) -> KindOptions {
         KindOptions {
             has_generation: true,
-            label_and_annotation_validations_per_update: 4,
+            // Like upstream, an update reports each invalid label or annotation this many times.
+            metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }

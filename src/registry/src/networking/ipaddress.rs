@@ -28,7 +28,8 @@ impl Strategy for IpAddress {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["ip"],
-            label_and_annotation_validations_per_update: 4,
+            // Like upstream, an update reports each invalid label or annotation this many times.
+            metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }

@@ -47,7 +47,8 @@ impl Strategy for PodDisruptionBudget {
             short_names: &["pdb"],
             has_generation: true,
             allow_unconditional_update: false,
-            label_and_annotation_validations_per_update: 2,
+            // Like upstream, an update reports each invalid label or annotation this many times.
+            metadata_error_repeats: 2,
             ..KindOptions::default()
         }
     }

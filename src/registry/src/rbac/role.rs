@@ -18,7 +18,8 @@ impl Strategy for Role {
     fn options(&self) -> KindOptions {
         KindOptions {
             allow_create_on_update: true,
-            label_and_annotation_validations_per_update: 4,
+            // Like upstream, an update reports each invalid label or annotation this many times.
+            metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }

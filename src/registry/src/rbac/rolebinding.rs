@@ -50,7 +50,8 @@ impl Strategy for RoleBinding {
     fn options(&self) -> KindOptions {
         KindOptions {
             allow_create_on_update: true,
-            label_and_annotation_validations_per_update: 4,
+            // Like upstream, an update reports each invalid label or annotation this many times.
+            metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }

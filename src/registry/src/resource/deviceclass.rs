@@ -20,7 +20,8 @@ impl Strategy for DeviceClass {
         KindOptions {
             has_generation: true,
             returns_deleted_object: true,
-            label_and_annotation_validations_per_update: 4,
+            // Like upstream, an update reports each invalid label or annotation this many times.
+            metadata_error_repeats: 4,
             // Validation compiles the CEL selectors, so the server keeps it from blocking other requests.
             has_costly_validation: true,
             ..KindOptions::default()

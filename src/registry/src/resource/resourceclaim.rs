@@ -33,7 +33,8 @@ impl Strategy for ResourceClaim {
     fn options(&self) -> KindOptions {
         KindOptions {
             returns_deleted_object: true,
-            label_and_annotation_validations_per_update: 4,
+            // Like upstream, an update reports each invalid label or annotation this many times.
+            metadata_error_repeats: 4,
             // Validation compiles CEL selectors, so it runs as CPU-bound work.
             has_costly_validation: true,
             ..KindOptions::default()

@@ -17,7 +17,8 @@ impl Strategy for ResourceClaimTemplate {
     fn options(&self) -> KindOptions {
         KindOptions {
             returns_deleted_object: true,
-            label_and_annotation_validations_per_update: 4,
+            // Like upstream, an update reports each invalid label or annotation this many times.
+            metadata_error_repeats: 4,
             // Validation can take long, so it runs in a way that does not block other requests.
             has_costly_validation: true,
             ..KindOptions::default()

@@ -18,7 +18,8 @@ impl Strategy for CsiStorageCapacity {
     fn options(&self) -> KindOptions {
         KindOptions {
             allow_unconditional_update: false,
-            label_and_annotation_validations_per_update: 4,
+            // Like upstream, an update reports each invalid label or annotation this many times.
+            metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }

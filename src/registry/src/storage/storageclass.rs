@@ -43,7 +43,8 @@ impl Strategy for StorageClass {
         KindOptions {
             short_names: &["sc"],
             returns_deleted_object: true,
-            label_and_annotation_validations_per_update: 4,
+            // Like upstream, an update reports each invalid label or annotation this many times.
+            metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }

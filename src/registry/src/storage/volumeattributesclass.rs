@@ -26,7 +26,8 @@ impl Strategy for VolumeAttributesClass {
         KindOptions {
             short_names: &["vac"],
             returns_deleted_object: true,
-            label_and_annotation_validations_per_update: 4,
+            // Like upstream, an update reports each invalid label or annotation this many times.
+            metadata_error_repeats: 4,
             ..KindOptions::default()
         }
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use kontiki_api::labels::Selector;
 use kontiki_api::taints::{NO_EXECUTE, NO_SCHEDULE, is_tolerated};
-use kontiki_api::well_known::HOSTNAME_LABEL;
+use kontiki_api::well_known::{HOSTNAME_LABEL, ZONE_LABEL};
 
 use super::Profile;
 use super::{NodeRejection, Plugin, PodDelta, SCORE_MAX, node_affinity};
@@ -22,8 +22,7 @@ use crate::node::SchedulerNode;
 use crate::pod::Pod;
 
 /// Upstream's default constraints: topology key and `maxSkew`.
-const DEFAULT_CONSTRAINTS: [(&str, i64); 2] =
-    [(HOSTNAME_LABEL, 3), ("topology.kubernetes.io/zone", 5)];
+const DEFAULT_CONSTRAINTS: [(&str, i64); 2] = [(HOSTNAME_LABEL, 3), (ZONE_LABEL, 5)];
 /// The controllers whose pods are spread by default.
 const SPREAD_CONTROLLERS: [(&str, &str); 3] = [
     ("v1", "ReplicationController"),

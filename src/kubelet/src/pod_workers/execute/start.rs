@@ -45,7 +45,7 @@ const START_RETRY: RetryDelay = RetryDelay {
 pub(super) const CONFIG_AGE_MAX: Duration = Duration::from_secs(1);
 const POST_START_HOOK_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The fields of [`crate::plan::Command::StartContainer`] that identify the new container. `attempt` is its `restartCount`, and `round`
+/// The fields of [`crate::plan::PodCommand::StartContainer`] that identify the new container. `attempt` is its `restartCount`, and `round`
 /// counts how often the restart rule `RestartAllContainers` has restarted the pod.
 pub(super) struct PlannedStart {
     pub(super) attempt: u32,
