@@ -82,16 +82,12 @@ pub trait ProxyBackend: Send + Sync + 'static {
     /// The kernel cannot be read.
     async fn rules_exist(&mut self) -> Result<bool, BackendError>;
 
-    /// Whether removed endpoints still have connections, so that [`ProxyBackend::drain`] has to be called.
-    fn is_draining(&self) -> bool {
-        false
-    }
+    /// Whether the kernel still has state for removed endpoints, so that [`ProxyBackend::drain`] has to be called.
+    fn is_draining(&self) -> bool;
 
-    /// Removes endpoints without connections.
+    /// Removes the state of removed endpoints that no connection needs any more. Calls have to be at least a second apart.
     ///
     /// # Errors
     /// The kernel refused. The next call has to be [`ProxyBackend::replace`].
-    async fn drain(&mut self) -> Result<(), BackendError> {
-        Ok(())
-    }
+    async fn drain(&mut self) -> Result<(), BackendError>;
 }

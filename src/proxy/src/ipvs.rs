@@ -265,7 +265,7 @@ impl ProxyBackend for IpvsBackend {
     }
 
     fn is_draining(&self) -> bool {
-        !self.draining_services.is_empty()
+        !self.draining_services.is_empty() || self.nftables.is_draining()
     }
 
     async fn drain(&mut self) -> Result<(), BackendError> {
@@ -273,7 +273,8 @@ impl ProxyBackend for IpvsBackend {
             .into_iter()
             .collect();
         let current = self.read(services.iter().map(|(key, _)| *key)).await?;
-        self.apply(services, &current).await
+        self.apply(services, &current).await?;
+        self.nftables.drain().await
     }
 }
 

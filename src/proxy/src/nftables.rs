@@ -109,8 +109,12 @@ pub struct NftablesBackend {
     endpoint_chains: BTreeMap<EndpointChain, usize>,
     /// The load balancer addresses that are assigned to the node.
     load_balancer_ips: BTreeSet<IpAddr>,
-    /// The number of frontends that use each local endpoint.
+    /// The addresses with hairpin masquerading, and the number of frontends that use each as a local endpoint. Unused addresses stay for a
+    /// whole interval between two drains: a packet that was translated to one may not have reached postrouting yet, and without masquerading
+    /// its connection would hang.
     local_endpoints: HashMap<IpAddr, usize>,
+    /// The local endpoints that have been unused since the last drain.
+    expiring_local_endpoints: BTreeSet<IpAddr>,
 }
 
 impl std::fmt::Debug for NftablesBackend {
@@ -128,6 +132,7 @@ impl NftablesBackend {
             endpoint_chains: BTreeMap::new(),
             load_balancer_ips: BTreeSet::new(),
             local_endpoints: HashMap::new(),
+            expiring_local_endpoints: BTreeSet::new(),
         }
     }
 
@@ -181,6 +186,7 @@ impl NftablesBackend {
         }
         for ip in local_endpoint_ips(route) {
             step(self.local_endpoints.entry(ip).or_default(), is_added);
+            self.expiring_local_endpoints.remove(&ip);
         }
     }
 
@@ -188,7 +194,6 @@ impl NftablesBackend {
     fn plan_update(&mut self, changes: &RouteChanges) -> TableUpdate {
         let mut update = TableUpdate::new(self.config.family());
         let existing: BTreeSet<EndpointChain> = self.endpoint_chains.keys().copied().collect();
-        let mut were_used: BTreeMap<IpAddr, bool> = BTreeMap::new();
         let (mut delete, mut add) = (BTreeSet::new(), BTreeSet::new());
         for (frontend, change) in changes {
             let mut old_and_new = [FrontendElements::default(), FrontendElements::default()];
@@ -197,10 +202,9 @@ impl NftablesBackend {
             let routes = [(&change.old, false), (&change.new, true)];
             for (i, (route, is_added)) in routes.into_iter().enumerate() {
                 let Some(route) = route else { continue };
-                for ip in local_endpoint_ips(route) {
-                    let is_used = self.local_endpoints.get(&ip).is_some_and(|n| *n > 0);
-                    were_used.entry(ip).or_insert(is_used);
-                }
+                let ips = local_endpoint_ips(route).into_iter();
+                let new_ips = ips.filter(|ip| !self.local_endpoints.contains_key(ip));
+                add.extend(new_ips.map(hairpin_element));
                 old_and_new[i] = elements::frontend_elements(&self.config, frontend, route);
                 affinity[i] = affinity::rules(&self.config, frontend, route);
                 self.update_reference_counts(&old_and_new[i], route, is_added);
@@ -211,17 +215,6 @@ impl NftablesBackend {
             let [old, new] = affinity;
             change_affinity(&old, &new, &mut update);
         }
-        for (ip, was_used) in were_used {
-            match (
-                was_used,
-                self.local_endpoints.get(&ip).is_some_and(|n| *n > 0),
-            ) {
-                (false, true) => drop(add.insert(hairpin_element(ip))),
-                (true, false) => drop(delete.insert(hairpin_element(ip))),
-                _ => {}
-            }
-        }
-        self.local_endpoints.retain(|_, n| *n > 0);
         (update.deleted_elements, update.added_elements) =
             (delete.into_iter().collect(), add.into_iter().collect());
         self.change_endpoint_chains(&existing, &mut update);
@@ -291,6 +284,7 @@ impl NftablesBackend {
 
         self.endpoint_chains.clear();
         self.local_endpoints.clear();
+        self.expiring_local_endpoints.clear();
         let mut all_elements = Vec::new();
         let mut affinity = AffinityRules::default();
         for (frontend, route) in plan.routes() {
@@ -490,6 +484,29 @@ impl ProxyBackend for NftablesBackend {
             .has_chain(self.config.nft_family(), TABLE_NAME, layout)
             .await;
         found.map_err(read_error)
+    }
+
+    fn is_draining(&self) -> bool {
+        self.local_endpoints.values().any(|n| *n == 0)
+    }
+
+    async fn drain(&mut self) -> Result<(), BackendError> {
+        let expired = std::mem::take(&mut self.expiring_local_endpoints);
+        self.local_endpoints.retain(|ip, _| !expired.contains(ip));
+        let unused = self.local_endpoints.iter().filter(|(_, n)| **n == 0);
+        self.expiring_local_endpoints = unused.map(|(ip, _)| *ip).collect();
+        if expired.is_empty() {
+            return Ok(());
+        }
+        let removed: Vec<Element> = expired.into_iter().map(hairpin_element).collect();
+        let result = self
+            .nft
+            .change_elements(self.config.family(), TABLE_NAME, &removed, &[])
+            .await;
+        result.map_err(|source| BackendError::Nft {
+            action: "remove hairpin masquerading",
+            source,
+        })
     }
 }
 

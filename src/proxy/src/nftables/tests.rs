@@ -144,6 +144,43 @@ fn without_unused_chains(mut table: FakeTable) -> FakeTable {
     table
 }
 
+#[tokio::test]
+async fn hairpin_masquerading_outlasts_its_endpoint_by_a_whole_drain_interval() {
+    let nft = Arc::new(FakeNft::default());
+    let mut backend = NftablesBackend::new(config(), nft.clone());
+    let mut plan = ProxyPlan::default();
+    let replaced = backend.replace(&plan, &BTreeSet::new()).await;
+    replaced.expect("works");
+    let mut set_endpoint = async |backend: &mut NftablesBackend, local: bool| {
+        let frontend = Frontend {
+            address: Some([10, 96, 0, 20].into()),
+            protocol: Protocol::Tcp,
+            port: 80,
+        };
+        let endpoint = PlannedEndpoint {
+            ip: [10, 244, u8::from(!local), 5].into(),
+            port: 80,
+            local,
+        };
+        let route = ServiceRoute::with_target(PacketTarget::Endpoints([endpoint].into()));
+        let routes = vec![(frontend, Arc::new(route))];
+        let mut changes = RouteChanges::new();
+        plan.set_routes(&Arc::default(), 0, routes, &mut changes);
+        backend.apply_changes(&changes).await.expect("works");
+    };
+    let is_masqueraded = || format!("{:?}", table(&nft)).contains("10.244.0.5 . 10.244.0.5");
+    // In the second round the endpoint returns while its address is expiring.
+    for _ in 0..2 {
+        set_endpoint(&mut backend, true).await;
+        assert!(is_masqueraded() && !backend.is_draining());
+        set_endpoint(&mut backend, false).await;
+        backend.drain().await.expect("works");
+        assert!(is_masqueraded() && backend.is_draining());
+    }
+    backend.drain().await.expect("works");
+    assert!(!is_masqueraded() && !backend.is_draining());
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
@@ -161,6 +198,9 @@ proptest! {
                 plan.set_routes(&service, 0, routes, &mut changes);
                 if let Err(e) = backend.apply_changes(&changes).await {
                     return Err(TestCaseError::fail(kontiki_base::error_chain(&e)));
+                }
+                while backend.is_draining() {
+                    backend.drain().await.expect("works");
                 }
                 prop_assert_eq!(without_unused_chains(table(&nft)), table_from_scratch(&plan).await);
             }
