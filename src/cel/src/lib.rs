@@ -52,6 +52,7 @@ pub use error::{CompileError, EvaluationError};
 pub use escape::escape_field_name;
 pub use opaque::Opaque;
 pub use program::{EvaluationOutcome, Program};
+pub use time::parse_duration_field;
 pub use types::{Declaration, ObjectField, ObjectType, Type};
 pub use value::{CelText, JsonValue, MapKey, Value};
 

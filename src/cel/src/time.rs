@@ -41,6 +41,9 @@ pub(crate) fn parse_duration(text: &str) -> Option<i64> {
         let (unit, after) = after.split_at(unit_end.unwrap_or(after.len()));
         let (_, nanos) = UNITS.iter().find(|(name, _)| *name == unit)?;
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        if whole.is_empty() && fraction.is_empty() {
+            return None;
+        }
         let whole: i64 = if whole.is_empty() {
             0
         } else {
@@ -71,39 +74,34 @@ const FIELD_UNITS: [(&[&str], &str, i64); 8] = [
     (&["w", "wk"], "week", 604_800_000_000_000),
 ];
 
-/// The nanoseconds of a field with the format `duration`: Go's syntax, or whole numbers with units, as in `7d` and `1 week 2 days`.
-pub(crate) fn parse_duration_field(text: &str) -> Option<i64> {
+/// The nanoseconds of a field with the format `duration` (upstream's `strfmt.ParseDuration`): Go's syntax, or whole numbers with units, as in
+/// `7d` and `1 week, 2 days`. `None` if the text is neither, or has more than 256 bytes. Durations of more than 292 years saturate.
+pub fn parse_duration_field(text: &str) -> Option<i64> {
     parse_duration(text).or_else(|| parse_numbers_with_units(text))
 }
 
-/// As upstream, this skips numbers with an unknown unit, but needs one known unit.
+/// As upstream, this skips everything but whole numbers with a known unit, and needs one of those.
 fn parse_numbers_with_units(text: &str) -> Option<i64> {
     if text.len() > DURATION_BYTES_MAX {
         return None;
     }
     let mut total: Option<i64> = None;
-    let mut rest = text.trim_ascii();
-    while !rest.is_empty() {
-        let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
-        let number: i64 = number.parse().ok()?;
+    let mut rest = text;
+    while let Some(start) = rest.find(|c: char| c.is_ascii_digit()) {
+        let after = rest[start..].trim_start_matches(|c: char| c.is_ascii_digit());
+        let number = &rest[start..rest.len() - after.len()];
         let after = after.trim_ascii_start();
         let unit_end = after.find(|c: char| !c.is_ascii_alphabetic() && c != 'µ');
         let (unit, after) = after.split_at(unit_end.unwrap_or(after.len()));
-        if unit.is_empty() {
-            return None;
-        }
         let unit = unit.to_ascii_lowercase();
         let known = FIELD_UNITS.iter().find(|(abbreviations, name, _)| {
             abbreviations.contains(&unit.as_str()) || unit.starts_with(*name)
         });
         if let Some((_, _, nanos)) = known {
-            total = Some(
-                number
-                    .checked_mul(*nanos)?
-                    .checked_add(total.unwrap_or(0))?,
-            );
+            let part = number.parse::<i64>().ok()?.saturating_mul(*nanos);
+            total = Some(part.saturating_add(total.unwrap_or(0)));
         }
-        rest = after.trim_ascii_start();
+        rest = after;
     }
     total
 }
@@ -155,12 +153,17 @@ mod tests {
             ("1.5h", "90m"),
             ("1d12h", "36h"),
             (" 1 Week 2 days", "216h"),
+            ("1 day, 2 hours", "26h"),
+            ("P1D", "24h"),
+            // Upstream, too, skips the digits before the point.
+            ("1.5d", "120h"),
         ] {
             assert_eq!(parse_duration_field(text), parse_duration(in_go), "{text}");
         }
-        for text in ["", "5", "1x", "d", "1.5d", "99999999999w"] {
+        for text in ["", "5", "1x", "d", ".s", "99999999999999999999w"] {
             assert_eq!(parse_duration_field(text), None, "{text}");
         }
+        assert_eq!(parse_duration_field("99999999999w"), Some(i64::MAX));
     }
 
     #[test]
@@ -173,6 +176,7 @@ mod tests {
             ("", None),
             ("5", None),
             ("1d", None),
+            ("s", None),
             ("99999999999h", None),
         ] {
             assert_eq!(parse_duration(text), nanos, "{text}");

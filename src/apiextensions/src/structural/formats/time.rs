@@ -48,52 +48,5 @@ pub(super) fn is_date_time(text: &str) -> bool {
 
 /// A duration of Go, or one like `3 weeks`: any text that contains a number with a unit.
 pub(super) fn is_duration(text: &str) -> bool {
-    is_go_duration(text) || contains_unit(text)
-}
-
-fn is_go_duration(text: &str) -> bool {
-    let mut rest = text.strip_prefix(['+', '-']).unwrap_or(text);
-    if rest == "0" {
-        return true;
-    }
-    if rest.is_empty() {
-        return false;
-    }
-    while !rest.is_empty() {
-        let unit = rest.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');
-        let number = &rest[..rest.len() - unit.len()];
-        if number.matches('.').count() > 1 || !number.bytes().any(|b| b.is_ascii_digit()) {
-            return false;
-        }
-        let units = ["ns", "us", "µs", "μs", "ms", "s", "m", "h"];
-        let Some(after_unit) = units.iter().find_map(|u| unit.strip_prefix(u)) else {
-            return false;
-        };
-        rest = after_unit;
-    }
-    true
-}
-
-fn contains_unit(text: &str) -> bool {
-    /// Short unit names must match exactly; long names may be followed by other letters.
-    const SHORT: [&str; 12] = [
-        "ns", "us", "µs", "ms", "s", "m", "h", "hr", "d", "w", "wk", "",
-    ];
-    const LONG: [&str; 8] = [
-        "nano", "micro", "milli", "sec", "min", "hour", "day", "week",
-    ];
-    let is_unit_letter = |c: char| c.is_ascii_alphabetic() || c == 'µ';
-    let mut rest = text;
-    while let Some(at) = rest.find(|c: char| c.is_ascii_digit()) {
-        let after = rest[at..].trim_start_matches(|c: char| c.is_ascii_digit());
-        let word = after.trim_start_matches(|c: char| c.is_ascii_whitespace());
-        let end = word.find(|c| !is_unit_letter(c)).unwrap_or(word.len());
-        let unit = word[..end].to_lowercase();
-        let is_unit = SHORT.contains(&unit.as_str()) || LONG.iter().any(|l| unit.starts_with(l));
-        if !unit.is_empty() && is_unit {
-            return true;
-        }
-        rest = after;
-    }
-    false
+    kontiki_cel::parse_duration_field(text).is_some()
 }
