@@ -183,7 +183,7 @@ mod tests {
             .position(|w| w == b"system:nodes")
             .expect("its group");
         block.contents[at] = b'S';
-        let text = pem(&block.contents);
+        let text = crate::pem::encode_pem(PEM_LABEL, &block.contents);
         assert!(Pkcs10Request::from_pem(text.as_bytes()).is_err());
     }
 
@@ -195,11 +195,5 @@ mod tests {
         for bad in [String::new(), good.clone() + ca.key_pem(), request_pem()] {
             assert!(check_certificates(bad.as_bytes()).is_err(), "{bad}");
         }
-    }
-
-    fn pem(der: &[u8]) -> String {
-        use base64::Engine;
-        let body = base64::engine::general_purpose::STANDARD.encode(der);
-        format!("-----BEGIN {PEM_LABEL}-----\n{body}\n-----END {PEM_LABEL}-----\n")
     }
 }
