@@ -43,7 +43,6 @@ fn endpoint_differs(old: &Pod, new: &Pod) -> bool {
         || old.node_name != new.node_name
         || old.metadata.is_deleting() != new.metadata.is_deleting()
         || old.metadata.labels != new.metadata.labels
-        || old.metadata.uid != new.metadata.uid
 }
 
 /// Whether a Service has a selector, and it matches the pod.

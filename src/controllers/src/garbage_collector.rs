@@ -158,16 +158,10 @@ fn feed_graph(
     let (g, q) = (graph.clone(), queue.clone());
     informer.add_event_handler(move |e| {
         let mut graph = g.lock();
-        let mut affected = Vec::new();
-        if let InformerEvent::Updated { old, new } = e
-            && old.metadata.uid != new.metadata.uid
-        {
-            affected.extend(graph.remove(&old.metadata.uid));
-        }
-        affected.extend(match e {
+        let affected = match e {
             InformerEvent::Deleted(v) => graph.remove(&v.metadata.uid),
             e => graph.upsert(object_node(resource, &e.object().metadata)),
-        });
+        };
         drop(graph);
         affected.into_iter().for_each(|uid| q.add(uid));
     });

@@ -67,7 +67,7 @@ pub fn start(context: &ControllerContext, cluster_cidr: DualStack<IpNet>) {
 fn needs_reconcile(event: &InformerEvent<NodeView>, cluster_cidr: DualStack<IpNet>) -> bool {
     match event {
         InformerEvent::Added(node) => needs_range(node, cluster_cidr),
-        InformerEvent::Updated { old, new } => old.metadata.uid != new.metadata.uid,
+        InformerEvent::Updated { .. } => false,
         InformerEvent::Deleted(_) => true,
     }
 }

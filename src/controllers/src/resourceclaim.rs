@@ -106,13 +106,6 @@ pub fn start(context: &ControllerContext) {
             }
         };
         let pod = e.object();
-        // An update can replace a deleted pod with a new pod of the same name, without a deletion event.
-        if let InformerEvent::Updated { old, .. } = e
-            && !old.resource_claims.is_empty()
-            && old.metadata.uid != pod.metadata.uid
-        {
-            enqueue_claims_of(old);
-        }
         if pod.resource_claims.is_empty() {
             return;
         }

@@ -72,9 +72,7 @@ pub fn start(context: &ControllerContext) {
     pods.add_event_handler(move |e| {
         let changed = match e {
             InformerEvent::Added(_) => false,
-            InformerEvent::Updated { old, new } => {
-                old.quota_usage_hash != new.quota_usage_hash || old.metadata.uid != new.metadata.uid
-            }
+            InformerEvent::Updated { old, new } => old.quota_usage_hash != new.quota_usage_hash,
             InformerEvent::Deleted(_) => true,
         };
         if changed {

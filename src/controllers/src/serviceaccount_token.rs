@@ -118,9 +118,7 @@ pub fn start(context: &ControllerContext, ca_pem: &str, sign: TokenSigner) {
     secrets.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
     let (q, s) = (queue.clone(), secrets.clone());
     accounts.add_event_handler(move |e| {
-        let is_recreated =
-            matches!(e, InformerEvent::Updated { old, new } if old.metadata.uid != new.metadata.uid);
-        if is_recreated || matches!(e, InformerEvent::Deleted(_)) {
+        if matches!(e, InformerEvent::Deleted(_)) {
             let m = &e.object().metadata;
             let all = s.in_namespace(&m.namespace);
             for secret in all.iter().filter(|s| s.account_name() == m.name) {

@@ -205,7 +205,6 @@ impl PlanUpdater {
         track_changes(&roots.ingresses, changes, |e| {
             let is_same = |old: &IngressView, new: &IngressView| {
                 (&old.spec, &old.metadata.annotations) == (&new.spec, &new.metadata.annotations)
-                    && old.metadata.uid == new.metadata.uid
             };
             let is_unchanged =
                 matches!(e, InformerEvent::Updated { old, new } if is_same(old, new));

@@ -260,12 +260,6 @@ impl PodWorkers {
 
     fn on_pod_event(&self, event: &InformerEvent<Pod>) {
         let pod = event.object();
-        // A new pod of the same name can replace a deleted pod without a deletion event in between.
-        if let InformerEvent::Updated { old, .. } = event
-            && old.metadata.uid != pod.metadata.uid
-        {
-            self.on_pod_deleted(old);
-        }
         if let InformerEvent::Deleted(p) = event {
             return self.on_pod_deleted(p);
         }

@@ -30,6 +30,8 @@ type FakeObjectKey = (&'static str, &'static str, String, String);
 type Reactor = Box<dyn Fn(&Request) -> Option<CallError> + Send>;
 /// Decides whether a list fails.
 type ListReactor = Box<dyn Fn(&Resource, &ListParams) -> Option<CallError> + Send>;
+/// Decides whether a watch fails.
+type WatchReactor = Box<dyn Fn(&WatchParams) -> Option<CallError> + Send>;
 
 struct FakeObjectChange {
     revision: u64,
@@ -49,6 +51,7 @@ struct FakeState {
     requests: Vec<Request>,
     reactor: Option<Reactor>,
     list_reactor: Option<ListReactor>,
+    watch_reactor: Option<WatchReactor>,
     /// Versions that are no longer served.
     unserved: Vec<&'static Resource>,
     /// The delay before each call takes effect.
@@ -91,6 +94,7 @@ impl FakeApi {
             requests: Vec::new(),
             reactor: None,
             list_reactor: None,
+            watch_reactor: None,
             unserved: Vec::new(),
             latency: Duration::ZERO,
         };
@@ -118,6 +122,14 @@ impl FakeApi {
         reactor: impl Fn(&Resource, &ListParams) -> Option<CallError> + Send + 'static,
     ) {
         self.state.lock().list_reactor = Some(Box::new(reactor));
+    }
+
+    /// Calls `reactor` before each watch. If it returns an error, the watch fails with it.
+    pub fn fail_watch_when(
+        &self,
+        reactor: impl Fn(&WatchParams) -> Option<CallError> + Send + 'static,
+    ) {
+        self.state.lock().watch_reactor = Some(Box::new(reactor));
     }
 
     /// Delays each call, so that the calls of concurrent workers overlap.
@@ -547,7 +559,13 @@ impl Api for FakeApi {
         resource: &'static Resource,
         params: WatchParams,
     ) -> Result<WatchStream, CallError> {
-        self.state.lock().check_served(resource)?;
+        {
+            let state = self.state.lock();
+            state.check_served(resource)?;
+            if let Some(error) = state.watch_reactor.as_ref().and_then(|r| r(&params)) {
+                return Err(error);
+            }
+        }
         let filter = FakeSelectors::new(
             &params.namespace,
             &params.label_selector,

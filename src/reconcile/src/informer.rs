@@ -40,7 +40,8 @@ pub struct Selection {
 pub enum InformerEvent<V> {
     /// The object was added.
     Added(Arc<V>),
-    /// The object was changed.
+    /// The object was changed. Both states have the same uid: unlike client-go, the informer delivers `Deleted` and `Added` if a relist or
+    /// a write shows another object of the same name.
     Updated {
         /// The previous state.
         old: Arc<V>,
@@ -362,10 +363,16 @@ impl<V: View> Informer<V> {
             self.reindex(&key, old.as_deref(), Some(&new));
             old
         };
-        self.notify_handlers(&match old {
-            Some(old) => InformerEvent::Updated { old, new },
-            None => InformerEvent::Added(new),
-        });
+        match old {
+            Some(old) if old.metadata().uid == new.metadata().uid => {
+                self.notify_handlers(&InformerEvent::Updated { old, new });
+            }
+            Some(old) => {
+                self.notify_handlers(&InformerEvent::Deleted(old));
+                self.notify_handlers(&InformerEvent::Added(new));
+            }
+            None => self.notify_handlers(&InformerEvent::Added(new)),
+        }
     }
 
     /// Removes an object, as a watch event does.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use kontiki_api::{Reason, Resource};
+use kontiki_api::{ApiError, Reason, Resource};
 use kontiki_base::{Backoff, Tasks, error_chain};
 
 use super::{Informer, Selection, View};
@@ -20,6 +20,8 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 const LIST_PAGE_OBJECTS: usize = 500;
 /// A watch that ends earlier than this without an event counts as a failure.
 const WATCH_TIME_MIN: Duration = Duration::from_secs(1);
+/// After this many refusals in a row, a watch is given up for a list, because the revision may be the reason.
+const WATCH_REFUSALS_MAX: u32 = 5;
 /// How often a resource that the server does not serve is requested again.
 const ABSENT_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -57,6 +59,7 @@ impl<V: View> Informer<V> {
     ) {
         let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
         let mut revision = String::new();
+        let mut refusals = 0;
         loop {
             let (started, previous) = (tokio::time::Instant::now(), revision.clone());
             let result = if revision.is_empty() {
@@ -66,6 +69,8 @@ impl<V: View> Informer<V> {
             } else {
                 self.watch(api, resource, selection, &mut revision).await
             };
+            let is_refused = previous == revision && result.as_ref().is_err_and(is_lasting_refusal);
+            refusals = if is_refused { refusals + 1 } else { 0 };
             match result {
                 // A server that is shutting down ends watches at once. The backoff prevents a busy loop.
                 Ok(()) if previous == revision && started.elapsed() < WATCH_TIME_MIN => {
@@ -76,7 +81,7 @@ impl<V: View> Informer<V> {
                     let expired = e
                         .api_error()
                         .is_some_and(|e| matches!(e.reason(), Reason::Expired | Reason::Gone));
-                    if expired {
+                    if expired || refusals >= WATCH_REFUSALS_MAX {
                         revision.clear();
                     }
                     tracing::debug!(
@@ -210,4 +215,10 @@ impl<V: View> Informer<V> {
         }
         Ok(())
     }
+}
+
+/// Whether the server has refused a call for another reason than overload or a missing leader, both of which a list would make worse.
+fn is_lasting_refusal(error: &CallError) -> bool {
+    let reason = error.api_error().map(ApiError::reason);
+    reason.is_some_and(|r| !matches!(r, Reason::TooManyRequests | Reason::ServiceUnavailable))
 }

@@ -34,6 +34,14 @@ fn thing(ns: &str, name: &str, app: &str) -> Thing {
     }
 }
 
+fn event_kind(event: &InformerEvent<Thing>) -> &'static str {
+    match event {
+        InformerEvent::Added(_) => "added",
+        InformerEvent::Updated { .. } => "updated",
+        InformerEvent::Deleted(_) => "deleted",
+    }
+}
+
 #[test]
 fn handlers_and_indexes_follow_every_change() {
     let informer = Informer::<Thing>::default();
@@ -42,12 +50,7 @@ fn handlers_and_indexes_follow_every_change() {
     let observed = Arc::new(Mutex::new(Vec::new()));
     let log = observed.clone();
     informer.add_event_handler(move |e| {
-        let kind = match e {
-            InformerEvent::Added(_) => "added",
-            InformerEvent::Updated { .. } => "updated",
-            InformerEvent::Deleted(_) => "deleted",
-        };
-        log.lock().push((kind, e.object().metadata.key()));
+        log.lock().push((event_kind(e), e.object().metadata.key()));
     });
     informer.insert(thing("a", "x", "2"));
     informer.insert(thing("b", "y", "2"));
@@ -64,6 +67,26 @@ fn handlers_and_indexes_follow_every_change() {
         ("deleted", "b/y"),
     ];
     assert_eq!(*observed.lock(), want.map(|(k, n)| (k, n.to_owned())));
+}
+
+#[test]
+fn another_object_of_the_same_name_is_a_deletion_and_an_addition() {
+    let informer = Informer::<Thing>::default();
+    let observed = Arc::new(Mutex::new(Vec::new()));
+    let log = observed.clone();
+    informer.add_event_handler(move |e| {
+        let uid = &e.object().metadata.uid;
+        log.lock().push(format!("{} {uid}", event_kind(e)));
+    });
+    for uid in ["1", "2", "2"] {
+        let mut object = thing("a", "x", "1");
+        object.metadata.uid = uid.into();
+        informer.insert(object);
+    }
+    assert_eq!(
+        *observed.lock(),
+        ["added 1", "deleted 1", "added 2", "updated 2"]
+    );
 }
 
 fn with_revision(mut t: Thing, revision: u64) -> Thing {
@@ -138,6 +161,22 @@ async fn an_informer_follows_the_api_and_survives_compaction() {
     .await
     .expect("the cache catches up");
     tasks.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn lasting_refusals_of_a_watch_cause_a_relist_unless_the_server_is_overloaded() {
+    use kontiki_api::{ApiError, Reason};
+    for (reason, objects) in [(Reason::Timeout, 1), (Reason::TooManyRequests, 0)] {
+        let (fake, tasks) = (crate::fake::FakeApi::default(), Tasks::default());
+        let r = kontiki_api::catalogue::known::configmaps();
+        fake.fail_watch_when(move |_| Some(crate::CallError::Refused(ApiError::new(reason, "no"))));
+        let informer = Informer::<Thing>::start(&tasks, &fake.api(), r, Selection::default());
+        informer.wait_for_sync().await;
+        fake.put(r, json!({"metadata": {"namespace": "a", "name": "x"}}));
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        assert_eq!(informer.len(), objects, "{reason:?}");
+        tasks.stop().await;
+    }
 }
 
 #[tokio::test]

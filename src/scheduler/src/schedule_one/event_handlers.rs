@@ -113,14 +113,6 @@ impl SchedulingLoop {
     }
 
     fn on_pod_event(&self, event: &InformerEvent<Pod>) {
-        if let InformerEvent::Updated { old, new } = event
-            && old.metadata.uid != new.metadata.uid
-        {
-            // The watch has skipped a deletion: this is another pod with the same name.
-            self.on_pod_event(&InformerEvent::Deleted(old.clone()));
-            self.on_pod_event(&InformerEvent::Added(new.clone()));
-            return;
-        }
         let (pod, now) = (event.object(), Instant::now());
         let uid = &pod.metadata.uid;
         let mut guard = self.state.lock();
