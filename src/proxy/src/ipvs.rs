@@ -206,6 +206,10 @@ impl ProxyBackend for IpvsBackend {
         plan: &ProxyPlan,
         load_balancer_ips: &BTreeSet<IpAddr>,
     ) -> Result<(), BackendError> {
+        // Hairpin masquerading is added before the table is replaced, which fails if another program has removed the table.
+        if !self.nftables.rules_exist().await? {
+            self.nftables.prepare().await?;
+        }
         let virtual_services = self.ipvs.services_with_destinations().await;
         let virtual_services = virtual_services.map_err(ipvs_error("read the services of IPVS"))?;
         let cluster_services = virtual_services

@@ -283,7 +283,7 @@ impl NftablesBackend {
         }
 
         self.endpoint_chains.clear();
-        self.local_endpoints.clear();
+        self.local_endpoints.values_mut().for_each(|n| *n = 0);
         self.expiring_local_endpoints.clear();
         let mut all_elements = Vec::new();
         let mut affinity = AffinityRules::default();

@@ -4,11 +4,14 @@
 
 use ipvs_rs::fake::Kernel;
 use ipvs_rs::{IpvsDestination, VirtualService};
-use kontiki_host::{FakeNft, FakeSysctls};
+use kontiki_host::{FakeNft, FakeSysctls, Nft};
 
 use super::*;
 use crate::nftables::NftablesConfig;
 use crate::plan::{Frontend, PacketTarget, PlannedEndpoint, Protocol, ServiceName};
+
+/// The pod range of the node under test.
+const LOCAL_POD_PREFIX: [u8; 3] = [10, 244, 200];
 
 fn service_cidr() -> IpNet {
     "10.96.0.0/12".parse().expect("valid")
@@ -49,7 +52,7 @@ fn set_service(
     let endpoint = |ip: &[u8; 4]| PlannedEndpoint {
         ip: (*ip).into(),
         port: 8080,
-        local: false,
+        local: ip.starts_with(&LOCAL_POD_PREFIX),
     };
     let route = ServiceRoute {
         service: service.clone(),
@@ -164,4 +167,18 @@ async fn a_changed_endpoint_is_a_single_message() {
     let changes = set_service(&mut plan, "a", [10, 96, 0, 20], &all[1..]);
     backend.apply_changes(&changes).await.expect("works");
     assert_eq!(kernel.change_count() - before, 1);
+}
+
+#[tokio::test]
+async fn a_new_local_endpoint_does_not_prevent_the_repair_of_a_removed_table() {
+    let (kernel, nft) = (Kernel::default(), Arc::new(FakeNft::default()));
+    let mut backend = backend(&kernel, &nft).await;
+    let removed = nft.run("delete table ip kontiki-proxy").await;
+    removed.expect("the table is deleted, as by another program");
+    let mut plan = ProxyPlan::default();
+    let changes = set_service(&mut plan, "a", [10, 96, 0, 20], &[[10, 244, 200, 1]]);
+    assert!(backend.apply_changes(&changes).await.is_err());
+    let repaired = backend.replace(&plan, &BTreeSet::new()).await;
+    repaired.expect("works");
+    assert_eq!(virtual_services(&kernel).await.len(), 1);
 }
