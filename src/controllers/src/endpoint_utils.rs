@@ -51,7 +51,7 @@ pub(crate) fn selects(service: &Service, pod: &Pod) -> bool {
     !selector.is_empty() && selector.iter().all(|(k, v)| labels.get(k) == Some(v))
 }
 
-/// Whether the controllers write endpoints for a Service: it has a selector and is not an `ExternalName`.
+/// Whether the controllers write endpoints for a Service: it has a selector, is not an `ExternalName` and is not being deleted.
 pub(crate) fn has_managed_endpoints(service: &Service) -> bool {
     !service.spec.selector.is_empty()
         && service.spec.kind != "ExternalName"

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, ControllerKey, key_of};
-use crate::controller_utils::{Owner, ReconcileThrottle};
+use crate::controller_utils::{Owner, ReconcileThrottle, add_node_indexer, pods_on_node};
 use crate::endpoint_utils::{
     enqueue_services_of_pods, enqueue_services_selecting, has_managed_endpoints, selects,
     should_pod_be_in_endpoints,
@@ -57,12 +57,15 @@ pub fn start(context: &ControllerContext) {
     slices.add_slice_change_handler(move |key| q.add(key));
     enqueue_services_of_pods(&queue, &services, &pods);
     // The zone of an endpoint is the zone of its node.
+    add_node_indexer(&pods);
     let (q, p, s) = (queue.clone(), pods.clone(), services.clone());
     nodes.add_event_handler(move |e| {
-        if let InformerEvent::Updated { old, new } = e
-            && node_zone(old) != node_zone(new)
-        {
-            for pod in p.list().iter().filter(|p| p.node_name == new.metadata.name) {
+        let has_zone_changed = match e {
+            InformerEvent::Updated { old, new } => node_zone(old) != node_zone(new),
+            InformerEvent::Added(node) | InformerEvent::Deleted(node) => node_zone(node).is_some(),
+        };
+        if has_zone_changed {
+            for pod in &pods_on_node(&p, &e.object().metadata.name) {
                 enqueue_services_selecting(&q, &s, pod);
             }
         }

@@ -52,8 +52,7 @@ pub fn start(context: &ControllerContext) {
     nodes.add_event_handler(move |e| {
         let taints_changed = match e {
             InformerEvent::Updated { old, new } => old.spec.taints != new.spec.taints,
-            InformerEvent::Added(n) => !n.spec.taints.is_empty(),
-            InformerEvent::Deleted(_) => false,
+            InformerEvent::Added(n) | InformerEvent::Deleted(n) => !n.spec.taints.is_empty(),
         };
         if taints_changed {
             for pod in pods_on_node(&p, &e.object().metadata.name) {

@@ -136,3 +136,23 @@ async fn topology_hints_follow_the_nodes_and_the_annotation() {
     .await;
     tasks.stop().await;
 }
+
+#[tokio::test]
+async fn endpoints_get_the_zone_of_a_node_that_registers_again() {
+    let fake = FakeApi::default();
+    let service = json!({"metadata": {"namespace": "ns", "name": "svc"}, "spec": {"selector": {"app": "x"}, "ports": [{"port": 80}]}});
+    fake.put(known::services(), service);
+    fake.put(known::pods(), pod("a", "10.1.0.1", true));
+    let tasks = start_controllers(&fake, &["endpointslice"], ControllersConfig::default());
+    for zone in ["a", "b"] {
+        let node =
+            json!({"metadata": {"name": "n", "labels": {"topology.kubernetes.io/zone": zone}}});
+        fake.put(known::nodes(), node);
+        let is_in_zone =
+            move |slices: &[Value]| slices.iter().any(|s| s["endpoints"][0]["zone"] == zone);
+        fake.wait_for(known::endpointslices(), "the node's zone", is_in_zone)
+            .await;
+        fake.remove(known::nodes(), "", "n");
+    }
+    tasks.stop().await;
+}

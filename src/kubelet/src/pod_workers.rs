@@ -244,12 +244,6 @@ impl PodWorkers {
 
     /// Handles an event for a pod that is assigned to the node. Mirror pods are not run; they only represent static pods.
     fn on_assigned_pod_event(&self, event: &InformerEvent<Pod>) {
-        if let InformerEvent::Updated { old, new } = event
-            && old.is_mirror() != new.is_mirror()
-        {
-            self.on_assigned_pod_event(&InformerEvent::Deleted(old.clone()));
-            return self.on_assigned_pod_event(&InformerEvent::Added(new.clone()));
-        }
         let pod = event.object();
         if pod.is_mirror() {
             self.inner.mirror_pod_queue.add(key_of(&pod.metadata));

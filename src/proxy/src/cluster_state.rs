@@ -137,13 +137,12 @@ fn on_node_event(
             n.is_excluded_from_load_balancers(),
         )
     };
-    let before = match event {
-        // Without a Node there was no zone and no exclusion.
-        InformerEvent::Added(_) => (None, false),
-        InformerEvent::Updated { old, .. } => topology(old),
-        InformerEvent::Deleted(_) => return,
+    let has_changed = match event {
+        // Without a Node there is no zone and no exclusion.
+        InformerEvent::Added(_) | InformerEvent::Deleted(_) => topology(node) != (None, false),
+        InformerEvent::Updated { old, .. } => topology(old) != topology(node),
     };
-    if before != topology(node) {
+    if has_changed {
         for service in services.list() {
             recorder.record(ServiceName::of(&service.metadata), None);
         }

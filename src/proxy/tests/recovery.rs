@@ -116,3 +116,32 @@ async fn a_health_check_port_in_use_is_opened_later() {
     tasks.stop().await;
     assert_eq!(tasks.failure(), None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_registers_again_does_not_keep_its_zone() {
+    let (host, fakes) = HostNetwork::fake();
+    let (api, tasks, metrics) = (FakeApi::default(), Tasks::default(), Metrics::default());
+    let labels = json!({"topology.kubernetes.io/zone": "a"});
+    api.put(
+        known::nodes(),
+        json!({"metadata": {"name": "n1", "labels": labels}}),
+    );
+    put_service(&api, "s", "198.51.100.1");
+    let endpoint = |ip: &str, zone: &str| json!({"addresses": [ip], "conditions": {"ready": true}, "hints": {"forZones": [{"name": zone}]}});
+    api.put(
+        known::endpointslices(),
+        json!({"metadata": {"name": "s", "namespace": "default", "labels": {"kubernetes.io/service-name": "s"}},
+        "addressType": "IPv4", "ports": [{"name": "", "protocol": "TCP", "port": 80}],
+        "endpoints": [endpoint("10.244.1.1", "a"), endpoint("10.244.2.1", "b")]}),
+    );
+    let proxy = Proxy::start(config(), &api.api(), &host, &tasks, &metrics)
+        .await
+        .expect("it starts");
+    let is_used = |ip: &str| format!("{:?}", fakes.nft.table("ip", "kontiki-proxy")).contains(ip);
+    proxy.synced().await;
+    assert!(is_used("10.244.1.1") && !is_used("10.244.2.1"));
+    api.remove(known::nodes(), "", "n1");
+    api.put(known::nodes(), json!({"metadata": {"name": "n1"}}));
+    wait_until(|| is_used("10.244.2.1")).await;
+    tasks.stop().await;
+}
