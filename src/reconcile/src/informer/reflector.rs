@@ -76,6 +76,8 @@ impl<V: View> Informer<V> {
                 Ok(()) if previous == revision && started.elapsed() < WATCH_TIME_MIN => {
                     tokio::time::sleep(backoff.next_delay()).await;
                 }
+                // Only a watch resets the backoff, or an informer whose watches are refused would list at the highest rate.
+                Ok(()) if previous.is_empty() => {}
                 Ok(()) => backoff.reset(),
                 Err(e) => {
                     let expired = e

@@ -170,11 +170,18 @@ async fn lasting_refusals_of_a_watch_cause_a_relist_unless_the_server_is_overloa
         let (fake, tasks) = (crate::fake::FakeApi::default(), Tasks::default());
         let r = kontiki_api::catalogue::known::configmaps();
         fake.fail_watch_when(move |_| Some(crate::CallError::Refused(ApiError::new(reason, "no"))));
+        let lists = Arc::new(Mutex::new(0));
+        let counter = lists.clone();
+        fake.fail_list_when(move |_, _| {
+            *counter.lock() += 1;
+            None
+        });
         let informer = Informer::<Thing>::start(&tasks, &fake.api(), r, Selection::default());
         informer.wait_for_sync().await;
         fake.put(r, json!({"metadata": {"namespace": "a", "name": "x"}}));
         tokio::time::sleep(Duration::from_secs(60)).await;
         assert_eq!(informer.len(), objects, "{reason:?}");
+        assert!(*lists.lock() < 10, "the lists back off");
         tasks.stop().await;
     }
 }
