@@ -66,10 +66,10 @@ impl Converter {
         kind: &Kind,
         mut entries: Vec<Arc<Entry>>,
     ) -> Result<Vec<Arc<Entry>>, ApiError> {
-        let Some((custom, form)) = kind.custom_resource_and_form() else {
+        let Some((custom, converter)) = kind.custom_resource_and_converter() else {
             return Ok(entries);
         };
-        let id = form.form_id(kind.resource.version);
+        let id = converter.form_id(kind.resource.version);
         if entries.iter().all(|e| e.has_form(id)) {
             return Ok(entries);
         }
@@ -92,7 +92,7 @@ impl Converter {
                 if !self.memory_budget.has_room_to_convert() {
                     return Err(memory_limit_error(kind));
                 }
-                let converted = self.convert_batch(&mut entries, rest, id, (custom, form));
+                let converted = self.convert_batch(&mut entries, rest, id, (custom, converter));
                 rest = &rest[converted.await?..];
                 if !rest.is_empty() {
                     // Lets other tasks run between batches, and lets a cancelled request stop here.
@@ -131,7 +131,7 @@ impl Converter {
         entries: &mut [Arc<Entry>],
         rest: &[usize],
         id: FormId,
-        (custom, form): (&CustomResource, &CrdConverter),
+        (custom, converter): (&CustomResource, &CrdConverter),
     ) -> Result<usize, ApiError> {
         let (mut objects, defaults): (Vec<Value>, Vec<_>) = run_cpu_bound(|| {
             let mut bytes = 0;
@@ -147,7 +147,7 @@ impl Converter {
             });
             decode.unzip()
         });
-        self.change_version(form, custom, custom.version(), &mut objects)
+        self.change_version(converter, custom, custom.version(), &mut objects)
             .await?;
         let converted = objects.len();
         run_cpu_bound(|| {
@@ -171,15 +171,15 @@ impl Converter {
         kind: &Kind,
         object: &'a Value,
     ) -> Result<Cow<'a, Value>, ApiError> {
-        let Some((custom, form)) = kind
-            .custom_resource_and_form()
+        let Some((custom, converter)) = kind
+            .custom_resource_and_converter()
             .filter(|_| !kind.is_storage_version())
         else {
             return Ok(Cow::Borrowed(object));
         };
         let storage = custom.definition().storage_version();
         let mut objects = [object.clone()];
-        self.change_version(form, custom, storage, &mut objects)
+        self.change_version(converter, custom, storage, &mut objects)
             .await?;
         let [mut object] = objects;
         storage.schema.apply_defaults(&mut object);
@@ -188,10 +188,10 @@ impl Converter {
 
     /// Decodes an object without waiting. If it needs a webhook and no request has converted it yet, it keeps its stored version.
     pub(crate) fn decode_without_webhook(&self, kind: &Kind, entry: &Arc<Entry>) -> Value {
-        let Some((custom, form)) = kind.custom_resource_and_form() else {
+        let Some((custom, converter)) = kind.custom_resource_and_converter() else {
             return entry.decode();
         };
-        let id = form.form_id(kind.resource.version);
+        let id = converter.form_id(kind.resource.version);
         if let Some(entry) = entry.cached_form(id) {
             return entry.decode();
         }
@@ -208,9 +208,9 @@ impl Converter {
 
     /// [`Converter::convert_to_served_version`] for code that cannot wait; `None` if only a webhook can convert the object.
     pub(crate) fn convert_without_webhook(&self, kind: &Kind, object: &Value) -> Option<Value> {
-        let (custom, form) = kind.custom_resource_and_form()?;
+        let (custom, converter) = kind.custom_resource_and_converter()?;
         let has_other_version = text(object, &["apiVersion"]) != kind.resource.api_version();
-        if has_other_version && form.webhook.is_some() {
+        if has_other_version && converter.webhook.is_some() {
             return None;
         }
         let mut object = object.clone();
@@ -228,14 +228,14 @@ impl Converter {
         object: Value,
     ) -> Result<Value, ApiError> {
         let has_other_version = text(&object, &["apiVersion"]) != kind.resource.api_version();
-        let Some((custom, form)) = kind
-            .custom_resource_and_form()
+        let Some((custom, converter)) = kind
+            .custom_resource_and_converter()
             .filter(|_| has_other_version)
         else {
             return Ok(object);
         };
         let mut objects = [object];
-        self.change_version(form, custom, custom.version(), &mut objects)
+        self.change_version(converter, custom, custom.version(), &mut objects)
             .await?;
         let [object] = objects;
         Ok(object)
@@ -244,14 +244,14 @@ impl Converter {
     /// Converts the objects that have another version, and prunes all.
     async fn change_version(
         &self,
-        form: &CrdConverter,
+        converter: &CrdConverter,
         custom: &CustomResource,
         version: &CustomResourceVersion,
         objects: &mut [Value],
     ) -> Result<(), ApiError> {
         let api_version = format!("{}/{}", custom.definition().group, version.name);
         let has_other_version = |object: &Value| text(object, &["apiVersion"]) != api_version;
-        if let Some(webhook) = &form.webhook
+        if let Some(webhook) = &converter.webhook
             && objects.iter().any(has_other_version)
         {
             let to_convert: Vec<&mut Value> = objects

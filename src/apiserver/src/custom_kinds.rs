@@ -67,7 +67,7 @@ struct ServedDefinition {
     hashes: DefinitionHashes,
     /// Empty if the definition cannot be read.
     kinds: Vec<Arc<Kind>>,
-    form: Option<Arc<CrdConverter>>,
+    converter: Option<Arc<CrdConverter>>,
 }
 
 /// The effect of a changed definition on the served kinds.
@@ -211,18 +211,18 @@ impl CustomKinds {
     ) -> ServedKindsChange {
         let definition = definition.filter(|_| !names_built_in_resource(name));
         let hashes = definition.and_then(DefinitionHashes::from_definition);
-        let (old_hashes, form) = {
+        let (old_hashes, converter) = {
             let inner = self.inner.read();
             let served = inner.definitions.get(name);
             (
                 served.map(|d| d.hashes),
-                served.and_then(|d| d.form.clone()),
+                served.and_then(|d| d.converter.clone()),
             )
         };
         let keeps_form = old_hashes.map(|b| b.form) == hashes.map(|s| s.form);
-        if let Some(form) = &form {
+        if let Some(converter) = &converter {
             // Revision 0 marks the form as obsolete.
-            form.set_definition_revision(if keeps_form { revision } else { 0 });
+            converter.set_definition_revision(if keeps_form { revision } else { 0 });
         }
         let (Some(definition), Some(hashes)) = (definition, hashes) else {
             return old_hashes.map_or(ServedKindsChange::Unchanged, |_| ServedKindsChange::Removed);
@@ -230,11 +230,11 @@ impl CustomKinds {
         if old_hashes == Some(hashes) {
             return ServedKindsChange::Unchanged;
         }
-        let form = form.filter(|_| keeps_form);
-        let (kinds, form) = match Definition::parse(definition) {
+        let converter = converter.filter(|_| keeps_form);
+        let (kinds, converter) = match Definition::parse(definition) {
             Ok(definition) => {
-                let (kinds, form) = self.build_kinds(name, definition, revision, form);
-                (kinds, Some(form))
+                let (kinds, converter) = self.build_kinds(name, definition, revision, converter);
+                (kinds, Some(converter))
             }
             Err(e) => {
                 tracing::error!(definition = name, error = %e, "a custom resource cannot be served");
@@ -244,7 +244,7 @@ impl CustomKinds {
         ServedKindsChange::Served(ServedDefinition {
             hashes,
             kinds,
-            form,
+            converter,
         })
     }
 
@@ -273,14 +273,14 @@ impl CustomKinds {
         self.generation.fetch_add(1, Ordering::Release);
     }
 
-    /// Builds the kinds of the served versions. `form` is the previous one if the schemas and conversion settings are unchanged; with
+    /// Builds the kinds of the served versions. `converter` is the previous one if the schemas and conversion settings are unchanged; with
     /// `None`, cached objects will be converted again.
     fn build_kinds(
         &self,
         name: &str,
         definition: Definition,
         revision: u64,
-        form: Option<Arc<CrdConverter>>,
+        converter: Option<Arc<CrdConverter>>,
     ) -> (Vec<Arc<Kind>>, Arc<CrdConverter>) {
         let definition = Arc::new(definition);
         let prefix = keys::resource_prefix(&definition.group, &definition.names.plural);
@@ -295,11 +295,11 @@ impl CustomKinds {
         let storage = per_version.iter().find(|(version, ..)| version.storage);
         let (_, storage, strategy) =
             storage.expect("a definition is parsed only with a storage version");
-        let form = form.unwrap_or_else(|| {
-            let form = CrdConverter::new(name, &definition.conversion, revision);
+        let converter = converter.unwrap_or_else(|| {
+            let converter = CrdConverter::new(name, &definition.conversion, revision);
             let strategy = SharedStrategy::Custom(strategy.clone());
-            cache.set_form(strategy, form.form_id(storage.version));
-            Arc::new(form)
+            cache.set_form(strategy, converter.form_id(storage.version));
+            Arc::new(converter)
         });
         let served = per_version.iter().filter(|(version, ..)| version.served);
         let kinds = served.map(|(_, resource, strategy)| {
@@ -309,10 +309,10 @@ impl CustomKinds {
                 options: strategy.options(),
                 strategy: SharedStrategy::Custom(strategy.clone()),
                 cache: cache.clone(),
-                crd_converter: Some(form.clone()),
+                crd_converter: Some(converter.clone()),
             })
         });
-        (kinds.collect(), form)
+        (kinds.collect(), converter)
     }
 }
 

@@ -58,7 +58,7 @@ impl Kind {
     }
 
     /// The custom resource with its `CrdConverter` (the schemas and conversion settings of its definition); `None` for built-in kinds.
-    pub(crate) fn custom_resource_and_form(&self) -> Option<(&CustomResource, &CrdConverter)> {
+    pub(crate) fn custom_resource_and_converter(&self) -> Option<(&CustomResource, &CrdConverter)> {
         Some((self.custom_resource()?, self.crd_converter.as_deref()?))
     }
 

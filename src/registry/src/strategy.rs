@@ -135,8 +135,8 @@ pub trait Strategy: Send + Sync + 'static {
         served.to_owned()
     }
 
-    /// Whether a change of the metadata counts as a new generation.
-    fn metadata_changes_generation(&self, _new: &Value, _old: &Value) -> bool {
+    /// Whether a change of the metadata or the status counts as a new generation.
+    fn other_fields_change_generation(&self, _new: &Value, _old: &Value) -> bool {
         false
     }
 

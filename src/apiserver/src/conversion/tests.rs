@@ -155,15 +155,15 @@ async fn large_defaults_take_a_limited_amount_of_memory() {
     caches.load(state.collect(), 2 + OBJECTS);
 
     let kind = caches.kind();
-    let (custom, form) = kind
-        .custom_resource_and_form()
+    let (custom, converter) = kind
+        .custom_resource_and_converter()
         .expect("it is a custom resource");
-    let id = form.form_id("v1");
+    let id = converter.form_id("v1");
     let (mut entries, all) = (caches.stored_entries(), [0, 1, 2]);
     // `all` holds indexes into `entries`. The result is the number of them that the first batch converts.
     let batch = caches
         .converter
-        .convert_batch(&mut entries, &all, id, (custom, form));
+        .convert_batch(&mut entries, &all, id, (custom, converter));
     assert_eq!(
         batch.await.expect("converted"),
         1,

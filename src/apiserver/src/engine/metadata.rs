@@ -61,9 +61,9 @@ pub(super) fn update_generation(new: &mut Value, old: &Value, kind: &Kind) {
         return;
     }
     let generation = object::int(old, &["metadata", "generation"]).unwrap_or(0);
-    let metadata_changes_generation = kind.strategy.metadata_changes_generation(new, old);
+    let other_fields_change_generation = kind.strategy.other_fields_change_generation(new, old);
     let changed =
-        i64::from(metadata_changes_generation || desired_state(new).ne(desired_state(old)));
+        i64::from(other_fields_change_generation || desired_state(new).ne(desired_state(old)));
     get_mut(new).insert("generation".into(), (generation + changed).into());
 }
 

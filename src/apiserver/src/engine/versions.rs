@@ -144,7 +144,7 @@ impl Engine {
         if kind
             .crd_converter
             .as_ref()
-            .is_none_or(|form| form.webhook.is_none())
+            .is_none_or(|converter| converter.webhook.is_none())
         {
             return Ok(found);
         }

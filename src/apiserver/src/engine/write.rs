@@ -58,7 +58,7 @@ pub(super) struct ExtraTxnParts {
     pub(super) ops: Vec<Op>,
     /// Held until the transaction is done.
     pub(super) locks: Vec<OwnedMutexGuard<()>>,
-    /// Whether a webhook has changed the object.
+    /// Whether a mutating webhook or policy has changed the object.
     pub(super) is_mutated_by_admission: bool,
 }
 
@@ -149,11 +149,12 @@ impl Engine {
         object_key: ObjectName<'_>,
         value: &Value,
     ) -> Result<bool, ApiError> {
-        let Some(form) = &kind.crd_converter else {
+        let Some(converter) = &kind.crd_converter else {
             return Ok(false);
         };
         let entry = kind.cache.get(object_key.0, object_key.1);
-        let form = form.form_id(kind.storage_resource.version);
+        // The *form* of a cached object is its API version and the revision of the CRD whose defaults and pruning it has.
+        let form = converter.form_id(kind.storage_resource.version);
         let Some(entry) = entry.filter(|e| !e.has_form(form)) else {
             return Ok(false);
         };
@@ -202,8 +203,8 @@ impl Engine {
         preconditions.extend(call.fence.map(fence_unchanged));
         let extras_start = preconditions.len();
         preconditions.extend(extras.preconditions);
-        if let (Some(form), Some(_)) = (&kind.crd_converter, &value) {
-            preconditions.push(form.crd_unchanged_precondition()?);
+        if let (Some(converter), Some(_)) = (&kind.crd_converter, &value) {
+            preconditions.push(converter.crd_unchanged_precondition()?);
         }
         let (ops, _locks) = (extras.ops, extras.locks);
         let mut txn = Txn { preconditions, ops };

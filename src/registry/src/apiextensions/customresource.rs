@@ -199,7 +199,7 @@ impl Strategy for CustomResource {
         self.options
     }
 
-    fn metadata_changes_generation(&self, new: &Value, old: &Value) -> bool {
+    fn other_fields_change_generation(&self, new: &Value, old: &Value) -> bool {
         // Without the subresource, the status is an ordinary field.
         !self.version().has_status && new.get("status") != old.get("status")
     }
@@ -356,8 +356,8 @@ mod tests {
             widget.prepare_for_update(&empty_cluster_context(), &mut written, &old);
             assert_eq!(&written, wanted);
         }
-        assert!(without.metadata_changes_generation(&new, &old));
-        assert!(!with.metadata_changes_generation(&new, &old));
+        assert!(without.other_fields_change_generation(&new, &old));
+        assert!(!with.other_fields_change_generation(&new, &old));
     }
 
     #[test]

@@ -67,7 +67,7 @@ impl Strategy for Deployment {
         }
     }
 
-    fn metadata_changes_generation(&self, new: &Value, old: &Value) -> bool {
+    fn other_fields_change_generation(&self, new: &Value, old: &Value) -> bool {
         let annotations_of = |v| get(v, &["metadata", "annotations"]);
         !semantically_equal(annotations_of(new), annotations_of(old))
     }

@@ -53,7 +53,7 @@ impl Strategy for EndpointSlice {
         }
     }
 
-    fn metadata_changes_generation(&self, new: &Value, old: &Value) -> bool {
+    fn other_fields_change_generation(&self, new: &Value, old: &Value) -> bool {
         let labels_of = |v| get(v, &["metadata", "labels"]);
         !semantically_equal(labels_of(new), labels_of(old))
     }
