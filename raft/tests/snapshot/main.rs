@@ -217,8 +217,12 @@ async fn continuous_writes_need_bounded_memory_and_disk() {
         left.kvs.is_empty().then_some(())
     })
     .await;
-    let kept = store.applied_revision().0 - store.compacted_revision().0;
-    assert!(kept <= 101, "{kept} revisions of history");
+    // The compaction is a log entry of its own, after the one that deletes expired keys.
+    wait_until("the history is compacted", || async {
+        let compacted = store.compacted_revision();
+        (store.applied_revision().0 - compacted.0 <= 101).then_some(())
+    })
+    .await;
     // 300 MB were written, most of them twice: to the log and as history. The disk may have ten keys and a hundred
     // revisions (55 MB), the log (32 MB), the write-ahead log of RocksDB (32 MB), and unmerged files of the three
     // column families with values (120 MB).
