@@ -153,6 +153,10 @@ fn store(strategy: &dyn Strategy, object: Value, old: Option<&Value>) -> Value {
     }
     let now: Timestamp = NOW.parse().expect("a time");
     // As in upstream, the row of an IPAddress has a cell without a column.
-    assert!(strategy.row(&object, now).len() >= strategy.columns().len());
+    let extra_cells = strategy
+        .row(&object, now)
+        .len()
+        .checked_sub(strategy.columns().len());
+    assert!(extra_cells == Some(0) || extra_cells == Some(1) && object["kind"] == "IPAddress");
     object
 }
