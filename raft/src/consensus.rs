@@ -29,11 +29,11 @@ pub(crate) mod node;
 pub(crate) mod peer_handler;
 pub(crate) mod propose;
 pub(crate) mod read_index;
+pub(crate) mod repair;
 mod replica_check;
 pub(crate) mod state_hashes;
 pub(crate) mod state_machine;
 // The state that the store's threads share.
-pub(crate) mod repair;
 pub(crate) mod store_core;
 pub(crate) mod timing;
 pub(crate) mod transport;

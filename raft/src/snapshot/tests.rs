@@ -289,7 +289,6 @@ async fn an_installed_snapshot_with_a_shorter_history_replaces_the_state_of_obse
     let directory = tempfile::tempdir().unwrap();
     let mut sender = TestMember::with_writes(&directory.path().join("a"), 400).await;
     sender.append_and_apply(vec![compact_entry(401, 300)]).await;
-    // Each call removes about 64 rows of compacted history, and returns whether there may be more.
     sender.core.state.collect_garbage(usize::MAX).unwrap();
     let mut receiver = TestMember::with_writes(&directory.path().join("b"), 100).await;
     let (observer, _registration) = receiver.observe();

@@ -38,9 +38,7 @@ pub(super) fn plan(members: &[MemberReport]) -> Option<MembershipChange> {
         return Some(MembershipChange::SetVoters(voters));
     }
     let replaced = members.iter().find(|member| {
-        // On slow machines a member stays healthy through a longer silence.
         !member.voter
-            && !member.healthy
             && has_been_silent_for(member, MEMBER_UNHEALTHY_AFTER)
             // With enough voters, the new member stays a learner.
             && members
@@ -113,10 +111,11 @@ fn has_quorum(members: &[MemberReport], voters: &BTreeSet<u64>) -> bool {
     healthy * 2 > voters.len()
 }
 
-/// Whether a member has not answered for at least `time`.
+/// Whether a member has not answered for at least `time`. On slow machines it stays healthy through
+/// a longer silence, which then does not count.
 fn has_been_silent_for(member: &MemberReport, time: Duration) -> bool {
     let silent = member.last_contact_ms.map(Duration::from_millis);
-    silent.is_some_and(|silent| silent >= time)
+    !member.healthy && silent.is_some_and(|silent| silent >= time)
 }
 
 fn is_same_node(a: &MemberReport, b: &Member) -> bool {

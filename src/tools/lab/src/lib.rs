@@ -17,8 +17,8 @@
 
 mod bridge;
 mod client;
-// Read-only API queries to the lab's cluster.
 mod clock;
+// Read-only API queries to the lab's cluster.
 mod cluster;
 // Executes the requests to the supervisor: starts and kills nodes, and injects faults.
 mod controller;

@@ -60,7 +60,11 @@ fn a_failed_upgrade_is_rolled_back_and_a_reset_removes_the_state() -> Result<()>
     // A reset removes the cluster's state, and keeps the version and the machine config.
     let namespace = ["get", "--raw", "/api/v1/namespaces/kube-system"];
     let before = node.configs.run_kontiki(&node.kubeconfig, &namespace)?;
-    node.machine_command(&["reset"])?;
+    let refused = node
+        .machine_command(&["reset"])
+        .expect_err("it is a master");
+    assert!(refused.to_string().contains("its snapshots"), "{refused}");
+    node.machine_command(&["reset", "--yes"])?;
     node.bootstrap()?;
     node.wait_for_reboot_and_ready()?;
     assert_ne!(
@@ -151,10 +155,13 @@ fn services_survive_the_loss_of_a_master_and_a_worker() -> Result<()> {
     services
         .with_kubeconfig(&other)
         .wait_for_endpoints(&WORKERS[..1])?;
-    let members = ["members", "--kubeconfig", &other];
-    lan.run_until(CLUSTER_TIMEOUT, &kontiki, &members, |t| {
-        t.matches(" healthy").count() == 2
-    })?;
+    let members_fails = format!("! {} members --kubeconfig {other}", kontiki.display());
+    lan.run_until(
+        CLUSTER_TIMEOUT,
+        Path::new("sh"),
+        &["-c", &members_fails],
+        |t| t.matches(" healthy").count() == 2,
+    )?;
     master_vms.push(start(&masters[0])?);
     kontiki_until(&["members"], &healthy(3))?;
 
