@@ -15,6 +15,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use jiff::Timestamp;
 use kontiki_api::{ApiError, Reason};
+use kontiki_auth::authorizer::node::node_identity;
 use kontiki_base::{Clock, Tasks, error_chain};
 use kontiki_tunnel::{DialError, Dialer, PROTOCOL, TunnelStream};
 use parking_lot::Mutex;
@@ -33,9 +34,6 @@ const TUNNELS_PER_NODE_MAX: usize = 4;
 /// The longest time between two readings of the clock while a tunnel waits for its expiry. Timers
 /// do not notice changes of the system clock.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// The prefix of the user names of nodes.
-const NODE_PREFIX: &str = "system:node:";
-const NODES_GROUP: &str = "system:nodes";
 
 /// The tunnels by node name. Clones share them.
 #[derive(Clone, Default)]
@@ -221,12 +219,10 @@ pub(crate) async fn wait_for_expiry(not_after: Option<Timestamp>, clock: Arc<dyn
 
 /// Returns the name of the node that a user authenticates as.
 fn node_name_of(user: &UserInfo) -> Result<&str, ApiError> {
-    let name = user.name.strip_prefix(NODE_PREFIX);
-    name.filter(|_| user.is_in_group(NODES_GROUP))
-        .ok_or_else(|| {
-            let why = format!("{:?} is not a node: only nodes may open tunnels", user.name);
-            ApiError::new(Reason::Forbidden, why)
-        })
+    node_identity(user).ok_or_else(|| {
+        let why = format!("{:?} is not a node: only nodes may open tunnels", user.name);
+        ApiError::new(Reason::Forbidden, why)
+    })
 }
 
 #[cfg(test)]
@@ -242,7 +238,7 @@ mod tests {
         };
         let node_name = |u: &UserInfo| node_name_of(u).map(str::to_owned).map_err(|e| e.code());
         assert_eq!(
-            node_name(&user("system:node:n1", NODES_GROUP)),
+            node_name(&user("system:node:n1", "system:nodes")),
             Ok("n1".into())
         );
         assert_eq!(

@@ -10,6 +10,7 @@ use kontiki_api::ObjectReader;
 use kontiki_api::object::{get, text};
 use kontiki_api::user::UserInfo;
 use kontiki_auth::authenticator::ClientCertificate;
+use kontiki_auth::authorizer::node::{NODE_LEASE_NAMESPACE, node_identity};
 use kontiki_pki::rotation::Validity;
 use serde_json::Value;
 
@@ -77,12 +78,8 @@ fn is_last_certificate_of_node(
     validity: Validity,
     objects: &dyn ObjectReader,
 ) -> bool {
-    let node = user
-        .name
-        .strip_prefix("system:node:")
-        .filter(|_| user.is_in_group("system:nodes"));
-    let lease =
-        node.and_then(|node| objects.get("coordination.k8s.io", "leases", "kube-node-lease", node));
+    let lease = node_identity(user)
+        .and_then(|node| objects.get("coordination.k8s.io", "leases", NODE_LEASE_NAMESPACE, node));
     let renewed = lease.as_ref().and_then(|lease| {
         // Unlike `renewTime`, these times come from the clock that has checked the certificate.
         let managers = get(lease, &["metadata", "managedFields"]).and_then(Value::as_array);
@@ -99,6 +96,9 @@ fn is_last_certificate_of_node(
 
 #[cfg(test)]
 mod tests {
+    use kontiki_api::FakeObjectReader;
+    use serde_json::json;
+
     use super::*;
 
     fn at(seconds: i64) -> Timestamp {
@@ -124,5 +124,38 @@ mod tests {
             };
             assert_eq!([49, 50, 100, 101].map(counts), [false, true, true, false]);
         }
+    }
+
+    #[test]
+    fn an_expired_certificate_renews_only_a_node_that_has_not_run_since() {
+        let renews = |name: &str, group: &str, renewed: i64| {
+            let managers = [10, renewed].map(|time| json!({"time": at(time).to_string()}));
+            let metadata =
+                json!({"name": "a", "namespace": NODE_LEASE_NAMESPACE, "managedFields": managers});
+            let lease = (
+                "coordination.k8s.io",
+                "leases",
+                json!({"metadata": metadata}),
+            );
+            let connection = ClientConnection {
+                certificate: ClientCertificate::OutsideValidity(UserInfo {
+                    name: name.into(),
+                    groups: vec![group.into()],
+                    ..UserInfo::default()
+                }),
+                validity: Some(Validity {
+                    not_before: at(50),
+                    not_after: at(100),
+                }),
+                address: IpAddr::from([127, 0, 0, 1]),
+            };
+            let certificate =
+                connection.certificate_at(at(200), Some(&FakeObjectReader(vec![lease])));
+            matches!(*certificate, ClientCertificate::Valid(_))
+        };
+        assert!(renews("system:node:a", "system:nodes", 100));
+        assert!(!renews("system:node:a", "system:nodes", 101), "it runs");
+        assert!(!renews("system:node:b", "system:nodes", 100), "deleted");
+        assert!(!renews("system:node:a", "system:masters", 100), "no node");
     }
 }
