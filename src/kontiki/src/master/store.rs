@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use futures::TryFutureExt;
+use kontiki_backup::retention;
 use kontiki_base::{CancellationToken, error_chain};
 use kontiki_membership::{ClusterSettings, DiskState, MembershipRecord, MembershipStage, OpenMode};
 use kontiki_pki::{ClusterKeys, Pki};
@@ -59,9 +60,16 @@ async fn with_snapshot_advice(error: anyhow::Error, config: &KontikiConfig) -> a
 
 async fn newest_whole_snapshot(config: &KontikiConfig) -> Result<Option<String>> {
     let destination = config.snapshots.open_destination()?;
-    let mut entries = destination.list().await?;
-    entries.sort_by_key(|entry| (entry.name.time, entry.name.revision));
-    for name in entries.iter().rev().map(|entry| entry.name.to_string()) {
+    // A bucket may be shared, and a reset keeps the snapshots of the former cluster.
+    let owner = kontiki_raft::directory_owner(&config.dirs().store())?;
+    let cluster = owner.context("the store names no cluster")?.cluster;
+    let names = destination
+        .list()
+        .await?
+        .into_iter()
+        .map(|entry| entry.name);
+    for name in retention::oldest_first(names, &cluster).iter().rev() {
+        let name = name.to_string();
         if transfer::verify(destination.read(&name).await?, |_| Ok(()))
             .await
             .is_ok()
