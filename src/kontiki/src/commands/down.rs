@@ -1,7 +1,7 @@
 //! `kontiki down` and `kontiki reset`: stops the node process, and removes its containers, links,
 //! rules, mounts, cgroups and files.
 
-use std::io::{IsTerminal, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
@@ -41,7 +41,10 @@ pub(crate) async fn reset(args: &ResetArgs, config: &KontikiConfig) -> Result<()
         && record.is_some_and(|r| r.stage == MembershipStage::Member)
         && RunDirLock::is_held(config)?
     {
-        confirm_reset_of_master()?;
+        output::confirm(
+            "this is a running master. If it is the only one, a reset deletes the cluster. Otherwise remove it \
+             first with `kontiki members remove`, or the others count it as failed",
+        )?;
     }
     if args.delete_snapshots {
         return down(config, KeptFiles::Nothing).await;
@@ -53,21 +56,6 @@ pub(crate) async fn reset(args: &ResetArgs, config: &KontikiConfig) -> Result<()
             "kept {}; --delete-snapshots removes it",
             path.display()
         )?;
-    }
-    Ok(())
-}
-
-fn confirm_reset_of_master() -> Result<()> {
-    let warning = "this is a running master. If it is the only one, a reset deletes the cluster. Otherwise remove it \
-                   first with `kontiki members remove`, or the others count it as failed";
-    if !std::io::stdin().is_terminal() {
-        bail!("{warning}. Confirm with --yes");
-    }
-    write!(std::io::stderr(), "Warning: {warning}.\nReset it? [y/N] ")?;
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
-    if !matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
-        bail!("nothing was changed");
     }
     Ok(())
 }

@@ -2,7 +2,9 @@
 //! command exits without an error message.
 
 use std::fmt;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, IsTerminal, Write};
+
+use anyhow::{Result, bail};
 
 /// Standard output with errors that [`is_broken_pipe`] recognizes.
 pub(crate) struct Output(io::Stdout);
@@ -21,6 +23,23 @@ impl std::error::Error for Closed {}
 
 pub(crate) fn stdout() -> Output {
     Output(io::stdout())
+}
+
+/// Prints a warning, and asks whether to go on.
+///
+/// # Errors
+/// The answer is not yes, or there is no terminal.
+pub(crate) fn confirm(warning: &str) -> Result<()> {
+    if !io::stdin().is_terminal() {
+        bail!("{warning}. Confirm with --yes");
+    }
+    write!(io::stderr(), "Warning: {warning}.\nGo on? [y/N] ")?;
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    if !matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
+        bail!("nothing was changed");
+    }
+    Ok(())
 }
 
 fn tag_broken_pipe(e: io::Error) -> io::Error {

@@ -15,6 +15,7 @@ use kontiki_pki::Identity;
 use tokio::time::Instant;
 
 use crate::commands::cluster_access::ClusterAccess;
+use crate::commands::output;
 
 const MIB: u64 = 1 << 20;
 /// The machine reverts an upgrade that is not ready after ten minutes, and needs time to boot the
@@ -57,7 +58,17 @@ pub(crate) enum RemoteCommand {
     /// Shuts machines down
     Shutdown(MachineTargets),
     /// Stops the node of machines, removes its state, images and keys, and reboots them
-    Reset(MachineTargets),
+    Reset(ResetArgs),
+}
+
+/// Options of `machine reset`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ResetArgs {
+    #[command(flatten)]
+    machines: MachineTargets,
+    /// Resets masters without asking
+    #[arg(long, short)]
+    yes: bool,
 }
 
 /// Options of `machine logs`.
@@ -119,8 +130,8 @@ pub(crate) async fn run(command: &RemoteCommand, out: &mut impl Write) -> Result
         RemoteCommand::Status(m)
         | RemoteCommand::Config(m)
         | RemoteCommand::Reboot(m)
-        | RemoteCommand::Shutdown(m)
-        | RemoteCommand::Reset(m) => m,
+        | RemoteCommand::Shutdown(m) => m,
+        RemoteCommand::Reset(r) => &r.machines,
         RemoteCommand::Logs(l) => &l.machines,
         RemoteCommand::Apply(a) => &a.machines,
         RemoteCommand::Upgrade(u) => &u.machines,
@@ -203,7 +214,15 @@ async fn run_on(
         }
         RemoteCommand::Reboot(_) => machine.start_action(MachineAction::Reboot).await?,
         RemoteCommand::Shutdown(_) => machine.start_action(MachineAction::Shutdown).await?,
-        RemoteCommand::Reset(_) => machine.start_action(MachineAction::Reset).await?,
+        RemoteCommand::Reset(r) => {
+            if !r.yes && machine.status().await?.role.contains("master") {
+                output::confirm(
+                    "a reset deletes this master's store, its keys and its snapshots. Save a snapshot first with \
+                     `kontiki snapshot save --output FILE`, and run `kontiki members remove` if there are others",
+                )?;
+            }
+            machine.start_action(MachineAction::Reset).await?;
+        }
     }
     Ok(())
 }
