@@ -44,6 +44,7 @@ use crate::server::router::Router;
 use crate::storage::keys;
 use crate::tls;
 
+const CACHE_COMPACTION_INTERVAL: Duration = Duration::from_secs(60);
 const BOOTSTRAP_DELAY_INITIAL: Duration = Duration::from_millis(20);
 const BOOTSTRAP_DELAY_MAX: Duration = Duration::from_secs(2);
 /// How often deleted bootstrap objects are recreated.
@@ -280,8 +281,7 @@ impl ApiServer {
             .filter_map(|l| l.local_addr().ok())
             .collect();
         let port = local_addresses.first().map_or(0, SocketAddr::port);
-        let observation =
-            Arc::new(store.observe(Range::prefix(keys::OBJECTS_PREFIX), engine.cache_feed())?);
+        let observation = Arc::new(feed_caches(&store, &engine, tasks)?);
         let openapi = Arc::new(OpenApi::new(engine.kinds(), clock.now()));
         let aggregator = Arc::new(Aggregator {
             engine: engine.clone(),
@@ -382,6 +382,23 @@ impl ApiServer {
             observer_registration: observation,
         })
     }
+}
+
+/// Loads the caches, and lets them follow the store's changes and compactions.
+fn feed_caches(
+    store: &Arc<dyn Store>,
+    engine: &Engine,
+    tasks: &Tasks,
+) -> Result<ObserverRegistration, StoreError> {
+    let (feed, store) = (engine.cache_feed(), store.clone());
+    let registration = store.observe(Range::prefix(keys::OBJECTS_PREFIX), feed.clone())?;
+    tasks.spawn_until_cancelled("cache compaction", async move {
+        loop {
+            tokio::time::sleep(CACHE_COMPACTION_INTERVAL).await;
+            feed.compact(store.compacted_revision());
+        }
+    });
+    Ok(registration)
 }
 
 /// Periodically recreates deleted bootstrap objects. A failure to create the Service `kubernetes`

@@ -207,6 +207,12 @@ impl CustomKinds {
         self.inner.read().caches.values().cloned().collect()
     }
 
+    /// Removes the empty caches that no kind and no watch refers to.
+    pub(crate) fn remove_unused_caches(&self) {
+        let caches = &mut self.inner.write().caches;
+        caches.retain(|_, cache| Arc::strong_count(cache) > 1 || !cache.is_empty());
+    }
+
     /// Computes the effect of a definition's new state on the kinds; `None` means that it was
     /// deleted.
     fn plan_change(

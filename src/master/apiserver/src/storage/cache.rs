@@ -276,6 +276,23 @@ impl Cache {
         self.inner.read().history_starts_after
     }
 
+    /// Drops the events up to a revision.
+    pub(crate) fn compact(&self, revision: u64) {
+        let mut inner = self.inner.write();
+        for _ in 0..inner
+            .recent_events
+            .partition_point(|e| e.revision <= revision)
+        {
+            inner.drop_oldest_event();
+        }
+    }
+
+    /// Whether there are neither objects nor events.
+    pub(crate) fn is_empty(&self) -> bool {
+        let inner = self.inner.read();
+        inner.entries.is_empty() && inner.recent_events.is_empty()
+    }
+
     /// Applies a change and sends it to the watchers.
     pub(crate) fn apply(&self, object_key: &str, change: &StoreChange) {
         let revision = change.revision.0;
@@ -444,12 +461,14 @@ impl CacheContents {
         while self.recent_events.len() > RECENT_EVENTS_MAX
             || (self.recent_event_bytes > RECENT_EVENT_BYTES_MAX && self.recent_events.len() > 1)
         {
-            let evicted = self
-                .recent_events
-                .pop_front()
-                .expect("a limit is exceeded, so there are events");
-            self.recent_event_bytes -= evicted.estimated_bytes();
-            self.history_starts_after = evicted.revision;
+            self.drop_oldest_event();
+        }
+    }
+
+    fn drop_oldest_event(&mut self) {
+        if let Some(oldest) = self.recent_events.pop_front() {
+            self.recent_event_bytes -= oldest.estimated_bytes();
+            self.history_starts_after = oldest.revision;
         }
     }
 }

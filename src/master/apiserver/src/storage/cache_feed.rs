@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::thread;
 
 use kontiki_raft::{KeyValue, Observer, Revision, StatePart, StoreChange};
+use parking_lot::Mutex;
 
 use crate::kinds::custom_kinds::CustomKinds;
 use crate::storage::cache::{Cache, Entry};
@@ -18,6 +19,8 @@ type EntriesByPrefix = HashMap<String, BTreeMap<Box<str>, Arc<Entry>>>;
 pub(crate) struct CacheFeed {
     built_in: HashMap<String, Arc<Cache>>,
     custom: Arc<CustomKinds>,
+    /// Held during a load, whose new caches are empty and unused until its end.
+    loading: Mutex<()>,
 }
 
 impl CacheFeed {
@@ -29,7 +32,20 @@ impl CacheFeed {
         CacheFeed {
             built_in: built_in.map(|c| (c.prefix().to_owned(), c)).collect(),
             custom,
+            loading: Mutex::default(),
         }
+    }
+
+    /// Drops the events that the store has compacted, and the caches of deleted definitions.
+    /// Otherwise every resource would keep thousands of old objects, however rarely it changes.
+    pub(crate) fn compact(&self, compacted: Revision) {
+        let Some(_loading) = self.loading.try_lock() else {
+            return;
+        };
+        for cache in self.built_in.values().cloned().chain(self.custom.caches()) {
+            cache.compact(compacted.0);
+        }
+        self.custom.remove_unused_caches();
     }
 
     /// Returns the cache for a storage key, and the rest of the key. Custom resources may be loaded
@@ -71,6 +87,7 @@ impl CacheFeed {
 
 impl Observer for CacheFeed {
     fn replace_state(&self, parts: Vec<StatePart<'_>>, revision: Revision) {
+        let _loading = self.loading.lock();
         // Decoded in parallel, because a master serves only after all objects are loaded.
         let mut states = thread::scope(|scope| {
             let mut parts = parts.into_iter();

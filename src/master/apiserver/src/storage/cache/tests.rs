@@ -193,6 +193,30 @@ async fn slow_watchers_are_ended_and_old_events_are_dropped() {
     );
 }
 
+#[tokio::test]
+async fn compacted_events_and_unused_caches_are_dropped() {
+    let store = kontiki_raft::memory();
+    let strategy = SharedStrategy::BuiltIn(&NodeNameStrategy);
+    let cache = Arc::new(Cache::new("/registry/core/pods/".into(), strategy));
+    let custom = Arc::<crate::kinds::custom_kinds::CustomKinds>::default();
+    let feed = Arc::new(CacheFeed::new([cache.clone()], custom.clone()));
+    let _observation = store.observe(Range::prefix("/registry/"), feed.clone());
+    put_or_delete_pod(&store, "a", Some(encoded_pod("a", "x", ""))).await;
+    let compacted = store.applied_revision();
+    put_or_delete_pod(&store, "a", None).await;
+    let used = custom.get_or_create_cache("/registry/example.com/used/", 0);
+    custom.get_or_create_cache("/registry/example.com/unused/", 0);
+
+    feed.compact(compacted);
+    let backlog = |after| {
+        let watch = cache.subscribe(filter("", ""), WatchStart::After(after), 0);
+        watch.map(|watch| watch.backlog.len()).map_err(|e| e.code())
+    };
+    assert_eq!(backlog(compacted.0 - 1), Err(410));
+    assert_eq!(backlog(compacted.0), Ok(1));
+    assert!(matches!(&custom.caches()[..], [only] if Arc::ptr_eq(only, &used)));
+}
+
 /// A stored object at a revision.
 fn stored_pod(name: &str, value: bytes::Bytes, revision: u64) -> KeyValue {
     KeyValue {
