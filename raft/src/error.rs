@@ -144,8 +144,8 @@ pub(crate) fn reports_corruption(error: &str) -> bool {
 }
 
 /// What an operator can do about a damaged store that no other master replaces.
-const DAMAGE_REMEDY: &str = "No quorum of other masters can replace it. Move the store away and \
-     restore a snapshot with `kontiki snapshot restore`";
+const DAMAGE_REMEDY: &str = "No quorum of other masters can replace it. Stop this master's service. \
+     Then move its whole directory `store` away and run `kontiki snapshot restore`";
 
 /// Why a running store has stopped.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -250,7 +250,7 @@ pub enum OpenError {
     /// The database is missing or damaged, or has lost writes.
     #[error(
         "the database in {} is damaged ({reason}). {DAMAGE_REMEDY}, or continue with the writes \
-         that remain: `kontiki recover --accept-data-loss`",
+         that remain, if any can be read: `kontiki recover --accept-data-loss`",
         path.display()
     )]
     CorruptDatabase {
@@ -261,8 +261,8 @@ pub enum OpenError {
     },
     /// A damaged database has no state that a recovery could keep.
     #[error(
-        "the database in {} has no state that can be read ({reason}). Move the store away and \
-         restore a snapshot with `kontiki snapshot restore`",
+        "the database in {} has no state that can be read ({reason}). Move the whole directory \
+         `store` away and run `kontiki snapshot restore`",
         path.display()
     )]
     Unreadable {

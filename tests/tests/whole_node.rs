@@ -375,9 +375,10 @@ fn containers_survive_sigkill_of_kontiki_and_reset_removes_everything() -> Resul
     node.kubectl(&["delete", "pods", "-l", "app=nginx", "--timeout=60s"])?;
     node.kubectl(&ROLLOUT_STATUS)?;
 
-    // `kontiki reset` asks while the master runs, keeps what restores it, and works again when
-    // nothing else is left.
+    // `kontiki reset` asks on a master, also on a stopped one, keeps what restores it, and works
+    // again when nothing else is left.
     node.kontiki(&["snapshot", "save"])?;
+    node.kontiki(&["down"])?;
     let refusal = node
         .kontiki(&["reset"])
         .err()

@@ -297,7 +297,10 @@ impl RaftNode {
             if error != differs && self.core.check_serving().is_ok() {
                 // All masters may have lost power. This member has its state, and serves as soon as
                 // a quorum is back.
-                tracing::warn!(error, "waiting for the other masters");
+                tracing::warn!(
+                    error,
+                    "waiting for the other masters; if they have new addresses, name one with --peers"
+                );
                 return Ok(());
             }
             tracing::error!("{differs}: it serves nothing until a majority shows which is right");
@@ -331,9 +334,13 @@ impl RaftNode {
                     .await;
                 match response {
                     Ok(PeerResponse::Done) => return Ok(()),
-                    // The member that this one replaces counts as running for a moment.
                     Ok(PeerResponse::Refused(reason)) if !self.is_rejoining => {
                         return Err(OpenError::NotAdmitted { reason });
+                    }
+                    Ok(PeerResponse::Refused(_)) => {
+                        tracing::info!(
+                            "waiting until the leader has noticed the end of the member that this one replaces"
+                        );
                     }
                     Ok(PeerResponse::NotLeader(_)) => {}
                     Ok(other) => {

@@ -362,7 +362,7 @@ pub(crate) struct RecoverArgs {
 pub(crate) struct ResetArgs {
     #[command(flatten)]
     pub(crate) node: NodeArgs,
-    /// Does not ask before it resets a running master
+    /// Does not ask before it resets a master
     #[arg(long, short)]
     pub(crate) yes: bool,
     /// Also deletes the snapshots in the data directory, and the key that reads all snapshots

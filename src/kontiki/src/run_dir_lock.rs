@@ -39,18 +39,10 @@ impl RunDirLock {
     pub(crate) fn acquire(config: &KontikiConfig) -> Result<RunDirLock> {
         RunDirLock::try_acquire(config)?.with_context(|| {
             format!(
-                "a node is already running in {}; stop it with `kontiki down`, or give this one directories of its own",
+                "a node is already running in {}; stop its service or send it SIGTERM, which keeps its pods running, or give this one directories of its own",
                 config.run_dir.display()
             )
         })
-    }
-
-    /// Whether a node is running.
-    ///
-    /// # Errors
-    /// The run directory cannot be created.
-    pub(crate) fn is_held(config: &KontikiConfig) -> Result<bool> {
-        Ok(RunDirLock::try_acquire(config)?.is_none())
     }
 
     /// Stops the process that holds the lock, if there is one, with SIGTERM and then SIGKILL, and

@@ -34,15 +34,12 @@ pub(crate) enum KeptFiles {
 /// `kontiki reset`.
 ///
 /// # Errors
-/// The reset of a running master is not confirmed, or as [`down`].
+/// The reset of a master is not confirmed, or as [`down`].
 pub(crate) async fn reset(args: &ResetArgs, config: &KontikiConfig) -> Result<()> {
     let record = MembershipRecord::read(&config.data_dir).ok().flatten();
-    if !args.yes
-        && record.is_some_and(|r| r.stage == MembershipStage::Member)
-        && RunDirLock::is_held(config)?
-    {
+    if !args.yes && record.is_some_and(|r| r.stage == MembershipStage::Member) {
         output::confirm(
-            "this is a running master. If it is the only one, a reset deletes the cluster. Otherwise remove it \
+            "this is a master. If it is the only one, a reset deletes the cluster. Otherwise remove it \
              first with `kontiki members remove`, or the others count it as failed",
         )?;
     }

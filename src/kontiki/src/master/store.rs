@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
 use futures::TryFutureExt;
-use kontiki_backup::retention;
 use kontiki_base::{CancellationToken, error_chain};
 use kontiki_membership::{ClusterSettings, DiskState, MembershipRecord, MembershipStage, OpenMode};
 use kontiki_pki::{ClusterKeys, Pki};
 use kontiki_raft::{Bootstrap, Member, OpenError, PeerConfig, RaftStore, StoreConfig};
-use kontiki_snapshot::transfer;
+use kontiki_snapshot::{KeysAndSettingsSection, transfer};
 
 use crate::certificates::MasterCertificates;
 use crate::config::KontikiConfig;
@@ -48,31 +47,34 @@ async fn with_snapshot_advice(error: anyhow::Error, config: &KontikiConfig) -> a
     let search = tokio::time::timeout(SNAPSHOT_SEARCH_TIME_MAX, newest_whole_snapshot(config));
     match search.await.map_err(Into::into).flatten() {
         Ok(Some(name)) => anyhow!(
-            "{error:#}. The newest whole snapshot is restored by `kontiki snapshot restore {name}`"
+            "{error:#}. The newest whole snapshot is restored by `mv {0} {0}.damaged && kontiki snapshot restore {name}`",
+            config.dirs().store().display()
         ),
         Ok(None) => anyhow!(
-            "{error:#}. There is no whole snapshot in {}",
+            "{error:#}. There is no whole snapshot of this cluster in {}",
             config.snapshots.destination
         ),
         Err(e) => anyhow!("{error:#}. The snapshots cannot be read ({e:#})"),
     }
 }
 
+/// The newest snapshot that is whole and has this cluster's keys. A bucket may be shared, and a
+/// reset keeps the snapshots of the former cluster. The cluster's id does not tell: a restore
+/// changes it.
 async fn newest_whole_snapshot(config: &KontikiConfig) -> Result<Option<String>> {
+    let keys = ClusterKeys::load(&config.dirs().pki())?;
     let destination = config.snapshots.open_destination()?;
-    // A bucket may be shared, and a reset keeps the snapshots of the former cluster.
-    let owner = kontiki_raft::directory_owner(&config.dirs().store())?;
-    let cluster = owner.context("the store names no cluster")?.cluster;
-    let names = destination
-        .list()
-        .await?
-        .into_iter()
-        .map(|entry| entry.name);
-    for name in retention::oldest_first(names, &cluster).iter().rev() {
-        let name = name.to_string();
-        if transfer::verify(destination.read(&name).await?, |_| Ok(()))
+    let mut entries = destination.list().await?;
+    // A time can come from a clock that was wrong.
+    entries.sort_by_key(|entry| (entry.name.revision, entry.name.time));
+    for name in entries.iter().rev().map(|entry| entry.name.to_string()) {
+        let key_file = config.dirs().encryption_key_file();
+        let verified = transfer::verify(destination.read(&name).await?, move |section| {
+            KeysAndSettingsSection::decode(section.unwrap_or_default(), &key_file)
+        });
+        if verified
             .await
-            .is_ok()
+            .is_ok_and(|(_, section)| Some(section.keys) == keys)
         {
             return Ok(Some(name));
         }
@@ -81,8 +83,10 @@ async fn newest_whole_snapshot(config: &KontikiConfig) -> Result<Option<String>>
 }
 
 async fn open_undiagnosed(config: &KontikiConfig, stop: &CancellationToken) -> Result<OpenedStore> {
-    if let Some(damage) = ClusterKeys::repair(&config.dirs().pki())? {
-        tracing::error!(%damage, "the cluster's keys were restored from their copy; the old files are kept as NAME.damaged");
+    if ClusterKeys::repair(&config.dirs().pki())?.is_some() {
+        tracing::error!(
+            "the cluster's keys were damaged, and were restored from their copy; the old files are kept as NAME.damaged"
+        );
     }
     let disk = DiskState::read(&config.dirs())?;
     let (pki_dir, mode) = (config.dirs().pki(), disk.open_mode(&config.dirs())?);

@@ -11,21 +11,23 @@ pub fn names_to_delete(
     keep: usize,
     verified: &SnapshotName,
 ) -> Vec<String> {
-    let mut snapshots = oldest_first(names.iter().filter_map(|text| text.parse().ok()), cluster);
-    if !snapshots.contains(verified) {
+    let mut snapshots: Vec<(SnapshotName, &String)> = names
+        .iter()
+        .filter_map(|text| Some((text.parse::<SnapshotName>().ok()?, text)))
+        .filter(|(name, _)| name.cluster == cluster)
+        .collect();
+    if !snapshots.iter().any(|(name, _)| name == verified) {
         return Vec::new();
     }
-    snapshots.truncate(snapshots.len().saturating_sub(keep.max(1)));
-    snapshots.retain(|name| name != verified);
-    snapshots.iter().map(SnapshotName::to_string).collect()
-}
-
-/// The snapshots of this cluster, in the order of their states.
-pub fn oldest_first(names: impl Iterator<Item = SnapshotName>, cluster: &str) -> Vec<SnapshotName> {
-    let mut snapshots: Vec<_> = names.filter(|name| name.cluster == cluster).collect();
     // Revisions never go back. A time can come from a clock that was wrong.
-    snapshots.sort_by_key(|name| (name.revision, name.time));
+    snapshots.sort_by_key(|(name, _)| (name.revision, name.time));
+    let old = snapshots.len().saturating_sub(keep.max(1));
     snapshots
+        .into_iter()
+        .take(old)
+        .filter(|(name, _)| name != verified)
+        .map(|(_, text)| text.clone())
+        .collect()
 }
 
 #[cfg(test)]

@@ -11,6 +11,8 @@ use serde_json::json;
 use crate::node::status::{NodeContext, RETRY_DELAY_INITIAL, RETRY_DELAY_MAX};
 
 const LEASE_DURATION_SECONDS: u32 = 40;
+/// Fewer failures in a row pass with a change of leader or a restart of a master.
+const FAILURES_PER_WARNING: u32 = 8;
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// The part of the Node object that the lease refers to.
@@ -28,14 +30,24 @@ pub(crate) fn start(node: NodeContext, tasks: &Tasks) {
 
 async fn renew_periodically(node: &NodeContext) {
     let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
+    let mut failures = 0_u32;
     loop {
         match renew(node).await {
             Ok(()) => {
+                if std::mem::take(&mut failures) >= FAILURES_PER_WARNING {
+                    tracing::info!("the node's lease is renewed again");
+                }
                 backoff.reset();
                 tokio::time::sleep(node.config.lease_renew_interval).await;
             }
             Err(e) => {
-                tracing::debug!(error = error_chain(&e), "cannot renew the node's lease");
+                failures = failures.wrapping_add(1);
+                if failures.is_multiple_of(FAILURES_PER_WARNING) {
+                    tracing::warn!(
+                        error = error_chain(&e),
+                        "cannot renew the node's lease; its pods keep running. If the masters have new addresses, restart it with `kontiki join NEW-ADDRESS:6443`"
+                    );
+                }
                 tokio::time::sleep(backoff.next_delay()).await;
             }
         }
