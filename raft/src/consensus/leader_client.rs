@@ -77,6 +77,19 @@ impl LeaderClient {
         Some(self.target(id, member))
     }
 
+    /// The leader of this term, if it is known. While a new vote is being saved, the log has its
+    /// term already, and Raft still reports the former leader.
+    pub(super) fn leader_of_term(&self, term: u64) -> Option<PeerTarget> {
+        let reported_term = self
+            .raft
+            .server_metrics()
+            .borrow_watched()
+            .vote
+            .leader_id
+            .term;
+        self.current_leader().filter(|_| reported_term == term)
+    }
+
     /// All members except this one.
     pub(super) fn other_members(&self) -> Vec<PeerTarget> {
         let metrics = self.raft.server_metrics();

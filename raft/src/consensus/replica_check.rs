@@ -88,7 +88,10 @@ fn compare(core: &StoreCore, other: &StateHash, is_impossible: bool) -> Option<b
 pub(super) async fn compare_with_leader(member: &LeaderClient) -> Result<(), StoreError> {
     let (core, term) = (&member.core, member.log.end().term);
     let is_compared = member.compared_term.load(Ordering::Relaxed) == term;
-    let Some(leader) = (!is_compared).then(|| member.current_leader()).flatten() else {
+    let Some(leader) = (!is_compared)
+        .then(|| member.leader_of_term(term))
+        .flatten()
+    else {
         return Ok(());
     };
     let own = core.hashes.newest();
@@ -155,7 +158,10 @@ struct MemberProgress {
 
 impl Checker<'_> {
     fn leads(&self) -> bool {
-        self.member.raft.is_leader() && self.member.log.end().term == self.term
+        let member = self.member;
+        member.raft.is_leader()
+            && member.leader_of_term(self.term).is_some()
+            && member.log.end().term == self.term
     }
 
     /// Runs one round, and waits until the next is due.
