@@ -126,7 +126,12 @@ impl Recovery {
     /// # Errors
     /// Fails if the directory holds no member, is in use, or has no readable state.
     pub fn open_accepting_data_loss(data_dir: &Path) -> Result<Recovery, OpenError> {
-        let dir = DataDir::open(data_dir, None, &Bootstrap::RefuseEmptyDirectory)?;
+        let dir = match DataDir::open(data_dir, None, &Bootstrap::RefuseEmptyDirectory) {
+            Err(OpenError::CorruptDatabase { path, reason }) => {
+                return Err(unreadable(&path, &reason));
+            }
+            opened => opened?,
+        };
         let database = dir.database_path();
         let db = Db::open_damaged(&database).map_err(|error| unreadable(&database, &error))?;
         let applied =

@@ -29,7 +29,7 @@ use super::read_index::{self, ReadRequests};
 use super::state_machine::StateMachine;
 use super::store_core::StoreCore;
 use super::transport::{
-    PeerCallError, PeerRequest, PeerResponse, PeerTarget, REMOVED_MEMBER_MESSAGE, RaftNetwork,
+    PeerCallError, PeerRequest, PeerResponse, REMOVED_MEMBER_MESSAGE, RaftNetwork, call_leader,
 };
 use super::{Raft, leadership, replica_check, upkeep};
 use crate::consensus::repair;
@@ -325,13 +325,9 @@ impl RaftNode {
         // admission, and this member may even lead already.
         while !self.is_member(&leader.raft) {
             for address in seeds.clone() {
-                // The id 0 accepts any member at the address.
-                let target = PeerTarget { id: 0, address };
                 let request = PeerRequest::Admit(self.config.member.clone());
-                let response = leader
-                    .transport
-                    .call(&target, request, MEMBER_CHANGE_TIMEOUT)
-                    .await;
+                let response =
+                    call_leader(&*leader.transport, &address, request, MEMBER_CHANGE_TIMEOUT).await;
                 match response {
                     Ok(PeerResponse::Done) => return Ok(()),
                     Ok(PeerResponse::Refused(reason)) if !self.is_rejoining => {
@@ -344,13 +340,13 @@ impl RaftNode {
                     }
                     Ok(PeerResponse::NotLeader(_)) => {}
                     Ok(other) => {
-                        tracing::info!(?other, address = target.address, "not admitted yet");
+                        tracing::info!(?other, address, "not admitted yet");
                     }
                     Err(PeerCallError::Rejected(reason)) => {
                         return Err(OpenError::NotAdmitted { reason });
                     }
                     Err(error) => {
-                        tracing::info!(%error, address = target.address, "a master of the cluster cannot be reached");
+                        tracing::info!(%error, address, "a master of the cluster cannot be reached");
                     }
                 }
             }
@@ -388,7 +384,13 @@ impl RaftNode {
 async fn stop_when_not_member(leader: &LeaderClient, member: &Member) {
     let health = &leader.core.health;
     health.not_member.cancelled().await;
-    if repair::is_replaced(&*leader.transport, &leader.other_members(), member).await {
+    let others = Vec::from_iter(
+        leader
+            .other_members()
+            .into_iter()
+            .map(|other| other.address),
+    );
+    if repair::is_replaced(&*leader.transport, &others, member).await {
         let reason =
             "it is an older copy of this master's disk, from before its last repair or join";
         health.stop_for_repair(reason.to_owned());

@@ -158,6 +158,9 @@ impl PeerHandler {
                     .await
             }
             PeerRequest::Remove(id) => self.membership.remove(&self.raft, id).await,
+            PeerRequest::Leader => {
+                PeerResponse::Leader(self.leader.current_leader().map(|leader| leader.address))
+            }
             PeerRequest::State => self.state(),
             PeerRequest::Check(check) => {
                 replica_check::receive_check(&self.core, &self.leader.log, check);

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::consensus::connector::PeerConnector;
 use crate::consensus::timing::Timing;
 use crate::consensus::transport::{
-    PeerRequest, PeerResponse, PeerTarget, PeerTransport, REMOVED_MEMBER_MESSAGE,
+    PeerRequest, PeerResponse, PeerTransport, REMOVED_MEMBER_MESSAGE, call_leader,
 };
 use crate::datadir::peers::Peers;
 use crate::datadir::set_aside::set_aside;
@@ -39,8 +39,12 @@ pub(crate) fn check_synced_writes(data_dir: &DataDir, db: &Db) -> Result<(), Ope
     let stored: Option<u64> = db
         .get_meta(keys::META_SYNC_COUNT)
         .map_err(|error| corrupt(error.to_string()))?;
-    let synced = SyncCountFile::read(data_dir.path()).filter(|_| data_dir.is_database_complete());
-    match synced.unwrap_or(0).saturating_sub(stored.unwrap_or(0)) {
+    if !data_dir.is_database_complete() {
+        return Ok(());
+    }
+    let unknown = || corrupt("the file SYNCED is damaged, so writes may be lost".to_owned());
+    let synced = SyncCountFile::read(data_dir.path()).ok_or_else(unknown)?;
+    match synced.saturating_sub(stored.unwrap_or(0)) {
         0 => Ok(()),
         lost => Err(corrupt(format!(
             "its write-ahead log has lost the last {lost} of the writes that were synced"
@@ -71,9 +75,7 @@ pub(crate) async fn set_aside_if_damaged(
         node_id: owner.node_id,
     };
     let transport = connector.transport(identity.clone(), Arc::new(Timing::new(config)));
-    // The id 0 accepts any member at the address: the others may have been repaired, too.
-    let target = |address| PeerTarget { id: 0, address };
-    let others: Vec<PeerTarget> = seeds(&peers, config).into_iter().map(target).collect();
+    let others = seeds(&peers, config);
     let mut next_log = Instant::now();
     while !has_quorum(&*transport, &others, &config.member).await? {
         if !peers.others_are_quorum {
@@ -115,11 +117,13 @@ pub(crate) fn seeds(peers: &Peers, config: &StoreConfig) -> Vec<String> {
 /// An operator has removed this member.
 async fn has_quorum(
     transport: &dyn PeerTransport,
-    others: &[PeerTarget],
+    others: &[String],
     member: &Member,
 ) -> Result<bool, OpenError> {
-    let call = |target| transport.call(target, PeerRequest::ReadIndex, PEER_TIMEOUT);
-    for answer in join_all(others.iter().map(call)).await {
+    let calls = others
+        .iter()
+        .map(|other| call_leader(transport, other, PeerRequest::ReadIndex, PEER_TIMEOUT));
+    for answer in join_all(calls).await {
         match answer {
             Ok(PeerResponse::ReadIndex(_)) => return Ok(true),
             Ok(PeerResponse::NotMember) if is_replaced(transport, others, member).await => {
@@ -138,17 +142,13 @@ async fn has_quorum(
 /// Whether the cluster of a former member has another member with its name and address.
 pub(crate) async fn is_replaced(
     transport: &dyn PeerTransport,
-    others: &[PeerTarget],
+    others: &[String],
     member: &Member,
 ) -> bool {
     for _ in 0..MEMBERS_ATTEMPTS_MAX {
-        let calls = others.iter().map(|other| async move {
-            let address = other.address.clone();
-            let target = PeerTarget { id: 0, address };
-            transport
-                .call(&target, PeerRequest::Members, PEER_TIMEOUT)
-                .await
-        });
+        let calls = others
+            .iter()
+            .map(|other| call_leader(transport, other, PeerRequest::Members, PEER_TIMEOUT));
         for answer in join_all(calls).await {
             if let Ok(PeerResponse::Members(members)) = answer {
                 return members.iter().any(|listed| listed.member == *member);

@@ -64,6 +64,8 @@ pub(crate) enum PeerRequest {
     Check(Check),
     /// The sender has moved to this address: send the known addresses of all members.
     Locate(String),
+    /// Asks for the address of the leader.
+    Leader,
 }
 
 impl PeerRequest {
@@ -116,6 +118,32 @@ pub(crate) enum PeerResponse {
     State(MemberState),
     /// The addresses of the members by id, beginning with the responder's own.
     Addresses(Vec<(u64, String)>),
+    /// The address of the leader, if it is known.
+    Leader(Option<String>),
+}
+
+/// Sends a request to the member at an address, or to the leader that this member names. A member
+/// that has been away may not know the leader at all.
+pub(crate) async fn call_leader(
+    transport: &dyn PeerTransport,
+    address: &str,
+    request: PeerRequest,
+    timeout: Duration,
+) -> Result<PeerResponse, PeerCallError> {
+    let call = async |address, request| {
+        // The id 0 accepts any member at the address.
+        transport
+            .call(&PeerTarget { id: 0, address }, request, timeout)
+            .await
+    };
+    let response = call(address.to_owned(), request.clone()).await?;
+    if matches!(response, PeerResponse::NotLeader(Some(_)))
+        && let Ok(PeerResponse::Leader(Some(leader))) =
+            call(address.to_owned(), PeerRequest::Leader).await
+    {
+        return call(leader, request).await;
+    }
+    Ok(response)
 }
 
 /// The state of a member, as the leader knows it.

@@ -18,9 +18,18 @@ pub(super) const FILE: &str = "SYNCED";
 pub(crate) struct SyncCountFile(File);
 
 impl SyncCountFile {
-    /// The number of synced writes; `None` if the file is missing or damaged.
+    /// The number of synced writes; `None` if the file is damaged. Earlier versions have no file,
+    /// and a power failure can leave a new one blank.
     pub(crate) fn read(data_dir: &Path) -> Option<u64> {
-        read_with_checksum(&data_dir.join(FILE)).map(u64::from_be_bytes)
+        let path = data_dir.join(FILE);
+        let is_blank = || {
+            std::fs::read(&path)
+                .unwrap_or_default()
+                .iter()
+                .all(|byte| *byte == 0)
+        };
+        let count = read_with_checksum(&path).map(u64::from_be_bytes);
+        count.or_else(|| is_blank().then_some(0))
     }
 
     /// Opens or creates the file, and sets its number.

@@ -123,6 +123,23 @@ async fn a_follower_with_a_damaged_file_repairs_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_member_finds_a_leader_that_has_joined_while_it_was_away() {
+    let mut cluster = TestCluster::with_voters(3).await;
+    let id = cluster.store(0).node_id();
+    crash(&mut cluster, 0).await;
+    change_files(&cluster.data_dir(0), "CURRENT", Vec::clear);
+    cluster.join_new_member().await;
+    cluster.join_new_member().await;
+    cluster.wait_for_voters(5).await;
+    while let old @ (1 | 2) = cluster.wait_for_leader().await {
+        cluster.stop(old).await;
+        cluster.restart(old).await;
+    }
+    cluster.restart(0).await;
+    assert_ne!(cluster.store(0).node_id(), id);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_follower_with_an_older_disk_repairs_itself_or_catches_up() {
     let mut cluster = TestCluster::with_voters(3).await;
     let leader = cluster.wait_for_leader().await;
@@ -183,7 +200,12 @@ async fn a_member_with_writes_that_the_majority_has_lost_stops_and_keeps_them_as
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sole_member_that_has_lost_writes_starts_only_when_the_loss_is_accepted() {
     let damage_length = |bytes: &mut Vec<u8>| bytes[5] = 0x7f;
-    for damage in [halve as fn(&mut Vec<u8>), Vec::clear, damage_length] {
+    for (files, damage) in [
+        (&[".log"][..], halve as fn(&mut Vec<u8>)),
+        (&[".log"], Vec::clear),
+        (&[".log"], damage_length),
+        (&[".log", "SYNCED"], halve),
+    ] {
         let mut cluster = TestCluster::with_voters(1).await;
         cluster.put(0, "old", "1").await;
         cluster.stop(0).await;
@@ -191,7 +213,9 @@ async fn a_sole_member_that_has_lost_writes_starts_only_when_the_loss_is_accepte
         write(&cluster, 0, "new", 40).await;
         crash(&mut cluster, 0).await;
         let dir = cluster.data_dir(0);
-        change_files(&dir, ".log", damage);
+        for file in files {
+            change_files(&dir, file, damage);
+        }
         for _ in 0..2 {
             let error = cluster.refused_restart(0).await;
             assert!(error.to_string().contains("--accept-data-loss"), "{error}");
