@@ -66,6 +66,9 @@ pub enum MemberProblem {
     /// Its disk is full, and it uses its reserve.
     #[error("has a full disk")]
     DiskFull,
+    /// Its clock differs from those of a quorum, so it misjudges certificates and tokens.
+    #[error("has a clock that differs from the others by more than a minute: set it")]
+    ClockSkew,
 }
 
 /// The replacement of a damaged or outdated database by that of the other members.

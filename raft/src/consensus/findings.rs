@@ -12,6 +12,9 @@ use super::state_hashes::StateHash;
 use crate::MemberProblem;
 use crate::consensus::type_config::LogId;
 
+/// Tokens are accepted with this leeway. The answers of one round are much closer to each other.
+const CLOCK_SKEW_MS_MAX: u64 = 60_000;
+
 /// The end of a member's log, with the term of its vote at the same moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LogEnd {
@@ -36,6 +39,8 @@ pub(crate) struct MemberState {
     pub(crate) is_disk_full: bool,
     /// How slow its timers and its disk are.
     pub(crate) delay: Duration,
+    /// Its clock, in milliseconds since 1970.
+    pub(crate) time_ms: u64,
 }
 
 /// The leader's periodic request for a member's state.
@@ -70,6 +75,7 @@ pub(super) struct Observation {
     pub(super) damage: Option<String>,
     pub(super) is_disk_full: bool,
     pub(super) is_stalled: bool,
+    pub(super) time_ms: u64,
 }
 
 /// Decides from one round of checks. `voters` includes those that have not answered.
@@ -97,11 +103,20 @@ pub(super) fn conclude(voters: &BTreeSet<u64>, observations: &[Observation]) -> 
     let can_repair = is_quorum(&|o| is_state_right(o) == Some(true) && problem(o).is_none());
     let needs_repair = |o: &&Observation| is_state_right(o) == Some(false) || o.damage.is_some();
     let repairs = observations.iter().filter(needs_repair).map(|o| o.id);
+    let is_near =
+        |a: &Observation, b: &Observation| a.time_ms.abs_diff(b.time_ms) <= CLOCK_SKEW_MS_MAX;
+    let right_clock = observations.iter().find(|a| is_quorum(&|b| is_near(a, b)));
+    // A wrong clock does not prevent a repair.
+    let skew = |o| {
+        right_clock
+            .filter(|right| !is_near(right, o))
+            .map(|_| MemberProblem::ClockSkew)
+    };
     let is_full_voter = |o: &Observation| o.is_disk_full && voters.contains(&o.id);
     Findings {
         problems: observations
             .iter()
-            .filter_map(|o| Some((o.id, problem(o)?)))
+            .filter_map(|o| Some((o.id, problem(o).or_else(|| skew(o))?)))
             .collect(),
         repairs: repairs.filter(|_| can_repair).collect(),
         are_disks_full: observations.iter().any(is_full_voter) && !is_quorum(&|o| !o.is_disk_full),
@@ -113,8 +128,8 @@ mod tests {
     use super::*;
 
     /// The findings for three voters, of which the first leads. A letter describes each member: the
-    /// `s`ame state, an`o`ther, `u`nknown, `d`amaged, a `f`ull disk, or `-` for no answer. A fourth
-    /// one is a learner.
+    /// `s`ame state, an`o`ther, `u`nknown, `d`amaged, a `f`ull disk, another `c`lock, or `-` for no
+    /// answer. A fourth one is a learner.
     fn findings(members: &str) -> Findings {
         let observe = |(id, letter): (u64, char)| Observation {
             id,
@@ -123,6 +138,7 @@ mod tests {
             damage: (letter == 'd').then(|| "a test".to_owned()),
             is_disk_full: letter == 'f',
             is_stalled: false,
+            time_ms: u64::from(letter == 'c') * (CLOCK_SKEW_MS_MAX + 1),
         };
         let answered = (0..).zip(members.chars()).filter(|(_, c)| *c != '-');
         conclude(
@@ -146,6 +162,10 @@ mod tests {
             ("sd-", &[1], &[]),
             ("sdd", &[1, 2], &[]),
             ("sdf", &[1, 2], &[]),
+            ("css", &[0], &[]),
+            ("scc", &[0], &[]),
+            ("sc-", &[], &[]),
+            ("sdc", &[1, 2], &[1]),
         ] {
             let found = findings(members);
             assert!(

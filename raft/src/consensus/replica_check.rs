@@ -20,7 +20,7 @@ use super::store_core::StoreCore;
 use super::timing::DelaySource;
 use super::transport::{PeerRequest, PeerResponse};
 use crate::limits::{LEADER_WAIT_MAX, READ_TIMEOUT};
-use crate::{MemberProblem, StoreError};
+use crate::{MemberProblem, StoreError, platform};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A member that lags and has applied nothing for this long is stalled.
@@ -34,6 +34,7 @@ pub(super) fn own_state(core: &StoreCore, log: &RaftLog) -> MemberState {
         damage: core.health.damage().map(str::to_owned),
         is_disk_full: core.disk.measure().is_full,
         delay: core.timing.own_delay(),
+        time_ms: platform::now_ms(),
     }
 }
 
@@ -181,6 +182,7 @@ impl Checker<'_> {
             is_leader: true,
             damage: own.damage,
             is_disk_full: own.is_disk_full,
+            time_ms: own.time_ms,
             ..Observation::default()
         });
         let findings = conclude(&raft.voter_ids().collect(), &observations);
@@ -246,10 +248,12 @@ impl Checker<'_> {
             damage: state.damage,
             is_disk_full: state.is_disk_full,
             is_stalled: progress.advanced_at.elapsed() > STALLED_AFTER,
+            time_ms: state.time_ms,
         }
     }
 
     /// A leader with a damaged or full disk may be unable to send snapshots, and will fail first.
+    /// One with a wrong clock misleads the controllers.
     async fn transfer_leadership_if_impaired(&self, observations: &[Observation]) {
         let (raft, problems) = (&self.member.raft, &self.findings.problems);
         let own_problem = problems.get(&self.member.core.identity.node_id);
@@ -258,7 +262,8 @@ impl Checker<'_> {
                 && !problems.contains_key(&o.id)
                 && raft.voter_ids().any(|id| id == o.id)
         };
-        if let Some(MemberProblem::Damaged(_) | MemberProblem::DiskFull) = own_problem
+        if let Some(MemberProblem::Damaged(_) | MemberProblem::DiskFull | MemberProblem::ClockSkew) =
+            own_problem
             && let Some(successor) = observations.iter().find(is_successor)
         {
             // This fails only if Raft has shut down.

@@ -29,6 +29,7 @@ use kontiki_controllers::discovery::silent_nodes::FindSilentNodes;
 use kontiki_endpoints::KontikiHttpEndpoints;
 use kontiki_monitoring::Monitor;
 use kontiki_pki::Ca;
+use kontiki_raft::MemberProblem;
 use kontiki_raft::{RaftStore, Store, StoreFailure};
 use kontiki_reconcile::{Api, NodeEvents, SharedInformerFactory};
 use kontiki_snapshot::source::SnapshotSource;
@@ -87,12 +88,14 @@ struct RaftMembers(Arc<RaftStore>);
 impl Members for RaftMembers {
     async fn last_contacts(&self) -> Option<BTreeMap<u64, Option<Duration>>> {
         let members = self.0.members().await.ok()?;
-        Some(
-            members
-                .into_iter()
-                .map(|m| (m.id, m.last_contact))
-                .collect(),
-        )
+        let contacts = members.into_iter().map(|m| match m.problem {
+            // It refuses clients, so it leaves the Service as a silent master does.
+            Some(
+                MemberProblem::ClockSkew | MemberProblem::StateDiffers | MemberProblem::Stalled,
+            ) => (m.id, Some(Duration::MAX)),
+            _ => (m.id, m.last_contact),
+        });
+        Some(contacts.collect())
     }
 }
 

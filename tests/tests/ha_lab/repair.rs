@@ -55,6 +55,18 @@ fn a_dead_master_is_reported_and_repairs_its_damaged_disk() -> Result<()> {
     lab.run_subcommand("damage-disk", &["master-3", "--kind", "keys"])?;
     lab.run_subcommand("heal", &[])?;
     lab.kubectl_in_context("master-3", &["get", "secret", "a"])?;
+
+    lab.run_subcommand("set-clock", &["master-3", "--offset", "2h"])?;
+    wait_for_error("master master-3 has a clock that differs", status)?;
+    wait::until("it leaves the Service", DEADLINE, || {
+        let endpoints =
+            lab.kubectl_in_context("master-1", &["get", "endpointslice", "kubernetes"])?;
+        ensure!(
+            endpoints.matches("192.0.2.").count() == 2 && !endpoints.contains("192.0.2.13"),
+            "{endpoints}"
+        );
+        Ok(())
+    })?;
     Ok(())
 }
 

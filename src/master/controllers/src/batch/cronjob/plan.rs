@@ -207,6 +207,10 @@ fn most_recent_schedule_time(
     let last = cron_job.status.last_schedule_time.as_ref();
     let earliest = last.or(cron_job.metadata.creation_timestamp.as_ref())?;
     let mut earliest: Timestamp = earliest.parse().ok()?;
+    // Upstream would wait for a time that a wrong clock has written, which may be years ahead.
+    if earliest.duration_since(now) > SignedDuration::from_hours(1) {
+        earliest = now.checked_sub(SignedDuration::from_mins(1)).ok()?;
+    }
     if let Some(seconds) = cron_job.spec.starting_deadline_seconds {
         let deadline = now.checked_sub(SignedDuration::from_secs(seconds));
         earliest = earliest.max(deadline.unwrap_or(Timestamp::MIN));
@@ -286,6 +290,16 @@ mod tests {
             created_job_time(&plan(&suspended, &[], at("10:05:01"))),
             None
         );
+    }
+
+    #[test]
+    fn a_last_run_in_the_far_future_does_not_stop_the_schedule() {
+        let c = cron_job(
+            json!({}),
+            json!({"lastScheduleTime": "2028-01-01T00:00:00Z"}),
+        );
+        assert_eq!(plan(&c, &[], at("10:04:00")).create, None);
+        assert_eq!(plan(&c, &[], at("10:05:01")).create, Some(at("10:05:00")));
     }
 
     #[test]
