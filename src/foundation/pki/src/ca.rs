@@ -232,10 +232,17 @@ impl Ca {
         let is_pair = with_certificate(cert_pem, |c| {
             c.public_key().subject_public_key.data == public
         })?;
+        let is_root = with_certificate(cert_pem, |c| c.issuer() == c.subject())?;
         if !is_pair {
             return Err(Error::Parse {
                 what: "CA",
                 why: "the key does not belong to the certificate".into(),
+            });
+        }
+        if is_root && has_wrong_signature(cert_pem, cert_pem)? {
+            return Err(Error::Parse {
+                what: "CA",
+                why: "its signature is wrong".into(),
             });
         }
         Ok(Ca {
@@ -387,6 +394,14 @@ pub(crate) fn with_certificate<T>(
         x509_parser::pem::parse_x509_pem(pem.as_bytes()).map_err(|e| parse(e.to_string()))?;
     let cert = pem.parse_x509().map_err(|e| parse(e.to_string()))?;
     Ok(f(&cert))
+}
+
+/// Whether the issuer's key refutes the certificate's signature. Unknown algorithms pass.
+pub(crate) fn has_wrong_signature(cert_pem: &str, issuer_pem: &str) -> Result<bool, Error> {
+    let verified = with_certificate(issuer_pem, |issuer| {
+        with_certificate(cert_pem, |c| c.verify_signature(Some(issuer.public_key())))
+    })??;
+    Ok(verified == Err(x509_parser::error::X509Error::SignatureVerificationError))
 }
 
 /// The time for issuing certificates, in seconds since the epoch.

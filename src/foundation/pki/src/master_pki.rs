@@ -125,7 +125,12 @@ impl Pki {
             (read(&cert_path)?, read(&key_path)?, read(&profile_path)?)
         {
             let identity = Identity { cert_pem, key_pem };
-            let is_usable = stored == expected && tls::certified_key(&identity).is_ok();
+            let is_usable = stored == expected
+                && tls::certified_key(&identity).is_ok()
+                && matches!(
+                    crate::ca::has_wrong_signature(&identity.cert_pem, ca.cert_pem()),
+                    Ok(false)
+                );
             let validities = (
                 Validity::from_pem(&identity.cert_pem),
                 Validity::from_pem(ca.cert_pem())?,
@@ -175,6 +180,18 @@ mod tests {
             std::fs::write(dir.path().join(file), content).expect("written");
             assert_ne!(load().cert_pem, before.cert_pem);
         }
+
+        // The last bytes of a certificate are its signature.
+        let damaged = |pem: &str| {
+            let (_, mut pem) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).expect("PEM");
+            *pem.contents.last_mut().expect("not empty") ^= 1;
+            crate::ca::encode_pem("CERTIFICATE", &pem.contents)
+        };
+        let user = damaged(&load().cert_pem);
+        std::fs::write(dir.path().join("user.crt"), &user).expect("written");
+        assert_ne!(load().cert_pem, user);
+        std::fs::write(dir.path().join("ca.crt"), damaged(pki.ca().cert_pem())).expect("written");
+        assert!(Pki::load(dir.path()).is_err_and(|e| e.is_damage()));
     }
     use crate::sign::{CertificateUsage, SigningPolicy};
 

@@ -75,9 +75,10 @@ impl JoinedWorker {
             );
         }
         let path = ca_path(config);
-        let ca_pem = files::read(&path)?.with_context(|| {
+        let ca_pem = files::read(&path)?.filter(|pem| kontiki_pki::ca::public_key_pin(pem).is_ok());
+        let ca_pem = ca_pem.with_context(|| {
             format!(
-                "{} is missing: reset this machine with `kontiki reset`, and join again",
+                "{} is missing or damaged: copy the file of that name from another machine of the cluster",
                 path.display()
             )
         })?;

@@ -11,7 +11,7 @@ pub enum MembershipError {
     #[error("cannot open the store")]
     Store(#[from] kontiki_raft::OpenError),
     #[error(
-        "{path} is damaged; it has the cluster membership of this master: restore it from a backup"
+        "{path} is damaged; it has the cluster membership of this machine. On a master, copy the file from another master, or from a backup. On a worker, run `kontiki reset` and join again"
     )]
     DamagedRecord {
         path: PathBuf,
