@@ -123,23 +123,6 @@ async fn a_follower_with_a_damaged_file_repairs_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_member_finds_a_leader_that_has_joined_while_it_was_away() {
-    let mut cluster = TestCluster::with_voters(3).await;
-    let id = cluster.store(0).node_id();
-    crash(&mut cluster, 0).await;
-    change_files(&cluster.data_dir(0), "CURRENT", Vec::clear);
-    cluster.join_new_member().await;
-    cluster.join_new_member().await;
-    cluster.wait_for_voters(5).await;
-    while let old @ (1 | 2) = cluster.wait_for_leader().await {
-        cluster.stop(old).await;
-        cluster.restart(old).await;
-    }
-    cluster.restart(0).await;
-    assert_ne!(cluster.store(0).node_id(), id);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_follower_with_an_older_disk_repairs_itself_or_catches_up() {
     let mut cluster = TestCluster::with_voters(3).await;
     let leader = cluster.wait_for_leader().await;

@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 
 use crate::command::{CommandError, HostProgram};
 
+mod challenge;
+
 const CONNTRACK: HostProgram = HostProgram {
     name: "conntrack",
     package: "conntrack",
@@ -39,8 +41,8 @@ pub trait Conntrack: Send + Sync + 'static {
     /// Deletes all matching flows. It is no error if there are none.
     async fn delete_udp_flow(&self, flow: &UdpFlow) -> Result<(), CommandError>;
 
-    /// Deletes the TCP connections to a Service address that are translated to an endpoint. Their
-    /// next packet goes to another endpoint, which resets them.
+    /// Deletes the TCP connections to a Service address that are translated to an endpoint. Each
+    /// client is made to send a packet, which goes to another endpoint, and that resets it.
     async fn delete_tcp_connections(
         &self,
         service: SocketAddr,
@@ -58,7 +60,7 @@ pub struct ConntrackProgram;
 #[async_trait]
 impl Conntrack for ConntrackProgram {
     async fn delete_udp_flow(&self, flow: &UdpFlow) -> Result<(), CommandError> {
-        delete("udp", flow).await
+        delete("udp", flow).await.map(drop)
     }
 
     async fn delete_tcp_connections(
@@ -66,7 +68,16 @@ impl Conntrack for ConntrackProgram {
         service: SocketAddr,
         endpoint: IpAddr,
     ) -> Result<(), CommandError> {
-        delete("tcp", &flow_between(service, endpoint)).await
+        let deleted = delete("tcp", &flow_between(service, endpoint)).await?;
+        for client in String::from_utf8_lossy(&deleted)
+            .lines()
+            .filter_map(parse_client)
+        {
+            if let Err(error) = challenge::send(service, client) {
+                tracing::warn!(%client, %error, "a connection is reset only when its client writes");
+            }
+        }
+        Ok(())
     }
 
     async fn udp_flows(&self, family: IpFamily) -> Result<BTreeSet<UdpFlow>, CommandError> {
@@ -83,7 +94,8 @@ impl Conntrack for ConntrackProgram {
     }
 }
 
-async fn delete(protocol: &str, flow: &UdpFlow) -> Result<(), CommandError> {
+/// Returns the deleted entries, one in each line.
+async fn delete(protocol: &str, flow: &UdpFlow) -> Result<Vec<u8>, CommandError> {
     let port = flow.port.to_string();
     let (address, endpoint) = (
         flow.address.map(|a| a.to_string()),
@@ -104,7 +116,9 @@ async fn delete(protocol: &str, flow: &UdpFlow) -> Result<(), CommandError> {
         // The second argument is the standard input.
         return match CONNTRACK.run(&args, b"").await {
             // The program fails if no entry matches.
-            Err(CommandError::Failed { stderr, .. }) if stderr.contains("0 flow entries") => Ok(()),
+            Err(CommandError::Failed { stderr, .. }) if stderr.contains("0 flow entries") => {
+                Ok(Vec::new())
+            }
             // An entry expired after the program listed it. The program then skips the
             // remaining entries, so the call is repeated.
             Err(CommandError::Failed { stderr, .. })
@@ -113,7 +127,7 @@ async fn delete(protocol: &str, flow: &UdpFlow) -> Result<(), CommandError> {
             {
                 continue;
             }
-            other => other.map(drop),
+            other => other,
         };
     }
 }
@@ -137,10 +151,7 @@ fn family_name(family: IpFamily) -> &'static str {
 /// Parses a line such as `udp 17 29 src=A dst=B sport=1 dport=2 [UNREPLIED] src=C dst=D sport=3
 /// dport=4 …`. The first half is the original direction, the second the expected reply.
 fn parse_flow(line: &str) -> Option<UdpFlow> {
-    let values = |key: &'static str| {
-        line.split_whitespace()
-            .filter_map(move |w| w.strip_prefix(key))
-    };
+    let values = |key| values_of(line, key);
     let address: IpAddr = values("dst=").next()?.parse().ok()?;
     Some(UdpFlow {
         family: address.family(),
@@ -148,6 +159,20 @@ fn parse_flow(line: &str) -> Option<UdpFlow> {
         port: values("dport=").next()?.parse().ok()?,
         endpoint: Some(values("src=").nth(1)?.parse().ok()?),
     })
+}
+
+/// The source of the original direction.
+fn parse_client(line: &str) -> Option<SocketAddr> {
+    let first = |key| values_of(line, key).next();
+    Some(SocketAddr::new(
+        first("src=")?.parse().ok()?,
+        first("sport=")?.parse().ok()?,
+    ))
+}
+
+fn values_of<'a>(line: &'a str, key: &'static str) -> impl Iterator<Item = &'a str> {
+    line.split_whitespace()
+        .filter_map(move |word| word.strip_prefix(key))
 }
 
 /// A table in memory that records deletions.

@@ -185,7 +185,7 @@ mod tests {
         let damaged = |pem: &str| {
             let (_, mut pem) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).expect("PEM");
             *pem.contents.last_mut().expect("not empty") ^= 1;
-            crate::ca::encode_pem("CERTIFICATE", &pem.contents)
+            crate::pem::encode_pem("CERTIFICATE", &pem.contents)
         };
         let user = damaged(&load().cert_pem);
         std::fs::write(dir.path().join("user.crt"), &user).expect("written");

@@ -127,6 +127,21 @@ async fn a_quota_counts_custom_resources_once_they_are_served() {
     fake.remove(things, "ns", "a");
     fake.wait_for(quotas, "counted without the deleted object", used("1"))
         .await;
+
+    fake.fail_list_when(|resource, _| {
+        (resource.plural == "things").then(|| kontiki_reconcile::CallError::Unavailable {
+            reason: "a dead webhook".into(),
+            maybe_executed: false,
+        })
+    });
+    let hard = json!({"count/things.example.com": "5", "secrets": "5"});
+    fake.put(
+        quotas,
+        json!({"metadata": meta("q"), "spec": {"hard": hard}}),
+    );
+    let has_secrets = |q: &[Value]| q[0]["status"]["used"] == json!({"secrets": "0"});
+    fake.wait_for(quotas, "counted without what cannot be listed", has_secrets)
+        .await;
     tasks.stop().await;
 }
 

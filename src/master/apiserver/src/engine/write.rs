@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kontiki_api::object::text;
 use kontiki_api::{ApiError, Reason};
+use kontiki_raft::StoreMetrics;
 use kontiki_raft::{Op, Precondition, Revision, Txn, TxnOutcome};
 use serde_json::Value;
 use tokio::sync::OwnedMutexGuard;
@@ -213,7 +214,13 @@ impl Engine {
     ) -> Result<WriteOutcome<u64>, ApiError> {
         if let Some((object, bytes)) = &value
             && let Some(reason) = self.store.growth_refusal()
-            && !is_allowed_in_full_store(kind, object_key, (object, bytes.len()), call)
+            && !is_allowed_in_full_store(
+                kind,
+                object_key,
+                (object, bytes.len()),
+                call,
+                &self.store.metrics(),
+            )
         {
             return Err(insufficient_storage(&reason));
         }
@@ -362,12 +369,26 @@ fn is_allowed_in_full_store(
     (namespace, name): ObjectName<'_>,
     (object, bytes): (&Value, usize),
     call: &RequestContext<'_>,
+    store: &StoreMetrics,
 ) -> bool {
+    // Small writes add up, so beyond an eighth more than the quota only the cluster itself makes
+    // them.
+    let may_grow = store.state_bytes / 9 * 8 < store.quota_bytes
+        || call.user.is_in_group("system:masters")
+        || call.user.is_in_group("system:nodes");
     if let Some(old) = kind.cache.get(namespace, name) {
-        return bytes <= old.bytes().len() + FULL_STORE_GROWTH_BYTES;
+        let is_deleting =
+            |object: &Value| !text(object, &["metadata", "deletionTimestamp"]).is_empty();
+        let may_grow = may_grow || is_deleting(object) && !is_deleting(&old.decode_metadata());
+        return bytes <= old.bytes().len() + usize::from(may_grow) * FULL_STORE_GROWTH_BYTES;
     }
     match (kind.storage_resource.group, kind.storage_resource.plural) {
-        ("coordination.k8s.io", "leases") => bytes <= FULL_STORE_GROWTH_BYTES,
+        ("coordination.k8s.io", "leases") => may_grow && bytes <= FULL_STORE_GROWTH_BYTES,
+        // A lost master has to be replaceable.
+        ("", "secrets") => {
+            call.user.is_in_group("system:masters")
+                && text(object, &["type"]) == "bootstrap.kubernetes.io/token"
+        }
         ("certificates.k8s.io", "certificatesigningrequests") => {
             call.user.is_in_group("system:nodes")
         }

@@ -213,7 +213,7 @@ impl Reconciler<ControllerKey> for ResourceQuotaController {
         let hard = resource_list::from_json(get(&quota.spec, &["hard"]));
         let mut used = resource_list::from_json(get(&quota.status, &["used"]));
         used.retain(|name, _| hard.contains_key(name));
-        let (counted, objects) = self.calculate_usage(&quota, &hard).await?;
+        let (counted, objects, failure) = self.calculate_usage(&quota, &hard).await?;
         used.extend(counted);
         // After a count of many objects, the next count of this quota is delayed in proportion to
         // their number.
@@ -235,6 +235,7 @@ impl Reconciler<ControllerKey> for ResourceQuotaController {
                 result => drop(result?),
             }
         }
+        failure.map_or(Ok(()), Err)?;
         Ok(Action::RequeueAfter(if is_new {
             RECOUNT_DELAY
         } else {
@@ -257,15 +258,15 @@ fn map_patch(status: &Value, key: &str, new: &ResourceList) -> Value {
 
 impl ResourceQuotaController {
     /// The usage of the objects in the quota's namespace, for the resources that the quota limits,
-    /// and the number of these objects.
+    /// the number of these objects, and the error of a resource that cannot be listed.
     async fn calculate_usage(
         &self,
         q: &ResourceQuota,
         hard: &ResourceList,
-    ) -> Result<(ResourceList, usize), CallError> {
+    ) -> Result<(ResourceList, usize, Option<CallError>), CallError> {
         let scopes = quota::scopes(&q.spec);
         let now = self.context.clock.now();
-        let (mut used, mut object_count) = (ResourceList::new(), 0);
+        let (mut used, mut object_count, mut failure) = (ResourceList::new(), 0, None);
         for r in counted_resources(&self.definitions) {
             let tracked: Vec<&String> = hard
                 .keys()
@@ -284,7 +285,15 @@ impl ResourceQuotaController {
             if !has_usage_beyond_count(r) {
                 // Objects of this resource never match a scope.
                 let n = match scopes[..] {
-                    [] => self.list::<IgnoredAny>(r, params).await?.len(),
+                    [] => match self.list::<IgnoredAny>(r, params).await {
+                        Ok(objects) => objects.len(),
+                        // As upstream, the other limits hold while this one has no usage.
+                        Err(e) => {
+                            used.retain(|name, _| !tracked.contains(&name));
+                            failure = Some(e);
+                            continue;
+                        }
+                    },
                     _ => 0,
                 };
                 object_count += n;
@@ -313,7 +322,7 @@ impl ResourceQuotaController {
                 resource_list::add(&mut used, &usage);
             }
         }
-        Ok((used, object_count))
+        Ok((used, object_count, failure))
     }
 
     /// Reads the objects that decide which extended resources the ResourceClaims of a namespace
