@@ -132,10 +132,14 @@ async fn check_members(
     if ids != expected {
         return Err(format!("the members are {members:?}"));
     }
-    if let Some(unhealthy) = members
-        .iter()
-        .find(|member| !member.healthy || member.problem.is_some())
-    {
+    // Clocks are never set right: the store has to work without that.
+    if let Some(unhealthy) = members.iter().find(|member| {
+        !member.healthy
+            || !matches!(
+                member.problem,
+                None | Some(kontiki_raft::MemberProblem::ClockSkew)
+            )
+    }) {
         return Err(format!("{unhealthy:?} is not healthy"));
     }
     if let Some(refusal) = running

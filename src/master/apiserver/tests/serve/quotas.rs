@@ -1,5 +1,5 @@
 //! Tests that concurrent clients of several API servers on one in-memory store never exceed a
-//! ResourceQuota.
+//! ResourceQuota, and that small writes do not add up beyond the quota of the store.
 
 use std::sync::Arc;
 
@@ -69,4 +69,66 @@ async fn many_clients_at_several_masters_never_exceed_a_quota() {
     for master in masters {
         master.tasks.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_store_has_a_ceiling_for_small_writes_and_room_for_a_join_token() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let config = kontiki_raft::StoreConfig {
+        quota_bytes: 2 << 20,
+        ..kontiki_raft::StoreConfig::new(dir.path().join("store"), "cluster")
+    };
+    let store = kontiki_raft::RaftStore::open(config).await.expect("opened");
+    let server = start_on_store(Arc::new(store)).await;
+    let create = async |path, object| {
+        server
+            .send_as_admin(Method::POST, path, object)
+            .await
+            .status
+    };
+    let binding = json!({
+        "metadata": {"name": "tenant"},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"kind": "Group", "name": "tenants"}],
+    });
+    assert_eq!(
+        create(
+            "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings",
+            binding
+        )
+        .await,
+        201
+    );
+    let map = |name, bytes| json!({"metadata": {"name": name}, "data": {"x": "x".repeat(bytes)}});
+    for (name, bytes) in [("a", 900_000), ("b", 900_000), ("c", 1_000_000)] {
+        assert_eq!(create(super::CONFIGMAPS, map(name, bytes)).await, 201);
+    }
+    assert_eq!(create(super::CONFIGMAPS, map("d", 1)).await, 507);
+    let token = json!({"metadata": {"name": "bootstrap-token-abcdef"}, "type": "bootstrap.kubernetes.io/token"});
+    assert_eq!(
+        create("/api/v1/namespaces/kube-system/secrets", token).await,
+        201
+    );
+
+    let profile = kontiki_pki::CertificateProfile::client("tenant", "tenants");
+    let tenant = server.pki.ca().issue(&profile).expect("a certificate");
+    let (a, b) = (
+        format!("{}/a", super::CONFIGMAPS),
+        format!("{}/b", super::CONFIGMAPS),
+    );
+    let grow = async || {
+        server
+            .send(Some(&tenant), Method::PATCH, &a, r#"{"data":{"y":"y"}}"#)
+            .await
+            .status
+    };
+    assert_eq!(grow().await, 507);
+    assert_eq!(
+        server
+            .send(Some(&tenant), Method::DELETE, &b, "")
+            .await
+            .status,
+        200
+    );
+    assert_eq!(grow().await, 200);
 }
