@@ -377,10 +377,13 @@ fn is_allowed_in_full_store(
         || call.user.is_in_group("system:masters")
         || call.user.is_in_group("system:nodes");
     if let Some(old) = kind.cache.get(namespace, name) {
+        let old = old.decode();
         let is_deleting =
             |object: &Value| !text(object, &["metadata", "deletionTimestamp"]).is_empty();
-        let may_grow = may_grow || is_deleting(object) && !is_deleting(&old.decode_metadata());
-        return bytes <= old.bytes().len() + usize::from(may_grow) * FULL_STORE_GROWTH_BYTES;
+        let may_grow = may_grow || is_deleting(object) && !is_deleting(&old);
+        // The served bytes are longer than the stored ones, by the resourceVersion.
+        return bytes
+            <= stored::encode(&old).len() + usize::from(may_grow) * FULL_STORE_GROWTH_BYTES;
     }
     match (kind.storage_resource.group, kind.storage_resource.plural) {
         ("coordination.k8s.io", "leases") => may_grow && bytes <= FULL_STORE_GROWTH_BYTES,
