@@ -173,7 +173,7 @@ impl PeerHandler {
     }
 
     fn state(&self) -> PeerResponse {
-        PeerResponse::State(replica_check::own_state(&self.core, &self.leader.log))
+        PeerResponse::State(replica_check::own_state(&self.core, &self.leader.log).into())
     }
 
     async fn propose(&self, command: Arc<RaftCommand>) -> PeerResponse {

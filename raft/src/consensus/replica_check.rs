@@ -98,12 +98,10 @@ pub(super) async fn compare_with_leader(member: &LeaderClient) -> Result<(), Sto
     let own = core.hashes.newest();
     let timeout = READ_TIMEOUT + core.timing.extension();
     let answer = member.transport.call(&leader, PeerRequest::State, timeout);
-    let Ok(PeerResponse::State(MemberState {
-        log,
-        applied: Some(applied),
-        ..
-    })) = answer.await
-    else {
+    let Ok(PeerResponse::State(state)) = answer.await else {
+        return Ok(());
+    };
+    let (log, Some(applied)) = (state.log, state.applied) else {
         return Ok(());
     };
     member
@@ -216,7 +214,7 @@ impl Checker<'_> {
             async move {
                 let timeout = READ_TIMEOUT + timing.extension();
                 match member.transport.call(&target, check, timeout).await {
-                    Ok(PeerResponse::State(state)) => Some((target.id, state)),
+                    Ok(PeerResponse::State(state)) => Some((target.id, *state)),
                     _ => None,
                 }
             }

@@ -115,7 +115,7 @@ pub(crate) enum PeerResponse {
     /// The sender is not, or no longer, a member of this cluster.
     NotMember,
     /// The response to a request for the state, or to a check.
-    State(MemberState),
+    State(Box<MemberState>),
     /// The addresses of the members by id, beginning with the responder's own.
     Addresses(Vec<(u64, String)>),
     /// The address of the leader, if it is known.
