@@ -11,6 +11,7 @@
 //! names its Debian package.
 
 pub mod cgroups;
+mod checksum;
 pub mod command;
 pub mod conntrack;
 mod disk_usage;

@@ -8,6 +8,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use rustix::net::{AddressFamily, SendFlags, SocketFlags, SocketType, ipproto};
 
+use crate::checksum::checksum;
+
 const TCP: u8 = 6;
 const TCP_HEADER_BYTES: u8 = 20;
 const SYN_ACK: u8 = 0x12;
@@ -48,33 +50,13 @@ fn addresses_and_segment(from: SocketAddr, to: SocketAddr) -> Vec<u8> {
         IpAddr::V4(ip) => ip.octets().to_vec(),
         IpAddr::V6(ip) => ip.octets().to_vec(),
     };
-    let mut bytes = [octets(from), octets(to)].concat();
-    bytes.extend(
-        [from.port(), to.port()]
-            .into_iter()
-            .flat_map(u16::to_be_bytes),
-    );
-    // Sequence and acknowledgment numbers, header length, flags and window.
-    bytes.extend([
-        0,
-        0,
-        0,
-        0,
-        0,
-        0,
-        0,
-        0,
-        (TCP_HEADER_BYTES / 4) << 4,
-        SYN_ACK,
-        0,
-        0,
-    ]);
-    let words = bytes
-        .chunks(2)
-        .map(|word| u32::from(word[0]) << 8 | u32::from(word[1]));
-    let sum = words.sum::<u32>() + u32::from(TCP) + u32::from(TCP_HEADER_BYTES);
-    let fold = |sum: u32| (sum & 0xffff) + (sum >> 16);
-    // The checksum, and the urgent pointer.
-    bytes.extend((!fold(fold(sum)) << 16).to_be_bytes());
-    bytes
+    let (source, destination) = (octets(from), octets(to));
+    let mut segment = [0; TCP_HEADER_BYTES as usize];
+    segment[..2].copy_from_slice(&from.port().to_be_bytes());
+    segment[2..4].copy_from_slice(&to.port().to_be_bytes());
+    // The header's length in words, and the flags.
+    segment[12..14].copy_from_slice(&[(TCP_HEADER_BYTES / 4) << 4, SYN_ACK]);
+    let sum = checksum(&source, &destination, TCP, &segment);
+    segment[16..18].copy_from_slice(&sum.to_be_bytes());
+    [&source[..], &destination, &segment].concat()
 }

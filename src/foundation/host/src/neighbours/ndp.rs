@@ -22,22 +22,8 @@ const TARGET_MAC: [u8; 2] = [2, 1];
 /// All nodes on the link.
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
-/// The Internet checksum (RFC 1071) with the pseudo-header of IPv6.
 fn checksum(source: Ipv6Addr, destination: Ipv6Addr, message: &[u8]) -> u16 {
-    let length = u32::try_from(message.len()).expect("messages are short");
-    let mut bytes = [source.octets(), destination.octets()].concat();
-    bytes.extend(length.to_be_bytes());
-    bytes.extend([0, 0, 0, ICMPV6]);
-    bytes.extend(message);
-    let words = bytes.chunks(2).map(|w| {
-        let low = w.get(1).copied().unwrap_or_default();
-        u32::from(u16::from_be_bytes([w[0], low]))
-    });
-    let mut sum: u32 = words.sum();
-    while sum > 0xffff {
-        sum = (sum & 0xffff) + (sum >> 16);
-    }
-    !u16::try_from(sum).expect("it was folded")
+    crate::checksum::checksum(&source.octets(), &destination.octets(), ICMPV6, message)
 }
 
 /// A message about `target`. The checksum field of an ICMPv6 message is in bytes 2 and 3.
