@@ -238,9 +238,7 @@ impl Client {
     pub(crate) async fn read(&mut self, master: &RunningMaster, key: usize) -> bool {
         let revision_min = self.history.newest_revision();
         let name = key_name(key);
-        let Some(Ok(revision)) =
-            response_unless_stopped_or_timed_out(master, master.store.read_index()).await
-        else {
+        let Some(revision) = read_index(master).await else {
             return false;
         };
         let current = match master.store.get(&name, Some(revision)) {
@@ -270,9 +268,7 @@ impl Client {
 
     pub(crate) async fn list(&mut self, master: &RunningMaster) -> bool {
         let revision_min = self.history.newest_revision();
-        let Some(Ok(revision)) =
-            response_unless_stopped_or_timed_out(master, master.store.read_index()).await
-        else {
+        let Some(revision) = read_index(master).await else {
             return false;
         };
         // At the newest applied revision (`None`), and without a limit (0).
@@ -329,6 +325,13 @@ pub(crate) async fn response_unless_stopped_or_timed_out<T>(
         .await
         .ok()
         .flatten()
+}
+
+/// The revision for a read that follows at once. A crash can come in the same instant as the answer:
+/// the process is then gone, and its disk has lost what was not synced.
+async fn read_index(master: &RunningMaster) -> Option<Revision> {
+    let answer = response_unless_stopped_or_timed_out(master, master.store.read_index()).await;
+    answer?.ok().filter(|_| !master.stopped.is_cancelled())
 }
 
 fn key_name(key: usize) -> Bytes {

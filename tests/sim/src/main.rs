@@ -153,7 +153,7 @@ mod tests {
     /// These seeds cover each kind of fault several times.
     const FIXED_SEEDS: std::ops::RangeInclusive<u64> = 1..=8;
     /// Seeds that have found bugs, for example a deposed leader that sets its whole store aside.
-    const REGRESSION_SEEDS: [u64; 4] = [59, 981, 1950, 1987];
+    const REGRESSION_SEEDS: [u64; 6] = [59, 981, 1950, 1987, 3330, 5662];
     /// Seeds that are run twice and compared.
     const REPEATED_SEEDS: std::ops::RangeInclusive<u64> = 1..=2;
 

@@ -75,7 +75,8 @@ fn choose_voters(
     let replaced = |old: &MemberReport| {
         has_been_silent_for(old, MEMBER_UNHEALTHY_AFTER)
             && members.iter().any(|new| {
-                new.id != old.id && !new.voter && ready(new) && is_same_node(new, &old.member)
+                // The new member may have got a vote before the old one counted as silent.
+                new.id != old.id && ready(new) && is_same_node(new, &old.member)
             })
     };
     // Best first: the leader, healthy voters, briefly silent voters, learners that have caught up,
@@ -310,6 +311,15 @@ mod tests {
         let [one, _, mut slow, _] = members;
         slow.healthy = true;
         assert_eq!(plan(&[one, slow]), None);
+    }
+
+    #[test]
+    fn a_master_does_not_keep_two_votes() {
+        let mut new = member(9, true);
+        new.member = member(4, true).member;
+        let old = silent_for(member(4, true), Duration::from_secs(3));
+        let members = [member(1, true), member(2, true), member(3, true), old, new];
+        assert_eq!(plan(&members), set_voters_change(&[1, 2, 3]));
     }
 
     #[test]
