@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use kontiki_apiextensions::{Definition, decode_value};
+use kontiki_apiextensions::{Definition, check_patched_object, decode_value};
 use kontiki_registry::{CustomResource, Strategy};
 use kontiki_schema::{ExpectedKind, Strictness};
 use serde_json::Value;
@@ -37,7 +37,9 @@ pub(crate) fn run(input: &[u8]) {
     assert_idempotent(&mut object, "defaulting", |object| resource.default(object));
     if let Some(created) = create(&resource, object.clone()) {
         update(&resource, &object, &created);
-        super::patch::apply(schema.as_builtin_schema(), &created, &object);
+        super::patch::apply(schema.as_builtin_schema(), &created, &object, |applied| {
+            check_patched_object(applied, schema, expected, Strictness::Ignore).is_ok()
+        });
     }
 }
 

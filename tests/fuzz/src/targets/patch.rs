@@ -31,7 +31,9 @@ pub(crate) fn run(input: &[u8]) {
     if let Some(mut config) = document(patch).filter(Value::is_object) {
         config["apiVersion"] = object["apiVersion"].clone();
         config["kind"] = object["kind"].clone();
-        apply(schema, &object, &config);
+        apply(schema, &object, &config, |applied| {
+            check(schema, applied, Strictness::Ignore).is_ok()
+        });
     }
 }
 
@@ -85,21 +87,31 @@ fn strategic_patch(schema: &Schema, object: &Value, body: &[u8]) {
     }
 }
 
-/// Applies a configuration with force, and then again without.
-pub(super) fn apply(schema: &Schema, live: &Value, config: &Value) {
+/// Applies a configuration with force, and then again without. As in the API server, each result
+/// goes through `canonicalize`, which returns whether it has the types of the schema.
+pub(super) fn apply(
+    schema: &Schema,
+    live: &Value,
+    config: &Value,
+    canonicalize: impl Fn(&mut Value) -> bool,
+) {
     let context = context("kubectl", text(live, &["apiVersion"]));
     let apply = |live, force| managed::apply(schema, Some(live), config, &context, force);
-    let applied = match apply(live, true) {
+    let mut applied = match apply(live, true) {
         Ok(applied) => applied,
         Err(error @ ApplyError::Conflicts(_)) => panic!("a forced apply conflicts: {error}"),
         Err(_) => return,
     };
+    if !canonicalize(&mut applied) {
+        return;
+    }
     assert_storable(&applied);
     // As in upstream, the next apply gives an object without managers its first one.
     if managed::manager_api_versions(&applied).is_empty() {
         return;
     }
     let mut again = apply(&applied, false).expect("the same apply succeeds again");
+    assert!(canonicalize(&mut again), "the same apply has other types");
     managed::keep_times_if_unchanged(&applied, &mut again);
     assert_same(&applied, &again, "the same apply changes the object again");
 }
