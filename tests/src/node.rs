@@ -209,17 +209,10 @@ impl Drop for TestNode {
         // The process may have exited already; its state is removed in any case.
         let _ = self.child.kill();
         let _ = self.child.wait();
-        let mut args = Vec::from(["reset", "--yes", "--delete-snapshots"].map(String::from));
-        args.extend(directories(self.dir.path()));
-        args.extend(cgroup_root(self.dir.path()));
-        match Command::new(&self.program).args(&args).output() {
-            Ok(out) if out.status.success() => {}
-            Ok(out) => report(&String::from_utf8_lossy(&out.stderr)),
-            Err(e) => report(&e.to_string()),
-        }
         if std::thread::panicking() {
             report(&self.log_tail());
         }
+        process::check_clean_up(self.kontiki(&process::RESET));
     }
 }
 

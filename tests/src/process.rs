@@ -18,6 +18,21 @@ pub const DIRECTORY_OPTIONS: [(&str, &str); 4] = [
     ("--pod-logs-dir", "pods"),
 ];
 
+/// The command that removes everything that a node has created on the machine.
+pub const RESET: [&str; 3] = ["reset", "--yes", "--delete-snapshots"];
+
+/// Fails the test if its clean-up has failed: processes and mounts would stay behind unnoticed.
+///
+/// # Panics
+/// `result` is an error, and the test has not failed already.
+#[allow(clippy::print_stderr, reason = "a second panic would abort the test")]
+pub fn check_clean_up(result: Result<String>) {
+    if let Err(error) = result {
+        assert!(std::thread::panicking(), "cannot clean up: {error:#}");
+        eprintln!("cannot clean up: {error:#}");
+    }
+}
+
 /// The last lines of a log; empty if it cannot be read.
 pub fn log_tail(log: &Path) -> String {
     let text = std::fs::read_to_string(log).unwrap_or_default();

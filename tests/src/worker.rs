@@ -10,6 +10,7 @@ use anyhow::{Result, ensure};
 
 use crate::machine::TestMachine;
 use crate::master::TestMaster;
+use crate::process;
 
 /// Deadline for a worker to become ready.
 const START_DEADLINE: Duration = Duration::from_secs(60);
@@ -92,13 +93,6 @@ impl Drop for TestWorker {
     fn drop(&mut self) {
         // The process may have exited already; its state is removed in any case.
         let _ = self.0.kill();
-        if let Err(e) = self.0.run(&["reset"]) {
-            report(&format!("{e:#}"));
-        }
+        process::check_clean_up(self.0.run(&process::RESET));
     }
-}
-
-#[allow(clippy::print_stderr, reason = "a test's own output")]
-fn report(text: &str) {
-    eprintln!("{text}");
 }
