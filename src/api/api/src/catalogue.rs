@@ -225,6 +225,18 @@ macro_rules! known {
 pub mod known {
     use super::{Resource, by_name};
 
+    /// `podaddresses`: all pods, reduced to what NetworkPolicies select them by. Nodes list and
+    /// watch it instead of `pods`. It is not in the discovery documents.
+    pub fn podaddresses() -> &'static Resource {
+        static RESOURCE: std::sync::LazyLock<Resource> = std::sync::LazyLock::new(|| Resource {
+            plural: "podaddresses",
+            verbs: vec!["list", "watch"],
+            subresources: Vec::new(),
+            ..*pods()
+        });
+        &RESOURCE
+    }
+
     known! {
         /// `namespaces`
         namespaces = "" / "v1" / "namespaces";

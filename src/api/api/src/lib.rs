@@ -19,6 +19,7 @@ pub mod field;
 pub mod field_selector;
 pub mod go_duration;
 // The names of custom resources as `&'static str`.
+pub mod host_claims;
 pub mod interned;
 pub mod labels;
 pub mod local_volumes;
@@ -33,6 +34,7 @@ pub mod pod_references;
 pub mod quantity;
 pub mod quota;
 mod reader;
+pub mod reserved_ports;
 pub mod resource_list;
 pub mod status;
 pub mod taints;

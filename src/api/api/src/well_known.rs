@@ -78,3 +78,13 @@ pub const LEGACY_TOKEN_INVALID_SINCE_LABEL: &str = "kubernetes.io/legacy-token-i
 
 /// The key in a user's `extra` with the name of the node that a ServiceAccount token is bound to.
 pub const NODE_NAME_USER_EXTRA: &str = "authentication.kubernetes.io/node-name";
+
+/// On an IngressClass or a GatewayClass of the built-in gateway: only Nodes with the label
+/// [`NODE_ROLE_LABEL_PREFIX`] and this value serve the class, and can read its keys.
+pub const GATEWAY_NODE_ROLE_ANNOTATION: &str = "kontiki.dev/node-role";
+
+/// The prefix of the labels that give Nodes their roles. A node cannot set them itself.
+pub const NODE_ROLE_LABEL_PREFIX: &str = "node-role.kubernetes.io/";
+
+/// Set by `kontiki leave` on its own Node, which a controller then deletes.
+pub const NODE_LEFT_ANNOTATION: &str = "kontiki.dev/left";

@@ -8,8 +8,10 @@
 //! Invariants: this crate knows nothing of Kubernetes, of Raft or of any protocol.
 
 pub mod backoff;
+pub mod budget;
 pub mod clock;
 // Runs CPU-heavy work without stalling the other tasks of the async runtime.
+pub mod connections;
 mod cpu_bound;
 pub mod error_chain;
 pub mod files;

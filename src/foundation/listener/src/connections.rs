@@ -6,7 +6,7 @@
 //! client does not read its response.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use http_body::{Body, Frame, SizeHint};
 use kontiki_base::CancellationToken;
+use kontiki_base::connections::client_key;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use rustix::process::{Resource, getrlimit};
@@ -212,18 +213,6 @@ impl ServedConnections {
                 connection.close_token.cancel();
             }
         }
-    }
-}
-
-/// The key under which a client is counted. IPv6 addresses are grouped by subnet, because one
-/// client controls a whole subnet.
-fn client_key(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(v6) => {
-            let [a, b, c, d, ..] = v6.segments();
-            Ipv6Addr::new(a, b, c, d, 0, 0, 0, 0).into()
-        }
-        v4 => v4,
     }
 }
 

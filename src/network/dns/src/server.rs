@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use hickory_proto::op::Message;
 use kontiki_base::Tasks;
+use kontiki_base::connections::ConnectionsPerClient;
 use tokio::sync::Semaphore;
 
 use crate::message::{self, DnsRequest};
@@ -23,7 +24,7 @@ pub(crate) struct DnsListener {
     tasks: Tasks,
     /// Limits the UDP requests that wait for other resolvers.
     waiting_udp_permits: Arc<Semaphore>,
-    connections: tcp::ConnectionsPerClient,
+    connections: ConnectionsPerClient,
 }
 
 /// Where, how and when a request was received.
@@ -57,7 +58,7 @@ impl DnsListener {
             metrics,
             tasks,
             waiting_udp_permits: Arc::new(Semaphore::new(udp::WAITING_MAX)),
-            connections: tcp::ConnectionsPerClient::default(),
+            connections: ConnectionsPerClient::default(),
         })
     }
 

@@ -1,14 +1,12 @@
 //! Serves DNS over TCP: accepts connections up to a limit, and answers the requests of each
 //! connection in order.
 
-use std::collections::HashMap;
 use std::io::ErrorKind;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_base::error_chain;
-use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
@@ -26,39 +24,6 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait after a failed `accept`, which is most likely a lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The number of connections of each client.
-#[derive(Clone, Debug, Default)]
-pub(super) struct ConnectionsPerClient(Arc<Mutex<HashMap<IpAddr, usize>>>);
-
-/// An open connection, counted until it is dropped.
-struct DnsTcpConnection(ConnectionsPerClient, IpAddr);
-
-impl ConnectionsPerClient {
-    /// Counts a new connection, if the limits allow it.
-    fn admit(&self, from: IpAddr) -> Option<DnsTcpConnection> {
-        let mut counts = self.0.lock();
-        let count = counts.get(&from).copied().unwrap_or_default();
-        if count >= CONNECTIONS_PER_CLIENT_MAX || counts.values().sum::<usize>() >= CONNECTIONS_MAX
-        {
-            return None;
-        }
-        counts.insert(from, count + 1);
-        Some(DnsTcpConnection(self.clone(), from))
-    }
-}
-
-impl Drop for DnsTcpConnection {
-    fn drop(&mut self) {
-        let mut counts = self.0.0.lock();
-        match counts.get_mut(&self.1) {
-            Some(count) if *count > 1 => *count -= 1,
-            _ => {
-                counts.remove(&self.1);
-            }
-        }
-    }
-}
-
 impl DnsListener {
     /// Serves a listener until the task group stops.
     pub(crate) async fn serve_tcp(self: Arc<Self>, listener: TcpListener) {
@@ -72,7 +37,9 @@ impl DnsListener {
                     continue;
                 }
             };
-            let Some(connection) = self.connections.admit(peer.ip()) else {
+            let Some(connection) = self.connections.admit(peer.ip(), |of_client, total| {
+                of_client < CONNECTIONS_PER_CLIENT_MAX && total < CONNECTIONS_MAX
+            }) else {
                 continue;
             };
             let (server, token) = (self.clone(), token.clone());

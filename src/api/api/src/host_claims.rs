@@ -1,0 +1,81 @@
+//! Since when an Ingress, a Gateway or a route has had each of its hostnames. The namespace with
+//! the oldest claim owns a hostname.
+//!
+//! The creation time is not enough, because an old object can be given another namespace's
+//! hostname. The API server therefore keeps [`HOSTS_ADDED_ANNOTATION`], which clients cannot write.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use crate::ObjectMeta;
+use crate::object::{list, text};
+
+/// A JSON object with the time (RFC 3339) of each hostname that an update has added.
+pub const HOSTS_ADDED_ANNOTATION: &str = "kontiki.dev/hosts-added";
+/// The other namespaces that may use the object's hostnames, separated by commas; `*` for all.
+pub const SHARE_HOSTS_ANNOTATION: &str = "kontiki.dev/share-hosts-with";
+/// Further hostnames of an Ingress.
+const ALIAS_ANNOTATION: &str = "nginx.ingress.kubernetes.io/server-alias";
+
+/// The claims of one object.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HostClaims {
+    /// The creation time of the object.
+    pub created_at: String,
+    added_at: BTreeMap<String, String>,
+    /// The value of [`SHARE_HOSTS_ANNOTATION`].
+    pub shared_with: String,
+}
+
+impl HostClaims {
+    /// The claims of the object with this metadata.
+    pub fn of(metadata: &ObjectMeta) -> HostClaims {
+        let annotation = |name| metadata.annotations.get(name).map_or("", String::as_str);
+        HostClaims {
+            created_at: metadata.creation_timestamp.clone().unwrap_or_default(),
+            added_at: serde_json::from_str(annotation(HOSTS_ADDED_ANNOTATION)).unwrap_or_default(),
+            shared_with: annotation(SHARE_HOSTS_ANNOTATION).to_owned(),
+        }
+    }
+
+    /// When the object got this hostname, as RFC 3339 in UTC.
+    pub fn since(&self, hostname: &str) -> &str {
+        self.added_at.get(hostname).unwrap_or(&self.created_at)
+    }
+}
+
+/// The items of a list in an annotation, which commas or white space separate.
+pub fn list_items(text: &str) -> impl Iterator<Item = &str> {
+    let items = text.split([',', ' ', '\n']).map(str::trim);
+    items.filter(|item| !item.is_empty())
+}
+
+/// The hostnames of an Ingress, a Gateway or a route, in lower case.
+fn hostnames(object: &Value) -> BTreeSet<String> {
+    let spec = |field| list(object, &["spec", field]).iter();
+    let rules = spec("rules").map(|rule| text(rule, &["host"]));
+    let listeners = spec("listeners").map(|listener| text(listener, &["hostname"]));
+    let routes = spec("hostnames").filter_map(Value::as_str);
+    let aliases = list_items(text(object, &["metadata", "annotations", ALIAS_ANNOTATION]));
+    let all = rules.chain(listeners).chain(routes).chain(aliases);
+    let all = all.filter(|name| !name.is_empty());
+    all.map(str::to_lowercase).collect()
+}
+
+/// The value of [`HOSTS_ADDED_ANNOTATION`] after an update at the time `now`; `None` if the object
+/// has had all of its hostnames from the start.
+pub fn hosts_added(old: &Value, new: &Value, now: &str) -> Option<String> {
+    let recorded = text(old, &["metadata", "annotations", HOSTS_ADDED_ANNOTATION]);
+    let mut added: BTreeMap<String, String> = serde_json::from_str(recorded).unwrap_or_default();
+    let (before, after) = (hostnames(old), hostnames(new));
+    added.retain(|name, _| after.contains(name));
+    added.extend(
+        after
+            .difference(&before)
+            .map(|name| (name.clone(), now.to_owned())),
+    );
+    serde_json::to_string(&added)
+        .ok()
+        .filter(|_| !added.is_empty())
+}

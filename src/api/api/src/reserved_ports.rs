@@ -1,0 +1,54 @@
+//! The ports on the addresses of machines that Services and Gateways cannot take. Admission, the
+//! load balancer controller, the service proxy and the gateway all use this list.
+
+use std::collections::BTreeSet;
+
+/// The reserved ports that a Service of type LoadBalancer may have on the addresses of nodes, such
+/// as `80,443`. Setting it needs the verb `use` on `services/grantedports`.
+pub const GRANTED_PORTS_ANNOTATION: &str = "kontiki.dev/granted-ports";
+/// The ports that the gateway of a Node serves, such as `80,443`.
+pub const GATEWAY_PORTS_ANNOTATION: &str = "kontiki.dev/gateway-ports";
+/// The TCP port of SSH. It needs a grant.
+pub const SSH_PORT: u16 = 22;
+/// The TCP ports of Ingresses. They need a grant even before the first Ingress exists.
+pub const INGRESS_PORTS: [u16; 2] = [80, 443];
+
+/// The TCP ports of Raft peers and of the machine API, which pods never need.
+pub const CLOSED_TO_PODS: [u16; 2] = [2380, 10240];
+
+/// The component that has this port by default, if there is one. No grant gives such a port away.
+/// `protocol` is that of a Service port, and empty for TCP.
+pub fn component(protocol: &str, port: u16) -> Option<&'static str> {
+    Some(match (protocol, port) {
+        ("TCP" | "", 2380) => "the masters' Raft peers",
+        ("TCP" | "", 6443) => "the API server",
+        ("TCP" | "", 10240) => "the machine API",
+        ("TCP" | "", 10250) => "the kubelet",
+        ("TCP" | "", 10249 | 10256) => "the service proxy",
+        ("UDP", 8473) => "the pod network",
+        _ => return None,
+    })
+}
+
+/// Whether a Service needs a grant for this port on the addresses of nodes, whose gateways serve
+/// `gateway_ports`.
+pub fn needs_grant(protocol: &str, port: u16, gateway_ports: &BTreeSet<u16>) -> bool {
+    let is_well_known = port == SSH_PORT || INGRESS_PORTS.contains(&port);
+    match protocol {
+        "TCP" | "" => is_well_known || gateway_ports.contains(&port),
+        "UDP" => !is_well_known && gateway_ports.contains(&port),
+        _ => false,
+    }
+}
+
+/// The ports in the value of one of this module's annotations.
+pub fn parse(annotation: &str) -> BTreeSet<u16> {
+    let items = annotation.split(',');
+    items.filter_map(|port| port.trim().parse().ok()).collect()
+}
+
+/// The value of one of this module's annotations.
+pub fn format(ports: impl IntoIterator<Item = u16>) -> String {
+    let ports: Vec<String> = ports.into_iter().map(|port| port.to_string()).collect();
+    ports.join(",")
+}
