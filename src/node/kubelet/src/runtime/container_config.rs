@@ -10,7 +10,7 @@ use crate::config::KubeletConfig;
 use crate::node::machine_info::MachineInfo;
 use crate::pod::view::{Container, Pod, resources};
 use crate::runtime::cri::v1 as cri;
-use crate::runtime::env::expand_variable_references;
+use crate::runtime::env::VariableExpander;
 use crate::runtime::labels::{
     CONTAINER_NAME_LABEL, GRACE_PERIOD_ANNOTATION, HASH_ANNOTATION, RESTART_COUNT_ANNOTATION,
     TERMINATION_MESSAGE_PATH_ANNOTATION, TERMINATION_MESSAGE_POLICY_ANNOTATION,
@@ -53,17 +53,12 @@ pub fn config(
     inputs: ContainerInputs,
     config: &KubeletConfig,
 ) -> Result<cri::ContainerConfig, SecurityError> {
-    let value = |n: &str| {
-        inputs
-            .env
-            .iter()
-            .find(|(k, _)| k == n)
-            .map(|(_, v)| v.clone())
-    };
-    let expanded = |args: &[String]| {
-        args.iter()
-            .map(|a| expand_variable_references(a, value))
-            .collect::<Vec<_>>()
+    // `container_variables` has checked the size.
+    let expanded = |words: &[String]| {
+        let variables = inputs.env.iter().map(|(k, v)| (k, v.as_str()));
+        VariableExpander::default()
+            .expand_words(words, variables)
+            .unwrap_or_default()
     };
     let mut labels = pod_identity_labels(pod);
     labels.insert(CONTAINER_NAME_LABEL.into(), container.name.clone());

@@ -39,6 +39,9 @@ pub enum EnvError {
         /// The key.
         key: String,
     },
+    /// The variables and the command are larger than a process can have.
+    #[error("the environment and the command expand to more than {} MiB", EXPANDED_BYTES_MAX >> 20)]
+    TooLarge,
     /// The field cannot be referenced.
     #[error("{0}")]
     Field(String),
@@ -60,27 +63,87 @@ pub enum EnvError {
     },
 }
 
-/// Replaces `$(NAME)` by its value, and `$$` by a dollar sign. References to unknown variables are
-/// kept.
-pub fn expand_variable_references(text: &str, value: impl Fn(&str) -> Option<String>) -> String {
-    let mut out = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some(at) = rest.find('$') {
-        out.push_str(&rest[..at]);
-        let tail = &rest[at + 1..];
-        if let Some(after) = tail.strip_prefix('$') {
-            out.push('$');
-            rest = after;
-        } else if let Some((name, after)) = tail.strip_prefix('(').and_then(|t| t.split_once(')')) {
-            out.push_str(&value(name).unwrap_or_else(|| format!("$({name})")));
-            rest = after;
-        } else {
-            out.push('$');
-            rest = tail;
+/// The environment and the command of a container, after expansion. `execve` takes no more.
+const EXPANDED_BYTES_MAX: usize = 6 << 20;
+/// The memory of a variable or an argument beyond its text.
+const ENTRY_BYTES: usize = 16;
+
+/// Expands texts within one budget, because each reference can double the size of a variable.
+#[derive(Debug)]
+pub struct VariableExpander {
+    room_bytes: usize,
+}
+
+impl Default for VariableExpander {
+    fn default() -> Self {
+        VariableExpander {
+            room_bytes: EXPANDED_BYTES_MAX,
         }
     }
-    out.push_str(rest);
-    out
+}
+
+impl VariableExpander {
+    fn charge(&mut self, bytes: usize) -> Result<(), EnvError> {
+        self.room_bytes = self
+            .room_bytes
+            .checked_sub(bytes)
+            .ok_or(EnvError::TooLarge)?;
+        Ok(())
+    }
+
+    /// Replaces `$(NAME)` by its value, and `$$` by a dollar sign. References to unknown variables
+    /// are kept.
+    ///
+    /// # Errors
+    /// The values that this expander has inserted are too large together.
+    pub fn expand<'v>(
+        &mut self,
+        text: &str,
+        value: impl Fn(&str) -> Option<&'v str>,
+    ) -> Result<String, EnvError> {
+        let mut out = String::with_capacity(text.len());
+        // No reference begins after the last parenthesis.
+        let unclosed_bytes = text.len() - text.rfind(')').map_or(0, |at| at + 1);
+        let mut rest = text;
+        while let Some(at) = rest.find('$') {
+            out.push_str(&rest[..at]);
+            let tail = &rest[at + 1..];
+            let reference = tail.strip_prefix('(').filter(|t| t.len() > unclosed_bytes);
+            if let Some(after) = tail.strip_prefix('$') {
+                out.push('$');
+                rest = after;
+            } else if let Some((name, after)) = reference.and_then(|t| t.split_once(')')) {
+                let replacement = value(name).unwrap_or(&rest[at..rest.len() - after.len()]);
+                self.charge(replacement.len())?;
+                out.push_str(replacement);
+                rest = after;
+            } else {
+                out.push('$');
+                rest = tail;
+            }
+        }
+        out.push_str(rest);
+        Ok(out)
+    }
+
+    /// Expands the words of a command with these variables, of which the last of a name counts.
+    ///
+    /// # Errors
+    /// As [`VariableExpander::expand`].
+    pub fn expand_words<'v>(
+        &mut self,
+        words: &[String],
+        variables: impl IntoIterator<Item = (&'v String, &'v str)>,
+    ) -> Result<Vec<String>, EnvError> {
+        let values: HashMap<&str, &str> = variables
+            .into_iter()
+            .map(|(name, value)| (name.as_str(), value))
+            .collect();
+        words
+            .iter()
+            .map(|word| self.expand(word, |name| values.get(name).copied()))
+            .collect()
+    }
 }
 
 /// A view of `core/v1` Service.
@@ -183,6 +246,7 @@ pub fn container_variables(
             order.push(name);
         }
     };
+    let mut expander = VariableExpander::default();
     for from in &container.env_from {
         let prefix = from.prefix.as_deref().unwrap_or_default();
         let sources = [
@@ -204,6 +268,7 @@ pub fn container_variables(
                 });
             };
             for (k, v) in data.iter() {
+                expander.charge(ENTRY_BYTES + prefix.len() + k.len() + v.len())?;
                 put(
                     &mut order,
                     &mut values,
@@ -216,8 +281,13 @@ pub fn container_variables(
     for e in &container.env {
         let value = match (&e.value, &e.value_from) {
             (Some(v), _) => {
-                let lookup = |n: &str| values.get(n).or_else(|| services.get(n)).cloned();
-                Some(expand_variable_references(v, lookup))
+                let lookup = |n: &str| {
+                    values
+                        .get(n)
+                        .or_else(|| services.get(n))
+                        .map(String::as_str)
+                };
+                Some(expander.expand(v, lookup)?)
             }
             (None, Some(source)) => match &source.file_key_ref {
                 Some(r) => file_value(r, volumes)?,
@@ -226,6 +296,9 @@ pub fn container_variables(
             (None, None) => Some(String::new()),
         };
         if let Some(v) = value {
+            if e.value.is_none() {
+                expander.charge(v.len())?;
+            }
             put(&mut order, &mut values, e.name.clone(), v);
         }
     }
@@ -233,6 +306,10 @@ pub fn container_variables(
         if !values.contains_key(k) {
             put(&mut order, &mut values, k.clone(), v.clone());
         }
+    }
+    // The command is expanded again later, which then cannot fail.
+    for words in [&container.command, &container.args] {
+        expander.expand_words(words, values.iter().map(|(k, v)| (k, v.as_str())))?;
     }
     Ok(order
         .into_iter()
@@ -339,7 +416,7 @@ mod tests {
 
     #[test]
     fn expansion_keeps_references_to_unknown_variables() {
-        let value = |n: &str| (n == "A").then(|| "x".to_owned());
+        let value = |n: &str| (n == "A").then_some("x");
         for (text, want) in [
             ("$(A)-$(B)", "x-$(B)"),
             ("$$(A)", "$(A)"),
@@ -348,8 +425,30 @@ mod tests {
             ("$A $", "$A $"),
             ("", ""),
         ] {
-            assert_eq!(expand_variable_references(text, value), want, "{text}");
+            assert_eq!(
+                VariableExpander::default().expand(text, value).as_deref(),
+                Ok(want),
+                "{text}"
+            );
         }
+    }
+
+    #[test]
+    fn a_variable_that_doubles_itself_is_refused() {
+        let mut env = vec![json!({"name": "A", "value": "x"})];
+        env.extend(vec![json!({"name": "A", "value": "$(A)$(A)"}); 27]);
+        let pod = json!({"spec": {"containers": [{"name": "c", "env": env}]}});
+        let pod: Pod = serde_json::from_value(pod).expect("a pod");
+        let (objects, context) = (ConfigObjects::default(), DownwardContext::default());
+        let variables = container_variables(
+            &pod,
+            &pod.spec.containers[0],
+            &objects,
+            &context,
+            &BTreeMap::new(),
+            &HashMap::new(),
+        );
+        assert_eq!(variables.err(), Some(EnvError::TooLarge));
     }
 
     fn service(name: &str, ip: &str) -> Service {

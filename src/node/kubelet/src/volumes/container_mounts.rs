@@ -10,7 +10,7 @@ use super::{VolumeError, VolumePaths, subpath};
 use crate::pod::view::volume::{VolumeMount, VolumeSource};
 use crate::pod::view::{Container, Pod};
 use crate::runtime::cri::v1 as cri;
-use crate::runtime::env::expand_variable_references;
+use crate::runtime::env::VariableExpander;
 
 /// See [`super::Volumes::mounts`]. Sub-paths are bind-mounted below `subpath_dir`.
 pub(super) fn mounts(
@@ -95,16 +95,17 @@ fn sub_path(mount: &VolumeMount, env: &[(String, String)]) -> Result<Option<Stri
         return Ok(mount.sub_path.clone().filter(|s| !s.is_empty()));
     };
     let is_missing = Cell::new(false);
-    let expanded = expand_variable_references(expr, |name| {
-        let value = env.iter().find(|(k, _)| k == name).map(|(_, v)| v.clone());
-        is_missing.set(is_missing.get() || value.as_ref().is_none_or(String::is_empty));
+    let expanded = VariableExpander::default().expand(expr, |name| {
+        let value = env.iter().find(|(k, _)| k == name).map(|(_, v)| v.as_str());
+        is_missing.set(is_missing.get() || value.is_none_or(str::is_empty));
         value
     });
-    if is_missing.get() {
-        let message = format!("failed to expand subPathExpr {expr:?}");
-        return Err(VolumeError::Invalid(message));
+    match expanded {
+        Ok(path) if !is_missing.get() => Ok(Some(path)),
+        _ => Err(VolumeError::Invalid(format!(
+            "failed to expand subPathExpr {expr:?}"
+        ))),
     }
-    Ok(Some(expanded))
 }
 
 fn propagation(mount: &VolumeMount) -> cri::MountPropagation {

@@ -12,7 +12,7 @@ use super::{FailedProbe, ProbeResults, Prober};
 use crate::pod::events;
 use crate::pod::probe::{ActionError, ProbeAction, ProbeTarget, run_action};
 use crate::pod::view::{Container, ExecAction, Pod, Probe};
-use crate::runtime::env::expand_variable_references;
+use crate::runtime::env::VariableExpander;
 
 const PERIOD_SECONDS_DEFAULT: u32 = 10;
 const TIMEOUT_SECONDS_DEFAULT: u32 = 1;
@@ -58,14 +58,14 @@ impl ThresholdCounter {
 /// upstream, only literal values count: a variable with `valueFrom` is empty, and one from
 /// `envFrom` is unknown.
 fn expanded_exec(probe: &Probe, container: &Container) -> Option<ExecAction> {
-    let value = |name: &str| {
-        let variable = container.env.iter().rfind(|e| e.name == name)?;
-        Some(variable.value.clone().unwrap_or_default())
-    };
-    let words = probe.exec.as_ref()?.command.iter();
-    let command = words
-        .map(|word| expand_variable_references(word, value))
-        .collect();
+    let variables = container
+        .env
+        .iter()
+        .map(|e| (&e.name, e.value.as_deref().unwrap_or_default()));
+    // A command that is too large becomes an empty one, which fails.
+    let command = VariableExpander::default()
+        .expand_words(&probe.exec.as_ref()?.command, variables)
+        .unwrap_or_default();
     Some(ExecAction { command })
 }
 

@@ -25,6 +25,20 @@ pub const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
 /// Resources that can be changed while a container runs.
 pub const RESIZABLE_RESOURCES: [&str; 2] = ["cpu", "memory"];
 
+/// The most CPUs, and the most bytes or devices, that a request or a limit counts as. No machine
+/// has that many, and their sums and products cannot overflow.
+const CPUS_MAX: i64 = 1 << 20;
+const AMOUNT_MAX: i64 = 1 << 50;
+
+fn bounded(resource: &str, amount: &JsonQuantity) -> Quantity {
+    let max = if resource == "cpu" {
+        CPUS_MAX
+    } else {
+        AMOUNT_MAX
+    };
+    amount.quantity().min(Quantity::from_units(max))
+}
+
 impl ResourceRequirements {
     /// Whether the request or the limit of a resource differs, whatever the notation of the
     /// quantities.
@@ -39,7 +53,7 @@ impl ResourceRequirements {
     pub fn limit(&self, resource: &str) -> Option<Quantity> {
         self.limits
             .get(resource)
-            .map(JsonQuantity::quantity)
+            .map(|q| bounded(resource, q))
             .filter(|q| !q.is_zero())
     }
 
@@ -47,7 +61,7 @@ impl ResourceRequirements {
     pub fn request(&self, resource: &str) -> Option<Quantity> {
         self.requests
             .get(resource)
-            .map(JsonQuantity::quantity)
+            .map(|q| bounded(resource, q))
             .or_else(|| self.limit(resource))
     }
 }
@@ -134,12 +148,12 @@ pub fn pod_cgroups_for_all_qos_classes(cgroup_root: &str, uid: &str) -> [String;
 
 /// CPU shares for a CPU request.
 pub fn milli_cpu_to_shares(millis: i64) -> i64 {
-    (millis * CPU_SHARES_PER_CORE / 1000).clamp(CPU_SHARES_MIN, CPU_SHARES_MAX)
+    (millis.saturating_mul(CPU_SHARES_PER_CORE) / 1000).clamp(CPU_SHARES_MIN, CPU_SHARES_MAX)
 }
 
 /// The CPU quota in µs for each period of 100 ms.
 pub fn milli_cpu_to_quota(millis: i64) -> i64 {
-    (millis * CPU_PERIOD_US / 1000).max(CPU_QUOTA_US_MIN)
+    (millis.min(CPUS_MAX * 1000) * CPU_PERIOD_US / 1000).max(CPU_QUOTA_US_MIN)
 }
 
 /// A resource's sum over a pod: the highest sum of containers that run at the same time.
@@ -147,18 +161,24 @@ pub(crate) fn peak_sum_over_containers(
     pod: &Pod,
     amount_of: impl Fn(&Container) -> Option<i64>,
 ) -> i64 {
-    let main: i64 = pod.spec.containers.iter().filter_map(&amount_of).sum();
+    let add = |a: i64, b: i64| a.saturating_add(b).min(AMOUNT_MAX);
+    let main = pod
+        .spec
+        .containers
+        .iter()
+        .filter_map(&amount_of)
+        .fold(0, add);
     let (mut sidecars, mut peak) = (0, 0);
     for c in &pod.spec.init_containers {
         let n = amount_of(c).unwrap_or(0);
         if c.is_sidecar() {
-            sidecars += n;
+            sidecars = add(sidecars, n);
             peak = peak.max(sidecars);
         } else {
-            peak = peak.max(sidecars + n);
+            peak = peak.max(add(sidecars, n));
         }
     }
-    (main + sidecars).max(peak)
+    add(main, sidecars).max(peak)
 }
 
 /// Returns the pod-level request, or else the sum over the containers, plus the pod overhead.
@@ -206,7 +226,10 @@ pub fn storage_limit(pod: &Pod) -> Option<Quantity> {
 }
 
 fn overhead(pod: &Pod, resource: &str) -> Option<Quantity> {
-    pod.spec.overhead.get(resource).map(JsonQuantity::quantity)
+    pod.spec
+        .overhead
+        .get(resource)
+        .map(|q| bounded(resource, q))
 }
 
 /// Returns the pod-level limit, or else the sum of the containers' limits if all set one.

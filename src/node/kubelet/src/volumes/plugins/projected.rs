@@ -23,6 +23,11 @@ use crate::volumes::token::TokenCache;
 use crate::volumes::{VolumeContext, VolumeError, VolumePlugin, dir_entry_names, ensure_tmpfs};
 
 const MODE_DEFAULT: u32 = 0o644;
+/// The files of all projected volumes of a pod; each volume has an equal share. One key can be
+/// written to any number of paths.
+const POD_BYTES_MAX: usize = 256 << 20;
+/// What a file takes beyond its content.
+const FILE_BYTES: usize = 512;
 const TOKEN_EXPIRATION_SECONDS_DEFAULT: i64 = 3600;
 
 /// The common form of the four sources.
@@ -159,6 +164,14 @@ impl ProjectedPlugin {
         volume: &ProjectedVolume,
     ) -> Result<VolumeFiles, VolumeError> {
         let mode = volume.mode;
+        let volumes = context.pod.spec.volumes.iter();
+        let mut room = VolumeRoom(
+            POD_BYTES_MAX
+                / volumes
+                    .filter(|v| v.source.projects_api_objects())
+                    .count()
+                    .max(1),
+        );
         let mut out = VolumeFiles::new();
         for projection in &volume.projections {
             if let Some(m) = &projection.config_map {
@@ -172,6 +185,7 @@ impl ProjectedPlugin {
                 out.extend(selection.files(
                     context.pod,
                     context.config_maps_and_secrets.config_map(&m.name),
+                    &mut room,
                 )?);
             }
             if let Some(s) = &projection.secret {
@@ -185,10 +199,11 @@ impl ProjectedPlugin {
                 out.extend(selection.files(
                     context.pod,
                     context.config_maps_and_secrets.secret(&s.secret_name),
+                    &mut room,
                 )?);
             }
             if let Some(d) = &projection.downward_api {
-                out.extend(downward_api_files(context, d, mode)?);
+                out.extend(downward_api_files(context, d, mode, &mut room)?);
             }
             if let Some(t) = &projection.service_account_token {
                 out.insert(t.path.clone(), self.token_file(context, t, mode).await?);
@@ -220,6 +235,25 @@ impl ProjectedPlugin {
     }
 }
 
+/// The bytes that a volume may still get.
+struct VolumeRoom(usize);
+
+impl VolumeRoom {
+    fn charge(&mut self, content_bytes: usize) -> Result<(), VolumeError> {
+        let too_large = || {
+            VolumeError::Invalid(format!(
+                "the volume has more than its share of the {} MiB for a pod's projected files",
+                POD_BYTES_MAX >> 20
+            ))
+        };
+        self.0 = self
+            .0
+            .checked_sub(FILE_BYTES + content_bytes)
+            .ok_or_else(too_large)?;
+        Ok(())
+    }
+}
+
 /// The keys of a ConfigMap or Secret that become files.
 struct KeySelection<'a> {
     kind: &'static str,
@@ -231,7 +265,12 @@ struct KeySelection<'a> {
 }
 
 impl KeySelection<'_> {
-    fn files(&self, pod: &Pod, data: Option<&ConfigData>) -> Result<VolumeFiles, VolumeError> {
+    fn files(
+        &self,
+        pod: &Pod,
+        data: Option<&ConfigData>,
+        room: &mut VolumeRoom,
+    ) -> Result<VolumeFiles, VolumeError> {
         let (kind, name) = (self.kind, self.name);
         let data = match data {
             Some(data) => data,
@@ -239,6 +278,7 @@ impl KeySelection<'_> {
             None => return Err(VolumeError::Missing(format!("{kind} {name:?} not found"))),
         };
         if self.items.is_empty() {
+            data.values().try_for_each(|v| room.charge(v.len()))?;
             let file = |v: &Vec<u8>| VolumeFile::new(v.clone(), self.mode);
             return Ok(data.iter().map(|(k, v)| (k.clone(), file(v))).collect());
         }
@@ -246,6 +286,7 @@ impl KeySelection<'_> {
         for item in self.items {
             match data.get(&item.key) {
                 Some(v) => {
+                    room.charge(v.len())?;
                     let file = VolumeFile::new(v.clone(), item.mode.unwrap_or(self.mode));
                     out.insert(item.path.clone(), file);
                 }
@@ -267,6 +308,7 @@ fn downward_api_files(
     context: &VolumeContext<'_>,
     source: &DownwardApiSource,
     mode: u32,
+    room: &mut VolumeRoom,
 ) -> Result<VolumeFiles, VolumeError> {
     let mut out = VolumeFiles::new();
     for item in &source.items {
@@ -292,6 +334,7 @@ fn downward_api_files(
             Ok(String::new())
         };
         let content = value.map_err(VolumeError::Invalid)?.into_bytes();
+        room.charge(content.len())?;
         let file = VolumeFile::new(content, item.mode.unwrap_or(mode));
         out.insert(item.path.clone(), file);
     }
@@ -324,7 +367,7 @@ mod tests {
                 optional,
                 mode: 0o644,
             };
-            selection.files(&Pod::default(), data)
+            selection.files(&Pod::default(), data, &mut VolumeRoom(4096))
         };
         let all = files(Some(&data), &[], false).expect("there");
         assert_eq!(all.len(), 2);
