@@ -73,6 +73,9 @@ pub struct StatefulSetPlan {
     pub status: StatefulSetStatus,
 }
 
+/// The JSON of a pod with its claims that counts as one creation.
+const CREATION_BYTES: usize = 8192;
+
 /// `Break` ends a plan with the policy `OrderedReady`.
 type PlanControlFlow = std::ops::ControlFlow<()>;
 const CONTINUE: PlanControlFlow = PlanControlFlow::Continue(());
@@ -84,7 +87,7 @@ struct StatefulSetPlanner<'a> {
     now: Timestamp,
     /// Whether pods are created and deleted one after the other.
     is_monotonic: bool,
-    /// The number of `CreatePod` commands.
+    /// The size of the objects that the commands create, in units of [`CREATION_BYTES`].
     creations: usize,
     commands: Vec<StatefulSetCommand>,
 }
@@ -262,12 +265,18 @@ impl StatefulSetPlanner<'_> {
         } else {
             self.observed.update_revision
         };
-        self.creations += 1;
-        self.commands.push(StatefulSetCommand::CreatePod {
-            pod: new_pod(self.set, revision, ordinal),
-            claims: self.missing_claims(ordinal),
-        });
+        let pod = new_pod(self.set, revision, ordinal);
+        let claims = self.missing_claims(ordinal);
+        self.count_creation(claims.iter().chain([&pod]));
+        self.commands
+            .push(StatefulSetCommand::CreatePod { pod, claims });
         BLOCKED
+    }
+
+    /// Large objects count as several creations, which bounds the memory of a plan.
+    fn count_creation<'v>(&mut self, objects: impl Iterator<Item = &'v Value>) {
+        let bytes: usize = objects.map(|object| object.to_string().len()).sum();
+        self.creations += bytes.div_ceil(CREATION_BYTES);
     }
 
     fn plan_replica(&mut self, ordinal: i64, pod: &Arc<Pod>) -> PlanControlFlow {
@@ -282,8 +291,14 @@ impl StatefulSetPlanner<'_> {
             return BLOCKED;
         }
         if matches!(pod.phase.as_str(), "Pending" | "") {
-            let claims = self.missing_claims(ordinal);
+            let has_room = self.creations < BURST_REPLICAS;
+            let claims = if has_room {
+                self.missing_claims(ordinal)
+            } else {
+                Vec::new()
+            };
             if !claims.is_empty() {
+                self.count_creation(claims.iter());
                 let pod = pod.metadata.name.clone();
                 self.commands
                     .push(StatefulSetCommand::CreateClaims { pod, claims });
