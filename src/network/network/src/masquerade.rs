@@ -18,22 +18,32 @@ pub(crate) const TABLE: &str = "kontiki-network";
 pub(crate) const CHAIN: &str = "postrouting";
 
 /// The commands that replace the table. Packets to `direct_nodes`, the nodes that are reached
-/// without a tunnel, are not masqueraded.
+/// without a tunnel, are not masqueraded. With `tunnel_peers`, other senders cannot use the tunnel.
 pub(crate) fn commands(
     network_family: &NodeIpAndCidrs,
     bridge: &str,
     pod_cidr: IpNet,
     direct_nodes: &BTreeSet<IpAddr>,
+    tunnel_peers: Option<&BTreeSet<IpAddr>>,
 ) -> String {
     let family = network_family.family();
     let table = nft::qualified_table_name(family, TABLE);
     let (ip, address) = (nft::family_name(family), nft::address_type(family));
     let mut text = delete_table_commands(&table);
-    text += &format!("add table {table}\nadd set {table} direct-nodes {{ type {address}; }}\n");
-    if !direct_nodes.is_empty() {
-        let nodes: Vec<String> = direct_nodes.iter().map(ToString::to_string).collect();
-        let nodes = nodes.join(", ");
-        text += &format!("add element {table} direct-nodes {{ {nodes} }}\n");
+    text += &format!("add table {table}\n");
+    for (set, addresses) in [
+        ("direct-nodes", Some(direct_nodes)),
+        ("tunnel-peers", tunnel_peers),
+    ] {
+        text += &format!("add set {table} {set} {{ type {address}; }}\n");
+        let addresses: Vec<String> = addresses
+            .into_iter()
+            .flatten()
+            .map(ToString::to_string)
+            .collect();
+        if !addresses.is_empty() {
+            text += &format!("add element {table} {set} {{ {} }}\n", addresses.join(", "));
+        }
     }
     let hook = "type nat hook postrouting priority 100; policy accept;";
     text += &format!("add chain {table} {CHAIN} {{ {hook} }}\n");
@@ -55,6 +65,12 @@ pub(crate) fn commands(
         format!("{ip} daddr {pods} {ip} daddr != {node_ip} fib daddr type != unicast drop"),
     ] {
         text += &format!("add rule {table} tunnel-port {rule}\n");
+    }
+    if tunnel_peers.is_some() {
+        // VXLAN also accepts broadcasts and multicasts. Unicast packets are for another host.
+        text += &format!(
+            "add rule {table} tunnel-port {ip} saddr != @tunnel-peers fib daddr type != unicast drop\n"
+        );
     }
     for (hook, check) in [("prerouting", " jump tunnel-port"), ("output", "")] {
         text += &format!(

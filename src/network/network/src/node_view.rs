@@ -135,6 +135,14 @@ impl NodeView {
             .map(|r| r.trunc())
     }
 
+    /// All addresses of the node in a family, from which its packets can come.
+    pub(crate) fn addresses(&self, family: IpFamily) -> impl Iterator<Item = IpAddr> {
+        self.status
+            .addresses
+            .iter()
+            .filter_map(move |a| family.parse_in_family(&a.address))
+    }
+
     fn address(&self, family: IpFamily) -> Option<IpAddr> {
         let mut internal = self
             .status

@@ -270,11 +270,20 @@ impl PodNetworkReconciler {
             routing.add_route(plan::unreachable_route(family.cluster_cidr));
         }
         for (family, range, plan) in plans {
+            // WireGuard authenticates its peers, which may be behind NAT.
+            let peers = matches!(tunnel, Some(TunnelLink::Vxlan(_))).then(|| {
+                let nodes = self.nodes.list();
+                nodes
+                    .iter()
+                    .flat_map(|node| node.addresses(family.family()))
+                    .collect()
+            });
             let commands = masquerade::commands(
                 &family,
                 &config.bridge,
                 range,
                 &plan.unencapsulated_node_ips,
+                peers.as_ref(),
             );
             self.ensure_masquerade_table(family.family(), commands)
                 .await?;

@@ -1,5 +1,5 @@
-//! Tests that pods cannot send encapsulated packets to the tunnel of a node, which would let them
-//! choose any source address. Nodes and pods are network namespaces.
+//! Tests that pods and foreign hosts cannot send encapsulated packets to the tunnel of a node,
+//! which would let them choose any source address. Nodes and pods are network namespaces.
 
 use std::net::{Ipv4Addr, UdpSocket};
 
@@ -8,8 +8,8 @@ use kontiki_network::{NetworkMode, TUNNEL_PORT};
 use super::{TestCluster, send_packet_of_size};
 
 #[test]
-fn pods_cannot_reach_the_port_of_the_tunnel() {
-    let cluster = TestCluster::new(NetworkMode::VxlanCrossSubnet, 2);
+fn only_nodes_reach_the_port_of_the_tunnel() {
+    let cluster = TestCluster::new(NetworkMode::VxlanCrossSubnet, 3);
     let (first, second) = (&cluster.nodes[0], &cluster.nodes[1]);
     for node in &cluster.nodes {
         node.ns.nft(&format!(
@@ -27,6 +27,12 @@ fn pods_cannot_reach_the_port_of_the_tunnel() {
     for to in [first.address, second.address].into_iter().chain(bridges) {
         socket.send_to(b"x", (to, TUNNEL_PORT)).expect("sent");
     }
+    let foreign = cluster
+        .router
+        .run_inside(|| UdpSocket::bind("0.0.0.0:0").expect("a free port"));
+    foreign
+        .send_to(b"x", (second.address, TUNNEL_PORT))
+        .expect("sent");
     send_packet_of_size(&first.pod, &second.pod, other_pod, 100);
     for node in &cluster.nodes {
         assert_eq!(node.ns.packet_count("ip seen input"), 0);
