@@ -165,6 +165,7 @@ fn config(port: u16, backend: SocketAddr, certificate: TlsCertificate) -> Gatewa
         hostname: HOSTNAME.into(),
     };
     let host = VirtualHost {
+        fallbacks: Vec::new(),
         tls: Some(TlsMode::Terminate(certificate)),
         routes: vec![route],
     };

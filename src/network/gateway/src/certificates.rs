@@ -17,6 +17,15 @@ use crate::views::SecretOrConfigMapView;
 /// The name in the default certificate, which serves hostnames that have no certificate.
 const DEFAULT_NAME: &str = "ingress.local";
 
+/// The largest chain with its key, in base64. Each hostname has a copy.
+pub(crate) const CERTIFICATE_BYTES_MAX: usize = 128 << 10;
+
+/// The size of `tls.crt` and `tls.key` of a Secret, in base64.
+pub(crate) fn certificate_bytes(secret: &SecretOrConfigMapView) -> usize {
+    let values = ["tls.crt", "tls.key"].map(|key| secret.data.get(key));
+    values.into_iter().flatten().map(String::len).sum()
+}
+
 /// A certificate with its DNS names and expiry time.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NamedCertificate {
@@ -56,6 +65,9 @@ impl NamedCertificate {
     /// A key is missing or is not PEM, or the private key does not match the certificate.
     /// The message is meant to be appended to the name of the Secret.
     pub fn from_secret(secret: &SecretOrConfigMapView) -> Result<NamedCertificate, String> {
+        if certificate_bytes(secret) > CERTIFICATE_BYTES_MAX {
+            return Err("has a certificate chain that is too large for TLS".into());
+        }
         let text = |key: &str| {
             let text = secret_text(secret, key);
             text.ok_or_else(|| format!("has no text in its key {key}"))

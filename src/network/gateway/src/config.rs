@@ -75,7 +75,15 @@ pub struct VirtualHost {
     pub tls: Option<TlsMode>,
     /// HTTP routes in order of precedence: the first match wins.
     pub routes: Vec<HttpRoute>,
+    /// The hosts of [`SHARED_ROUTES_PORT`] whose routes get the requests that `routes` does not
+    /// match, in this order.
+    #[serde(default)]
+    pub fallbacks: Vec<String>,
 }
+
+/// The port, on which nothing listens, of the hosts that hold the routes of wildcards. Copying
+/// these into each host below a wildcard would multiply them.
+pub const SHARED_ROUTES_PORT: u16 = 0;
 
 /// How TLS connections to a hostname are handled.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

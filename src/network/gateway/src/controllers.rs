@@ -3,6 +3,7 @@
 //! the status of Ingresses, Gateways and routes, and record Events for Ingress settings that have
 //! no effect.
 
+mod addresses;
 // Creates the Gateway API CRDs and the GatewayClass `kontiki`.
 mod definitions;
 mod events;
@@ -14,17 +15,14 @@ mod ingress_status;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use kontiki_api::catalogue::known;
-use kontiki_base::{Clock, Tasks};
-use kontiki_reconcile::{
-    Api, ChangeTracker, Client, EventRecorder, Informer, InformerEvent, Selection,
-};
+use kontiki_base::{Clock, SystemClock, Tasks};
+use kontiki_reconcile::{Api, ChangeTracker, Client, EventRecorder};
 
 use crate::certificates;
-use crate::node::NodeView;
 use crate::plan::{GatewayObjectChange, PlanOptions};
 use crate::plan_updater::{PlanObserver, PlanUpdate, PlanUpdater};
 
+use addresses::GatewayAddresses;
 use events::ProblemEventReporter;
 use gateway_status::GatewayStatusWriter;
 
@@ -51,19 +49,22 @@ impl GatewayControllers {
         let is_gateway_enabled = true;
         ingress_class::start(api, is_gateway_enabled, tasks);
         gateway_class::start(api, clock, tasks);
-        let nodes = Informer::<NodeView>::default();
-        ingress_status::start(api, &nodes, [http_port, https_port], tasks);
+        let addresses = GatewayAddresses::default();
+        let recorder = start_recorder(api, clock, tasks);
+        ingress_status::start(
+            api,
+            &addresses,
+            &recorder,
+            Some([http_port, https_port]),
+            tasks,
+        );
         let changes: Arc<ChangeTracker<GatewayObjectChange>> = Arc::default();
         let tracker = changes.clone();
-        nodes.add_event_handler(move |e| {
-            if !matches!(e, InformerEvent::Updated { old, new } if old.addresses_with_served_ports() == new.addresses_with_served_ports()) {
-                tracker.add(GatewayObjectChange::Nodes);
-            }
+        addresses.add_change_handler(move || {
+            tracker.add(GatewayObjectChange::Nodes);
         });
-        nodes.run(tasks, api, known::nodes(), Selection::default());
+        addresses.run(api, tasks);
         let client = Client::new(api.clone(), COMPONENT);
-        // The empty string is `source.host` of the Events, which these controllers do not set.
-        let recorder = EventRecorder::start(tasks, client.clone(), COMPONENT, "", clock.clone());
         let options = PlanOptions {
             http_port,
             https_port,
@@ -77,13 +78,14 @@ impl GatewayControllers {
                 tasks: watches.clone(),
                 clock: clock.clone(),
                 options: options.clone(),
+                node_name: None,
                 changes: changes.clone(),
             };
             let observer = LeaderObserver {
                 events: ProblemEventReporter::new(recorder.clone()),
                 status: GatewayStatusWriter {
                     client: client.clone(),
-                    nodes: nodes.clone(),
+                    addresses: addresses.clone(),
                     clock: clock.clone(),
                 },
             };
@@ -103,11 +105,15 @@ impl GatewayControllers {
     pub fn start_cleanup_of_disabled_gateway(api: &Arc<dyn Api>, tasks: &Tasks) {
         let is_gateway_enabled = false;
         ingress_class::start(api, is_gateway_enabled, tasks);
-        let nodes = Informer::<NodeView>::default();
-        // No node serves port 0, so the Ingresses lose their addresses.
-        ingress_status::start(api, &nodes, [0, 0], tasks);
-        nodes.run(tasks, api, known::nodes(), Selection::default());
+        let recorder = start_recorder(api, &(Arc::new(SystemClock) as Arc<dyn Clock>), tasks);
+        ingress_status::start(api, &GatewayAddresses::default(), &recorder, None, tasks);
     }
+}
+
+fn start_recorder(api: &Arc<dyn Api>, clock: &Arc<dyn Clock>, tasks: &Tasks) -> EventRecorder {
+    let client = Client::new(api.clone(), COMPONENT);
+    // The empty string is `source.host` of the Events, which these controllers do not set.
+    EventRecorder::start(tasks, client, COMPONENT, "", clock.clone())
 }
 
 struct LeaderObserver {
@@ -133,8 +139,8 @@ impl PlanObserver for LeaderObserver {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_api::catalogue::known;
     use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
-    use kontiki_base::SystemClock;
     use kontiki_reconcile::fake::FakeApi;
     use serde_json::{Value, json};
 
@@ -142,12 +148,12 @@ mod tests {
     use crate::gateway_api::{gateway_classes, gateways};
     use crate::plan::fake::{secret, tls_secret};
     use crate::plan_updater::{ingress_class_resource, ingresses};
-    use crate::ports_annotation::PORTS_ANNOTATION;
+    use kontiki_api::reserved_ports::GATEWAY_PORTS_ANNOTATION;
 
     fn node(name: &str, ip: &str, is_ready: bool) -> Value {
         let status = if is_ready { "True" } else { "False" };
         json!({
-            "metadata": {"name": name, "annotations": {PORTS_ANNOTATION: "80,443,5432"}},
+            "metadata": {"name": name, "annotations": {GATEWAY_PORTS_ANNOTATION: "80,443,5432"}},
             "status": {
                 "addresses": [{"type": "InternalIP", "address": ip}],
                 "conditions": [{"type": "Ready", "status": status}],
@@ -252,8 +258,27 @@ mod tests {
         };
         api.wait_for(known::events(), "written", is_reported).await;
 
-        api.put(known::nodes(), node("n1", "192.0.2.1", false));
+        let annotations = json!({"kontiki.dev/granted-ports": "80,443"});
+        let traefik = json!({
+            "metadata": {"name": "traefik", "namespace": "edge", "annotations": annotations},
+            "spec": {"type": "LoadBalancer", "ports": ports},
+            "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}},
+        });
+        api.put(known::services(), traefik);
         let is_cleared = |all: &[Value]| address(&all[0]).is_null();
+        api.wait_for(ingresses(), "handed its ports over", is_cleared)
+            .await;
+        let says_why = |events: &[Value]| {
+            events
+                .iter()
+                .any(|e| e["message"].to_string().contains("edge/traefik"))
+        };
+        api.wait_for(known::events(), "written", says_why).await;
+        api.remove(known::services(), "edge", "traefik");
+        api.wait_for(ingresses(), "got its address back", is_written)
+            .await;
+
+        api.put(known::nodes(), node("n1", "192.0.2.1", false));
         api.wait_for(ingresses(), "lost its address", is_cleared)
             .await;
         tasks.stop().await;

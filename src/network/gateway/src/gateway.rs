@@ -74,6 +74,7 @@ impl Gateway {
                 tasks: watches.clone(),
                 clock: clock.clone(),
                 options: plan.clone(),
+                node_name: Some(shared.node_name.clone()),
                 changes: Arc::default(),
             };
             let observer = NodeObserver {
@@ -169,7 +170,7 @@ mod tests {
     use crate::config::{HostKey, TlsMode};
     use crate::plan::fake::{service_with_slice, tls_secret};
     use crate::plan_updater::{endpoint_slices, ingress_class_resource, ingresses};
-    use crate::ports_annotation::PORTS_ANNOTATION;
+    use kontiki_api::reserved_ports::GATEWAY_PORTS_ANNOTATION;
 
     /// A proxy that records the last configuration, and reports port 443 as in use.
     struct FakeProxy(watch::Sender<Option<GatewayConfig>>);
@@ -197,14 +198,55 @@ mod tests {
             http_port: 80,
             https_port: 443,
         };
-        let metadata = json!({"name": "n1", "annotations": {PORTS_ANNOTATION: "80,443"}});
+        let metadata = json!({"name": "n1", "annotations": {GATEWAY_PORTS_ANNOTATION: "80,443"}});
         api.put(known::nodes(), json!({"metadata": metadata}));
         let proxy = Arc::new(FakeProxy(watch::Sender::new(None)));
         Gateway::start(&options, &api.api(), proxy.clone(), &tasks).expect("it starts");
-        let is_cleared =
-            |nodes: &[Value]| nodes[0]["metadata"]["annotations"][PORTS_ANNOTATION].is_null();
+        let is_cleared = |nodes: &[Value]| {
+            nodes[0]["metadata"]["annotations"][GATEWAY_PORTS_ANNOTATION].is_null()
+        };
         api.wait_for(known::nodes(), "cleared", is_cleared).await;
         assert_eq!(*proxy.0.borrow(), Some(GatewayConfig::default()));
+        tasks.stop().await;
+    }
+
+    #[tokio::test]
+    async fn a_class_with_a_role_is_served_by_the_nodes_that_have_it() {
+        let (api, tasks) = (FakeApi::default(), Tasks::default());
+        let options = GatewayOptions {
+            node_name: "n1".into(),
+            http_port: 80,
+            https_port: 443,
+        };
+        api.put(known::nodes(), json!({"metadata": {"name": "n1"}}));
+        let metadata = json!({"name": "kontiki", "annotations": {"kontiki.dev/node-role": "edge"}});
+        api.put(
+            ingress_class_resource(),
+            json!({"metadata": metadata, "spec": {"controller": GATEWAY_CONTROLLER_NAME}}),
+        );
+        api.put(
+            ingresses(),
+            in_shop_namespace(
+                json!({"metadata": {"name": "web"}, "spec": {"ingressClassName": "kontiki"}}),
+            ),
+        );
+        let proxy = Arc::new(FakeProxy(watch::Sender::new(None)));
+        let mut applied = proxy.0.subscribe();
+        Gateway::start(&options, &api.api(), proxy, &tasks).expect("it starts");
+        for (labels, ports) in [
+            (json!({}), 0),
+            (json!({"node-role.kubernetes.io/edge": ""}), 2),
+            (json!({}), 0),
+        ] {
+            api.put(
+                known::nodes(),
+                json!({"metadata": {"name": "n1", "labels": labels}}),
+            );
+            let served =
+                applied.wait_for(|c| c.as_ref().is_some_and(|c| c.listeners.len() == ports));
+            let served = tokio::time::timeout(std::time::Duration::from_secs(10), served).await;
+            drop(served.expect("in time").expect("the sender lives"));
+        }
         tasks.stop().await;
     }
 
@@ -254,7 +296,7 @@ mod tests {
         drop(complete.expect("in time").expect("the sender lives"));
         // Only ports that are bound are announced.
         let is_announced =
-            |nodes: &[Value]| nodes[0]["metadata"]["annotations"][PORTS_ANNOTATION] == "80";
+            |nodes: &[Value]| nodes[0]["metadata"]["annotations"][GATEWAY_PORTS_ANNOTATION] == "80";
         api.wait_for(known::nodes(), "announced", is_announced)
             .await;
         let is_reported =

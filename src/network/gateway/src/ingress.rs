@@ -8,18 +8,18 @@ mod canary;
 pub mod class;
 mod hosts;
 mod paths;
-mod pattern;
 pub mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
+use kontiki_api::host_claims::HostClaims;
 
 pub use self::canary::Canary;
 pub use self::hosts::{IngressVirtualHosts, virtual_hosts};
-pub use self::pattern::is_valid_regex;
 use self::settings::{AuthSettings, HttpsRedirect, Settings};
 use crate::backends::{BackendRef, PortRef};
+use crate::budget::{LENT_ROUTE_BYTES_MAX, text_bytes};
 use crate::certificates::{NamedCertificate, secret_text};
 use crate::config::{
     Filter, HeaderChanges, HttpRoute, PathMatch, Redirect, RequestMatch, TlsCertificate,
@@ -28,23 +28,27 @@ use crate::config::{
 use crate::precedence::{Precedence, RankedRoute};
 use crate::problem::Problem;
 use crate::views::{
-    IngressBackend, IngressTls, IngressView, ObjectName, ReferencedObjectState, ServiceBackend,
+    IngressBackend, IngressTls, IngressView, NGINX_PREFIX, ObjectName, ReferencedObjectState,
+    ServiceBackend,
 };
 
-/// The maximum number of routes of one Ingress. Further paths have no effect.
-const ROUTES_MAX: usize = 10_000;
+/// The problems that are reported for one Ingress.
+const PROBLEMS_MAX: usize = 32;
 
 /// A translated Ingress.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct IngressPlan {
-    /// The creation time of the Ingress. In a conflict, the older Ingress wins.
-    pub created_at: String,
+    /// The age of the Ingress and of its hostnames. In a conflict, the older one wins.
+    pub claims: HostClaims,
     /// The Ingress's routes and certificate per hostname; the empty name stands for all hostnames.
     pub hosts: BTreeMap<String, IngressHost>,
     /// The backends that the routes refer to.
     pub backends: BTreeSet<BackendRef>,
     /// The Secrets that the Ingress refers to.
     pub secrets: BTreeSet<ObjectName>,
+    /// Whether the default backend for all hostnames is small enough to be copied to those of other
+    /// Ingresses.
+    pub lends_default_route: bool,
     /// The settings that are invalid or have no effect.
     pub problems: Vec<Problem>,
 }
@@ -73,6 +77,34 @@ pub struct IngressRoute {
     pub canary: Option<Canary>,
 }
 
+impl IngressPlan {
+    /// The plan of an Ingress that is over its budget. The Secrets that have been read stay
+    /// tracked: without their size, the Ingress might fit again.
+    pub fn skipped(
+        ingress: &IngressView,
+        secret: &dyn Fn(&ObjectName) -> ReferencedObjectState,
+        problem: Problem,
+    ) -> IngressPlan {
+        let auth = ingress
+            .metadata
+            .annotations
+            .get(&format!("{NGINX_PREFIX}auth-secret"));
+        let names = ingress
+            .spec
+            .tls
+            .iter()
+            .map(|tls| &tls.secret_name)
+            .chain(auth);
+        let names = names.map(|name| ObjectName::new(&ingress.metadata.namespace, name.trim()));
+        let is_read = |name: &ObjectName| matches!(secret(name), ReferencedObjectState::Found(_));
+        IngressPlan {
+            secrets: names.filter(is_read).collect(),
+            problems: vec![problem],
+            ..IngressPlan::default()
+        }
+    }
+}
+
 /// Translates an Ingress. `secret` looks up the Secrets that it refers to, and `now` is used to
 /// detect expired certificates.
 pub fn translate(
@@ -89,11 +121,7 @@ pub fn translate(
         secret,
         now,
         plan: IngressPlan {
-            created_at: ingress
-                .metadata
-                .creation_timestamp
-                .clone()
-                .unwrap_or_default(),
+            claims: HostClaims::of(&ingress.metadata),
             problems,
             ..IngressPlan::default()
         },
@@ -128,7 +156,10 @@ impl IngressTranslation<'_> {
             for path in rule.http.iter().flat_map(|h| &h.paths) {
                 let condition = paths::path_match(&path.path, &path.path_type, &self.settings);
                 let Some(condition) = condition else {
-                    let message = format!("path {:?} is not a valid regular expression", path.path);
+                    let message = format!(
+                        "path {:?} is not a valid regular expression, or is too large",
+                        path.path
+                    );
                     self.add_problem("InvalidPath", message);
                     continue;
                 };
@@ -165,15 +196,25 @@ impl IngressTranslation<'_> {
             };
             self.add_host("", &host);
         }
-        if self.route_count > ROUTES_MAX {
-            let message = format!("only the first {ROUTES_MAX} paths have an effect");
-            self.add_problem("TooManyPaths", message);
+        if let Some(route) = self
+            .plan
+            .hosts
+            .get("")
+            .and_then(|h| h.default_route.as_ref())
+        {
+            self.plan.lends_default_route = text_bytes(&route.ranked.route.filters)
+                + text_bytes(&route.ranked.route.backends)
+                <= LENT_ROUTE_BYTES_MAX;
+            if !self.plan.lends_default_route {
+                let message = "the default backend has too many settings to serve the hosts of other Ingresses; give those their own";
+                self.add_problem("DefaultBackendNotShared", message.into());
+            }
         }
     }
 
     fn add_problem(&mut self, reason: &'static str, message: String) {
         let problem = Problem::new(reason, message);
-        if !self.plan.problems.contains(&problem) {
+        if self.plan.problems.len() < PROBLEMS_MAX && !self.plan.problems.contains(&problem) {
             self.plan.problems.push(problem);
         }
     }
@@ -298,9 +339,6 @@ impl IngressTranslation<'_> {
         backend: &IngressBackend,
     ) -> Vec<IngressRoute> {
         self.route_count += 1;
-        if self.route_count > ROUTES_MAX {
-            return Vec::new();
-        }
         let mut filters = self.filters.clone();
         let mut out = Vec::new();
         if let Some(cors) = self.settings.cors.clone() {
@@ -351,7 +389,7 @@ impl IngressTranslation<'_> {
         filters: Vec<Filter>,
         backends: Vec<WeightedBackend>,
     ) -> IngressRoute {
-        let created = &self.plan.created_at;
+        let created = &self.plan.claims.created_at;
         let precedence = Precedence::new(&matches, created, &self.object, self.route_count);
         let route = HttpRoute {
             source: format!("Ingress {}", self.object),

@@ -10,9 +10,12 @@
 //!   affected hostnames and backends.
 //! - Without an Ingress or Gateway to serve, Services and endpoints are not watched, and the proxy
 //!   listens on no ports.
+//! - An object is expanded only if it fits the budget of its namespace.
+//! - A hostname belongs to one namespace, unless that one shares it.
 //! - Nodes read only the Secrets that routes refer to, each by name.
 
 pub mod backends;
+pub mod budget;
 pub mod certificates;
 pub mod config;
 mod controllers;
@@ -23,6 +26,7 @@ pub mod ingress;
 mod node;
 // Read access to the cached API objects.
 pub mod objects;
+pub mod ownership;
 pub mod plan;
 mod plan_updater;
 // Publishes the ports that the gateway serves as an annotation of its Node.
@@ -33,6 +37,7 @@ pub mod precedence;
 pub mod problem;
 pub mod proxy;
 mod referenced_objects;
+mod regular_expression;
 pub mod supervisor;
 pub mod views;
 

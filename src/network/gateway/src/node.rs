@@ -5,12 +5,14 @@ use std::net::IpAddr;
 
 use kontiki_api::ObjectMeta;
 use kontiki_api::meta::null_is_default;
-use kontiki_api::well_known::EXCLUDE_FROM_LOAD_BALANCERS;
+use kontiki_api::well_known::{
+    EXCLUDE_FROM_LOAD_BALANCERS, GATEWAY_NODE_ROLE_ANNOTATION, NODE_ROLE_LABEL_PREFIX,
+};
 use kontiki_base::IpFamily;
 use kontiki_reconcile::View;
 use serde::Deserialize;
 
-use crate::ports_annotation::PORTS_ANNOTATION;
+use kontiki_api::reserved_ports::{self, GATEWAY_PORTS_ANNOTATION};
 
 /// A Node.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -65,6 +67,25 @@ impl View for NodeView {
 }
 
 impl NodeView {
+    /// Whether the node has the role that an IngressClass or a GatewayClass asks for, if any.
+    pub(crate) fn serves(&self, class: &ObjectMeta) -> bool {
+        let role = class.annotations.get(GATEWAY_NODE_ROLE_ANNOTATION);
+        role.is_none_or(|role| {
+            self.metadata
+                .labels
+                .contains_key(&format!("{NODE_ROLE_LABEL_PREFIX}{role}"))
+        })
+    }
+
+    /// The labels with the node's roles.
+    pub(crate) fn roles(&self) -> Vec<String> {
+        let labels = self.metadata.labels.keys();
+        labels
+            .filter(|label| label.starts_with(NODE_ROLE_LABEL_PREFIX))
+            .cloned()
+            .collect()
+    }
+
     /// The node's address for clients in each address family, with the ports that its gateway
     /// serves. Empty if the node is not ready or serves no ports.
     pub(crate) fn addresses_with_served_ports(&self) -> Vec<NodeGatewayAddress> {
@@ -74,9 +95,11 @@ impl NodeView {
             .metadata
             .labels
             .contains_key(EXCLUDE_FROM_LOAD_BALANCERS);
-        let ports = self.metadata.annotations.get(PORTS_ANNOTATION);
-        let ports = ports.into_iter().flat_map(|list| list.split(','));
-        let ports: Vec<u16> = ports.filter_map(|p| p.parse().ok()).collect();
+        let ports = self.metadata.annotations.get(GATEWAY_PORTS_ANNOTATION);
+        let ports: Vec<u16> = ports
+            .into_iter()
+            .flat_map(|list| reserved_ports::parse(list))
+            .collect();
         if !is_ready || is_excluded || self.metadata.is_deleting() || ports.is_empty() {
             return Vec::new();
         }

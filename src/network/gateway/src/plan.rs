@@ -9,26 +9,31 @@ pub(crate) mod fake;
 #[cfg(test)]
 mod gateway_tests;
 #[cfg(test)]
+mod tenant_tests;
+#[cfg(test)]
 mod tests;
+mod virtual_hosts;
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use jiff::Timestamp;
+use kontiki_api::ObjectMeta;
+use kontiki_base::budget::NamespaceBudgets;
 
 use crate::backends::{BackendRef, PortRef, ProtocolChoice};
-use crate::config::{
-    GatewayBackend, GatewayConfig, HostKey, ListenerProtocol, TlsCertificate, TlsMode, VirtualHost,
-};
+use crate::budget::{self, BUDGET, SERVICE_ENDPOINTS_MAX};
+use crate::config::{GatewayBackend, GatewayConfig, ListenerProtocol, TlsCertificate};
 use crate::gateway_api::listeners::Listeners;
-use crate::gateway_api::state::{GatewayState, RouteId};
-use crate::gateway_api::{backend_tls, hostname_covers, routes};
+use crate::gateway_api::state::{GatewayState, RouteId, covering_wildcards};
+use crate::gateway_api::{backend_tls, routes};
 use crate::ingress::class::ServedClasses;
-use crate::ingress::{self, IngressHost, IngressPlan};
+use crate::ingress::{self, IngressPlan};
 use crate::objects::GatewayObjects;
-use crate::precedence::{RankedRoute, sort_by_precedence};
 use crate::problem::Problem;
-use crate::views::ObjectName;
-use crate::views::gateway_api::RouteKind;
+use crate::views::gateway_api::{RouteKind, RouteView};
+use crate::views::{EndpointSliceView, ObjectName, ReferencedObjectState};
 
 /// A changed object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,9 +75,16 @@ pub struct PlanOptions {
     pub default_certificate: TlsCertificate,
 }
 
-/// The parts of a virtual host: its TLS mode, the routes for the hostname, and the routes of
-/// wildcards that match it.
-type VirtualHostParts = (Option<TlsMode>, Vec<RankedRoute>, Vec<Vec<RankedRoute>>);
+/// What keeps objects from serving one hostname.
+#[derive(Debug, Default, PartialEq)]
+struct HostProblems {
+    of_ingresses: BTreeMap<ObjectName, Vec<Problem>>,
+    of_routes: BTreeMap<RouteId, Problem>,
+}
+
+fn created_at(metadata: &ObjectMeta) -> &str {
+    metadata.creation_timestamp.as_deref().unwrap_or_default()
+}
 
 /// The proxy's configuration, with the intermediate results that it was computed from.
 #[derive(Debug)]
@@ -86,8 +98,12 @@ pub struct GatewayPlan {
     referenced_config_maps: BTreeSet<ObjectName>,
     /// How many objects use each backend.
     backend_ref_counts: BTreeMap<BackendRef, usize>,
+    /// The Services that have gained or lost a backend in the current update.
+    services_with_other_backends: BTreeSet<ObjectName>,
+    ingress_budgets: NamespaceBudgets<ObjectName>,
+    route_budgets: NamespaceBudgets<RouteId>,
     /// The conflicts between the objects of each hostname.
-    host_problems: BTreeMap<String, Vec<(ObjectName, Problem)>>,
+    host_problems: BTreeMap<String, HostProblems>,
     config: GatewayConfig,
 }
 
@@ -102,6 +118,9 @@ impl GatewayPlan {
             ingresses_by_host: BTreeMap::new(),
             referenced_config_maps: BTreeSet::new(),
             backend_ref_counts: BTreeMap::new(),
+            services_with_other_backends: BTreeSet::new(),
+            ingress_budgets: NamespaceBudgets::new(BUDGET),
+            route_budgets: NamespaceBudgets::new(BUDGET),
             host_problems: BTreeMap::new(),
             config: GatewayConfig::default(),
         }
@@ -150,11 +169,28 @@ impl GatewayPlan {
             out.extend(backend.find_service_port(service.as_deref()).err());
         }
         let host_conflicts = plan.hosts.keys().filter_map(|h| self.host_problems.get(h));
-        let conflicts = host_conflicts
-            .flatten()
-            .filter(|(object, _)| object == name);
-        out.extend(conflicts.map(|(_, problem)| problem.clone()));
+        out.extend(
+            host_conflicts
+                .filter_map(|p| p.of_ingresses.get(name))
+                .flatten()
+                .cloned(),
+        );
         out.sort();
+        out.dedup();
+        out
+    }
+
+    /// Why a route, or one of its hostnames, is not served.
+    pub fn route_problems(&self, id: &RouteId) -> Vec<Problem> {
+        let Some(route) = self.gateway_api_state.routes().get(id) else {
+            return Vec::new();
+        };
+        let hosts = route
+            .attachments
+            .iter()
+            .filter_map(|a| self.host_problems.get(&a.hostname));
+        let of_hosts = hosts.filter_map(|problems| problems.of_routes.get(id));
+        let mut out: Vec<Problem> = route.problem.iter().chain(of_hosts).cloned().collect();
         out.dedup();
         out
     }
@@ -168,7 +204,15 @@ impl GatewayPlan {
     ) -> bool {
         let mut hosts = BTreeSet::new();
         let had_ingresses = !self.ingresses.is_empty();
-        for name in self.affected_ingresses(changes, objects) {
+        let mut ingresses = self.affected_ingresses(changes, objects);
+        for name in &ingresses {
+            let ingress = objects.ingress(name).filter(|i| self.classes.serves(i));
+            let size = |i| budget::ingress_size(i, &|secret| objects.secret(secret));
+            let charged = ingress.as_ref().map(|i| (created_at(&i.metadata), size(i)));
+            self.ingress_budgets.set(&name.namespace, name, charged);
+        }
+        ingresses.extend(self.ingress_budgets.settle());
+        for name in ingresses {
             self.set_ingress(&name, objects, now, &mut hosts);
         }
         let has_ingresses = !self.ingresses.is_empty();
@@ -179,11 +223,9 @@ impl GatewayPlan {
         let are_ports_changed = had_ingresses != has_ingresses;
         self.update_gateways(changes, are_ports_changed, objects, now, &mut hosts);
         self.add_hosts_under_wildcards(&mut hosts);
-        for host in &hosts {
-            self.rebuild_host(host);
-        }
+        self.rebuild_hosts(&hosts);
         let mut is_changed = !hosts.is_empty();
-        let mut services: BTreeSet<ObjectName> = BTreeSet::new();
+        let mut services = std::mem::take(&mut self.services_with_other_backends);
         for change in changes {
             match change {
                 GatewayObjectChange::Service(name) | GatewayObjectChange::Endpoints(name) => {
@@ -282,15 +324,38 @@ impl GatewayPlan {
                 affected_routes.extend(all.iter().map(|r| (kind, ObjectName::of(&r.metadata))));
             }
         }
-        for id in affected_routes {
+        let size = |kind, route: &RouteView, state: &GatewayState| {
+            routes::size(kind, route, state.listeners(), objects)
+        };
+        for id in &affected_routes {
             let route = objects.route(id.0, &id.1);
-            let listeners = self.gateway_api_state.listeners();
-            let new = route.map(|r| routes::attach(id.0, &r, listeners, objects));
+            let charged = route.as_ref().and_then(|r| {
+                Some((
+                    created_at(&r.metadata),
+                    size(id.0, r, &self.gateway_api_state)?,
+                ))
+            });
+            self.route_budgets.set(&id.1.namespace, id, charged);
+        }
+        affected_routes.extend(self.route_budgets.settle());
+        for id in affected_routes {
+            let state = &self.gateway_api_state;
+            let new = objects.route(id.0, &id.1).map(|route| {
+                let fits = self.route_budgets.check(&id.1.namespace, &id);
+                let fits =
+                    fits.and_then(|()| BUDGET.check_object(size(id.0, &route, state).unwrap_or(0)));
+                routes::attach(
+                    id.0,
+                    &route,
+                    state.listeners(),
+                    objects,
+                    fits.err().map(Problem::from),
+                )
+            });
             let Some([old, new]) = self.gateway_api_state.set_route(&id, new, hosts) else {
                 continue;
             };
-            new.iter()
-                .for_each(|backend| self.add_backend(backend, objects));
+            new.iter().for_each(|backend| self.add_backend(backend));
             old.iter().for_each(|backend| self.release_backend(backend));
         }
     }
@@ -298,17 +363,17 @@ impl GatewayPlan {
     /// Adds the hostnames that a changed wildcard matches, because they inherit its routes.
     /// Likewise, every hostname inherits the default backends of catch-all Ingresses.
     fn add_hosts_under_wildcards(&self, hosts: &mut BTreeSet<String>) {
-        let wildcards = hosts.iter().filter(|h| h.is_empty() || h.starts_with('*'));
-        let wildcards: Vec<String> = wildcards.cloned().collect();
-        if wildcards.is_empty() {
+        if !hosts.iter().any(|h| h.is_empty() || h.starts_with('*')) {
             return;
         }
         let known = self
             .ingresses_by_host
             .keys()
             .chain(self.gateway_api_state.hostnames());
-        let narrower = known.filter(|host| wildcards.iter().any(|w| hostname_covers(w, host)));
-        hosts.extend(narrower.cloned());
+        let narrower =
+            known.filter(|host| covering_wildcards(host).iter().any(|w| hosts.contains(w)));
+        let narrower: Vec<String> = narrower.cloned().collect();
+        hosts.extend(narrower);
     }
 
     /// Translates an Ingress, and adds its old and new hostnames to `hosts`.
@@ -320,14 +385,30 @@ impl GatewayPlan {
         hosts: &mut BTreeSet<String>,
     ) {
         let ingress = objects.ingress(name).filter(|i| self.classes.serves(i));
-        let new = ingress.map(|i| ingress::translate(&i, &|secret| objects.secret(secret), now));
+        // The objects may have changed since their size was recorded, so one state of them is
+        // measured again and translated.
+        let secrets = RefCell::new(BTreeMap::new());
+        let secret = |name: &ObjectName| -> ReferencedObjectState {
+            let mut secrets = secrets.borrow_mut();
+            secrets
+                .entry(name.clone())
+                .or_insert_with(|| objects.secret(name))
+                .clone()
+        };
+        let new = ingress.map(|ingress| {
+            let fits = self.ingress_budgets.check(&name.namespace, name);
+            match fits.and_then(|()| BUDGET.check_object(budget::ingress_size(&ingress, &secret))) {
+                Ok(()) => ingress::translate(&ingress, &secret, now),
+                Err(reason) => IngressPlan::skipped(&ingress, &secret, reason.into()),
+            }
+        });
         let old = self.ingresses.remove(name);
         if old == new {
             self.ingresses.extend(new.map(|plan| (name.clone(), plan)));
             return;
         }
         for backend in new.iter().flat_map(|plan| &plan.backends) {
-            self.add_backend(backend, objects);
+            self.add_backend(backend);
         }
         if let Some(old) = old {
             for backend in &old.backends {
@@ -350,11 +431,12 @@ impl GatewayPlan {
         }
     }
 
-    fn add_backend(&mut self, backend: &BackendRef, objects: &dyn GatewayObjects) {
+    fn add_backend(&mut self, backend: &BackendRef) {
         let users = self.backend_ref_counts.entry(backend.clone()).or_default();
         *users += 1;
         if *users == 1 {
-            self.resolve_backend(backend, objects);
+            self.services_with_other_backends
+                .insert(backend.service.clone());
         }
     }
 
@@ -366,17 +448,23 @@ impl GatewayPlan {
         if *users == 0 {
             self.backend_ref_counts.remove(backend);
             self.config.backends.remove(&backend.name());
+            self.services_with_other_backends
+                .insert(backend.service.clone());
         }
     }
 
-    fn resolve_backend(&mut self, backend: &BackendRef, objects: &dyn GatewayObjects) -> bool {
+    fn resolve_backend(
+        &mut self,
+        backend: &BackendRef,
+        slices: &[Arc<EndpointSliceView>],
+        objects: &dyn GatewayObjects,
+    ) -> bool {
         let service = objects.service(&backend.service);
-        let slices = objects.endpoint_slices(&backend.service);
         let new = match backend_tls::for_backend(backend, service.as_deref(), objects) {
             // A backend with an invalid TLS policy cannot be verified, so it gets no requests.
             Some(Err(_)) => GatewayBackend::default(),
-            Some(Ok(tls)) => backend.resolve(service.as_deref(), &slices, Some(&tls)),
-            None => backend.resolve(service.as_deref(), &slices, None),
+            Some(Ok(tls)) => backend.resolve(service.as_deref(), slices, Some(&tls)),
+            None => backend.resolve(service.as_deref(), slices, None),
         };
         let name = backend.name();
         let is_changed = self.config.backends.get(&name) != Some(&new);
@@ -400,100 +488,22 @@ impl GatewayPlan {
             .map(|(backend, _)| backend);
         let of_service = from.take_while(|b| b.service == *service);
         let of_service: Vec<BackendRef> = of_service.cloned().collect();
-        let changed = of_service.iter().map(|b| self.resolve_backend(b, objects));
+        if of_service.is_empty() {
+            return false;
+        }
+        // With very many backends, each gets a part of the endpoints.
+        let mut room = SERVICE_ENDPOINTS_MAX.div_ceil(of_service.len());
+        let mut slices = objects.endpoint_slices(service);
+        slices.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
+        slices.retain(|slice| {
+            let fits = room > 0;
+            room = room.saturating_sub(slice.endpoints.len());
+            fits
+        });
+        let changed = of_service
+            .iter()
+            .map(|b| self.resolve_backend(b, &slices, objects));
         changed.fold(false, |any, is_changed| any | is_changed)
-    }
-
-    /// The entries that Ingresses have for a hostname, oldest first.
-    fn ingress_entries(&self, host: &str) -> Vec<(&ObjectName, &IngressHost)> {
-        let names = self.ingresses_by_host.get(host).into_iter().flatten();
-        let found = names.filter_map(|name| self.ingresses.get_key_value(name));
-        let mut found: Vec<_> = found.collect();
-        found.sort_by_key(|(name, plan)| (&plan.created_at, *name));
-        let parts = found.into_iter();
-        parts
-            .filter_map(|(name, plan)| Some((name, plan.hosts.get(host)?)))
-            .collect()
-    }
-
-    /// Computes the virtual hosts of a hostname on all ports.
-    fn rebuild_host(&mut self, host: &str) {
-        let entries = self.ingress_entries(host);
-        let catch_all_entries = if host.is_empty() {
-            Vec::new()
-        } else {
-            self.ingress_entries("")
-        };
-        let ingress_hosts =
-            ingress::virtual_hosts(&entries, &catch_all_entries, self.options.https_port);
-        let has_entries = !entries.is_empty();
-        let serves_ingresses = has_entries || (host.is_empty() && !self.ingresses.is_empty());
-        let mut problems = ingress_hosts.problems;
-        let has_certificate = ingress_hosts.certificate.is_some();
-        let mut ports: BTreeMap<u16, VirtualHostParts> = BTreeMap::new();
-        if serves_ingresses {
-            let certificate = ingress_hosts.certificate;
-            let default = || self.options.default_certificate.clone();
-            let certificate = certificate.or_else(|| host.is_empty().then(default));
-            let http = (None, ingress_hosts.http, Vec::new());
-            let tls = certificate.map(TlsMode::Terminate);
-            ports.insert(self.options.http_port, http);
-            ports.insert(
-                self.options.https_port,
-                (tls, ingress_hosts.https, Vec::new()),
-            );
-        }
-        for port in self.gateway_api_state.ports().into_keys() {
-            if let Some(found) = self.gateway_api_state.tls_and_routes_of_host(port, host) {
-                let (tls, routes, wildcard_routes) = ports.entry(port).or_default();
-                // The certificate of a listener takes precedence over the default certificate.
-                if !has_certificate || tls.is_none() {
-                    *tls = found.tls.or(tls.take());
-                }
-                routes.extend(found.routes);
-                *wildcard_routes = found.wildcard_routes;
-            }
-        }
-        let mut known_ports: BTreeSet<u16> = self.config.listeners.keys().copied().collect();
-        known_ports.extend([self.options.http_port, self.options.https_port]);
-        for port in known_ports
-            .into_iter()
-            .filter(|port| !ports.contains_key(port))
-        {
-            let hostname = host.to_owned();
-            self.config.hosts.remove(&HostKey { port, hostname });
-        }
-        for (port, (tls, routes, wildcard_routes)) in ports {
-            let (mut routes, conflicts) = sort_by_precedence(routes);
-            let ingress_conflicts = conflicts
-                .into_iter()
-                .filter(|c| c.source.starts_with("Ingress "));
-            problems.extend(ingress_conflicts.map(|c| {
-                let message = format!(
-                    "path {} of host {host:?} is taken by {}, which is older",
-                    c.path, c.shadowed_by
-                );
-                (c.object, Problem::new("Conflict", message))
-            }));
-            routes.extend(
-                wildcard_routes
-                    .into_iter()
-                    .flat_map(|group| sort_by_precedence(group).0),
-            );
-            let hostname = host.to_owned();
-            let virtual_host = VirtualHost { tls, routes };
-            self.config
-                .hosts
-                .insert(HostKey { port, hostname }, virtual_host);
-        }
-        if !has_entries {
-            self.ingresses_by_host.remove(host);
-        }
-        if problems.is_empty() {
-            self.host_problems.remove(host);
-        } else {
-            self.host_problems.insert(host.to_owned(), problems);
-        }
     }
 
     /// The ports of Ingresses, if there are any.

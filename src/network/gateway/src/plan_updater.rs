@@ -17,6 +17,7 @@ use kontiki_reconcile::{Api, ChangeTracker, Informer, InformerEvent, Selection, 
 
 use crate::gateway_api;
 use crate::ingress::class::ServedClasses;
+use crate::node::NodeView;
 use crate::objects::GatewayObjects;
 use crate::plan::{GatewayObjectChange, GatewayPlan, PlanOptions};
 use crate::referenced_objects::ReferencedObjects;
@@ -79,15 +80,31 @@ struct RootInformers {
     ingresses: Informer<IngressView>,
     gateway_classes: Informer<GatewayClassView>,
     gateways: Informer<GatewayView>,
+    /// The local Node. The leader has none, and sees all classes.
+    node: Option<Informer<NodeView>>,
 }
 
 impl RootInformers {
+    /// The classes that are not restricted to nodes with another role.
+    fn local_classes<V: View>(&self, classes: &Informer<V>) -> Vec<Arc<V>> {
+        let mut all = classes.list();
+        if let Some(informer) = &self.node {
+            let node = informer.list().pop().unwrap_or_default();
+            all.retain(|class| node.serves(class.metadata()));
+        }
+        all
+    }
+
     /// Whether there is an Ingress or a Gateway of a class that this gateway serves.
     fn has_objects_to_serve(&self) -> bool {
-        let classes = ServedClasses::from_classes(&self.classes.list());
+        let classes = ServedClasses::from_classes(&self.local_classes(&self.classes));
+        let gateway_classes = self.local_classes(&self.gateway_classes);
         let is_served = |g: &GatewayView| {
-            let class = self.gateway_classes.get("", &g.spec.gateway_class_name);
-            class.is_some_and(|c| c.spec.controller_name == GATEWAY_CONTROLLER_NAME)
+            let mut all = gateway_classes.iter();
+            all.any(|c| {
+                c.metadata.name == g.spec.gateway_class_name
+                    && c.spec.controller_name == GATEWAY_CONTROLLER_NAME
+            })
         };
         self.ingresses.list().iter().any(|i| classes.serves(i))
             || self.gateways.list().iter().any(|g| is_served(g))
@@ -109,7 +126,7 @@ pub(crate) struct CachedObjects {
 
 impl GatewayObjects for CachedObjects {
     fn gateway_classes(&self) -> Vec<Arc<GatewayClassView>> {
-        self.roots.gateway_classes.list()
+        self.roots.local_classes(&self.roots.gateway_classes)
     }
 
     fn gateways(&self) -> Vec<Arc<GatewayView>> {
@@ -152,7 +169,7 @@ impl GatewayObjects for CachedObjects {
     }
 
     fn ingress_classes(&self) -> Vec<Arc<IngressClassView>> {
-        self.roots.classes.list()
+        self.roots.local_classes(&self.roots.classes)
     }
 
     fn service(&self, name: &ObjectName) -> Option<Arc<ServiceView>> {
@@ -174,6 +191,8 @@ pub(crate) struct PlanUpdater {
     pub(crate) tasks: Tasks,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) options: PlanOptions,
+    /// The name of the local Node; `None` on the leader.
+    pub(crate) node_name: Option<String>,
     pub(crate) changes: Arc<ChangeTracker<GatewayObjectChange>>,
 }
 
@@ -203,7 +222,10 @@ impl PlanUpdater {
     /// and their classes are watched.
     pub(crate) async fn run(self, mut observer: impl PlanObserver) {
         let changes = &self.changes;
-        let roots = RootInformers::default();
+        let roots = RootInformers {
+            node: self.watch_local_node().await,
+            ..RootInformers::default()
+        };
         track_changes(&roots.classes, changes, |_| {
             Some(GatewayObjectChange::IngressClasses)
         });
@@ -267,6 +289,26 @@ impl PlanUpdater {
             self.update_until_idle(cluster, &mut observer).await;
             watches.stop().await;
         }
+    }
+
+    /// Watches the roles of the local Node, which decide the classes that it serves.
+    async fn watch_local_node(&self) -> Option<Informer<NodeView>> {
+        let selection = Selection {
+            field_selector: format!("metadata.name={}", self.node_name.as_ref()?),
+            ..Selection::default()
+        };
+        let node = Informer::<NodeView>::default();
+        for change in [
+            GatewayObjectChange::IngressClasses,
+            GatewayObjectChange::GatewaysOrGrants,
+        ] {
+            track_changes(&node, &self.changes, move |e| {
+                e.changes(NodeView::roles).then(|| change.clone())
+            });
+        }
+        node.run(&self.tasks, &self.api, known::nodes(), selection);
+        node.wait_for_sync().await;
+        Some(node)
     }
 
     /// Starts watching the objects that routes refer to, and waits for the caches to sync.

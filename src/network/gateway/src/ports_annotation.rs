@@ -5,13 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::catalogue::known;
+use kontiki_api::reserved_ports::{self, GATEWAY_PORTS_ANNOTATION};
 use kontiki_base::{Backoff, Tasks, error_chain};
 use kontiki_reconcile::{Api, Client, PatchKind};
 use serde_json::json;
 use tokio::sync::watch;
-
-/// The annotation, such as `80,443`.
-pub(crate) const PORTS_ANNOTATION: &str = "kontiki.dev/gateway-ports";
 
 const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
@@ -62,9 +60,8 @@ async fn sync_annotation(
                 .borrow_and_update()
                 .clone()
                 .unwrap_or_default();
-            let ports: Vec<String> = ports.iter().map(u16::to_string).collect();
-            let text = (!ports.is_empty()).then(|| ports.join(","));
-            let patch = json!({"metadata": {"annotations": {PORTS_ANNOTATION: text}}});
+            let text = (!ports.is_empty()).then(|| reserved_ports::format(ports));
+            let patch = json!({"metadata": {"annotations": {GATEWAY_PORTS_ANNOTATION: text}}});
             // The empty strings are the namespace and the subresource.
             let (r, node_key) = (known::nodes(), ("", node));
             match client

@@ -51,6 +51,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use kontiki_base::connections::ConnectionsPerClient;
 use kontiki_base::{CancellationToken, Metrics, Tasks};
 use parking_lot::{Mutex, RwLock};
 use tokio::runtime::Handle;
@@ -86,6 +87,7 @@ struct ProxyState {
     tasks: Tasks,
     /// One permit per open connection.
     connection_permits: Arc<Semaphore>,
+    connections_per_client: ConnectionsPerClient,
     mirror_permits: Arc<Semaphore>,
     /// When cancelled, connections close after their current request.
     draining: CancellationToken,
@@ -110,6 +112,7 @@ impl Proxy {
             stats: Arc::new(GatewayStats::new(access_log)),
             tasks: tasks.clone(),
             connection_permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+            connections_per_client: ConnectionsPerClient::default(),
             mirror_permits: Arc::new(Semaphore::new(MIRRORED_REQUESTS_MAX)),
             draining: CancellationToken::new(),
             is_draining: AtomicBool::new(false),

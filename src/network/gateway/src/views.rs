@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use kontiki_api::ObjectMeta;
+use kontiki_api::host_claims::{HOSTS_ADDED_ANNOTATION, SHARE_HOSTS_ANNOTATION};
 use kontiki_api::meta::null_is_default;
 use kontiki_api::well_known::{INGRESS_CLASS_ANNOTATION, SERVICE_NAME_LABEL};
 use kontiki_reconcile::View;
@@ -47,7 +48,7 @@ impl std::fmt::Display for ObjectName {
     }
 }
 
-/// An Ingress. Only the class annotation and the ingress-nginx annotations are kept.
+/// An Ingress. Only the annotations that the gateway reads are kept.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct IngressView {
@@ -294,9 +295,14 @@ pub struct NamespaceView {
 
 fn ingress_metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ObjectMeta, D::Error> {
     let mut metadata = ObjectMeta::deserialize(deserializer)?;
+    let kept = [
+        INGRESS_CLASS_ANNOTATION,
+        HOSTS_ADDED_ANNOTATION,
+        SHARE_HOSTS_ANNOTATION,
+    ];
     metadata
         .annotations
-        .retain(|key, _| key.starts_with(NGINX_PREFIX) || key == INGRESS_CLASS_ANNOTATION);
+        .retain(|key, _| key.starts_with(NGINX_PREFIX) || kept.contains(&key.as_str()));
     Ok(metadata)
 }
 

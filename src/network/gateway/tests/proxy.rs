@@ -98,7 +98,11 @@ impl ProxyUnderTest {
     /// Serves routes for all hostnames, and one backend.
     fn set_routes_and_web_backend(&self, routes: Vec<HttpRoute>, backend: GatewayBackend) {
         self.update(|config| {
-            let host = VirtualHost { tls: None, routes };
+            let host = VirtualHost {
+                fallbacks: Vec::new(),
+                tls: None,
+                routes,
+            };
             config.hosts.insert(self.host_key(""), host);
             config.backends.insert("web".into(), backend);
         });

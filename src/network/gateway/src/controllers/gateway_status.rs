@@ -2,7 +2,7 @@
 //! `GatewayPlan`, the translation of these objects into the proxy's configuration, and from the
 //! addresses and ports of the nodes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -10,14 +10,15 @@ use jiff::Timestamp;
 use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use kontiki_api::{ObjectMeta, Resource};
 use kontiki_base::{Clock, error_chain};
-use kontiki_reconcile::{Client, Informer, PatchKind};
+use kontiki_reconcile::{Client, PatchKind};
 use serde_json::{Value, json};
 
+use super::addresses::GatewayAddresses;
 use crate::gateway_api::condition::{Condition, conditions_to_json};
 use crate::gateway_api::listeners::Listener;
 use crate::gateway_api::routes::RoutePlan;
 use crate::gateway_api::{self, GROUP, backend_tls, backend_tls_policies, gateways};
-use crate::node::{NodeGatewayAddress, NodeView};
+use crate::node::NodeGatewayAddress;
 use crate::objects::GatewayObjects;
 use crate::plan::GatewayPlan;
 use crate::plan_updater::CachedObjects;
@@ -31,7 +32,7 @@ const ANCESTORS_MAX: usize = 16;
 
 pub(super) struct GatewayStatusWriter {
     pub(super) client: Client,
-    pub(super) nodes: Informer<NodeView>,
+    pub(super) addresses: GatewayAddresses,
     pub(super) clock: Arc<dyn Clock>,
 }
 
@@ -40,11 +41,11 @@ impl GatewayStatusWriter {
     /// nodes serve. Failed writes are retried after the next change, and once a minute.
     pub(super) async fn write(&self, plan: &GatewayPlan, objects: &CachedObjects) {
         let now = self.clock.now();
-        let nodes = self.nodes.list();
-        let nodes: Vec<NodeGatewayAddress> = nodes
+        let classes = objects.gateway_classes();
+        let by_class = classes
             .iter()
-            .flat_map(|n| n.addresses_with_served_ports())
-            .collect();
+            .map(|c| (&c.metadata.name, self.addresses.of_class(&c.metadata)));
+        let by_class: BTreeMap<&String, Vec<NodeGatewayAddress>> = by_class.collect();
         for gateway in objects.gateways() {
             let name = ObjectName::of(&gateway.metadata);
             if plan
@@ -53,7 +54,10 @@ impl GatewayStatusWriter {
                 .gateway_names
                 .contains(&name)
             {
-                let status = gateway_status(&gateway, plan, &nodes, now);
+                let nodes = by_class
+                    .get(&gateway.spec.gateway_class_name)
+                    .map_or(&[][..], Vec::as_slice);
+                let status = gateway_status(&gateway, plan, nodes, now);
                 self.patch_status_if_changed(
                     gateways(),
                     &gateway.metadata,

@@ -7,14 +7,15 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_base::Tasks;
 use kontiki_reconcile::{
-    Action, Api, CallError, Client, Informer, InformerEvent, PatchKind, Reconciler, Selection,
-    WorkQueue, run,
+    Action, Api, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, PatchKind,
+    Reconciler, Selection, WorkQueue, run,
 };
 use serde_json::{Value, json};
 
 use super::COMPONENT;
+use super::addresses::GatewayAddresses;
 use crate::ingress::class::ServedClasses;
-use crate::node::{NodeGatewayAddress, NodeView};
+use crate::node::NodeGatewayAddress;
 use crate::plan_updater::{ingress_class_resource, ingresses};
 use crate::views::{IngressClassView, IngressView, ObjectName};
 
@@ -26,16 +27,19 @@ const ADDRESSES_MAX: usize = 32;
 struct StatusController {
     classes: Informer<IngressClassView>,
     ingresses: Informer<IngressView>,
-    nodes: Informer<NodeView>,
-    ports: [u16; 2],
+    addresses: GatewayAddresses,
+    recorder: EventRecorder,
+    ports: Option<[u16; 2]>,
     client: Client,
 }
 
-/// Starts the controller. `ports` are the HTTP and HTTPS ports for Ingresses.
+/// Starts the controller. `ports` are the HTTP and HTTPS ports for Ingresses; `None` if the gateway
+/// is disabled.
 pub(super) fn start(
     api: &Arc<dyn Api>,
-    nodes: &Informer<NodeView>,
-    ports: [u16; 2],
+    addresses: &GatewayAddresses,
+    recorder: &EventRecorder,
+    ports: Option<[u16; 2]>,
     tasks: &Tasks,
 ) {
     let queue: WorkQueue<ObjectName> = WorkQueue::default();
@@ -57,17 +61,14 @@ pub(super) fn start(
     let classes = Informer::<IngressClassView>::default();
     let enqueue = enqueue_all.clone();
     classes.add_event_handler(move |_| enqueue());
-    nodes.add_event_handler(move |e| {
-        if !matches!(e, InformerEvent::Updated { old, new } if old.addresses_with_served_ports() == new.addresses_with_served_ports()) {
-            enqueue_all();
-        }
-    });
+    addresses.add_change_handler(enqueue_all);
     informer.run(tasks, api, ingresses(), Selection::default());
     classes.run(tasks, api, ingress_class_resource(), Selection::default());
     let controller = StatusController {
         classes,
         ingresses: informer,
-        nodes: nodes.clone(),
+        addresses: addresses.clone(),
+        recorder: recorder.clone(),
         ports,
         client: Client::new(api.clone(), COMPONENT),
     };
@@ -75,9 +76,8 @@ pub(super) fn start(
 }
 
 /// The value of `status.loadBalancer`.
-fn load_balancer_status(nodes: &[Arc<NodeView>], ingress_ports: [u16; 2]) -> Value {
-    let served = nodes.iter().flat_map(|n| n.addresses_with_served_ports());
-    let served = served.filter_map(|mut address| {
+fn load_balancer_status(served: Vec<NodeGatewayAddress>, ingress_ports: [u16; 2]) -> Value {
+    let served = served.into_iter().filter_map(|mut address| {
         address.ports.retain(|port| ingress_ports.contains(port));
         (!address.ports.is_empty()).then_some(address)
     });
@@ -103,22 +103,38 @@ impl Reconciler<ObjectName> for StatusController {
     }
 
     async fn reconcile(&self, name: &ObjectName) -> Result<Action, CallError> {
-        tokio::join!(
-            self.classes.wait_for_sync(),
-            self.ingresses.wait_for_sync(),
-            self.nodes.wait_for_sync()
-        );
+        tokio::join!(self.classes.wait_for_sync(), self.ingresses.wait_for_sync());
         let Some(ingress) = self.ingresses.get(&name.namespace, &name.name) else {
             return Ok(Action::AwaitChange);
         };
         let metadata = &ingress.metadata;
         // The status of an Ingress of another class belongs to that class's controller.
-        if metadata.is_deleting()
-            || !ServedClasses::from_classes(&self.classes.list()).serves(&ingress)
-        {
+        let classes = ServedClasses::from_classes(&self.classes.list());
+        let class = classes
+            .class_of(&ingress)
+            .and_then(|name| self.classes.get("", name));
+        let Some(class) = class.filter(|_| !metadata.is_deleting()) else {
             return Ok(Action::AwaitChange);
+        };
+        let (desired, obstacle) = match self.ports {
+            Some(ports) => {
+                self.addresses.wait_for_sync().await;
+                let addresses = self.addresses.of_class(&class.metadata);
+                (
+                    load_balancer_status(addresses, ports),
+                    self.addresses.obstacle(&class.metadata, ports),
+                )
+            }
+            None => (
+                json!({}),
+                Some("the built-in gateway is disabled".to_owned()),
+            ),
+        };
+        if let Some(obstacle) = obstacle {
+            let message = format!("requests do not reach this Ingress: {obstacle}");
+            self.recorder
+                .warning(ObjectRef::new(ingresses(), metadata), "NoAddress", message);
         }
-        let desired = load_balancer_status(&self.nodes.list(), self.ports);
         let current = &ingress.status.load_balancer;
         if current.get("ingress") == desired.get("ingress") {
             return Ok(Action::AwaitChange);

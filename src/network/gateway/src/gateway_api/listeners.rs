@@ -4,11 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use jiff::Timestamp;
+use kontiki_api::host_claims::HostClaims;
 use kontiki_api::labels::Selector;
+use kontiki_api::reserved_ports;
 use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 
 use super::condition::Condition;
 use super::{GROUP, is_reference_permitted};
+use crate::budget::NAMESPACE_LISTENERS_MAX;
 use crate::certificates::NamedCertificate;
 use crate::config::{ListenerProtocol, TlsCertificate};
 use crate::objects::GatewayObjects;
@@ -39,6 +42,8 @@ enum AllowedNamespaces {
 pub struct Listener {
     /// The Gateway.
     pub gateway: ObjectName,
+    /// The age of the Gateway's hostnames, and the namespaces that it shares them with.
+    pub claims: Arc<HostClaims>,
     /// The name in the Gateway.
     pub name: String,
     /// The port.
@@ -138,10 +143,21 @@ impl Listeners {
         let mut out = Listeners::default();
         // The first listener on a port determines the port's protocol.
         let mut ports = ingress_ports.clone();
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
         for gateway in &gateways {
             out.gateway_names.insert(ObjectName::of(&gateway.metadata));
+            let count = counts.entry(&gateway.metadata.namespace).or_default();
+            let claims = Arc::new(HostClaims::of(&gateway.metadata));
             for listener in &gateway.spec.listeners {
-                out.add(gateway, listener, objects, &mut ports, now);
+                *count += 1;
+                let refusal = refusal(listener, *count);
+                out.add(
+                    (gateway, &claims),
+                    (listener, refusal),
+                    objects,
+                    &mut ports,
+                    now,
+                );
             }
         }
         out
@@ -149,8 +165,8 @@ impl Listeners {
 
     fn add(
         &mut self,
-        gateway: &GatewayView,
-        view: &ListenerView,
+        (gateway, claims): (&GatewayView, &Arc<HostClaims>),
+        (view, refusal): (&ListenerView, Option<Condition>),
         objects: &dyn GatewayObjects,
         ports: &mut BTreeMap<u16, ListenerProtocol>,
         now: Timestamp,
@@ -170,7 +186,8 @@ impl Listeners {
         };
         let name = ObjectName::of(&gateway.metadata);
         let mut is_conflicted = false;
-        let accepted = match mode {
+        let is_refused = refusal.is_some();
+        let accepted = refusal.unwrap_or_else(|| match mode {
             None => {
                 let message = format!(
                     "protocol {} with this TLS mode is not supported",
@@ -189,7 +206,7 @@ impl Listeners {
                 Condition::new_false("Accepted", "PortUnavailable", message)
             }
             Some(_) => Condition::new_true("Accepted", "Accepted"),
-        };
+        });
         let conflicted = Condition {
             is_true: is_conflicted,
             ..Condition::new_true(
@@ -204,7 +221,7 @@ impl Listeners {
         let (kinds, invalid_kind) = route_kinds(view, mode);
         let mut certificate = None;
         let mut resolved = Condition::new_true("ResolvedRefs", "ResolvedRefs");
-        if mode == Some(ListenerMode::Https) {
+        if mode == Some(ListenerMode::Https) && !is_refused {
             match self.certificate(&name, view, objects, now) {
                 Ok(found) => certificate = Some(found),
                 Err(condition) => resolved = condition,
@@ -223,6 +240,7 @@ impl Listeners {
         };
         self.all.push(Listener {
             gateway: name,
+            claims: claims.clone(),
             name: view.name.clone(),
             port: view.port,
             hostname,
@@ -290,6 +308,20 @@ impl Listeners {
         }
         result
     }
+}
+
+/// Why the listener with this number in its namespace is not accepted, whatever its other settings.
+fn refusal(view: &ListenerView, number: usize) -> Option<Condition> {
+    let protocol = if view.protocol == "UDP" { "UDP" } else { "TCP" };
+    if let Some(component) = reserved_ports::component(protocol, view.port) {
+        let message = format!("port {} is reserved for {component}", view.port);
+        return Some(Condition::new_false("Accepted", "PortUnavailable", message));
+    }
+    (number > NAMESPACE_LISTENERS_MAX).then(|| {
+        let message =
+            format!("the Gateways of a namespace can have {NAMESPACE_LISTENERS_MAX} listeners");
+        Condition::new_false("Accepted", "TooManyListeners", message)
+    })
 }
 
 /// Whether `spec.tls.frontend` admits only clients with a valid certificate on this port.

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
+use kontiki_api::host_claims::HostClaims;
 use kontiki_api::object::text;
 use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use serde::Deserialize;
@@ -14,21 +15,25 @@ use super::listeners::{Listener, ListenerMode, Listeners};
 use super::rules::RuleTranslator;
 use super::{GROUP, hostname_intersection};
 use crate::backends::BackendRef;
+use crate::budget;
 use crate::config::WeightedBackend;
 use crate::objects::GatewayObjects;
 use crate::precedence::RankedRoute;
+use crate::problem::Problem;
 use crate::views::ObjectName;
 use crate::views::gateway_api::{Reference, RouteKind, RouteView};
 
 /// A hostname of a listener that a route serves.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RouteAttachment {
-    /// The port.
-    pub port: u16,
-    /// The hostname of the listener.
-    pub listener_hostname: String,
     /// The intersection of the listener's and the route's hostname.
     pub hostname: String,
+    /// The port.
+    pub port: u16,
+    /// The namespace of the Gateway.
+    pub gateway_namespace: String,
+    /// The hostname of the listener.
+    pub listener_hostname: String,
 }
 
 /// A parent of a route, with the route's conditions for that parent.
@@ -41,8 +46,10 @@ pub struct ParentStatus {
 /// A translated route: its attachments, rules, backends and status.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RoutePlan {
-    /// The creation time of the route.
-    pub created_at: String,
+    /// The age of the route and of its hostnames.
+    pub claims: HostClaims,
+    /// Why the route is not translated.
+    pub problem: Option<Problem>,
     /// The ports and hostnames that the route is attached to.
     pub attachments: BTreeSet<RouteAttachment>,
     /// The listeners, by Gateway and name.
@@ -57,34 +64,75 @@ pub struct RoutePlan {
     pub parent_statuses: Vec<ParentStatus>,
 }
 
-/// Translates a route, and attaches it to listeners.
+/// The parent references of a route to Gateways that the nodes serve, each with its Gateway.
+fn served_parents<'a>(
+    view: &'a RouteView,
+    listeners: &Listeners,
+) -> Vec<(&'a Value, Reference, ObjectName)> {
+    let name = ObjectName::of(&view.metadata);
+    let parent = |raw: &'a Value| {
+        let reference = Reference::deserialize(raw).ok()?;
+        let gateway = gateway_of(&reference, &name, listeners)?;
+        Some((raw, reference, gateway))
+    };
+    view.spec.parent_refs.iter().filter_map(parent).collect()
+}
+
+/// The size of a route in the unit of the budget; `None` if it has no parent that the nodes serve.
+pub fn size(
+    kind: RouteKind,
+    view: &RouteView,
+    listeners: &Listeners,
+    objects: &dyn GatewayObjects,
+) -> Option<u64> {
+    let parents = served_parents(view, listeners);
+    let mut plan = RoutePlan::default();
+    for (_, reference, gateway) in &parents {
+        // A parent that refuses the route adds nothing to its size.
+        drop(plan.attach_to(kind, view, reference, gateway, listeners, objects));
+    }
+    let attached = listeners.all.iter().filter(|l| {
+        plan.listeners
+            .iter()
+            .any(|(g, name)| *g == l.gateway && *name == l.name)
+    });
+    let certificates = attached.filter_map(|listener| listener.certificate.as_ref());
+    let certificate_bytes = certificates
+        .map(|c| c.chain_pem.len() + c.key_pem.len())
+        .max();
+    let size = || budget::route_size(view, plan.attachments.len(), certificate_bytes.unwrap_or(0));
+    (!parents.is_empty()).then(size)
+}
+
+/// Translates a route, and attaches it to listeners. With a `problem`, every parent refuses it.
 pub fn attach(
     kind: RouteKind,
     view: &RouteView,
     listeners: &Listeners,
     objects: &dyn GatewayObjects,
+    problem: Option<Problem>,
 ) -> RoutePlan {
     let name = ObjectName::of(&view.metadata);
     let mut plan = RoutePlan {
-        created_at: view.metadata.creation_timestamp.clone().unwrap_or_default(),
+        claims: HostClaims::of(&view.metadata),
+        problem,
         ..RoutePlan::default()
     };
-    let mut parents = Vec::new();
-    for raw_parent in &view.spec.parent_refs {
-        let Ok(reference) = Reference::deserialize(raw_parent) else {
-            continue;
-        };
-        if let Some(gateway) = gateway_of(&reference, &name, listeners) {
-            parents.push((raw_parent, reference, gateway));
-        }
-    }
+    let parents = served_parents(view, listeners);
     if parents.is_empty() {
         return plan;
     }
     let mut rules = RuleTranslator::new(kind, &name, objects);
-    match kind {
-        RouteKind::Http | RouteKind::Grpc => plan.http_routes = rules.http_routes(view),
-        RouteKind::Tls | RouteKind::Tcp | RouteKind::Udp => {
+    match (&plan.problem, kind) {
+        (Some(problem), _) => {
+            rules.rejection = Some(Condition::new_false(
+                "Accepted",
+                problem.reason,
+                &problem.message,
+            ));
+        }
+        (None, RouteKind::Http | RouteKind::Grpc) => plan.http_routes = rules.http_routes(view),
+        (None, RouteKind::Tls | RouteKind::Tcp | RouteKind::Udp) => {
             plan.stream_backends = rules.stream_backends(view);
         }
     }
@@ -119,7 +167,34 @@ fn gateway_of(
     is_served.then_some(gateway)
 }
 
+impl RouteAttachment {
+    /// The name under which the proxy has the routes of this attachment, if its hostname is a
+    /// wildcard or empty.
+    pub fn shared_routes_name(&self) -> String {
+        let RouteAttachment {
+            hostname,
+            port,
+            gateway_namespace,
+            listener_hostname,
+        } = self;
+        format!("/{hostname}/{port}/{gateway_namespace}/{listener_hostname}")
+    }
+}
+
 impl RoutePlan {
+    /// The attachments with this hostname.
+    pub fn attachments_to<'a>(
+        &'a self,
+        hostname: &'a str,
+    ) -> impl Iterator<Item = &'a RouteAttachment> {
+        let first = RouteAttachment {
+            hostname: hostname.to_owned(),
+            ..RouteAttachment::default()
+        };
+        let from = self.attachments.range(first..);
+        from.take_while(move |attachment| attachment.hostname == hostname)
+    }
+
     /// Attaches the route to all listeners of a Gateway that the parent reference selects.
     fn attach_to(
         &mut self,
@@ -164,6 +239,7 @@ impl RoutePlan {
                 self.attachments
                     .extend(hostnames.into_iter().map(|hostname| RouteAttachment {
                         port: listener.port,
+                        gateway_namespace: gateway.namespace.clone(),
                         listener_hostname: listener.hostname.clone(),
                         hostname,
                     }));

@@ -12,9 +12,9 @@ use super::condition::Condition;
 use super::is_reference_permitted;
 use crate::backends::{BackendRef, PortRef, ProtocolChoice};
 use crate::config::{Filter, HttpRoute, PathMatch, RequestMatch, ValueMatch, WeightedBackend};
-use crate::ingress::is_valid_regex;
 use crate::objects::GatewayObjects;
 use crate::precedence::{Precedence, RankedRoute};
+use crate::regular_expression::is_valid_regex;
 use crate::views::ObjectName;
 use crate::views::gateway_api::{
     MatchView, MethodView, Reference, RouteKind, RouteView, RuleView, ValueView,

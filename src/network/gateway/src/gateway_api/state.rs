@@ -8,6 +8,7 @@ use super::listeners::{Listener, ListenerMode, Listeners};
 use super::routes::{RouteAttachment, RoutePlan};
 use crate::backends::BackendRef;
 use crate::config::{ListenerProtocol, TlsMode, WeightedBackend};
+use crate::ownership::{HostClaim, HostOwners};
 use crate::precedence::RankedRoute;
 use crate::views::ObjectName;
 use crate::views::gateway_api::RouteKind;
@@ -16,21 +17,46 @@ use crate::views::gateway_api::RouteKind;
 pub type RouteId = (RouteKind, ObjectName);
 
 /// The TLS mode and routes that the listeners of a port serve for a hostname.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct ListenerHost {
     /// How TLS connections are handled.
     pub tls: Option<TlsMode>,
     /// The routes for the hostname itself.
     pub routes: Vec<RankedRoute>,
-    /// The routes of wildcards that match the hostname, most specific first. They receive the
-    /// requests that `routes` does not match.
-    pub wildcard_routes: Vec<Vec<RankedRoute>>,
+    /// The names of the routes of wildcards that match the hostname, most specific first. They
+    /// receive the requests that `routes` does not match.
+    pub fallbacks: Vec<String>,
+}
+
+/// A route at one hostname of a listener.
+#[derive(Clone, Copy, Debug)]
+pub struct AttachedRoute<'a> {
+    /// Kind and name of the route.
+    pub id: &'a RouteId,
+    /// The route.
+    pub route: &'a RoutePlan,
+    /// Where it is attached.
+    pub attachment: &'a RouteAttachment,
+}
+
+impl AttachedRoute<'_> {
+    fn uses(&self, listener: &Listener) -> bool {
+        self.attachment.gateway_namespace == listener.gateway.namespace
+            && self.attachment.listener_hostname == listener.hostname
+    }
+
+    /// Whether the route may serve the hostname: its own namespace may, or that of its Gateway.
+    pub fn is_allowed(&self, owners: &HostOwners) -> bool {
+        owners.allows(&self.id.1.namespace) || owners.allows(&self.attachment.gateway_namespace)
+    }
 }
 
 /// Listeners and routes.
 #[derive(Debug, Default)]
 pub struct GatewayState {
     listeners: Listeners,
+    /// The indexes of the programmed listeners with hostnames, by port.
+    by_port: BTreeMap<u16, Vec<usize>>,
     routes: BTreeMap<RouteId, RoutePlan>,
     /// The attached routes, by hostname.
     by_host: BTreeMap<String, BTreeSet<RouteId>>,
@@ -66,6 +92,13 @@ impl GatewayState {
             return false;
         }
         let old = std::mem::replace(&mut self.listeners, new);
+        self.by_port.clear();
+        for (i, listener) in self.listeners.all.iter().enumerate() {
+            let is_stream = matches!(listener.mode, Some(ListenerMode::Tcp | ListenerMode::Udp));
+            if listener.is_programmed() && !is_stream {
+                self.by_port.entry(listener.port).or_default().push(i);
+            }
+        }
         let all = old.all.iter().chain(&self.listeners.all);
         hosts.extend(all.map(|l| l.hostname.clone()));
         true
@@ -119,58 +152,117 @@ impl GatewayState {
             .collect()
     }
 
-    /// The TLS mode and routes for a hostname on a port; `None` if no listener or route has exactly
-    /// this hostname.
-    pub fn tls_and_routes_of_host(&self, port: u16, hostname: &str) -> Option<ListenerHost> {
-        let is_candidate = |l: &&Listener| {
-            let is_stream = matches!(l.mode, Some(ListenerMode::Tcp | ListenerMode::Udp));
-            l.port == port
-                && !is_stream
-                && l.is_programmed()
-                && hostname_covers(&l.hostname, hostname)
+    /// The programmed listeners of a port that match a hostname, oldest first.
+    fn listeners_for<'a>(
+        &'a self,
+        port: u16,
+        hostname: &'a str,
+    ) -> impl DoubleEndedIterator<Item = &'a Listener> {
+        let indexes = self.by_port.get(&port).into_iter().flatten();
+        let all = indexes.map(|i| &self.listeners.all[*i]);
+        all.filter(move |listener| hostname_covers(&listener.hostname, hostname))
+    }
+
+    /// The attachments with exactly this hostname, each with its route, oldest route first.
+    pub fn attached<'a>(&'a self, hostname: &'a str) -> Vec<AttachedRoute<'a>> {
+        let ids = self.by_host.get(hostname).into_iter().flatten();
+        let mut routes: Vec<_> = ids.filter_map(|id| self.routes.get_key_value(id)).collect();
+        routes.sort_by_key(|(id, route)| (&route.claims.created_at, *id));
+        let attachments = |(id, route): (&'a RouteId, &'a RoutePlan)| {
+            let all = route.attachments_to(hostname);
+            all.map(move |attachment| AttachedRoute {
+                id,
+                route,
+                attachment,
+            })
         };
-        let candidates = self.listeners.all.iter().filter(is_candidate);
-        // Only the most specific listener serves the hostname. In a tie, the listener of the oldest
-        // Gateway provides the certificate.
-        let listener = candidates.rev().max_by_key(|l| l.hostname.len())?;
-        let attached = |name: &str| {
-            let ids = self.by_host.get(name).into_iter().flatten();
-            let found = ids.filter_map(|id| self.routes.get_key_value(id));
-            let attachment = RouteAttachment {
-                port,
-                listener_hostname: listener.hostname.clone(),
-                hostname: name.to_owned(),
-            };
-            let mut found: Vec<_> = found
-                .filter(|(_, r)| r.attachments.contains(&attachment))
-                .collect();
-            found.sort_by_key(|(id, route)| (&route.created_at, *id));
-            found
+        routes.into_iter().flat_map(attachments).collect()
+    }
+
+    /// The claims of listeners and routes on a hostname. A route claims for its Gateway, which
+    /// shares the hostname with it.
+    pub fn claims<'a>(&'a self, hostname: &'a str) -> Vec<HostClaim<'a>> {
+        let claim = |listener: &'a Listener| HostClaim {
+            since: listener.claims.since(&listener.hostname),
+            namespace: &listener.gateway.namespace,
+            shared_with: &listener.claims.shared_with,
         };
-        let exact = attached(hostname);
-        if exact.is_empty() && listener.hostname != hostname {
-            return None;
-        }
-        let http = |found: &[(&RouteId, &RoutePlan)]| -> Vec<RankedRoute> {
-            found
-                .iter()
-                .flat_map(|(_, r)| r.http_routes.clone())
-                .collect()
-        };
-        let wider = covering_wildcards(hostname).into_iter();
-        let wider = wider.map(|name| http(&attached(&name)));
-        let tls = match listener.mode {
-            Some(ListenerMode::TlsPassthrough) => {
-                let first = exact.first().map(|(_, r)| r.stream_backends.clone());
-                Some(TlsMode::Passthrough(first.unwrap_or_default()))
+        let listeners = self
+            .by_port
+            .keys()
+            .flat_map(|port| self.listeners_for(*port, hostname));
+        let mut out: Vec<_> = listeners
+            .filter(|l| l.hostname == hostname)
+            .map(claim)
+            .collect();
+        for attached in self.attached(hostname) {
+            let mut listeners = self.listeners_for(attached.attachment.port, hostname);
+            if let Some(listener) = listeners.find(|listener| attached.uses(listener)) {
+                let mut claim = claim(listener);
+                claim.since = claim.since.max(attached.route.claims.since(hostname));
+                let shared_with = &attached.id.1.namespace;
+                out.extend([
+                    claim,
+                    HostClaim {
+                        shared_with,
+                        ..claim
+                    },
+                ]);
             }
-            _ => listener.certificate.clone().map(TlsMode::Terminate),
+        }
+        out
+    }
+
+    /// The TLS mode and routes for a hostname, on each port where a listener or a route has exactly
+    /// this hostname. `attached` are its routes that `owners` allows.
+    pub fn listener_hosts(
+        &self,
+        hostname: &str,
+        attached: &[AttachedRoute<'_>],
+        owners: &HostOwners,
+    ) -> BTreeMap<u16, ListenerHost> {
+        let host = |port: u16| {
+            let on_port = || attached.iter().filter(move |a| a.attachment.port == port);
+            let is_allowed = |listener: &Listener| owners.allows(&listener.gateway.namespace);
+            let candidates = self.listeners_for(port, hostname);
+            let candidates = candidates.filter(|l| is_allowed(l) || on_port().any(|a| a.uses(l)));
+            // Only the most specific listener serves the hostname. In a tie, the listener of the
+            // oldest Gateway provides the certificate.
+            let listener = candidates.rev().max_by_key(|l| l.hostname.len())?;
+            let exact = on_port().filter(|a| a.attachment.listener_hostname == listener.hostname);
+            let mut exact: Vec<_> = exact.collect();
+            exact.dedup_by_key(|attached| attached.id);
+            if exact.is_empty() && listener.hostname != hostname {
+                return None;
+            }
+            let tls = match listener.mode {
+                Some(ListenerMode::TlsPassthrough) => {
+                    let first = exact.first().map(|a| a.route.stream_backends.clone());
+                    Some(TlsMode::Passthrough(first.unwrap_or_default()))
+                }
+                _ => listener.certificate.clone().map(TlsMode::Terminate),
+            };
+            let mut wider = covering_wildcards(hostname);
+            wider.retain(|name| is_allowed(listener) && self.by_host.contains_key(name));
+            let fallbacks = wider.into_iter().map(|hostname| RouteAttachment {
+                hostname,
+                port,
+                gateway_namespace: listener.gateway.namespace.clone(),
+                listener_hostname: listener.hostname.clone(),
+            });
+            Some(ListenerHost {
+                tls,
+                routes: exact
+                    .iter()
+                    .flat_map(|a| a.route.http_routes.clone())
+                    .collect(),
+                fallbacks: fallbacks.map(|a| a.shared_routes_name()).collect(),
+            })
         };
-        Some(ListenerHost {
-            tls,
-            routes: http(&exact),
-            wildcard_routes: wider.filter(|routes| !routes.is_empty()).collect(),
-        })
+        self.by_port
+            .keys()
+            .filter_map(|port| Some((*port, host(*port)?)))
+            .collect()
     }
 
     /// The backends of each TCP and UDP port, which come from the oldest attached route.
@@ -178,7 +270,7 @@ impl GatewayState {
         // The keys are ordered by kind, and TCP and UDP are the last two kinds.
         let first = (RouteKind::Tcp, ObjectName::default());
         let mut routes: Vec<_> = self.routes.range(first..).collect();
-        routes.sort_by_key(|(id, route)| (&route.created_at, *id));
+        routes.sort_by_key(|(id, route)| (&route.claims.created_at, *id));
         let mut out = BTreeMap::new();
         for (_, route) in routes {
             for RouteAttachment { port, .. } in &route.attachments {
@@ -191,7 +283,7 @@ impl GatewayState {
 }
 
 /// The wildcards that match a hostname, most specific first, followed by the empty name.
-fn covering_wildcards(hostname: &str) -> Vec<String> {
+pub(crate) fn covering_wildcards(hostname: &str) -> Vec<String> {
     let mut out = Vec::new();
     let mut rest = hostname.strip_prefix("*.").unwrap_or(hostname);
     if rest.len() < hostname.len() {

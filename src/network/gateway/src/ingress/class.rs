@@ -14,7 +14,7 @@ pub const CLASS_NAME: &str = "kontiki";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServedClasses {
     names: Vec<String>,
-    has_default: bool,
+    default: Option<String>,
 }
 
 impl ServedClasses {
@@ -25,17 +25,25 @@ impl ServedClasses {
             .filter(|c| c.spec.controller == GATEWAY_CONTROLLER_NAME);
         ServedClasses {
             names: served.clone().map(|c| c.metadata.name.clone()).collect(),
-            has_default: served.clone().any(|c| is_default(c)),
+            default: served
+                .filter(|c| is_default(c))
+                .map(|c| c.metadata.name.clone())
+                .min(),
         }
     }
 
-    /// Whether the gateway serves an Ingress, according to its `ingressClassName`, else its
-    /// deprecated class annotation, else the default class.
+    /// Whether the gateway serves an Ingress.
     pub fn serves(&self, ingress: &IngressView) -> bool {
+        self.class_of(ingress).is_some()
+    }
+
+    /// The served class of an Ingress, according to its `ingressClassName`, else its deprecated
+    /// class annotation, else the default class.
+    pub fn class_of<'a>(&'a self, ingress: &'a IngressView) -> Option<&'a String> {
         let annotation = ingress.metadata.annotations.get(INGRESS_CLASS_ANNOTATION);
         let class = ingress.spec.ingress_class_name.as_ref().or(annotation);
-        let class = class.filter(|c| !c.is_empty());
-        class.map_or(self.has_default, |c| self.names.contains(c))
+        let class = class.filter(|c| !c.is_empty()).or(self.default.as_ref());
+        class.filter(|class| self.names.contains(class))
     }
 }
 

@@ -1,6 +1,8 @@
 //! Merges the routes and certificates that several Ingresses define for one hostname, and adds the
 //! redirects to HTTPS. No I/O.
 
+use std::collections::HashMap;
+
 use super::settings::HttpsRedirect;
 use super::{IngressHost, IngressRoute};
 use crate::config::{
@@ -35,11 +37,10 @@ pub struct IngressVirtualHosts {
 }
 
 /// Merges the Ingresses' entries for a hostname, which are ordered oldest first.
-/// `catch_all_entries` are the entries for all hostnames, whose default backends get the requests
-/// that no path matches.
+/// `lent_default` gets the requests that no path matches, unless an entry has a default backend.
 pub fn virtual_hosts(
     entries: &[(&ObjectName, &IngressHost)],
-    catch_all_entries: &[(&ObjectName, &IngressHost)],
+    lent_default: Option<&IngressRoute>,
     https_port: u16,
 ) -> IngressVirtualHosts {
     let mut out = IngressVirtualHosts {
@@ -50,15 +51,17 @@ pub fn virtual_hosts(
     let routes = entries.iter().flat_map(|(_, h)| &h.routes);
     let (canaries, mains): (Vec<&IngressRoute>, Vec<_>) = routes.partition(|r| r.canary.is_some());
     let mut is_used = vec![false; canaries.len()];
+    // Only the first main route with the same conditions gets requests, and so a canary.
+    let numbered = canaries.iter().enumerate().rev();
+    let mut unused: HashMap<_, _> = numbered
+        .map(|(i, c)| (&c.ranked.route.matches, (i, c)))
+        .collect();
     for main in mains
         .iter()
         .copied()
-        .chain(default_route(&mains, entries, catch_all_entries))
+        .chain(default_route(&mains, entries, lent_default))
     {
-        let matches = &main.ranked.route.matches;
-        let found = canaries.iter().enumerate();
-        let mut found = found.filter(|(_, c)| c.ranked.route.matches == *matches);
-        let Some((i, canary)) = found.next() else {
+        let Some((i, canary)) = unused.remove(&main.ranked.route.matches) else {
             out.add(main, main.ranked.route.clone(), https_port);
             continue;
         };
@@ -82,14 +85,16 @@ pub fn virtual_hosts(
 fn default_route<'a>(
     mains: &[&IngressRoute],
     entries: &[(&ObjectName, &'a IngressHost)],
-    catch_all_entries: &[(&ObjectName, &'a IngressHost)],
+    lent_default: Option<&'a IngressRoute>,
 ) -> Option<&'a IngressRoute> {
     let matches_all = |r: &&IngressRoute| r.ranked.route.matches == RequestMatch::default();
     if mains.iter().any(matches_all) {
         return None;
     }
-    let mut all = entries.iter().chain(catch_all_entries);
-    all.find_map(|(_, host)| host.default_route.as_ref())
+    let own = entries
+        .iter()
+        .find_map(|(_, host)| host.default_route.as_ref());
+    own.or(lent_default)
 }
 
 impl IngressVirtualHosts {

@@ -1,8 +1,8 @@
 //! Translates the paths of Ingresses into match conditions and rewrites. No I/O.
 
-use super::pattern::is_valid_regex;
 use super::settings::Settings;
 use crate::config::{PathMatch, PathRewrite};
+use crate::regular_expression::{is_special, is_valid_regex};
 
 /// The condition for a path of an Ingress; `None` if it is not a valid regular expression.
 ///
@@ -12,8 +12,7 @@ pub(super) fn path_match(path: &str, path_type: &str, settings: &Settings) -> Op
     let path = if path.is_empty() { "/" } else { path };
     let has_groups = settings.rewrite_target.as_deref();
     let has_groups = has_groups.is_some_and(|target| target.contains('$'));
-    let is_special = path.contains(|c: char| "()[]{}*+?|^$\\".contains(c));
-    if is_special && (settings.use_regex || has_groups) {
+    if path.contains(is_special) && (settings.use_regex || has_groups) {
         let pattern = format!("(?i){path}");
         return is_valid_regex(&pattern).then_some(PathMatch::Regex(pattern));
     }

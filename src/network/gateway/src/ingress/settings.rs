@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ipnet::IpNet;
+use kontiki_api::host_claims::list_items;
 
 use super::canary::Canary;
-use super::pattern::is_valid_regex;
 use crate::backends::ProtocolChoice;
 use crate::config::{PathRewrite, Redirect};
 use crate::problem::Problem;
+use crate::regular_expression::is_valid_regex;
 use crate::views::NGINX_PREFIX as PREFIX;
 
 /// How long a backend may take to send its response headers, as with nginx.
@@ -208,9 +209,7 @@ impl Settings {
 /// The items of a comma-separated list. The size limit of annotations, 256 KiB, bounds their
 /// number.
 fn comma_separated(text: &str) -> Vec<String> {
-    let all = text.split([',', ' ', '\n']).map(str::trim);
-    let all = all.filter(|w| !w.is_empty());
-    all.map(str::to_owned).collect()
+    list_items(text).map(str::to_owned).collect()
 }
 
 fn https_redirect(reader: &mut AnnotationReader<'_>) -> HttpsRedirect {

@@ -12,6 +12,7 @@ use super::gateway_tests::{
     backend_refs, class_and_gateway, condition_reasons, http_listener, objects_with_services, route,
 };
 use super::*;
+use crate::config::HostKey;
 
 fn https_listener(port: u16) -> Value {
     let tls = json!({"certificateRefs": [{"name": "tls"}]});

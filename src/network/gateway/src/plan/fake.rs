@@ -14,7 +14,9 @@ use regex::Regex;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::config::{Filter, HttpRoute, PathMatch, PathRewrite, ValueMatch};
+use crate::config::{
+    Filter, HostKey, HttpRoute, PathMatch, PathRewrite, SHARED_ROUTES_PORT, ValueMatch,
+};
 use crate::views::gateway_api::{
     BackendTlsPolicyView, GatewayClassView, GatewayView, ReferenceGrantView, RouteView,
 };
@@ -230,7 +232,13 @@ pub(crate) fn simulate_request(config: &GatewayConfig, request: &str) -> String 
     let Some(virtual_host) = found.next() else {
         return "no host".to_owned();
     };
-    let routes = virtual_host.routes.iter();
+    let fallbacks = virtual_host.fallbacks.iter().filter_map(|name| {
+        let (port, hostname) = (SHARED_ROUTES_PORT, name.clone());
+        config.hosts.get(&HostKey { port, hostname })
+    });
+    let routes = std::iter::once(virtual_host)
+        .chain(fallbacks)
+        .flat_map(|host| &host.routes);
     let mut routes = routes.filter(|r| route_matches(r, method, path, &headers));
     routes
         .next()

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::fake::{FakeObjects, now, service_with_slice, simulate_request, tls_secret};
 use super::*;
+use crate::config::{HostKey, TlsMode};
 use crate::gateway_api::routes::RoutePlan;
 
 const OTHER_NAMESPACE: &str = "other";

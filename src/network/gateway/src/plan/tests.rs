@@ -10,11 +10,16 @@ use super::fake::{
     FakeObjects, now, options, secret, service_with_slice, simulate_request, tls_secret,
 };
 use super::*;
+use crate::config::{HostKey, TlsMode};
 use crate::views::NGINX_PREFIX as PREFIX;
 
 /// An Ingress with ingress-nginx annotations and rules such as `host/path=service`. A `!` before
 /// the path makes it an exact match.
-fn ingress(name: &str, annotations: &[(&str, &str)], rules: &[&str]) -> (&'static str, Value) {
+pub(super) fn ingress(
+    name: &str,
+    annotations: &[(&str, &str)],
+    rules: &[&str],
+) -> (&'static str, Value) {
     let rules = rules.iter().map(|rule| {
         let (host_and_path, service) = rule.split_once('=').expect("host/path=service");
         let (host, path) = host_and_path.split_at(host_and_path.find(['/', '!']).expect("a path"));

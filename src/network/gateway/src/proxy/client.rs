@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use kontiki_base::connections::CountedConnection;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 
@@ -24,7 +25,7 @@ pub(crate) struct DownstreamClient {
     /// connection closes after that request.
     pub(crate) request_received: Notify,
     open_connections: Gauge,
-    _connection_permit: OwnedSemaphorePermit,
+    _connection_permit: (OwnedSemaphorePermit, CountedConnection),
 }
 
 impl DownstreamClient {
@@ -34,7 +35,7 @@ impl DownstreamClient {
         port: u16,
         is_tls: bool,
         open_connections: &Gauge,
-        permit: OwnedSemaphorePermit,
+        permit: (OwnedSemaphorePermit, CountedConnection),
     ) -> Arc<DownstreamClient> {
         open_connections.inc();
         Arc::new(DownstreamClient {

@@ -149,8 +149,8 @@ fn find_route(
         // A browser is reusing the connection for another host that the same certificate covers.
         return Err(StatusCode::MISDIRECTED_REQUEST);
     }
-    let route = virtual_host
-        .find_route(&normalize_for_match(head.uri.path()), head)
+    let route = hosts
+        .find_route(virtual_host, &normalize_for_match(head.uri.path()), head)
         .ok_or(StatusCode::NOT_FOUND)?;
     Ok((host, route.clone()))
 }

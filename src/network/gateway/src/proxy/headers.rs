@@ -49,6 +49,7 @@ impl ForwardedHeaderValues {
     /// Sets the headers that describe the client to backends. Values from the client are replaced,
     /// because they can be forged.
     pub(crate) fn set_forwarded_headers(&self, headers: &mut HeaderMap, host: &HeaderValue) {
+        remove_lookalikes(headers);
         headers.insert(FORWARDED_FOR, self.address.clone());
         headers.insert(REAL_IP, self.address.clone());
         headers.insert(FORWARDED_HOST, host.clone());
@@ -76,6 +77,25 @@ impl ForwardedHeaderValues {
         };
         let host = reported(FORWARDED_HOST, host);
         original.set_forwarded_headers(headers, &host);
+    }
+}
+
+/// Removes the headers that backends would take for those of the proxy: `Forwarded` (RFC 7239), and
+/// names such as `X_Forwarded_Host`, for which CGI and WSGI have the same variable.
+fn remove_lookalikes(headers: &mut HeaderMap) {
+    let is_lookalike = |name: &&HeaderName| {
+        let name = name.as_str();
+        name == "forwarded"
+            || name.contains(['_', '.']) && {
+                let name = name.replace(['_', '.'], "-");
+                name.starts_with("x-forwarded-")
+                    || name == REAL_IP.as_str()
+                    || name == SCHEME.as_str()
+            }
+    };
+    let names: Vec<HeaderName> = headers.keys().filter(is_lookalike).cloned().collect();
+    for name in names {
+        headers.remove(name);
     }
 }
 
@@ -279,6 +299,24 @@ pub(crate) fn client_address(peer: SocketAddr) -> IpAddr {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn clients_cannot_forge_forwarded_headers_under_another_spelling() {
+        let mut headers = HeaderMap::new();
+        for name in [
+            "x_forwarded_host",
+            "x-forwarded_for",
+            "x_real_ip",
+            "forwarded",
+            "api_key",
+        ] {
+            headers.insert(name, value("forged"));
+        }
+        let client = ForwardedHeaderValues::new([192, 0, 2, 1].into(), 80, false);
+        client.set_forwarded_headers(&mut headers, &value("shop"));
+        let kept = headers.iter().filter(|(_, value)| *value == "forged");
+        assert_eq!(kept.map(|(name, _)| name).collect::<Vec<_>>(), ["api_key"]);
+    }
 
     #[test]
     fn hostnames_are_lowercased_and_stripped_of_their_port() {

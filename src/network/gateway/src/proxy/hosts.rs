@@ -13,7 +13,7 @@ use super::limits::RETRIES_MAX;
 use super::pattern::{PathIndex, RequestPattern};
 use super::server_tls::{HostTls, ServerTls};
 use super::stats::{GatewayStats, RouteObjectStats};
-use crate::config::{HostKey, HttpRoute, VirtualHost};
+use crate::config::{HostKey, HttpRoute, SHARED_ROUTES_PORT, VirtualHost};
 
 /// The virtual hosts of all ports.
 #[derive(Debug, Default)]
@@ -64,6 +64,21 @@ impl HostTable {
         port.catch_all.as_ref()
     }
 
+    /// The route of a host or of its fallbacks for a request with this normalized path.
+    pub(crate) fn find_route<'a>(
+        &'a self,
+        host: &'a ProxyVirtualHost,
+        path: &str,
+        request: &Parts,
+    ) -> Option<&'a Arc<HostRoute>> {
+        let mut fallbacks = host
+            .fallbacks
+            .iter()
+            .filter_map(|name| self.find(SHARED_ROUTES_PORT, name));
+        let own = host.find_route(path, request);
+        own.or_else(|| fallbacks.find_map(|fallback| fallback.find_route(path, request)))
+    }
+
     /// How TLS connections to a name are handled. Hosts without a certificate use the certificate
     /// of the port's catch-all host.
     pub(crate) fn tls(&self, port: u16, hostname: &str) -> Option<HostTls> {
@@ -79,6 +94,7 @@ pub(crate) struct ProxyVirtualHost {
     pub(crate) tls: Option<HostTls>,
     routes: Vec<Arc<HostRoute>>,
     index: PathIndex,
+    fallbacks: Vec<String>,
 }
 
 impl ProxyVirtualHost {
@@ -100,11 +116,12 @@ impl ProxyVirtualHost {
                 .map(|r| Arc::new(HostRoute::new(r, backends, stats)))
                 .collect(),
             index: PathIndex::new(host.routes.iter().map(|r| &r.matches.path)),
+            fallbacks: host.fallbacks.clone(),
         }
     }
 
     /// The route for a request with this normalized path.
-    pub(crate) fn find_route(&self, path: &str, request: &Parts) -> Option<&Arc<HostRoute>> {
+    fn find_route(&self, path: &str, request: &Parts) -> Option<&Arc<HostRoute>> {
         let found = self
             .index
             .find(path, |i| self.routes[i].pattern.matches(path, request));

@@ -5,6 +5,14 @@ use std::time::Duration;
 /// The maximum number of open client connections. Further connections wait in the kernel's accept
 /// queue.
 pub(crate) const CONNECTIONS_MAX: usize = 16_384;
+/// The connections that one address may have once half of all are in use. Until then there is no
+/// limit, because many clients can share an address.
+const CROWDED_CONNECTIONS_PER_CLIENT_MAX: usize = 128;
+
+/// Whether a client with `of_client` of `total` connections gets another one.
+pub(crate) fn has_room_for_client(of_client: usize, total: usize) -> bool {
+    total < CONNECTIONS_MAX / 2 || of_client < CROWDED_CONNECTIONS_PER_CLIENT_MAX
+}
 /// The maximum size of the headers of a request or response. Larger requests get status 431.
 pub(crate) const HEAD_BYTES_MAX: usize = 32 << 10;
 /// Bytes that an HTTP/1.1 connection buffers in each direction.
@@ -60,8 +68,6 @@ pub(crate) const MIRRORED_REQUESTS_MAX: usize = 256;
 pub(crate) const UDP_CLIENTS_MAX: usize = 4096;
 pub(crate) const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The maximum memory of a compiled regular expression.
-pub(crate) const REGEX_BYTES_MAX: usize = 1 << 20;
 /// The size of each basic authentication filter's cache of verified passwords, which exists because
 /// bcrypt takes milliseconds.
 pub(crate) const VERIFIED_PASSWORDS_MAX: usize = 1024;
@@ -76,3 +82,28 @@ pub(crate) const ACCESS_LOG_QUEUED_LINES_MAX: usize = 4096;
 /// How long a proxy process may take to finish its requests after SIGTERM, which it gets when a new
 /// process replaces it.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(240);
+
+#[cfg(test)]
+mod tests {
+    use kontiki_base::connections::ConnectionsPerClient;
+
+    use super::*;
+
+    #[test]
+    fn one_address_does_not_take_all_connections() {
+        let counts = ConnectionsPerClient::default();
+        let open = |host: u8| {
+            let admit = || counts.admit([192, 0, 2, host].into(), has_room_for_client);
+            std::iter::from_fn(admit)
+                .take(CONNECTIONS_MAX)
+                .collect::<Vec<_>>()
+        };
+        let (first, second) = (open(1), open(2));
+        assert_eq!(
+            (first.len(), second.len()),
+            (CONNECTIONS_MAX / 2, CROWDED_CONNECTIONS_PER_CLIENT_MAX)
+        );
+        drop((first, second));
+        assert_eq!(open(2).len(), CONNECTIONS_MAX / 2);
+    }
+}

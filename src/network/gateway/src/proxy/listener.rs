@@ -17,6 +17,7 @@ use http::header::{CONNECTION, HeaderValue};
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use kontiki_base::connections::client_key;
 use kontiki_base::{Backoff, CancellationToken};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -33,7 +34,7 @@ use super::forward::respond;
 use super::headers::client_address;
 use super::limits::{
     BUFFER_BYTES_MAX, CONNECT_TIMEOUT, ENDPOINTS_TRIED_MAX, HEAD_BYTES_MAX, PING_INTERVAL,
-    REQUEST_HEADER_TIMEOUT, STREAM_BUFFER_BYTES_MAX, STREAMS_MAX,
+    REQUEST_HEADER_TIMEOUT, STREAM_BUFFER_BYTES_MAX, STREAMS_MAX, has_room_for_client,
 };
 use super::proxy_protocol;
 use super::send_timeout::SendTimeoutExecutor;
@@ -121,13 +122,21 @@ async fn serve(
         // so they cannot be trusted.
         is_trusted_proxy = false;
     }
+    // A trusted proxy stands for many clients.
+    let has_room = |of_client, total| is_trusted_proxy || has_room_for_client(of_client, total);
+    let Some(counted) = shared
+        .connections_per_client
+        .admit(client_key(address), has_room)
+    else {
+        return tracing::debug!(%address, "a client has too many connections");
+    };
     let client = DownstreamClient::new(
         address,
         is_trusted_proxy,
         port,
         is_tls,
         &shared.stats.connections,
-        permit,
+        (permit, counted),
     );
     match protocol {
         ListenerProtocol::Http => serve_plain(shared, client, stream).await,

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::fmt::Write;
 
-use regex::Captures;
+use regex::bytes::Captures;
 
 use crate::config::PathRewrite;
 
@@ -122,11 +122,17 @@ pub(crate) fn rewrite(
             let mut parts = template.split('$');
             text.push_str(parts.next().unwrap_or_default());
             for part in parts {
+                // No URI is longer, so the request fails.
+                if text.len() > usize::from(u16::MAX) {
+                    break;
+                }
                 // Groups have one digit, as in the templates of ingress-nginx.
                 match part.chars().next().and_then(|c| c.to_digit(10)) {
                     Some(group) => {
                         let group = groups.and_then(|g| g.get(group as usize));
-                        text.push_str(group.map_or("", |g| g.as_str()));
+                        text.push_str(&String::from_utf8_lossy(
+                            group.map_or(&[], |g| g.as_bytes()),
+                        ));
                         text.push_str(&part[1..]);
                     }
                     None => {
@@ -224,7 +230,7 @@ mod tests {
 
     #[test]
     fn templates_have_the_groups_of_the_regular_expression() {
-        let regex = regex::Regex::new("^/something(/|$)(.*)").expect("valid");
+        let regex = regex::bytes::Regex::new("^/something(/|$)(.*)").expect("valid");
         for (template, path, expected) in [
             ("/$2", "/something/new", "/new"),
             ("/$2", "/something", "/"),
@@ -234,7 +240,7 @@ mod tests {
                 &PathRewrite::Template(template.into()),
                 path,
                 None,
-                regex.captures(path).as_ref(),
+                regex.captures(path.as_bytes()).as_ref(),
             );
             assert_eq!(rewritten, expected, "{template} {path}");
         }

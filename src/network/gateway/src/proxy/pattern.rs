@@ -5,11 +5,11 @@ use std::sync::OnceLock;
 
 use http::HeaderMap;
 use http::header::{COOKIE, HeaderName};
-use regex::{Captures, Regex, RegexBuilder};
+use regex::bytes::{Captures, Regex};
 
-use super::limits::REGEX_BYTES_MAX;
 use super::path::normalize_for_match;
 use crate::config::{PathMatch, RequestMatch, ValueMatch};
+use crate::regular_expression;
 
 /// A regular expression that is compiled on first use, because compiling thousands would take
 /// seconds and hundreds of megabytes.
@@ -30,10 +30,7 @@ impl LazyRegex {
     /// Returns `None` if the expression is invalid; it then matches nothing.
     fn get(&self) -> Option<&Regex> {
         let compile = || {
-            let regex = RegexBuilder::new(&self.pattern)
-                .size_limit(REGEX_BYTES_MAX)
-                .build();
-            regex
+            regular_expression::compile(&self.pattern)
                 .inspect_err(|e| tracing::warn!(pattern = self.pattern, error = %e, "a route has an invalid regular expression and matches no requests"))
                 .ok()
         };
@@ -67,7 +64,7 @@ impl PathPattern {
             PathPattern::Prefix(p) => path
                 .strip_prefix(p.as_str())
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
-            PathPattern::Regex(r) => r.get().is_some_and(|r| r.is_match(path)),
+            PathPattern::Regex(r) => r.get().is_some_and(|r| r.is_match(path.as_bytes())),
         }
     }
 
@@ -82,7 +79,7 @@ impl PathPattern {
     /// The groups of the regular expression, which a path rewrite inserts into its template.
     pub(crate) fn captures<'p>(&self, path: &'p str) -> Option<Captures<'p>> {
         match self {
-            PathPattern::Regex(r) => r.get()?.captures(path),
+            PathPattern::Regex(r) => r.get()?.captures(path.as_bytes()),
             _ => None,
         }
     }
@@ -105,7 +102,7 @@ impl ValuePattern {
     fn matches(&self, value: &str) -> bool {
         match self {
             ValuePattern::Exact(v) => v == value,
-            ValuePattern::Regex(r) => r.get().is_some_and(|r| r.is_match(value)),
+            ValuePattern::Regex(r) => r.get().is_some_and(|r| r.is_match(value.as_bytes())),
         }
     }
 }

@@ -66,6 +66,7 @@ async fn the_process_is_replaced_without_a_failed_request() {
         ..HttpRoute::default()
     };
     let host = VirtualHost {
+        fallbacks: Vec::new(),
         tls: None,
         routes: vec![route],
     };

@@ -55,6 +55,7 @@ async fn requests_take_the_first_route_that_matches() {
     gateway.update(|config| {
         for (hostname, name) in [("shop.example.com", "shop"), ("*.example.com", "wildcard")] {
             let host = VirtualHost {
+                fallbacks: Vec::new(),
                 tls: None,
                 routes: vec![route(name, prefix("/"))],
             };

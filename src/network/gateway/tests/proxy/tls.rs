@@ -42,6 +42,7 @@ fn host(tls: TlsMode) -> VirtualHost {
         ..HttpRoute::default()
     };
     VirtualHost {
+        fallbacks: Vec::new(),
         tls: Some(tls),
         routes: vec![route],
     }

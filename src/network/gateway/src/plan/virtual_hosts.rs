@@ -1,0 +1,218 @@
+//! Merges what Ingresses and routes define for a hostname into the proxy's virtual hosts. No I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{GatewayPlan, HostProblems};
+use crate::config::{HostKey, SHARED_ROUTES_PORT, TlsMode, VirtualHost};
+use crate::gateway_api::state::{AttachedRoute, ListenerHost};
+use crate::ingress::{self, IngressHost, IngressRoute};
+use crate::ownership::{HostClaim, HostOwners};
+use crate::precedence::{RankedRoute, sort_by_precedence};
+use crate::problem::Problem;
+use crate::views::ObjectName;
+
+impl GatewayPlan {
+    /// Computes the virtual hosts of these hostnames on all ports.
+    pub(super) fn rebuild_hosts(&mut self, hostnames: &BTreeSet<String>) {
+        if hostnames.is_empty() {
+            return;
+        }
+        // The oldest default backend for all hostnames of each namespace, oldest first.
+        let mut lent_defaults: Vec<(String, IngressRoute)> = Vec::new();
+        for (name, host) in self.ingress_entries("") {
+            let is_first = lent_defaults
+                .iter()
+                .all(|(namespace, _)| *namespace != name.namespace);
+            if is_first && self.ingresses[name].lends_default_route {
+                lent_defaults.extend(
+                    host.default_route
+                        .clone()
+                        .map(|r| (name.namespace.clone(), r)),
+                );
+            }
+        }
+        let mut known_ports: BTreeSet<u16> = self.config.listeners.keys().copied().collect();
+        known_ports.extend([self.options.http_port, self.options.https_port]);
+        for hostname in hostnames {
+            let (hosts, problems) = self.virtual_hosts(hostname, &lent_defaults);
+            self.remove_virtual_hosts(hostname, &known_ports);
+            self.config.hosts.extend(hosts);
+            if self
+                .ingresses_by_host
+                .get(hostname)
+                .is_some_and(BTreeSet::is_empty)
+            {
+                self.ingresses_by_host.remove(hostname);
+            }
+            if problems == HostProblems::default() {
+                self.host_problems.remove(hostname);
+            } else {
+                self.host_problems.insert(hostname.clone(), problems);
+            }
+        }
+    }
+
+    fn remove_virtual_hosts(&mut self, hostname: &str, ports: &BTreeSet<u16>) {
+        let key = |port, hostname: String| HostKey { port, hostname };
+        // The names of a hostname's shared routes begin with `/HOSTNAME/`, and `0` follows `/`.
+        let [first, end] = ['/', '0'].map(|c| key(SHARED_ROUTES_PORT, format!("/{hostname}{c}")));
+        let mut keys: Vec<HostKey> = self
+            .config
+            .hosts
+            .range(first..end)
+            .map(|(k, _)| k.clone())
+            .collect();
+        keys.extend(ports.iter().map(|port| key(*port, hostname.to_owned())));
+        for key in &keys {
+            self.config.hosts.remove(key);
+        }
+    }
+
+    /// The entries that Ingresses have for a hostname, oldest first.
+    fn ingress_entries(&self, host: &str) -> Vec<(&ObjectName, &IngressHost)> {
+        let names = self.ingresses_by_host.get(host).into_iter().flatten();
+        let found = names.filter_map(|name| self.ingresses.get_key_value(name));
+        let mut found: Vec<_> = found.collect();
+        found.sort_by_key(|(name, plan)| (&plan.claims.created_at, *name));
+        let parts = found.into_iter();
+        parts
+            .filter_map(|(name, plan)| Some((name, plan.hosts.get(host)?)))
+            .collect()
+    }
+
+    fn owners(&self, hostname: &str) -> HostOwners {
+        let mut claims = self.gateway_api_state.claims(hostname);
+        for name in self.ingresses_by_host.get(hostname).into_iter().flatten() {
+            let ingress = &self.ingresses[name].claims;
+            claims.push(HostClaim {
+                since: ingress.since(hostname),
+                namespace: &name.namespace,
+                shared_with: &ingress.shared_with,
+            });
+        }
+        HostOwners::of(hostname, &claims)
+    }
+
+    fn virtual_hosts(
+        &self,
+        hostname: &str,
+        lent_defaults: &[(String, IngressRoute)],
+    ) -> (Vec<(HostKey, VirtualHost)>, HostProblems) {
+        let owners = self.owners(hostname);
+        let mut problems = HostProblems::default();
+        let mut report = |name: ObjectName, problem| {
+            problems.of_ingresses.entry(name).or_default().push(problem);
+        };
+        let entries = self.ingress_entries(hostname).into_iter();
+        let (entries, refused): (Vec<_>, Vec<_>) =
+            entries.partition(|(name, _)| owners.allows(&name.namespace));
+        for (name, _) in refused {
+            report(name.clone(), owners.problem(&name.namespace));
+        }
+        let lent_default = lent_defaults
+            .iter()
+            .find(|(namespace, _)| owners.allows(namespace));
+        let merged = ingress::virtual_hosts(
+            &entries,
+            lent_default.map(|(_, route)| route),
+            self.options.https_port,
+        );
+        for (name, problem) in merged.problems {
+            report(name, problem);
+        }
+        let has_certificate = merged.certificate.is_some();
+        let mut ports: BTreeMap<u16, ListenerHost> = BTreeMap::new();
+        if !entries.is_empty() || (hostname.is_empty() && !self.ingresses.is_empty()) {
+            let default = || self.options.default_certificate.clone();
+            let certificate = merged
+                .certificate
+                .or_else(|| hostname.is_empty().then(default));
+            let host = |tls, routes| ListenerHost {
+                tls,
+                routes,
+                fallbacks: Vec::new(),
+            };
+            ports.insert(self.options.http_port, host(None, merged.http));
+            ports.insert(
+                self.options.https_port,
+                host(certificate.map(TlsMode::Terminate), merged.https),
+            );
+        }
+        let attached = self.gateway_api_state.attached(hostname).into_iter();
+        let (attached, refused): (Vec<_>, Vec<_>) = attached.partition(|a| a.is_allowed(&owners));
+        for (port, found) in self
+            .gateway_api_state
+            .listener_hosts(hostname, &attached, &owners)
+        {
+            let host = ports.entry(port).or_default();
+            // The certificate of a listener takes precedence over the default certificate.
+            if !has_certificate || host.tls.is_none() {
+                host.tls = found.tls.or(host.tls.take());
+            }
+            host.routes.extend(found.routes);
+            host.fallbacks = found.fallbacks;
+        }
+        let mut hosts = shared_routes(hostname, &attached);
+        for (
+            port,
+            ListenerHost {
+                tls,
+                routes,
+                fallbacks,
+            },
+        ) in ports
+        {
+            let (routes, conflicts) = sort_by_precedence(routes);
+            for c in conflicts
+                .into_iter()
+                .filter(|c| c.source.starts_with("Ingress "))
+            {
+                let message = format!(
+                    "path {} of host {hostname:?} is taken by {}, which is older",
+                    c.path, c.shadowed_by
+                );
+                report(c.object, Problem::new("Conflict", message));
+            }
+            let hostname = hostname.to_owned();
+            hosts.push((
+                HostKey { port, hostname },
+                VirtualHost {
+                    tls,
+                    routes,
+                    fallbacks,
+                },
+            ));
+        }
+        let refused = refused
+            .iter()
+            .map(|a| (a.id.clone(), owners.problem(&a.id.1.namespace)));
+        problems.of_routes = refused.collect();
+        (hosts, problems)
+    }
+}
+
+/// The routes of a wildcard, to which the hosts below it fall back.
+fn shared_routes(hostname: &str, attached: &[AttachedRoute<'_>]) -> Vec<(HostKey, VirtualHost)> {
+    let mut by_name: BTreeMap<String, Vec<RankedRoute>> = BTreeMap::new();
+    if hostname.is_empty() || hostname.starts_with('*') {
+        for AttachedRoute {
+            route, attachment, ..
+        } in attached
+        {
+            let routes = by_name.entry(attachment.shared_routes_name()).or_default();
+            routes.extend(route.http_routes.iter().cloned());
+        }
+    }
+    by_name.retain(|_, routes| !routes.is_empty());
+    let host = |(hostname, routes)| {
+        let (port, routes) = (SHARED_ROUTES_PORT, sort_by_precedence(routes).0);
+        (
+            HostKey { port, hostname },
+            VirtualHost {
+                routes,
+                ..VirtualHost::default()
+            },
+        )
+    };
+    by_name.into_iter().map(host).collect()
+}
