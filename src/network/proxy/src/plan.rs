@@ -19,10 +19,12 @@ mod endpoints;
 // The schedulers of IPVS: the algorithms that choose the endpoint of a new connection.
 mod scheduler;
 mod service;
+mod size;
 
 pub use conflicts::{ProxyPlan, RouteChange, RouteChanges};
 pub use scheduler::{SCHEDULER_ANNOTATION, Scheduler};
 pub use service::{HealthCheck, ServicePlan, plan_service};
+pub use size::{BUDGET, SizedService, size_of_object};
 
 /// The properties of this node that the plan depends on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +39,8 @@ pub struct NodeTopology {
     pub uses_bgp: bool,
     /// Whether a label excludes the node from external load balancers.
     pub is_excluded_from_load_balancers: bool,
+    /// The addresses of the masters, on which no Service gets the ports of their components.
+    pub master_ips: Vec<IpAddr>,
 }
 
 /// Whether an address stands for the node itself or for a whole network, or is an IPv4 address in

@@ -3,13 +3,14 @@
 //! which is an address and port of a Service. The loop also deletes stale UDP flows, updates health
 //! check ports, and records Events.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::ZONE_LABEL;
+use kontiki_base::budget::NamespaceBudgets;
 use kontiki_base::{Backoff, error_chain};
 use kontiki_host::HostNetwork;
 use kontiki_reconcile::{EventRecorder, ObjectRef};
@@ -25,6 +26,7 @@ use crate::family_state::FamilyState;
 use crate::metrics::ProxyMetrics;
 use crate::plan::{
     self, HealthCheck, NodeTopology, RouteChanges, SCHEDULER_ANNOTATION, Scheduler, ServicePlan,
+    SizedService,
 };
 use crate::proxy_health::ProxyHealth;
 use crate::service_health::ServiceHealthServer;
@@ -40,6 +42,9 @@ const DRAIN_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
+/// The conflicts that are reported for one Service.
+const CONFLICT_EVENTS_MAX: usize = 8;
+
 /// The state of the sync loop.
 pub(crate) struct Proxier {
     /// The primary family comes first.
@@ -48,6 +53,7 @@ pub(crate) struct Proxier {
     pub(crate) host: HostNetwork,
 
     pub(crate) state: ClusterState,
+    pub(crate) budgets: NamespaceBudgets<Arc<ServiceName>>,
     pub(crate) health: ProxyHealth,
     pub(crate) service_health: ServiceHealthServer,
     pub(crate) metrics: ProxyMetrics,
@@ -117,25 +123,31 @@ impl Proxier {
             .as_ref()
             .is_some_and(|n| n.is_excluded_from_load_balancers());
         let zone = node.and_then(|n| n.metadata.labels.get(ZONE_LABEL).cloned());
+        let masters = self.state.slices.by_index(BY_SERVICE, "default/kubernetes");
+        let masters = masters
+            .iter()
+            .flat_map(|slice| &slice.endpoints)
+            .flat_map(|e| &e.addresses);
+        let master_ips: Vec<IpAddr> = masters.filter_map(|ip| ip.parse().ok()).collect();
         let topology = |family_state: &FamilyState| NodeTopology {
             node_name: self.config.node_name.clone(),
             zone: zone.clone(),
             is_excluded_from_load_balancers: is_excluded,
+            master_ips: master_ips.clone(),
             uses_bgp: self.config.uses_bgp(family_state.family()),
             service_cidr: family_state.service_range.cidr,
         };
         let topologies: Vec<NodeTopology> = self.families.iter().map(topology).collect();
         let mut changes = vec![RouteChanges::new(); self.families.len()];
-        for name in changed.keys() {
-            let service = self.state.services.get(&name.namespace, &name.name);
-            let slices = self.state.slices.by_index(BY_SERVICE, &name.to_string());
+        for (name, sized) in &self.services_within_budgets(changed) {
+            let service = sized.as_ref().map(|(service, _)| service);
             let mut health_checks: Vec<HealthCheck> = Vec::new();
             for ((family_state, topology), changes) in
                 self.families.iter_mut().zip(&topologies).zip(&mut changes)
             {
-                let planned: ServicePlan = service
+                let planned: ServicePlan = sized
                     .as_ref()
-                    .map(|s| plan::plan_service(s, &slices, topology))
+                    .map(|(s, sized)| plan::plan_service(s, &sized.slices, topology))
                     .unwrap_or_default();
                 health_checks.extend(planned.health_check);
                 family_state
@@ -168,6 +180,53 @@ impl Proxier {
         changes
     }
 
+    /// The Services that have to be planned again: the changed ones, and those for which these take
+    /// or leave room. `None` for one that is deleted or over its budget.
+    fn services_within_budgets(
+        &mut self,
+        changed: &ChangedServices,
+    ) -> BTreeMap<Arc<ServiceName>, Option<(Arc<ServiceView>, SizedService)>> {
+        let read = |name: &Arc<ServiceName>| {
+            let service = self.state.services.get(&name.namespace, &name.name);
+            let slices = self.state.slices.by_index(BY_SERVICE, &name.to_string());
+            let sized = service.map(|s| (s.clone(), SizedService::new(&s, slices)));
+            (name.clone(), sized)
+        };
+        let mut all: BTreeMap<_, _> = changed.keys().map(read).collect();
+        for (name, sized) in &all {
+            let charged = sized.as_ref().map(|(service, sized)| {
+                (
+                    service
+                        .metadata
+                        .creation_timestamp
+                        .as_deref()
+                        .unwrap_or_default(),
+                    sized.size,
+                )
+            });
+            self.budgets.set(&name.namespace, name, charged);
+        }
+        all.extend(self.budgets.settle().iter().map(read));
+        for (name, entry) in &mut all {
+            let Some((service, sized)) = entry else {
+                continue;
+            };
+            let fits = self.budgets.check(&name.namespace, name);
+            if let Err(reason) = fits.and_then(|()| plan::BUDGET.check_object(sized.size)) {
+                self.record_warning(
+                    service,
+                    "TooLarge",
+                    format!("it is not served: {reason}. Use fewer ports and addresses"),
+                );
+                *entry = None;
+            } else if sized.is_truncated {
+                let text = "only a part of its endpoints is used. Use fewer ports and addresses";
+                self.record_warning(service, "TooLarge", text.into());
+            }
+        }
+        all
+    }
+
     /// Records Events for an IPVS scheduler (load balancing algorithm) that is not supported, and
     /// for addresses that another Service uses.
     fn warn_about_conflicts(&self, service: &ServiceView, name: &Arc<ServiceName>) {
@@ -195,7 +254,12 @@ impl Proxier {
                 self.record_warning(service, "UnsupportedScheduler", text);
             }
         }
-        for (frontend, owner) in self.families.iter().flat_map(|f| f.plan.conflicts(name)) {
+        for (frontend, owner) in self
+            .families
+            .iter()
+            .flat_map(|f| f.plan.conflicts(name))
+            .take(CONFLICT_EVENTS_MAX)
+        {
             let text = format!("{frontend} belongs to the service {owner}, which claimed it first");
             self.record_warning(service, "AddressInUse", text);
         }

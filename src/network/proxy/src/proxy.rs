@@ -99,6 +99,7 @@ impl Proxy {
         tasks.spawn_restarting("proxy", move || {
             let state_of = |family| FamilyState::new(&config, family, &selected, &host);
             let proxier = Proxier {
+                budgets: kontiki_base::budget::NamespaceBudgets::new(crate::plan::BUDGET),
                 families: config.families.into_iter().map(state_of).collect(),
                 config: config.clone(),
                 host: host.clone(),

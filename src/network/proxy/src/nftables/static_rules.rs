@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use kontiki_api::reserved_ports::CLOSED_TO_PODS;
 use kontiki_base::IpFamily;
 use kontiki_host::nft::elements::{Element, ElementField, ElementValue};
 use kontiki_host::nft::{self, NEIGHBOUR_DISCOVERY};
@@ -319,6 +320,16 @@ fn rejection_rules(config: &NftablesConfig, node_port_address: &str) -> Vec<Stri
         format!("{PORT_KEY} @{REFUSED_NODE_PORTS} {node_port_address} goto refuse"),
         format!("{ip} daddr @{ASSIGNED_LB_IPS} goto refuse"),
     ];
+    if let Some(pods) = config.cluster_cidr {
+        let [peers, machine] = CLOSED_TO_PODS;
+        let from_pod =
+            format!("tcp dport {{ {peers}, {machine} }} {ip} saddr {pods} {ip} daddr != {cidr}");
+        // Each node also has an address in the pod range.
+        rules.push(format!("{from_pod} {ip} daddr != {pods} goto refuse"));
+        rules.push(format!(
+            "{from_pod} fib daddr type local fib saddr type != local goto refuse"
+        ));
+    }
     if config.family() == IpFamily::V6 {
         // Neighbours must be able to check that load balancer addresses are still reachable.
         rules.insert(0, format!("{NEIGHBOUR_DISCOVERY} return"));

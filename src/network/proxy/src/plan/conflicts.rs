@@ -1,7 +1,7 @@
 //! Holds the routes of all Services, and resolves conflicts: when several Services claim the same
 //! frontend (address, protocol and port), one of them gets it. No I/O.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use super::{Frontend, ServiceName, ServiceRoute};
@@ -100,17 +100,17 @@ impl ProxyPlan {
                 claims.retain(|c| c.priority.service != *service);
             }
         }
-        let mut claimed = Vec::with_capacity(routes.len());
+        let mut claimed = BTreeSet::new();
         for (frontend, route) in routes {
             // A Service can have the same address both as an external IP and as its load balancer
             // address.
-            if !claimed.contains(&frontend) {
-                claimed.push(frontend);
+            if claimed.insert(frontend) {
                 self.claim(frontend, service, created_seconds, route);
             }
         }
         if !claimed.is_empty() {
-            self.services.insert(service.clone(), claimed);
+            self.services
+                .insert(service.clone(), claimed.into_iter().collect());
         }
         for (frontend, old) in before {
             if self.claims.get(&frontend).is_some_and(Vec::is_empty) {

@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use kontiki_api::reserved_ports;
 use kontiki_api::well_known::{ANNOUNCED_BY_ANNOTATION, LOAD_BALANCER_CLASS};
 use kontiki_base::{HasIpFamily, IpFamily};
 
@@ -81,6 +82,7 @@ pub fn plan_service(
             port,
             protocol,
             endpoints: &endpoints,
+            master_ips: &node.master_ips,
         };
         // Only the first Service range is local on all nodes, as IPVS requires. Cluster IPs of
         // other ServiceCIDRs are treated like external IPs.
@@ -126,6 +128,7 @@ struct PortRoutes<'a> {
     port: &'a ServicePortView,
     protocol: Protocol,
     endpoints: &'a CategorizedEndpoints,
+    master_ips: &'a [IpAddr],
 }
 
 impl PortRoutes<'_> {
@@ -182,7 +185,10 @@ impl PortRoutes<'_> {
         };
         let has_node_port = matches!(spec.type_.as_str(), "NodePort" | "LoadBalancer");
         let unrestricted = Arc::new(route.clone());
-        let external = parse_addresses(self.family, spec.external_ips.iter().map(String::as_str));
+        // Rules outlive the agent, so one for a master's port would keep it from ever coming back.
+        let is_reserved = reserved_ports::component(&self.port.protocol, self.port.port).is_some();
+        let external = spec.external_ips.iter().filter(|_| !is_reserved);
+        let external = parse_addresses(self.family, external.map(String::as_str));
         let mut frontends: Vec<Frontend> = external
             .iter()
             .map(|ip| self.frontend(Some(*ip), self.port.port))
@@ -196,7 +202,10 @@ impl PortRoutes<'_> {
                 parse_source_ranges(self.family, &spec.load_balancer_source_ranges);
             let route = Arc::new(route);
             let ips = load_balancer_ips(self.family, self.service);
-            let frontends = ips.iter().filter(|ip| !external.contains(ip));
+            let is_taken = |ip| {
+                external.binary_search(ip).is_ok() || is_reserved && self.master_ips.contains(ip)
+            };
+            let frontends = ips.iter().filter(|ip| !is_taken(ip));
             let frontends = frontends.map(|ip| self.frontend(Some(*ip), self.port.port));
             out.extend(frontends.map(|f| (f, route.clone())));
         }

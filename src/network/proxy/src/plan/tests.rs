@@ -20,6 +20,7 @@ fn node() -> NodeTopology {
         zone: Some("z1".into()),
         uses_bgp: false,
         is_excluded_from_load_balancers: false,
+        master_ips: Vec::new(),
         service_cidr: "10.96.0.0/12".parse().expect("valid"),
     }
 }
@@ -55,6 +56,31 @@ fn planned_routes(spec: Value, endpoints: Value) -> BTreeMap<String, ServiceRout
 
 fn cluster_ip_route(spec: Value, endpoints: Value) -> ServiceRoute {
     planned_routes(spec, endpoints)["10.96.0.20/tcp/80"].clone()
+}
+
+#[test]
+fn no_service_takes_a_port_of_a_master() {
+    let spec = json!({"type": "LoadBalancer", "externalIPs": ["192.0.2.1", "192.0.2.9"], "ports": [{"name": "web", "port": 6443}]});
+    let mut service = service_with_spec(spec);
+    let ingress = json!([{"ip": "192.0.2.1"}, {"ip": "198.51.100.1"}]);
+    service.status.load_balancer.ingress = serde_json::from_value(ingress).expect("addresses");
+    let node = NodeTopology {
+        master_ips: vec![[192, 0, 2, 1].into()],
+        ..node()
+    };
+    let plan = plan_service(&service, &[], &node);
+    let frontends: Vec<String> = plan.routes.iter().map(|(f, _)| f.to_string()).collect();
+    assert_eq!(frontends, ["10.96.0.20/tcp/6443", "198.51.100.1/tcp/6443"]);
+}
+
+#[test]
+fn a_service_with_too_many_rules_keeps_a_part_of_its_endpoints() {
+    let ports: Vec<Value> = (1..=100).map(|port| json!({"port": port})).collect();
+    let service = service_with_spec(json!({"ports": ports}));
+    let endpoints = vec![json!({"addresses": ["10.244.0.5"]}); 1000];
+    let sized = SizedService::new(&service, vec![slice(endpoints.into()).remove(0); 50]);
+    assert!(sized.is_truncated && sized.slices.len() == 1);
+    assert_eq!(BUDGET.check_object(sized.size), Ok(()));
 }
 
 fn endpoint_addresses(target: &PacketTarget) -> Vec<String> {

@@ -1,5 +1,5 @@
-//! Tests that the service proxy blocks pods from the cloud's metadata service, in network
-//! namespaces.
+//! Tests that the service proxy blocks pods from the cloud's metadata service and from the ports
+//! between machines, in network namespaces.
 
 use std::io::ErrorKind;
 use std::net::Ipv4Addr;
@@ -8,7 +8,7 @@ use kontiki_proxy::ProxyConfig;
 use kontiki_reconcile::fake::FakeApi;
 
 use crate::cluster::{TestProxy, config};
-use crate::node::{TIMEOUT, TestNode, start_server, tcp_request, udp_request};
+use crate::node::{TIMEOUT, TestNode, pod_ip, start_server, tcp_request, udp_request};
 
 const METADATA: Ipv4Addr = Ipv4Addr::new(169, 254, 169, 254);
 
@@ -47,4 +47,37 @@ fn the_metadata_service_is_blocked_for_pods_by_default() {
     };
     let _proxy = TestProxy::start_with(with_access, &test_node, &api);
     assert!(request(80).is_ok());
+}
+
+#[test]
+fn pods_do_not_reach_the_ports_of_raft_peers_and_the_machine_api() {
+    let (test_node, api) = (TestNode::new(), FakeApi::default());
+    test_node
+        .external_host
+        .ip("addr add 192.0.2.77/24 dev eth0");
+    test_node
+        .external_host
+        .ip("route add 10.244.0.0/24 via 192.0.2.1");
+    let _proxy = TestProxy::start(&test_node, &api);
+    for port in [2380, 10240, 6443] {
+        start_server(
+            &test_node.external_host,
+            "master",
+            Ipv4Addr::UNSPECIFIED,
+            port,
+        );
+        start_server(&test_node.node, "node", Ipv4Addr::UNSPECIFIED, port);
+        start_server(&test_node.pods[1], "etcd", Ipv4Addr::UNSPECIFIED, port);
+        let reaches =
+            |from, host: &str| tcp_request(from, &format!("{host}:{port}"), TIMEOUT).is_ok();
+        for host in ["192.0.2.77", "192.0.2.1", "10.244.0.1"] {
+            assert_eq!(
+                reaches(&test_node.pods[0], host),
+                port == 6443,
+                "{host}:{port}"
+            );
+            assert!(reaches(&test_node.node, host), "{host}:{port}");
+        }
+        assert!(reaches(&test_node.pods[0], &pod_ip(1).to_string()));
+    }
 }
