@@ -2,6 +2,10 @@
 //! `docs/security/access.md`, and a worker's certificate gives access only to that worker's
 //! objects.
 
+#[path = "access/boundaries.rs"]
+mod boundaries;
+#[path = "access/rights.rs"]
+mod rights;
 // Tests RBAC, quotas and Pod Security with two teams that have a namespace each.
 #[path = "access/teams.rs"]
 mod teams;
@@ -386,11 +390,9 @@ fn a_worker_reaches_its_own_objects_and_no_others() -> Result<()> {
         }
     }
 
-    // A worker may list all pods, because network policies select pods on all nodes.
-    ensure!(
-        is_allowed(Method::GET, "/api/v1/pods", &no_body)?,
-        "a node reads all pods"
-    );
+    // Network policies select pods on all nodes, for which a reduced view is enough.
+    ensure!(is_allowed(Method::GET, "/api/v1/podaddresses", &no_body)?);
+    ensure!(!is_allowed(Method::GET, "/api/v1/pods", &no_body)?);
 
     // Requests that are refused for every node.
     let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding", "metadata": {"name": "mine"},

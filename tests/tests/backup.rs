@@ -179,7 +179,9 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
     std::fs::copy(old.path("config/pki/encryption.key"), &key)?;
     let verified = run_admin_command(&old, &address(1), &["snapshot", "verify", name])?;
     ensure!(
-        verified.contains("is whole") && verified.contains("CA and keys: yes"),
+        verified.contains("is whole")
+            && verified.contains("CA and keys: yes")
+            && verified.contains("authenticated: yes"),
         "{verified}"
     );
 
@@ -216,7 +218,7 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
     let e = expect_refusal(&new, &address(2), &["snapshot", "restore", &file])?;
     ensure!(e.contains("the snapshot is encrypted with key"), "{e}");
     let e = refused_restore(&[&damaged.display().to_string()])?;
-    ensure!(e.contains("is damaged: frame"), "{e}");
+    ensure!(e.contains("was changed without its key"), "{e}");
     ensure!(!new.path("data/store").exists() && !new.path("config/pki").exists());
     let e = refused_restore(&[&file, "--cluster-cidr", "10.50.0.0/16"])?;
     ensure!(e.contains("clusterCidr is 10.244.0.0/16"), "{e}");

@@ -232,7 +232,7 @@ pub(crate) enum SnapshotCommand {
     Save(SnapshotSaveArgs),
     /// Lists the snapshots in the destination
     List(NodeArgs),
-    /// Reads a snapshot and verifies its checksums
+    /// Reads a snapshot, and verifies with its key that it is whole and unchanged
     Verify(SnapshotReadArgs),
     /// Creates the first master of a new cluster from a snapshot, in empty directories
     Restore(SnapshotRestoreArgs),
@@ -263,6 +263,10 @@ pub(crate) struct SnapshotReadArgs {
     /// A file, or a name in the snapshot destination
     #[arg(value_name = "FILE|NAME")]
     pub(crate) snapshot: String,
+    /// The file with the key of the snapshot [default: pki/encryption.key in the configuration
+    /// directory]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) encryption_key: Option<PathBuf>,
 }
 
 /// Options of `snapshot restore`.
@@ -270,10 +274,6 @@ pub(crate) struct SnapshotReadArgs {
 pub(crate) struct SnapshotRestoreArgs {
     #[command(flatten)]
     pub(crate) source: SnapshotReadArgs,
-    /// The file with the key of the snapshot [default: pki/encryption.key in the configuration
-    /// directory]
-    #[arg(long, value_name = "FILE")]
-    pub(crate) encryption_key: Option<PathBuf>,
 }
 
 /// The subcommands of `secrets`.
@@ -321,6 +321,8 @@ pub(crate) enum ServiceAccountsCommand {
     Status(ServiceAccountsStatusArgs),
     /// Replaces the key that signs; earlier tokens stay valid until they expire
     RotateKey(ServiceAccountsRotateKeyArgs),
+    /// Makes the tokens of all keys but the newest invalid at once, after a key has leaked
+    RetireKeys(ClusterAccess),
 }
 
 /// Options of `service-accounts status`.

@@ -128,7 +128,8 @@ impl MasterCertificates {
         let front_proxy = pki.load_or_issue_identity("front-proxy-client", &profile)?;
         self.front_proxy.replace(&front_proxy)?;
         let own_node = node_identity(config);
-        let kubelet = pki.load_or_issue_identity("kubelet", &own_node.serving_profile())?;
+        let kubelet =
+            pki.load_or_issue_identity("kubelet", &own_node.serving_profile().for_master())?;
         self.kubelet_server.replace(&kubelet)?;
         let node = pki.load_or_issue_identity("node", &own_node.client_profile())?;
         self.node_client.replace_identity(ca_pem, &node)?;

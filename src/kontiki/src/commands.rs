@@ -317,6 +317,9 @@ async fn service_accounts(s: &args::ServiceAccountsCommand) -> Result<()> {
         args::ServiceAccountsCommand::Status(s) => {
             service_accounts::status(&s.access.connect()?, s.output.is_some(), out).await
         }
+        args::ServiceAccountsCommand::RetireKeys(access) => {
+            service_accounts::retire_keys(&access.connect()?, out).await
+        }
         args::ServiceAccountsCommand::RotateKey(r) => {
             service_accounts::rotate_key(&r.access.connect()?, r.key.as_deref(), out).await
         }

@@ -6,6 +6,7 @@ mod audit;
 mod cluster_settings;
 mod node_resources;
 mod parse;
+pub(crate) mod profile;
 mod snapshots;
 mod store;
 mod token_issuer;
@@ -134,6 +135,8 @@ pub(crate) struct KontikiConfig {
     pub(crate) cgroup_root: String,
     pub(crate) resolv_conf: PathBuf,
     pub(crate) snapshots: SnapshotConfig,
+    /// `--profile cis`.
+    pub(crate) has_cis_profile: bool,
     /// `None` without an audit policy.
     pub(crate) audit: Option<AuditOptions>,
 }
@@ -191,7 +194,11 @@ impl KontikiConfig {
         let store = store::StoreOptions::resolve(&options)?;
         let data_dir = data_dir(&options);
         let snapshots = snapshots::resolve(&options, &data_dir)?;
-        let audit = AuditOptions::resolve(&options)?;
+        let has_cis_profile = profile::is_cis(&options)?;
+        let audit = AuditOptions::resolve(
+            &options,
+            has_cis_profile.then_some(profile::CIS_AUDIT_POLICY),
+        )?;
         let resources = NodeResources::resolve(&options)?;
         let Addresses {
             service_cidr,
@@ -384,6 +391,7 @@ impl KontikiConfig {
                 .resolv_conf
                 .unwrap_or_else(kontiki_dns::default_resolv_conf_path),
             snapshots,
+            has_cis_profile,
             audit,
         };
         if config.peer_address.is_unspecified() {

@@ -19,7 +19,9 @@ mod run_dir_lock;
 mod version;
 mod worker;
 
-use std::process::ExitCode;
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode};
 
 use clap::Parser;
 
@@ -27,7 +29,14 @@ use clap::Parser;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    match commands::run(args::Args::parse()) {
+    let args = args::Args::parse();
+    if let args::KontikiCommand::Join(args::JoinArgs {
+        token: Some(token), ..
+    }) = &args.command
+    {
+        hide_token(token);
+    }
+    match commands::run(args) {
         Ok(()) => ExitCode::SUCCESS,
         // The exit code of a process that SIGPIPE has terminated.
         Err(e) if commands::output::is_broken_pipe(&e) => ExitCode::from(141),
@@ -36,6 +45,33 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Replaces this process with one that has the token in its environment. `join` runs for as long as
+/// the node does, and every user of the machine can read its arguments.
+fn hide_token(token: &str) {
+    let mut arguments: Vec<OsString> = std::env::args_os().collect();
+    let joined = format!("--token={token}");
+    let Some(at) = arguments
+        .iter()
+        .position(|a| a == "--token" || *a == *joined)
+    else {
+        return;
+    };
+    let count = if arguments[at] == "--token" { 2 } else { 1 };
+    arguments.drain(at..at + count);
+    let error = std::env::current_exe().map(|program| {
+        let mut command = Command::new(program);
+        command
+            .arg0(&arguments[0])
+            .args(&arguments[1..])
+            .env("KONTIKI_TOKEN", token)
+            .exec()
+    });
+    let (Ok(error) | Err(error)) = error;
+    print_error(&format!(
+        "kontiki: the token stays visible in the list of processes: {error}"
+    ));
 }
 
 #[allow(clippy::print_stderr, reason = "errors of commands")]

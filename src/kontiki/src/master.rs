@@ -21,9 +21,11 @@ use kontiki_apiserver::storage::service_account_keys::{
     ServiceAccountKeys, ServiceAccountKeysConfig,
 };
 use kontiki_apiserver::{
-    AdmissionConfiguration, ApiServer, AuditConfig, KubeletAccess, RunningApiServer,
+    AdmissionConfiguration, AnonymousAccess, ApiServer, AuditConfig, KubeletAccess,
+    RunningApiServer, SizeLimit,
 };
 use kontiki_base::{Metrics, SystemClock, Tasks};
+use kontiki_controllers::certificates::csrapproving::FindMasters;
 use kontiki_controllers::core::serviceaccount_token::TokenSigner;
 use kontiki_controllers::discovery::silent_nodes::FindSilentNodes;
 use kontiki_endpoints::KontikiHttpEndpoints;
@@ -36,6 +38,7 @@ use kontiki_snapshot::source::SnapshotSource;
 use kontiki_snapshot::{KeysAndSettingsSection, schedule};
 
 use crate::certificates::{MasterCertificates, apiserver_names};
+use crate::config::profile;
 use crate::config::{AuditOptions, KontikiConfig};
 use crate::version;
 use control_plane::{ControlLoops, ControlPlane};
@@ -99,11 +102,41 @@ impl Members for RaftMembers {
     }
 }
 
-/// Reads the file of `--admission-control-config-file`.
-fn admission_configuration(file: Option<&Path>) -> Result<AdmissionConfiguration> {
-    let Some(file) = file else {
-        return Ok(AdmissionConfiguration::default());
+/// The configuration of admission, with the limits of the built-in components.
+fn admission_configuration(config: &KontikiConfig) -> Result<AdmissionConfiguration> {
+    let mut admission = match &config.admission_config_file {
+        Some(file) => read_admission_file(file)?,
+        None if config.has_cis_profile => AdmissionConfiguration::parse(profile::CIS_ADMISSION)?,
+        None => AdmissionConfiguration::default(),
     };
+    let limit = |resource, budget, size| SizeLimit {
+        resource,
+        budget,
+        size,
+    };
+    admission.size_limits = vec![
+        limit(
+            ("", "services"),
+            kontiki_proxy::plan::BUDGET,
+            kontiki_proxy::plan::size_of_object,
+        ),
+        limit(
+            ("networking.k8s.io", "networkpolicies"),
+            kontiki_networkpolicy::size::BUDGET,
+            kontiki_networkpolicy::size::size_of_object,
+        ),
+        limit(
+            ("networking.k8s.io", "ingresses"),
+            kontiki_gateway::budget::BUDGET,
+            kontiki_gateway::budget::size_of_ingress_object,
+        ),
+    ];
+    admission.are_pod_ranges_binding = config.pod_network.is_some();
+    Ok(admission)
+}
+
+/// Reads the file of `--admission-control-config-file`.
+fn read_admission_file(file: &Path) -> Result<AdmissionConfiguration> {
     let text = std::fs::read_to_string(file);
     let text = text.with_context(|| format!("cannot read {}", file.display()))?;
     let invalid = || {
@@ -171,8 +204,13 @@ async fn start_components(
     );
     let key_source = encrypted.clone();
     // The section of a snapshot that holds the cluster's keys and settings.
-    let encode_cluster_section =
-        move || KeysAndSettingsSection::encode(&keys, &settings, key_source.newest_key().as_ref());
+    let encode_cluster_section = move || {
+        let key = key_source.newest_key();
+        Ok((
+            KeysAndSettingsSection::encode(&keys, &settings, key.as_ref())?,
+            key,
+        ))
+    };
     let snapshots = Arc::new(SnapshotSource::new(
         store.clone(),
         version::program(),
@@ -196,6 +234,11 @@ async fn start_components(
         service_account_key_pem: certificates.pki.service_account_key_pem().to_owned(),
         rotated_service_account_keys: Some(service_account_keys),
         service_account_issuer: config.token_issuer.clone(),
+        anonymous_access: if config.has_cis_profile {
+            profile::cis_anonymous_access()
+        } else {
+            AnonymousAccess::Allowed
+        },
         authentication_config: config.authentication_config.clone(),
         kubelet_credentials: Some(KubeletAccess {
             certificate: certificates.kubelet_client.clone(),
@@ -205,7 +248,7 @@ async fn start_components(
         never_dials_tunnelled_nodes: config.tunnels_only,
         service_cidr: config.service_cidr,
         node_ports: config.node_port_range,
-        admission: admission_configuration(config.admission_config_file.as_deref())?,
+        admission: admission_configuration(config)?,
         custom_endpoints: Some(Arc::new(endpoints)),
         audit,
         build: version::BUILD,
@@ -245,7 +288,7 @@ async fn start_components(
         apiserver: apiserver.clone(),
         informers: SharedInformerFactory::new(api.clone(), tasks.clone()),
         members: Arc::new(RaftMembers(store.clone())),
-        loops: control_loops(config, &certificates, &apiserver)?,
+        loops: control_loops(config, &certificates, &apiserver, &store)?,
         metrics: metrics.clone(),
     };
     {
@@ -302,6 +345,23 @@ fn silent_nodes_of(apiserver: &Arc<RunningApiServer>) -> FindSilentNodes {
     Arc::new(move || apiserver.silent_nodes())
 }
 
+fn masters_of(store: &Arc<RaftStore>) -> FindMasters {
+    let store = store.clone();
+    Arc::new(move || {
+        let store = store.clone();
+        Box::pin(async move {
+            let members = store.members().await.ok()?;
+            let addresses = members
+                .iter()
+                .filter_map(|m| m.member.address.parse::<SocketAddr>().ok());
+            Some(kontiki_pki::ca::SubjectAltNames {
+                dns_names: members.iter().map(|m| m.member.name.clone()).collect(),
+                addresses: addresses.map(|address| address.ip()).collect(),
+            })
+        })
+    })
+}
+
 /// The profiles of the scheduler.
 ///
 /// # Errors
@@ -326,6 +386,7 @@ fn control_loops(
     config: &KontikiConfig,
     certificates: &MasterCertificates,
     apiserver: &Arc<RunningApiServer>,
+    store: &Arc<RaftStore>,
 ) -> Result<Option<ControlLoops>> {
     if config.controllers.iter().all(String::is_empty) {
         return Ok(None);
@@ -349,6 +410,7 @@ fn control_loops(
                 pool: config.load_balancer_pool,
                 host_ports: config.listening_tcp_ports(),
             },
+            find_masters: Some(masters_of(store)),
             find_silent_nodes: Some(silent_nodes_of(apiserver)),
             ..kontiki_controllers::ControllersConfig::default()
         },

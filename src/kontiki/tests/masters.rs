@@ -47,6 +47,7 @@ async fn start_master(store: &Arc<MemoryStore>, pki: &Pki) -> Master {
         service_account_key_pem: pki.service_account_key_pem().to_owned(),
         rotated_service_account_keys: None,
         service_account_issuer: TokenIssuer::new("https://kubernetes.default.svc.cluster.local"),
+        anonymous_access: kontiki_apiserver::AnonymousAccess::Allowed,
         authentication_config: None,
         kubelet_credentials: None,
         front_proxy_certificate: ReloadableCertificate::default(),

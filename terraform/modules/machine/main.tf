@@ -15,12 +15,14 @@ variable "secrets" {
   description = "The secrets of the cluster, as written by `kontiki machine init --terraform` and `kontiki machine renew`"
   sensitive   = true
   type = object({
-    api_certificate = string
-    api_key         = string
-    ca_certificate  = string
-    ca_pin          = string
-    master_token    = string
-    worker_token    = string
+    api_certificate        = string
+    api_key                = string
+    ca_certificate         = string
+    ca_pin                 = string
+    master_api_certificate = string
+    master_api_key         = string
+    master_token           = string
+    worker_token           = string
   })
 }
 
@@ -48,8 +50,8 @@ locals {
     }
     api = {
       ca          = var.secrets.ca_certificate
-      certificate = var.secrets.api_certificate
-      key         = var.secrets.api_key
+      certificate = var.role == "worker" ? var.secrets.api_certificate : var.secrets.master_api_certificate
+      key         = var.role == "worker" ? var.secrets.api_key : var.secrets.master_api_key
     }
     node = merge(lookup(var.config, "node", {}), var.node)
   })

@@ -83,13 +83,16 @@ fn refused_joins_say_why_and_leave_nothing_behind() -> Result<()> {
 
     let mut existing = TestWorker::new(&process::kontiki_path()?, 1)?;
     existing.start(&as_strs(&worker), &m)?;
+    let arguments = std::fs::read_to_string(format!("/proc/{}/cmdline", existing.pid()?))?;
+    ensure!(
+        arguments.contains("join") && !arguments.contains(token(&worker)),
+        "{arguments}"
+    );
     let new = TestWorker::new(&process::kontiki_path()?, 2)?;
     let address = existing.address().to_string();
-    let specific: [OptionsAndReason<'_>; 2] = [
-        (
-            &["--node-name", "w1"],
-            "node w1 already exists and is running",
-        ),
+    let specific: [OptionsAndReason<'_>; 3] = [
+        (&["--node-name", "m1"], "node m1 already exists"),
+        (&["--node-name", "w1"], "node w1 already exists"),
         (
             &["--bind-address", &address, "--kubelet-port", "10250"],
             "cannot listen on port 10250",

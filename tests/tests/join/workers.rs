@@ -159,8 +159,10 @@ fn an_interrupted_join_starts_over_and_a_discovery_file_replaces_the_ca_hash() -
     std::fs::remove_file(worker.path("data/cluster.json"))?;
     let text = worker.run_failing(&["agent"])?;
     ensure!(text.contains("is not a worker yet"), "{text}");
-    // The Node was Ready a moment ago, so the cluster first waits until its Lease is no longer
-    // renewed.
+    // An interrupted join has no Node. A token does not take over that of a silent node.
+    let text = worker.run_failing(&join)?;
+    ensure!(text.contains("kubectl delete node w1"), "{text}");
+    server.kubectl(&["delete", "node", "w1"])?;
     worker.start(&join, &server)?;
     worker.kill()?;
     worker.run(&["reset"])?;

@@ -1,11 +1,11 @@
-//! Drains a node as `kubectl drain` does, and deletes its Node object.
+//! Drains a node as `kubectl drain` does, and has its Node object deleted.
 
 use std::time::Duration;
 
 use kontiki_api::catalogue::known;
-use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
+use kontiki_api::well_known::{MIRROR_POD_ANNOTATION, NODE_LEFT_ANNOTATION};
 use kontiki_api::{ObjectMeta, Reason};
-use kontiki_reconcile::{CallError, Client, DeleteOptions, ListParams, PatchKind};
+use kontiki_reconcile::{CallError, Client, ListParams, PatchKind};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -177,15 +177,30 @@ async fn evict(client: &Client, pod: &PodView) -> Result<(), CallError> {
     }
 }
 
-/// Deletes the Node. Its kubelet must have stopped, or it registers again.
+/// Asks the masters to delete the Node, and returns whether they have within `timeout`. They keep a
+/// Node that an administrator has restricted. Its kubelet must have stopped, or it registers again.
 ///
 /// # Errors
 /// The API server does not respond, or refuses the call.
-pub async fn delete_node(client: &Client, node: &str) -> Result<(), DrainError> {
-    let options = DeleteOptions::default();
-    match client.delete(known::nodes(), "", node, &options).await {
-        Err(e) if !e.is_not_found() => Err(e.into()),
-        _ => Ok(()),
+pub async fn request_deletion(
+    client: &Client,
+    node: &str,
+    timeout: Duration,
+) -> Result<bool, DrainError> {
+    let patch = json!({"metadata": {"annotations": {NODE_LEFT_ANNOTATION: "true"}}});
+    let start = tokio::time::Instant::now();
+    loop {
+        match client
+            .patch(known::nodes(), ("", node), "", PatchKind::Merge, &patch)
+            .await
+        {
+            Err(e) if e.is_not_found() => return Ok(true),
+            other => other.map(drop)?,
+        }
+        if start.elapsed() >= timeout {
+            return Ok(false);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -247,10 +262,10 @@ mod tests {
             .expect("drained");
         let node = api.object(known::nodes(), "", "w1").expect("it is there");
         assert_eq!(node["spec"]["unschedulable"], true);
-        delete_node(&client, "w1").await.expect("deleted");
-        delete_node(&client, "w1")
-            .await
-            .expect("it is gone already");
+        let request = || request_deletion(&client, "w1", Duration::ZERO);
+        assert!(!request().await.expect("requested"));
+        api.remove(known::nodes(), "", "w1");
+        assert!(request().await.expect("it is gone"));
         drain(&client, "w1", options(0, false))
             .await
             .expect("nothing to drain");

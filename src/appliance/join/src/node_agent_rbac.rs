@@ -17,14 +17,14 @@ const DNS_CONFIG: (&str, &str) = ("kube-system", "kube-dns");
 pub fn objects() -> Vec<BootstrapObject> {
     let read = ["get", "list", "watch"];
     let cluster_wide = json!([
-        // The pod network needs routes to all nodes; `kontiki leave` deletes the local Node.
-        rule("", "nodes", &["get", "list", "watch", "delete"]),
+        // The pod network needs routes to all nodes.
+        rule("", "nodes", &read),
         // Service proxy and DNS serve every Service; the masters are the endpoints of `kubernetes`.
         rule("discovery.k8s.io", "endpointslices", &read),
         rule("", "namespaces", &read),
         // Policies select the pods of all nodes by their labels.
         rule("networking.k8s.io", "networkpolicies", &read),
-        rule("", "pods", &["list", "watch"]),
+        rule("", "podaddresses", &["list", "watch"]),
         // The built-in gateway, which implements Ingresses and the Gateway API, serves routes on
         // every node.
         rule("networking.k8s.io", "ingresses", &read),

@@ -157,6 +157,10 @@ pub struct Options {
     /// Validity of certificates that the cluster signs for nodes and users [default: 8760h]
     #[arg(long, value_name = "DURATION")]
     pub cluster_signing_duration: Option<String>,
+    /// Stricter defaults, the same on every master: cis writes an audit log, limits anonymous
+    /// requests, and enforces the Pod Security level baseline [default: none]
+    #[arg(long, value_name = "NAME")]
+    pub profile: Option<String>,
     /// File with the audit policy: which requests to the API are logged [default: none]
     #[arg(long, value_name = "FILE")]
     pub audit_policy_file: Option<PathBuf>,

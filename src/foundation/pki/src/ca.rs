@@ -31,6 +31,9 @@ pub const FRONT_PROXY_COMMON_NAME: &str = "front-proxy-client";
 /// The DNS name in the certificates of the machine API, through which administrators manage a
 /// machine that runs the node image.
 pub const MACHINE_API_DNS_NAME: &str = "machine.kontiki";
+/// The name that only the machine APIs of masters have. Clients require it before they send the
+/// cluster's keys or a master's token.
+pub const MASTER_API_DNS_NAME: &str = "master.machine.kontiki";
 
 /// A certificate authority: its certificate and its key.
 pub struct Ca {
@@ -163,6 +166,13 @@ impl CertificateProfile {
                 &[],
             )
         }
+    }
+
+    /// This profile with [`MASTER_API_DNS_NAME`] as a further name.
+    #[must_use]
+    pub fn for_master(mut self) -> CertificateProfile {
+        self.dns_names.push(MASTER_API_DNS_NAME.to_owned());
+        self
     }
 
     /// Whether a certificate has the subject, DNS names and addresses of this profile.

@@ -26,7 +26,9 @@ pub mod subject;
 pub mod tls;
 
 pub use bootstrap::BootstrapToken;
-pub use ca::{Ca, CertificateProfile, Identity, Lifetime, MACHINE_API_DNS_NAME};
+pub use ca::{
+    Ca, CertificateProfile, Identity, Lifetime, MACHINE_API_DNS_NAME, MASTER_API_DNS_NAME,
+};
 pub use cluster_keys::ClusterKeys;
 pub use encryption::EncryptionKey;
 pub use master_pki::Pki;

@@ -15,6 +15,9 @@ use crate::config::KontikiConfig;
 use crate::run_dir_lock::RunDirLock;
 use crate::worker::agent::JoinedWorker;
 
+/// How long the masters have to delete the Node.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Drains the node, stops the worker, deletes the Node and resets the machine.
 ///
 /// # Errors
@@ -45,9 +48,13 @@ pub(crate) async fn leave(args: &args::LeaveArgs, config: &KontikiConfig) -> Res
         .with_context(|| format!("node {} stays", config.node_name))?;
     // A running kubelet would register the Node again.
     let lock = RunDirLock::stop_holder_and_acquire(config).await?;
-    if let Err(e) = drain::delete_node(&client, &config.node_name).await {
+    let deleted = drain::request_deletion(&client, &config.node_name, DELETION_TIMEOUT).await;
+    if !matches!(deleted, Ok(true)) {
         tracing::warn!(
-            error = error_chain(&e),
+            reason = deleted.err().map_or(
+                "it has an administrator's taints or restrictions".into(),
+                |e| error_chain(&e)
+            ),
             "the Node is still there: delete it with `kubectl delete node {}`",
             config.node_name
         );

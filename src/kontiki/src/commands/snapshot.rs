@@ -3,7 +3,7 @@
 pub(crate) mod restore;
 
 use std::io::{self, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -13,9 +13,10 @@ use futures::stream::BoxStream;
 use kontiki_backup::{BackupDestination, BucketOptions, Upload};
 use kontiki_client::RestClient;
 use kontiki_membership::DiskState;
-use kontiki_pki::encryption::{self, KeyId};
-use kontiki_raft::backup::{BackupHeader, BackupSummary, StoppedStore, read_header};
-use kontiki_snapshot::transfer::{self, format_size, snapshot_name};
+use kontiki_pki::encryption;
+use kontiki_raft::backup::{BackupHeader, StoppedStore};
+use kontiki_snapshot::envelope::read_header;
+use kontiki_snapshot::transfer::{self, KeySource, VerifiedSnapshot, format_size, snapshot_name};
 use kontiki_snapshot::{KeysAndSettingsSection, source};
 
 use crate::args;
@@ -61,16 +62,14 @@ pub(crate) async fn save(
         Some(file) => read_file(file).await?,
         None => destination.read(&name.to_string()).await?,
     };
-    let (summary, key) = verify_and_read_key_id(chunks)
-        .await
-        .with_context(|| location.clone())?;
+    let verified = transfer::verify_checksum(chunks).await;
+    let (bytes, key) = verified.with_context(|| location.clone())?;
     let mut out = crate::commands::output::stdout();
     writeln!(
         out,
-        "{location}: {} keys at revision {}, {}, taken and checked in {:.1} s",
-        summary.records,
-        summary.header.revision,
-        format_size(summary.file_bytes),
+        "{location}: the state at revision {}, {}, taken and checked in {:.1} s",
+        header.revision,
+        format_size(bytes),
         started_at.elapsed().as_secs_f64()
     )?;
     if let Some(key) = key {
@@ -83,12 +82,19 @@ pub(crate) async fn save(
     Ok(())
 }
 
-/// Verifies a snapshot. Also returns the id of the encryption key that a restore needs.
-async fn verify_and_read_key_id(chunks: Chunks) -> Result<(BackupSummary, Option<KeyId>)> {
-    Ok(transfer::verify(chunks, |section| {
-        Ok(section.and_then(KeysAndSettingsSection::key_id))
-    })
-    .await?)
+/// The file with the key of the snapshot.
+fn key_file(args: &args::SnapshotReadArgs, config: &KontikiConfig) -> PathBuf {
+    args.encryption_key
+        .clone()
+        .unwrap_or_else(|| config.dirs().encryption_key_file())
+}
+
+fn warn_unless_authenticated(snapshot: &VerifiedSnapshot, location: &str) {
+    if snapshot.authenticated_by.is_none() {
+        tracing::warn!(
+            "{location} is not encrypted as a whole: whoever could write the file could have changed its objects. Restore it only if you trust the place where it was kept"
+        );
+    }
 }
 
 /// A snapshot of the running cluster through its API.
@@ -121,7 +127,7 @@ async fn snapshot_from_disk(config: &KontikiConfig) -> Result<(BackupHeader, Chu
     let keys = encryption::read_file(&key_file)?;
     if keys.is_empty() {
         tracing::warn!(
-            "{} has no key: the cluster's keys are not encrypted in this snapshot",
+            "{} has no key: this snapshot is not encrypted",
             key_file.display()
         );
     }
@@ -135,9 +141,11 @@ async fn snapshot_from_disk(config: &KontikiConfig) -> Result<(BackupHeader, Chu
             "the last entries of the log are not in this snapshot, because the master had not applied them"
         );
     }
-    let snapshot = source::spawn(version::program(), section, move |options, on_header| {
-        store.back_up(options, on_header)
-    })?;
+    let snapshot = source::spawn(
+        version::program(),
+        (section, keys.first().cloned()),
+        move |options, on_header| store.back_up(options, on_header),
+    )?;
     let header = snapshot.header.await;
     Ok((
         header.context("the disk could not be read; see the log")?,
@@ -188,9 +196,13 @@ pub(crate) async fn list(config: &KontikiConfig) -> Result<()> {
 /// The snapshot is damaged; the message says where.
 pub(crate) async fn verify(args: &args::SnapshotReadArgs, config: &KontikiConfig) -> Result<()> {
     let (location, chunks) = open_snapshot(&args.snapshot, config).await?;
-    let (summary, key) = verify_and_read_key_id(chunks)
-        .await
-        .with_context(|| location.clone())?;
+    let verified = transfer::verify(chunks, KeySource::File(key_file(args, config))).await;
+    let verified = verified.with_context(|| location.clone())?;
+    warn_unless_authenticated(&verified, &location);
+    let (summary, section) = (&verified.summary, verified.section.as_deref());
+    let key = verified
+        .authenticated_by
+        .or_else(|| KeysAndSettingsSection::key_id(section?));
     let header = &summary.header;
     let taken = snapshot_name(header).time;
     let mut out = crate::commands::output::stdout();
@@ -216,7 +228,15 @@ pub(crate) async fn verify(args: &args::SnapshotReadArgs, config: &KontikiConfig
             "encryption key",
             key.map_or_else(|| "none".to_owned(), |key| key.to_string()),
         ),
-        ("sha256", summary.sha256.clone()),
+        (
+            "authenticated",
+            if verified.authenticated_by.is_some() {
+                "yes"
+            } else {
+                "no"
+            }
+            .to_owned(),
+        ),
     ] {
         writeln!(out, "  {label}: {value}")?;
     }

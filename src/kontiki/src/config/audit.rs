@@ -16,14 +16,25 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The location of the audit log, and the policy file that selects its content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AuditOptions {
-    policy_file: PathBuf,
+    policy: PolicySource,
     log: AuditLogConfig,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum PolicySource {
+    File(PathBuf),
+    /// The text of a profile's policy.
+    BuiltIn(&'static str),
 }
 
 impl AuditOptions {
     /// Resolves the audit options; `None` without a policy.
-    pub(super) fn resolve(options: &Options) -> Result<Option<AuditOptions>> {
-        let Some(policy_file) = options.audit_policy_file.clone() else {
+    pub(super) fn resolve(
+        options: &Options,
+        default_policy: Option<&'static str>,
+    ) -> Result<Option<AuditOptions>> {
+        let file = options.audit_policy_file.clone().map(PolicySource::File);
+        let Some(policy) = file.or(default_policy.map(PolicySource::BuiltIn)) else {
             if options.audit_log_path.is_some()
                 || options.audit_log_maxsize.is_some()
                 || options.audit_log_maxage.is_some()
@@ -42,10 +53,10 @@ impl AuditOptions {
         let path = options.audit_log_path.clone();
         let path = path.unwrap_or_else(|| PathBuf::from(PATH_DEFAULT));
         for (flag, path) in [
-            ("--audit-policy-file", &policy_file),
-            ("--audit-log-path", &path),
+            ("--audit-policy-file", options.audit_policy_file.as_ref()),
+            ("--audit-log-path", Some(&path)),
         ] {
-            if !path.is_absolute() {
+            if let Some(path) = path.filter(|path| !path.is_absolute()) {
                 bail!("{flag} {} is not an absolute path", path.display());
             }
         }
@@ -55,7 +66,7 @@ impl AuditOptions {
             age_max: DAY * options.audit_log_maxage.unwrap_or(AGE_DEFAULT_DAYS),
             backups_max: options.audit_log_maxbackup.unwrap_or(BACKUPS_DEFAULT),
         };
-        Ok(Some(AuditOptions { policy_file, log }))
+        Ok(Some(AuditOptions { policy, log }))
     }
 
     /// Reads the policy.
@@ -63,8 +74,10 @@ impl AuditOptions {
     /// # Errors
     /// The policy file cannot be read, or is not valid.
     pub(crate) fn read(&self) -> Result<AuditConfig> {
-        let file = self.policy_file.display();
-        let text = std::fs::read_to_string(&self.policy_file);
+        let (file, text) = match &self.policy {
+            PolicySource::File(path) => (path.display().to_string(), std::fs::read_to_string(path)),
+            PolicySource::BuiltIn(text) => ("of the profile".to_owned(), Ok((*text).to_owned())),
+        };
         let text = text.with_context(|| format!("cannot read the audit policy {file}"))?;
         let policy = AuditPolicy::parse(&text);
         Ok(AuditConfig {

@@ -10,6 +10,7 @@ use kontiki_base::{CancellationToken, error_chain};
 use kontiki_membership::{ClusterSettings, DiskState, MembershipRecord, MembershipStage, OpenMode};
 use kontiki_pki::{ClusterKeys, Pki};
 use kontiki_raft::{Bootstrap, Member, OpenError, PeerConfig, RaftStore, StoreConfig};
+use kontiki_snapshot::transfer::KeySource;
 use kontiki_snapshot::{KeysAndSettingsSection, transfer};
 
 use crate::certificates::MasterCertificates;
@@ -69,13 +70,15 @@ async fn newest_whole_snapshot(config: &KontikiConfig) -> Result<Option<String>>
     entries.sort_by_key(|entry| (entry.name.revision, entry.name.time));
     for name in entries.iter().rev().map(|entry| entry.name.to_string()) {
         let key_file = config.dirs().encryption_key_file();
-        let verified = transfer::verify(destination.read(&name).await?, move |section| {
-            KeysAndSettingsSection::decode(section.unwrap_or_default(), &key_file)
-        });
-        if verified
-            .await
-            .is_ok_and(|(_, section)| Some(section.keys) == keys)
-        {
+        let verified = transfer::verify(
+            destination.read(&name).await?,
+            KeySource::File(key_file.clone()),
+        )
+        .await;
+        let section = verified.ok().and_then(|verified| verified.section);
+        let section =
+            section.and_then(|bytes| KeysAndSettingsSection::decode(&bytes, &key_file).ok());
+        if section.is_some_and(|section| Some(section.keys) == keys) {
             return Ok(Some(name));
         }
     }

@@ -23,7 +23,7 @@ use crate::admission::phase::AdmissionPhase;
 use crate::egress::webhook_client::WebhookClient;
 use crate::engine::options::{DeleteOptions, WriteOptions};
 use crate::metrics::AdmissionStepMetrics;
-pub use configuration::{AdmissionConfiguration, AdmissionConfigurationError};
+pub use configuration::{AdmissionConfiguration, AdmissionConfigurationError, SizeLimit};
 use kontiki_auth::authorizer::Attributes;
 use kontiki_auth::authorizer::rbac::RbacAuthorizer;
 pub(crate) use policy::AdmissionPolicies;
@@ -134,6 +134,17 @@ impl<'a> AdmissionRequest<'a> {
         self.operation == AdmissionOperation::Create
             && self.subresource.is_empty()
             && self.is_for(group, plural)
+    }
+
+    /// The object of a creation or an update of the object itself.
+    fn written_object(&self) -> Option<&Value> {
+        let is_write = matches!(
+            self.operation,
+            AdmissionOperation::Create | AdmissionOperation::Update
+        );
+        self.object
+            .as_ref()
+            .filter(|_| is_write && self.subresource.is_empty())
     }
 
     /// The object after the write, for plugins that handle no deletions.
@@ -309,6 +320,11 @@ impl AdmissionChain {
             Box::new(plugins::limit_ranger::LimitRanger),
             Box::new(plugins::service_account::ServiceAccount),
             Box::new(plugins::node_restriction::NodeRestriction),
+            Box::new(
+                plugins::node_restriction::addresses::NodeAddressRestriction {
+                    are_pod_ranges_binding: configuration.are_pod_ranges_binding,
+                },
+            ),
             Box::new(plugins::taint_nodes_by_condition::TaintNodesByCondition),
             Box::new(plugins::pod_security::PodSecurity {
                 configuration: configuration.pod_security,
@@ -329,6 +345,11 @@ impl AdmissionChain {
             Box::new(plugins::pod_resize_validator::PodResizeValidator),
             Box::new(mutating_policies),
             Box::new(mutating_webhooks),
+            Box::new(plugins::host_claims::HostClaims),
+            Box::new(plugins::reserved_addresses::ReservedAddresses),
+            Box::new(plugins::expanded_size::ExpandedSize(
+                configuration.size_limits,
+            )),
             Box::new(plugins::rbac_escalation::RbacEscalation),
             Box::new(plugins::policy_params_access::PolicyParamsAccess),
             Box::new(plugins::resource_claim_status::ResourceClaimStatus),
@@ -442,6 +463,7 @@ mod tests {
                 "LimitRanger",
                 "ServiceAccount",
                 "NodeRestriction",
+                "NodeAddressRestriction",
                 "TaintNodesByCondition",
                 "PodSecurity",
                 "Priority",
@@ -459,6 +481,9 @@ mod tests {
                 "PodResizeValidator",
                 "MutatingAdmissionPolicy",
                 "MutatingAdmissionWebhook",
+                "HostClaims",
+                "ReservedAddresses",
+                "ExpandedSize",
                 "RbacEscalation",
                 "PolicyParamsAccess",
                 "ResourceClaimStatus",

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use kontiki_auth::authenticator::AnonymousAccess;
 use kontiki_auth::serviceaccount::TokenIssuer;
 use kontiki_base::DualStack;
 use kontiki_pki::tls::ReloadableCertificate;
@@ -34,6 +35,8 @@ pub struct ApiServerConfig {
     pub rotated_service_account_keys: Option<Arc<ServiceAccountKeys>>,
     /// The issuer of service account tokens.
     pub service_account_issuer: TokenIssuer,
+    /// The requests that need no credential, unless the following file restricts them itself.
+    pub anonymous_access: AnonymousAccess,
     /// The file with token issuers and rules for anonymous requests
     /// (`AuthenticationConfiguration`).
     pub authentication_config: Option<PathBuf>,

@@ -15,6 +15,7 @@ use http::{Method, StatusCode};
 use http_body::Body as _;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
+use kontiki_api::catalogue::known;
 use kontiki_api::{ApiError, Reason, UserInfo};
 use kontiki_auth::authenticator::RequestAuthenticator;
 use kontiki_auth::authorizer::Attributes;
@@ -35,7 +36,7 @@ use crate::engine::{
 use crate::kinds::api_services::{ApiService, METRICS_GROUP_VERSION};
 use crate::kinds::kind::Kind;
 use crate::server::flowcontrol::FlowControlRequest;
-use crate::server::negotiate::{self, AcceptedMediaType, OfferedRepresentations};
+use crate::server::negotiate::{self, AcceptedMediaType, OfferedRepresentations, Transform};
 
 mod connect;
 mod decode;
@@ -220,6 +221,8 @@ impl Dispatcher {
             response.accepted_media_type = accepted;
             return Ok(Reply::Value(StatusCode::OK, value));
         }
+        let pods_path = pods_behind_pod_addresses(path, verb, query)?;
+        let path = pods_path.as_ref().unwrap_or(path);
         let kind = self.find_kind(path)?;
         if path.is_streaming_subresource() {
             self.admit_connection(&kind, &request).await?;
@@ -236,7 +239,13 @@ impl Dispatcher {
             has_tables: is_stored && kind.is_stored() || path.subresource == "scale",
             has_protobuf: kind.custom_resource().is_none(),
         };
-        response.accepted_media_type = negotiate::negotiate(request.accept, query, offered)?;
+        response.accepted_media_type = match pods_path {
+            None => negotiate::negotiate(request.accept, query, offered)?,
+            Some(_) => AcceptedMediaType {
+                transform: Transform::PodAddresses,
+                ..AcceptedMediaType::JSON
+            },
+        };
         let operation = AuthorizedOperation {
             engine: &self.engine,
             tokens: &self.tokens,
@@ -308,6 +317,28 @@ impl Dispatcher {
         }
         Ok(kind)
     }
+}
+
+/// The path of `pods` for an authorized request for `podaddresses`; `None` for other resources.
+fn pods_behind_pod_addresses(
+    path: &ResourcePath,
+    verb: &str,
+    query: &RequestQuery,
+) -> Result<Option<ResourcePath>, ApiError> {
+    if (&*path.group, &*path.resource) != ("", known::podaddresses().plural) {
+        return Ok(None);
+    }
+    if !matches!(verb, "list" | "watch") || !path.name.is_empty() {
+        return Err(method_not_allowed());
+    }
+    // A selector would reveal the fields that are left out.
+    if !query.get("fieldSelector").is_empty() {
+        return Err(ApiError::bad_request("podaddresses has no field selectors"));
+    }
+    Ok(Some(ResourcePath {
+        resource: known::pods().plural.into(),
+        ..path.clone()
+    }))
 }
 
 fn record_result_in_audit(audit: &RequestAudit, result: &Result<Reply, DispatchError>) {
@@ -486,7 +517,7 @@ impl AuthorizedOperation<'_> {
     async fn list(&self) -> Result<Reply, ApiError> {
         let options = ListOptions::from_query(self.query, self.kind)?;
         let include = self.query.get("includeObject");
-        if self.accepted_media_type.transform == negotiate::Transform::Table
+        if self.accepted_media_type.transform == Transform::Table
             && !matches!(include, "" | "None" | "Metadata" | "Object")
         {
             return Err(ApiError::bad_request(format!(

@@ -30,11 +30,12 @@ mod tls;
 mod uid;
 mod version;
 
-pub use admission::{AdmissionConfiguration, AdmissionConfigurationError};
+pub use admission::{AdmissionConfiguration, AdmissionConfigurationError, SizeLimit};
 pub use audit::{AuditConfig, AuditLogConfig, AuditPolicy, AuditPolicyError};
 pub use config::{ApiServerConfig, KubeletAccess};
 pub use engine::fence::Leader;
 pub use engine::write::STORE_EVENT_SOURCE;
+pub use kontiki_auth::authenticator::AnonymousAccess;
 pub use kontiki_auth::serviceaccount::TokenIssuer;
 pub use start::{ApiServer, ApiServerStartError, RunningApiServer};
 pub use version::BuildInfo;

@@ -12,6 +12,7 @@ pub(crate) mod health;
 pub(crate) mod listener;
 pub(crate) mod negotiate;
 pub(crate) mod openapi;
+mod pod_addresses;
 pub(crate) mod respond;
 pub(crate) mod router;
 pub(crate) mod table;

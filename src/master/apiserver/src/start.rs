@@ -248,8 +248,10 @@ impl ApiServer {
             Box::new(jwt.clone()),
         ]);
         let authenticator = Arc::new(authenticator);
+        authenticator.set_anonymous_access(config.anonymous_access.clone());
         if let Some(path) = config.authentication_config.clone() {
             let file = AuthenticationFile {
+                default_anonymous_access: config.anonymous_access.clone(),
                 path: path.clone(),
                 service_account_issuers: config
                     .service_account_issuer

@@ -164,6 +164,7 @@ async fn start_configured(
         service_account_key_pem: pki.service_account_key_pem().to_owned(),
         rotated_service_account_keys: None,
         service_account_issuer: TokenIssuer::new("https://kubernetes.default.svc.cluster.local"),
+        anonymous_access: kontiki_apiserver::AnonymousAccess::Allowed,
         authentication_config: None,
         kubelet_credentials: Some(KubeletAccess {
             certificate: ReloadableCertificate::new(&kubelet_client).expect("it is usable"),

@@ -120,6 +120,9 @@ impl ServiceAccountTokens {
     pub fn set_rotated_keys(&self, newer: &[RotatedKey]) -> Result<(), kontiki_pki::Error> {
         let mut keys = KeyRing::new(SigningKey::from_pem(&self.initial_key_pem)?);
         for key in newer {
+            if key.retires_earlier {
+                keys.retire_all();
+            }
             keys.add(SigningKey::from_pkcs8(&key.pkcs8)?, key.created);
         }
         *self.keys.write() = keys;

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use crate::{Controllers, ControllersConfig, controller_names};
 
 /// The resources that each controller writes, apart from events, by controller name.
-const WRITES: [(&str, &str); 46] = [
+const WRITES: [(&str, &str); 47] = [
     ("device-taint-eviction-controller", "pods, pods/status"),
     (
         "resourceclaim-controller",
@@ -62,6 +62,7 @@ const WRITES: [(&str, &str); 46] = [
         "scale of the target, horizontalpodautoscalers/status",
     ),
     ("job-controller", "pods, jobs/status"),
+    ("left-node-controller", "nodes"),
     ("legacy-serviceaccount-token-cleaner-controller", "secrets"),
     ("local-volume-controller", "persistentvolumes, nodes"),
     (

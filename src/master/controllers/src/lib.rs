@@ -61,6 +61,7 @@ pub mod core {
     pub mod bootstrap_signer;
     pub mod endpoints;
     pub mod garbage_collector;
+    pub mod left_nodes;
     pub mod legacy_token_cleaner;
     pub mod namespace;
     pub mod node_ipam;
@@ -140,9 +141,9 @@ use crate::autoscaling::horizontalpodautoscaler;
 use crate::batch::{cronjob, job, ttl_after_finished};
 use crate::certificates::{csrapproving, csrcleaner, csrsigning};
 use crate::core::{
-    bootstrap_signer, endpoints, garbage_collector, legacy_token_cleaner, namespace, node_ipam,
-    node_lifecycle, pod_garbage_collector, replicationcontroller, resourcequota, root_ca,
-    service_lb, serviceaccount, serviceaccount_token, taint_eviction, token_cleaner, ttl,
+    bootstrap_signer, endpoints, garbage_collector, left_nodes, legacy_token_cleaner, namespace,
+    node_ipam, node_lifecycle, pod_garbage_collector, replicationcontroller, resourcequota,
+    root_ca, service_lb, serviceaccount, serviceaccount_token, taint_eviction, token_cleaner, ttl,
 };
 use crate::discovery::{endpointslice, endpointslicemirroring};
 use crate::networking::{ipaddresses, servicecidrs};
@@ -178,6 +179,8 @@ pub struct ControllersConfig {
     pub token_signer: Option<serviceaccount_token::TokenSigner>,
     /// Names and addresses of the API server, which kubelets cannot get serving certificates for.
     pub apiserver_alt_names: SubjectAltNames,
+    /// Finds the names and addresses of the masters, which nodes cannot get certificates for.
+    pub find_masters: Option<csrapproving::FindMasters>,
     /// The addresses of Services of type `LoadBalancer`.
     pub load_balancers: service_lb::LoadBalancerConfig,
     /// Finds the nodes whose pods are taken out of Services before the nodes count as not ready.
@@ -198,6 +201,7 @@ impl Default for ControllersConfig {
             token_signer: None,
             apiserver_alt_names: SubjectAltNames::default(),
             load_balancers: service_lb::LoadBalancerConfig::default(),
+            find_masters: None,
             find_silent_nodes: None,
             clock: Arc::new(SystemClock),
         }
@@ -245,7 +249,7 @@ use StartController::{Configured, Plain};
 const CONTROLLERS: &[(&str, StartController)] = &[
     ("bootstrap-signer-controller", Plain(bootstrap_signer::start)),
     ("certificatesigningrequest-approving-controller", Configured(|c, config, _| {
-        csrapproving::start(c, config.apiserver_alt_names.clone());
+        csrapproving::start(c, config.apiserver_alt_names.clone(), config.find_masters.clone());
     })),
     ("certificatesigningrequest-cleaner-controller", Plain(csrcleaner::start)),
     ("certificatesigningrequest-signing-controller", Configured(|c, config, _| {
@@ -267,6 +271,7 @@ const CONTROLLERS: &[(&str, StartController)] = &[
     ("horizontal-pod-autoscaler-controller", Plain(horizontalpodautoscaler::start)),
     ("ipallocator-repair-controller", Plain(ipaddresses::start)),
     ("job-controller", Plain(job::start)),
+    ("left-node-controller", Plain(left_nodes::start)),
     ("legacy-serviceaccount-token-cleaner-controller", Plain(legacy_token_cleaner::start)),
     ("local-volume-controller", Plain(local_volume::start)),
     ("local-volume-snapshot-controller", Plain(local_volume_snapshot::start)),

@@ -54,7 +54,7 @@ async fn a_service_has_the_addresses_of_the_nodes_that_are_ready() {
     let fake = FakeApi::default();
     put_node(&fake, "n1", "192.0.2.1", "True");
     put_node(&fake, "n2", "192.0.2.2", "True");
-    let ports = json!([{"protocol": "TCP", "port": 80}]);
+    let ports = json!([{"protocol": "TCP", "port": 8080}]);
     put_service(&fake, &json!({"type": "LoadBalancer", "ports": ports}));
     let tasks = start(&fake, None);
     let services = known::services();

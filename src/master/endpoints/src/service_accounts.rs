@@ -6,9 +6,10 @@ use kontiki_apiserver::server::custom_endpoints::{EndpointRequest, EndpointRespo
 use kontiki_apiserver::storage::service_account_keys::ServiceAccountKeys;
 use serde_json::{Value, json};
 
-/// Answers `GET service-accounts`, `POST service-accounts/rotate-key` and
-/// `POST service-accounts/import-key` with the keys, oldest first. The body of the last is a key in
-/// PEM. It has a path of its own because earlier versions would ignore the body and generate a key.
+/// Answers `GET service-accounts`, `POST service-accounts/rotate-key`,
+/// `POST service-accounts/retire-keys` and `POST service-accounts/import-key` with the keys, oldest
+/// first. The body of the last is a key in PEM. It has a path of its own because earlier versions
+/// would ignore the body and generate a key.
 ///
 /// # Errors
 /// The request is refused, or the store is unavailable.
@@ -29,7 +30,20 @@ pub(crate) async fn answer(
                 .await?;
             tracing::info!(by = call.user, "importing a service account signing key");
         }
-        (_, "service-accounts" | "service-accounts/rotate-key" | "service-accounts/import-key") => {
+        ("POST", "service-accounts/retire-keys") => {
+            keys.retire_earlier_keys().await?;
+            tracing::info!(
+                by = call.user,
+                "retired the earlier service account signing keys"
+            );
+        }
+        (
+            _,
+            "service-accounts/retire-keys"
+            | "service-accounts"
+            | "service-accounts/rotate-key"
+            | "service-accounts/import-key",
+        ) => {
             return Err(ApiError::new(
                 Reason::MethodNotAllowed,
                 "the server does not allow this method on the requested resource",

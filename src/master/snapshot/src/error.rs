@@ -21,6 +21,8 @@ pub enum SnapshotError {
     Restore(#[from] kontiki_raft::backup::RestoreError),
     #[error(transparent)]
     Pki(#[from] kontiki_pki::Error),
+    #[error(transparent)]
+    Envelope(io::Error),
     #[error("the snapshot's keys are not usable")]
     UnusableKeys(#[source] Box<dyn Error + Send + Sync>),
     #[error(

@@ -1,5 +1,5 @@
 //! Snapshots of the cluster: its state at one revision, with the keys and settings that all masters
-//! share. The keys, settings and Secrets are encrypted with a key that is not in the snapshot.
+//! share. It is encrypted and authenticated as a whole, with a key that is not in it.
 //!
 //! Entry points: [`source::SnapshotSource`] takes them, [`schedule::start`] does so periodically,
 //! and [`transfer`] copies, verifies and restores them. `kontiki_backup` stores them.
@@ -7,6 +7,7 @@
 //! Invariants: a snapshot counts as taken only after it was read back and verified, and only then
 //! are older ones removed. The store is read on a thread of low priority.
 
+pub mod envelope;
 mod error;
 pub mod schedule;
 mod section;

@@ -3,6 +3,7 @@
 //! With a local destination every master takes its own snapshots, so that they survive the loss of
 //! a machine. With a bucket only the leader takes them.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use tokio::time::Instant;
 
 use crate::error::{Result, SnapshotError};
 use crate::source::SnapshotSource;
-use crate::transfer::{self, format_size, snapshot_name};
+use crate::transfer::{self, KeySource, format_size, snapshot_name};
 
 /// The source component of the Events.
 pub const COMPONENT: &str = "kontiki-snapshots";
@@ -180,11 +181,13 @@ impl SnapshotSchedule {
         let upload = self.destination.begin_upload(&name).await?;
         transfer::copy(stream.chunks, upload, drop).await?;
         let written = self.destination.read(&name.to_string()).await?;
-        // The closure receives the section with the cluster's keys and settings, which is not
-        // needed here.
-        let (summary, ()) = transfer::verify(written, |_| Ok(()))
-            .await
-            .map_err(|error| SnapshotError::Unverified(name.clone(), Box::new(error)))?;
+        let keys = stream.key.map_or(KeySource::File(PathBuf::new()), |key| {
+            KeySource::Known(Box::new(key))
+        });
+        let verified = transfer::verify(written, keys).await;
+        let summary = verified
+            .map_err(|error| SnapshotError::Unverified(name.clone(), Box::new(error)))?
+            .summary;
         tracing::info!(
             %name, destination = %self.destination, size = format_size(summary.file_bytes), keys = summary.records,
             "a snapshot was taken"

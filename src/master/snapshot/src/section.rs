@@ -109,18 +109,20 @@ fn unusable(cause: impl std::error::Error + Send + Sync + 'static) -> SnapshotEr
     SnapshotError::UnusableKeys(Box::new(cause))
 }
 
+/// The key with this id from a key file.
+pub(crate) fn read_key(file: &Path, id: &str) -> Result<EncryptionKey> {
+    let mut keys = encryption::read_file(file)?.into_iter();
+    let missing = || SnapshotError::MissingKey {
+        id: id.to_owned(),
+        file: file.to_owned(),
+    };
+    keys.find(|key| key.id().to_string() == id)
+        .ok_or_else(missing)
+}
+
 impl EncryptedSection {
     fn decrypt(&self, key_file: &Path) -> Result<Vec<u8>> {
-        let keys = encryption::read_file(key_file)?;
-        let key = keys
-            .iter()
-            .find(|k| k.id().to_string() == self.encryption_key);
-        let Some(key) = key else {
-            return Err(SnapshotError::MissingKey {
-                id: self.encryption_key.clone(),
-                file: key_file.to_owned(),
-            });
-        };
+        let key = read_key(key_file, &self.encryption_key)?;
         let digits = self.content.as_bytes().chunks(2);
         let bytes = digits.map(|d| u8::from_str_radix(std::str::from_utf8(d).ok()?, 16).ok());
         let content: Option<Vec<u8>> = bytes.collect();

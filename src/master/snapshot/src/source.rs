@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_backup::{ChunkStream, PipeWriter, pipe};
+use kontiki_pki::EncryptionKey;
 use kontiki_raft::RaftStore;
 use kontiki_raft::backup::{BackupError, BackupHeader, BackupOptions, BackupSummary};
 use tokio::sync::{Semaphore, oneshot};
 
+use crate::envelope::EnvelopeWriter;
 use crate::error::{Result, SnapshotError};
 
 /// The maximum number of concurrent snapshots; further ones are refused.
@@ -15,11 +17,14 @@ const CONCURRENT_MAX: usize = 2;
 /// The nice value of the thread that reads the store.
 const NICE: i32 = 10;
 
+/// An encoded [`crate::KeysAndSettingsSection`], and the key that encrypts the snapshot.
+pub type SectionAndKey = (Bytes, Option<EncryptionKey>);
+
 /// Takes snapshots of a store.
 pub struct SnapshotSource {
     store: Arc<RaftStore>,
     program: String,
-    encode_cluster_section: Box<dyn Fn() -> Result<Bytes> + Send + Sync>,
+    encode_cluster_section: Box<dyn Fn() -> Result<SectionAndKey> + Send + Sync>,
     permits: Arc<Semaphore>,
 }
 
@@ -29,16 +34,17 @@ pub struct SnapshotStream {
     pub header: oneshot::Receiver<BackupHeader>,
     /// The data. It ends with an error if the snapshot fails.
     pub chunks: ChunkStream,
+    /// The key that encrypts it.
+    pub key: Option<EncryptionKey>,
 }
 
 impl SnapshotSource {
     /// `program` names this program and its version in each snapshot. `section` returns the part of
-    /// a snapshot with the cluster's keys and settings: an encoded
-    /// [`crate::KeysAndSettingsSection`].
+    /// a snapshot with the cluster's keys and settings.
     pub fn new(
         store: Arc<RaftStore>,
         program: String,
-        section: impl Fn() -> Result<Bytes> + Send + Sync + 'static,
+        section: impl Fn() -> Result<SectionAndKey> + Send + Sync + 'static,
     ) -> SnapshotSource {
         SnapshotSource {
             store,
@@ -76,7 +82,8 @@ impl SnapshotSource {
 }
 
 /// Called with the header of the snapshot; returns the writer for its data.
-pub type HeaderCallback<'a> = Box<dyn FnOnce(&BackupHeader) -> &'a mut PipeWriter + 'a>;
+pub type HeaderCallback<'a> =
+    Box<dyn FnOnce(&BackupHeader) -> &'a mut EnvelopeWriter<PipeWriter> + 'a>;
 
 /// Takes a snapshot on its own thread, at low priority.
 ///
@@ -84,12 +91,13 @@ pub type HeaderCallback<'a> = Box<dyn FnOnce(&BackupHeader) -> &'a mut PipeWrite
 /// The thread cannot be started.
 pub fn spawn(
     program: String,
-    section: Bytes,
+    (section, key): SectionAndKey,
     back_up: impl FnOnce(&BackupOptions, HeaderCallback<'_>) -> Result<BackupSummary, BackupError>
     + Send
     + 'static,
 ) -> Result<SnapshotStream> {
-    let (mut writer, chunks) = pipe();
+    let (writer, chunks) = pipe();
+    let mut writer = EnvelopeWriter::new(writer, key.clone());
     let (header_sender, header) = oneshot::channel();
     let options = BackupOptions {
         program,
@@ -104,11 +112,17 @@ pub fn spawn(
         let begin: HeaderCallback<'_> = Box::new(move |header| {
             // The API endpoint does not wait for the header.
             let _ = header_sender.send(header.clone());
+            out.set_header(header.clone());
             out
         });
         let finished = back_up(&options, begin)
             .map_err(SnapshotError::from)
-            .and_then(|_| writer.finish().map_err(SnapshotError::Interrupted));
+            .and_then(|_| {
+                writer
+                    .finish()
+                    .and_then(PipeWriter::finish)
+                    .map_err(SnapshotError::Interrupted)
+            });
         if let Err(error) = finished {
             tracing::warn!(
                 error = kontiki_base::error_chain(&error),
@@ -120,5 +134,9 @@ pub fn spawn(
         .name("snapshot".to_owned())
         .spawn(work)
         .map_err(SnapshotError::Thread)?;
-    Ok(SnapshotStream { header, chunks })
+    Ok(SnapshotStream {
+        header,
+        chunks,
+        key,
+    })
 }

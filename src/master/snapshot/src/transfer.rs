@@ -6,10 +6,13 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use kontiki_backup::{SnapshotName, Upload, blocking_reader};
+use kontiki_pki::encryption::{EncryptionKey, KeyId};
 use kontiki_raft::Member;
 use kontiki_raft::backup::{self, BackupHeader, BackupReader, BackupSummary, Restored};
 
+use crate::envelope::{self, OpenedSnapshot};
 use crate::error::{Result, SnapshotError};
+use crate::section::{KeysAndSettingsSection, read_key};
 
 /// Copies a snapshot to its destination, and completes the upload. `on_chunk` gets the bytes of
 /// each chunk.
@@ -36,34 +39,110 @@ pub async fn copy(
     Ok(upload.finish().await?)
 }
 
-/// Verifies a whole snapshot. `read_section` is called first, with the section that holds the
-/// cluster's keys and settings; its result is returned.
+/// Where the key of a snapshot comes from.
+#[derive(Clone, Debug)]
+pub enum KeySource {
+    /// A copy of a master's key file.
+    File(PathBuf),
+    /// The key that has just encrypted the snapshot.
+    Known(Box<EncryptionKey>),
+}
+
+/// A snapshot that has been read to its end.
+#[derive(Debug)]
+pub struct VerifiedSnapshot {
+    /// Its contents in numbers.
+    pub summary: BackupSummary,
+    /// The part with the cluster's keys and settings, as [`crate::KeysAndSettingsSection`] decodes
+    /// it.
+    pub section: Option<Vec<u8>>,
+    /// The key that has authenticated it; `None` if anybody could have changed it.
+    pub authenticated_by: Option<KeyId>,
+}
+
+/// The backup in a snapshot, and the id of the key that authenticates it.
+fn open_backup(
+    input: Box<dyn Read>,
+    keys: KeySource,
+) -> Result<(BackupReader<impl Read>, Option<KeyId>)> {
+    let (content, id): (Box<dyn Read>, _) = match envelope::open(input)? {
+        OpenedSnapshot::Plain(input) => (Box::new(input), None),
+        OpenedSnapshot::Encrypted(reader) => {
+            let (id, _) = reader.key_and_header()?;
+            let key = match keys {
+                KeySource::File(file) => read_key(&file, &id.to_string())?,
+                KeySource::Known(key) => *key,
+            };
+            (Box::new(reader.decrypt(key)), Some(id))
+        }
+    };
+    Ok((BackupReader::open(content)?, id))
+}
+
+/// Verifies a whole snapshot.
 ///
 /// # Errors
-/// The snapshot is damaged, or `read_section` fails.
-pub async fn verify<T: Send + 'static>(
+/// The snapshot is damaged or forged, or its key is missing.
+pub async fn verify(
     chunks: impl Stream<Item = io::Result<Bytes>> + Send + Unpin,
-    read_section: impl FnOnce(Option<&[u8]>) -> Result<T> + Send + 'static,
-) -> Result<(BackupSummary, T)> {
+    keys: KeySource,
+) -> Result<VerifiedSnapshot> {
     read_blocking(chunks, move |input| {
-        let backup = BackupReader::open(input)?;
-        let section = read_section(backup.section())?;
-        Ok((backup.verify()?, section))
+        let (backup, authenticated_by) = open_backup(input, keys)?;
+        let section = backup.section().map(<[u8]>::to_vec);
+        Ok(VerifiedSnapshot {
+            summary: backup.verify()?,
+            section,
+            authenticated_by,
+        })
     })
     .await
 }
 
-/// Creates the store of the first member of a new cluster from a snapshot.
+/// Checks without its key that a snapshot is whole. Returns its size, and the id of the key that a
+/// restore needs.
+///
+/// # Errors
+/// The snapshot is damaged.
+pub async fn verify_checksum(
+    chunks: impl Stream<Item = io::Result<Bytes>> + Send + Unpin,
+) -> Result<(u64, Option<KeyId>)> {
+    read_blocking(chunks, |input| match envelope::open(input)? {
+        OpenedSnapshot::Plain(input) => {
+            let backup = BackupReader::open(input)?;
+            let key = backup.section().and_then(KeysAndSettingsSection::key_id);
+            Ok((backup.verify()?.file_bytes, key))
+        }
+        OpenedSnapshot::Encrypted(reader) => {
+            let (key, _) = reader.key_and_header()?;
+            Ok((
+                reader.verify_checksum().map_err(SnapshotError::Envelope)?,
+                Some(key),
+            ))
+        }
+    })
+    .await
+}
+
+/// Creates the store of the first member of a new cluster from a snapshot, which [`verify`] has
+/// found to be `authenticated_by` a key.
 ///
 /// # Errors
 /// The snapshot is damaged, or the directory is not empty. No store is created then.
 pub async fn restore(
     chunks: impl Stream<Item = io::Result<Bytes>> + Send + Unpin,
+    (keys, authenticated_by): (KeySource, Option<KeyId>),
     store: PathBuf,
     member: Member,
 ) -> Result<Restored> {
     read_blocking(chunks, move |input| {
-        Ok(backup::restore(BackupReader::open(input)?, &store, member)?)
+        let (backup, key) = open_backup(input, keys)?;
+        if key != authenticated_by {
+            return Err(SnapshotError::Envelope(io::Error::other(
+                "it was replaced after it had been verified",
+            )));
+        }
+        Ok(backup::restore(backup, &store, member)?)
     })
     .await
 }

@@ -6,10 +6,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_api::catalogue::known;
+use kontiki_api::catalogue::{self, Resource, known};
+use kontiki_base::budget::NamespaceBudgets;
 use kontiki_base::{Backoff, IpFamily, Tasks, error_chain};
 use kontiki_host::{Nft, NftError, nft};
-use kontiki_reconcile::{Api, Informer, InformerEvent, Selection};
+use kontiki_reconcile::{Api, EventRecorder, Informer, InformerEvent, ObjectRef, Selection};
 use tokio::time::Instant;
 
 use crate::config::NetworkPolicyConfig;
@@ -17,12 +18,19 @@ use crate::enforcer_progress::{ChangedObject, EnforcerPhase, EnforcerProgress};
 use crate::plan::{
     HOOK_CHAIN, ObjectName, PolicyPlan, TABLE_NAME, TableOptions, block_unused_family_commands,
 };
+use crate::size;
 use crate::views::{NamespaceView, NodeView, PodView, PolicyView};
 
 /// How often to check that no other program has removed the table.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+
+/// The resource `networkpolicies`.
+pub(crate) fn resource() -> &'static Resource {
+    catalogue::by_name("networking.k8s.io", "v1", "networkpolicies")
+        .expect("networkpolicies are in resources.tsv")
+}
 
 /// Watches the policies, and enforces them while there are any.
 pub(crate) struct Enforcer {
@@ -32,6 +40,7 @@ pub(crate) struct Enforcer {
     pub(crate) tasks: Tasks,
     pub(crate) policies: Informer<PolicyView>,
     pub(crate) progress: Arc<EnforcerProgress>,
+    pub(crate) recorder: EventRecorder,
 }
 
 /// The informers for the objects that the plan needs besides policies. They run only while there
@@ -61,6 +70,7 @@ struct Enforcement<'a> {
     /// objects.
     plans: Vec<(PolicyPlan, TableOptions)>,
     table_state: TableState,
+    budgets: NamespaceBudgets<ObjectName>,
 }
 
 impl Enforcer {
@@ -101,6 +111,7 @@ impl Enforcer {
                 objects,
                 plans: self.config.families.into_iter().map(plan_of).collect(),
                 table_state: TableState::Unknown,
+                budgets: NamespaceBudgets::new(size::BUDGET),
             };
             enforcement.run().await;
             watches.stop().await;
@@ -142,7 +153,7 @@ impl Enforcer {
             }
         });
         let all = Selection::default;
-        pods.run(tasks, &self.api, known::pods(), all());
+        pods.run(tasks, &self.api, known::podaddresses(), all());
         namespaces.run(tasks, &self.api, known::namespaces(), all());
         nodes.run(tasks, &self.api, known::nodes(), all());
         pods.wait_for_sync().await;
@@ -164,16 +175,19 @@ impl Enforcement<'_> {
         let mut last_check = Instant::now();
         let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
         // The other informers are new, and have reported all objects as changes.
-        for policy in enforcer.policies.list() {
-            let metadata = &policy.metadata;
-            self.apply(&ChangedObject::Policy(ObjectName::new(
-                &metadata.namespace,
-                &metadata.name,
-            )));
-        }
+        let all = enforcer.policies.list().into_iter();
+        self.apply_policies(
+            all.map(|p| ObjectName::new(&p.metadata.namespace, &p.metadata.name))
+                .collect(),
+        );
         loop {
             let started = Instant::now();
             let (changes, change_number) = progress.changes.take();
+            let policies = changes.iter().filter_map(|change| match change {
+                ChangedObject::Policy(name) => Some(name.clone()),
+                _ => None,
+            });
+            self.apply_policies(policies.collect());
             for change in &changes {
                 self.apply(change);
             }
@@ -212,15 +226,41 @@ impl Enforcement<'_> {
         }
     }
 
+    /// Plans these policies again, and those for which they take or leave room in their namespace.
+    fn apply_policies(&mut self, mut names: BTreeSet<ObjectName>) {
+        let policies = &self.enforcer.policies;
+        for name in &names {
+            let policy = policies.get(&name.namespace, &name.name);
+            let charged = policy.as_ref().map(|p| {
+                (
+                    p.metadata.creation_timestamp.as_deref().unwrap_or_default(),
+                    size::size(&p.spec),
+                )
+            });
+            self.budgets.set(&name.namespace, name, charged);
+        }
+        names.extend(self.budgets.settle());
+        for name in &names {
+            let policy = policies.get(&name.namespace, &name.name).map(|policy| {
+                let fits = self.budgets.check(&name.namespace, name);
+                let Err(reason) = fits.and_then(|()| size::BUDGET.check_object(size::size(&policy.spec))) else {
+                    return policy;
+                };
+                let message = format!("it isolates its pods, but allows nothing: {reason}. Use fewer rules, peers and ports");
+                self.enforcer.recorder.warning(ObjectRef::new(resource(), &policy.metadata), "TooLarge", message);
+                Arc::new(size::without_rules(&policy))
+            });
+            for (plan, _) in &mut self.plans {
+                plan.set_policy(name, policy.as_deref());
+            }
+        }
+    }
+
+    /// Plans the change of an object other than a policy.
     fn apply(&mut self, change: &ChangedObject) {
         let (enforcer, objects) = (self.enforcer, &self.objects);
         match change {
-            ChangedObject::Policy(name) => {
-                let policy = enforcer.policies.get(&name.namespace, &name.name);
-                for (plan, _) in &mut self.plans {
-                    plan.set_policy(name, policy.as_deref());
-                }
-            }
+            ChangedObject::Policy(_) => {}
             ChangedObject::Namespace(name) => {
                 let namespace = objects.namespaces.get("", name);
                 let labels = namespace.as_ref().map(|n| &n.metadata.labels);

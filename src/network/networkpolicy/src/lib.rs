@@ -26,6 +26,7 @@ pub mod plan;
 mod policy;
 // Sets of IP addresses or ports, as sorted ranges of numbers.
 mod ranges;
+pub mod size;
 pub mod views;
 
 pub use config::NetworkPolicyConfig;

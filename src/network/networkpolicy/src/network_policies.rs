@@ -5,17 +5,18 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_api::catalogue::{self, Resource};
-use kontiki_base::Tasks;
+use kontiki_base::{SystemClock, Tasks};
 use kontiki_host::Nft;
-use kontiki_reconcile::{Api, Informer, InformerEvent, Selection};
+use kontiki_reconcile::{Api, Client, EventRecorder, Informer, InformerEvent, Selection};
 
 use crate::config::NetworkPolicyConfig;
-use crate::enforcer::Enforcer;
+use crate::enforcer::{Enforcer, resource};
 use crate::enforcer_progress::{ChangedObject, EnforcerPhase, EnforcerProgress};
 use crate::plan::ObjectName;
 use crate::views::{PodView, PolicyView};
 
+/// The source of Events.
+const COMPONENT: &str = "kontiki-network-policy";
 /// How long a new pod waits for its policies. After a timeout the kubelet retries the start of its
 /// containers.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,11 +34,6 @@ impl std::fmt::Debug for NetworkPolicies {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("NetworkPolicies")
     }
-}
-
-fn resource() -> &'static Resource {
-    catalogue::by_name("networking.k8s.io", "v1", "networkpolicies")
-        .expect("networkpolicies are in resources.tsv")
 }
 
 impl NetworkPolicies {
@@ -59,6 +55,14 @@ impl NetworkPolicies {
             }
         });
         policies.run(tasks, api, resource(), Selection::default());
+        let client = Client::new(api.clone(), COMPONENT);
+        let recorder = EventRecorder::start(
+            tasks,
+            client,
+            COMPONENT,
+            &config.node_name,
+            Arc::new(SystemClock),
+        );
         let (group, api, nft) = (tasks.clone(), api.clone(), nft.clone());
         let enforcer_state = progress.clone();
         tasks.spawn_restarting("network-policies", move || {
@@ -69,6 +73,7 @@ impl NetworkPolicies {
                 tasks: group.clone(),
                 policies: policies.clone(),
                 progress: enforcer_state.clone(),
+                recorder: recorder.clone(),
             };
             let token = group.token().clone();
             async move {
@@ -185,7 +190,7 @@ mod tests {
             Tasks::default(),
         );
         api.put(
-            known::pods(),
+            known::podaddresses(),
             json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u"}, "spec": {"nodeName": "n1"}}),
         );
         let policy =

@@ -148,15 +148,16 @@ pub(crate) struct Peers {
 
 impl Peers {
     fn new(family: IpFamily, namespace: &str, views: &[PeerView]) -> Peers {
-        let mut peers = Peers::default();
+        let (mut peers, mut blocks) = (Peers::default(), Vec::new());
         for view in views {
             match &view.ip_block {
-                Some(b) => peers.ip_blocks.extend(&ip_block_ranges(family, b)),
+                Some(b) => blocks.extend(ip_block_ranges(family, b).iter()),
                 None => peers
                     .pods
                     .extend(PodPeer::new(namespace, view).map(Arc::new)),
             }
         }
+        peers.ip_blocks = blocks.into_iter().collect();
         peers
     }
 

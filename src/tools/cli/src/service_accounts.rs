@@ -97,6 +97,26 @@ pub async fn rotate_key(
     }
 }
 
+/// `kontiki service-accounts retire-keys`.
+///
+/// # Errors
+/// There is no newer key that signs, or the cluster does not respond.
+pub async fn retire_keys(client: &RestClient, out: &mut dyn Write) -> Result<()> {
+    let path = format!("{PATH}/retire-keys");
+    let answer = client
+        .request_raw(http::Method::POST, &path, "", Bytes::new())
+        .await;
+    let body = answer
+        .context("the keys may not be retired: see `kontiki service-accounts status`")?
+        .body;
+    write!(out, "{}", describe(&endpoint::parse_response(&body)?))?;
+    writeln!(
+        out,
+        "tokens of earlier keys are refused from now on. Restart the pods that use the API, or they fail until their token is renewed"
+    )?;
+    Ok(())
+}
+
 async fn fetch_keys(client: &RestClient) -> Result<Bytes> {
     let failure = "the keys cannot be read";
     endpoint::request(client, http::Method::GET, PATH, failure).await

@@ -35,6 +35,8 @@ fn variables() -> Map<String, Value> {
             api_key = (pem("PRIVATE KEY"))
             ca_certificate = (pem("CERTIFICATE"))
             ca_pin = (format!("sha256:{}", "ab".repeat(32)))
+            master_api_certificate = (pem("CERTIFICATE"))
+            master_api_key = (pem("PRIVATE KEY"))
             master_token = "123456.1234567890123456"
             worker_token = "true00.0123456789abcdef"
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::{Stream, TryStreamExt};
 use kontiki_machine::config::InitConfig;
 use kontiki_machine::{SecretString, boot_entry};
-use kontiki_pki::{Identity, MACHINE_API_DNS_NAME};
+use kontiki_pki::{Identity, MACHINE_API_DNS_NAME, MASTER_API_DNS_NAME};
 use sha2::{Digest, Sha256};
 use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
@@ -47,6 +47,11 @@ pub enum ClientError {
         #[source]
         source: tonic::transport::Error,
     },
+    /// The machine has the certificate of a worker.
+    #[error(
+        "{0} has no certificate of a master, so it gets no secrets of masters. To make it a master, install it again with master.yaml"
+    )]
+    NotMaster(String),
     /// A file of the image cannot be read.
     #[error("cannot read {}: it is part of what `make image` writes", path.display())]
     Image {
@@ -85,6 +90,35 @@ impl MachineClient {
         ca_pem: &str,
         identity: &Identity,
     ) -> Result<MachineClient, ClientError> {
+        MachineClient::connect_to_name(MACHINE_API_DNS_NAME, machine, ca_pem, identity).await
+    }
+
+    /// As [`MachineClient::connect`], for calls that send a master's secrets.
+    ///
+    /// # Errors
+    /// The machine cannot be reached, or has no certificate of a master.
+    pub async fn connect_to_master(
+        machine: &str,
+        ca_pem: &str,
+        identity: &Identity,
+    ) -> Result<MachineClient, ClientError> {
+        let connected =
+            MachineClient::connect_to_name(MASTER_API_DNS_NAME, machine, ca_pem, identity).await;
+        match connected {
+            // rustls names the name that it has expected.
+            Err(e) if kontiki_base::error_chain(&e).contains(MASTER_API_DNS_NAME) => {
+                Err(ClientError::NotMaster(machine.to_owned()))
+            }
+            other => other,
+        }
+    }
+
+    async fn connect_to_name(
+        name: &str,
+        machine: &str,
+        ca_pem: &str,
+        identity: &Identity,
+    ) -> Result<MachineClient, ClientError> {
         let has_port = machine.parse::<std::net::IpAddr>().is_err()
             && machine
                 .rsplit_once(':')
@@ -100,7 +134,7 @@ impl MachineClient {
                 &identity.cert_pem,
                 &identity.key_pem,
             ))
-            .domain_name(MACHINE_API_DNS_NAME);
+            .domain_name(name);
         let endpoint = Endpoint::from_shared(format!("https://{address}"))
             .map_err(|_| ClientError::Address(machine.to_owned()))?;
         let unreachable = |source| ClientError::Unreachable {

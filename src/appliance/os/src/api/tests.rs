@@ -57,6 +57,13 @@ async fn only_administrators_have_access() {
         MachineClient::connect(&address, ca.cert_pem(), &identity).await
     };
 
+    let identity = issue(&ca, CertificateProfile::client("me", ADMIN_GROUP));
+    let as_master = MachineClient::connect_to_master(&address, ca.cert_pem(), &identity).await;
+    let refused = as_master
+        .expect_err("it has a worker's certificate")
+        .to_string();
+    assert!(refused.contains("no certificate of a master"), "{refused}");
+
     let mut admin = connect(&ca, ADMIN_GROUP).await.expect("connected");
     let status = admin.status().await.expect("answered");
     assert_eq!(

@@ -54,7 +54,7 @@ pub(super) async fn run(args: &BootstrapArgs, out: &mut impl Write) -> Result<()
     let server = kubeconfig.server.trim_start_matches("https://");
     let node = args.node.as_deref().unwrap_or(server.trim_end_matches('/'));
     let identity = super::remote::client_identity(&kubeconfig, &path)?;
-    let mut machine = MachineClient::connect(node, &kubeconfig.ca_pem, &identity).await?;
+    let mut machine = MachineClient::connect_to_master(node, &kubeconfig.ca_pem, &identity).await?;
     machine.bootstrap(&init).await?;
     let started_at = Instant::now();
     while !api_server_responds(&remote).await {

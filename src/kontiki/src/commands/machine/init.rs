@@ -42,8 +42,10 @@ struct Secrets {
     ca: Ca,
     master_token: BootstrapToken,
     worker_token: BootstrapToken,
-    /// The initial serving certificate of the machine API.
+    /// The initial serving certificate of the machine API of workers.
     api_identity: Identity,
+    /// That of masters. Workers never get it.
+    master_api_identity: Identity,
 }
 
 impl Secrets {
@@ -54,6 +56,8 @@ impl Secrets {
         let ca = Ca::create("kubernetes")?;
         Ok(Secrets {
             api_identity: ca.issue(&CertificateProfile::machine_api(api_lifetime))?,
+            master_api_identity: ca
+                .issue(&CertificateProfile::machine_api(api_lifetime).for_master())?,
             ca,
             master_token: BootstrapToken::random()?,
             worker_token: BootstrapToken::random()?,
@@ -103,7 +107,7 @@ impl Secrets {
             MachineRole::Master
         };
         let pin = self.ca.public_key_pin()?;
-        let config = |role, token: &BootstrapToken| MachineConfig {
+        let config = |role, token: &BootstrapToken, identity: &Identity| MachineConfig {
             cluster: ClusterConfig {
                 endpoints: endpoints.to_vec(),
                 token: Some(token.text().into()),
@@ -112,14 +116,14 @@ impl Secrets {
             },
             api: Some(ApiConfig {
                 ca: self.ca.cert_pem().to_owned(),
-                certificate: self.api_identity.cert_pem.clone(),
-                key: self.api_identity.key_pem.as_str().into(),
+                certificate: identity.cert_pem.clone(),
+                key: identity.key_pem.as_str().into(),
             }),
             ..MachineConfig::new(role)
         };
         Ok([
-            config(master, &self.master_token),
-            config(MachineRole::Worker, &self.worker_token),
+            config(master, &self.master_token, &self.master_api_identity),
+            config(MachineRole::Worker, &self.worker_token, &self.api_identity),
         ])
     }
 
@@ -130,6 +134,8 @@ impl Secrets {
             "api_key": self.api_identity.key_pem,
             "ca_certificate": self.ca.cert_pem(),
             "ca_pin": self.ca.public_key_pin()?,
+            "master_api_certificate": self.master_api_identity.cert_pem,
+        "master_api_key": self.master_api_identity.key_pem,
             "master_token": self.master_token.text(),
             "worker_token": self.worker_token.text(),
         }}))
@@ -264,6 +270,19 @@ pub(super) mod tests {
         let variables: Value =
             serde_json::from_str(&read(&terraform, TERRAFORM_VARIABLES_FILE)).expect("JSON");
         let secrets = variables["secrets"].as_object().expect("an object");
-        assert_eq!(secrets.len(), 6);
+        assert_eq!(secrets.len(), 8);
+        let is_for_master = |name: &str| {
+            let config = crate::commands::machine::read_machine_config(&config_dir.join(name));
+            let certificate = config.expect("valid").api.expect("an API").certificate;
+            let names = kontiki_pki::ca::subject_alt_names(&certificate).expect("names");
+            names
+                .dns_names
+                .iter()
+                .any(|n| n == kontiki_pki::MASTER_API_DNS_NAME)
+        };
+        assert_eq!(
+            ["master.yaml", "worker.yaml"].map(is_for_master),
+            [true, false]
+        );
     }
 }

@@ -186,6 +186,11 @@ async fn run_on(
         RemoteCommand::Apply(a) => {
             let machine_config = std::fs::read_to_string(&a.filename)
                 .with_context(|| format!("cannot read {}", a.filename.display()))?;
+            // A config that cannot be read may be a master's as well.
+            if !kontiki_machine::parse(&machine_config).is_ok_and(|config| !config.role.is_master())
+            {
+                machine = MachineClient::connect_to_master(node, ca_pem, identity).await?;
+            }
             write!(
                 out,
                 "{}",

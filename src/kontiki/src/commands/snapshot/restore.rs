@@ -10,9 +10,10 @@ use kontiki_membership::{MembershipRecord, MembershipStage};
 use kontiki_pki::ClusterKeys;
 use kontiki_raft::Member;
 use kontiki_raft::backup::check_data_dir_is_empty;
+use kontiki_snapshot::transfer::KeySource;
 use kontiki_snapshot::{KeysAndSettingsSection, transfer};
 
-use super::open_snapshot;
+use super::{key_file, open_snapshot, warn_unless_authenticated};
 use crate::args;
 use crate::config::{KontikiConfig, Options};
 
@@ -34,15 +35,16 @@ pub(crate) async fn restore(
     check_data_dir_is_empty(&store)?;
     // The whole snapshot is verified before anything is written.
     let (location, chunks) = open_snapshot(&args.source.snapshot, config).await?;
-    let default_key_file = config.dirs().encryption_key_file();
-    let key_file = args.encryption_key.clone().unwrap_or(default_key_file);
-    let (_, section) = transfer::verify(chunks, move |section| {
-        section
-            .map(|bytes| KeysAndSettingsSection::decode(bytes, &key_file))
-            .transpose()
-    })
-    .await
-    .with_context(|| location.clone())?;
+    let key_file = key_file(&args.source, config);
+    let keys = KeySource::File(key_file.clone());
+    let verified = transfer::verify(chunks, keys.clone())
+        .await
+        .with_context(|| location.clone())?;
+    warn_unless_authenticated(&verified, &location);
+    let section = verified
+        .section
+        .map(|bytes| KeysAndSettingsSection::decode(&bytes, &key_file));
+    let section = section.transpose().with_context(|| location.clone())?;
     let Some(section) = section else {
         bail!(
             "{location} does not hold the cluster's keys: it was not taken by `kontiki snapshot`"
@@ -72,7 +74,7 @@ pub(crate) async fn restore(
         address: config.peer_socket_address().to_string(),
     };
     let (_, chunks) = open_snapshot(&args.source.snapshot, config).await?;
-    let restored = transfer::restore(chunks, store, member)
+    let restored = transfer::restore(chunks, (keys, verified.authenticated_by), store, member)
         .await
         .with_context(|| location.clone())?;
     let summary = &restored.summary;

@@ -1,5 +1,7 @@
 //! Parses the `AdmissionConfiguration` that `--admission-control-config-file` names. No I/O.
 
+use kontiki_api::ObjectReader;
+use kontiki_base::budget::Budget;
 use kontiki_schema::yaml;
 use serde::Deserialize;
 use serde_json::Value;
@@ -10,6 +12,21 @@ use crate::admission::plugins::pod_security::PodSecurityConfiguration;
 #[derive(Clone, Debug, Default)]
 pub struct AdmissionConfiguration {
     pub(crate) pod_security: PodSecurityConfiguration,
+    /// The limits of the components that expand objects.
+    pub size_limits: Vec<SizeLimit>,
+    /// Whether pods have addresses of their Node's `podCIDRs`, which other CNI plugins ignore.
+    pub are_pod_ranges_binding: bool,
+}
+
+/// The limit for the expanded size of the objects of one resource.
+#[derive(Clone, Copy, Debug)]
+pub struct SizeLimit {
+    /// Group and plural.
+    pub resource: (&'static str, &'static str),
+    /// The budget of the component that expands the objects.
+    pub budget: Budget,
+    /// The size of an object in the unit of the budget; 0 if the component ignores the object.
+    pub size: fn(&Value, &dyn ObjectReader) -> u64,
 }
 
 /// An invalid configuration. The message names the field.

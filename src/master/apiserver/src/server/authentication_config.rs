@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_auth::authenticator::RequestAuthenticator;
 use kontiki_auth::authenticator::jwt::{AuthenticationConfiguration, JwtAuthenticator};
+use kontiki_auth::authenticator::{AnonymousAccess, RequestAuthenticator};
 use kontiki_base::{CancellationToken, Metrics};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -28,6 +28,8 @@ struct ReloadLabels {
 /// The authenticators that the file configures.
 pub(crate) struct AuthenticationFile {
     pub(crate) path: PathBuf,
+    /// Applies unless the file restricts anonymous requests.
+    pub(crate) default_anonymous_access: AnonymousAccess,
     /// The issuer URLs of the cluster's own tokens, which the file cannot configure.
     pub(crate) service_account_issuers: Vec<String>,
     pub(crate) jwt: Arc<JwtAuthenticator>,
@@ -58,8 +60,12 @@ impl AuthenticationFile {
     fn apply(&self, text: &str) -> Result<(), String> {
         let configuration = AuthenticationConfiguration::parse(text, &self.service_account_issuers);
         let configuration = configuration.map_err(|e| e.to_string())?;
+        let anonymous = match &configuration.anonymous {
+            AnonymousAccess::Allowed => &self.default_anonymous_access,
+            restricted => restricted,
+        };
         self.request_authenticator
-            .set_anonymous_access(configuration.anonymous.clone());
+            .set_anonymous_access(anonymous.clone());
         self.jwt.configure(configuration);
         Ok(())
     }

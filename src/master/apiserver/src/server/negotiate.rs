@@ -39,6 +39,8 @@ pub(crate) enum Transform {
     Table,
     PartialMetadata,
     PartialMetadataList,
+    /// The form of the resource `podaddresses`.
+    PodAddresses,
 }
 
 /// How much of an object a table's row carries.

@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 
 use crate::kinds::kind::Kind;
 use crate::server::negotiate::{AcceptedMediaType, IncludeObject, Transform};
+use crate::server::pod_addresses;
 
 /// The columns of a kind's table.
 pub(crate) fn columns(strategy: &dyn Strategy) -> Value {
@@ -111,6 +112,7 @@ pub(crate) fn in_requested_representation(
 ) -> Value {
     match accepted.transform {
         Transform::None => value,
+        Transform::PodAddresses => pod_addresses::reduce(&value),
         Transform::PartialMetadata | Transform::PartialMetadataList => {
             partial_metadata(strategy, value, accepted)
         }
@@ -162,6 +164,14 @@ pub(crate) fn list_in_requested_representation(
             };
             let list = json!({"kind": "PartialObjectMetadataList", "apiVersion": format!("meta.k8s.io/{}", accepted.meta_version), "metadata": meta});
             with_field(list, "items", items)
+        }
+        Transform::PodAddresses => {
+            let list = json!({"kind": "PodList", "apiVersion": "v1", "metadata": meta});
+            with_field(
+                list,
+                "items",
+                objects.map(|pod| pod_addresses::reduce(&pod)).collect(),
+            )
         }
         Transform::None => {
             let items: Vec<Value> = objects

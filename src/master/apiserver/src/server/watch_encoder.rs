@@ -51,12 +51,15 @@ impl WatchEncoder {
                 let is_shared = self.accepted.format == MediaFormat::Protobuf
                     && self.accepted.transform == Transform::None
                     && !self.kind.is_converted_when_served();
+                let is_pod_addresses = self.accepted.transform == Transform::PodAddresses;
                 let mut encode = || {
                     let v = self.kind.decode_served(&delivery.object());
                     self.encode_event(delivery.event_type.as_str(), v)
                 };
                 if is_shared {
                     delivery.shared_protobuf_frame(encode)
+                } else if is_pod_addresses {
+                    delivery.shared_pod_addresses_frame(encode)
                 } else {
                     encode()
                 }

@@ -58,6 +58,8 @@ struct StoredKey {
     created: Timestamp,
     /// The key, encrypted for the masters, as base64.
     encrypted: String,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    retires_earlier: bool,
 }
 
 /// The configuration of [`ServiceAccountKeys`] on one master.
@@ -168,6 +170,43 @@ impl ServiceAccountKeys {
     /// The key is not usable, a generated key would replace an RSA key, a key that was added before
     /// does not sign yet, a master does not support the key, or the store is unavailable.
     pub async fn rotate(&self, key_pem: Option<&str>) -> Result<(), ApiError> {
+        let now = self.config.clock.now();
+        let read_index = self.store.read_index().await;
+        read_index.map_err(|e| store_api_error(&e))?;
+        let (new, algorithm) = self.new_key(key_pem, now)?;
+        self.check_all_masters_support(algorithm).await?;
+        self.update_record(|record| {
+            check_newest_key_signs(record, now)?;
+            if record.keys.len() >= KEYS_MAX {
+                return Err(conflict(format!("there are {KEYS_MAX} keys already")));
+            }
+            record.keys.push(self.encrypt(&new)?);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Makes the tokens of all keys but the newest invalid at once.
+    ///
+    /// # Errors
+    /// There is only one key, the newest does not sign yet, or the store is unavailable.
+    pub async fn retire_earlier_keys(&self) -> Result<(), ApiError> {
+        self.update_record(|record| {
+            check_newest_key_signs(record, self.config.clock.now())?;
+            let no_key = || {
+                conflict("there is only one key: run `kontiki service-accounts rotate-key` first")
+            };
+            record.keys.last_mut().ok_or_else(no_key)?.retires_earlier = true;
+            Ok(())
+        })
+        .await
+    }
+
+    /// Changes the stored record in one transaction.
+    async fn update_record(
+        &self,
+        change: impl Fn(&mut KeysRecord) -> Result<(), ApiError>,
+    ) -> Result<(), ApiError> {
         let unavailable = |e: StoreError| store_api_error(&e);
         for _ in 0..TRIES_MAX {
             self.store.read_index().await.map_err(unavailable)?;
@@ -181,11 +220,7 @@ impl ServiceAccountKeys {
                     keys: Vec::new(),
                 },
             };
-            let now = self.config.clock.now();
-            check_can_add_key(&record, now)?;
-            let (new, algorithm) = self.new_key(key_pem, now)?;
-            self.check_all_masters_support(algorithm).await?;
-            record.keys.push(self.encrypt(&new)?);
+            change(&mut record)?;
             let value = serde_json::to_vec(&record).map_err(ApiError::internal)?;
             let preconditions = vec![Precondition::ModRevision {
                 key: key.clone(),
@@ -230,6 +265,7 @@ impl ServiceAccountKeys {
         let encrypted = self.key_encryption_key.encrypt(PURPOSE, &key.pkcs8);
         Ok(StoredKey {
             created: key.created,
+            retires_earlier: key.retires_earlier,
             encrypted: BASE64.encode(encrypted.map_err(ApiError::internal)?),
         })
     }
@@ -262,8 +298,7 @@ impl ServiceAccountKeys {
     }
 }
 
-/// Whether another key can be added: the newest one signs, and there are not too many.
-fn check_can_add_key(record: &KeysRecord, now: Timestamp) -> Result<(), ApiError> {
+fn check_newest_key_signs(record: &KeysRecord, now: Timestamp) -> Result<(), ApiError> {
     let newest = record.keys.last().map(|k| k.created);
     let signs_from = newest.and_then(|t| t.checked_add(NEW_KEY_SIGNING_DELAY).ok());
     if let Some(time) = signs_from.filter(|t| *t > now) {
@@ -271,9 +306,6 @@ fn check_can_add_key(record: &KeysRecord, now: Timestamp) -> Result<(), ApiError
         return Err(conflict(format!(
             "the newest key was created a moment ago, and signs from {time} on"
         )));
-    }
-    if record.keys.len() >= KEYS_MAX {
-        return Err(conflict(format!("there are {KEYS_MAX} keys already")));
     }
     Ok(())
 }
@@ -316,7 +348,11 @@ impl KeysObserver {
             let pkcs8 = encrypted.and_then(|e| self.key_encryption_key.decrypt(PURPOSE, &e).ok());
             let pkcs8 = pkcs8.ok_or("they were encrypted by masters with another peer-ca.key")?;
             let created = key.created;
-            Ok(RotatedKey { pkcs8, created })
+            Ok(RotatedKey {
+                pkcs8,
+                created,
+                retires_earlier: key.retires_earlier,
+            })
         });
         let newer = decrypted.collect::<Result<Vec<_>, &str>>()?;
         let set = self.tokens.set_rotated_keys(&newer);

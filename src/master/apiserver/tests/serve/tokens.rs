@@ -170,6 +170,17 @@ async fn a_new_key_signs_at_all_masters_and_earlier_tokens_stay_valid() {
         let published = published.json();
         assert_eq!(published["keys"].as_array().map(Vec::len), Some(2));
     }
+    masters.clock.advance(NEW_KEY_SIGNING_DELAY);
+    keys.retire_earlier_keys().await.expect("retired");
+    for c in [&a, &b, &restarted] {
+        assert_eq!(
+            (
+                c.status_with_token(&old).await,
+                c.status_with_token(&new).await
+            ),
+            (401, 403)
+        );
+    }
     for c in [a, b, restarted] {
         c.tasks.stop().await;
     }

@@ -1,11 +1,12 @@
-//! Decides which Secrets and ConfigMaps the node authorizer lets every node read for its built-in
-//! gateway: Secrets that an Ingress or a Gateway of Kontiki's classes names, and the CA ConfigMaps
-//! of BackendTLSPolicies. Reads these objects from the watch cache.
+//! Decides which Secrets and ConfigMaps the node authorizer lets a node read for its built-in
+//! gateway: Secrets that an Ingress or a Gateway of a class that it serves names, and the CA
+//! ConfigMaps of BackendTLSPolicies. Reads these objects from the watch cache.
 
 use kontiki_api::ObjectReader;
 use kontiki_api::object::{get, list, name, namespace, text};
 use kontiki_api::well_known::{
-    DEFAULT_INGRESS_CLASS_ANNOTATION, GATEWAY_CONTROLLER_NAME, INGRESS_CLASS_ANNOTATION,
+    DEFAULT_INGRESS_CLASS_ANNOTATION, GATEWAY_CONTROLLER_NAME, GATEWAY_NODE_ROLE_ANNOTATION,
+    INGRESS_CLASS_ANNOTATION, NODE_ROLE_LABEL_PREFIX,
 };
 use serde_json::Value;
 
@@ -15,18 +16,45 @@ const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
 /// authentication.
 const AUTH_ANNOTATION: &str = "nginx.ingress.kubernetes.io/auth-secret";
 
-/// Whether an Ingress or a Gateway that the nodes serve names this Secret.
+/// Whether a Node serves an IngressClass or a GatewayClass, whose controller is in `field`.
+fn serves(node: &Value, class: &Value, field: &str) -> bool {
+    let role = get(
+        class,
+        &["metadata", "annotations", GATEWAY_NODE_ROLE_ANNOTATION],
+    )
+    .and_then(Value::as_str);
+    let has_role = |role| {
+        get(
+            node,
+            &[
+                "metadata",
+                "labels",
+                &format!("{NODE_ROLE_LABEL_PREFIX}{role}"),
+            ],
+        )
+        .is_some()
+    };
+    text(class, &["spec", field]) == GATEWAY_CONTROLLER_NAME && role.is_none_or(has_role)
+}
+
+/// Whether the Node exists, and serves an Ingress or a Gateway that names this Secret.
 pub(super) fn references_secret(
+    node: &str,
     in_namespace: &str,
     secret: &str,
     objects: &dyn ObjectReader,
 ) -> bool {
-    is_referenced_by_ingress(in_namespace, secret, objects)
-        || is_referenced_by_gateway(in_namespace, secret, objects)
+    objects
+        .get_metadata("", "nodes", "", node)
+        .is_some_and(|node| {
+            is_referenced_by_ingress(&node, in_namespace, secret, objects)
+                || is_referenced_by_gateway(&node, in_namespace, secret, objects)
+        })
 }
 
-/// Whether a BackendTLSPolicy names this ConfigMap.
+/// Whether the Node exists, and a BackendTLSPolicy names this ConfigMap of CA certificates.
 pub(super) fn references_config_map(
+    node: &str,
     in_namespace: &str,
     config_map: &str,
     objects: &dyn ObjectReader,
@@ -42,13 +70,18 @@ pub(super) fn references_config_map(
                 .any(|r| (text(r, &["kind"]), text(r, &["name"])) == ("ConfigMap", config_map));
         },
     );
-    is_referenced
+    is_referenced && objects.get_metadata("", "nodes", "", node).is_some()
 }
 
-fn is_referenced_by_ingress(in_namespace: &str, secret: &str, objects: &dyn ObjectReader) -> bool {
+fn is_referenced_by_ingress(
+    node: &Value,
+    in_namespace: &str,
+    secret: &str,
+    objects: &dyn ObjectReader,
+) -> bool {
     let (mut classes, mut has_default) = (Vec::new(), false);
     objects.for_each(INGRESS_GROUP, "ingressclasses", &mut |class| {
-        if text(class, &["spec", "controller"]) == GATEWAY_CONTROLLER_NAME {
+        if serves(node, class, "controller") {
             let default = text(
                 class,
                 &["metadata", "annotations", DEFAULT_INGRESS_CLASS_ANNOTATION],
@@ -80,7 +113,12 @@ fn is_referenced_by_ingress(in_namespace: &str, secret: &str, objects: &dyn Obje
     is_referenced
 }
 
-fn is_referenced_by_gateway(in_namespace: &str, secret: &str, objects: &dyn ObjectReader) -> bool {
+fn is_referenced_by_gateway(
+    node: &Value,
+    in_namespace: &str,
+    secret: &str,
+    objects: &dyn ObjectReader,
+) -> bool {
     let mut is_referenced = false;
     objects.for_each(GATEWAY_GROUP, "gateways", &mut |gateway| {
         let gateway_namespace = namespace(gateway);
@@ -93,17 +131,17 @@ fn is_referenced_by_gateway(in_namespace: &str, secret: &str, objects: &dyn Obje
         });
         is_referenced = is_referenced
             || names_secret
-                && has_kontiki_gateway_class(gateway, objects)
+                && serves_class_of_gateway(node, gateway, objects)
                 && (gateway_namespace == in_namespace
                     || has_reference_grant(gateway_namespace, in_namespace, secret, objects));
     });
     is_referenced
 }
 
-fn has_kontiki_gateway_class(gateway: &Value, objects: &dyn ObjectReader) -> bool {
+fn serves_class_of_gateway(node: &Value, gateway: &Value, objects: &dyn ObjectReader) -> bool {
     let class = text(gateway, &["spec", "gatewayClassName"]);
     let class = objects.get(GATEWAY_GROUP, "gatewayclasses", "", class);
-    class.is_some_and(|c| text(&c, &["spec", "controllerName"]) == GATEWAY_CONTROLLER_NAME)
+    class.is_some_and(|c| serves(node, &c, "controllerName"))
 }
 
 /// Whether a ReferenceGrant lets Gateways of a namespace name a Secret of another one.
@@ -145,12 +183,18 @@ mod tests {
             let object = json!({"metadata": {"namespace": namespace, "name": "g"}, "spec": spec});
             (GATEWAY_GROUP, "gateways", object)
         };
-        let class = json!({"metadata": {"name": "kontiki"}, "spec": {"controller": GATEWAY_CONTROLLER_NAME, "controllerName": GATEWAY_CONTROLLER_NAME}});
+        let class = json!({"metadata": {"name": "kontiki", "annotations": {GATEWAY_NODE_ROLE_ANNOTATION: "edge"}}, "spec": {"controller": GATEWAY_CONTROLLER_NAME, "controllerName": GATEWAY_CONTROLLER_NAME}});
         let grant = json!({"metadata": {"namespace": "certs", "name": "g"}, "spec": {
             "from": [{"group": GATEWAY_GROUP, "kind": "Gateway", "namespace": "infra"}],
             "to": [{"group": "", "kind": "Secret"}],
         }});
         let objects = FakeObjectReader(vec![
+            (
+                "",
+                "nodes",
+                json!({"metadata": {"name": "edge", "labels": {"node-role.kubernetes.io/edge": ""}}}),
+            ),
+            ("", "nodes", json!({"metadata": {"name": "inner"}})),
             (INGRESS_GROUP, "ingressclasses", class.clone()),
             (GATEWAY_GROUP, "gatewayclasses", class),
             (GATEWAY_GROUP, "referencegrants", grant),
@@ -172,8 +216,9 @@ mod tests {
             ("certs", "stolen", false),
             ("certs", "foreign", false),
         ] {
-            let decision = references_secret(namespace, secret, &objects);
-            assert_eq!(decision, expected, "{namespace}/{secret}");
+            let decision = ["edge", "inner", "deleted"]
+                .map(|node| references_secret(node, namespace, secret, &objects));
+            assert_eq!(decision, [expected, false, false], "{namespace}/{secret}");
         }
     }
 }

@@ -144,6 +144,7 @@ fn authorize_related_object(
             is_used(attributes.resource, attributes.namespace, attributes.name)
                 || is_volume_secret(node, attributes.namespace, attributes.name, objects)
                 || gateway_references::references_secret(
+                    node,
                     attributes.namespace,
                     attributes.name,
                     objects,
@@ -152,6 +153,7 @@ fn authorize_related_object(
         "configmaps" => {
             is_used(attributes.resource, attributes.namespace, attributes.name)
                 || gateway_references::references_config_map(
+                    node,
                     attributes.namespace,
                     attributes.name,
                     objects,

@@ -28,6 +28,8 @@ pub struct RotatedKey {
     pub pkcs8: Vec<u8>,
     /// When it was created.
     pub created: Timestamp,
+    /// Whether the tokens of all earlier keys are invalid, because one of these has leaked.
+    pub retires_earlier: bool,
 }
 
 impl RotatedKey {
@@ -41,7 +43,11 @@ impl RotatedKey {
         let key =
             key.map_err(|_| ApiError::internal("the system's random number generator failed"))?;
         let pkcs8 = key.as_ref().to_vec();
-        Ok(RotatedKey { pkcs8, created })
+        Ok(RotatedKey {
+            pkcs8,
+            created,
+            retires_earlier: false,
+        })
     }
 
     /// Reads a key that the operator has generated (PKCS #8 in PEM).
@@ -50,7 +56,11 @@ impl RotatedKey {
     /// The text has no private key.
     pub fn from_pem(pem: &str, created: Timestamp) -> Result<RotatedKey, kontiki_pki::Error> {
         let pkcs8 = kontiki_pki::tls::private_key(pem)?.secret_der().to_vec();
-        Ok(RotatedKey { pkcs8, created })
+        Ok(RotatedKey {
+            pkcs8,
+            created,
+            retires_earlier: false,
+        })
     }
 }
 
@@ -60,6 +70,7 @@ pub(super) struct KeyRing(Vec<RingKey>);
 struct RingKey {
     key: SigningKey,
     signs_from: Timestamp,
+    is_retired: bool,
 }
 
 /// A key of the cluster and its times.
@@ -83,6 +94,7 @@ impl KeyRing {
         KeyRing(vec![RingKey {
             key: first,
             signs_from: Timestamp::MIN,
+            is_retired: false,
         }])
     }
 
@@ -91,7 +103,16 @@ impl KeyRing {
         let signs_from = created
             .saturating_add(NEW_KEY_SIGNING_DELAY)
             .unwrap_or(created);
-        self.0.push(RingKey { key, signs_from });
+        self.0.push(RingKey {
+            key,
+            signs_from,
+            is_retired: false,
+        });
+    }
+
+    /// Makes the tokens of all present keys invalid. Another key has to be added afterwards.
+    pub(super) fn retire_all(&mut self) {
+        self.0.iter_mut().for_each(|key| key.is_retired = true);
     }
 
     /// Whether the key is one of the cluster's, valid or not.
@@ -114,16 +135,18 @@ impl KeyRing {
     /// The keys whose tokens are valid.
     fn valid_keys(&self, now: Timestamp) -> impl Iterator<Item = &RingKey> {
         let keys = self.0.iter().enumerate();
-        let is_valid = move |i: usize| self.valid_until(i).is_none_or(|t| t > now);
+        let is_valid =
+            move |i: usize| !self.0[i].is_retired && self.valid_until(i).is_none_or(|t| t > now);
         keys.filter(move |(i, _)| is_valid(*i)).map(|(_, k)| k)
     }
 
     /// The key that signs: the newest that all masters have.
     fn current_signing_key(&self, now: Timestamp) -> &RingKey {
-        let mut newest_first = self.0.iter().rev();
+        let usable = &self.0[self.0.partition_point(|k| k.is_retired)..];
+        let mut newest_first = usable.iter().rev();
         newest_first
             .find(|k| k.signs_from <= now)
-            .unwrap_or(&self.0[0])
+            .unwrap_or(&usable[0])
     }
 
     /// The public keys as JSON Web Keys.

@@ -3,14 +3,15 @@
 //! and addresses are the node's own ([`serving`]). All other requests are left to administrators.
 //!
 //! By upstream's rules, a bootstrap token can also request the certificate of an existing node.
-//! Here, such a request is denied while the node renews its Lease.
+//! Here, such a request is denied until an administrator deletes the Node: whoever can silence a
+//! node would otherwise get the Secrets of its pods.
 
 pub mod serving;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use kontiki_api::catalogue::known;
 use kontiki_api::object::{self, time_text};
 use kontiki_base::Clock;
@@ -18,48 +19,27 @@ use kontiki_pki::ca::SubjectAltNames;
 use kontiki_pki::csr::Pkcs10Request;
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler,
-    Selection, WorkQueue, run,
+    WorkQueue, run,
 };
 use serde_json::json;
 
 use crate::certificates::signers::{NODE_USER_PREFIX, Signer};
 use crate::context::ControllerContext;
-use crate::views::{
-    CertificateSigningRequest, Condition, CsrState, EndpointSlice, Lease, NodeView,
-};
+use crate::views::{CertificateSigningRequest, Condition, CsrState, EndpointSlice, NodeView};
 use crate::writes::patch_if_unchanged;
 use serving::ServingDecision;
 
 const WORKERS: usize = 1;
-const LEASE_NAMESPACE: &str = "kube-node-lease";
-/// A node whose Lease was not renewed for this time is considered lost. Kubelets renew it every ten
-/// seconds.
-const NODE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The work queue key of a CertificateSigningRequest.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct CsrKey {
-    name: String,
-    /// Set when the request is queued again, [`NODE_TIMEOUT`] after the first check whether its
-    /// node is alive: the resourceVersion that the node's Lease had at that check.
-    lease_version: Option<String>,
-}
-
-impl CsrKey {
-    fn new(name: &str) -> CsrKey {
-        CsrKey {
-            name: name.to_owned(),
-            lease_version: None,
-        }
-    }
-}
+/// Returns the names and addresses of all members of the store, stopped ones included; `None` while
+/// they are not known.
+pub type FindMasters = Arc<dyn Fn() -> BoxFuture<'static, Option<SubjectAltNames>> + Send + Sync>;
 
 struct CsrApprovingController {
     requests: Informer<CertificateSigningRequest>,
     nodes: Informer<NodeView>,
-    leases: Informer<Lease>,
     slices: Informer<EndpointSlice>,
-    queue: WorkQueue<CsrKey>,
+    find_masters: Option<FindMasters>,
     client: Client,
     recorder: EventRecorder,
     clock: Arc<dyn Clock>,
@@ -68,17 +48,17 @@ struct CsrApprovingController {
 
 /// Starts the controller. `reserved_names` are the names and addresses of the API server; nodes get
 /// no serving certificates for them.
-pub fn start(context: &ControllerContext, reserved_names: SubjectAltNames) {
+pub fn start(
+    context: &ControllerContext,
+    reserved_names: SubjectAltNames,
+    find_masters: Option<FindMasters>,
+) {
     let requests =
         context.informer::<CertificateSigningRequest>(known::certificatesigningrequests());
     let nodes = context.informer::<NodeView>(known::nodes());
-    let selection = Selection {
-        namespace: LEASE_NAMESPACE.into(),
-        ..Selection::default()
-    };
-    let queue: WorkQueue<CsrKey> = WorkQueue::default();
+    let queue: WorkQueue<String> = WorkQueue::default();
     let q = queue.clone();
-    requests.add_event_handler(move |e| q.add(CsrKey::new(&e.object().metadata.name)));
+    requests.add_event_handler(move |e| q.add(e.object().metadata.name.clone()));
     let (q, r) = (queue.clone(), requests.clone());
     // A kubelet requests its serving certificate before it reports the addresses of its node.
     nodes.add_event_handler(move |e| {
@@ -93,16 +73,15 @@ pub fn start(context: &ControllerContext, reserved_names: SubjectAltNames) {
                 c.spec.username == user && c.state() == CsrState::Pending
             };
             for csr in r.list().iter().filter(waiting) {
-                q.add(CsrKey::new(&csr.metadata.name));
+                q.add(csr.metadata.name.clone());
             }
         }
     });
     let controller = CsrApprovingController {
         requests,
         nodes,
-        leases: context.filtered_informer::<Lease>(known::leases(), selection),
         slices: context.informer::<EndpointSlice>(known::endpointslices()),
-        queue: queue.clone(),
+        find_masters,
         client: context.client_with_field_manager("csrapproving"),
         recorder: context.recorder("csrapproving"),
         clock: context.clock.clone(),
@@ -161,39 +140,10 @@ fn sufficient_permissions(
         .collect()
 }
 
-/// The liveness of a node whose certificate another user requests.
-#[derive(Debug, PartialEq, Eq)]
-enum NodeLiveness {
-    /// The node does not exist, is not ready, or has not renewed its Lease.
-    Dead,
-    /// The node is ready. It is alive if the resourceVersion of its Lease differs from this value
-    /// after [`NODE_TIMEOUT`].
-    Unknown(String),
-    /// The node has renewed its Lease.
-    Alive,
-}
-
-fn liveness(
-    node: Option<&NodeView>,
-    lease: Option<&Lease>,
-    earlier_version: Option<&str>,
-) -> NodeLiveness {
-    let is_ready = |n: &&NodeView| n.condition("Ready").is_some_and(|c| c.status == "True");
-    if node.filter(is_ready).is_none() {
-        return NodeLiveness::Dead;
-    }
-    let current_version = lease.map_or("", |l| l.metadata.resource_version.as_str());
-    match earlier_version {
-        None => NodeLiveness::Unknown(current_version.to_owned()),
-        Some(earlier_version) if earlier_version == current_version => NodeLiveness::Dead,
-        Some(_) => NodeLiveness::Alive,
-    }
-}
-
 impl CsrApprovingController {
     async fn approve_client_certificate(
         &self,
-        key: &CsrKey,
+        masters: &SubjectAltNames,
         csr: &CertificateSigningRequest,
         request: &Pkcs10Request,
         permissions: &[ApprovalPermission],
@@ -203,38 +153,15 @@ impl CsrApprovingController {
                 continue;
             }
             let name = node_name(&request.common_name);
-            if *permission == ApprovalPermission::NodeClient
-                && csr.spec.username != request.common_name
-            {
-                let (node, lease) = (
-                    self.nodes.get("", name),
-                    self.leases.get(LEASE_NAMESPACE, name),
+            let is_taken =
+                self.nodes.get("", name).is_some() || masters.dns_names.iter().any(|n| n == name);
+            if is_taken && csr.spec.username != request.common_name {
+                let why = format!(
+                    "node {name} already exists: choose another --node-name. If this machine replaces it, an administrator runs `kubectl delete node {name}` first"
                 );
-                match liveness(
-                    node.as_deref(),
-                    lease.as_deref(),
-                    key.lease_version.as_deref(),
-                ) {
-                    NodeLiveness::Dead => {}
-                    NodeLiveness::Unknown(lease) => {
-                        let name = key.name.clone();
-                        let lease = Some(lease);
-                        self.queue.add_after(
-                            CsrKey {
-                                name,
-                                lease_version: lease,
-                            },
-                            NODE_TIMEOUT,
-                        );
-                        return Ok(Action::AwaitChange);
-                    }
-                    NodeLiveness::Alive => {
-                        let why = format!(
-                            "node {name} already exists and is running: choose another --node-name, or stop that node first"
-                        );
-                        return self.write_condition(csr, "Denied", "NodeLives", &why).await;
-                    }
-                }
+                return self
+                    .write_condition(csr, "Denied", "NodeExists", &why)
+                    .await;
             }
             return self
                 .write_condition(csr, "Approved", "AutoApproved", permission.message())
@@ -245,10 +172,17 @@ impl CsrApprovingController {
 
     async fn approve_serving_certificate(
         &self,
+        mut reserved: SubjectAltNames,
         csr: &CertificateSigningRequest,
         request: &Pkcs10Request,
     ) -> Result<Action, CallError> {
         let name = node_name(&request.common_name);
+        reserved
+            .dns_names
+            .extend_from_slice(&self.reserved_names.dns_names);
+        reserved
+            .addresses
+            .extend_from_slice(&self.reserved_names.addresses);
         let masters = self.slices.get("default", "kubernetes");
         let decision = serving::decide(
             csr,
@@ -256,7 +190,7 @@ impl CsrApprovingController {
             self.nodes.get("", name).as_deref(),
             &self.nodes.list(),
             masters.as_deref(),
-            &self.reserved_names,
+            &reserved,
         );
         match decision {
             ServingDecision::Approve => {
@@ -323,30 +257,39 @@ impl CsrApprovingController {
 }
 
 #[async_trait]
-impl Reconciler<CsrKey> for CsrApprovingController {
+impl Reconciler<String> for CsrApprovingController {
     fn name(&self) -> &'static str {
         "csrapproving"
     }
 
-    async fn reconcile(&self, key: &CsrKey) -> Result<Action, CallError> {
+    async fn reconcile(&self, key: &String) -> Result<Action, CallError> {
         tokio::join!(
             self.requests.wait_for_sync(),
             self.nodes.wait_for_sync(),
-            self.leases.wait_for_sync(),
             self.slices.wait_for_sync()
         );
-        let csr = self.requests.get("", &key.name);
+        let csr = self.requests.get("", key);
         let Some(csr) = csr.filter(|c| c.state() == CsrState::Pending) else {
             return Ok(Action::AwaitChange);
         };
         let Some(request) = csr.parse_request() else {
             return Ok(Action::AwaitChange);
         };
+        let masters = match &self.find_masters {
+            Some(find) => find().await,
+            None => Some(SubjectAltNames::default()),
+        };
+        let masters = masters.ok_or_else(|| CallError::Unavailable {
+            reason: "the masters are not known".into(),
+            maybe_executed: false,
+        })?;
         if Signer::from_name(&csr.spec.signer_name) == Some(Signer::KubeletServing) {
-            return self.approve_serving_certificate(&csr, &request).await;
+            return self
+                .approve_serving_certificate(masters, &csr, &request)
+                .await;
         }
         let permissions = sufficient_permissions(&csr, &request);
-        self.approve_client_certificate(key, &csr, &request, &permissions)
+        self.approve_client_certificate(&masters, &csr, &request, &permissions)
             .await
     }
 }
@@ -402,35 +345,6 @@ mod tests {
         assert_eq!(
             permissions_for_request(signer, "system:node:n1", "system:nodes"),
             []
-        );
-    }
-
-    #[test]
-    fn a_node_is_alive_while_it_renews_its_lease() {
-        let node = |ready: &str| -> NodeView {
-            let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
-            serde_json::from_value(json!({"metadata": {"name": "n1"}, "status": status}))
-                .expect("a node")
-        };
-        let lease = |revision: &str| -> Lease {
-            let metadata = json!({"name": "n1", "resourceVersion": revision});
-            serde_json::from_value(json!({"metadata": metadata})).expect("a lease")
-        };
-        let (ready, unknown) = (node("True"), node("Unknown"));
-        assert_eq!(liveness(None, None, None), NodeLiveness::Dead);
-        assert_eq!(
-            liveness(Some(&unknown), Some(&lease("1")), None),
-            NodeLiveness::Dead
-        );
-        let first_check = liveness(Some(&ready), Some(&lease("1")), None);
-        assert_eq!(first_check, NodeLiveness::Unknown("1".into()));
-        assert_eq!(
-            liveness(Some(&ready), Some(&lease("1")), Some("1")),
-            NodeLiveness::Dead
-        );
-        assert_eq!(
-            liveness(Some(&ready), Some(&lease("2")), Some("1")),
-            NodeLiveness::Alive
         );
     }
 }

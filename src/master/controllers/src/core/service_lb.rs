@@ -12,6 +12,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use ipnet::IpNet;
 use kontiki_api::catalogue::known;
+use kontiki_api::reserved_ports::{self, GATEWAY_PORTS_ANNOTATION};
 use kontiki_api::well_known::{ANNOUNCED_BY_ANNOTATION, EXCLUDE_FROM_LOAD_BALANCERS};
 use kontiki_base::{DualStack, IpFamily};
 use kontiki_reconcile::{
@@ -70,7 +71,7 @@ pub fn start(context: &ControllerContext, config: LoadBalancerConfig) {
     let (q, s) = (queue.clone(), services.clone());
     nodes.add_event_handler(move |e| {
         if let InformerEvent::Updated { old, new } = e
-            && ingress_node(old) == ingress_node(new)
+            && (ingress_node(old), gateway_ports(old)) == (ingress_node(new), gateway_ports(new))
         {
             return;
         }
@@ -114,6 +115,13 @@ fn enqueue_all(queue: &WorkQueue<ControllerKey>, services: &Informer<Service>) {
     {
         queue.add(key_of(&service.metadata));
     }
+}
+
+fn gateway_ports(node: &NodeView) -> BTreeSet<u16> {
+    let ports = node.metadata.annotations.get(GATEWAY_PORTS_ANNOTATION);
+    ports
+        .map(|text| reserved_ports::parse(text))
+        .unwrap_or_default()
 }
 
 /// Returns the node with its external (or else internal) address in each family, if it can accept
@@ -162,6 +170,7 @@ impl Reconciler<ControllerKey> for ServiceLbController {
                 nodes: nodes.iter().filter_map(|n| ingress_node(n)).collect(),
                 pool: self.config.pool,
                 host_ports: self.config.host_ports.clone(),
+                gateway_ports: nodes.iter().flat_map(|n| gateway_ports(n)).collect(),
             };
             plan::plan(&service, &self.nodes_with_endpoints(key), &cluster)
         } else if service.spec.kind == "LoadBalancer" {

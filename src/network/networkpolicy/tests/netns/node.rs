@@ -91,7 +91,7 @@ impl TestNode {
     pub(crate) fn put_pod(&self, i: usize, ips: &[IpAddr]) {
         let ips: Vec<Value> = ips.iter().map(|ip| json!({"ip": ip.to_string()})).collect();
         self.api.put(
-            known::pods(),
+            known::podaddresses(),
             json!({"metadata": {"name": PODS[i], "namespace": "ns", "labels": {"app": PODS[i]}, "uid": PODS[i]},
                 "spec": {"nodeName": "n1", "containers": [{"ports": [{"name": "web", "containerPort": 8080}]}]},
                 "status": {"phase": "Running", "podIPs": ips}}),

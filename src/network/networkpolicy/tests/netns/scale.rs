@@ -38,7 +38,7 @@ fn changes_are_fast_and_disturb_no_connection() {
             100 + i % 150
         );
         test_node.api.put(
-            known::pods(),
+            known::podaddresses(),
             json!({"metadata": {"name": name, "namespace": "ns", "labels": {"app": name, "group": (i % 10).to_string()}},
                 "spec": {"nodeName": node}, "status": {"podIPs": [{"ip": ip}]}}),
         );

@@ -14,6 +14,7 @@ use kontiki_auth::authorizer::Attributes;
 use kontiki_auth::authorizer::node::{NODE_LEASE_NAMESPACE, NODE_USER_PREFIX, node_identity};
 use kontiki_registry::read_certificate_request;
 
+pub(in crate::admission) mod addresses;
 mod labels;
 
 pub(in crate::admission) struct NodeRestriction;

@@ -246,7 +246,7 @@ fn list_of(
     now: Timestamp,
 ) -> Value {
     match accepted.transform {
-        Transform::None => json!({
+        Transform::None | Transform::PodAddresses => json!({
             "kind": format!("{}List", kind_of(resource)), "apiVersion": api_version(), "metadata": {}, "items": objects,
         }),
         Transform::Table => {

@@ -57,6 +57,8 @@ pub(crate) struct CacheEvent {
     as_deleted: OnceLock<(Bytes, Bytes)>,
     /// `frame` as protobuf, encoded on first use.
     as_protobuf: OnceLock<Bytes>,
+    /// `frame` in the form of the resource `podaddresses`, encoded on first use.
+    as_pod_addresses: OnceLock<Bytes>,
 }
 
 impl CacheEvent {
@@ -88,6 +90,7 @@ impl CacheEvent {
             as_added: OnceLock::new(),
             as_deleted: OnceLock::new(),
             as_protobuf: OnceLock::new(),
+            as_pod_addresses: OnceLock::new(),
         })
     }
 
@@ -105,6 +108,7 @@ impl CacheEvent {
             as_added: OnceLock::new(),
             as_deleted,
             as_protobuf: OnceLock::new(),
+            as_pod_addresses: OnceLock::new(),
         }
     }
 
@@ -230,9 +234,23 @@ impl WatcherEvent {
     /// The event as protobuf. Watchers that get a change with the same type share the result of one
     /// call of `encode`.
     pub(crate) fn shared_protobuf_frame(&self, encode: impl FnOnce() -> Bytes) -> Bytes {
+        self.shared_frame(|e| &e.as_protobuf, encode)
+    }
+
+    /// As [`Self::shared_protobuf_frame`], for the resource `podaddresses`, which every node
+    /// watches.
+    pub(crate) fn shared_pod_addresses_frame(&self, encode: impl FnOnce() -> Bytes) -> Bytes {
+        self.shared_frame(|e| &e.as_pod_addresses, encode)
+    }
+
+    fn shared_frame(
+        &self,
+        slot: fn(&CacheEvent) -> &OnceLock<Bytes>,
+        encode: impl FnOnce() -> Bytes,
+    ) -> Bytes {
         match &self.source {
             DeliverySource::Change(e) if e.kind == self.event_type => {
-                e.as_protobuf.get_or_init(encode).clone()
+                slot(e).get_or_init(encode).clone()
             }
             DeliverySource::Change(_)
             | DeliverySource::InitialState(_)

@@ -6,9 +6,9 @@
 
 use std::sync::Arc;
 
-use kontiki_pki::MACHINE_API_DNS_NAME;
 use kontiki_pki::ca::SubjectAltNames;
 use kontiki_pki::csr::Pkcs10Request;
+use kontiki_pki::{MACHINE_API_DNS_NAME, MASTER_API_DNS_NAME};
 
 use crate::certificates::signers::{NODES_GROUP, Signer};
 use crate::views::{CertificateSigningRequest, EndpointSlice, NodeView};
@@ -53,7 +53,11 @@ pub fn decide(
         .iter()
         .filter(|n| *n != MACHINE_API_DNS_NAME);
     for name in dns_names {
-        if name != node_name || is_service_dns_name(name) || reserved.dns_names.contains(name) {
+        if name != node_name
+            || name == MASTER_API_DNS_NAME
+            || is_service_dns_name(name)
+            || reserved.dns_names.contains(name)
+        {
             return ServingDecision::LeavePending(format!(
                 "the name {name} does not belong exclusively to node {node_name}"
             ));
@@ -158,6 +162,16 @@ mod tests {
     fn the_address_of_an_api_server_is_not_approved_in_its_ipv4_mapped_form() {
         let mapped = ["::ffff:192.0.2.1"];
         let decision = decision_for("n1", &[], &mapped, &[node("n1", &mapped)]);
+        assert!(
+            matches!(decision, ServingDecision::LeavePending(_)),
+            "{decision:?}"
+        );
+    }
+
+    #[test]
+    fn a_node_that_is_named_like_the_masters_does_not_get_their_name() {
+        let name = MASTER_API_DNS_NAME;
+        let decision = decision_for(name, &[name], &[], &[node(name, &["10.0.0.1"])]);
         assert!(
             matches!(decision, ServingDecision::LeavePending(_)),
             "{decision:?}"

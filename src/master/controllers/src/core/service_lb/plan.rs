@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use kontiki_api::ObjectMeta;
+use kontiki_api::reserved_ports::{self, GRANTED_PORTS_ANNOTATION};
 use kontiki_api::well_known::{ANNOUNCED_BY_ANNOTATION, LOAD_BALANCER_CLASS};
 use kontiki_base::{DualStack, HasIpFamily, ip};
 
-use super::service::Service;
+use super::service::{Service, ServicePort};
 
 /// A node that can accept external traffic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +34,8 @@ pub struct LoadBalancerCluster {
     pub pool: Option<DualStack<IpNet>>,
     /// TCP ports that processes of the nodes listen on.
     pub host_ports: Vec<u16>,
+    /// The ports that the gateways of the nodes serve.
+    pub gateway_ports: BTreeSet<u16>,
 }
 
 /// The addresses of a Service.
@@ -103,6 +106,41 @@ fn other_services<'a>(
     })
 }
 
+/// Why the Service cannot have one of its ports on the addresses of the nodes.
+fn reserved_port(service: &Service, cluster: &LoadBalancerCluster) -> Option<String> {
+    let metadata = &service.metadata;
+    let granted = metadata.annotations.get(GRANTED_PORTS_ANNOTATION);
+    let granted = granted
+        .map(|text| reserved_ports::parse(text))
+        .unwrap_or_default();
+    let mut missing = BTreeSet::new();
+    for (protocol, port) in service
+        .spec
+        .ports
+        .iter()
+        .map(ServicePort::protocol_and_number)
+    {
+        let is_host_port = protocol == "TCP" && cluster.host_ports.contains(&port);
+        if let Some(owner) = reserved_ports::component(protocol, port)
+            .or(is_host_port.then_some("the nodes themselves"))
+        {
+            return Some(format!("port {port}/{protocol} is reserved for {owner}"));
+        }
+        if reserved_ports::needs_grant(protocol, port, &cluster.gateway_ports)
+            && !granted.contains(&port)
+        {
+            missing.insert(port);
+        }
+    }
+    let first = missing.first()?;
+    Some(format!(
+        "port {first} of the nodes is reserved for Ingresses, Gateways or SSH. An administrator hands it over with `kubectl annotate --overwrite -n {} service {} {GRANTED_PORTS_ANNOTATION}={}`",
+        metadata.namespace,
+        metadata.name,
+        reserved_ports::format(missing.union(&granted).copied())
+    ))
+}
+
 /// Assigns the addresses of the nodes to a Service. Each port of these addresses belongs to at most
 /// one Service or host process.
 fn assign_node_addresses(
@@ -110,27 +148,32 @@ fn assign_node_addresses(
     nodes: &[&IngressNode],
     cluster: &LoadBalancerCluster,
 ) -> LoadBalancerPlan {
-    for port in &service.spec.ports {
-        let protocol = if port.protocol.is_empty() {
-            "TCP"
-        } else {
-            &port.protocol
-        };
-        if protocol == "TCP" && cluster.host_ports.contains(&port.port) {
-            return LoadBalancerPlan::error(format!(
-                "port {}/TCP is reserved for the nodes themselves; use another port, or configure an address pool (--load-balancer-pool)",
-                port.port
-            ));
-        }
-        let uses_port = |s: &&Service| s.spec.ports.iter().any(|p| p == port);
-        let mut conflicting = other_services(service, cluster).filter(uses_port);
-        if let Some(owner) =
-            conflicting.find(|s| age_order(&s.metadata) < age_order(&service.metadata))
+    if let Some(reason) = reserved_port(service, cluster) {
+        return LoadBalancerPlan::error(format!(
+            "{reason}; use another port, or configure an address pool (--load-balancer-pool)"
+        ));
+    }
+    let ports: BTreeSet<_> = service
+        .spec
+        .ports
+        .iter()
+        .map(ServicePort::protocol_and_number)
+        .collect();
+    let older = other_services(service, cluster)
+        .filter(|s| age_order(&s.metadata) < age_order(&service.metadata));
+    for other in older {
+        let mut of_other = other
+            .spec
+            .ports
+            .iter()
+            .map(ServicePort::protocol_and_number);
+        // A Service that is refused keeps no port from others.
+        if let Some((protocol, port)) = of_other.find(|port| ports.contains(port))
+            && reserved_port(other, cluster).is_none()
         {
             return LoadBalancerPlan::error(format!(
-                "port {}/{protocol} on the nodes is already used by the Service {}; use another port, or configure an address pool (--load-balancer-pool)",
-                port.port,
-                owner.metadata.key()
+                "port {port}/{protocol} on the nodes is already used by the Service {}; use another port, or configure an address pool (--load-balancer-pool)",
+                other.metadata.key()
             ));
         }
     }
@@ -238,10 +281,11 @@ mod tests {
 
     fn service(name: &str, created: u32, overrides: &Value) -> Arc<Service> {
         let mut s = json!({"metadata": {"name": name, "namespace": "default", "creationTimestamp": format!("2026-01-01T00:00:{created:02}Z")},
-            "spec": {"type": "LoadBalancer", "ports": [{"protocol": "TCP", "port": 80}]}});
+            "spec": {"type": "LoadBalancer", "ports": [{"protocol": "TCP", "port": 8080}]}});
         for (k, v) in overrides.as_object().expect("fields") {
             match k.as_str() {
                 "ip" => s["status"] = json!({"loadBalancer": {"ingress": [{"ip": v}]}}),
+                "granted" => s["metadata"]["annotations"] = json!({GRANTED_PORTS_ANNOTATION: v}),
                 "by" => s["metadata"]["annotations"] = json!({ANNOUNCED_BY_ANNOTATION: v}),
                 _ => s["spec"][k] = v.clone(),
             }
@@ -259,6 +303,7 @@ mod tests {
             nodes: vec![node(2), node(1)],
             pool: pool.map(|p| p.parse().expect("valid")),
             host_ports: vec![6443],
+            gateway_ports: [5432].into(),
         }
     }
 
@@ -303,6 +348,28 @@ mod tests {
         let api = json!({"ports": [{"protocol": "TCP", "port": 6443}]});
         let api = service("c", 3, &api);
         assert!(plan(&api, &node_set(&[]), &c).error.is_some());
+    }
+
+    #[test]
+    fn reserved_ports_of_the_nodes_need_a_grant_or_cannot_be_had() {
+        for (port, is_grantable) in [(22, true), (80, true), (5432, true), (10240, false)] {
+            let tenant = service("a", 1, &json!({"ports": [{"port": port}]}));
+            let granted = service(
+                "b",
+                2,
+                &json!({"ports": [{"port": port}], "granted": port.to_string()}),
+            );
+            let c = cluster(&[&tenant, &granted], None);
+            assert!(
+                plan(&tenant, &node_set(&[]), &c).ingress.is_empty(),
+                "{port}"
+            );
+            assert_eq!(
+                plan(&granted, &node_set(&[]), &c).error.is_none(),
+                is_grantable,
+                "{port}"
+            );
+        }
     }
 
     #[test]

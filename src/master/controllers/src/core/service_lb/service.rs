@@ -63,6 +63,20 @@ pub struct LoadBalancerIngress {
     pub ip: String,
 }
 
+impl ServicePort {
+    /// The protocol, which defaults to TCP, and the port.
+    pub fn protocol_and_number(&self) -> (&str, u16) {
+        (
+            if self.protocol.is_empty() {
+                "TCP"
+            } else {
+                &self.protocol
+            },
+            self.port,
+        )
+    }
+}
+
 impl Service {
     /// The IP families of the Service.
     pub fn families(&self) -> DualStack<IpFamily> {

@@ -1,0 +1,105 @@
+//! The `NodeAddressRestriction` admission plugin: keeps a node from claiming pod ranges, and the
+//! addresses of other nodes' pods. Routes, Services and NetworkPolicies follow these fields.
+//! Upstream's `NodeRestriction` does not check them.
+
+use std::net::IpAddr;
+
+use async_trait::async_trait;
+use ipnet::IpNet;
+use kontiki_api::ApiError;
+use kontiki_api::object::{self, list, text};
+use kontiki_auth::authorizer::node::node_identity;
+use serde_json::Value;
+
+use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
+
+pub(in crate::admission) struct NodeAddressRestriction {
+    pub(in crate::admission) are_pod_ranges_binding: bool,
+}
+
+fn ranges(object: &Value, field: &str) -> Vec<IpNet> {
+    let all = list(object, &["spec", field]).iter();
+    all.filter_map(|range| range.as_str()?.parse().ok())
+        .collect()
+}
+
+/// The addresses in the status of a pod or a Node.
+fn addresses(object: &Value) -> Vec<IpAddr> {
+    let of_pod = list(object, &["status", "podIPs"])
+        .iter()
+        .map(|a| text(a, &["ip"]));
+    let of_node = list(object, &["status", "addresses"])
+        .iter()
+        .map(|a| text(a, &["address"]));
+    let all = of_pod
+        .chain(of_node)
+        .chain([text(object, &["status", "podIP"])]);
+    all.filter_map(|text| Some(text.parse::<IpAddr>().ok()?.to_canonical()))
+        .collect()
+}
+
+#[async_trait]
+impl AdmissionPlugin for NodeAddressRestriction {
+    fn name(&self) -> &'static str {
+        "NodeAddressRestriction"
+    }
+
+    fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
+        (request.is_for("", "nodes") || request.is_for("", "pods"))
+            && node_identity(request.user).is_some()
+    }
+
+    async fn validate(
+        &self,
+        request: &AdmissionRequest<'_>,
+        cx: &mut AdmissionContext<'_>,
+    ) -> Result<(), ApiError> {
+        let (Some(node), Some(new)) = (node_identity(request.user), &request.object) else {
+            return Ok(());
+        };
+        let old = request.old_object.unwrap_or(&Value::Null);
+        let pod_ranges = |node: &'_ Value| {
+            (
+                text(node, &["spec", "podCIDR"]).to_owned(),
+                ranges(node, "podCIDRs"),
+            )
+        };
+        if pod_ranges(new) != pod_ranges(old) {
+            return Err(request.forbidden(format!(
+                "node {node:?} is not allowed to choose its pod ranges"
+            )));
+        }
+        let (mut added, known) = (addresses(new), addresses(old));
+        added.retain(|ip| !known.contains(ip));
+        if !added.is_empty() && request.is_for("", "pods") {
+            let own = cx.objects.get("", "nodes", "", node).unwrap_or_default();
+            let (own_ranges, own_addresses) = (ranges(&own, "podCIDRs"), addresses(&own));
+            added.retain(|ip| {
+                !own_ranges.iter().any(|r| r.contains(ip)) && !own_addresses.contains(ip)
+            });
+        }
+        if added.is_empty() {
+            return Ok(());
+        }
+        let mut refusal = None;
+        let mut check = |group, plural, field| {
+            cx.objects.for_each(group, plural, &mut |other| {
+                let ranges = ranges(other, field);
+                let taken = added
+                    .iter()
+                    .find(|ip| ranges.iter().any(|r| r.contains(*ip)));
+                if let Some(ip) = taken {
+                    refusal = Some(format!(
+                        "node {node:?} cannot claim {ip}, which is in a range of {plural}/{}",
+                        object::name(other)
+                    ));
+                }
+            });
+        };
+        check("networking.k8s.io", "servicecidrs", "cidrs");
+        if self.are_pod_ranges_binding {
+            check("", "nodes", "podCIDRs");
+        }
+        refusal.map_or(Ok(()), |reason| Err(request.forbidden(reason)))
+    }
+}

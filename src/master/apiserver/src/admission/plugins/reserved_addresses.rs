@@ -1,0 +1,181 @@
+//! The `ReservedAddresses` admission plugin: keeps Services off the addresses and ports that are
+//! not theirs.
+//!
+//! `externalIPs` divert the traffic of all nodes for any address (CVE-2020-8554), so they need the
+//! verb `use` on `services/externalips`. The ports of [`reserved_ports`] need `use` on
+//! `services/grantedports`, or cannot be had at all.
+
+use std::collections::BTreeSet;
+
+use async_trait::async_trait;
+use kontiki_api::ApiError;
+use kontiki_api::object::{int, list, map_mut, text};
+use kontiki_api::reserved_ports::{
+    self, GATEWAY_PORTS_ANNOTATION, GRANTED_PORTS_ANNOTATION, INGRESS_PORTS,
+};
+use kontiki_auth::authorizer::Attributes;
+use serde_json::Value;
+
+use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
+
+pub(in crate::admission) struct ReservedAddresses;
+
+/// The protocols and numbers of a Service's ports.
+fn ports(service: &Value) -> BTreeSet<(&str, u16)> {
+    let number = |port| u16::try_from(int(port, &["port"])?).ok();
+    let all = list(service, &["spec", "ports"]).iter();
+    all.filter_map(|port| Some((text(port, &["protocol"]), number(port)?)))
+        .collect()
+}
+
+fn external_ips(service: &Value) -> BTreeSet<&str> {
+    list(service, &["spec", "externalIPs"])
+        .iter()
+        .filter_map(Value::as_str)
+        .collect()
+}
+
+fn granted_ports(service: &Value) -> BTreeSet<u16> {
+    reserved_ports::parse(text(
+        service,
+        &["metadata", "annotations", GRANTED_PORTS_ANNOTATION],
+    ))
+}
+
+fn may_use(subresource: &str, request: &AdmissionRequest<'_>, cx: &AdmissionContext<'_>) -> bool {
+    (cx.is_authorized)(&Attributes {
+        verb: "use",
+        resource: "services",
+        subresource,
+        namespace: request.namespace,
+        name: request.name,
+        ..Attributes::default()
+    })
+}
+
+/// The addresses of all Nodes, and the ports that their gateways serve.
+fn node_addresses_and_gateway_ports(
+    cx: &AdmissionContext<'_>,
+) -> (BTreeSet<String>, BTreeSet<u16>) {
+    let (mut addresses, mut ports) = (BTreeSet::new(), BTreeSet::new());
+    cx.objects.for_each("", "nodes", &mut |node| {
+        let all = list(node, &["status", "addresses"]).iter();
+        addresses.extend(all.map(|address| text(address, &["address"]).to_owned()));
+        ports.extend(reserved_ports::parse(text(
+            node,
+            &["metadata", "annotations", GATEWAY_PORTS_ANNOTATION],
+        )));
+    });
+    (addresses, ports)
+}
+
+#[async_trait]
+impl AdmissionPlugin for ReservedAddresses {
+    fn name(&self) -> &'static str {
+        "ReservedAddresses"
+    }
+
+    fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
+        request.is_for("", "services") && request.written_object().is_some()
+    }
+
+    /// Grants the ports of Ingresses to an administrator's load balancer while no gateway serves
+    /// them, so that the charts of ingress controllers install unchanged.
+    async fn admit(
+        &self,
+        request: &mut AdmissionRequest<'_>,
+        cx: &mut AdmissionContext<'_>,
+    ) -> Result<(), ApiError> {
+        let load_balancer_ports = |service: &Value| -> BTreeSet<u16> {
+            let is_load_balancer = text(service, &["spec", "type"]) == "LoadBalancer";
+            let all = ports(service).into_iter().map(|(_, port)| port);
+            all.filter(|port| is_load_balancer && INGRESS_PORTS.contains(port))
+                .collect()
+        };
+        let service = request.written_object().unwrap_or(&Value::Null);
+        let (wanted, granted) = (load_balancer_ports(service), granted_ports(service));
+        let had = request
+            .old_object
+            .map(load_balancer_ports)
+            .unwrap_or_default();
+        if wanted.is_subset(&granted)
+            || wanted.is_subset(&had)
+            || !may_use("grantedports", request, cx)
+        {
+            return Ok(());
+        }
+        if node_addresses_and_gateway_ports(cx).1.is_disjoint(&wanted) {
+            let value = reserved_ports::format(wanted.union(&granted).copied());
+            map_mut(request.object_mut(), &["metadata", "annotations"])
+                .insert(GRANTED_PORTS_ANNOTATION.into(), value.into());
+        }
+        Ok(())
+    }
+
+    async fn validate(
+        &self,
+        request: &AdmissionRequest<'_>,
+        cx: &mut AdmissionContext<'_>,
+    ) -> Result<(), ApiError> {
+        let new = request.written_object().unwrap_or(&Value::Null);
+        let old = request.old_object.unwrap_or(&Value::Null);
+        let granted = granted_ports(new);
+        let refuse = |field: &str, subresource: &str| {
+            Err(request.forbidden(format!(
+                "{field} can take the traffic of others, and needs the verb \"use\" on the resource \"services/{subresource}\"; ask an administrator"
+            )))
+        };
+        if !granted.is_subset(&granted_ports(old)) && !may_use("grantedports", request, cx) {
+            return refuse(GRANTED_PORTS_ANNOTATION, "grantedports");
+        }
+        let added_ports: Vec<_> = ports(new).difference(&ports(old)).copied().collect();
+        let component = |(protocol, port): (&str, u16)| {
+            let component = reserved_ports::component(protocol, port)?;
+            Some(format!("port {port} is reserved for {component}"))
+        };
+        let ips = external_ips(new);
+        if !ips.is_empty() && (!ips.is_subset(&external_ips(old)) || !added_ports.is_empty()) {
+            if !may_use("externalips", request, cx) {
+                return refuse("spec.externalIPs", "externalips");
+            }
+            if let Some(reason) = ports(new).into_iter().find_map(component) {
+                return Err(request.forbidden(format!(
+                    "{reason}, and cannot be used with spec.externalIPs"
+                )));
+            }
+        }
+        // The nodes serve a new port at the present addresses before a controller sees it.
+        let ingress = list(old, &["status", "loadBalancer", "ingress"]);
+        if added_ports.is_empty()
+            || ingress.is_empty()
+            || text(new, &["spec", "type"]) != "LoadBalancer"
+        {
+            return Ok(());
+        }
+        let (addresses, gateway_ports) = node_addresses_and_gateway_ports(cx);
+        if !ingress
+            .iter()
+            .any(|entry| addresses.contains(text(entry, &["ip"])))
+        {
+            return Ok(());
+        }
+        let missing_grant = |(protocol, port): (&str, u16)| {
+            let is_missing = reserved_ports::needs_grant(protocol, port, &gateway_ports)
+                && !granted.contains(&port);
+            is_missing.then(|| {
+                format!(
+                    "port {port} needs an administrator's annotation {GRANTED_PORTS_ANNOTATION}"
+                )
+            })
+        };
+        match added_ports
+            .into_iter()
+            .find_map(|port| component(port).or_else(|| missing_grant(port)))
+        {
+            Some(reason) => Err(request.forbidden(format!(
+                "the Service has the addresses of nodes, where {reason}"
+            ))),
+            None => Ok(()),
+        }
+    }
+}
