@@ -253,7 +253,15 @@ fn the_cis_profile_restricts_and_logs_and_workers_still_join() -> Result<()> {
     let program = process::kontiki_path()?;
     let mut master = TestMaster::new(&program, 1)?;
     let log = path_string(&master, "audit.log");
-    master.start(&["server", "--profile", "cis", "--audit-log-path", &log])?;
+    master.start(&[
+        "server",
+        "--controllers",
+        "*",
+        "--profile",
+        "cis",
+        "--audit-log-path",
+        &log,
+    ])?;
     let line = master.run_kontiki(&["token", "create", "--print-join-command"])?;
     let line: Vec<&str> = line.split_whitespace().skip(1).collect();
     TestWorker::new(&program, 1)?.start(&line, &master)?;
