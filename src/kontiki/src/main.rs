@@ -29,6 +29,7 @@ use clap::Parser;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    kontiki_host::malloc::limit_retained_memory();
     let args = args::Args::parse();
     if let args::KontikiCommand::Join(args::JoinArgs {
         token: Some(token), ..

@@ -20,6 +20,7 @@ pub mod filesystem;
 pub mod links;
 #[cfg(test)]
 mod loop_disk;
+pub mod malloc;
 pub mod mounts;
 pub mod namespaces;
 pub mod neighbours;
