@@ -1,5 +1,5 @@
 //! Compares the rules of all default roles, and what each built-in identity may do with each
-//! resource, with `rights.txt`. A change of that file is a change of who can do what.
+//! resource, with `rights.txt`. A change of that file is a change of default permissions.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ const VERBS: [&str; 8] = [
 ];
 const IDENTITIES: [(&str, &[&str]); 6] = [
     ("system:anonymous", &["system:unauthenticated"]),
-    ("somebody", &["system:authenticated"]),
+    ("authenticated-user", &["system:authenticated"]),
     (
         "system:serviceaccount:kube-system:default",
         &["system:authenticated", "system:serviceaccounts"],

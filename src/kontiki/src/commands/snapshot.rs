@@ -92,7 +92,7 @@ fn key_file(args: &args::SnapshotReadArgs, config: &KontikiConfig) -> PathBuf {
 fn warn_unless_authenticated(snapshot: &VerifiedSnapshot, location: &str) {
     if snapshot.authenticated_by.is_none() {
         tracing::warn!(
-            "{location} is not encrypted as a whole: whoever could write the file could have changed its objects. Restore it only if you trust the place where it was kept"
+            "{location} is not encrypted as a whole, so changes to its objects cannot be detected. Restore it only if you trust the place where it was kept"
         );
     }
 }

@@ -5,8 +5,8 @@ use anyhow::{Result, bail};
 use kontiki_apiserver::AnonymousAccess;
 use kontiki_machine::Options;
 
-/// Logs who has done what. It leaves out the steady reads and heartbeats of the cluster's own
-/// components, and all bodies, which can hold secrets.
+/// Logs the metadata of requests. It leaves out the steady reads and heartbeats of the cluster's
+/// own components, and all bodies, which can hold secrets.
 pub(super) const CIS_AUDIT_POLICY: &str = r#"
 apiVersion: audit.k8s.io/v1
 kind: Policy

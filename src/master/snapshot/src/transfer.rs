@@ -56,7 +56,7 @@ pub struct VerifiedSnapshot {
     /// The part with the cluster's keys and settings, as [`crate::KeysAndSettingsSection`] decodes
     /// it.
     pub section: Option<Vec<u8>>,
-    /// The key that has authenticated it; `None` if anybody could have changed it.
+    /// The key that has authenticated it; `None` if its content is not authenticated.
     pub authenticated_by: Option<KeyId>,
 }
 

@@ -3,8 +3,8 @@
 //! and addresses are the node's own ([`serving`]). All other requests are left to administrators.
 //!
 //! By upstream's rules, a bootstrap token can also request the certificate of an existing node.
-//! Here, such a request is denied until an administrator deletes the Node: whoever can silence a
-//! node would otherwise get the Secrets of its pods.
+//! Here, such a request is denied until an administrator deletes the Node. Otherwise a token would
+//! give access to the Secrets of the pods of any unreachable node.
 
 pub mod serving;
 
