@@ -38,8 +38,7 @@ use kontiki_snapshot::source::SnapshotSource;
 use kontiki_snapshot::{KeysAndSettingsSection, schedule};
 
 use crate::certificates::{MasterCertificates, apiserver_names};
-use crate::config::profile;
-use crate::config::{AuditOptions, KontikiConfig};
+use crate::config::{AuditOptions, KontikiConfig, profile};
 use crate::version;
 use control_plane::{ControlLoops, ControlPlane};
 

@@ -327,8 +327,8 @@ pub(crate) async fn response_unless_stopped_or_timed_out<T>(
         .flatten()
 }
 
-/// The revision for a read that follows at once. A crash can come in the same instant as the answer:
-/// the process is then gone, and its disk has lost what was not synced.
+/// The revision for a read that follows at once. A crash can come in the same instant as the
+/// answer: the process is then gone, and its disk has lost what was not synced.
 async fn read_index(master: &RunningMaster) -> Option<Revision> {
     let answer = response_unless_stopped_or_timed_out(master, master.store.read_index()).await;
     answer?.ok().filter(|_| !master.stopped.is_cancelled())

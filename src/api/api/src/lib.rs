@@ -18,8 +18,8 @@ pub mod disruption;
 pub mod field;
 pub mod field_selector;
 pub mod go_duration;
-// The names of custom resources as `&'static str`.
 pub mod host_claims;
+// The names of custom resources as `&'static str`.
 pub mod interned;
 pub mod labels;
 pub mod local_volumes;

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use crate::meta::ObjectMeta;
+
 /// The reserved ports that a Service of type LoadBalancer may have on the addresses of nodes, such
 /// as `80,443`. Setting it needs the verb `use` on `services/grantedports`.
 pub const GRANTED_PORTS_ANNOTATION: &str = "kontiki.dev/granted-ports";
@@ -45,6 +47,12 @@ pub fn needs_grant(protocol: &str, port: u16, gateway_ports: &BTreeSet<u16>) -> 
 pub fn parse(annotation: &str) -> BTreeSet<u16> {
     let items = annotation.split(',');
     items.filter_map(|port| port.trim().parse().ok()).collect()
+}
+
+/// The ports in an object's `annotation`, which is one of this module's; empty if it is not set.
+pub fn in_annotation(metadata: &ObjectMeta, annotation: &str) -> BTreeSet<u16> {
+    let value = metadata.annotations.get(annotation);
+    value.map(|value| parse(value)).unwrap_or_default()
 }
 
 /// The value of one of this module's annotations.

@@ -52,7 +52,7 @@ impl Budget {
 pub struct NamespaceBudgets<K> {
     budget: Budget,
     namespaces: BTreeMap<String, NamespaceUsage<K>>,
-    /// The namespaces with changes that [`NamespaceBudgets::settle`] has not seen.
+    /// The namespaces with changes that [`NamespaceBudgets::allocate`] has not seen.
     changed: BTreeSet<String>,
 }
 
@@ -96,7 +96,7 @@ impl<K: Ord + Clone> NamespaceBudgets<K> {
 
     /// Decides which objects fit after the calls of [`NamespaceBudgets::set`]. Returns those that
     /// have gained or lost their room in a namespace; they have to be planned again.
-    pub fn settle(&mut self) -> Vec<K> {
+    pub fn allocate(&mut self) -> Vec<K> {
         let mut affected = Vec::new();
         for namespace in std::mem::take(&mut self.changed) {
             let Some(usage) = self.namespaces.get_mut(&namespace) else {
@@ -112,19 +112,20 @@ impl<K: Ord + Clone> NamespaceBudgets<K> {
         affected
     }
 
-    /// Whether an object may be planned, as of the last [`NamespaceBudgets::settle`].
+    /// Whether an object may be planned, as of the last [`NamespaceBudgets::allocate`].
+    /// `current_size` is that of the state to be planned, which can be newer than the recorded one.
     ///
     /// # Errors
     /// The object is too large, or its namespace has no room for it.
-    pub fn check(&self, namespace: &str, key: &K) -> Result<(), OverBudget> {
-        let Some(usage) = self.namespaces.get(namespace) else {
-            return Ok(());
-        };
-        if usage.excluded.contains(key) {
-            return Err(OverBudget::Namespace(self.budget));
+    pub fn check(&self, namespace: &str, key: &K, current_size: u64) -> Result<(), OverBudget> {
+        if let Some(usage) = self.namespaces.get(namespace) {
+            if usage.excluded.contains(key) {
+                return Err(OverBudget::Namespace(self.budget));
+            }
+            let recorded_size = usage.objects.get(key).map_or(0, |(_, size)| *size);
+            self.budget.check_object(recorded_size)?;
         }
-        let size = usage.objects.get(key).map_or(0, |(_, size)| *size);
-        self.budget.check_object(size)
+        self.budget.check_object(current_size)
     }
 }
 
@@ -171,14 +172,15 @@ mod tests {
             budgets.set("other", &"c", Some(("9", 6)));
             for (key, created, size) in objects.iter().cycle().skip(rotation).take(4) {
                 budgets.set("shop", key, Some((created, *size)));
-                budgets.settle();
+                budgets.allocate();
             }
-            let fits = ["z", "a", "huge", "b"].map(|key| budgets.check("shop", &key).is_ok());
+            let fits = ["z", "a", "huge", "b"].map(|key| budgets.check("shop", &key, 0).is_ok());
             assert_eq!(fits, [true, false, false, true]);
-            assert_eq!(budgets.check("other", &"c"), Ok(()));
+            assert_eq!(budgets.check("other", &"c", 0), Ok(()));
             budgets.set("shop", &"z", None);
-            assert_eq!(budgets.settle(), ["a"]);
-            assert_eq!(budgets.check("shop", &"a"), Ok(()));
+            assert_eq!(budgets.allocate(), ["a"]);
+            assert_eq!(budgets.check("shop", &"a", 0), Ok(()));
+            assert!(budgets.check("shop", &"a", 7).is_err(), "it has grown");
         }
     }
 }

@@ -10,8 +10,8 @@
 pub mod backoff;
 pub mod budget;
 pub mod clock;
-// Runs CPU-heavy work without stalling the other tasks of the async runtime.
 pub mod connections;
+// Runs CPU-heavy work without stalling the other tasks of the async runtime.
 mod cpu_bound;
 pub mod error_chain;
 pub mod files;

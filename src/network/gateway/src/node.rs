@@ -95,11 +95,8 @@ impl NodeView {
             .metadata
             .labels
             .contains_key(EXCLUDE_FROM_LOAD_BALANCERS);
-        let ports = self.metadata.annotations.get(GATEWAY_PORTS_ANNOTATION);
-        let ports: Vec<u16> = ports
-            .into_iter()
-            .flat_map(|list| reserved_ports::parse(list))
-            .collect();
+        let ports = reserved_ports::in_annotation(&self.metadata, GATEWAY_PORTS_ANNOTATION);
+        let ports = Vec::from_iter(ports);
         if !is_ready || is_excluded || self.metadata.is_deleting() || ports.is_empty() {
             return Vec::new();
         }

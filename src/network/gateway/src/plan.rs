@@ -211,7 +211,7 @@ impl GatewayPlan {
             let charged = ingress.as_ref().map(|i| (created_at(&i.metadata), size(i)));
             self.ingress_budgets.set(&name.namespace, name, charged);
         }
-        ingresses.extend(self.ingress_budgets.settle());
+        ingresses.extend(self.ingress_budgets.allocate());
         for name in ingresses {
             self.set_ingress(&name, objects, now, &mut hosts);
         }
@@ -337,13 +337,12 @@ impl GatewayPlan {
             });
             self.route_budgets.set(&id.1.namespace, id, charged);
         }
-        affected_routes.extend(self.route_budgets.settle());
+        affected_routes.extend(self.route_budgets.allocate());
         for id in affected_routes {
             let state = &self.gateway_api_state;
             let new = objects.route(id.0, &id.1).map(|route| {
-                let fits = self.route_budgets.check(&id.1.namespace, &id);
-                let fits =
-                    fits.and_then(|()| BUDGET.check_object(size(id.0, &route, state).unwrap_or(0)));
+                let size = size(id.0, &route, state).unwrap_or(0);
+                let fits = self.route_budgets.check(&id.1.namespace, &id, size);
                 routes::attach(
                     id.0,
                     &route,
@@ -396,8 +395,8 @@ impl GatewayPlan {
                 .clone()
         };
         let new = ingress.map(|ingress| {
-            let fits = self.ingress_budgets.check(&name.namespace, name);
-            match fits.and_then(|()| BUDGET.check_object(budget::ingress_size(&ingress, &secret))) {
+            let size = budget::ingress_size(&ingress, &secret);
+            match self.ingress_budgets.check(&name.namespace, name, size) {
                 Ok(()) => ingress::translate(&ingress, &secret, now),
                 Err(reason) => IngressPlan::skipped(&ingress, &secret, reason.into()),
             }

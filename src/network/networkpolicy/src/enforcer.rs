@@ -239,11 +239,11 @@ impl Enforcement<'_> {
             });
             self.budgets.set(&name.namespace, name, charged);
         }
-        names.extend(self.budgets.settle());
+        names.extend(self.budgets.allocate());
         for name in &names {
             let policy = policies.get(&name.namespace, &name.name).map(|policy| {
-                let fits = self.budgets.check(&name.namespace, name);
-                let Err(reason) = fits.and_then(|()| size::BUDGET.check_object(size::size(&policy.spec))) else {
+                let size = size::size(&policy.spec);
+                let Err(reason) = self.budgets.check(&name.namespace, name, size) else {
                     return policy;
                 };
                 let message = format!("it isolates its pods, but allows nothing: {reason}. Use fewer rules, peers and ports");

@@ -206,13 +206,12 @@ impl Proxier {
             });
             self.budgets.set(&name.namespace, name, charged);
         }
-        all.extend(self.budgets.settle().iter().map(read));
+        all.extend(self.budgets.allocate().iter().map(read));
         for (name, entry) in &mut all {
             let Some((service, sized)) = entry else {
                 continue;
             };
-            let fits = self.budgets.check(&name.namespace, name);
-            if let Err(reason) = fits.and_then(|()| plan::BUDGET.check_object(sized.size)) {
+            if let Err(reason) = self.budgets.check(&name.namespace, name, sized.size) {
                 self.record_warning(
                     service,
                     "TooLarge",

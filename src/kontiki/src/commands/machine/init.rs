@@ -135,7 +135,7 @@ impl Secrets {
             "ca_certificate": self.ca.cert_pem(),
             "ca_pin": self.ca.public_key_pin()?,
             "master_api_certificate": self.master_api_identity.cert_pem,
-        "master_api_key": self.master_api_identity.key_pem,
+            "master_api_key": self.master_api_identity.key_pem,
             "master_token": self.master_token.text(),
             "worker_token": self.worker_token.text(),
         }}))

@@ -187,8 +187,8 @@ async fn run_on(
             let machine_config = std::fs::read_to_string(&a.filename)
                 .with_context(|| format!("cannot read {}", a.filename.display()))?;
             // A config that cannot be read may be a master's as well.
-            if !kontiki_machine::parse(&machine_config).is_ok_and(|config| !config.role.is_master())
-            {
+            let parsed = kontiki_machine::parse(&machine_config).ok();
+            if parsed.is_none_or(|config| config.role.is_master()) {
                 machine = MachineClient::connect_to_master(node, ca_pem, identity).await?;
             }
             write!(

@@ -118,10 +118,7 @@ fn enqueue_all(queue: &WorkQueue<ControllerKey>, services: &Informer<Service>) {
 }
 
 fn gateway_ports(node: &NodeView) -> BTreeSet<u16> {
-    let ports = node.metadata.annotations.get(GATEWAY_PORTS_ANNOTATION);
-    ports
-        .map(|text| reserved_ports::parse(text))
-        .unwrap_or_default()
+    reserved_ports::in_annotation(&node.metadata, GATEWAY_PORTS_ANNOTATION)
 }
 
 /// Returns the node with its external (or else internal) address in each family, if it can accept

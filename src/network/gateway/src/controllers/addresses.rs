@@ -35,10 +35,7 @@ impl View for LoadBalancerView {
 impl LoadBalancerView {
     /// The addresses and granted ports whose packets the service proxy gives to this Service.
     fn granted(&self) -> BTreeSet<(IpAddr, u16)> {
-        let granted = self.metadata.annotations.get(GRANTED_PORTS_ANNOTATION);
-        let mut ports = granted
-            .map(|text| reserved_ports::parse(text))
-            .unwrap_or_default();
+        let mut ports = reserved_ports::in_annotation(&self.metadata, GRANTED_PORTS_ANNOTATION);
         ports.retain(|port| {
             list(&self.spec, &["ports"])
                 .iter()

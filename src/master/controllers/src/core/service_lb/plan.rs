@@ -109,10 +109,7 @@ fn other_services<'a>(
 /// Why the Service cannot have one of its ports on the addresses of the nodes.
 fn reserved_port(service: &Service, cluster: &LoadBalancerCluster) -> Option<String> {
     let metadata = &service.metadata;
-    let granted = metadata.annotations.get(GRANTED_PORTS_ANNOTATION);
-    let granted = granted
-        .map(|text| reserved_ports::parse(text))
-        .unwrap_or_default();
+    let granted = reserved_ports::in_annotation(metadata, GRANTED_PORTS_ANNOTATION);
     let mut missing = BTreeSet::new();
     for (protocol, port) in service
         .spec
