@@ -99,6 +99,11 @@ impl<'a> SchemaCursor<'a> {
         self.property.and_then(|p| p.default.as_ref())
     }
 
+    /// Whether the zero value of this field is not stored.
+    pub(crate) fn omits_zero(self) -> bool {
+        self.property.is_some_and(|p| p.omit == Omit::IfZero)
+    }
+
     /// Whether the object keeps unknown fields.
     pub(crate) fn preserves_unknown_fields(self) -> bool {
         self.schema.preserve_unknown

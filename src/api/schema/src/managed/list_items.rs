@@ -4,6 +4,7 @@
 use serde_json::Value;
 
 use crate::cursor::{ListType, SchemaCursor};
+use crate::schema::is_zero;
 
 /// Whether a list is atomic (owned as a whole). A list without a schema is atomic.
 pub(super) fn is_atomic_list(cursor: Option<SchemaCursor<'_>>) -> bool {
@@ -41,13 +42,13 @@ pub(super) fn item_step(list: SchemaCursor<'_>, item: &Value) -> Result<String, 
         .filter(|k| last.is_none_or(|l| *k > l))
         .min()
     {
-        let default = || {
-            list.items()
-                .and_then(|i| i.declared_property(key))
-                .and_then(SchemaCursor::default_value)
+        let field = || list.items().and_then(|item| item.declared_property(key));
+        let default = || field().and_then(SchemaCursor::default_value);
+        // A value that is not stored, such as `protocol: ""`, would leave an item with another key.
+        let is_dropped = |value: &Value| {
+            value.is_null() || (is_zero(value) && field().is_some_and(SchemaCursor::omits_zero))
         };
-        // Apply drops a null, which would leave an item with another key.
-        let value = map.get(key).filter(|value| !value.is_null());
+        let value = map.get(key).filter(|value| !is_dropped(value));
         let value = value.or_else(default).ok_or_else(|| {
             format!("associative list with keys has an element that omits key field \"{key}\" (and doesn't have default value)")
         })?;
