@@ -101,13 +101,7 @@ mod tests {
     }
 
     fn membership() -> StoredMembership {
-        let nodes = BTreeMap::from([(
-            1,
-            Member {
-                name: "a".to_owned(),
-                address: "a:1".to_owned(),
-            },
-        )]);
+        let nodes = BTreeMap::from([(1, Member::new("a".to_owned(), "a:1".to_owned()))]);
         let members = openraft::Membership::new(vec![[1].into()], nodes).unwrap();
         StoredMembership::new(Some(log_id(0, 0)), members)
     }

@@ -31,7 +31,8 @@ const SCRUB_INTERVAL: Duration = Duration::from_secs(60);
 pub enum Bootstrap {
     /// Create a cluster, as its first member.
     NewCluster,
-    /// Join an existing cluster through these peers, each `HOST:PORT`.
+    /// Join an existing cluster through these peers, each `HOST:PORT`. A member must have
+    /// [invited](crate::RaftStore::invite) this one.
     Join(Vec<String>),
     /// Refuse the directory.
     RefuseEmptyDirectory,
@@ -46,8 +47,20 @@ pub struct PeerConfig {
     pub ca_pem: String,
     /// This master's client and server certificate. Its names include [`PEER_SERVER_NAME`].
     pub cert_pem: String,
-    /// The certificate's key.
+    /// The certificate's key. It identifies the member, and must be the same at each start.
     pub key_pem: String,
+}
+
+impl PeerConfig {
+    /// The pin of this master's key, for [`RaftStore::invite`](crate::RaftStore::invite).
+    ///
+    /// # Errors
+    /// The certificate cannot be parsed.
+    pub fn key_pin(&self) -> Result<String, OpenError> {
+        kontiki_pki::ca::public_key_pin(&self.cert_pem).map_err(|error| OpenError::InvalidConfig {
+            reason: error.to_string(),
+        })
+    }
 }
 
 /// The DNS name in every master's certificate, whatever the master's address.

@@ -27,6 +27,7 @@ mod membership;
 // Starts, runs and stops this member's Raft thread.
 pub(crate) mod node;
 pub(crate) mod peer_handler;
+pub(crate) mod peer_identity;
 pub(crate) mod propose;
 pub(crate) mod read_index;
 pub(crate) mod repair;

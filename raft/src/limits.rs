@@ -109,6 +109,8 @@ pub(crate) const VOTERS_MAX: usize = 5;
 pub(crate) const PROMOTION_LAG_ENTRIES_MAX: u64 = 256;
 /// The time between two checks of the members by the leader.
 pub(crate) const MEMBERS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How long an invited machine may take to join.
+pub(crate) const INVITATION_TTL: Duration = Duration::from_secs(3600);
 /// A member is unhealthy after this time without an answer.
 pub(crate) const MEMBER_UNHEALTHY_AFTER: Duration = Duration::from_secs(2);
 /// A caught-up learner replaces a voter after this time without an answer.

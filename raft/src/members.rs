@@ -11,11 +11,64 @@ use crate::StoreError;
 
 /// A master (control plane node) in the Raft membership.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(from = "EncodedMember", into = "EncodedMember")]
 pub struct Member {
     /// The node name.
     pub name: String,
     /// The address for the other masters: `HOST:PORT`.
     pub address: String,
+    /// The [pin](kontiki_pki::ca::public_key_pin) of the key in its peer certificate, which the
+    /// store fills in. `None` until the member has started with a version that records it.
+    pub key_pin: Option<String>,
+}
+
+impl Member {
+    /// A member whose key is not recorded yet.
+    pub fn new(name: String, address: String) -> Member {
+        Member {
+            name,
+            address,
+            key_pin: None,
+        }
+    }
+
+    /// Whether the key with this pin may act as this member.
+    pub(crate) fn accepts_key(&self, pin: Option<&str>) -> bool {
+        self.key_pin.is_none() || self.key_pin.as_deref() == pin
+    }
+}
+
+/// The name and the address. The codec has no optional fields, so the pin follows the name after a
+/// space: logs and snapshots keep their format, and earlier versions read them.
+#[derive(Serialize, Deserialize)]
+struct EncodedMember(String, String);
+
+impl From<Member> for EncodedMember {
+    fn from(
+        Member {
+            name,
+            address,
+            key_pin,
+        }: Member,
+    ) -> EncodedMember {
+        match key_pin {
+            Some(pin) => EncodedMember(format!("{name} {pin}"), address),
+            None => EncodedMember(name, address),
+        }
+    }
+}
+
+impl From<EncodedMember> for Member {
+    fn from(EncodedMember(name, address): EncodedMember) -> Member {
+        match name.split_once(' ') {
+            Some((name, pin)) => Member {
+                name: name.to_owned(),
+                address,
+                key_pin: Some(pin.to_owned()),
+            },
+            None => Member::new(name, address),
+        }
+    }
 }
 
 /// The role of a member in Raft.

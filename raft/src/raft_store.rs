@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
@@ -17,6 +18,7 @@ use crate::consensus::connector::PeerConnector;
 use crate::consensus::log::RaftLog;
 use crate::consensus::maintenance::Maintenance;
 use crate::consensus::node::{NodeHandle, RaftNode};
+use crate::consensus::peer_identity::invitation_key;
 use crate::consensus::propose::{self, WriteQueue};
 use crate::consensus::read_index::ReadIndexer;
 use crate::consensus::repair;
@@ -28,16 +30,16 @@ use crate::datadir::peers::Peers;
 use crate::datadir::set_aside::recorded_damage;
 use crate::datadir::space::DiskSpace;
 use crate::error::reports_corruption;
-use crate::limits::{HISTORY_PAGE_ROWS_MAX, LEADER_RETRY_INTERVAL};
+use crate::limits::{HISTORY_PAGE_ROWS_MAX, INVITATION_TTL, LEADER_RETRY_INTERVAL};
 use crate::observers::{History, Observer, ObserverRegistration};
 use crate::platform::{self, RuntimeThread};
 use crate::storage::state::AppliedState;
 use crate::storage::{Db, DbError, IfMissing};
 use crate::transaction;
 use crate::{
-    Bootstrap, ChangePage, ClusterError, KeyValue, Leadership, MemberStatus, OpenError, Range,
-    RangePage, Repair, Revision, Store, StoreConfig, StoreError, StoreFailure, StoreMetrics, Txn,
-    TxnOutcome,
+    Bootstrap, ChangePage, ClusterError, KeyValue, Leadership, MemberStatus, Op, OpenError,
+    PeerConfig, Range, RangePage, Repair, Revision, Store, StoreConfig, StoreError, StoreFailure,
+    StoreMetrics, Txn, TxnOutcome,
 };
 
 /// The [`Store`] that is replicated with Raft and persisted in RocksDB.
@@ -67,7 +69,7 @@ impl RaftStore {
     ///
     /// # Errors
     /// Fails if the directory cannot be used or repaired, and leaves it unchanged.
-    pub async fn open(config: StoreConfig) -> Result<RaftStore, OpenError> {
+    pub async fn open(mut config: StoreConfig) -> Result<RaftStore, OpenError> {
         let connector: Arc<dyn PeerConnector> = match &config.peers {
             Some(peers) => Arc::new(peers.clone()),
             None if matches!(config.bootstrap, Bootstrap::Join(_)) => {
@@ -77,7 +79,14 @@ impl RaftStore {
             }
             None => Arc::new(NoPeers),
         };
-        RaftStore::open_with(config, Db::open, connector).await
+        let key_pin = config.peers.as_ref().map(PeerConfig::key_pin).transpose()?;
+        config.member.key_pin.clone_from(&key_pin);
+        let joins = matches!(config.bootstrap, Bootstrap::Join(_));
+        let store = RaftStore::open_with(config, Db::open, connector).await?;
+        if joins && let Err(error) = store.withdraw_invitation(key_pin).await {
+            tracing::warn!(%error, "the invitation of this master stays until it expires");
+        }
+        Ok(store)
     }
 
     /// Opens the store with a custom database and transport, such as the simulation's.
@@ -130,12 +139,49 @@ impl RaftStore {
             .await?
     }
 
-    /// Removes a member from the cluster, and keeps the number of voters odd.
+    /// Lets the machine with this [key](PeerConfig::key_pin) join once, within an hour.
+    ///
+    /// # Errors
+    /// The invitation cannot be written.
+    pub async fn invite(&self, key_pin: &str) -> Result<(), StoreError> {
+        self.write(Op::Put {
+            key: invitation_key(key_pin),
+            value: Bytes::new(),
+            ttl: Some(INVITATION_TTL),
+        })
+        .await
+    }
+
+    async fn withdraw_invitation(&self, key_pin: Option<String>) -> Result<(), StoreError> {
+        match key_pin.as_deref().map(invitation_key) {
+            Some(key) if self.get(&key, None)?.is_some() => self.write(Op::Delete { key }).await,
+            _ => Ok(()),
+        }
+    }
+
+    async fn write(&self, op: Op) -> Result<(), StoreError> {
+        self.txn(Txn {
+            preconditions: Vec::new(),
+            ops: vec![op],
+        })
+        .await
+        .map(drop)
+    }
+
+    /// Removes a member from the cluster, and keeps the number of voters odd. Its key needs a new
+    /// invitation.
     ///
     /// # Errors
     /// [`ClusterError::Refused`] if it is the last member or the others would have no quorum;
     /// [`ClusterError::NotFound`] if it does not exist. Nothing is changed in either case.
     pub async fn remove_member(&self, id: u64) -> Result<(), ClusterError> {
+        let members = self.members().await?;
+        let Some(removed) = members.into_iter().find(|member| member.id == id) else {
+            return Err(ClusterError::NotFound {
+                member: format!("{id:016x}"),
+            });
+        };
+        self.withdraw_invitation(removed.member.key_pin).await?;
         self.on_raft_thread(move |node| async move { admin::remove_member(&node, id).await })
             .await?
     }

@@ -30,10 +30,7 @@ const CHILD_TEST_NAME: &str = "child_that_is_killed";
 const EXPIRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn member(name: &str) -> Member {
-    Member {
-        name: name.to_owned(),
-        address: format!("{name}:2380"),
-    }
+    Member::new(name.to_owned(), format!("{name}:2380"))
 }
 
 async fn open(path: &Path, bootstrap: Bootstrap) -> RaftStore {

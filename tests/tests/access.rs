@@ -262,7 +262,24 @@ fn node_metrics_require_permission(master: &TestMaster, worker: &TestWorker) -> 
         "default:scraper",
     ];
     master.kubectl(&[&["create", "clusterrolebinding", "scraper"], &subject[..]].concat())?;
-    let ca = path_string(master, "config/pki/ca.crt");
+    let published = |name: &str, key: &str| {
+        let output = format!("-o=jsonpath={{.data.{key}}}");
+        master.kubectl(&["-n", "kube-system", "get", "configmap", name, &output])
+    };
+    let kubelet_ca = published("kubelet-serving-ca.crt", r"ca\.crt")?;
+    let front_proxy_ca = published(
+        "extension-apiserver-authentication",
+        "requestheader-client-ca-file",
+    )?;
+    let cluster_ca = std::fs::read_to_string(master.path("config/pki/ca.crt"))?;
+    for ca in [&kubelet_ca, &front_proxy_ca] {
+        ensure!(
+            ca.contains("CERTIFICATE") && !ca.contains(cluster_ca.trim()),
+            "{ca}"
+        );
+    }
+    let ca = path_string(master, "kubelet-ca.crt");
+    std::fs::write(&ca, kubelet_ca)?;
     let get = |token: &str, path: &str| {
         let header = format!("Authorization: Bearer {token}");
         let url = format!("https://{}:10250{path}", worker.address());

@@ -13,8 +13,10 @@ use super::transport::{PeerRequest, PeerResponse, PeerTarget};
 use crate::Member;
 use crate::limits::{ANNOUNCE_INTERVAL, MEMBER_CHANGE_TIMEOUT};
 
-/// Announces this member's name and address if they differ from the membership. `hints` are further
-/// addresses at which members may be. Never returns.
+const KEY_LOST_MESSAGE: &str = "this master has lost the key by which the others know it: restore its file peer.key, or run `kontiki reset` and join it again";
+
+/// Announces this member's name, address and key if they differ from the membership. `hints` are
+/// further addresses at which members may be. Never returns.
 pub(super) async fn announce_address_change(
     member: &Member,
     hints: &[String],
@@ -22,7 +24,14 @@ pub(super) async fn announce_address_change(
     membership: &MembershipController,
 ) {
     let (raft, own_id) = (&leader.raft, leader.core.identity.node_id);
-    while is_membership_outdated(leader, member) {
+    while let Some(listed) = listed_member(leader).filter(|listed| listed != member) {
+        if !listed.accepts_key(member.key_pin.as_deref())
+            && member.key_pin.is_some()
+            && !leader.other_members().is_empty()
+        {
+            leader.core.health.mark_store_failed(KEY_LOST_MESSAGE);
+            break;
+        }
         if raft.is_leader() {
             membership.update_member(raft, own_id, member.clone()).await;
         }
@@ -45,13 +54,12 @@ pub(super) async fn announce_address_change(
     std::future::pending::<()>().await;
 }
 
-/// Whether the membership has an outdated name or address for this member.
-fn is_membership_outdated(leader: &LeaderClient, member: &Member) -> bool {
+/// This member as the membership has it.
+fn listed_member(leader: &LeaderClient) -> Option<Member> {
     let metrics = leader.raft.metrics();
     let metrics = metrics.borrow_watched();
     let membership = metrics.membership_config.membership();
-    let listed = membership.get_node(&leader.core.identity.node_id);
-    listed.is_some_and(|listed| listed != member)
+    membership.get_node(&leader.core.identity.node_id).cloned()
 }
 
 async fn exchange_addresses(leader: &LeaderClient, own_address: &str, hints: &[String]) {

@@ -30,12 +30,6 @@ pub(crate) async fn members(node: &NodeHandle) -> Result<Vec<MemberStatus>, Clus
 
 /// Removes a member.
 pub(crate) async fn remove_member(node: &NodeHandle, id: u64) -> Result<(), ClusterError> {
-    let members = members(node).await?;
-    if !members.iter().any(|member| member.id == id) {
-        return Err(ClusterError::NotFound {
-            member: format!("{id:016x}"),
-        });
-    }
     match call_leader(node, move || PeerRequest::Remove(id)).await? {
         PeerResponse::Done => Ok(()),
         PeerResponse::Refused(reason) => Err(ClusterError::Refused { reason }),

@@ -48,6 +48,11 @@ impl ElectionGuard {
         *self.leader_contact.lock() = Some(Instant::now());
     }
 
+    /// The time since a leader last sent entries or a heartbeat; `None` if none has.
+    pub(super) fn leader_silence(&self) -> Option<Duration> {
+        self.leader_contact.lock().map(|at| at.elapsed())
+    }
+
     /// Whether this member may vote for a candidate with this last entry.
     pub(super) fn supports(&self, candidate_log: Option<LogId>) -> bool {
         let required = *self.required_log.lock();

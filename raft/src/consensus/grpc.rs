@@ -1,8 +1,9 @@
 //! The transport between masters: gRPC over mutual TLS.
 //!
-//! Both sides authenticate with a certificate of the peer CA. Each member has two connections to
-//! every other member: one for small, urgent requests (heartbeats, votes, reads), and one for
-//! entries and forwarded writes. Each snapshot uses a separate connection.
+//! Both sides authenticate with a certificate of the peer CA, whose key
+//! [identifies](super::peer_identity) the member. Each member has two connections to every other
+//! member: one for small, urgent requests (heartbeats, votes, reads), and one for entries and
+//! forwarded writes. Each snapshot uses a separate connection.
 //!
 //! Idle connections send HTTP/2 pings, and are closed if a ping times out. Followers exchange no
 //! requests while they have a leader, and TCP retransmits only after seconds, so without pings they
@@ -11,13 +12,15 @@
 use std::collections::{HashMap, HashSet};
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt};
 use kontiki_listener::{ConnectionLimits, HttpListener, HttpTransport, call_grpc};
+use kontiki_pki::ca::public_key_pin_of_der;
+use kontiki_pki::tls::pinned_key_verifier;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -29,6 +32,7 @@ use tonic::{Code, Status, Streaming};
 
 use super::connector::{PeerConnections, PeerConnector};
 use super::peer_handler::{PeerHandler, PeerHandlerOnceLock};
+use super::peer_identity::{Denial, Sender};
 use super::store_core::StoreCore;
 use super::timing::Timing;
 use super::transport::{PeerCallError, PeerRequest, PeerResponse, PeerTarget, PeerTransport};
@@ -68,10 +72,20 @@ const PEER_WINDOW_BYTES: u32 = 1 << 20;
 struct GrpcTransport {
     identity: MemberIdentity,
     tls: ClientTlsConfig,
+    ca: Certificate,
+    /// Has the keys of the other members, if this one runs.
+    handler: Weak<PeerHandlerOnceLock>,
     timing: Arc<Timing>,
-    connections: Mutex<HashMap<(String, ConnectionKind), Connection>>,
+    connections: Mutex<HashMap<(PeerEndpoint, ConnectionKind), Connection>>,
     /// Addresses that have refused this member. Each refusal is logged once.
     refused_by: Mutex<HashSet<String>>,
+}
+
+#[derive(PartialEq, Eq, Hash)]
+struct PeerEndpoint {
+    address: String,
+    /// The key that the peer must have. `None` accepts any certificate of the peer CA.
+    key_pin: Option<String>,
 }
 
 struct Connection {
@@ -91,28 +105,42 @@ enum ConnectionKind {
 impl GrpcTransport {
     fn new(identity: MemberIdentity, config: &PeerConfig, timing: Arc<Timing>) -> GrpcTransport {
         let tls = ClientTlsConfig::new()
-            .ca_certificate(Certificate::from_pem(&config.ca_pem))
             .identity(Identity::from_pem(&config.cert_pem, &config.key_pem))
             .domain_name(PEER_SERVER_NAME);
         GrpcTransport {
             identity,
             tls,
+            ca: Certificate::from_pem(&config.ca_pem),
+            handler: Weak::new(),
             timing,
             connections: Mutex::default(),
             refused_by: Mutex::default(),
         }
     }
 
+    fn endpoint(&self, target: &PeerTarget) -> PeerEndpoint {
+        let handler = self.handler.upgrade();
+        PeerEndpoint {
+            address: target.address.clone(),
+            key_pin: handler.and_then(|handler| handler.get()?.key_pin_of(target.id)),
+        }
+    }
+
     fn connect(
         &self,
-        address: &str,
+        PeerEndpoint { address, key_pin }: &PeerEndpoint,
         extension: Duration,
     ) -> Result<PeerClient<Channel>, PeerCallError> {
         let invalid = |error: tonic::transport::Error| {
             PeerCallError::NotSent(format!("{address:?} cannot be a peer's address: {error}"))
         };
         let channel = Endpoint::from_shared(format!("https://{address}"))
-            .and_then(|endpoint| endpoint.tls_config(self.tls.clone()))
+            .and_then(|endpoint| match key_pin {
+                Some(pin) => {
+                    endpoint.tls_config_with_verifier(self.tls.clone(), pinned_key_verifier(pin))
+                }
+                None => endpoint.tls_config(self.tls.clone().ca_certificate(self.ca.clone())),
+            })
             .map_err(invalid)?
             .connect_timeout(CONNECT_TIMEOUT + extension)
             .http2_keep_alive_interval(PEER_PING_AFTER)
@@ -130,8 +158,8 @@ impl GrpcTransport {
         target: &PeerTarget,
         kind: ConnectionKind,
     ) -> Result<PeerClient<Channel>, PeerCallError> {
+        let key = (self.endpoint(target), kind);
         let mut connections = self.connections.lock();
-        let key = (target.address.clone(), kind);
         // A connection's time-outs are fixed, so it is replaced when they have become unsuitable.
         // Running calls keep the old one.
         let needed = self.timing.extension();
@@ -140,7 +168,7 @@ impl GrpcTransport {
             return Ok(connection.client.clone());
         }
         let extension = needed * 2;
-        let client = self.connect(&target.address, extension)?;
+        let client = self.connect(&key.0, extension)?;
         let connection = Connection {
             client: client.clone(),
             extension,
@@ -210,7 +238,7 @@ impl PeerTransport for GrpcTransport {
         vote: Vote,
         snapshots: &SnapshotTransfers,
     ) -> Result<PeerResponse, PeerCallError> {
-        let mut client = self.connect(&target.address, self.timing.extension())?;
+        let mut client = self.connect(&self.endpoint(target), self.timing.extension())?;
         let first = SnapshotPart {
             envelope: Some(self.envelope(target, codec::encode(&vote))),
             chunk: Bytes::new(),
@@ -312,19 +340,30 @@ impl PeerConnector for PeerConfig {
             stream_window_bytes: PEER_WINDOW_BYTES,
             ..HttpListener::new(HttpTransport::Tls(Arc::new(tls)))
         };
-        let service = PeerServer::new(PeerService { handler })
-            .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
+        let transport = Arc::new(GrpcTransport {
+            handler: Arc::downgrade(&handler),
+            ..GrpcTransport::new(core.identity.clone(), self, Arc::clone(&core.timing))
+        });
         let served = server.serve(listener, stop, move |peer| {
             // The handshake has verified the certificate.
             peer.set_authenticated();
-            let service = service.clone();
+            let key_pin = peer
+                .certificates
+                .first()
+                .and_then(|c| public_key_pin_of_der(c));
+            let service = PeerService {
+                handler: Arc::clone(&handler),
+                key_pin: key_pin.unwrap_or_default(),
+            };
+            let service = PeerServer::new(service)
+                .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
+                .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
             move |request| call_grpc(&service, request)
         });
         let mut listeners = JoinSet::new();
         listeners.spawn(served.map(|()| "the peer port was closed".to_owned()));
         Ok(PeerConnections {
-            transport: self.transport(core.identity.clone(), Arc::clone(&core.timing)),
+            transport,
             listeners,
         })
     }
@@ -353,9 +392,18 @@ async fn start_handshake_thread(
 struct PeerService {
     /// Empty until this master has started; requests are refused until then.
     handler: Arc<PeerHandlerOnceLock>,
+    /// The key of this connection's client.
+    key_pin: String,
 }
 
 impl PeerService {
+    fn sender(&self, envelope: &Envelope) -> Sender<'_> {
+        Sender {
+            id: envelope.from,
+            key_pin: &self.key_pin,
+        }
+    }
+
     #[allow(clippy::result_large_err, reason = "tonic's own error type")]
     fn handler_for_envelope(&self, envelope: &Envelope) -> Result<&Arc<PeerHandler>, Status> {
         let handler = self
@@ -375,6 +423,16 @@ fn response(response: &PeerResponse) -> tonic::Response<Answer> {
     })
 }
 
+#[allow(clippy::result_large_err, reason = "tonic's own error type")]
+fn deny(denial: Denial) -> Result<tonic::Response<Answer>, Status> {
+    match denial {
+        Denial::Response(answer) => Ok(response(&answer)),
+        Denial::Impersonation => Err(Status::permission_denied(
+            "the sender's certificate is not that of the member which its request names",
+        )),
+    }
+}
+
 fn malformed(error: impl std::fmt::Display) -> Status {
     Status::invalid_argument(format!("a request is malformed: {error}"))
 }
@@ -388,6 +446,9 @@ impl Peer for PeerService {
         let envelope = request.into_inner();
         let handler = self.handler_for_envelope(&envelope)?;
         let request: PeerRequest = codec::decode(&envelope.body).map_err(malformed)?;
+        if let Err(denial) = handler.authorize(self.sender(&envelope), &request).await {
+            return deny(denial);
+        }
         Ok(response(&handler.handle(envelope.from, request).await))
     }
 
@@ -403,6 +464,9 @@ impl Peer for PeerService {
             .ok_or_else(|| malformed("a snapshot without an envelope"))?;
         let handler = self.handler_for_envelope(&first)?;
         let vote: Vote = codec::decode(&first.body).map_err(malformed)?;
+        if let Err(denial) = handler.authorize_vote(self.sender(&first), &vote).await {
+            return deny(denial);
+        }
         let parts = parts.map(|part| part.map(|part| part.chunk).map_err(io::Error::other));
         let installed = handler.install_snapshot(vote, parts).await;
         let installed = installed.map_err(|error| {
@@ -412,3 +476,6 @@ impl Peer for PeerService {
         Ok(response(&installed))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -333,8 +333,9 @@ impl RaftNode {
                     Ok(PeerResponse::Refused(reason)) if !self.is_rejoining => {
                         return Err(OpenError::NotAdmitted { reason });
                     }
-                    Ok(PeerResponse::Refused(_)) => {
+                    Ok(PeerResponse::Refused(reason)) => {
                         tracing::info!(
+                            reason,
                             "waiting until the leader has noticed the end of the member that this one replaces"
                         );
                     }
@@ -391,8 +392,7 @@ async fn stop_when_not_member(leader: &LeaderClient, member: &Member) {
             .map(|other| other.address),
     );
     if repair::is_replaced(&*leader.transport, &others, member).await {
-        let reason =
-            "it is an older copy of this master's disk, from before its last repair or join";
+        let reason = "it is an older copy of this master's disk, from before its last repair";
         health.stop_for_repair(reason.to_owned());
     } else {
         health.mark_store_failed(REMOVED_MEMBER_MESSAGE);

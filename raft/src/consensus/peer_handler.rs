@@ -62,7 +62,11 @@ impl PeerHandler {
         if let Some(failure) = self.core.health.failure() {
             return PeerResponse::Unavailable(failure.reason.clone());
         }
-        if self.is_removed(from, &request).await {
+        // Appends and checks come from a leader, and a node that wants to join is no member yet. A
+        // former member lists the members to find out whether it was replaced.
+        use PeerRequest::{Admit, Append, Check, Members};
+        let exempt = matches!(request, Admit(_) | Append(_) | Check(_) | Members);
+        if !exempt && self.is_removed(from).await {
             return PeerResponse::NotMember;
         }
         match self.route(from, request).await {
@@ -102,14 +106,9 @@ impl PeerHandler {
     ///
     /// Only a leader confirmed by a quorum may decide this. A deposed leader may not know members
     /// that joined later, and this response stops a member permanently.
-    async fn is_removed(&self, from: u64, request: &PeerRequest) -> bool {
-        // Appends and checks come from a leader, and a node that wants to join is no member yet. A
-        // former member lists the members to find out whether it was replaced.
-        use PeerRequest::{Admit, Append, Check, Members};
-        let exempt = matches!(request, Admit(_) | Append(_) | Check(_) | Members);
+    pub(super) async fn is_removed(&self, from: u64) -> bool {
         let is_unknown = || self.raft.is_leader() && !membership::is_member(&self.raft, from);
-        !exempt
-            && is_unknown()
+        is_unknown()
             && leadership::confirm_as_leader(&self.raft, &self.core.timing)
                 .await
                 .is_ok()

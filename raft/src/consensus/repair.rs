@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::consensus::connector::PeerConnector;
 use crate::consensus::timing::Timing;
 use crate::consensus::transport::{
-    PeerRequest, PeerResponse, PeerTransport, REMOVED_MEMBER_MESSAGE, call_leader,
+    MemberReport, PeerRequest, PeerResponse, PeerTransport, REMOVED_MEMBER_MESSAGE, call_leader,
 };
 use crate::datadir::peers::Peers;
 use crate::datadir::set_aside::set_aside;
@@ -139,7 +139,7 @@ async fn has_quorum(
     Ok(false)
 }
 
-/// Whether the cluster of a former member has another member with its name and address.
+/// Whether the cluster of a former member has another member with its name, address and key.
 pub(crate) async fn is_replaced(
     transport: &dyn PeerTransport,
     others: &[String],
@@ -151,7 +151,10 @@ pub(crate) async fn is_replaced(
             .map(|other| call_leader(transport, other, PeerRequest::Members, PEER_TIMEOUT));
         for answer in join_all(calls).await {
             if let Ok(PeerResponse::Members(members)) = answer {
-                return members.iter().any(|listed| listed.member == *member);
+                return members.iter().any(|MemberReport { member: listed, .. }| {
+                    (&listed.name, &listed.address) == (&member.name, &member.address)
+                        && listed.accepts_key(member.key_pin.as_deref())
+                });
             }
         }
         tokio::time::sleep(RETRY_INTERVAL).await;

@@ -268,6 +268,7 @@ async fn a_used_name_is_not_admitted() {
     other.peers = free.peers;
     other.cluster = Some(cluster.store(0).cluster_id().to_owned());
     other.bootstrap = Bootstrap::Join(vec![cluster.address(0)]);
+    cluster.invite(&other).await;
     let error = kontiki_raft::RaftStore::open(other).await.err().unwrap();
     assert!(error.to_string().contains("belongs to master"), "{error}");
 }
@@ -285,4 +286,29 @@ async fn certificates_of_another_authority_are_refused() {
     let waited = tokio::time::timeout(Duration::from_secs(1), opening).await;
     assert!(waited.is_err(), "the join waits without an answer");
     assert_eq!(cluster.store(0).members().await.unwrap().len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_member_needs_a_new_invitation() {
+    let mut cluster = TestCluster::with_voters(1).await;
+    cluster.join_new_member().await;
+    let id = cluster.store(1).node_id();
+    cluster.stop(1).await;
+    cluster.store(0).remove_member(id).await.unwrap();
+    cluster.remove_data_dir(1);
+    let error = cluster.refused_restart(1).await;
+    assert!(error.to_string().contains("no valid invitation"), "{error}");
+    assert_eq!(cluster.store(0).members().await.unwrap().len(), 1);
+    cluster.rejoin(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_with_another_key_says_what_to_do() {
+    let mut cluster = TestCluster::with_voters(1).await;
+    cluster.join_new_member().await;
+    cluster.stop(1).await;
+    let other = numbered_member_config(&cluster.authority, &cluster.data_dir(1), 1);
+    cluster.config_mut(1).peers = other.peers;
+    let error = cluster.refused_restart(1).await;
+    assert!(error.to_string().contains("peer.key"), "{error}");
 }

@@ -83,10 +83,7 @@ pub fn numbered_member_config(
     // Discards the cluster id "unused": the id is read from the data directory, or generated for a
     // new cluster.
     config.cluster = None;
-    config.member = Member {
-        name: format!("m{number}"),
-        address: listen.to_string(),
-    };
+    config.member = Member::new(format!("m{number}"), listen.to_string());
     config.peers = Some(authority.peer_config(listen));
     config
 }
@@ -161,12 +158,24 @@ impl TestCluster {
         }
         config.bootstrap = bootstrap;
         adjust(&mut config);
+        if config.bootstrap != Bootstrap::NewCluster {
+            self.invite(&config).await;
+        }
         let store = RaftStore::open(config.clone()).await.unwrap();
         self.members.push(TestMember {
             directory,
             config,
             store: Some(Arc::new(store)),
         });
+    }
+
+    /// Lets the member with this configuration join.
+    pub async fn invite(&self, config: &StoreConfig) {
+        let pin = config.peers.as_ref().unwrap().key_pin().unwrap();
+        WAIT.until("the invitation is written", async || {
+            self.running_stores().next()?.invite(&pin).await.ok()
+        })
+        .await;
     }
 
     pub async fn join_new_member(&mut self) {
@@ -233,7 +242,8 @@ impl TestCluster {
     pub fn change_address(&mut self, index: usize) {
         let member = &mut self.members[index];
         let moved = numbered_member_config(&self.authority, member.directory.path(), index);
-        (member.config.member, member.config.peers) = (moved.member, moved.peers);
+        member.config.member = moved.member;
+        member.config.peers.as_mut().unwrap().listen = moved.peers.unwrap().listen;
     }
 
     pub fn remove_data_dir(&mut self, index: usize) {
@@ -255,6 +265,7 @@ impl TestCluster {
                 .map(|(_, s)| s.config.member.address.clone())
                 .collect(),
         );
+        self.invite(&config).await;
         let store = WAIT
             .until(
                 "the new member is admitted",

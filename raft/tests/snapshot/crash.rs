@@ -77,10 +77,7 @@ fn read_settings(path: &Path) -> StoreConfig {
     let file = |name: &str| std::fs::read_to_string(path.join(name)).unwrap();
     let mut config = StoreConfig::new(path.join("store"), file("cluster"));
     config.bootstrap = Bootstrap::Join(file("seeds").split(' ').map(str::to_owned).collect());
-    config.member = Member {
-        name: file("name"),
-        address: file("listen"),
-    };
+    config.member = Member::new(file("name"), file("listen"));
     config.peers = Some(PeerConfig {
         listen: file("listen").parse().unwrap(),
         ca_pem: file("ca"),
@@ -144,6 +141,7 @@ async fn a_member_recovers_from_a_kill_at_every_step_of_a_snapshot() {
         let mut config = numbered_member_config(&cluster.authority, directory.path(), number + 1);
         config.cluster = Some(store.cluster_id().to_owned());
         config.bootstrap = Bootstrap::Join(cluster.addresses());
+        cluster.invite(&config).await;
         write_settings(directory.path(), &config);
         let path = directory.path().to_owned();
         let arrived = tokio::task::spawn_blocking(move || {

@@ -13,7 +13,8 @@ use kontiki_join::NodeIdentity;
 use kontiki_pki::ca::{FRONT_PROXY_COMMON_NAME, SubjectAltNames};
 use kontiki_pki::files::ReadableBy;
 use kontiki_pki::tls::ReloadableCertificate;
-use kontiki_pki::{CertificateProfile, Identity, Pki, files, kubeconfig};
+use kontiki_pki::{CertificateProfile, Lifetime, PeerKey, Pki, files, kubeconfig};
+use kontiki_raft::PeerConfig;
 
 use crate::config::KontikiConfig;
 
@@ -30,8 +31,6 @@ const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 pub(crate) struct MasterCertificates {
     /// The CAs and the service-account key.
     pub(crate) pki: Pki,
-    /// The client and server certificate for Raft peers. It is valid as long as its CA.
-    pub(crate) peer: Identity,
     /// The serving certificate of the API server.
     pub(crate) apiserver: ReloadableCertificate,
     /// The API server's client certificate for kubelets.
@@ -50,6 +49,24 @@ pub(crate) fn node_identity(config: &KontikiConfig) -> NodeIdentity {
         name: config.node_name.clone(),
         address: config.node_ip,
     }
+}
+
+/// The connection to other masters, with a new certificate for this master's lasting key.
+///
+/// # Errors
+/// The key cannot be read or written.
+pub(crate) fn peer_config(config: &KontikiConfig, pki: &Pki) -> Result<PeerConfig> {
+    let files = config.dirs().peer_key_files();
+    let key = PeerKey::load_or_generate(&files)?;
+    key.save(&files)?;
+    let profile = CertificateProfile::peer(&config.node_name, &[config.peer_address]);
+    let identity = key.certify(pki.peer_ca(), &profile)?;
+    Ok(PeerConfig {
+        listen: SocketAddr::new(config.bind_address, config.peer_port),
+        ca_pem: pki.peer_ca().cert_pem().to_owned(),
+        cert_pem: identity.cert_pem,
+        key_pem: identity.key_pem,
+    })
 }
 
 /// The URL of the virtual IP, if there is one.
@@ -78,10 +95,6 @@ impl MasterCertificates {
     /// # Errors
     /// A file exists but is not usable; it is left unchanged.
     pub(crate) fn load_or_issue(config: &KontikiConfig, pki: Pki) -> Result<MasterCertificates> {
-        let peer = pki.load_or_issue_peer_identity(
-            "peer",
-            &CertificateProfile::peer(&config.node_name, &[config.peer_address]),
-        )?;
         let node = RestClient::new(&RestClientConfig {
             masters: vec![local_url(config)],
             ca_pem: pki.ca().cert_pem().to_owned(),
@@ -89,7 +102,6 @@ impl MasterCertificates {
         })?;
         let certificates = MasterCertificates {
             pki,
-            peer,
             apiserver: ReloadableCertificate::default(),
             kubelet_client: ReloadableCertificate::default(),
             front_proxy: ReloadableCertificate::default(),
@@ -125,12 +137,19 @@ impl MasterCertificates {
             client: true,
             ..CertificateProfile::default()
         };
-        let front_proxy = pki.load_or_issue_identity("front-proxy-client", &profile)?;
+        let front_proxy =
+            pki.load_or_issue(&pki.ca().front_proxy_ca()?, "front-proxy-client", &profile)?;
         self.front_proxy.replace(&front_proxy)?;
         let own_node = node_identity(config);
-        let kubelet =
-            pki.load_or_issue_identity("kubelet", &own_node.serving_profile().for_master())?;
+        let kubelet = pki.load_or_issue(
+            &pki.ca().kubelet_serving_ca()?,
+            "kubelet",
+            &own_node.serving_profile(),
+        )?;
         self.kubelet_server.replace(&kubelet)?;
+        // `kontiki init` reads these files.
+        let profile = CertificateProfile::machine_api(Lifetime::Year).for_master();
+        pki.load_or_issue_identity("machine-api", &profile)?;
         let node = pki.load_or_issue_identity("node", &own_node.client_profile())?;
         self.node_client.replace_identity(ca_pem, &node)?;
 

@@ -270,6 +270,7 @@ fn spawn_node_process(launch: LaunchSpec, console: &Console, tasks: &Tasks) {
         let command = || {
             let mut program = Command::new("/proc/self/exe");
             program.args(&launch.arguments);
+            program.env(crate::worker::agent::MACHINE_API_VARIABLE, "1");
             for (name, value) in &launch.environment {
                 program.env(name, value.expose());
             }

@@ -225,11 +225,12 @@ async fn start_components(
         encryption: Some(encrypted.clone()),
         service_account_keys: Some(service_account_keys.clone()),
     };
+    let ca = certificates.pki.ca();
     let apiserver_config = kontiki_apiserver::ApiServerConfig {
         listen: vec![SocketAddr::new(config.bind_address, config.secure_port)],
         advertise_address: config.advertise_address,
         serving_certificate: certificates.apiserver.clone(),
-        client_ca_pem: certificates.pki.ca().cert_pem().to_owned(),
+        client_ca_pem: ca.cert_pem().to_owned(),
         service_account_key_pem: certificates.pki.service_account_key_pem().to_owned(),
         rotated_service_account_keys: Some(service_account_keys),
         service_account_issuer: config.token_issuer.clone(),
@@ -241,8 +242,10 @@ async fn start_components(
         authentication_config: config.authentication_config.clone(),
         kubelet_credentials: Some(KubeletAccess {
             certificate: certificates.kubelet_client.clone(),
-            ca_pem: certificates.pki.ca().cert_pem().to_owned(),
+            // Kubelets that have joined an earlier version have certificates of the cluster CA.
+            ca_pem: [ca.kubelet_serving_ca()?.cert_pem(), ca.cert_pem()].concat(),
         }),
+        front_proxy_ca_pem: ca.front_proxy_ca()?.cert_pem().to_owned(),
         front_proxy_certificate: certificates.front_proxy.clone(),
         never_dials_tunnelled_nodes: config.tunnels_only,
         service_cidr: config.service_cidr,
@@ -413,7 +416,7 @@ fn control_loops(
             find_silent_nodes: Some(silent_nodes_of(apiserver)),
             ..kontiki_controllers::ControllersConfig::default()
         },
-        bootstrap_objects: bootstrap_objects::objects(config, ca.cert_pem()),
+        bootstrap_objects: bootstrap_objects::objects(config, ca)?,
         gateway: config.gateway,
     }))
 }

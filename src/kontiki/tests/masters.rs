@@ -50,6 +50,7 @@ async fn start_master(store: &Arc<MemoryStore>, pki: &Pki) -> Master {
         anonymous_access: kontiki_apiserver::AnonymousAccess::Allowed,
         authentication_config: None,
         kubelet_credentials: None,
+        front_proxy_ca_pem: String::new(),
         front_proxy_certificate: ReloadableCertificate::default(),
         never_dials_tunnelled_nodes: false,
         service_cidr: "10.96.0.0/16".parse().expect("a range"),

@@ -375,10 +375,7 @@ fn config(machine: &SimulatedMachine, first_start: FirstStart, seeds: Vec<String
             FirstStart::CreateCluster => Bootstrap::NewCluster,
             FirstStart::Join => Bootstrap::Join(seeds),
         },
-        member: Member {
-            name: machine.name().to_owned(),
-            address: machine.name().to_owned(),
-        },
+        member: Member::new(machine.name().to_owned(), machine.name().to_owned()),
         compaction_interval: Duration::from_secs(7),
         history_revisions_max: 400,
         ..StoreConfig::new(machine.directory().join("data"), CLUSTER)

@@ -37,6 +37,8 @@ const READ_RETRY: Duration = Duration::from_millis(5);
 pub enum MemberRequest {
     /// Open the store.
     Open(StoreSettings),
+    /// Let the member with this certificate join.
+    Invite(String),
     /// Write keys.
     Fill {
         /// How many keys.
@@ -119,6 +121,12 @@ impl ServeRequests for StoreChild {
                 self.store = Some(Arc::new(store));
                 Ok(json!(opened))
             }
+            ChildRequest::Specific(MemberRequest::Invite(cert_pem)) => {
+                self.store()?
+                    .invite(&kontiki_pki::ca::public_key_pin(&cert_pem)?)
+                    .await?;
+                Ok(Value::Null)
+            }
             ChildRequest::Specific(MemberRequest::Fill { keys, value_bytes }) => {
                 fill(self.store()?, keys, value_bytes).await?;
                 Ok(Value::Null)
@@ -162,10 +170,7 @@ async fn open_store(settings: &StoreSettings) -> Result<RaftStore> {
     // The empty cluster id is replaced in the next line.
     let mut config = StoreConfig::new(&settings.data_dir, "");
     config.cluster.clone_from(&settings.cluster);
-    config.member = Member {
-        name: settings.name.clone(),
-        address: settings.listen.to_string(),
-    };
+    config.member = Member::new(settings.name.clone(), settings.listen.to_string());
     config.bootstrap = if settings.join.is_empty() {
         Bootstrap::NewCluster
     } else {

@@ -50,6 +50,10 @@ impl Members {
         };
         for n in 0..count {
             let settings = members.settings(&ca, n)?;
+            if n > 0 {
+                let invite = MemberRequest::Invite(settings.cert_pem.clone());
+                let () = members.child(0).request(&ChildRequest::Specific(invite))?;
+            }
             let (child, opened) = start_member(&settings)?;
             members.processes.push(MemberProcess { settings, child });
             // Members that start later join this cluster.

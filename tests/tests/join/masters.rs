@@ -261,3 +261,31 @@ fn a_master_reaches_the_pods_of_another_master_through_a_tunnel() -> Result<()> 
         second.kubectl(&["logs", "pause"]).map(drop)
     })
 }
+
+#[test]
+fn a_removed_master_does_not_return_with_its_old_keys() -> Result<()> {
+    let _host = TestHost::enter_new_network_namespace()?;
+    let m1 = start_master(1, &[])?;
+    let mut m2 = TestMaster::new(&process::kontiki_path()?, 2)?;
+    m2.start(&as_strs(&join_args(&m1, "server")?))?;
+    m2.stop()?;
+    m1.run_kontiki(&["members", "remove", "m2"])?;
+
+    // The disk of a machine that has got the keys, and is about to ask the leader for admission.
+    let store = m2.path("data/store");
+    let cluster = kontiki_raft::directory_owner(&store)?
+        .context("a store")?
+        .cluster;
+    std::fs::remove_dir_all(store)?;
+    let path = m2.path("data/cluster.json");
+    let mut record: serde_json::Value = serde_json::from_slice(&std::fs::read(&path)?)?;
+    record["stage"] =
+        serde_json::json!({"joining": {"cluster": cluster, "seeds": ["192.0.2.101:2380"]}});
+    std::fs::write(path, record.to_string())?;
+    let text = m2.run_failing(&["server"])?;
+    assert!(text.contains("has no valid invitation"), "{text}");
+    m1.wait_members(&["m1 voter"])?;
+
+    m2.start(&as_strs(&join_args(&m1, "server")?))?;
+    m1.wait_members(&["m1 voter", "m2 learner"])
+}

@@ -216,10 +216,7 @@ mod tests {
     fn member(id: u64, voter: bool) -> MemberReport {
         MemberReport {
             id,
-            member: Member {
-                name: format!("m{id}"),
-                address: format!("10.0.0.{id}:2380"),
-            },
+            member: Member::new(format!("m{id}"), format!("10.0.0.{id}:2380")),
             voter,
             leader: id == 1,
             lag: Some(0),

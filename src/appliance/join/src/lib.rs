@@ -43,13 +43,20 @@ impl NodeIdentity {
         CertificateProfile::client(&self.user(), NODES_GROUP)
     }
 
-    /// The serving certificate of the kubelet. On the node image (Kontiki's operating system) the
-    /// machine's administration API uses it as well, under the name `MACHINE_API_DNS_NAME`.
+    /// The serving certificate of the kubelet.
     pub fn serving_profile(&self) -> CertificateProfile {
-        let dns_names = &[self.name.clone(), MACHINE_API_DNS_NAME.to_owned()];
+        self.server_profile(&self.name, &[self.address])
+    }
+
+    /// The serving certificate of the machine API of the node image.
+    pub fn machine_api_profile(&self) -> CertificateProfile {
+        self.server_profile(MACHINE_API_DNS_NAME, &[])
+    }
+
+    fn server_profile(&self, dns_name: &str, addresses: &[IpAddr]) -> CertificateProfile {
         CertificateProfile {
             organization: Some(NODES_GROUP.to_owned()),
-            ..CertificateProfile::server(&self.user(), dns_names, &[self.address])
+            ..CertificateProfile::server(&self.user(), &[dns_name.to_owned()], addresses)
         }
     }
 

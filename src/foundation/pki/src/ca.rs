@@ -1,6 +1,7 @@
 //! [`Ca`]: creates and parses certificate authorities, and issues certificates. No I/O.
 
 use std::net::IpAddr;
+use std::ops::Range;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -211,19 +212,28 @@ impl Ca {
     /// # Errors
     /// The key cannot be generated, or the name is not valid.
     pub fn create(common_name: &str) -> Result<Ca, Error> {
+        let key = KeyPair::generate().map_err(|_| Error::Random)?;
+        Ca::self_signed(common_name, &key, validity(CA_NOT_BEFORE, CA_DAYS))
+    }
+
+    /// A CA with this key. The validity is in seconds since the epoch.
+    pub(crate) fn self_signed(
+        common_name: &str,
+        key: &KeyPair,
+        validity: Range<i64>,
+    ) -> Result<Ca, Error> {
         let issue = |source| Error::Issue {
             subject: common_name.to_owned(),
             source,
         };
-        let key = KeyPair::generate().map_err(issue)?;
-        let mut params = certificate_params(common_name, None, CA_NOT_BEFORE, CA_DAYS);
+        let mut params = certificate_params(common_name, None, validity);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![
             KeyUsagePurpose::KeyCertSign,
             KeyUsagePurpose::CrlSign,
             KeyUsagePurpose::DigitalSignature,
         ];
-        let cert_pem = params.self_signed(&key).map_err(issue)?.pem();
+        let cert_pem = params.self_signed(key).map_err(issue)?.pem();
         Ca::from_pem(&cert_pem, &key.serialize_pem())
     }
 
@@ -282,15 +292,23 @@ impl Ca {
     /// # Errors
     /// A name is not valid, or signing failed.
     pub fn issue(&self, profile: &CertificateProfile) -> Result<Identity, Error> {
+        self.issue_for_key(profile, &KeyPair::generate().map_err(|_| Error::Random)?)
+    }
+
+    pub(crate) fn issue_for_key(
+        &self,
+        profile: &CertificateProfile,
+        key: &KeyPair,
+    ) -> Result<Identity, Error> {
         let issue = |source| Error::Issue {
             subject: profile.common_name.clone(),
             source,
         };
-        let key = KeyPair::generate().map_err(issue)?;
         let organization = profile.organization.as_deref();
         let days = profile.lifetime.days();
         let start = with_certificate(&self.cert_pem, |c| c.validity().not_before.timestamp())?;
-        let mut params = certificate_params(&profile.common_name, organization, start, days);
+        let mut params =
+            certificate_params(&profile.common_name, organization, validity(start, days));
         for name in &profile.dns_names {
             params
                 .subject_alt_names
@@ -314,7 +332,7 @@ impl Ca {
                 .push(ExtendedKeyUsagePurpose::ClientAuth);
         }
         params.use_authority_key_identifier_extension = true;
-        let cert_pem = params.signed_by(&key, &self.issuer).map_err(issue)?.pem();
+        let cert_pem = params.signed_by(key, &self.issuer).map_err(issue)?.pem();
         Ok(Identity {
             cert_pem,
             key_pem: key.serialize_pem(),
@@ -331,16 +349,24 @@ impl Ca {
     }
 }
 
-/// The pin of a CA's certificate: `sha256:` and the hex SHA-256 of its DER public key info.
+/// The pin of a certificate: `sha256:` and the hex SHA-256 of its DER public key info.
 ///
 /// # Errors
 /// The certificate cannot be parsed.
 pub fn public_key_pin(cert_pem: &str) -> Result<String, Error> {
-    with_certificate(cert_pem, |c| {
-        let hash = Sha256::digest(c.public_key().raw);
-        let hex: String = hash.iter().map(|b| format!("{b:02x}")).collect();
-        format!("sha256:{hex}")
-    })
+    with_certificate(cert_pem, |c| pin_of_public_key(c.public_key().raw))
+}
+
+/// As [`public_key_pin`], for DER; `None` if it is no certificate.
+pub fn public_key_pin_of_der(certificate: &[u8]) -> Option<String> {
+    let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    Some(pin_of_public_key(certificate.public_key().raw))
+}
+
+pub(crate) fn pin_of_public_key(public_key_info: &[u8]) -> String {
+    let hash = Sha256::digest(public_key_info);
+    let hex: String = hash.iter().map(|b| format!("{b:02x}")).collect();
+    format!("sha256:{hex}")
 }
 
 /// The first certificate that TLS reads from a PEM text, as PEM. It is encoded again, because PEM
@@ -419,11 +445,15 @@ pub(crate) fn now_seconds() -> i64 {
     jiff::Timestamp::now().as_second().max(EARLIEST_TIME)
 }
 
+/// From `not_before` until `days` from now, in seconds since the epoch.
+fn validity(not_before: i64, days: i64) -> Range<i64> {
+    not_before..now_seconds().max(not_before) + days * 24 * 3600
+}
+
 fn certificate_params(
     common_name: &str,
     organization: Option<&str>,
-    not_before: i64,
-    days: i64,
+    validity: Range<i64>,
 ) -> CertificateParams {
     let mut name = DistinguishedName::new();
     if let Some(o) = organization {
@@ -432,14 +462,13 @@ fn certificate_params(
     name.push(DnType::CommonName, common_name);
     let mut params = CertificateParams::default();
     params.distinguished_name = name;
-    let now = now_seconds().max(not_before);
     let time_at = |seconds: i64| {
         let t = std::time::UNIX_EPOCH
             + std::time::Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
         t.into()
     };
-    params.not_before = time_at(not_before);
-    params.not_after = time_at(now + days * 24 * 3600);
+    params.not_before = time_at(validity.start);
+    params.not_after = time_at(validity.end);
     params
 }
 

@@ -18,6 +18,14 @@ pub fn read(path: &Path) -> Result<Option<String>, Error> {
     })
 }
 
+/// As [`read`], with `None` for a file that is no text.
+pub(crate) fn read_unless_damaged(path: &Path) -> Result<Option<String>, Error> {
+    match read(path) {
+        Err(e) if e.is_damage() => Ok(None),
+        other => other,
+    }
+}
+
 /// Renames a file to `NAME.damaged`, if it exists.
 ///
 /// # Errors

@@ -13,10 +13,12 @@ pub mod bootstrap;
 pub mod ca;
 pub mod cluster_keys;
 pub mod csr;
+mod derived_ca;
 pub mod encryption;
 pub mod files;
 pub mod kubeconfig;
 mod master_pki;
+mod peer_key;
 mod pem;
 // Renewal of a certificate: when it is due, and the key and signing request for its replacement.
 pub mod rotation;
@@ -32,6 +34,7 @@ pub use ca::{
 pub use cluster_keys::ClusterKeys;
 pub use encryption::EncryptionKey;
 pub use master_pki::Pki;
+pub use peer_key::PeerKey;
 pub use subject::CertificateSubject;
 
 /// Errors of keys and certificates.

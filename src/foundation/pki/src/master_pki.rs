@@ -91,19 +91,11 @@ impl Pki {
         self.load_or_issue(&self.ca, name, profile)
     }
 
-    /// As [`Pki::load_or_issue_identity`], issued by the CA for connections between masters.
+    /// As [`Pki::load_or_issue_identity`], issued by another CA than that of the API.
     ///
     /// # Errors
     /// The files cannot be read or written.
-    pub fn load_or_issue_peer_identity(
-        &self,
-        name: &str,
-        profile: &CertificateProfile,
-    ) -> Result<Identity, Error> {
-        self.load_or_issue(&self.peer_ca, name, profile)
-    }
-
-    fn load_or_issue(
+    pub fn load_or_issue(
         &self,
         ca: &Ca,
         name: &str,
@@ -117,10 +109,7 @@ impl Pki {
         // `<name>.profile` records the certificate's subject, names and usages, and the SHA-256
         // hash of its CA's public key.
         let expected = format!("{profile:?} by {}\n", ca.public_key_pin()?);
-        let read = |path: &Path| match files::read(path) {
-            Err(e) if e.is_damage() => Ok(None),
-            other => other,
-        };
+        let read = files::read_unless_damaged;
         if let (Some(cert_pem), Some(key_pem), Some(stored)) =
             (read(&cert_path)?, read(&key_path)?, read(&profile_path)?)
         {
@@ -266,18 +255,7 @@ mod tests {
             pki.ca().public_key_pin().expect("pin"),
             pki.peer_ca().public_key_pin().expect("pin")
         );
-        let at = |a: &str| CertificateProfile::peer("m1", &[a.parse().expect("an address")]);
-        let first = pki
-            .load_or_issue_peer_identity("peer", &at("192.0.2.1"))
-            .expect("issued");
-        let same = pki
-            .load_or_issue_peer_identity("peer", &at("192.0.2.1"))
-            .expect("kept");
-        let moved = pki
-            .load_or_issue_peer_identity("peer", &at("192.0.2.2"))
-            .expect("issued");
-        assert_eq!(first.cert_pem, same.cert_pem);
-        assert_ne!(first.cert_pem, moved.cert_pem);
+        let master = pki.peer_ca().issue(&CertificateProfile::peer("m1", &[]));
         // Connections between masters accept the certificates of masters, but not of nodes.
         let kubelet = pki
             .load_or_issue_identity("kubelet", &CertificateProfile::client("n", "system:nodes"))
@@ -291,7 +269,7 @@ mod tests {
             pki.peer_ca().cert_pem()
         ));
         assert!(tls::is_valid_client_certificate_for_ca(
-            &moved.cert_pem,
+            &master.expect("issued").cert_pem,
             pki.peer_ca().cert_pem()
         ));
     }

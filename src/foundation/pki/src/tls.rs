@@ -193,22 +193,37 @@ pub fn is_valid_client_certificate_for_ca(cert_pem: &str, ca_pem: &str) -> bool 
 /// # Errors
 /// TLS cannot be configured.
 pub fn client_without_verification(alpn: &[&str]) -> Result<ClientConfig, Error> {
-    anonymous_client(Arc::new(NoVerification), alpn)
+    anonymous_client(Arc::new(KeyVerifier { pin: None }), alpn)
 }
 
-/// Accepts every server certificate.
-#[derive(Debug)]
-struct NoVerification;
+/// Accepts the server that has the key of this [pin](crate::ca::public_key_pin), and no other.
+pub fn pinned_key_verifier(pin: &str) -> Arc<dyn ServerCertVerifier> {
+    Arc::new(KeyVerifier {
+        pin: Some(pin.to_owned()),
+    })
+}
 
-impl ServerCertVerifier for NoVerification {
+/// Accepts a server by its key alone.
+#[derive(Debug)]
+struct KeyVerifier {
+    /// `None` accepts every key.
+    pin: Option<String>,
+}
+
+impl ServerCertVerifier for KeyVerifier {
     fn verify_server_cert(
         &self,
-        _: &CertificateDer<'_>,
+        certificate: &CertificateDer<'_>,
         _: &[CertificateDer<'_>],
         _: &ServerName<'_>,
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
+        if self.pin.is_some() && self.pin != crate::ca::public_key_pin_of_der(certificate) {
+            return Err(rustls::Error::General(
+                "the server has another key than expected".into(),
+            ));
+        }
         Ok(ServerCertVerified::assertion())
     }
 

@@ -2,13 +2,11 @@
 //! masters are permanently lost.
 
 use std::io::Write;
-use std::net::SocketAddr;
 
 use anyhow::{Context, Result, bail};
 use kontiki_membership::DiskState;
-use kontiki_pki::CertificateProfile;
 use kontiki_raft::recover::{PeerQuorumStatus, Recovery};
-use kontiki_raft::{Member, MemberRole, PeerConfig};
+use kontiki_raft::{Member, MemberRole};
 
 use crate::args;
 use crate::config::KontikiConfig;
@@ -41,19 +39,8 @@ pub(crate) async fn recover(args: &args::RecoverArgs, config: &KontikiConfig) ->
     let recovery = tokio::task::spawn_blocking(move || open(&path))
         .await?
         .context("cannot open the store")?;
-    // The certificate for connections to other masters, in the files `peer.crt` and `peer.key`.
-    let peer = pki.load_or_issue_peer_identity(
-        "peer",
-        &CertificateProfile::peer(&config.node_name, &[config.peer_address]),
-    )?;
-    let answers = recovery
-        .query_peer_quorum(&PeerConfig {
-            listen: SocketAddr::new(config.bind_address, config.peer_port),
-            ca_pem: pki.peer_ca().cert_pem().to_owned(),
-            cert_pem: peer.cert_pem,
-            key_pem: peer.key_pem,
-        })
-        .await;
+    let peers = crate::certificates::peer_config(config, pki)?;
+    let answers = recovery.query_peer_quorum(&peers).await;
     let mut out = crate::commands::output::stdout();
     let voters = recovery
         .members()
@@ -77,10 +64,10 @@ pub(crate) async fn recover(args: &args::RecoverArgs, config: &KontikiConfig) ->
         )?;
     }
     check_no_quorum(&answers, args.others_are_lost)?;
-    let member = Member {
-        name: config.node_name.clone(),
-        address: config.peer_socket_address().to_string(),
-    };
+    let member = Member::new(
+        config.node_name.clone(),
+        config.peer_socket_address().to_string(),
+    );
     let recovered = tokio::task::spawn_blocking(move || recovery.run(member))
         .await?
         .context("the data directory is unchanged")?;
@@ -150,10 +137,7 @@ mod tests {
     use super::*;
 
     fn answers(all: &[PeerQuorumStatus]) -> Vec<(Member, PeerQuorumStatus)> {
-        let member = |n: usize| Member {
-            name: format!("m{n}"),
-            address: format!("192.0.2.{n}:2380"),
-        };
+        let member = |n: usize| Member::new(format!("m{n}"), format!("192.0.2.{n}:2380"));
         all.iter()
             .enumerate()
             .map(|(n, a)| (member(n), a.clone()))

@@ -1,8 +1,7 @@
 //! Selects the serving certificate of the machine API.
 //!
 //! Until the machine has joined, the API uses the certificate in the machine config, which is
-//! short-lived on clouds. After that it uses the kubelet's serving certificate, which the cluster
-//! issues and renews.
+//! short-lived on clouds. After that it uses one that the cluster issues and renews.
 
 use std::path::Path;
 
@@ -16,18 +15,18 @@ use crate::commands::machine;
 /// The directory of the node's certificates on the node image.
 pub(super) const PKI_DIR: &str = "/etc/kontiki/pki";
 
-/// Returns the kubelet's certificate if the CA of the machine config issued it, else the
+/// Returns the node's own certificate if the CA of the machine config issued it, else the
 /// certificate in the machine config.
 pub(super) fn load(pki_dir: &Path, api: &ApiConfig) -> Identity {
-    kubelet_identity(pki_dir, &api.ca).unwrap_or_else(|| machine::api_identity(api))
+    renewed_identity(pki_dir, &api.ca).unwrap_or_else(|| machine::api_identity(api))
 }
 
-fn kubelet_identity(pki_dir: &Path, ca_pem: &str) -> Option<Identity> {
+fn renewed_identity(pki_dir: &Path, ca_pem: &str) -> Option<Identity> {
     // Read errors are ignored here, because the node process reports them.
     let read = |name: &str| files::read(&pki_dir.join(name)).ok().flatten();
-    let worker_identity = || Identity::from_pem(&read("kubelet-server.pem")?);
+    let worker_identity = || Identity::from_pem(&read("machine-api.pem")?);
     let master_identity = || {
-        let (cert_pem, key_pem) = (read("kubelet.crt")?, read("kubelet.key")?);
+        let (cert_pem, key_pem) = (read("machine-api.crt")?, read("machine-api.key")?);
         Some(Identity { cert_pem, key_pem })
     };
     let identity = worker_identity().or_else(master_identity)?;
@@ -48,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kubelets_certificate_replaces_that_of_the_machine_config() {
+    fn the_nodes_own_certificate_replaces_that_of_the_machine_config() {
         let dir = tempfile::tempdir().expect("a directory");
         let (ca, other) = ["a", "b"].map(|n| Ca::create(n).expect("made")).into();
         let issue = |ca: &Ca, profile| ca.issue(&profile).expect("issued");
@@ -67,8 +66,8 @@ mod tests {
             name: "w1".into(),
             address: "192.0.2.1".parse().expect("an address"),
         };
-        let node = issue(&ca, worker.serving_profile());
-        write("kubelet-server.pem", &node.to_pem());
+        let node = issue(&ca, worker.machine_api_profile());
+        write("machine-api.pem", &node.to_pem());
         write("ca.crt", ca.cert_pem());
         assert_eq!(loaded(), node.cert_pem);
         write("ca.crt", other.cert_pem());
@@ -78,14 +77,10 @@ mod tests {
             "it has joined another cluster"
         );
         write("ca.crt", ca.cert_pem());
-        write("kubelet-server.pem", "");
+        write("machine-api.pem", "");
         assert_eq!(loaded(), configured.cert_pem);
-        write("kubelet.crt", &node.cert_pem);
-        write("kubelet.key", &node.key_pem);
-        assert_eq!(
-            loaded(),
-            node.cert_pem,
-            "the kubelet certificate of a master"
-        );
+        write("machine-api.crt", &node.cert_pem);
+        write("machine-api.key", &node.key_pem);
+        assert_eq!(loaded(), node.cert_pem, "the certificate of a master");
     }
 }

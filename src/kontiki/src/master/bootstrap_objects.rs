@@ -13,7 +13,7 @@ use kontiki_join::bootstrap_object::{ApplyMode, BootstrapObject};
 use kontiki_join::kubeadm::{self, ClusterConfiguration};
 use kontiki_join::node_agent_rbac;
 use kontiki_pki::bootstrap::{CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE};
-use kontiki_pki::kubeconfig;
+use kontiki_pki::{Ca, kubeconfig};
 use serde_json::{Value, json};
 
 use crate::certificates;
@@ -26,7 +26,13 @@ const NAMESPACE: &str = "kube-system";
 const INITIAL_TOKEN_TTL: Duration = Duration::from_hours(24);
 
 /// The objects of a cluster with this configuration.
-pub(crate) fn objects(config: &KontikiConfig, ca_pem: &str) -> Vec<BootstrapObject> {
+///
+/// # Errors
+/// The CA of kubelets cannot be derived.
+pub(crate) fn objects(
+    config: &KontikiConfig,
+    ca: &Ca,
+) -> Result<Vec<BootstrapObject>, kontiki_pki::Error> {
     let configuration = ClusterConfiguration::from(&config.cluster_settings());
     let mut objects = kubeadm::objects(&configuration, VERSION);
     objects.extend(node_agent_rbac::objects());
@@ -64,8 +70,18 @@ pub(crate) fn objects(config: &KontikiConfig, ca_pem: &str) -> Vec<BootstrapObje
         is_removed.then(|| certificates::local_url(config))
     };
     let url = certificates::virtual_ip_url(config).or_else(own_url);
-    objects.extend(url.map(|url| cluster_info(&url, ca_pem)));
-    objects
+    objects.extend(url.map(|url| cluster_info(&url, ca.cert_pem())));
+    objects.push(BootstrapObject {
+        resource: known::configmaps(),
+        namespace: NAMESPACE,
+        object: json!({
+            "apiVersion": "v1", "kind": "ConfigMap",
+            "metadata": {"name": "kubelet-serving-ca.crt"},
+            "data": {"ca.crt": ca.kubelet_serving_ca()?.cert_pem()},
+        }),
+        mode: ApplyMode::ReconcileField("data"),
+    });
+    Ok(objects)
 }
 
 /// The ConfigMap that machines read before they join, with the virtual IP, or the address of this
@@ -136,7 +152,8 @@ mod tests {
             };
             let config = KontikiConfig::resolve(options, &HostFacts::fake()).expect("valid");
             let own = certificates::local_url(&config);
-            let objects = objects(&config, "");
+            let objects = objects(&config, &Ca::create("kubernetes").expect("a CA"));
+            let objects = objects.expect("built");
             let is_info = |o: &&BootstrapObject| o.object["metadata"]["name"] == CLUSTER_INFO_NAME;
             let info = objects.iter().find(is_info)?;
             let text = info.object["data"][CLUSTER_INFO_KUBECONFIG].to_string();

@@ -1,6 +1,5 @@
 //! Opens the store of a master, with the keys and certificates that it needs.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,11 +8,11 @@ use futures::TryFutureExt;
 use kontiki_base::{CancellationToken, error_chain};
 use kontiki_membership::{ClusterSettings, DiskState, MembershipRecord, MembershipStage, OpenMode};
 use kontiki_pki::{ClusterKeys, Pki};
-use kontiki_raft::{Bootstrap, Member, OpenError, PeerConfig, RaftStore, StoreConfig};
+use kontiki_raft::{Bootstrap, Member, OpenError, RaftStore, StoreConfig};
 use kontiki_snapshot::transfer::KeySource;
 use kontiki_snapshot::{KeysAndSettingsSection, transfer};
 
-use crate::certificates::MasterCertificates;
+use crate::certificates::{MasterCertificates, peer_config};
 use crate::config::KontikiConfig;
 
 /// How long the search for a snapshot may delay the report of a damaged store.
@@ -115,16 +114,11 @@ async fn open_undiagnosed(config: &KontikiConfig, stop: &CancellationToken) -> R
     let opening = RaftStore::open(StoreConfig {
         cluster,
         bootstrap,
-        member: Member {
-            name: config.node_name.clone(),
-            address: config.peer_socket_address().to_string(),
-        },
-        peers: (config.peer_port != 0).then(|| PeerConfig {
-            listen: SocketAddr::new(config.bind_address, config.peer_port),
-            ca_pem: certificates.pki.peer_ca().cert_pem().to_owned(),
-            cert_pem: certificates.peer.cert_pem.clone(),
-            key_pem: certificates.peer.key_pem.clone(),
-        }),
+        member: Member::new(
+            config.node_name.clone(),
+            config.peer_socket_address().to_string(),
+        ),
+        peers: (config.peer_port != 0).then_some(peer_config(config, &certificates.pki)?),
         // The empty cluster id is a placeholder, which the field `cluster` above replaces.
         ..config.store.apply(
             StoreConfig::new(config.dirs().store(), ""),

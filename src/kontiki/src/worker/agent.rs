@@ -21,6 +21,9 @@ use crate::certificates::node_identity;
 use crate::config::KontikiConfig;
 use crate::worker::{self, wireguard_check};
 
+/// `kontiki init` sets this environment variable, as it needs a certificate for the machine API.
+pub(crate) const MACHINE_API_VARIABLE: &str = "KONTIKI_SERVES_MACHINE_API";
+
 /// The membership of a worker.
 pub(crate) struct JoinedWorker {
     /// The masters that the worker joined through.
@@ -218,7 +221,7 @@ fn start_rotation(
     let install_client: InstallCertificate =
         Arc::new(move |i| Ok(rest_client.replace_identity(&ca, i)?));
     let install_server: InstallCertificate = Arc::new(move |i| Ok(server_cert.replace(i)?));
-    for (purpose, profile, path, install) in [
+    let mut certificates = vec![
         (
             Purpose::Client,
             node.client_profile(),
@@ -231,7 +234,17 @@ fn start_rotation(
             serving_certificate_path(config),
             install_server,
         ),
-    ] {
+    ];
+    if std::env::var_os(MACHINE_API_VARIABLE).is_some() {
+        let path = config.dirs().pki().join("machine-api.pem");
+        certificates.push((
+            Purpose::Serving,
+            node.machine_api_profile(),
+            path,
+            Arc::new(|_| Ok(())),
+        ));
+    }
+    for (purpose, profile, path, install) in certificates {
         let certificate = RotatedCertificate {
             purpose,
             profile,

@@ -45,6 +45,8 @@ pub struct ApiServerConfig {
     /// The client certificate for extension servers, with the name
     /// [`kontiki_pki::ca::FRONT_PROXY_COMMON_NAME`].
     pub front_proxy_certificate: ReloadableCertificate,
+    /// The CA of that certificate, which is published to extension servers.
+    pub front_proxy_ca_pem: String,
     /// Whether a node that has opened a tunnel (a reverse connection) to this server is reached
     /// only through it, and not dialled directly.
     pub never_dials_tunnelled_nodes: bool,

@@ -152,9 +152,9 @@ async fn start_configured(
             "",
         ))
         .expect("a certificate");
-    let front_proxy = pki
-        .ca()
-        .issue(&CertificateProfile::client(FRONT_PROXY_COMMON_NAME, ""));
+    let front_proxy_ca = pki.ca().front_proxy_ca().expect("a CA");
+    let front_proxy =
+        front_proxy_ca.issue(&CertificateProfile::client(FRONT_PROXY_COMMON_NAME, ""));
     let front_proxy = front_proxy.expect("a certificate");
     let mut config = ApiServerConfig {
         listen: vec!["127.0.0.1:0".parse().expect("an address")],
@@ -170,6 +170,7 @@ async fn start_configured(
             certificate: ReloadableCertificate::new(&kubelet_client).expect("it is usable"),
             ca_pem: pki.ca().cert_pem().to_owned(),
         }),
+        front_proxy_ca_pem: front_proxy_ca.cert_pem().to_owned(),
         front_proxy_certificate: ReloadableCertificate::new(&front_proxy).expect("it is usable"),
         never_dials_tunnelled_nodes: false,
         service_cidr: "10.96.0.0/16".parse().expect("a range"),

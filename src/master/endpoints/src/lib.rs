@@ -43,6 +43,8 @@ pub trait Membership: Send + Sync + 'static {
     fn growth_refusal(&self) -> Option<String> {
         None
     }
+    /// Lets the machine with this key join.
+    async fn invite(&self, key_pin: &str) -> Result<(), ClusterError>;
     /// Removes a member.
     async fn remove(&self, id: u64) -> Result<(), ClusterError>;
 }
@@ -55,6 +57,10 @@ impl Membership for RaftStore {
 
     async fn members(&self) -> Result<Vec<MemberStatus>, ClusterError> {
         RaftStore::members(self).await
+    }
+
+    async fn invite(&self, key_pin: &str) -> Result<(), ClusterError> {
+        Ok(RaftStore::invite(self, key_pin).await?)
     }
 
     async fn remove(&self, id: u64) -> Result<(), ClusterError> {
@@ -208,6 +214,8 @@ impl KontikiHttpEndpoints {
             self.version,
         )?;
         join_request::check_features(&request, &self.required_features().await?)?;
+        let invited = self.membership.invite(&request.peer_key_pin).await;
+        invited.map_err(|e| api_error(&e))?;
         tracing::info!(
             name = request.name,
             address = request.peer_address,
@@ -309,6 +317,7 @@ mod tests {
 
     #[derive(Default)]
     struct FakeMembership {
+        invited: Mutex<Vec<String>>,
         removed: Mutex<Vec<u64>>,
     }
 
@@ -320,6 +329,11 @@ mod tests {
 
         async fn members(&self) -> Result<Vec<MemberStatus>, ClusterError> {
             Ok(vec![member(1, true), member(2, false)])
+        }
+
+        async fn invite(&self, key_pin: &str) -> Result<(), ClusterError> {
+            self.invited.lock().push(key_pin.to_owned());
+            Ok(())
         }
 
         async fn remove(&self, id: u64) -> Result<(), ClusterError> {
@@ -394,6 +408,7 @@ mod tests {
         )
         .await
         .expect("it may join");
+        assert_eq!(*membership.invited.lock(), [request(3).peer_key_pin]);
         let join_response: JoinResponse = serde_json::from_value(join_response).expect("an answer");
         assert_eq!(
             ClusterKeys::from_json(&join_response.keys.to_string()).expect("keys"),

@@ -32,6 +32,12 @@ impl NodeDirs {
         self.config.join("pki")
     }
 
+    /// The copies of this master's [`kontiki_pki::PeerKey`]. The one beside the store comes first,
+    /// as a lost `pki` directory may be replaced by that of another master.
+    pub fn peer_key_files(&self) -> [PathBuf; 2] {
+        [self.data.join("peer.key"), self.pki().join("peer.key")]
+    }
+
     /// The file with this master's copies of the keys that encrypt Secrets and snapshots.
     pub fn encryption_key_file(&self) -> PathBuf {
         self.pki().join(kontiki_pki::encryption::KEY_FILE_NAME)

@@ -26,6 +26,9 @@ pub struct JoinRequest {
     pub version: String,
     /// The machine's address for Raft peers, as `IP:PORT`.
     pub peer_address: String,
+    /// The pin of the machine's key for Raft peers. Earlier versions do not send it.
+    #[serde(default)]
+    pub peer_key_pin: String,
     /// The machine's member id, if an interrupted join has left one on its disk.
     #[serde(default)]
     pub node_id: Option<String>,
@@ -144,6 +147,13 @@ pub fn check_and_list_peer_addresses(
             "{} cannot join: it runs {}, and this master {version}; masters may be one minor version apart, so run the version of \
              the cluster and update afterwards",
             request.name, request.version
+        )));
+    }
+    let hash = request.peer_key_pin.strip_prefix("sha256:");
+    if !hash.is_some_and(|hash| hash.len() == 64 && hash.bytes().all(|b| b.is_ascii_hexdigit())) {
+        return Err(ApiError::bad_request(format!(
+            "{} cannot join: it names no key for its peers; install the version of the masters on it",
+            request.name
         )));
     }
     let conflicts = settings.conflicts(&request.settings);

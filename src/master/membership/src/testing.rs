@@ -14,10 +14,7 @@ pub const VERSION: &str = "v1.36.2+kontiki0.1.0";
 pub fn member(n: u8, healthy: bool) -> MemberStatus {
     MemberStatus {
         id: u64::from(n),
-        member: Member {
-            name: format!("m{n}"),
-            address: format!("192.0.2.{n}:2380"),
-        },
+        member: Member::new(format!("m{n}"), format!("192.0.2.{n}:2380")),
         role: MemberRole::Voter,
         leader: n == 1,
         lag: healthy.then_some(0),
@@ -30,6 +27,7 @@ pub fn member(n: u8, healthy: bool) -> MemberStatus {
 /// The request of the machine `mN`.
 pub fn request(n: u8) -> JoinRequest {
     JoinRequest {
+        peer_key_pin: format!("sha256:{n:064x}"),
         name: format!("m{n}"),
         version: VERSION.into(),
         peer_address: format!("192.0.2.{n}:2380"),

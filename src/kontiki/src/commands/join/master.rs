@@ -14,7 +14,7 @@ use kontiki_api::Reason;
 use kontiki_client::{RestClient, RestClientConfig};
 use kontiki_membership::join_request::{Feature, JoinRequest, JoinResponse};
 use kontiki_membership::{DiskState, MembershipRecord, MembershipStage};
-use kontiki_pki::{BootstrapToken, ClusterKeys};
+use kontiki_pki::{BootstrapToken, ClusterKeys, PeerKey};
 use kontiki_reconcile::CallError;
 
 use super::{JoinTarget, check_port_is_free, waiting, with_cluster_settings};
@@ -64,7 +64,15 @@ pub(crate) async fn join(
     } else {
         target.discover_ca().await?
     };
+    // Only an interrupted join keeps its key: that of a former member may be in other hands.
+    let key_files = config.dirs().peer_key_files();
+    let peer_key = PeerKey::load_or_generate(if disk.stored_member.is_some() {
+        &key_files
+    } else {
+        &[]
+    })?;
     let request = JoinRequest {
+        peer_key_pin: peer_key.pin(),
         name: config.node_name.clone(),
         version: VERSION.to_owned(),
         peer_address: config.peer_socket_address().to_string(),
@@ -89,7 +97,7 @@ pub(crate) async fn join(
         );
     }
     let config = with_cluster_settings(options, &response.settings, config).await?;
-    write_membership_and_keys(&config, &disk, response, &keys)?;
+    write_membership_and_keys(&config, &disk, response, &keys, &peer_key)?;
     tracing::info!(
         masters = target.masters.join(", "),
         "received the cluster's keys; joining as a master"
@@ -186,6 +194,7 @@ fn write_membership_and_keys(
     disk: &DiskState,
     response: JoinResponse,
     keys: &ClusterKeys,
+    peer_key: &PeerKey,
 ) -> Result<()> {
     let store = config.dirs().store();
     if let Some(s) = &disk.stored_member
@@ -198,6 +207,7 @@ fn write_membership_and_keys(
         seeds: response.seeds,
     };
     MembershipRecord::new(stage, response.settings).write(&config.data_dir)?;
+    peer_key.save(&config.dirs().peer_key_files())?;
     keys.install(&config.dirs().pki())?;
     Ok(())
 }

@@ -69,10 +69,10 @@ pub(crate) async fn restore(
     // The membership record is written before the store, so that the next start after an
     // interrupted restore reports a lost store.
     MembershipRecord::new(MembershipStage::Member, section.settings).write(&config.data_dir)?;
-    let member = Member {
-        name: config.node_name.clone(),
-        address: config.peer_socket_address().to_string(),
-    };
+    let member = Member::new(
+        config.node_name.clone(),
+        config.peer_socket_address().to_string(),
+    );
     let (_, chunks) = open_snapshot(&args.source.snapshot, config).await?;
     let restored = transfer::restore(chunks, (keys, verified.authenticated_by), store, member)
         .await

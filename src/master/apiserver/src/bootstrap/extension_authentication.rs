@@ -12,6 +12,7 @@ use crate::engine::{Engine, TargetObject, WritablePart};
 
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "extension-apiserver-authentication";
+const FRONT_PROXY_CA_KEY: &str = "requestheader-client-ca-file";
 
 /// The data of the ConfigMap. Lists are encoded as JSON strings.
 fn data(config: &ApiServerConfig) -> Value {
@@ -19,7 +20,7 @@ fn data(config: &ApiServerConfig) -> Value {
     json!({
         "client-ca-file": config.client_ca_pem,
         "requestheader-allowed-names": list(FRONT_PROXY_COMMON_NAME),
-        "requestheader-client-ca-file": config.client_ca_pem,
+        FRONT_PROXY_CA_KEY: config.front_proxy_ca_pem,
         "requestheader-extra-headers-prefix": list("X-Remote-Extra-"),
         "requestheader-group-headers": list("X-Remote-Group"),
         "requestheader-username-headers": list("X-Remote-User"),
@@ -50,6 +51,12 @@ pub(super) async fn add_missing_keys(
     let present = entry.decode();
     let entries = missing.as_object_mut().expect("it is an object");
     entries.retain(|key, _| object::get(&present, &["data", key]).is_none());
+    let cas = object::text(&present, &["data", FRONT_PROXY_CA_KEY]);
+    if !cas.contains(&config.front_proxy_ca_pem) {
+        // Earlier releases wrote the cluster CA here.
+        let cas = config.front_proxy_ca_pem.clone() + &cas.replace(&config.client_ca_pem, "");
+        entries.insert(FRONT_PROXY_CA_KEY.to_owned(), cas.into());
+    }
     if entries.is_empty() {
         return Ok(());
     }

@@ -57,7 +57,8 @@ impl FakeExtensionServer {
         let ca = Ca::create("wardle").expect("a CA");
         let profile = CertificateProfile::server("wardle", &["wardle.default.svc".into()], &[]);
         let identity = ca.issue(&profile).expect("a certificate");
-        let tls = kontiki_pki::tls::server(&identity, c.pki.ca().cert_pem(), &["http/1.1"]);
+        let front_proxy_ca = c.pki.ca().front_proxy_ca().expect("a CA");
+        let tls = kontiki_pki::tls::server(&identity, front_proxy_ca.cert_pem(), &["http/1.1"]);
         let server = HttpListener::new(HttpTransport::Tls(Arc::new(tls.expect("a configuration"))));
         let listener = TcpListener::bind((POD_IP, 0)).await.expect("a free port");
         let wardle = Arc::new(FakeExtensionServer {

@@ -1,4 +1,4 @@
-//! The CSR signing controller: signs approved CertificateSigningRequests with the cluster CA.
+//! The CSR signing controller: signs approved CertificateSigningRequests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +10,8 @@ use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
 use kontiki_api::object::time_text;
 use kontiki_base::{Clock, error_chain};
-use kontiki_pki::Ca;
 use kontiki_pki::sign::{CertificateUsage, SigningPolicy};
+use kontiki_pki::{Ca, MACHINE_API_DNS_NAME};
 use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, run};
 use serde_json::{Value, json};
 
@@ -137,18 +137,36 @@ impl Reconciler<String> for CsrSigningController {
         let now = self.clock.now();
         let status = match plan(&csr, self.duration, now) {
             None => return Ok(Action::AwaitChange),
-            Some(CsrSigningCommand::Sign(policy)) => {
-                match self.ca.sign(&csr.request_pem(), &policy) {
-                    Ok(pem) => json!({"certificate": STANDARD.encode(pem)}),
-                    Err(e) => failed_status(&csr, error_chain(&e), now),
-                }
-            }
+            Some(CsrSigningCommand::Sign(policy)) => match sign(&self.ca, &csr, &policy) {
+                Ok(pem) => json!({"certificate": STANDARD.encode(pem)}),
+                Err(e) => failed_status(&csr, error_chain(&e), now),
+            },
             Some(CsrSigningCommand::Fail(why)) => failed_status(&csr, why, now),
         };
         let patch = json!({"status": status});
         let r = known::certificatesigningrequests();
         patch_if_unchanged(&self.client, &self.requests, r, &*csr, "status", patch).await?;
         Ok(Action::AwaitChange)
+    }
+}
+
+/// Clients of the API trust the cluster CA, so it certifies no name or address of a kubelet. It
+/// does certify the name of the machine API, whose clients have only a kubeconfig.
+fn sign(
+    cluster_ca: &Ca,
+    csr: &CertificateSigningRequest,
+    policy: &SigningPolicy,
+) -> Result<String, kontiki_pki::Error> {
+    let is_serving = Signer::from_name(&csr.spec.signer_name) == Some(Signer::KubeletServing);
+    let is_for_machine_api = csr.parse_request().is_some_and(|request| {
+        request.dns_names == [MACHINE_API_DNS_NAME] && request.addresses.is_empty()
+    });
+    if is_serving && !is_for_machine_api {
+        cluster_ca
+            .kubelet_serving_ca()?
+            .sign(&csr.request_pem(), policy)
+    } else {
+        cluster_ca.sign(&csr.request_pem(), policy)
     }
 }
 

@@ -10,7 +10,6 @@ use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use kontiki_api::{ApiError, UserInfo};
-use kontiki_pki::ca::FRONT_PROXY_COMMON_NAME;
 use percent_encoding::percent_decode_str;
 
 use super::client::ExtensionRequestBody;
@@ -40,13 +39,10 @@ impl Aggregator {
             let why = format!("the path {path:?} is ambiguous: a segment is \".\" or \"..\"");
             return respond::api_error(&ApiError::bad_request(why));
         }
-        // A request with this server's own front-proxy certificate means that the Service points
-        // back to this server. Forwarding it would cause a loop.
-        let is_from_self = user.name == FRONT_PROXY_COMMON_NAME;
         let Some(server) = service
             .extension_server
             .as_ref()
-            .filter(|_| service.is_available && !is_from_self)
+            .filter(|_| service.is_available)
         else {
             return respond::text(StatusCode::SERVICE_UNAVAILABLE, "service unavailable\n");
         };

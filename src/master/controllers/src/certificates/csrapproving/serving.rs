@@ -1,8 +1,8 @@
 //! Decides which names and addresses a kubelet's serving certificate may have. No I/O.
 //!
-//! Clients of the API trust a certificate of the cluster CA for any address that it lists. Kubelets
-//! report the addresses of their nodes themselves, so a reported address only counts if no other
-//! node and no API server has it.
+//! Clients of kubelets trust a certificate for any address that it lists. Kubelets report the
+//! addresses of their nodes themselves, so a reported address only counts if no other node and no
+//! API server has it.
 
 use std::sync::Arc;
 
