@@ -368,3 +368,28 @@ fn the_last_master_is_recovered_and_others_join_it() -> Result<()> {
     second.kubectl(&["-n", "shop", "get", "configmap", "after"])?;
     Ok(())
 }
+
+#[test]
+fn a_snapshot_that_is_not_encrypted_is_reported_and_restored() -> Result<()> {
+    let program = process::kontiki_path()?;
+    let _host = TestHost::enter_new_network_namespace()?;
+    let mut old = TestMaster::new(&program, 1)?;
+    old.start(&["server"])?;
+    let token = create_test_objects(&old)?;
+    old.stop()?;
+    // Without the key, the snapshot has the format of earlier versions.
+    std::fs::remove_file(old.path("config/pki/encryption.key"))?;
+    let file = old.path("plain.snapshot").display().to_string();
+    run_admin_command(
+        &old,
+        &address(1),
+        &["snapshot", "save", "--offline", "--output", &file],
+    )?;
+
+    let mut new = TestMaster::new(&program, 2)?;
+    run_admin_command(&new, &address(2), &["snapshot", "restore", &file])?;
+    let verified = run_admin_command(&new, &address(2), &["snapshot", "verify", &file])?;
+    ensure!(verified.contains("authenticated: no"), "{verified}");
+    new.start(&["server"])?;
+    check_test_objects(&new, &token)
+}
