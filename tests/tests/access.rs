@@ -4,6 +4,8 @@
 
 #[path = "access/boundaries.rs"]
 mod boundaries;
+#[path = "access/largest_objects.rs"]
+mod long;
 #[path = "access/rights.rs"]
 mod rights;
 // Tests RBAC, quotas and Pod Security with two teams that have a namespace each.

@@ -25,6 +25,7 @@ use kontiki_apiserver::{
     RunningApiServer, SizeLimit,
 };
 use kontiki_base::{Metrics, SystemClock, Tasks};
+use kontiki_controllers::apps::statefulset;
 use kontiki_controllers::certificates::csrapproving::FindMasters;
 use kontiki_controllers::core::serviceaccount_token::TokenSigner;
 use kontiki_controllers::discovery::silent_nodes::FindSilentNodes;
@@ -128,6 +129,11 @@ fn admission_configuration(config: &KontikiConfig) -> Result<AdmissionConfigurat
             ("networking.k8s.io", "ingresses"),
             kontiki_gateway::budget::BUDGET,
             kontiki_gateway::budget::size_of_ingress_object,
+        ),
+        limit(
+            ("apps", "statefulsets"),
+            statefulset::size::BUDGET,
+            |set, _| statefulset::size::size_of_object(set),
         ),
     ];
     admission.are_pod_ranges_binding = config.pod_network.is_some();

@@ -7,6 +7,7 @@ mod identity;
 mod plan;
 // The owner references of claims that implement `persistentVolumeClaimRetentionPolicy`.
 mod retention;
+pub mod size;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,8 +17,8 @@ use async_trait::async_trait;
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::{Resource, object};
 use kontiki_reconcile::{
-    Action, CallError, Client, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, Reconciler,
-    run,
+    Action, CallError, Client, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
+    Reconciler, run,
 };
 use serde_json::{Value, json};
 
@@ -120,6 +121,15 @@ impl Reconciler<ControllerKey> for StatefulSetController {
         let Some(set) = self.sets.get(&key.0, &key.1) else {
             return Ok(Action::AwaitChange);
         };
+        if let Err(reason) = size::BUDGET.check_object(size::size(&set)) {
+            let object = ObjectRef::new(statefulsets(), &set.metadata);
+            self.recorder.warning(
+                object,
+                "TooLarge",
+                format!("its pods are not managed: {reason}"),
+            );
+            return Ok(Action::AwaitChange);
+        }
         let owner = Owner::new(statefulsets(), &set.metadata);
         let mut revisions = self.history.claim_revisions(owner, &set.selector()).await?;
         let pods = self.claim_pods(&set).await?;
