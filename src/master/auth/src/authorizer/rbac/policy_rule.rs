@@ -241,13 +241,15 @@ fn resource_matches(rule_resource: &str, attributes: &Attributes<'_>) -> bool {
     if rule_resource == ALL {
         return true;
     }
-    match rule_resource.split_once('/') {
-        None => attributes.subresource.is_empty() && rule_resource == attributes.resource,
-        Some((resource, subresource)) => {
-            subresource == attributes.subresource
-                && (resource == ALL || resource == attributes.resource)
-        }
+    // As upstream, the rule is compared with `RESOURCE/SUBRESOURCE`. Access reviews may have all of
+    // that in their resource.
+    if attributes.subresource.is_empty() {
+        return rule_resource == attributes.resource;
     }
+    let resource = rule_resource
+        .strip_suffix(attributes.subresource)
+        .and_then(|rest| rest.strip_suffix('/'));
+    resource.is_some_and(|resource| resource == ALL || resource == attributes.resource)
 }
 
 fn covers_resource(owned: &[String], resource: &str) -> bool {

@@ -162,3 +162,15 @@ fn rules_with_resource_names_do_not_cover_all_objects() {
     );
     assert_eq!(uncovered_rules(&[named(&["a"])], &[all]).len(), 1);
 }
+
+#[test]
+fn the_resource_of_a_review_may_include_the_subresource() {
+    let review = Attributes {
+        verb: "get",
+        resource: "pods/status",
+        ..Attributes::default()
+    };
+    let allowed =
+        ["pods/status", "pods", "*/status"].map(|r| rule(&[""], &[r], &["get"]).allows(&review));
+    assert_eq!(allowed, [true, false, false]);
+}
