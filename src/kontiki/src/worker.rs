@@ -112,9 +112,10 @@ async fn start_pod_network(
             .await
             .context("the pod network of an earlier configuration cannot be removed");
     }
-    PodNetwork::start(network, api, host, tasks)
+    PodNetwork::start(network.clone(), api, host, tasks)
         .await
         .context("the pod network does not start")?;
+    kontiki_network::host_firewall::start(network, api, host.nft.clone(), tasks);
     Ok(())
 }
 

@@ -5,6 +5,7 @@
 //! 1.0 supports some statements (dnat by a map of address and port) only in scripts.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use kontiki_base::IpFamily;
@@ -18,7 +19,8 @@ mod fake;
 use elements::{Element, ElementSocket};
 pub use fake::{FakeNft, FakeTable};
 
-const NFT: HostProgram = HostProgram {
+/// The program `nft`.
+pub const NFT: HostProgram = HostProgram {
     name: "nft",
     package: "nftables",
 };
@@ -58,6 +60,9 @@ pub enum NftError {
     /// The kernel refused to change elements.
     #[error("the elements of a set or map were not changed")]
     Elements(#[source] std::io::Error),
+    /// The kernel did not report a chain.
+    #[error("cannot read a chain")]
+    Chain(#[source] std::io::Error),
     /// The output of `nft` cannot be parsed.
     #[error("cannot parse the output of nft")]
     Output(#[from] serde_json::Error),
@@ -72,6 +77,18 @@ pub struct TableObjectNames {
     pub maps: BTreeSet<String>,
     /// The sets.
     pub sets: BTreeSet<String>,
+}
+
+/// How often components read the [`ChainState`] of their rules, to restore them within a second.
+pub const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// What other programs change in a chain. The default is that of a missing chain.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ChainState {
+    /// The number of its rules, and of rules that jump to it.
+    pub rules: u32,
+    /// Whether its policy is `drop`.
+    pub drops: bool,
 }
 
 /// The packet filter of the host.
@@ -110,6 +127,24 @@ pub trait Nft: Send + Sync + 'static {
 
     /// Whether a chain exists. Fast even for large tables.
     async fn has_chain(&self, family: &str, table: &str, chain: &str) -> Result<bool, NftError>;
+
+    /// The state of a chain in an `ip` or `ip6` table. It takes microseconds once the kernel has
+    /// loaded nftables.
+    ///
+    /// # Errors
+    /// The kernel refused.
+    fn chain_state(
+        &self,
+        family: IpFamily,
+        table: &str,
+        chain: &str,
+    ) -> Result<ChainState, NftError>;
+
+    /// Whether a base chain is known to be missing or empty, as after the reload of a firewall.
+    fn is_flushed(&self, family: IpFamily, table: &str, chain: &str) -> bool {
+        self.chain_state(family, table, chain)
+            .is_ok_and(|state| state.rules == 0)
+    }
 }
 
 /// The nft commands that delete a table, given as family and name, whether or not it exists.
@@ -212,6 +247,21 @@ impl Nft for NftProgram {
         let listing: Listing = serde_json::from_slice(&json)?;
         let mut chains = listing.nftables.into_iter().filter_map(|i| i.chain);
         Ok(chains.any(|c| c.table == table && c.name == chain))
+    }
+
+    fn chain_state(
+        &self,
+        family: IpFamily,
+        table: &str,
+        chain: &str,
+    ) -> Result<ChainState, NftError> {
+        let socket = self
+            .socket
+            .as_ref()
+            .ok_or(std::io::ErrorKind::NotConnected.into());
+        socket
+            .and_then(|socket| socket.chain_state(family, table, chain))
+            .map_err(NftError::Chain)
     }
 }
 

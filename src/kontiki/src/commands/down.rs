@@ -198,6 +198,7 @@ async fn remove_from_kernel(config: &KontikiConfig, keep: KeptFiles) -> Vec<Stri
 
 async fn remove_pod_network(config: &KontikiConfig, host: &HostNetwork) -> Result<()> {
     kontiki_networkpolicy::cleanup(&*host.nft).await?;
+    kontiki_network::host_firewall::cleanup().await?;
     let network = worker::pod_network_config(config);
     Ok(kontiki_network::cleanup(&network, host).await?)
 }

@@ -11,11 +11,12 @@
 //! reason. Everything stays in the kernel when the process stops, and the next one adopts it; only
 //! [`cleanup`] removes it. Packets to pod addresses without a node are rejected on the node. This
 //! crate does not handle Services or policies, and changes only its own routes, rules, links and
-//! nftables table.
+//! nftables table, apart from the jumps that [`host_firewall`] adds.
 
 pub mod cni;
 mod config;
 mod error;
+pub mod host_firewall;
 // Creates the pod bridge and the tunnel link.
 mod links;
 mod masquerade;

@@ -179,7 +179,27 @@ impl PodNetworkReconciler {
                     backoff.next_delay()
                 }
             };
-            let _changed_or_elapsed = tokio::time::timeout(wait, self.changed.notified()).await;
+            tokio::select! {
+                () = tokio::time::sleep(wait) => {}
+                () = self.changed.notified() => {}
+                () = self.wait_until_flushed() => self.nft_commands.clear(),
+            }
+        }
+    }
+
+    fn is_flushed(&self, family: IpFamily) -> bool {
+        self.host
+            .nft
+            .is_flushed(family, masquerade::TABLE, masquerade::CHAIN)
+    }
+
+    async fn wait_until_flushed(&self) {
+        while !self
+            .nft_commands
+            .keys()
+            .any(|family| self.is_flushed(*family))
+        {
+            tokio::time::sleep(nft::CHECK_INTERVAL).await;
         }
     }
 
@@ -343,13 +363,8 @@ impl PodNetworkReconciler {
         family: IpFamily,
         commands: String,
     ) -> Result<(), NetworkError> {
-        let (nft, name) = (&self.host.nft, nft::family_name(family));
-        let is_current = self.nft_commands.get(&family) == Some(&commands)
-            && nft
-                .has_chain(name, masquerade::TABLE, masquerade::CHAIN)
-                .await?;
-        if !is_current {
-            nft.run(&commands).await?;
+        if self.nft_commands.get(&family) != Some(&commands) || self.is_flushed(family) {
+            self.host.nft.run(&commands).await?;
             self.nft_commands.insert(family, commands);
         }
         Ok(())

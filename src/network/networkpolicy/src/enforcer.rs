@@ -21,8 +21,6 @@ use crate::plan::{
 use crate::size;
 use crate::views::{NamespaceView, NodeView, PodView, PolicyView};
 
-/// How often to check that no other program has removed the table.
-const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
@@ -172,7 +170,6 @@ impl Enforcement<'_> {
     async fn run(mut self) {
         let (enforcer, progress) = (self.enforcer, &self.enforcer.progress);
         let mut last_policy = Instant::now();
-        let mut last_check = Instant::now();
         let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
         // The other informers are new, and have reported all objects as changes.
         let all = enforcer.policies.list().into_iter();
@@ -202,7 +199,9 @@ impl Enforcement<'_> {
                 continue;
             }
             backoff.reset();
-            tracing::debug!(changes = changes.len(), took = ?started.elapsed(), "network policies are enforced");
+            if !changes.is_empty() {
+                tracing::debug!(changes = changes.len(), took = ?started.elapsed(), "network policies are enforced");
+            }
             progress.last_programmed_change.send_replace(change_number);
             let pods = self.objects.pods.clone();
             progress.phase.send_if_modified(|activity| {
@@ -217,12 +216,10 @@ impl Enforcement<'_> {
             } else if last_policy.elapsed() >= enforcer.config.watch_idle_timeout {
                 return;
             }
-            let next_check = last_check + CHECK_INTERVAL.min(enforcer.config.watch_idle_timeout);
-            let changed = progress.changes.changed();
-            if tokio::time::timeout_at(next_check, changed).await.is_err() {
-                self.check_table_exists().await;
-                last_check = Instant::now();
-            }
+            let timeout = nft::CHECK_INTERVAL.min(enforcer.config.watch_idle_timeout);
+            let _changed_or_elapsed =
+                tokio::time::timeout(timeout, progress.changes.changed()).await;
+            self.check_table_exists();
         }
     }
 
@@ -348,33 +345,15 @@ impl Enforcement<'_> {
     }
 
     /// Writes the table again if another program has removed it.
-    async fn check_table_exists(&mut self) {
-        if self.table_state != TableState::Current {
-            return;
-        }
-        // The base chain (`HOOK_CHAIN`) stands for the table: if it exists, so does the table.
-        for family in self.enforcer.config.families {
-            let family = nft::family_name(family);
-            match self
-                .enforcer
-                .nft
-                .has_chain(family, TABLE_NAME, HOOK_CHAIN)
-                .await
-            {
-                Ok(true) => {}
-                Ok(false) => {
-                    tracing::warn!(
-                        "another program removed the table of the network policies, writing it again"
-                    );
-                    self.table_state = TableState::Unknown;
-                }
-                Err(e) => {
-                    tracing::warn!(
-                        error = error_chain(&e),
-                        "the network policies cannot be checked"
-                    );
-                }
-            }
+    fn check_table_exists(&mut self) {
+        let is_flushed = |family| self.enforcer.nft.is_flushed(family, TABLE_NAME, HOOK_CHAIN);
+        if self.table_state == TableState::Current
+            && self.enforcer.config.families.into_iter().any(is_flushed)
+        {
+            tracing::warn!(
+                "another program removed the table of the network policies, writing it again"
+            );
+            self.table_state = TableState::Unknown;
         }
     }
 }

@@ -40,6 +40,11 @@ use script::{NftScript, TableUpdate};
 /// The name of the table.
 const TABLE_NAME: &str = "kontiki-proxy";
 
+/// Whether another program has removed the table or its rules.
+pub(crate) fn is_flushed(nft: &dyn Nft, family: IpFamily) -> bool {
+    nft.is_flushed(family, TABLE_NAME, "filter-forward")
+}
+
 /// The configuration of the rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NftablesConfig {

@@ -12,7 +12,7 @@ use kontiki_api::catalogue::known;
 use kontiki_api::well_known::ZONE_LABEL;
 use kontiki_base::budget::NamespaceBudgets;
 use kontiki_base::{Backoff, error_chain};
-use kontiki_host::HostNetwork;
+use kontiki_host::{HostNetwork, nft};
 use kontiki_reconcile::{EventRecorder, ObjectRef};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -35,7 +35,7 @@ use crate::service_name::ServiceName;
 use crate::stale_flows;
 use crate::views::ServiceView;
 
-/// How often to check that no other program has removed the rules.
+/// How often to check that no other program has removed links, or replaced the table.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// How often to check whether connections to removed endpoints have closed.
 const DRAIN_INTERVAL: Duration = Duration::from_secs(2);
@@ -79,9 +79,9 @@ impl Proxier {
         self.update_plan(&changed).await;
         self.full_sync_with_retries().await;
         let (mut last_drain, mut last_check) = (Instant::now(), Instant::now());
+        let mut last_sync = Instant::now();
         loop {
-            let last_sync = Instant::now();
-            let mut next = last_check + CHECK_INTERVAL;
+            let mut next = Instant::now() + nft::CHECK_INTERVAL;
             if self.is_draining() {
                 next = next.min(last_drain + DRAIN_INTERVAL);
             }
@@ -89,16 +89,23 @@ impl Proxier {
             if tokio::time::timeout_at(next, changed).await.is_ok() {
                 tokio::time::sleep_until(last_sync + self.config.sync_interval_min).await;
                 self.partial_sync().await;
+                last_sync = Instant::now();
             }
             if self.is_draining() && last_drain.elapsed() >= DRAIN_INTERVAL {
                 self.drain().await;
                 last_drain = Instant::now();
             }
-            if last_check.elapsed() >= CHECK_INTERVAL {
+            if last_check.elapsed() >= CHECK_INTERVAL || self.is_flushed() {
                 self.repair().await;
                 last_check = Instant::now();
             }
         }
+    }
+
+    fn is_flushed(&self) -> bool {
+        self.families
+            .iter()
+            .any(|f| crate::nftables::is_flushed(&*self.host.nft, f.family()))
     }
 
     fn is_draining(&self) -> bool {
@@ -318,6 +325,9 @@ impl Proxier {
     }
 
     async fn is_intact(&mut self) -> Result<bool, BackendError> {
+        if self.is_flushed() {
+            return Ok(false);
+        }
         for f in &mut self.families {
             if !f.backend.rules_exist().await? {
                 return Ok(false);

@@ -15,14 +15,21 @@ use netlink_packet_core::{
     NetlinkPayload,
 };
 use netlink_packet_netfilter::nftables::{
-    DataAttribute, ListAttribute, NfTablesMessage, SetElementAttribute, SetElementList,
-    SetElementMessage, Verdict as VerdictCode, VerdictAttribute,
+    ChainAttribute, ChainMessage, DataAttribute, ListAttribute, NfTablesMessage,
+    SetElementAttribute, SetElementList, SetElementMessage, Verdict as VerdictCode,
+    VerdictAttribute,
 };
 use netlink_packet_netfilter::none::ControlMessage;
-use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterProtoFamily};
+use netlink_packet_netfilter::{
+    NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
+};
 use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_NETFILTER};
 use parking_lot::Mutex;
 
+use super::ChainState;
+
+/// `NF_DROP`.
+const POLICY_DROP: u32 = 0;
 /// The netfilter subsystem of nftables in batch messages (`NFNL_SUBSYS_NFTABLES`).
 const SUBSYSTEM: u16 = 10;
 /// The attribute type of plain data (`NFTA_DATA_VALUE`).
@@ -196,21 +203,27 @@ fn attributes(element: &Element, with_value: bool) -> ListAttribute<SetElementAt
     ListAttribute::Element(list)
 }
 
-/// The netlink batch that deletes and then adds these elements of a table atomically.
-fn batch(family: IpFamily, table: &str, delete: &[Element], add: &[Element]) -> Vec<u8> {
-    let family = match family {
+fn protocol_family(family: IpFamily) -> NetfilterProtoFamily {
+    match family {
         IpFamily::V4 => NetfilterProtoFamily::IPv4,
         IpFamily::V6 => NetfilterProtoFamily::IPv6,
-    };
+    }
+}
+
+fn append_request(out: &mut Vec<u8>, flags: u16, message: NetfilterMessage) {
+    let mut message = NetlinkMessage::from(message);
+    message.header.flags = NLM_F_REQUEST | flags;
+    message.finalize();
+    let start = out.len();
+    out.resize(start + message.buffer_len(), 0);
+    message.serialize(&mut out[start..]);
+}
+
+/// The netlink batch that deletes and then adds these elements of a table atomically.
+fn batch(family: IpFamily, table: &str, delete: &[Element], add: &[Element]) -> Vec<u8> {
+    let family = protocol_family(family);
     let mut out = Vec::new();
-    let mut append = |flags: u16, message: NetfilterMessage| {
-        let mut message = NetlinkMessage::from(message);
-        message.header.flags = NLM_F_REQUEST | flags;
-        message.finalize();
-        let start = out.len();
-        out.resize(start + message.buffer_len(), 0);
-        message.serialize(&mut out[start..]);
-    };
+    let mut append = |flags, message| append_request(&mut out, flags, message);
     let batch_message = |inner: ControlMessage| {
         let family = NetfilterProtoFamily::Unspec;
         NetfilterMessage::new(NetfilterHeader::new(family, 0, SUBSYSTEM), inner)
@@ -263,6 +276,52 @@ impl ElementSocket {
         socket.set_non_blocking(true)?;
         socket.set_cap_ack(true)?;
         Ok(ElementSocket(Mutex::new(socket)))
+    }
+
+    pub(super) fn chain_state(
+        &self,
+        family: IpFamily,
+        table: &str,
+        chain: &str,
+    ) -> std::io::Result<ChainState> {
+        let attributes = vec![
+            ChainAttribute::Table(table.to_owned()),
+            ChainAttribute::Name(chain.to_owned()),
+        ];
+        let header = NetfilterHeader::new(protocol_family(family), 0, 0);
+        let mut request = Vec::new();
+        append_request(
+            &mut request,
+            0,
+            NetfilterMessage::new(
+                header,
+                NfTablesMessage::GetChain(ChainMessage { attributes }),
+            ),
+        );
+        let socket = self.0.lock();
+        socket.send(&request, 0)?;
+        let response = NetlinkMessage::<NetfilterMessage>::deserialize(&socket.recv_from_full()?.0);
+        match response.map_err(std::io::Error::other)?.payload {
+            NetlinkPayload::InnerMessage(NetfilterMessage {
+                inner: NetfilterMessageInner::NfTables(NfTablesMessage::NewChain(chain)),
+                ..
+            }) => {
+                let mut state = ChainState::default();
+                for attribute in chain.attributes {
+                    match attribute {
+                        ChainAttribute::Use(rules) => state.rules = rules,
+                        ChainAttribute::Policy(policy) => state.drops = policy == POLICY_DROP,
+                        _ => {}
+                    }
+                }
+                Ok(state)
+            }
+            NetlinkPayload::Error(e) if e.to_io().kind() == std::io::ErrorKind::NotFound => {
+                Ok(ChainState::default())
+            }
+            NetlinkPayload::Error(e) => Err(e.to_io()),
+            _ => Err(std::io::ErrorKind::InvalidData.into()),
+        }
     }
 
     /// Applies the change; `None` if it is too large for a netlink batch.

@@ -8,7 +8,7 @@ use kontiki_base::IpFamily;
 use parking_lot::Mutex;
 
 use super::elements::{self, Element};
-use super::{Nft, NftError, TableObjectNames};
+use super::{ChainState, Nft, NftError, TableObjectNames};
 use crate::command::CommandError;
 
 /// A table with its objects.
@@ -255,6 +255,22 @@ impl Nft for FakeNft {
         Ok(self
             .table(family, table)
             .is_some_and(|t| t.chains.contains_key(chain)))
+    }
+
+    fn chain_state(
+        &self,
+        family: IpFamily,
+        table: &str,
+        chain: &str,
+    ) -> Result<ChainState, NftError> {
+        let tables = self.tables.lock();
+        let table = tables.get(&super::qualified_table_name(family, table));
+        let rules = table.and_then(|t| t.chains.get(chain)).map_or(0, Vec::len);
+        let declaration = table.and_then(|t| t.declarations.get(chain));
+        Ok(ChainState {
+            rules: rules.try_into().unwrap_or(u32::MAX),
+            drops: declaration.is_some_and(|text| text.contains("policy drop")),
+        })
     }
 }
 
