@@ -90,6 +90,11 @@ impl Clients {
 fn no_look_up_fails_while_the_agent_restarts_and_without_masters() -> Result<()> {
     let _host = TestHost::enter_new_network_namespace()?;
     let program = process::kontiki_path()?;
+    // A resolver of the host, such as dnsmasq.
+    let _resolver = (
+        UdpSocket::bind("0.0.0.0:53")?,
+        std::net::TcpListener::bind("0.0.0.0:53")?,
+    );
     // The 1 is the machine's number, from which its name and address are derived.
     let mut master = TestMaster::new(&program, 1)?;
     master.start(&["server", "--controllers", "*"])?;
@@ -105,6 +110,15 @@ fn no_look_up_fails_while_the_agent_restarts_and_without_masters() -> Result<()>
     let longest = clients.finish()?;
     // The limit allows one lost attempt, and one that waits until the node has synced the Services.
     ensure!(longest < TIMEOUT + Duration::from_secs(3), "{longest:?}");
+
+    // A request that is sent while no agent runs is answered without a second attempt.
+    worker.kill()?;
+    let client = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+    client.connect((DNS, 53))?;
+    client.set_read_timeout(Some(DEADLINE))?;
+    client.send(&a_record_query(NAME))?;
+    worker.start(&["agent"], &master)?;
+    client.recv(&mut [0; 512]).context("the request was lost")?;
 
     let state = worker.path("data/dns/cluster.json");
     wait::until("the node has saved its DNS state", DEADLINE, || {

@@ -2,6 +2,7 @@
 //! kubelet.
 
 pub(crate) mod agent;
+pub(crate) mod dns;
 pub(crate) mod gateway;
 pub(crate) mod machine_stop;
 pub(crate) mod network_policies;
@@ -15,14 +16,13 @@ use anyhow::{Context, Result};
 
 use kontiki_base::{Metrics, Tasks};
 use kontiki_containerd::{Containerd, ContainerdConfig};
-use kontiki_dns::{Dns, DnsConfig};
 use kontiki_host::HostNetwork;
 use kontiki_kubelet::config::id_pool::IdPool;
 use kontiki_kubelet::{Host, Kubelet};
 use kontiki_machine::launch;
 use kontiki_network::{NetworkConfig, NodeIpAndCidrs, PodNetwork};
 use kontiki_pki::tls::{self, ReloadableCertificate};
-use kontiki_proxy::{LocalVip, Protocol, Proxy, ProxyConfig, ProxyFamily};
+use kontiki_proxy::{Proxy, ProxyConfig, ProxyFamily};
 use kontiki_reconcile::Api;
 use kontiki_tunnel::AddressFilter;
 
@@ -30,7 +30,6 @@ use crate::certificates::MasterCertificates;
 use crate::config::KontikiConfig;
 use crate::version::VERSION;
 
-const DNS_PORT: u16 = 53;
 /// The `oom_score_adj` of the kubelet, as upstream has it.
 const OOM_SCORE: &str = "-999";
 /// Where CNI plugins of other vendors put their configuration.
@@ -156,19 +155,13 @@ pub(crate) async fn start(
 
     // The proxy starts first, so that packets to Services never leave the node. containerd does not
     // depend on it.
-    let vip = |protocol| LocalVip {
-        ip: config.cluster_dns,
-        protocol,
-        port: DNS_PORT,
-    };
     let families = config.by_family(|node_ip, service_cidr, pods| ProxyFamily {
         node_ip,
         service_cidr,
         cluster_cidr: Some(pods),
     });
     let proxy = ProxyConfig {
-        // The cluster IP of the DNS Service, which every node serves itself.
-        local_vips: vec![vip(Protocol::Udp), vip(Protocol::Tcp)],
+        local_vips: dns::local_vips(config),
         node_component_ports: config.listening_tcp_ports(),
         // Whether pods may connect to the cloud's metadata service.
         allows_metadata_access: config.metadata_access,
@@ -179,29 +172,19 @@ pub(crate) async fn start(
         ..ProxyConfig::new(&config.node_name, families)
     };
     let runtime = containerd_config(config);
-    let (proxy, containerd) = tokio::join!(
-        Proxy::start(proxy, api, &host, tasks, metrics),
-        Containerd::start(runtime.clone(), tasks)
-    );
-    proxy.context("the service proxy does not start")?;
+    // DNS requests have been waiting since the last agent stopped.
+    let services = async {
+        let started = Proxy::start(proxy, api, &host, tasks, metrics).await;
+        started.context("the service proxy does not start")?;
+        let started = dns::start(config, api, tasks, metrics).await;
+        started.context("the cluster's DNS does not start")
+    };
+    let (services, containerd) = tokio::join!(services, Containerd::start(runtime.clone(), tasks));
+    services?;
     containerd.context("the container runtime does not start")?;
 
     start_pod_network(config, api, &host, tasks).await?;
     let network_policies = network_policies::start(config, api, &host, tasks).await?;
-    let dns = DnsConfig {
-        domain: config.cluster_domain.clone(),
-        resolv_conf: config.resolv_conf.clone(),
-        cluster_cidrs: config
-            .service_cidr
-            .into_iter()
-            .chain(config.cluster_cidr)
-            .collect(),
-        state_file: Some(config.data_dir.join("dns/cluster.json")),
-        ..DnsConfig::new(vec![SocketAddr::new(config.cluster_dns, DNS_PORT)])
-    };
-    Dns::start(dns, api, tasks, metrics)
-        .await
-        .context("the cluster's DNS does not start")?;
     gateway::start(config, api, tasks)?;
 
     kontiki_containerd::images::ensure_pause_image(&runtime)

@@ -26,6 +26,7 @@ pub mod namespaces;
 pub mod neighbours;
 pub mod nft;
 pub mod partitions;
+pub mod pid_file;
 pub mod project_quotas;
 // The transport protocols of Service ports.
 mod protocol;

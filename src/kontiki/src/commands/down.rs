@@ -151,6 +151,7 @@ fn unmount_all(
 /// Removes the gateway's process, pods, containerd, cgroups, rules and links. Returns the failures.
 async fn remove_from_kernel(config: &KontikiConfig, keep: KeptFiles) -> Vec<String> {
     GatewayProxy::kill_process(&config.run_dir);
+    worker::dns::release_sockets(config);
     let runtime = worker::containerd_config(config);
     let mut failures = Vec::new();
     let mut check = |step: &str, result: Result<()>| {

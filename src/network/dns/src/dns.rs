@@ -56,11 +56,25 @@ impl Dns {
         tasks: &Tasks,
         metrics: &Metrics,
     ) -> Result<Dns, DnsError> {
-        let domain = parse_domain(&config.domain)?;
         let mut sockets = Vec::new();
         for address in &config.listen {
             sockets.push(ListenSockets::bind(*address).await?);
         }
+        Dns::start_on(sockets, config, api, tasks, metrics)
+    }
+
+    /// As [`Dns::start`], on sockets to which the addresses of the configuration lead.
+    ///
+    /// # Errors
+    /// The domain is not valid.
+    pub fn start_on(
+        sockets: Vec<ListenSockets>,
+        config: DnsConfig,
+        api: &Arc<dyn Api>,
+        tasks: &Tasks,
+        metrics: &Metrics,
+    ) -> Result<Dns, DnsError> {
+        let domain = parse_domain(&config.domain)?;
         let addresses: Vec<SocketAddr> = sockets.iter().map(|s| s.address).collect();
 
         let cluster = ClusterCache::default();
@@ -78,7 +92,7 @@ impl Dns {
                 }
                 list => HostResolvers::List(list),
             },
-            own_addresses: addresses.clone(),
+            own_addresses: [addresses.clone(), config.listen].concat(),
             configured_sender: configured,
             client: Client::new(api.clone(), "kontiki-dns"),
         };

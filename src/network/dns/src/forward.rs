@@ -27,6 +27,20 @@ const QUERY_DEADLINE: Duration = Duration::from_millis(4500);
 /// How long to wait for resolvers before a stale answer is used (RFC 8767): well before clients
 /// retry.
 const STALE_TIMEOUT: Duration = Duration::from_millis(1800);
+/// How long a server that stops still waits for the answers to requests that it has read.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Runs `work`, until [`DRAIN_TIMEOUT`] after the cancellation at most.
+pub(crate) async fn run_until_drained<T>(
+    token: &kontiki_base::CancellationToken,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let mut work = std::pin::pin!(work);
+    match token.run_until_cancelled(&mut work).await {
+        None => tokio::time::timeout(DRAIN_TIMEOUT, work).await.ok(),
+        done => done,
+    }
+}
 
 /// Why there is no answer. The client gets SERVFAIL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -157,7 +171,7 @@ impl Forwarder {
         let token = self.tasks.token().clone();
         self.tasks.spawn_transient("dns-forward", async move {
             let query = guard.forwarder.run_query(&guard.question);
-            let outcome = token.run_until_cancelled(query).await;
+            let outcome = run_until_drained(&token, query).await;
             drop(guard);
             // All requests may have stopped waiting.
             let _ = done.send(outcome.unwrap_or(Err(ForwardError::NoAnswer)));

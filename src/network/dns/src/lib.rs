@@ -46,4 +46,5 @@ mod views;
 
 pub use config::{DnsConfig, DnsError};
 pub use dns::Dns;
+pub use listen::ListenSockets;
 pub use resolv_conf::default_resolv_conf_path;

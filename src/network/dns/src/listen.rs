@@ -2,6 +2,7 @@
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use rustix::net::sockopt::{set_socket_recv_buffer_size, set_socket_recv_buffer_size_force};
 use tokio::net::{TcpListener, UdpSocket};
@@ -16,15 +17,32 @@ const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
 const PORT_ATTEMPTS_MAX: usize = 20;
 
 /// The sockets of both protocols at one address.
-pub(crate) struct ListenSockets {
+#[derive(Debug)]
+pub struct ListenSockets {
     pub(crate) address: SocketAddr,
     pub(crate) tcp: TcpListener,
     pub(crate) udp: UdpSocket,
 }
 
 impl ListenSockets {
+    /// The TCP and the UDP socket.
+    pub fn descriptors(&self) -> [BorrowedFd<'_>; 2] {
+        [self.tcp.as_fd(), self.udp.as_fd()]
+    }
+
+    /// Takes over the [`ListenSockets::descriptors`] of an earlier process, with the requests that
+    /// wait in them; `None` if they have another address.
+    pub fn adopt([tcp, udp]: [OwnedFd; 2], address: SocketAddr) -> Option<ListenSockets> {
+        let tcp = TcpListener::from_std(tcp.into()).ok()?;
+        let udp = UdpSocket::from_std(udp.into()).ok()?;
+        (tcp.local_addr().ok()? == address).then_some(ListenSockets { address, tcp, udp })
+    }
+
     /// Port 0 stands for any port that is free for both protocols.
-    pub(crate) async fn bind(address: SocketAddr) -> Result<ListenSockets, DnsError> {
+    ///
+    /// # Errors
+    /// The address is in use, or not one of this machine.
+    pub async fn bind(address: SocketAddr) -> Result<ListenSockets, DnsError> {
         let mut attempts = 1;
         loop {
             match ListenSockets::bind_once(address).await {

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kontiki_base::{Backoff, Tasks, error_chain};
+use kontiki_host::pid_file::Predecessor;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -27,7 +28,7 @@ use crate::config::{GatewayConfig, ListenerProtocol};
 use crate::gateway::ConfigReceiver;
 use crate::proxy::TrustedProxies;
 use crate::proxy::changes::{ProxyConfigChange, difference};
-use process::{PidFile, Predecessor, ProxyProcess};
+use process::{ProxyProcess, duplicate_listeners, pid_file};
 
 /// The running executable, even if its file has been replaced.
 const PROC_SELF_EXE: &str = "/proc/self/exe";
@@ -140,7 +141,7 @@ impl GatewayProxy {
 
     /// Kills the proxy process of a run directory.
     pub fn kill_process(run_dir: &Path) {
-        if let Some(process) = PidFile::new(run_dir).running_process() {
+        if let Some(process) = pid_file(run_dir).running_process() {
             process.kill();
         }
     }
@@ -186,11 +187,11 @@ struct Supervisor {
 
 impl Supervisor {
     fn new(options: GatewayProxyOptions) -> Supervisor {
-        let predecessor = PidFile::new(&options.run_dir).running_process();
+        let predecessor = pid_file(&options.run_dir).running_process();
         Supervisor {
             inherited_sockets: predecessor
                 .as_ref()
-                .map(Predecessor::duplicate_listeners)
+                .map(duplicate_listeners)
                 .unwrap_or_default(),
             predecessor,
             options,

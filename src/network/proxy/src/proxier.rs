@@ -431,7 +431,10 @@ impl Proxier {
     async fn delete_leftover_flows(&self) {
         for f in &self.families {
             match self.host.conntrack.udp_flows(f.family()).await {
-                Ok(flows) => {
+                Ok(mut flows) => {
+                    // Requests may wait in a socket, and their answers need the translation.
+                    let vips = &self.config.local_vips;
+                    flows.retain(|flow| vips.iter().all(|vip| flow.address != Some(vip.ip)));
                     let flows = stale_flows::not_in_plan(flows, &f.plan, f.service_range.cidr);
                     self.conntrack_cleaner.delete(flows);
                 }

@@ -30,6 +30,8 @@ pub struct LocalVip {
     pub protocol: Protocol,
     /// The port.
     pub port: u16,
+    /// The port of the socket. Another one leaves `port` to programs that listen on all addresses.
+    pub target_port: u16,
 }
 
 /// The parameters of the Service range's route to the link.

@@ -7,7 +7,8 @@ use tar::{Builder, EntryType, Header};
 /// The image's reference. `localhost` is not a registry, so the image is never pulled.
 pub const IMAGE: &str = concat!("localhost/kontiki-pause:", env!("CARGO_PKG_VERSION"));
 
-static PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/pause"));
+/// A static program of a few kilobytes that does nothing until SIGTERM.
+pub static PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/pause"));
 
 /// The image as an archive for `ctr images import`.
 pub fn archive() -> Vec<u8> {

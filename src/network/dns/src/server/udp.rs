@@ -9,6 +9,7 @@ use kontiki_base::error_chain;
 use tokio::net::UdpSocket;
 
 use super::{DnsListener, IncomingRequest};
+use crate::forward::run_until_drained;
 use crate::message::{self, DnsRequest, ParsedPacket, UDP_BYTES_MAX};
 use crate::metrics::DnsTransport;
 
@@ -54,8 +55,11 @@ impl DnsListener {
         let token = self.tasks.token().clone();
         self.tasks.spawn_transient("dns-request", async move {
             let answering = server.resolver.answer(&request, limit);
-            // When the DNS server stops, the client gets no answer and tries the next server.
-            if let Some(m) = token.run_until_cancelled(answering).await {
+            // A failure that the stop has caused is not sent, so that the client asks again.
+            let is_valid = |m: &Message| {
+                !token.is_cancelled() || m.metadata.response_code != ResponseCode::ServFail
+            };
+            if let Some(m) = run_until_drained(&token, answering).await.filter(is_valid) {
                 server.send(&incoming, Some(&request), &m, &socket).await;
             }
             drop(permit);

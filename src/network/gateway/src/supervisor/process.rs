@@ -7,16 +7,15 @@ use std::io::{Error, Read, Result};
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_base::error_chain;
+use kontiki_host::pid_file::{PidFile, Predecessor};
 use rustix::net::{SocketType, sockopt};
-use rustix::process::{
-    Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open, pidfd_send_signal,
-};
+use rustix::process::{Pid, Signal};
 use tokio::process::{Child, Command};
 
 use super::sockets::bind_metrics;
@@ -26,8 +25,6 @@ use crate::proxy::control::{self, ControlMessage};
 
 /// How long the process may take to confirm a configuration.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(30);
-/// The index of the start time among the fields of `/proc/PID/stat` that follow the name.
-const START_TIME_FIELD: usize = 19;
 
 /// A running proxy.
 pub(super) struct ProxyProcess {
@@ -60,7 +57,7 @@ impl ProxyProcess {
         let process = ProxyProcess { child, connection };
         let pid = process.child.id().unwrap_or_default();
         tracing::info!(pid, "the process of the gateway has started");
-        if let Err(error) = PidFile::new(&options.run_dir).write(pid) {
+        if let Err(error) = pid_file(&options.run_dir).write(pid) {
             tracing::warn!(
                 error = error_chain(&error),
                 "the next agent will not find the process of the gateway"
@@ -142,35 +139,8 @@ impl ProxyProcess {
     }
 }
 
-/// The file with the PID and the start time of the process.
-pub(super) struct PidFile(PathBuf);
-
-/// A process that an earlier agent has started.
-pub(super) struct Predecessor {
-    pid: u32,
-    pidfd: OwnedFd,
-}
-
-impl PidFile {
-    pub(super) fn new(run_dir: &Path) -> PidFile {
-        PidFile(run_dir.join("gateway.pid"))
-    }
-
-    fn write(&self, pid: u32) -> Result<()> {
-        let started = start_time(pid).unwrap_or_default();
-        fs::write(&self.0, format!("{pid} {started}\n"))
-    }
-
-    /// The process, if it still runs.
-    pub(super) fn running_process(&self) -> Option<Predecessor> {
-        let text = fs::read_to_string(&self.0).ok()?;
-        let (pid, started) = text.trim().split_once(' ')?;
-        let pid: u32 = pid.parse().ok()?;
-        let pidfd = pidfd_open(Pid::from_raw(pid.cast_signed())?, PidfdFlags::empty()).ok()?;
-        // PIDs are reused, so the start time is compared. After that, the pidfd keeps referring to
-        // the same process.
-        (start_time(pid)? == started).then_some(Predecessor { pid, pidfd })
-    }
+pub(super) fn pid_file(run_dir: &Path) -> PidFile {
+    PidFile(run_dir.join("gateway.pid"))
 }
 
 /// The key of a wildcard listener socket; `None` for other sockets.
@@ -189,37 +159,11 @@ fn listener_key(socket: &OwnedFd) -> Option<ListenerSocketKey> {
     })
 }
 
-/// The start time of a process, in clock ticks since boot.
-fn start_time(pid: u32) -> Option<String> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name of the program can have spaces and parentheses.
-    let fields = &stat[stat.rfind(") ")? + 2..];
-    fields.split(' ').nth(START_TIME_FIELD).map(str::to_owned)
-}
-
-impl Predecessor {
-    /// Duplicates the listener sockets of the process. Reusing them preserves the connections in
-    /// their accept queues.
-    pub(super) fn duplicate_listeners(&self) -> HashMap<ListenerSocketKey, OwnedFd> {
-        let Ok(descriptors) = fs::read_dir(format!("/proc/{}/fd", self.pid)) else {
-            return HashMap::new();
-        };
-        let names = descriptors.filter_map(|d| d.ok()?.file_name().into_string().ok());
-        let sockets = names.filter_map(|name| {
-            let socket =
-                pidfd_getfd(&self.pidfd, name.parse().ok()?, PidfdGetfdFlags::empty()).ok()?;
-            Some((listener_key(&socket)?, socket))
-        });
-        sockets.collect()
-    }
-
-    /// Sends SIGTERM, so that the process finishes its requests and exits.
-    pub(super) fn terminate(&self) {
-        let _ = pidfd_send_signal(&self.pidfd, Signal::TERM);
-    }
-
-    /// Kills the process.
-    pub(super) fn kill(&self) {
-        let _ = pidfd_send_signal(&self.pidfd, Signal::KILL);
-    }
+/// Duplicates the listener sockets of a process. Reusing them preserves the connections in their
+/// accept queues.
+pub(super) fn duplicate_listeners(process: &Predecessor) -> HashMap<ListenerSocketKey, OwnedFd> {
+    let sockets = process.duplicate_descriptors();
+    sockets
+        .filter_map(|socket| Some((listener_key(&socket)?, socket)))
+        .collect()
 }

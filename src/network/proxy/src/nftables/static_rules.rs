@@ -186,6 +186,12 @@ fn chains(config: &NftablesConfig) -> Vec<Chain> {
             "{by_address} @{SOURCE_RESTRICTED_IPS} {by_address_and_source} != @{ALLOWED_SOURCES} drop"
         ),
     ];
+    let redirects = config.local_vips.iter().map(|vip| {
+        let (address, protocol, port) = (vip.ip, vip.protocol.name(), vip.port);
+        let target = std::net::SocketAddr::new(address, vip.target_port);
+        format!("{ip} daddr {address} {protocol} dport {port} dnat to {target}")
+    });
+    let exceptions: Vec<String> = redirects.chain(exceptions).collect();
     let nat = |name, hook, jumps: &[String]| Chain {
         name,
         hook,
@@ -434,12 +440,16 @@ pub(super) fn write(config: &NftablesConfig, is_new: bool, out: &mut NftScript) 
 
 fn static_elements(config: &NftablesConfig) -> Vec<Element> {
     let field = |p: Protocol| ElementField::Protocol(p.number());
-    let vips = config.local_vips.iter().map(|v| Element {
+    let vips = config
+        .local_vips
+        .iter()
+        .flat_map(|v| [(v, v.port), (v, v.target_port)]);
+    let vips = vips.map(|(v, port)| Element {
         set: LOCAL_VIPS.into(),
         key: vec![
             ElementField::Ip(v.ip),
             field(v.protocol),
-            ElementField::Port(v.port),
+            ElementField::Port(port),
         ],
         value: ElementValue::None,
     });

@@ -20,6 +20,7 @@ fn config() -> NftablesConfig {
             ip: [10, 96, 0, 10].into(),
             protocol: Protocol::Udp,
             port: 53,
+            target_port: 10053,
         }],
         host_ports: vec![6443, 10250],
         allows_cloud_metadata: false,

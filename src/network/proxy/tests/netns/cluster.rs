@@ -24,6 +24,7 @@ pub(crate) fn config() -> ProxyConfig {
         ip: DNS_IP.into(),
         protocol,
         port: 53,
+        target_port: 10053,
     };
     ProxyConfig {
         local_vips: vec![vip(Protocol::Udp), vip(Protocol::Tcp)],

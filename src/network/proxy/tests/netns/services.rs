@@ -183,7 +183,8 @@ fn only_the_configured_ports_of_local_service_addresses_are_reachable() {
         );
         assert!(is_refused(udp_request(from, "10.96.0.10:9153", TIMEOUT)));
     }
-    start_server(&test_node.node, "dns", DNS_IP, 53);
+    start_server(&test_node.node, "dns", DNS_IP, 10053);
+    start_server(&test_node.node, "resolver", Ipv4Addr::UNSPECIFIED, 53);
     start_server(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 22);
     for from in [&test_node.node, &test_node.pods[0]] {
         for request in [tcp_request, udp_request] {
