@@ -12,6 +12,7 @@ use kontiki_gateway::GatewayProxy;
 use kontiki_host::HostNetwork;
 use kontiki_host::cgroups::KernelCgroups;
 use kontiki_host::mounts::{KernelMounts, Mounts};
+use kontiki_kubelet::runtime::logs::links;
 use kontiki_membership::{MembershipRecord, MembershipStage};
 
 use crate::args::ResetArgs;
@@ -116,6 +117,8 @@ pub(crate) async fn clean_up_stopped_node(
             failures.push(format!("{}: {e}", dir.display()));
         }
     }
+    links::remove_dangling(&config.pod_logs_dir);
+    let _not_empty = std::fs::remove_dir(links::dir(&config.pod_logs_dir));
     if !failures.is_empty() {
         bail!("something is left: {}", failures.join("; "));
     }

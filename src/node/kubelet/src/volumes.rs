@@ -274,7 +274,10 @@ impl Volumes {
             node_name,
             empty_dir: EmptyDirPlugin::new(mounts.clone()),
             iscsi: IscsiPlugin::new(root.clone(), mounts.clone(), Arc::new(InstalledTools)),
-            host_path: HostPathPlugin { root },
+            host_path: HostPathPlugin {
+                root,
+                cri_socket: config.cri_socket.clone(),
+            },
             projected: ProjectedPlugin::new(mounts.clone(), tokens),
             image: Arc::new(ImagePlugin::new(mounts.clone(), runtime)),
             nfs: NfsPlugin::new(mounts.clone()),

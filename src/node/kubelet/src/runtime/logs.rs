@@ -10,11 +10,12 @@
 //! new inode and continue there.
 //!
 //! Invariants: a reader's buffer is bounded, however long the log and its lines are. Nothing
-//! outside of the directory of logs is ever removed.
+//! outside of the directory of logs is ever removed, except [`links`] into it.
 
 use std::path::{Path, PathBuf};
 
 mod format;
+pub mod links;
 mod reader;
 mod rotation;
 mod tail;

@@ -17,7 +17,7 @@ use crate::runtime::cri::{Runtime, RuntimeError, v1 as cri};
 use crate::runtime::labels::{
     CONTAINER_NAME_LABEL, POD_NAME_LABEL, POD_NAMESPACE_LABEL, POD_UID_LABEL,
 };
-use crate::runtime::logs::pod_log_dir_name;
+use crate::runtime::logs::{links, pod_log_dir_name};
 
 mod plan;
 
@@ -193,8 +193,12 @@ async fn rotate_all(
     pods: &dyn PodLister,
 ) -> Result<Duration, RuntimeError> {
     let scan_root = root.to_owned();
-    let dirs = match tokio::task::spawn_blocking(move || scan(&scan_root, SystemTime::now())).await
-    {
+    let scanned = tokio::task::spawn_blocking(move || {
+        // No log is being rotated now, which would leave its link dangling for a moment.
+        links::remove_dangling(&scan_root);
+        scan(&scan_root, SystemTime::now())
+    });
+    let dirs = match scanned.await {
         Ok(Ok(dirs)) => dirs,
         Ok(Err(e)) => {
             tracing::warn!(dir = %root.display(), error = %e, "cannot list the logs");
@@ -219,6 +223,16 @@ async fn rotate_all(
     Ok(interval)
 }
 
+/// Links the logs of containers that an earlier kubelet has started.
+async fn link_all(root: &Path, runtime: &Runtime) -> Result<(), RuntimeError> {
+    for ((dir, name), containers) in list_runtime(runtime).await?.0 {
+        for container in containers {
+            links::create(&root.join(&dir), &name, container.attempt, &container.id);
+        }
+    }
+    Ok(())
+}
+
 /// Rotates and removes logs periodically until the tasks are stopped.
 pub fn start_rotation(
     config: &KubeletConfig,
@@ -240,11 +254,13 @@ pub fn start_rotation(
             (root.clone(), runtime.clone(), pods.clone(), token.clone());
         async move {
             let mut interval = INTERVAL;
+            let mut is_linked = false;
             loop {
                 tokio::select! {
                     () = token.cancelled() => return,
                     () = tokio::time::sleep(interval) => {}
                 }
+                is_linked = is_linked || link_all(&root, &runtime).await.is_ok();
                 let rotated = rotate_all(&root, limits, &runtime, &*pods).await;
                 interval = rotated.unwrap_or_else(|e| {
                     tracing::debug!(error = error_chain(&e), "cannot rotate logs, will retry");

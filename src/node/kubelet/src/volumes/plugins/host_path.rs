@@ -14,6 +14,19 @@ use crate::volumes::{VolumeContext, VolumeError, VolumePlugin, file_error};
 #[derive(Debug)]
 pub struct HostPathPlugin {
     pub(in crate::volumes) root: KubeletRootDir,
+    pub(in crate::volumes) cri_socket: PathBuf,
+}
+
+impl HostPathPlugin {
+    /// Add-ons name the paths of kubeadm's nodes. A containerd at its usual socket may be Docker's,
+    /// and has no pods.
+    fn host_path(&self, path: &Path) -> PathBuf {
+        let in_run_dir = path.strip_prefix("/run").or(path.strip_prefix("/var/run"));
+        if in_run_dir == Ok(Path::new("containerd/containerd.sock")) {
+            return self.cri_socket.clone();
+        }
+        self.root.to_host_path(path)
+    }
 }
 
 #[async_trait]
@@ -29,9 +42,7 @@ impl VolumePlugin for HostPathPlugin {
         _: &str,
         source: &HostPathSource,
     ) -> Result<PathBuf, VolumeError> {
-        // Paths below upstream's `/var/lib/kubelet` are mapped into this kubelet's root directory.
-        // Others stay as they are.
-        let path = self.root.to_host_path(Path::new(&source.path));
+        let path = self.host_path(Path::new(&source.path));
         check(&path, source.kind.as_deref().unwrap_or_default())?;
         Ok(path)
     }

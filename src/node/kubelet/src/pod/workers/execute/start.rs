@@ -29,7 +29,7 @@ use crate::runtime::cri::v1 as cri;
 use crate::runtime::env::{self, Service};
 use crate::runtime::labels::RESTART_ROUND_ANNOTATION;
 use crate::runtime::runtime_status::ContainerState;
-use crate::runtime::{hosts_file, sandbox_config, termination_message};
+use crate::runtime::{hosts_file, logs, sandbox_config, termination_message};
 use crate::volumes;
 use images::ContainerImages;
 
@@ -223,6 +223,7 @@ impl PodExecutor {
         let completed =
             self.apply_runtime_features(state, pod, container, &mut config, &mut sandbox);
         completed.await.map_err(config_error)?;
+        let log_dir = PathBuf::from(&sandbox.log_directory);
         let request = cri::CreateContainerRequest {
             pod_sandbox_id: planned.sandbox_id,
             config: Some(config),
@@ -258,6 +259,7 @@ impl PodExecutor {
         };
         let started = context.runtime.start_container(request).await;
         started.map_err(|e| ContainerStartError::new("RunContainerError", e.cause()))?;
+        logs::links::create(&log_dir, &container.name, attempt, &id);
         let message = format!("Started container {}", container.name);
         context.recorder.normal(object_ref(), "Started", message);
         let Some(hook) = container
