@@ -427,10 +427,17 @@ pub(crate) struct ApplyArgs {
 /// The subcommands of `image`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImageCommand {
-    /// Loads images from archives (docker save, OCI layout)
+    /// Loads images from archives (docker save or OCI layout; .tar, .tar.gz or .tar.zst)
     Import(ImageImportArgs),
     /// Lists the images that pods can be started from without a registry
     List(NodeArgs),
+    /// Removes an image with all its names. Imported images are never removed otherwise
+    Remove {
+        #[command(flatten)]
+        node: NodeArgs,
+        /// The image, as in nginx:1.29
+        name: String,
+    },
 }
 
 /// Options of `init`.

@@ -360,6 +360,29 @@ async fn images(i: args::ImageCommand) -> Result<()> {
                 kontiki_containerd::images::import_file(&runtime, &absolute(file)?).await?;
             }
         }
+        args::ImageCommand::Remove { node, name } => {
+            use kontiki_kubelet::runtime::cri::{Runtime, v1};
+            let runtime =
+                Runtime::new(&worker::containerd_config(&node_config(node).await?).socket);
+            let found = runtime.image(&name).await?;
+            let found = found.with_context(|| {
+                format!("there is no image {name}: `kontiki image list` shows all")
+            })?;
+            anyhow::ensure!(
+                !found
+                    .repo_tags
+                    .iter()
+                    .any(|tag| tag == kontiki_containerd::pause::IMAGE),
+                "every pod needs {name}"
+            );
+            let image = Some(v1::ImageSpec {
+                image: found.id,
+                ..v1::ImageSpec::default()
+            });
+            runtime
+                .remove_image(v1::RemoveImageRequest { image })
+                .await?;
+        }
         args::ImageCommand::List(node) => {
             let runtime = worker::containerd_config(&node_config(node).await?);
             let all = kontiki_containerd::images::list(&runtime).await?;

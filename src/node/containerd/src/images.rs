@@ -1,10 +1,12 @@
 //! Lists and imports images in containerd's store without a registry, by running `ctr`.
 
+mod archive;
+
+use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use tokio::io::AsyncWriteExt;
 use tokio::net::UnixStream;
 use tokio::process::Command;
 
@@ -23,36 +25,20 @@ fn ctr_command(config: &ContainerdConfig) -> Command {
     command
         .arg("--address")
         .arg(&config.socket)
-        .args(["--namespace", NAMESPACE]);
+        .args(["--namespace", NAMESPACE])
+        .stdin(Stdio::null());
     command
 }
 
-async fn run_ctr(
-    mut command: Command,
-    subcommand: &str,
-    input: Option<&[u8]>,
-) -> Result<String, Error> {
+async fn run_ctr(mut command: Command, subcommand: &str) -> Result<String, Error> {
     let program = format!("ctr {subcommand}");
-    let run_error = |source| Error::Spawn {
+    let running = command.kill_on_drop(true).output();
+    // It has the end of a pipe, whose writer would not notice the exit of `ctr`.
+    drop(command);
+    let out = running.await.map_err(|source| Error::Spawn {
         program: program.clone(),
         source,
-    };
-    command.stdin(if input.is_some() {
-        Stdio::piped()
-    } else {
-        Stdio::null()
-    });
-    let mut child = command
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()
-        .map_err(run_error)?;
-    if let (Some(bytes), Some(mut pipe)) = (input, child.stdin.take()) {
-        // An import that fails early closes its input; its standard error is the better message.
-        let _ = pipe.write_all(bytes).await;
-    }
-    let out = child.wait_with_output().await.map_err(run_error)?;
+    })?;
     if out.status.success() {
         return Ok(String::from_utf8_lossy(&out.stdout).into_owned());
     }
@@ -70,9 +56,12 @@ pub async fn ensure_pause_image(config: &ContainerdConfig) -> Result<(), Error> 
     {
         return Ok(());
     }
-    let mut command = ctr_command(config);
-    command.args(["images", "import", "-"]);
-    run_ctr(command, "images import", Some(&crate::pause::archive())).await?;
+    import(
+        config,
+        "the pause image",
+        Ok(io::Cursor::new(crate::pause::archive())),
+    )
+    .await?;
     let deadline = tokio::time::Instant::now() + CRI_SYNC_TIMEOUT;
     while !is_managed_by_cri(config, &config.sandbox_image).await? {
         if tokio::time::Instant::now() > deadline {
@@ -90,7 +79,7 @@ pub async fn ensure_pause_image(config: &ContainerdConfig) -> Result<(), Error> 
 async fn is_managed_by_cri(config: &ContainerdConfig, image: &str) -> Result<bool, Error> {
     let mut command = ctr_command(config);
     command.args(["images", "ls", &format!("name=={image}")]);
-    Ok(run_ctr(command, "images ls", None)
+    Ok(run_ctr(command, "images ls")
         .await?
         .contains(CRI_MANAGED_LABEL))
 }
@@ -123,9 +112,7 @@ pub async fn list(config: &ContainerdConfig) -> Result<Vec<StoredImage>, Error> 
     check_reachable(config).await?;
     let mut command = ctr_command(config);
     command.args(["images", "ls"]);
-    Ok(parse_image_list(
-        &run_ctr(command, "images ls", None).await?,
-    ))
+    Ok(parse_image_list(&run_ctr(command, "images ls").await?))
 }
 
 /// Parses the table of `ctr images ls`: reference, media type, digest, size with its unit, and
@@ -146,27 +133,52 @@ fn parse_image_list(table: &str) -> Vec<StoredImage> {
     rows.collect()
 }
 
-/// Imports one image archive (`docker save` or OCI layout in a tar).
+async fn import(
+    config: &ContainerdConfig,
+    name: &str,
+    archive: io::Result<impl BufRead + Send + 'static>,
+) -> Result<(), Error> {
+    let unreadable = |error: io::Error| Error::CommandFailed {
+        program: format!("reading {name}"),
+        message: error.to_string(),
+    };
+    let archive = archive.map_err(unreadable)?;
+    let (reader, mut writer) = io::pipe().map_err(unreadable)?;
+    let written = tokio::task::spawn_blocking(move || archive::decompress(archive, &mut writer));
+    let mut command = ctr_command(config);
+    command.args(["images", "import", "-"]).stdin(reader);
+    let imported = run_ctr(command, &format!("images import {name}")).await;
+    match written.await {
+        // An import that fails early closes its input; its standard error is the better message.
+        Ok(Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => Err(unreadable(error)),
+        _ => imported.map(drop),
+    }
+}
+
+/// Imports one image archive: `docker save` or OCI layout in a tar, plain or with gzip or zstd.
 ///
 /// # Errors
 /// The file is not an image archive, or containerd does not run.
 pub async fn import_file(config: &ContainerdConfig, path: &Path) -> Result<(), Error> {
     check_reachable(config).await?;
-    let mut command = ctr_command(config);
-    command.args(["images", "import"]).arg(path);
-    run_ctr(command, &format!("images import {}", path.display()), None).await?;
+    let file = std::fs::File::open(path).map(BufReader::new);
+    import(config, &path.to_string_lossy(), file).await?;
     tracing::info!(archive = %path.display(), "images imported");
     Ok(())
 }
 
-/// Imports all `*.tar` files of a directory in the order of their names and returns those that
+/// Imports all archives of a directory in the order of their names and returns those that
 /// succeeded. Failures are logged. A directory that does not exist counts as empty.
 pub async fn import_directory(config: &ContainerdConfig, dir: &Path) -> Vec<PathBuf> {
     let Ok(entries) = std::fs::read_dir(dir) else {
         return Vec::new();
     };
     let mut archives: Vec<PathBuf> = entries.flatten().map(|e| e.path()).collect();
-    archives.retain(|p| p.extension().is_some_and(|e| e == "tar"));
+    archives.retain(|p| {
+        archive::SUFFIXES
+            .iter()
+            .any(|s| p.to_string_lossy().ends_with(s))
+    });
     archives.sort();
     let mut imported = Vec::new();
     for path in archives {

@@ -86,7 +86,10 @@ fn unused_images(
             first_seen: now,
             last_used: None,
         });
+        // Only a pull records a digest. An imported image could not be had again.
+        let is_imported = image.repo_digests.is_empty() && !image.repo_tags.is_empty();
         let is_used = image.pinned
+            || is_imported
             || used_ids.contains(&image.id)
             || used_names
                 .iter()
@@ -353,6 +356,10 @@ mod tests {
             image("b", "docker.io/library/b:1"),
             image("c", "example.com/c:latest"),
             image("d", "docker.io/library/d:1"),
+            cri::Image {
+                repo_digests: Vec::new(),
+                ..image("imported", "docker.io/library/e:1")
+            },
         ];
         let min_age = Duration::from_secs(120);
         let start = Instant::now();
