@@ -152,6 +152,8 @@ const DEFAULT_DATA_DIR: &str = "/var/lib/kontiki";
 const SIGNING_DURATION_MIN: Duration = Duration::from_secs(10);
 /// Where CNI plugins of other vendors are installed.
 const EXTERNAL_CNI_BIN_DIR: &str = "/opt/cni/bin";
+/// Where Debian installs the standard CNI plugins.
+pub(crate) const PACKAGED_CNI_BIN_DIR: &str = "/usr/lib/cni";
 /// `IFNAMSIZ` without the terminating zero.
 const LINK_NAME_BYTES_MAX: usize = 15;
 

@@ -27,7 +27,7 @@ use kontiki_reconcile::Api;
 use kontiki_tunnel::AddressFilter;
 
 use crate::certificates::MasterCertificates;
-use crate::config::KontikiConfig;
+use crate::config::{KontikiConfig, PACKAGED_CNI_BIN_DIR};
 use crate::version::VERSION;
 
 /// The `oom_score_adj` of the kubelet, as upstream has it.
@@ -151,6 +151,14 @@ pub(crate) async fn start(
     let host = HostNetwork::open_in_current_namespace(tasks)?;
     if config.pod_network.is_some() {
         kontiki_network::cni::check_plugins(&config.cni_bin_dir)?;
+    } else if let Err(e) = kontiki_network::cni::copy_missing_plugins(
+        PACKAGED_CNI_BIN_DIR.as_ref(),
+        &config.cni_bin_dir,
+    ) {
+        tracing::error!(
+            error = kontiki_base::error_chain(&e),
+            "pods may lack a standard CNI plugin"
+        );
     }
 
     // The proxy starts first, so that packets to Services never leave the node. containerd does not

@@ -31,8 +31,7 @@ fn ready_condition(lab: &TestLab) -> Result<String> {
 #[test]
 fn a_node_without_the_built_in_pod_network_uses_the_installed_cni_plugin() -> Result<()> {
     let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
-    // Debian installs CNI plugins here; other installers use /opt/cni/bin.
-    let options = "{cni: none, cniBinDir: /usr/lib/cni}";
+    let options = "{cni: none}";
     shell(
         &lab,
         &format!("echo '{options}' > /etc/kontiki/config.yaml"),

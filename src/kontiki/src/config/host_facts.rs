@@ -8,8 +8,7 @@ use ipnet::IpNet;
 use kontiki_base::{HasIpFamily, IpFamily, Tasks};
 use kontiki_host::HostNetwork;
 
-/// Debian installs CNI plugins in the first directory, pod networks in the second.
-const CNI_BIN_DIRS: [&str; 2] = ["/usr/lib/cni", "/opt/cni/bin"];
+const CNI_BIN_DIRS: [&str; 2] = [super::PACKAGED_CNI_BIN_DIR, super::EXTERNAL_CNI_BIN_DIR];
 
 /// Properties of a host.
 #[derive(Clone, Debug, Default)]

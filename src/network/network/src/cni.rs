@@ -98,6 +98,27 @@ pub fn check_plugins(bin_dir: &Path) -> Result<(), CniError> {
     }
 }
 
+/// Copies the plugins that `to` lacks. Pod networks such as flannel and Multus install only their
+/// own, and call the standard ones. Links would lead nowhere in the containers of their installers.
+///
+/// # Errors
+/// A plugin cannot be copied.
+pub fn copy_missing_plugins(from: &Path, to: &Path) -> Result<(), CniError> {
+    for plugin in std::fs::read_dir(from).into_iter().flatten().flatten() {
+        let path = to.join(plugin.file_name());
+        if plugin.path().is_file() && !path.exists() {
+            let program = std::fs::create_dir_all(to).and_then(|()| std::fs::read(plugin.path()));
+            let copied = program.and_then(|program| files::replace(&path, program, 0o755));
+            copied.map_err(|source| CniError::File {
+                action: "write",
+                path,
+                source,
+            })?;
+        }
+    }
+    Ok(())
+}
+
 /// Writes the configuration atomically. Returns false if it was up to date.
 ///
 /// # Errors

@@ -108,7 +108,10 @@ fn mount_file_systems(spec: &LabNodeSpec) -> Result<(), Error> {
     mount("proc", "/proc", "proc", MountFlags::empty(), None)
         .map_err(|e| file_error("mount", "/proc")(e.into()))?;
     let disk = Path::new(MOUNT_POINT);
-    for part in ["etc", "var"] {
+    for part in ["etc", "var", "opt"]
+        .into_iter()
+        .filter(|part| Path::new("/").join(part).exists())
+    {
         let (upper, work) = (disk.join(part), disk.join(format!(".{part}")));
         for dir in [&upper, &work] {
             std::fs::create_dir_all(dir).map_err(Error::file("make", dir))?;
