@@ -21,6 +21,16 @@ pub struct SignalLabel {
     pub eviction_signal: &'static str,
 }
 
+/// Registers `kubelet_node_name`, by which alerts and dashboards find the node of a target.
+pub(crate) fn register_node_name(metrics: &Metrics, node: &str) {
+    let names: Family<[(&str, String); 1], Gauge> = metrics.register(
+        "kubelet_node_name",
+        "The node's name; always 1.",
+        Family::default(),
+    );
+    names.get_or_create(&[("node", node.to_owned())]).set(1);
+}
+
 /// The metrics, under upstream's names.
 #[derive(Clone, Debug)]
 pub struct KubeletMetrics {

@@ -54,7 +54,7 @@ pub enum ActionError {
     NotExecuted(String),
 }
 
-/// Runs an action once.
+/// Runs an action once. A success may come with a warning.
 ///
 /// # Errors
 /// See [`ActionError`].
@@ -62,16 +62,22 @@ pub async fn run_action(
     target: &ProbeTarget<'_>,
     action: ProbeAction<'_>,
     timeout: Duration,
-) -> Result<(), ActionError> {
+) -> Result<Option<String>, ActionError> {
     if let ProbeAction::Exec(e) = action {
-        return exec(target, e, timeout).await;
+        return exec(target, e, timeout).await.map(|()| None);
     }
+    let mut warning = None;
     let result = async {
         match action {
             ProbeAction::Exec(_) => Ok(()),
             ProbeAction::HttpGet(h) => match http_get::status_after_redirects(target, h).await? {
-                200..400 => Ok(()),
-                status => Err(format!("HTTP probe failed with statuscode: {status}")),
+                (200..300, _) => Ok(()),
+                (300..400, body) => {
+                    let body = String::from_utf8_lossy(&body);
+                    warning = Some(format!("Probe terminated redirects, Response body: {body}"));
+                    Ok(())
+                }
+                (status, _) => Err(format!("HTTP probe failed with statuscode: {status}")),
             },
             ProbeAction::HttpHook(h) => http_get::status_after_redirects(target, h).await.map(drop),
             ProbeAction::TcpSocket(s) => {
@@ -93,7 +99,7 @@ pub async fn run_action(
         }
     };
     match tokio::time::timeout(timeout, result).await {
-        Ok(result) => result.map_err(ActionError::Failed),
+        Ok(result) => result.map(|()| warning).map_err(ActionError::Failed),
         Err(_) => Err(ActionError::Failed(format!(
             "no response within {} s (context deadline exceeded)",
             timeout.as_secs()
@@ -187,7 +193,7 @@ mod tests {
         (port, served)
     }
 
-    async fn probe(action: ProbeAction<'_>) -> Result<(), ActionError> {
+    async fn probe(action: ProbeAction<'_>) -> Result<Option<String>, ActionError> {
         let runtime = Runtime::new(std::path::Path::new("/nonexistent.sock"));
         let container = Container::default();
         let target = ProbeTarget {
@@ -248,7 +254,9 @@ mod tests {
             } else {
                 ProbeAction::HttpGet(&get)
             };
-            assert_eq!(probe(action).await.is_ok(), good, "{host} {is_hook}");
+            let result = probe(action).await;
+            assert_eq!(result.is_ok(), good, "{host} {is_hook}");
+            assert_eq!(matches!(result, Ok(Some(_warning))), host == "localhost");
         }
     }
 

@@ -130,6 +130,8 @@ pub struct ContainerFailures {
     pub crash_backoff: Option<CrashBackoff>,
     /// The id of the exited container whose `BackOff` event was recorded.
     pub backoff_event_container_id: Option<String>,
+    /// The id of the exited container whose `OOMKilled` event was recorded.
+    pub oom_event_container_id: Option<String>,
 }
 
 /// The parameters of a termination that the node initiates: eviction, preemption or shutdown.

@@ -453,6 +453,7 @@ impl PodWorkers {
         let runtime = &mut locked_state.runtime;
         let messages = &mut runtime.termination_messages;
         termination_message::read(&pod, &runtime.observed, messages, &context.config);
+        self.status.report_oom_kills(&mut locked_state, &pod);
         let restart_at = self.status.crash_backoffs(&mut locked_state, &pod, now);
         let limits = locked_state.cgroup_limits.as_ref();
         let diff = ResizeDiff::new(&pod, &locked_state.runtime.observed, &applied, limits);

@@ -12,9 +12,9 @@ use crate::pod::view::{Container, Pod, resources};
 use crate::runtime::cri::v1 as cri;
 use crate::runtime::env::VariableExpander;
 use crate::runtime::labels::{
-    CONTAINER_NAME_LABEL, GRACE_PERIOD_ANNOTATION, HASH_ANNOTATION, RESTART_COUNT_ANNOTATION,
-    TERMINATION_MESSAGE_PATH_ANNOTATION, TERMINATION_MESSAGE_POLICY_ANNOTATION,
-    pod_identity_labels,
+    CONTAINER_NAME_LABEL, GRACE_PERIOD_ANNOTATION, HASH_ANNOTATION, IMAGE_ANNOTATION,
+    RESTART_COUNT_ANNOTATION, TERMINATION_MESSAGE_PATH_ANNOTATION,
+    TERMINATION_MESSAGE_POLICY_ANNOTATION, pod_identity_labels,
 };
 use crate::runtime::logs;
 use crate::runtime::security::{self, SecurityError};
@@ -64,6 +64,7 @@ pub fn config(
     labels.insert(CONTAINER_NAME_LABEL.into(), container.name.clone());
     let annotations = HashMap::from([
         (HASH_ANNOTATION.to_owned(), hash(container)),
+        (IMAGE_ANNOTATION.to_owned(), container.image.clone()),
         (
             TERMINATION_MESSAGE_PATH_ANNOTATION.to_owned(),
             termination_message_path(container).to_owned(),

@@ -27,6 +27,8 @@ pub const RESTART_COUNT_ANNOTATION: &str = "io.kubernetes.container.restartCount
 /// How often the restart rule `RestartAllContainers` had restarted the pod before this container
 /// was created; absent for 0. Upstream has no such annotation.
 pub const RESTART_ROUND_ANNOTATION: &str = "kontiki.dev/restart-round";
+/// The image as the pod names it. containerd 1.6 reports only its id.
+pub const IMAGE_ANNOTATION: &str = "kontiki.dev/image";
 /// The termination grace period of the pod in seconds, for containers whose pod object is gone.
 pub const GRACE_PERIOD_ANNOTATION: &str = "io.kubernetes.pod.terminationGracePeriod";
 

@@ -15,7 +15,7 @@ use crate::node::machine_info::MachineInfo;
 use crate::pod::view::resources::{kubepods_cgroup, pod_cgroups_for_all_qos_classes};
 use crate::runtime::cri::{Runtime, v1 as cri};
 use crate::runtime::labels::{
-    CONTAINER_NAME_LABEL, POD_NAME_LABEL, POD_NAMESPACE_LABEL, POD_UID_LABEL,
+    CONTAINER_NAME_LABEL, IMAGE_ANNOTATION, POD_NAME_LABEL, POD_NAMESPACE_LABEL, POD_UID_LABEL,
 };
 
 /// The counters of a network interface from `/proc/net/dev` that cAdvisor reports.
@@ -251,7 +251,7 @@ impl StatsSources {
             if let Some(usage) = self.cgroups.usage(&id) {
                 let image = c.image.as_ref().map_or("", |i| {
                     if i.user_specified_image.is_empty() {
-                        &i.image
+                        c.annotations.get(IMAGE_ANNOTATION).unwrap_or(&i.image)
                     } else {
                         &i.user_specified_image
                     }

@@ -95,11 +95,12 @@ fn without_dot_segments(target: &str) -> String {
     format!("/{}{query}", segments.join("/"))
 }
 
-/// Returns the status code of the last response. A redirect to another host is such a response.
+/// Returns the status code and the body of the last response. A redirect to another host is such a
+/// response.
 pub(super) async fn status_after_redirects(
     target: &ProbeTarget<'_>,
     action: &HttpGetAction,
-) -> Result<u16, String> {
+) -> Result<(u16, Bytes), String> {
     let port = action.port.resolve(target.container);
     let path = action.path.as_deref().unwrap_or_default();
     let mut location = ProbeLocation {
@@ -117,20 +118,23 @@ pub(super) async fn status_after_redirects(
         keeps_host_header: true,
     };
     for _ in 0..REQUESTS_MAX {
-        let head = get(&location, action).await?;
+        let (head, body) = get(&location, action).await?;
         let status = head.status.as_u16();
         let header = head.headers.get(http::header::LOCATION);
         let header = header.filter(|h| !h.is_empty() && matches!(status, 301..=303 | 307 | 308));
         let next = header.map(|h| location.follow(&String::from_utf8_lossy(h.as_bytes())));
         match next.transpose()?.flatten() {
             Some(next) => location = next,
-            None => return Ok(status),
+            None => return Ok((status, body)),
         }
     }
     Err(format!("stopped after {REQUESTS_MAX} redirects"))
 }
 
-async fn get(location: &ProbeLocation<'_>, action: &HttpGetAction) -> Result<Parts, String> {
+async fn get(
+    location: &ProbeLocation<'_>,
+    action: &HttpGetAction,
+) -> Result<(Parts, Bytes), String> {
     let (host, port) = (location.host, location.port);
     let authority = if host.contains(':') {
         format!("[{host}]:{port}")
@@ -168,7 +172,7 @@ async fn get(location: &ProbeLocation<'_>, action: &HttpGetAction) -> Result<Par
     send(TokioIo::new(stream), request).await
 }
 
-async fn send<S>(io: S, request: http::Request<Empty<Bytes>>) -> Result<Parts, String>
+async fn send<S>(io: S, request: http::Request<Empty<Bytes>>) -> Result<(Parts, Bytes), String>
 where
     S: hyper::rt::Read + hyper::rt::Write + Unpin + Send,
 {
@@ -182,8 +186,8 @@ where
             .map_err(|e| e.to_string())?;
         let (head, body) = response.into_parts();
         // The body is read so that small responses are not cut off, which servers would log.
-        let _ = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
-        Ok::<_, String>(head)
+        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
+        Ok::<_, String>((head, body.unwrap_or_default().to_bytes()))
     };
     tokio::pin!(exchange, connection);
     tokio::select! {

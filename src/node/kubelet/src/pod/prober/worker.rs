@@ -164,7 +164,10 @@ impl ProbeWorker {
         let age = Timestamp::now()
             .duration_since(self.started_at)
             .unsigned_abs();
-        if age > period + initial_delay && !is_startup {
+        // A container that has just passed its startup probe is old, but waits to become ready.
+        let awaits_readiness =
+            kind == "Readiness" && !self.prober.container_results(&self.id).ready;
+        if age > period + initial_delay && !is_startup && !awaits_readiness {
             // After a restart of the kubelet, the probes of all containers are spread over their
             // period.
             let jitter = rand::rng().random_range(0.0..1.0);
@@ -202,6 +205,12 @@ impl ProbeWorker {
                 result.is_ok(),
                 started.elapsed(),
             );
+            if let Ok(Some(warning)) = &result {
+                let message = format!("{kind} probe warning: {warning}");
+                self.prober
+                    .recorder
+                    .warning(object_ref(), "ProbeWarning", message);
+            }
             if let Err(e) = &result {
                 let message = format!("{kind} probe failed: {e}");
                 self.prober

@@ -65,6 +65,7 @@ impl WorkerContext {
     ) -> WorkerContext {
         let client = Client::new(api.clone(), "kubelet");
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+        crate::metrics::register_node_name(metrics, &config.node_name);
         let runtime = Runtime::new(&config.cri_socket);
         let (component, node) = ("kubelet", config.node_name.clone());
         let recorder = EventRecorder::start(tasks, client.clone(), component, node, clock.clone());

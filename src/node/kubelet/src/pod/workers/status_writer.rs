@@ -66,6 +66,33 @@ impl StatusWriter {
         }
     }
 
+    /// Records one event for each container that the kernel has killed for lack of memory.
+    pub(super) fn report_oom_kills(&self, state: &mut PodState, pod: &Pod) {
+        for c in pod.all_containers().filter(|_| !pod.is_terminal()) {
+            let latest = state.runtime.observed.latest_container(&c.name);
+            let Some(killed) = latest.filter(|latest| latest.reason == "OOMKilled") else {
+                continue;
+            };
+            let failures = state.container_failures.entry(c.name.clone()).or_default();
+            if failures
+                .oom_event_container_id
+                .replace(killed.id.clone())
+                .as_ref()
+                != Some(&killed.id)
+            {
+                let message = format!(
+                    "Container {} ran out of memory: raise its request and limit",
+                    c.name
+                );
+                self.context.recorder.warning(
+                    events::container_ref(pod, &c.name),
+                    "OOMKilled",
+                    message,
+                );
+            }
+        }
+    }
+
     /// The restart times of crashed containers that are in backoff, by name.
     pub(super) fn crash_backoffs(
         &self,

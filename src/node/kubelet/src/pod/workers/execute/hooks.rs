@@ -58,5 +58,5 @@ pub(super) async fn run_hook(
         _ => return Ok(()),
     };
     let result = run_action(target, action, timeout).await;
-    result.map_err(|e| e.to_string())
+    result.map(drop).map_err(|e| e.to_string())
 }
