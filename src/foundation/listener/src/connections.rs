@@ -329,7 +329,7 @@ pub(crate) struct OpenRequest(Arc<ServedConnection>);
 impl OpenRequest {
     /// Wraps the response body, which keeps the request counted until it is dropped. A client has
     /// to read a finite body without pausing.
-    pub(crate) fn track_body<B>(self, body: B, is_finite: bool) -> TrackedBody<B> {
+    pub(crate) fn track_body<B>(self, body: Option<B>, is_finite: bool) -> TrackedBody<B> {
         TrackedBody {
             body,
             is_finite,
@@ -348,7 +348,8 @@ impl Drop for OpenRequest {
 
 /// A response body that records whether the client keeps reading it.
 pub(crate) struct TrackedBody<B> {
-    body: B,
+    /// `None` is an empty body.
+    body: Option<B>,
     is_finite: bool,
     request: OpenRequest,
     /// When the last part was sent, for responses with several parts.
@@ -364,10 +365,13 @@ impl<B: Body + Unpin> Body for TrackedBody<B> {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
         let this = self.get_mut();
-        let frame = Pin::new(&mut this.body).poll_frame(cx);
+        let Some(body) = &mut this.body else {
+            return Poll::Ready(None);
+        };
+        let frame = Pin::new(&mut *body).poll_frame(cx);
         // The next part is only requested when the client has read this one. Watches and streams
         // may pause.
-        if this.is_finite && !this.body.is_end_stream() {
+        if this.is_finite && !body.is_end_stream() {
             let connection = &this.request.0;
             let sent = this
                 .last_send_ms
@@ -378,11 +382,11 @@ impl<B: Body + Unpin> Body for TrackedBody<B> {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.body.as_ref().is_none_or(B::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        self.body.as_ref().map(B::size_hint).unwrap_or_default()
     }
 }
 

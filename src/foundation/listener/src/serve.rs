@@ -265,14 +265,18 @@ impl HttpListener {
         handler: impl RequestHandler,
     ) {
         let (token, connection) = (open.close_token(), open.connection().clone());
-        let service = service_fn(move |request| {
+        let service = service_fn(move |request: Request<Incoming>| {
+            // hyper drops the body of such a response only in HTTP/1.1.
+            let omits_body = is_http2 && request.method() == hyper::Method::HEAD;
             let open_request = connection.begin_request();
             // The future can have many kilobytes, which hyper and tokio would copy each time that
             // they move it.
-            Box::pin(handler.call(request).map(|response| {
+            Box::pin(handler.call(request).map(move |response| {
                 let response = response?;
                 let is_finite = response.extensions().get::<FiniteBody>().is_some();
-                io::Result::Ok(response.map(|body| open_request.track_body(body, is_finite)))
+                io::Result::Ok(response.map(|body| {
+                    open_request.track_body(Some(body).filter(|_| !omits_body), is_finite)
+                }))
             }))
         });
         let (alive, dropped) = oneshot::channel();

@@ -14,7 +14,7 @@ use http_body::Body as _;
 use hyper::body::Incoming;
 use jiff::Timestamp;
 use kontiki_api::user::ANONYMOUS;
-use kontiki_api::{ApiError, CLUSTER_HEADER, Reason, UserInfo};
+use kontiki_api::{ApiError, CLUSTER_HEADER, Reason, UserInfo, go_duration};
 use kontiki_auth::authenticator::{ClientCertificate, RequestAuthenticator};
 use kontiki_auth::authorizer::{self, Attributes};
 use kontiki_auth::impersonation::{self, impersonate};
@@ -118,7 +118,17 @@ impl Router {
         let cluster_id = self
             .cluster_id
             .check_requested_id(req.headers(), &self.dispatcher.engine);
+        let timeout = query.get("timeout");
         let mut response = match (&path, &cluster_id) {
+            // A proxied request has the parameters of its backend.
+            _ if !timeout.is_empty()
+                && !labels.is_long_running()
+                && go_duration::parse_nanos(timeout, go_duration::GO_UNITS).is_none() =>
+            {
+                respond::api_error(&ApiError::bad_request(format!(
+                    "invalid timeout specified in the request URL - time: invalid duration {timeout:?}"
+                )))
+            }
             (Err(e), _) | (_, Err(e)) => respond::api_error(e),
             (Ok(path), Ok(id)) => {
                 let mut response = self

@@ -92,8 +92,10 @@ impl WatchEncoder {
                     .pointer("/metadata/resourceVersion")
                     .cloned()
                     .unwrap_or_default();
-                let bookmark = event_type == "BOOKMARK";
-                let rows = if bookmark { vec![] } else { vec![object] };
+                // Clients find the end of the initial events in an annotation of the row's object.
+                let has_row =
+                    event_type != "BOOKMARK" || object["metadata"].get("annotations").is_some();
+                let rows = if has_row { vec![object] } else { vec![] };
                 table::table(
                     &*self.kind.strategy,
                     rows,
