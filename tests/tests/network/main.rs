@@ -4,5 +4,6 @@
 mod dual_stack;
 mod gateway;
 mod pods;
+mod real_hosts;
 mod services;
 mod third_party_cni;

@@ -1,0 +1,161 @@
+//! Cluster tests of a worker that shares its machine with a firewall and with add-ons.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use kontiki_tests::lab::TestLab;
+use kontiki_tests::wait;
+use serde_json::{Value, json};
+
+const DEADLINE: Duration = Duration::from_secs(60);
+/// Shorter than the periodic check of all rules.
+const RESTORE_DEADLINE: Duration = Duration::from_secs(10);
+
+fn on(lab: &TestLab, node: &str, script: &str) -> Result<String> {
+    lab.run_subcommand("exec", &[node, "--", "sh", "-ec", script])
+}
+
+fn start_with_pod(spec: &Value) -> Result<TestLab> {
+    let image = xtask::artefacts::web_image()?;
+    let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
+    on(
+        &lab,
+        "worker-1",
+        &format!("gzip -1 <{image} >/var/web.tgz; kontiki image import /var/web.tgz"),
+    )?;
+    let overrides = json!({"spec": spec}).to_string();
+    wait::until("the pod is accepted", DEADLINE, || {
+        lab.kubectl(&[
+            "run",
+            "web",
+            "--image=nginx:stable",
+            "--overrides",
+            &overrides,
+        ])
+    })?;
+    lab.kubectl(&["wait", "--for=condition=Ready", "pod/web", "--timeout=60s"])?;
+    Ok(lab)
+}
+
+fn expect_text(expected: &str, read: impl Fn() -> Result<String>) -> Result<()> {
+    wait::until(expected, DEADLINE, || {
+        let text = read()?;
+        ensure!(text.contains(expected), "{text}");
+        Ok(())
+    })
+}
+
+#[test]
+fn pods_work_behind_a_firewall_and_after_its_reload() -> Result<()> {
+    let ports = json!([{"containerPort": 80, "hostPort": 8080}]);
+    let lab = start_with_pod(
+        &json!({"containers": [{"name": "web", "image": "nginx:stable", "ports": ports}]}),
+    )?;
+    lab.kubectl(&["expose", "pod", "web"])?;
+    let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+        "metadata": {"name": "all"}, "spec": {"podSelector": {}, "ingress": [{}]}});
+    let file = lab.path().join("policy.json").display().to_string();
+    std::fs::write(&file, policy.to_string())?;
+    lab.kubectl(&["create", "-f", &file])?;
+    let check = || {
+        on(
+            &lab,
+            "worker-1",
+            "for t in network network-policy; do nft list chain ip kontiki-$t postrouting | grep -q addr; done",
+        )?;
+        on(
+            &lab,
+            "master-1",
+            "curl -fsS --noproxy '*' -m 2 http://192.0.2.51:8080",
+        )?;
+        lab.kubectl(&[
+            "exec",
+            "web",
+            "--",
+            "timeout",
+            "2",
+            "wget",
+            "-qO-",
+            "http://web",
+        ])
+    };
+    wait::until("the pod answers", DEADLINE, check)?;
+
+    let firewall = "iptables -A INPUT -m conntrack --ctstate ESTABLISHED -j ACCEPT; iptables -A INPUT -i lo -j ACCEPT
+        iptables -P INPUT DROP; iptables -P FORWARD DROP";
+    let flush_own_tables = "for t in network network-policy proxy; do nft flush table ip kontiki-$t; done";
+    for script in [
+        firewall,
+        flush_own_tables,
+        &format!("nft flush ruleset; {firewall}"),
+    ] {
+        on(&lab, "worker-1", script)?;
+        wait::until(script, RESTORE_DEADLINE, check)?;
+    }
+
+    // Each change of iptables starts a check.
+    let conditions = || lab.kubectl(&["get", "node/worker-1", "-o=jsonpath={.status.conditions}"]);
+    on(
+        &lab,
+        "worker-1",
+        "nft 'add table inet own; add chain inet own f { type filter hook forward priority 0; policy drop; }'; iptables -F FORWARD",
+    )?;
+    expect_text("`inet own` drops forwarded packets", conditions)?;
+    on(
+        &lab,
+        "worker-1",
+        "nft delete table inet own; iptables -F FORWARD",
+    )?;
+    wait::until("the condition is gone", DEADLINE, || {
+        ensure!(!conditions()?.contains("FirewallBlocksPods"));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_node_has_what_add_ons_read() -> Result<()> {
+    let lab = start_with_pod(&json!({
+        "volumes": [
+            {"name": "logs", "hostPath": {"path": "/var/log"}},
+            {"name": "cri", "hostPath": {"path": "/run/containerd/containerd.sock", "type": "Socket"}},
+        ],
+        "containers": [{
+            "name": "c", "image": "nginx:stable", "resources": {"limits": {"memory": "32Mi"}},
+            "command": ["sh", "-c", "echo a line; until [ -e /grow ]; do sleep 1; done; a=a; while :; do a=$a$a; done"],
+            "volumeMounts": [{"name": "logs", "mountPath": "/var/log"}, {"name": "cri", "mountPath": "/cri"}],
+        }],
+    }))?;
+    let in_pod = |script| lab.kubectl(&["exec", "web", "--", "sh", "-c", script]);
+    expect_text("stdout F a line", || {
+        in_pod("cat /var/log/containers/web_default_c-*.log")
+    })?;
+    let kubelet = |path| {
+        lab.kubectl(&[
+            "get",
+            "--raw",
+            &format!("/api/v1/nodes/worker-1/proxy/{path}"),
+        ])
+    };
+    expect_text("kubelet_node_name{node=\"worker-1\"} 1", || {
+        kubelet("metrics")
+    })?;
+    expect_text("image=\"nginx:stable\"", || kubelet("metrics/cadvisor"))?;
+    on(
+        &lab,
+        "worker-1",
+        "curl -ksSI --http2 --noproxy '*' https://192.0.2.51:10250/healthz",
+    )?;
+    ensure!(
+        lab.kubectl(&["get", "--raw", "/api/v1/pods?timeout=soon"])
+            .is_err()
+    );
+    let _ends_with_the_container = in_pod(": >/grow");
+    expect_text("ran out of memory", || lab.kubectl(&["get", "events"]))?;
+    let images = on(
+        &lab,
+        "worker-1",
+        "kontiki image remove nginx:stable; kontiki image list",
+    )?;
+    ensure!(!images.contains("nginx"), "{images}");
+    Ok(())
+}
