@@ -83,7 +83,8 @@ fn pods_work_behind_a_firewall_and_after_its_reload() -> Result<()> {
 
     let firewall = "iptables -A INPUT -m conntrack --ctstate ESTABLISHED -j ACCEPT; iptables -A INPUT -i lo -j ACCEPT
         iptables -P INPUT DROP; iptables -P FORWARD DROP";
-    let flush_own_tables = "for t in network network-policy proxy; do nft flush table ip kontiki-$t; done";
+    let flush_own_tables =
+        "for t in network network-policy proxy; do nft flush table ip kontiki-$t; done";
     for script in [
         firewall,
         flush_own_tables,

@@ -217,6 +217,10 @@ async fn a_claim_is_mounted_when_it_is_bound_and_belongs_to_the_group_of_the_pod
         "PV \"pvc-1\" is not bound to PVC \"data\""
     );
     volume["spec"]["claimRef"]["uid"] = claim["metadata"]["uid"].clone();
+    let mut forged = volume.clone();
+    forged["spec"]["local"]["path"] = json!(dir.path().join("pods/pvc-1"));
+    api.put(volumes, forged);
+    assert!(message(set_up().await).contains("the directory of this node's volumes"));
     api.put(volumes, volume);
     let paths = set_up().await.expect("it is bound");
     assert_eq!(paths["data"], path);
