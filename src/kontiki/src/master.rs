@@ -136,6 +136,7 @@ fn admission_configuration(config: &KontikiConfig) -> Result<AdmissionConfigurat
             |set, _| statefulset::size::size_of_object(set),
         ),
     ];
+    admission.node_ports = config.node_port_range;
     admission.are_pod_ranges_binding = config.pod_network.is_some();
     Ok(admission)
 }
@@ -417,6 +418,7 @@ fn control_loops(
             load_balancers: kontiki_controllers::core::service_lb::LoadBalancerConfig {
                 pool: config.load_balancer_pool,
                 host_ports: config.listening_tcp_ports(),
+                node_ports: config.node_port_range,
             },
             find_masters: Some(masters_of(store)),
             find_silent_nodes: Some(silent_nodes_of(apiserver)),

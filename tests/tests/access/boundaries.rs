@@ -152,6 +152,16 @@ fn a_tenant_takes_no_address_or_port_of_the_cluster() -> Result<()> {
     cluster.apply(TENANT, &balancer("other", 8080))?;
     wait_for_address("other")?;
     ensure!(address("web")?.is_empty());
+    cluster.apply(ADMIN, &balancer("newer", 9000))?;
+    wait_for_address("newer")?;
+    refused(
+        cluster.apply(TENANT, &balancer("other", 9000)),
+        "belongs to another Service",
+    )?;
+    refused(
+        cluster.apply(TENANT, &balancer("other", 30000)),
+        "needs an administrator",
+    )?;
     refused(
         cluster.apply(TENANT, &balancer("other", 443)),
         "needs an administrator",

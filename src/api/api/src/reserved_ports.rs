@@ -32,13 +32,23 @@ pub fn component(protocol: &str, port: u16) -> Option<&'static str> {
     })
 }
 
+/// Whether this is a port of SSH or of Ingresses.
+pub fn is_well_known(protocol: &str, port: u16) -> bool {
+    matches!(protocol, "TCP" | "") && (port == SSH_PORT || INGRESS_PORTS.contains(&port))
+}
+
 /// Whether a Service needs a grant for this port on the addresses of nodes, whose gateways serve
-/// `gateway_ports`.
-pub fn needs_grant(protocol: &str, port: u16, gateway_ports: &BTreeSet<u16>) -> bool {
-    let is_well_known = port == SSH_PORT || INGRESS_PORTS.contains(&port);
+/// `gateway_ports`. `node_ports` are the first and the last node port.
+pub fn needs_grant(
+    protocol: &str,
+    port: u16,
+    gateway_ports: &BTreeSet<u16>,
+    node_ports: (u16, u16),
+) -> bool {
     match protocol {
-        "TCP" | "" => is_well_known || gateway_ports.contains(&port),
-        "UDP" => !is_well_known && gateway_ports.contains(&port),
+        _ if (node_ports.0..=node_ports.1).contains(&port) => true,
+        _ if is_well_known("TCP", port) => is_well_known(protocol, port),
+        "TCP" | "" | "UDP" => gateway_ports.contains(&port),
         _ => false,
     }
 }

@@ -346,7 +346,9 @@ impl AdmissionChain {
             Box::new(mutating_policies),
             Box::new(mutating_webhooks),
             Box::new(plugins::host_claims::HostClaims),
-            Box::new(plugins::reserved_addresses::ReservedAddresses),
+            Box::new(plugins::reserved_addresses::ReservedAddresses {
+                node_ports: configuration.node_ports,
+            }),
             Box::new(plugins::expanded_size::ExpandedSize(
                 configuration.size_limits,
             )),

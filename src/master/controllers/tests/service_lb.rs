@@ -20,6 +20,7 @@ fn start(fake: &FakeApi, pool: Option<&str>) -> Tasks {
             // The TCP ports that processes of the nodes listen on. No Service can use them on node
             // addresses.
             host_ports: vec![6443],
+            node_ports: (30000, 32767),
         },
         ..ControllersConfig::default()
     };

@@ -16,6 +16,8 @@ pub struct AdmissionConfiguration {
     pub size_limits: Vec<SizeLimit>,
     /// Whether pods have addresses of their Node's `podCIDRs`, which other CNI plugins ignore.
     pub are_pod_ranges_binding: bool,
+    /// The first and the last node port.
+    pub node_ports: (u16, u16),
 }
 
 /// The limit for the expanded size of the objects of one resource.

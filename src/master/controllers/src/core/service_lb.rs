@@ -43,6 +43,8 @@ pub struct LoadBalancerConfig {
     pub pool: Option<DualStack<IpNet>>,
     /// TCP ports that host processes listen on. No Service can use them on node addresses.
     pub host_ports: Vec<u16>,
+    /// The first and the last node port.
+    pub node_ports: (u16, u16),
 }
 
 struct ServiceLbController {
@@ -167,6 +169,7 @@ impl Reconciler<ControllerKey> for ServiceLbController {
                 nodes: nodes.iter().filter_map(|n| ingress_node(n)).collect(),
                 pool: self.config.pool,
                 host_ports: self.config.host_ports.clone(),
+                node_ports: self.config.node_ports,
                 gateway_ports: nodes.iter().flat_map(|n| gateway_ports(n)).collect(),
             };
             plan::plan(&service, &self.nodes_with_endpoints(key), &cluster)

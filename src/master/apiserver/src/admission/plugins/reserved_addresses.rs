@@ -18,7 +18,10 @@ use serde_json::Value;
 
 use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
 
-pub(in crate::admission) struct ReservedAddresses;
+pub(in crate::admission) struct ReservedAddresses {
+    /// The first and the last node port.
+    pub(in crate::admission) node_ports: (u16, u16),
+}
 
 /// The protocols and numbers of a Service's ports.
 fn ports(service: &Value) -> BTreeSet<(&str, u16)> {
@@ -79,8 +82,8 @@ impl AdmissionPlugin for ReservedAddresses {
         request.is_for("", "services") && request.written_object().is_some()
     }
 
-    /// Grants the ports of Ingresses to an administrator's load balancer while no gateway serves
-    /// them, so that the charts of ingress controllers install unchanged.
+    /// Grants the ports of Ingresses, and node ports, to an administrator's load balancer while no
+    /// gateway serves them, so that charts install unchanged.
     async fn admit(
         &self,
         request: &mut AdmissionRequest<'_>,
@@ -89,8 +92,11 @@ impl AdmissionPlugin for ReservedAddresses {
         let load_balancer_ports = |service: &Value| -> BTreeSet<u16> {
             let is_load_balancer = text(service, &["spec", "type"]) == "LoadBalancer";
             let all = ports(service).into_iter().map(|(_, port)| port);
-            all.filter(|port| is_load_balancer && INGRESS_PORTS.contains(port))
-                .collect()
+            let node_ports = self.node_ports.0..=self.node_ports.1;
+            all.filter(|port| {
+                is_load_balancer && (INGRESS_PORTS.contains(port) || node_ports.contains(port))
+            })
+            .collect()
         };
         let service = request.written_object().unwrap_or(&Value::Null);
         let (wanted, granted) = (load_balancer_ports(service), granted_ports(service));
@@ -160,17 +166,33 @@ impl AdmissionPlugin for ReservedAddresses {
             return Ok(());
         }
         let missing_grant = |(protocol, port): (&str, u16)| {
-            let is_missing = reserved_ports::needs_grant(protocol, port, &gateway_ports)
-                && !granted.contains(&port);
+            let is_missing =
+                reserved_ports::needs_grant(protocol, port, &gateway_ports, self.node_ports)
+                    && !granted.contains(&port);
             is_missing.then(|| {
                 format!(
                     "port {port} needs an administrator's annotation {GRANTED_PORTS_ANNOTATION}"
                 )
             })
         };
+        let mut in_use = None;
+        cx.objects.for_each("", "services", &mut |other| {
+            let entries = list(other, &["status", "loadBalancer", "ingress"]);
+            if entries
+                .iter()
+                .any(|entry| addresses.contains(text(entry, &["ip"])))
+                && other["metadata"]["uid"] != old["metadata"]["uid"]
+                && let Some((_, port)) = ports(other)
+                    .iter()
+                    .find(|port| added_ports.binary_search(port).is_ok())
+            {
+                in_use = Some(format!("port {port} belongs to another Service"));
+            }
+        });
         match added_ports
             .into_iter()
             .find_map(|port| component(port).or_else(|| missing_grant(port)))
+            .or(in_use)
         {
             Some(reason) => Err(request.forbidden(format!(
                 "the Service has the addresses of nodes, where {reason}"

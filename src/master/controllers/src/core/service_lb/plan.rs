@@ -34,6 +34,8 @@ pub struct LoadBalancerCluster {
     pub pool: Option<DualStack<IpNet>>,
     /// TCP ports that processes of the nodes listen on.
     pub host_ports: Vec<u16>,
+    /// The first and the last node port.
+    pub node_ports: (u16, u16),
     /// The ports that the gateways of the nodes serve.
     pub gateway_ports: BTreeSet<u16>,
 }
@@ -72,7 +74,11 @@ pub fn ingress_addresses(service: &Service) -> Vec<IpAddr> {
     ingress.filter_map(|i| i.ip.parse().ok()).collect()
 }
 
-/// The sort key for Services that compete for an address or port: the oldest Service wins.
+fn is_pending(service: &Service) -> bool {
+    service.status.load_balancer.ingress.is_empty()
+}
+
+/// The order of Services that compete for an address or port which both have, or neither.
 fn age_order(meta: &ObjectMeta) -> (&Option<String>, &str, &str) {
     (&meta.creation_timestamp, &meta.namespace, &meta.name)
 }
@@ -123,15 +129,19 @@ fn reserved_port(service: &Service, cluster: &LoadBalancerCluster) -> Option<Str
         {
             return Some(format!("port {port}/{protocol} is reserved for {owner}"));
         }
-        if reserved_ports::needs_grant(protocol, port, &cluster.gateway_ports)
-            && !granted.contains(&port)
-        {
+        // Tenants create Gateways, and nodes report their ports, so neither takes a port away.
+        let needs_grant = if is_pending(service) {
+            reserved_ports::needs_grant(protocol, port, &cluster.gateway_ports, cluster.node_ports)
+        } else {
+            reserved_ports::is_well_known(protocol, port)
+        };
+        if needs_grant && !granted.contains(&port) {
             missing.insert(port);
         }
     }
     let first = missing.first()?;
     Some(format!(
-        "port {first} of the nodes is reserved for Ingresses, Gateways or SSH. An administrator hands it over with `kubectl annotate --overwrite -n {} service {} {GRANTED_PORTS_ANNOTATION}={}`",
+        "port {first} of the nodes is reserved for Ingresses, Gateways, node ports or SSH. An administrator hands it over with `kubectl annotate --overwrite -n {} service {} {GRANTED_PORTS_ANNOTATION}={}`",
         metadata.namespace,
         metadata.name,
         reserved_ports::format(missing.union(&granted).copied())
@@ -156,9 +166,10 @@ fn assign_node_addresses(
         .iter()
         .map(ServicePort::protocol_and_number)
         .collect();
-    let older = other_services(service, cluster)
-        .filter(|s| age_order(&s.metadata) < age_order(&service.metadata));
-    for other in older {
+    let rank = (is_pending(service), age_order(&service.metadata));
+    for other in
+        other_services(service, cluster).filter(|s| (is_pending(s), age_order(&s.metadata)) < rank)
+    {
         let mut of_other = other
             .spec
             .ports
@@ -215,7 +226,8 @@ fn assign_pool_addresses(
         owners_by_ip.extend(ingress_addresses(other).into_iter().map(|ip| (ip, other)));
     }
     let is_free = |pool: IpNet, ip: &IpAddr| {
-        pool.contains(ip) && owners_by_ip.get(ip).is_none_or(|s| !is_older(s))
+        let has_it = ingress_addresses(service).contains(ip);
+        pool.contains(ip) && owners_by_ip.get(ip).is_none_or(|s| has_it && !is_older(s))
     };
     let requested_text = &service.spec.load_balancer_ip;
     let requested: Option<IpAddr> = requested_text.parse().ok();
@@ -300,6 +312,7 @@ mod tests {
             nodes: vec![node(2), node(1)],
             pool: pool.map(|p| p.parse().expect("valid")),
             host_ports: vec![6443],
+            node_ports: (30000, 32767),
             gateway_ports: [5432].into(),
         }
     }
@@ -348,8 +361,26 @@ mod tests {
     }
 
     #[test]
+    fn a_port_or_address_in_use_is_not_taken_away() {
+        for pool in [None, Some("192.0.2.0/29")] {
+            let older = service("a", 1, &json!({"loadBalancerIP": "192.0.2.1"}));
+            let holder = service("b", 2, &json!({"ip": "192.0.2.1"}));
+            let mut c = cluster(&[&older, &holder], pool);
+            assert!(plan(&older, &node_set(&[]), &c).ingress.is_empty());
+            c.gateway_ports.insert(8080);
+            assert_eq!(plan(&holder, &node_set(&[]), &c).error, None);
+        }
+    }
+
+    #[test]
     fn reserved_ports_of_the_nodes_need_a_grant_or_cannot_be_had() {
-        for (port, is_grantable) in [(22, true), (80, true), (5432, true), (10240, false)] {
+        for (port, is_grantable) in [
+            (22, true),
+            (80, true),
+            (5432, true),
+            (30000, true),
+            (10240, false),
+        ] {
             let tenant = service("a", 1, &json!({"ports": [{"port": port}]}));
             let granted = service(
                 "b",
