@@ -1,10 +1,12 @@
 //! The controller runtime: workers that take keys from a work queue and reconcile them.
 
 use std::hash::Hash;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::FutureExt;
 use kontiki_base::{Tasks, error_chain};
 
 use crate::api::CallError;
@@ -54,21 +56,25 @@ pub fn run<K>(
                         () = token.cancelled() => return,
                         key = queue.get() => key,
                     };
-                    // The guard also marks the key as processed if the reconciler panics. Otherwise
-                    // the key would never be reconciled again.
-                    let guard = ProcessingGuard {
-                        queue: &queue,
-                        key: &key,
-                        is_finished: false,
-                    };
+                    // A panic delays only its key. A restart of the worker would delay all others.
+                    let reconciling = AssertUnwindSafe(reconciler.reconcile(&key)).catch_unwind();
                     // Reconciliation can be interrupted at any point. Waiting for a call to an
                     // unreachable API would delay stopping the controllers, as when another master
                     // takes them over.
                     let result = tokio::select! {
                         () = token.cancelled() => return,
-                        result = reconciler.reconcile(&key) => result,
+                        result = reconciling => result,
                     };
-                    guard.finish();
+                    queue.done(&key);
+                    let Ok(result) = result else {
+                        tracing::error!(
+                            controller = reconciler.name(),
+                            ?key,
+                            "reconciliation panicked, retrying"
+                        );
+                        queue.add_rate_limited(key);
+                        continue;
+                    };
                     match result {
                         Ok(action) => {
                             queue.forget(&key);
@@ -100,27 +106,6 @@ pub fn run<K>(
     }
 }
 
-struct ProcessingGuard<'a, K: Clone + Eq + Hash> {
-    queue: &'a WorkQueue<K>,
-    key: &'a K,
-    is_finished: bool,
-}
-
-impl<K: Clone + Eq + Hash> ProcessingGuard<'_, K> {
-    fn finish(mut self) {
-        self.is_finished = true;
-    }
-}
-
-impl<K: Clone + Eq + Hash> Drop for ProcessingGuard<'_, K> {
-    fn drop(&mut self) {
-        self.queue.done(self.key);
-        if !self.is_finished {
-            self.queue.add_rate_limited(self.key.clone());
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};
@@ -143,6 +128,18 @@ mod tests {
                 _ => Ok(Action::AwaitChange),
             }
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_panic_does_not_delay_other_keys() {
+        let (tasks, queue) = (Tasks::default(), WorkQueue::default());
+        let flaky = Arc::new(Flaky(AtomicU32::new(0)));
+        run(&tasks, &queue, 1, flaky.clone());
+        queue.add("panics");
+        queue.add("other");
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        assert_eq!(flaky.0.load(Ordering::SeqCst), 2);
+        tasks.stop().await;
     }
 
     #[tokio::test(start_paused = true)]

@@ -39,7 +39,7 @@ enum RevisionStep {
 }
 
 fn plan(revisions: &[Arc<ControllerRevision>], data: &Value) -> RevisionStep {
-    let next = revisions.last().map_or(1, |r| r.revision + 1);
+    let next = revisions.last().map_or(1, |r| r.revision.saturating_add(1));
     match revisions.iter().rposition(|r| r.data == *data) {
         Some(newest) if newest + 1 == revisions.len() => RevisionStep::Keep(newest),
         Some(older) => RevisionStep::Renumber(older, next),

@@ -217,7 +217,7 @@ impl Rollout<'_> {
     /// if the ReplicaSet is written, which completes the step.
     fn sync_new_replica_set(&mut self, if_absent: IfAbsent) -> bool {
         let latest = self.old_sets.iter().map(|s| revision(s)).max().unwrap_or(0);
-        let revision_number = latest + 1;
+        let revision_number = latest.saturating_add(1);
         let Some(new) = self.new_set.clone() else {
             let create = if_absent == IfAbsent::Create;
             if create {
