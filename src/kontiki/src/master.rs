@@ -115,6 +115,9 @@ fn admission_configuration(config: &KontikiConfig) -> Result<AdmissionConfigurat
         size,
     };
     admission.size_limits = vec![
+        limit(("", "pods"), kontiki_scheduler::size::BUDGET, |pod, _| {
+            kontiki_scheduler::size::size_of_object(pod)
+        }),
         limit(
             ("", "services"),
             kontiki_proxy::plan::BUDGET,

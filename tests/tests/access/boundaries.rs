@@ -96,6 +96,12 @@ fn objects_that_expand_too_much_are_refused() -> Result<()> {
         "proxy rules",
     )?;
 
+    let terms = vec![json!({"topologyKey": "zone"}); 101];
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "large"}, "spec": {
+        "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}},
+        "containers": [{"name": "c", "image": "i"}]}});
+    refused(cluster.apply(TENANT, &pod), "terms of pod affinity")?;
+
     let rules = vec![json!({"from": [{"namespaceSelector": {}}]}); 1000];
     let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
         "metadata": {"name": "large"}, "spec": {"podSelector": {}, "ingress": rules}});

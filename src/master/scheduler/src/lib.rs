@@ -26,6 +26,7 @@ pub mod resources;
 mod schedule_one;
 pub mod scheduling_queue;
 pub mod select_node;
+pub mod size;
 // The cache of PersistentVolumeClaims, PersistentVolumes, StorageClasses and CSI objects.
 pub mod storage;
 // The claims, network disks and images among a pod's volumes.

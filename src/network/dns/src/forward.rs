@@ -21,7 +21,7 @@ use crate::metrics::DnsMetrics;
 use crate::upstream::UpstreamResolver;
 
 /// The maximum number of queries in flight. Further requests get SERVFAIL at once.
-const IN_FLIGHT_MAX: usize = 1000;
+pub(crate) const IN_FLIGHT_MAX: usize = 1000;
 /// How long a query may take in all. Clients time out after five seconds.
 const QUERY_DEADLINE: Duration = Duration::from_millis(4500);
 /// How long to wait for resolvers before a stale answer is used (RFC 8767): well before clients

@@ -11,7 +11,6 @@ use std::time::Instant;
 use hickory_proto::op::Message;
 use kontiki_base::Tasks;
 use kontiki_base::connections::ConnectionsPerClient;
-use tokio::sync::Semaphore;
 
 use crate::message::{self, DnsRequest};
 use crate::metrics::{DnsMetrics, DnsTransport, RequestStats};
@@ -23,7 +22,7 @@ pub(crate) struct DnsListener {
     metrics: DnsMetrics,
     tasks: Tasks,
     /// Limits the UDP requests that wait for other resolvers.
-    waiting_udp_permits: Arc<Semaphore>,
+    waiting_udp_requests: ConnectionsPerClient,
     connections: ConnectionsPerClient,
 }
 
@@ -57,7 +56,7 @@ impl DnsListener {
             resolver,
             metrics,
             tasks,
-            waiting_udp_permits: Arc::new(Semaphore::new(udp::WAITING_MAX)),
+            waiting_udp_requests: ConnectionsPerClient::default(),
             connections: ConnectionsPerClient::default(),
         })
     }

@@ -160,18 +160,18 @@ impl PreFilterState {
     }
 }
 
-/// Returns the counters for a topology key, and creates them if they are missing.
+/// Returns the counters for a topology key, and creates them if they are missing. `counters` are
+/// sorted by key.
 fn counts_for_key<'a>(
     counters: &'a mut Vec<DomainCounts>,
     key: &str,
     cache: &SchedulerCache,
 ) -> &'a mut DomainCounts {
     let index = counters
-        .iter()
-        .position(|d| d.key() == key)
-        .unwrap_or_else(|| {
-            counters.push(DomainCounts::new(cache.topology_domains(key)));
-            counters.len() - 1
+        .binary_search_by(|d| d.key().cmp(key))
+        .unwrap_or_else(|index| {
+            counters.insert(index, DomainCounts::new(cache.topology_domains(key)));
+            index
         });
     &mut counters[index]
 }

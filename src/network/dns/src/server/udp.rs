@@ -9,14 +9,19 @@ use kontiki_base::error_chain;
 use tokio::net::UdpSocket;
 
 use super::{DnsListener, IncomingRequest};
-use crate::forward::run_until_drained;
+use crate::forward::{IN_FLIGHT_MAX, run_until_drained};
 use crate::message::{self, DnsRequest, ParsedPacket, UDP_BYTES_MAX};
 use crate::metrics::DnsTransport;
 
 /// The maximum number of waiting requests. Further requests get SERVFAIL.
-pub(super) const WAITING_MAX: usize = 2000;
+const WAITING_MAX: usize = 2000;
 /// The largest request that is read whole.
 const REQUEST_BYTES_MAX: usize = 4096;
+
+/// A client with many waiting requests gets half of the forwarder's room that others leave.
+fn has_room(of_client: usize, total: usize) -> bool {
+    total < WAITING_MAX && (of_client < 4 || of_client + total < IN_FLIGHT_MAX)
+}
 
 impl DnsListener {
     /// Serves a socket until the task group stops.
@@ -47,7 +52,7 @@ impl DnsListener {
         if let Some(m) = self.resolver.answer_without_waiting(&request, limit) {
             return self.send(&incoming, Some(&request), &m, socket).await;
         }
-        let Ok(permit) = self.waiting_udp_permits.clone().try_acquire_owned() else {
+        let Some(permit) = self.waiting_udp_requests.admit(peer.ip(), has_room) else {
             let m = message::empty_response(&request.message, ResponseCode::ServFail);
             return self.send(&incoming, Some(&request), &m, socket).await;
         };
@@ -82,5 +87,19 @@ impl DnsListener {
         if let Err(e) = socket.send_to(&bytes, incoming.peer).await {
             tracing::debug!(error = error_chain(&e), peer = %incoming.peer, "an answer could not be sent");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flooding_clients_leave_room_in_the_forwarder() {
+        let flood = |others| (others..).find(|total| !has_room(total - others, *total));
+        let total = (0..5)
+            .try_fold(0, |others, _| flood(others))
+            .expect("it ends");
+        assert!(total < IN_FLIGHT_MAX && has_room(0, total), "{total}");
     }
 }

@@ -16,6 +16,9 @@ use super::limits::{BCRYPT_COST_MAX, PASSWORD_BYTES_MAX, VERIFIED_PASSWORDS_MAX}
 const MD5_ROUNDS: usize = 1000;
 const MD5_ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
+/// Held while a hash is computed, so that passwords take one core at most.
+static HASHING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
 /// The users of a route.
 pub(crate) struct BasicAuth {
     pub(crate) realm: String,
@@ -23,6 +26,8 @@ pub(crate) struct BasicAuth {
     /// A cache of salted hashes of credentials that have been verified.
     verified_credentials: Mutex<HashSet<[u8; 32]>>,
     salt: [u8; 32],
+    /// Held while a request waits for [`HASHING`], so that routes take turns.
+    turn: tokio::sync::Mutex<()>,
 }
 
 impl std::fmt::Debug for BasicAuth {
@@ -46,12 +51,13 @@ impl BasicAuth {
             realm: realm.replace(['"', '\\'], ""),
             hashes: users.iter().filter_map(entry).collect(),
             verified_credentials: Mutex::default(),
+            turn: tokio::sync::Mutex::default(),
             salt: salt.expect("the kernel gives random bytes").expose(),
         }
     }
 
     /// Whether an `Authorization` header has a valid user and password.
-    pub(crate) fn allows(&self, authorization: Option<&http::HeaderValue>) -> bool {
+    pub(crate) async fn allows(&self, authorization: Option<&http::HeaderValue>) -> bool {
         let header = authorization
             .and_then(|v| v.to_str().ok())
             .and_then(|v| v.split_once(' '));
@@ -76,6 +82,12 @@ impl BasicAuth {
         if self.verified_credentials.lock().contains(&key) {
             return true;
         }
+        let _turn = self.turn.lock().await;
+        // A browser sends many requests at once, of which the first may have passed by now.
+        if self.verified_credentials.lock().contains(&key) {
+            return true;
+        }
+        let _hashing = HASHING.lock().await;
         let is_valid = kontiki_base::run_cpu_bound(|| verify(password, hash));
         if is_valid {
             let mut verified = self.verified_credentials.lock();
@@ -181,18 +193,24 @@ mod tests {
         assert!(!verify("x", "plain"));
     }
 
-    #[test]
-    fn only_users_with_their_password_are_allowed() {
+    #[tokio::test]
+    async fn only_users_with_their_password_are_allowed() {
         let auth = BasicAuth::new("shop", &["ann:{SHA}0DPiKuNIrrVmD8IUCuw1hQxNqZc=".into()]);
-        let allows = |text: &str| {
+        let allows = async |text: &str| {
             let value = format!("Basic {}", STANDARD.encode(text));
-            auth.allows(Some(&value.parse().expect("a header")))
+            auth.allows(Some(&value.parse().expect("a header"))).await
         };
-        assert!(allows("ann:admin"));
-        assert!(allows("ann:admin"));
-        assert!(!allows("ann:admin2"));
-        assert!(!allows("bob:admin"));
-        assert!(!auth.allows(None));
+        assert!(allows("ann:admin").await);
+        assert!(allows("ann:admin").await);
+        assert!(!allows("ann:admin2").await);
+        assert!(!allows("bob:admin").await);
+        assert!(!auth.allows(None).await);
+
+        // While another hash is computed, only known credentials get an answer.
+        let _hashing = HASHING.lock().await;
+        let at_once = |text| tokio::time::timeout(std::time::Duration::ZERO, allows(text));
+        assert_eq!(at_once("ann:admin").await, Ok(true));
+        assert!(at_once("ann:guess").await.is_err());
     }
 
     #[test]

@@ -136,13 +136,13 @@ impl Filters {
     ///
     /// # Errors
     /// A filter has generated a response, so the request is not forwarded.
-    pub(crate) fn apply(
+    pub(crate) async fn apply(
         &self,
         request: &mut FilteredRequest<'_>,
         pattern: &PathPattern,
     ) -> Result<(), LocalResponse> {
         for filter in &self.request {
-            filter.apply(request, pattern)?;
+            filter.apply(request, pattern).await?;
         }
         Ok(())
     }
@@ -156,7 +156,7 @@ impl Filters {
 }
 
 impl Filter {
-    fn apply(
+    async fn apply(
         &self,
         request: &mut FilteredRequest<'_>,
         pattern: &PathPattern,
@@ -210,7 +210,10 @@ impl Filter {
                 }
             }
             Filter::BasicAuth(auth) => {
-                if !auth.allows(request.head.headers.get(http::header::AUTHORIZATION)) {
+                if !auth
+                    .allows(request.head.headers.get(http::header::AUTHORIZATION))
+                    .await
+                {
                     return Err(LocalResponse {
                         authenticate: HeaderValue::from_str(&format!(
                             "Basic realm=\"{}\"",

@@ -223,13 +223,13 @@ impl RoutedRequest<'_> {
             body_bytes_max: u64::MAX,
             mirrors: Vec::new(),
         };
-        self.route.filters.apply(&mut request, pattern)?;
+        self.route.filters.apply(&mut request, pattern).await?;
         let target = self
             .route
             .targets
             .choose()
             .ok_or(StatusCode::INTERNAL_SERVER_ERROR)?;
-        target.filters.apply(&mut request, pattern)?;
+        target.filters.apply(&mut request, pattern).await?;
         let FilteredRequest {
             mut head,
             host,

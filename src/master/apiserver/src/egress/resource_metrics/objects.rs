@@ -92,7 +92,9 @@ fn metrics_of(
         }
         MeasuredResource::Pods => {
             let pod = (entry.namespace.as_ref().into(), entry.name.as_ref().into());
-            let containers = usage.pods.get(&pod)?;
+            let containers = usage
+                .pods
+                .get(&(entry.field("spec.nodeName")?.into(), pod))?;
             let (_, oldest) = containers.iter().min_by_key(|(_, m)| m.measured_ms)?;
             let container = |(name, m): &(_, UsageMeasurement)| {
                 let name: &std::sync::Arc<str> = name;

@@ -4,6 +4,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+/// Pods with more containers are left out, as the containers of a pod are searched linearly.
+const CONTAINERS_MAX: usize = 256;
+
 /// The CPU and memory values of a node or container at one time.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Sample {
@@ -95,6 +98,9 @@ impl NodeSample {
                     continue;
                 };
                 let containers = pods.entry((namespace, pod)).or_default();
+                if containers.len() > CONTAINERS_MAX {
+                    continue;
+                }
                 let known = containers.iter().position(|(name, _)| *name == container);
                 let index = known.unwrap_or_else(|| {
                     containers.push((container, Sample::default()));
@@ -114,7 +120,9 @@ impl NodeSample {
                 _ => {}
             }
         }
-        pods.retain(|_, containers| containers.iter().all(|(_, s)| s.is_complete()));
+        pods.retain(|_, containers| {
+            containers.len() <= CONTAINERS_MAX && containers.iter().all(|(_, s)| s.is_complete())
+        });
         NodeSample {
             node: Some(node).filter(Sample::is_complete),
             pods,

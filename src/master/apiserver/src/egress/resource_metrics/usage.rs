@@ -25,12 +25,14 @@ pub(super) struct UsageMeasurement {
     pub(super) memory_bytes: f64,
 }
 
+type ContainerUsages = Vec<(Arc<str>, UsageMeasurement)>;
+
 /// The usage of all nodes and pods.
 #[derive(Debug, Default)]
 pub(super) struct ClusterUsage {
     pub(super) nodes: HashMap<Box<str>, UsageMeasurement>,
-    /// The containers of each pod.
-    pub(super) pods: HashMap<PodKey, Vec<(Arc<str>, UsageMeasurement)>>,
+    /// The containers of each pod, by the node that reports them. A node may name any pod.
+    pub(super) pods: HashMap<(Box<str>, PodKey), ContainerUsages>,
 }
 
 /// The usage between two samples; `None` if they are not comparable, as after a counter reset.
@@ -85,7 +87,7 @@ impl ClusterUsage {
                     Some((name.clone(), container_usage(first, last)?))
                 });
                 if let Some(containers) = containers.collect() {
-                    usage.pods.insert(pod.clone(), containers);
+                    usage.pods.insert((name.clone(), pod.clone()), containers);
                 }
             }
         }
@@ -121,7 +123,7 @@ mod tests {
         let last = node(25.0, 110, &[("a", sample(50, 110, 6.0))]);
         let usage = ClusterUsage::between(&first, &last);
         assert_eq!(usage.nodes["node"].cpu_cores, 1.5);
-        let containers = &usage.pods[&("n".into(), "p".into())];
+        let containers = &usage.pods[&("node".into(), ("n".into(), "p".into()))];
         let expected = UsageMeasurement {
             measured_ms: 110_000,
             window_ms: 10_000,
