@@ -58,9 +58,31 @@ fn hostnames(object: &Value) -> BTreeSet<String> {
     let listeners = spec("listeners").map(|listener| text(listener, &["hostname"]));
     let routes = spec("hostnames").filter_map(Value::as_str);
     let aliases = list_items(text(object, &["metadata", "annotations", ALIAS_ANNOTATION]));
+    // An alias is served only beside a hostname.
+    let has_host = rules.clone().any(|host| !host.is_empty());
+    let aliases = aliases.filter(|_| has_host);
     let all = rules.chain(listeners).chain(routes).chain(aliases);
     let all = all.filter(|name| !name.is_empty());
     all.map(str::to_lowercase).collect()
+}
+
+/// What serves an object: its class, or the Gateways of a route.
+fn parents(object: &Value) -> BTreeSet<&str> {
+    let gateways = list(object, &["spec", "parentRefs"])
+        .iter()
+        .map(|parent| text(parent, &["name"]));
+    let classes = [
+        text(object, &["spec", "ingressClassName"]),
+        text(
+            object,
+            &["metadata", "annotations", "kubernetes.io/ingress.class"],
+        ),
+        text(object, &["spec", "gatewayClassName"]),
+    ];
+    gateways
+        .chain(classes)
+        .filter(|name| !name.is_empty())
+        .collect()
 }
 
 /// The value of [`HOSTS_ADDED_ANNOTATION`] after an update at the time `now`; `None` if the object
@@ -68,7 +90,12 @@ fn hostnames(object: &Value) -> BTreeSet<String> {
 pub fn hosts_added(old: &Value, new: &Value, now: &str) -> Option<String> {
     let recorded = text(old, &["metadata", "annotations", HOSTS_ADDED_ANNOTATION]);
     let mut added: BTreeMap<String, String> = serde_json::from_str(recorded).unwrap_or_default();
-    let (before, after) = (hostnames(old), hostnames(new));
+    let (mut before, after) = (hostnames(old), hostnames(new));
+    // The old parents may not have served the names, so that another namespace has them by now.
+    let (old_parents, new_parents) = (parents(old), parents(new));
+    if !old_parents.is_empty() && old_parents.is_disjoint(&new_parents) {
+        before.clear();
+    }
     added.retain(|name, _| after.contains(name));
     added.extend(
         after
@@ -78,4 +105,27 @@ pub fn hosts_added(old: &Value, new: &Value, now: &str) -> Option<String> {
     serde_json::to_string(&added)
         .ok()
         .filter(|_| !added.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_name_that_was_not_served_is_dated_when_it_is() {
+        let ingress = |class, host| {
+            json!({
+                "metadata": {"annotations": {ALIAS_ANNOTATION: "alias"}},
+                "spec": {"ingressClassName": class, "rules": [{"host": host}]},
+            })
+        };
+        let served = ingress("kontiki", "host");
+        for dormant in [ingress("kontiki", ""), ingress("other", "host")] {
+            let added = hosts_added(&dormant, &served, "now");
+            assert_eq!(added.as_deref(), Some(r#"{"alias":"now","host":"now"}"#));
+        }
+        assert_eq!(hosts_added(&served, &served, "now"), None);
+    }
 }
