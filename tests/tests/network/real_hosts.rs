@@ -61,7 +61,7 @@ fn pods_work_behind_a_firewall_and_after_its_reload() -> Result<()> {
         on(
             &lab,
             "worker-1",
-            "for t in network network-policy; do nft list chain ip kontiki-$t postrouting | grep -q addr; done",
+            "for t in network network-policy; do nft list chain ip kontiki-$t postrouting | grep -q 'masq\\|jump'; done; nft list table bridge kontiki-sources",
         )?;
         on(
             &lab,
@@ -158,5 +158,33 @@ fn a_node_has_what_add_ons_read() -> Result<()> {
         "kontiki image remove nginx:stable; kontiki image list",
     )?;
     ensure!(!images.contains("nginx"), "{images}");
+    Ok(())
+}
+
+#[test]
+fn a_pod_cannot_use_other_addresses_than_its_own() -> Result<()> {
+    let capabilities = json!({"capabilities": {"add": ["NET_ADMIN"]}});
+    let lab = start_with_pod(
+        &json!({"containers": [{"name": "web", "image": "nginx:stable", "securityContext": capabilities}]}),
+    )?;
+    let in_pod = |script| lab.kubectl(&["exec", "web", "--", "sh", "-ec", script]);
+    let own = lab.kubectl(&["get", "pod/web", "-o=jsonpath={.status.podIP}"])?;
+    let get = |ip: &str| {
+        on(
+            &lab,
+            "worker-1",
+            &format!("ip neighbour flush all; curl -fsS --noproxy '*' -m 1 http://{ip}"),
+        )
+    };
+    in_pod("busybox ip address add 10.244.0.99/24 dev eth0")?;
+    wait::until("the pod answers", DEADLINE, || get(&own))?;
+    ensure!(get("10.244.0.99").is_err());
+    let neighbour = on(&lab, "worker-1", "ip neighbour show 10.244.0.99")?;
+    ensure!(
+        neighbour.contains("kontiki0") && !neighbour.contains("lladdr"),
+        "{neighbour}"
+    );
+    in_pod("busybox ip link set eth0 address 02:00:00:00:00:01")?;
+    ensure!(get(&own).is_err());
     Ok(())
 }

@@ -128,21 +128,16 @@ pub trait Nft: Send + Sync + 'static {
     /// Whether a chain exists. Fast even for large tables.
     async fn has_chain(&self, family: &str, table: &str, chain: &str) -> Result<bool, NftError>;
 
-    /// The state of a chain in an `ip` or `ip6` table. It takes microseconds once the kernel has
-    /// loaded nftables.
+    /// The state of a chain in an `ip`, `ip6` or `bridge` table. It takes microseconds once the
+    /// kernel has loaded nftables.
     ///
     /// # Errors
     /// The kernel refused.
-    fn chain_state(
-        &self,
-        family: IpFamily,
-        table: &str,
-        chain: &str,
-    ) -> Result<ChainState, NftError>;
+    fn chain_state(&self, family: &str, table: &str, chain: &str) -> Result<ChainState, NftError>;
 
     /// Whether a base chain is known to be missing or empty, as after the reload of a firewall.
     fn is_flushed(&self, family: IpFamily, table: &str, chain: &str) -> bool {
-        self.chain_state(family, table, chain)
+        self.chain_state(family_name(family), table, chain)
             .is_ok_and(|state| state.rules == 0)
     }
 }
@@ -249,12 +244,7 @@ impl Nft for NftProgram {
         Ok(chains.any(|c| c.table == table && c.name == chain))
     }
 
-    fn chain_state(
-        &self,
-        family: IpFamily,
-        table: &str,
-        chain: &str,
-    ) -> Result<ChainState, NftError> {
+    fn chain_state(&self, family: &str, table: &str, chain: &str) -> Result<ChainState, NftError> {
         let socket = self
             .socket
             .as_ref()

@@ -1,5 +1,5 @@
-//! Starts the enforcement of NetworkPolicies, which the kubelet waits for before it starts the
-//! containers of a pod.
+//! Starts the enforcement of NetworkPolicies and of the pods' source addresses, which the kubelet
+//! waits for before it starts the containers of a pod.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,19 +10,24 @@ use kontiki_api::ObjectMeta;
 use kontiki_base::Tasks;
 use kontiki_host::HostNetwork;
 use kontiki_kubelet::NetworkAdmission;
+use kontiki_network::SourceFilter;
 use kontiki_networkpolicy::{NetworkPolicies, NetworkPolicyConfig};
 use kontiki_reconcile::Api;
 
 use crate::config::{KontikiConfig, NetworkPolicyMode};
 
 #[derive(Debug)]
-struct PolicyAdmission(NetworkPolicies);
+struct PolicyAdmission {
+    sources: Arc<SourceFilter>,
+    policies: NetworkPolicies,
+}
 
 #[async_trait]
 impl NetworkAdmission for PolicyAdmission {
     async fn admit(&self, pod: &ObjectMeta, addresses: &[IpAddr]) -> Result<(), String> {
         let (namespace, name, uid) = (&pod.namespace, &pod.name, &pod.uid);
-        let admitted = self.0.admit_pod(namespace, name, uid, addresses).await;
+        let admitted = self.policies.admit_pod(namespace, name, uid, addresses);
+        let (admitted, ()) = tokio::join!(admitted, self.sources.update());
         admitted.map_err(|e| e.to_string())
     }
 }
@@ -49,5 +54,10 @@ pub(crate) async fn start(
         ..NetworkPolicyConfig::new(&config.node_name)
     };
     let policies = NetworkPolicies::start(policies, api, &host.nft, tasks);
-    Ok(Some(Arc::new(PolicyAdmission(policies))))
+    let sources = SourceFilter::start(
+        super::pod_network_config(config).ipam_dir,
+        host.nft.clone(),
+        tasks,
+    );
+    Ok(Some(Arc::new(PolicyAdmission { sources, policies })))
 }

@@ -1,6 +1,7 @@
 //! Builds, writes and removes the CNI configuration file, which the container runtime passes to the
 //! CNI plugins. Cleanup also removes the addresses that `host-local` has allocated.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use ipnet::IpNet;
@@ -13,6 +14,8 @@ pub const NETWORK_NAME: &str = "kontiki";
 /// The name of the configuration file. The runtime uses the first file by name, so this one sorts
 /// before the files of distribution packages.
 pub const FILE_NAME: &str = "05-kontiki.conflist";
+/// Where libcni keeps the arguments and the result of each attachment.
+const CACHE_DIR: &str = "/var/lib/cni/results";
 /// The plugins that the configuration names.
 const PLUGINS: [&str; 4] = ["bridge", "host-local", "portmap", "loopback"];
 
@@ -141,6 +144,23 @@ pub fn write(conf_dir: &Path, network: &CniConfig) -> Result<bool, CniError> {
     // The runtime ignores the temporary file, which has another extension.
     files::replace(&path, text, 0o644).map_err(failed("write"))?;
     Ok(true)
+}
+
+/// What the runtime has cached of each sandbox in this network: `containerId`, `ifName`,
+/// `capabilityArgs` and `result`.
+pub(crate) fn attachments(ipam_dir: &Path) -> Vec<Value> {
+    // `host-local` has a file for each address in use, with its sandbox and interface.
+    let addresses = std::fs::read_dir(ipam_dir.join(NETWORK_NAME))
+        .into_iter()
+        .flatten();
+    let owners: BTreeSet<String> = addresses
+        .filter_map(|file| std::fs::read_to_string(file.ok()?.path()).ok())
+        .collect();
+    let read = |owner: &String| {
+        let name = format!("{NETWORK_NAME}-{}", owner.replace("\r\n", "-"));
+        serde_json::from_slice(&std::fs::read(Path::new(CACHE_DIR).join(name)).ok()?).ok()
+    };
+    owners.iter().filter_map(read).collect()
 }
 
 /// Removes the configuration and the allocated addresses.

@@ -72,7 +72,10 @@ fn filter_chains(config: &NetworkConfig, nft: &dyn Nft) -> Vec<Option<ChainState
     let families = config.families.families().into_iter();
     families
         .flat_map(|family| {
-            iptables::CHAINS.map(|chain| nft.chain_state(family, "filter", chain).ok())
+            iptables::CHAINS.map(|chain| {
+                nft.chain_state(nft::family_name(family), "filter", chain)
+                    .ok()
+            })
         })
         .collect()
 }

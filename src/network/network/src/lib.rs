@@ -27,6 +27,7 @@ pub mod pod_network;
 // Checks that the configuration fits the machine.
 mod preflight;
 mod routing_state;
+mod source_filter;
 // Finds the link that carries traffic between nodes, and the MTU that it allows for pods.
 mod underlay;
 mod wireguard_key;
@@ -37,3 +38,4 @@ pub use error::NetworkError;
 pub use mode::{NetworkMode, UnknownNetworkMode};
 pub use pod_network::{NetworkStatus, PodNetwork, cleanup};
 pub use routing_state::{TUNNEL_PORT, VXLAN_LINK, WIREGUARD_LINK};
+pub use source_filter::SourceFilter;

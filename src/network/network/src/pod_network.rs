@@ -414,6 +414,8 @@ impl PodNetworkReconciler {
 pub async fn cleanup(config: &NetworkConfig, host: &HostNetwork) -> Result<(), NetworkError> {
     let files = cni::remove(&config.cni_conf_dir, &config.ipam_dir);
     let mut entries = Ok(());
+    // A kernel without bridge tables refuses this.
+    drop(host.nft.delete_tables(&[crate::source_filter::TABLE]).await);
     let mut tables = Ok(());
     for family in config.families.families() {
         let nothing = RoutingState::default();

@@ -203,13 +203,6 @@ fn attributes(element: &Element, with_value: bool) -> ListAttribute<SetElementAt
     ListAttribute::Element(list)
 }
 
-fn protocol_family(family: IpFamily) -> NetfilterProtoFamily {
-    match family {
-        IpFamily::V4 => NetfilterProtoFamily::IPv4,
-        IpFamily::V6 => NetfilterProtoFamily::IPv6,
-    }
-}
-
 fn append_request(out: &mut Vec<u8>, flags: u16, message: NetfilterMessage) {
     let mut message = NetlinkMessage::from(message);
     message.header.flags = NLM_F_REQUEST | flags;
@@ -221,7 +214,10 @@ fn append_request(out: &mut Vec<u8>, flags: u16, message: NetfilterMessage) {
 
 /// The netlink batch that deletes and then adds these elements of a table atomically.
 fn batch(family: IpFamily, table: &str, delete: &[Element], add: &[Element]) -> Vec<u8> {
-    let family = protocol_family(family);
+    let family = match family {
+        IpFamily::V4 => NetfilterProtoFamily::IPv4,
+        IpFamily::V6 => NetfilterProtoFamily::IPv6,
+    };
     let mut out = Vec::new();
     let mut append = |flags, message| append_request(&mut out, flags, message);
     let batch_message = |inner: ControlMessage| {
@@ -280,7 +276,7 @@ impl ElementSocket {
 
     pub(super) fn chain_state(
         &self,
-        family: IpFamily,
+        family: &str,
         table: &str,
         chain: &str,
     ) -> std::io::Result<ChainState> {
@@ -288,7 +284,13 @@ impl ElementSocket {
             ChainAttribute::Table(table.to_owned()),
             ChainAttribute::Name(chain.to_owned()),
         ];
-        let header = NetfilterHeader::new(protocol_family(family), 0, 0);
+        let family = match family {
+            "ip" => NetfilterProtoFamily::IPv4,
+            "ip6" => NetfilterProtoFamily::IPv6,
+            "bridge" => NetfilterProtoFamily::Bridge,
+            _ => return Err(std::io::ErrorKind::Unsupported.into()),
+        };
+        let header = NetfilterHeader::new(family, 0, 0);
         let mut request = Vec::new();
         append_request(
             &mut request,

@@ -257,14 +257,9 @@ impl Nft for FakeNft {
             .is_some_and(|t| t.chains.contains_key(chain)))
     }
 
-    fn chain_state(
-        &self,
-        family: IpFamily,
-        table: &str,
-        chain: &str,
-    ) -> Result<ChainState, NftError> {
+    fn chain_state(&self, family: &str, table: &str, chain: &str) -> Result<ChainState, NftError> {
         let tables = self.tables.lock();
-        let table = tables.get(&super::qualified_table_name(family, table));
+        let table = tables.get(&format!("{family} {table}"));
         let rules = table.and_then(|t| t.chains.get(chain)).map_or(0, Vec::len);
         let declaration = table.and_then(|t| t.declarations.get(chain));
         Ok(ChainState {

@@ -1,7 +1,6 @@
 //! Restores the host ports of running pods. The CNI plugin `portmap` writes their rules only when a
 //! pod starts, so it is called again with the arguments that the runtime has cached.
 
-use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -11,11 +10,8 @@ use kontiki_api::object::{list, text};
 use kontiki_host::{Nft, nft};
 use serde_json::{Value, json};
 
-use crate::cni::NETWORK_NAME;
+use crate::cni::{NETWORK_NAME, attachments};
 use crate::config::NetworkConfig;
-
-/// Where libcni keeps the arguments and the result of each attachment.
-const CACHE_DIR: &str = "/var/lib/cni/results";
 
 /// Runs until dropped.
 pub(super) async fn restore_after_flushes(config: NetworkConfig, nft: Arc<dyn Nft>) {
@@ -42,12 +38,7 @@ pub(super) async fn restore_after_flushes(config: NetworkConfig, nft: Arc<dyn Nf
 
 fn restore_all(config: &NetworkConfig) -> io::Result<()> {
     let mut result = Ok(());
-    // `host-local` has a file for each address in use, with its sandbox and interface.
-    for entry in fs::read_dir(config.ipam_dir.join(NETWORK_NAME))? {
-        let owner = fs::read_to_string(entry?.path()).unwrap_or_default();
-        let name = format!("{NETWORK_NAME}-{}", owner.replace("\r\n", "-"));
-        let cached = fs::read(Path::new(CACHE_DIR).join(name)).unwrap_or_default();
-        let attachment: Value = serde_json::from_slice(&cached).unwrap_or_default();
+    for attachment in attachments(&config.ipam_dir) {
         if !list(&attachment, &["capabilityArgs", "portMappings"]).is_empty() {
             result = result.and(call_portmap(&config.cni_bin_dir, &attachment));
         }
