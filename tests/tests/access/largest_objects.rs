@@ -16,6 +16,7 @@ use kontiki_tests::node::{Role, TestNode};
 use kontiki_tests::{process, wait};
 
 const TEMPLATES: &str = include_str!("largest_objects.txt");
+/// The size of the objects as they are stored. A dry run does not check the limit of the store.
 const OBJECT_BYTES_MAX: usize = 1 << 20;
 /// The memory that one case may add, in KiB.
 const MEMORY_KIB_MAX: u64 = 512 << 10;
@@ -62,6 +63,8 @@ fn create(node: &TestNode, objects: &str, dry_run: &str) -> Result<String> {
         "tenant",
         "create",
         "--validate=false",
+        "-o=json",
+        "--show-managed-fields",
         dry_run,
         "-f",
         &file,
@@ -79,7 +82,9 @@ fn largest_accepted(node: &TestNode, template: &str) -> Result<(String, Dimensio
                 larger.insert(*name, dimensions[name] * factor);
                 let objects = render(template, &mut larger);
                 let fits = objects.len() <= OBJECT_BYTES_MAX
-                    && create(node, &objects, "--dry-run=server").is_ok();
+                    && create(node, &objects, "--dry-run=server").is_ok_and(|json| {
+                        json.split_whitespace().map(str::len).sum::<usize>() <= OBJECT_BYTES_MAX
+                    });
                 if fits {
                     dimensions = larger;
                 }

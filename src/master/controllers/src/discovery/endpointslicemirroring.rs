@@ -69,6 +69,15 @@ impl Reconciler<ControllerKey> for EndpointSliceMirroringController {
             }
             return Ok(Action::AwaitChange);
         };
+        if let Err(reason) = plan::BUDGET.check_object(plan::size(&endpoints)) {
+            let object = ObjectRef::new(known::endpoints(), &endpoints.metadata);
+            self.recorder.warning(
+                object,
+                "TooLarge",
+                format!("its EndpointSlices are not updated: {reason}"),
+            );
+            return Ok(Action::AwaitChange);
+        }
         let mirrored = plan::mirror_subsets(&endpoints.subsets);
         self.record_skipped_addresses(&endpoints, &mirrored);
         for command in plan::plan(&endpoints, mirrored.slices, &slices) {

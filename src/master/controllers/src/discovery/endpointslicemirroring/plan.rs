@@ -8,6 +8,7 @@ use std::sync::Arc;
 use kontiki_api::catalogue::known;
 use kontiki_api::object::{list, text};
 use kontiki_api::well_known::SERVICE_NAME_LABEL;
+use kontiki_base::budget::Budget;
 use serde_json::{Value, json};
 
 use crate::controller_utils::Owner;
@@ -67,6 +68,38 @@ pub(super) fn is_mirrored(endpoints: &Endpoints) -> bool {
     let m = &endpoints.metadata;
     m.labels.get(SKIP_MIRROR_LABEL).is_none_or(|v| v != "true")
         && !m.annotations.contains_key(LEADER_LOCK_ANNOTATION)
+}
+
+/// Endpoints of Services with a selector are larger, so admission cannot check this.
+pub(super) const BUDGET: Budget = Budget {
+    object_max: 64 << 10,
+    namespace_max: u64::MAX,
+    unit: "KiB of addresses for all ports",
+};
+
+/// The size in the unit of [`BUDGET`]. Each port has a copy of its subset's addresses, and may get a
+/// slice of its own with the object's metadata.
+pub(super) fn size(endpoints: &Endpoints) -> u64 {
+    const ENTRY_BYTES: usize = 256;
+    let copied = endpoints
+        .metadata
+        .annotations
+        .iter()
+        .filter(|(key, _)| !ANNOTATIONS_NOT_COPIED.contains(&key.as_str()));
+    let metadata_bytes: usize = copied
+        .chain(&endpoints.metadata.labels)
+        .map(|(k, v)| k.len() + v.len())
+        .sum();
+    let subset_bytes = |subset| {
+        let addresses = list(subset, &["addresses"])
+            .iter()
+            .chain(list(subset, &["notReadyAddresses"]));
+        let address_bytes: usize = addresses
+            .map(|address| ENTRY_BYTES + address.to_string().len())
+            .sum();
+        list(subset, &["ports"]).len().max(1) * (address_bytes + metadata_bytes)
+    };
+    endpoints.subsets.iter().map(subset_bytes).sum::<usize>() as u64 >> 10
 }
 
 /// The id of an address, its JSON, and whether it is ready.
