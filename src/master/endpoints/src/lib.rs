@@ -185,7 +185,11 @@ impl KontikiHttpEndpoints {
             features.push(Feature::EncryptedSecrets);
         }
         if let Some(keys) = &self.service_account_keys
-            && keys.key_statuses().await?.len() > 1
+            && keys
+                .key_statuses()
+                .await?
+                .iter()
+                .any(|key| key.signs_from.is_some())
         {
             features.push(Feature::ServiceAccountKeys);
         }

@@ -107,7 +107,9 @@ pub async fn retire_keys(client: &RestClient, out: &mut dyn Write) -> Result<()>
         .request_raw(http::Method::POST, &path, "", Bytes::new())
         .await;
     let body = answer
-        .context("the keys may not be retired: see `kontiki service-accounts status`")?
+        .context(
+            "retiring the keys has failed (`kontiki service-accounts status` lists the valid ones)",
+        )?
         .body;
     write!(out, "{}", describe(&endpoint::parse_response(&body)?))?;
     writeln!(

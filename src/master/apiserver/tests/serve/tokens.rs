@@ -172,6 +172,7 @@ async fn a_new_key_signs_at_all_masters_and_earlier_tokens_stay_valid() {
     }
     masters.clock.advance(NEW_KEY_SIGNING_DELAY);
     keys.retire_earlier_keys().await.expect("retired");
+    assert_eq!(keys.key_statuses().await.expect("listed").len(), 1);
     for c in [&a, &b, &restarted] {
         assert_eq!(
             (

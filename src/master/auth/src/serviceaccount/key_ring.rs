@@ -187,10 +187,10 @@ impl KeyRing {
         is_verified.then_some(jwt.claims)
     }
 
-    /// The keys, oldest first.
+    /// The keys whose tokens are valid, oldest first.
     pub(super) fn status(&self, now: Timestamp) -> Vec<KeyStatus> {
         let signing = self.current_signing_key(now).key.id();
-        let keys = self.0.iter().enumerate();
+        let keys = self.0.iter().enumerate().filter(|(_, k)| !k.is_retired);
         let status = keys.map(|(i, k)| KeyStatus {
             id: k.key.id().to_owned(),
             algorithm: k.key.algorithm(),
