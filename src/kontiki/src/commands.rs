@@ -375,6 +375,19 @@ async fn images(i: args::ImageCommand) -> Result<()> {
                     .any(|tag| tag == kontiki_containerd::pause::IMAGE),
                 "every pod needs {name}"
             );
+            let containers = runtime
+                .list_containers(v1::ListContainersRequest::default())
+                .await?
+                .containers;
+            if let Some(user) = containers.iter().find(|c| c.image_ref == found.id) {
+                let pod = user
+                    .labels
+                    .get(kontiki_kubelet::runtime::labels::POD_NAME_LABEL);
+                anyhow::bail!(
+                    "the pod {} could not restart without {name}: delete it first",
+                    pod.unwrap_or(&user.id)
+                );
+            }
             let image = Some(v1::ImageSpec {
                 image: found.id,
                 ..v1::ImageSpec::default()

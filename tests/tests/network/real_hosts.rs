@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use kontiki_tests::lab::TestLab;
-use kontiki_tests::wait;
+use kontiki_tests::{process, wait};
 use serde_json::{Value, json};
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -12,7 +12,9 @@ const DEADLINE: Duration = Duration::from_secs(60);
 const RESTORE_DEADLINE: Duration = Duration::from_secs(10);
 
 fn on(lab: &TestLab, node: &str, script: &str) -> Result<String> {
-    lab.run_subcommand("exec", &[node, "--", "sh", "-ec", script])
+    let program = process::kontiki_path()?;
+    let script = format!("kontiki() {{ '{}' \"$@\"; }}; {script}", program.display());
+    lab.run_subcommand("exec", &[node, "--", "sh", "-ec", &script])
 }
 
 fn start_with_pod(spec: &Value) -> Result<TestLab> {
@@ -146,17 +148,24 @@ fn a_node_has_what_add_ons_read() -> Result<()> {
         "worker-1",
         "curl -ksSI --http2 --noproxy '*' https://192.0.2.51:10250/healthz",
     )?;
-    ensure!(
-        lab.kubectl(&["get", "--raw", "/api/v1/pods?timeout=soon"])
-            .is_err()
-    );
+    expect_text("invalid timeout", || {
+        on(
+            &lab,
+            "master-1",
+            "curl -ks --noproxy '*' https://192.0.2.11:6443/version?timeout=soon",
+        )
+    })?;
     let _ends_with_the_container = in_pod(": >/grow");
     expect_text("ran out of memory", || lab.kubectl(&["get", "events"]))?;
-    let images = on(
-        &lab,
-        "worker-1",
-        "kontiki image remove nginx:stable; kontiki image list",
-    )?;
+    ensure!(on(&lab, "worker-1", "kontiki image remove nginx:stable").is_err());
+    lab.kubectl(&["delete", "pod/web", "--grace-period=1"])?;
+    let images = wait::until("the image is unused", DEADLINE, || {
+        on(
+            &lab,
+            "worker-1",
+            "kontiki image remove nginx:stable; kontiki image list",
+        )
+    })?;
     ensure!(!images.contains("nginx"), "{images}");
     Ok(())
 }
