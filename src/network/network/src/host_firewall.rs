@@ -133,11 +133,12 @@ async fn set_condition(
     node: &str,
     problem: Option<String>,
 ) -> Result<(), CallError> {
+    let now = time_text(SystemClock.now());
     let condition = match problem {
         None => json!({"type": CONDITION, "$patch": "delete"}),
         Some(message) => json!({
             "type": CONDITION, "status": "True", "reason": "ForwardingDenied", "message": message,
-            "lastTransitionTime": time_text(SystemClock.now()),
+            "lastHeartbeatTime": now, "lastTransitionTime": now,
         }),
     };
     let patch = json!({"status": {"conditions": [condition]}});

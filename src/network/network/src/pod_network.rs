@@ -414,8 +414,6 @@ impl PodNetworkReconciler {
 pub async fn cleanup(config: &NetworkConfig, host: &HostNetwork) -> Result<(), NetworkError> {
     let files = cni::remove(&config.cni_conf_dir, &config.ipam_dir);
     let mut entries = Ok(());
-    // A kernel without bridge tables refuses this.
-    drop(host.nft.delete_tables(&[crate::source_filter::TABLE]).await);
     let mut tables = Ok(());
     for family in config.families.families() {
         let nothing = RoutingState::default();
@@ -423,6 +421,8 @@ pub async fn cleanup(config: &NetworkConfig, host: &HostNetwork) -> Result<(), N
         let table = nft::qualified_table_name(family, masquerade::TABLE);
         tables = tables.and(host.nft.delete_tables(&[&table]).await);
     }
+    // A kernel without bridge tables refuses this.
+    drop(host.nft.delete_tables(&[crate::source_filter::TABLE]).await);
     let vxlan = host.links.remove_link(VXLAN_LINK).await;
     let wireguard = host.links.remove_link(WIREGUARD_LINK).await;
     let key = wireguard_key::remove(&config.wireguard_key_file);
