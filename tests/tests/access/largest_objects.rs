@@ -3,8 +3,10 @@
 //!
 //! `largest_objects.txt` has templates, in which `<a:text>` repeats its text along the dimension
 //! `a`. `#a` is the number of a copy, and `@a` the same as two bytes of an address. The dimensions
-//! grow in turn, which maximises their product, until the API refuses the objects. So the test knows
-//! neither the planners nor their limits.
+//! grow in turn, which maximises their product, until the API refuses the objects. So the test
+//! knows neither the planners nor their limits.
+
+#![allow(clippy::print_stdout, reason = "a test's own output")]
 
 use std::collections::BTreeMap;
 use std::time::Duration;

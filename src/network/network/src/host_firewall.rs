@@ -1,9 +1,9 @@
 //! Keeps the pod network working beside the host's firewall.
 //!
-//! A packet has to pass every table, so no rule of Kontiki's own tables overrules a drop in another.
-//! [`iptables`] adds exceptions to the chains that Docker and ufw close. Tables of nftables belong
-//! to their author, and are reported in a condition of the Node. [`host_ports`] restores what the
-//! reload of a firewall has taken from the CNI plugin `portmap`.
+//! A packet has to pass every table, so no rule of Kontiki's own tables overrules a drop in
+//! another. [`iptables`] adds exceptions to the chains that Docker and ufw close. Other tables of
+//! nftables stay as they are, and are reported in a condition of the Node. [`host_ports`] restores
+//! what the reload of a firewall has taken from the CNI plugin `portmap`.
 
 mod host_ports;
 mod iptables;

@@ -26,6 +26,6 @@ pub(super) fn size(set: &StatefulSet) -> u64 {
 pub fn size_of_object(set: &Value) -> u64 {
     let labels = set["spec"]["selector"]["matchLabels"]
         .as_object()
-        .map_or(0, |labels| labels.len());
+        .map_or(0, serde_json::Map::len);
     (labels * object::list(set, &["spec", "volumeClaimTemplates"]).len()) as u64
 }

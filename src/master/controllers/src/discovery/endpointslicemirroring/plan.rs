@@ -77,8 +77,8 @@ pub(super) const BUDGET: Budget = Budget {
     unit: "KiB of addresses for all ports",
 };
 
-/// The size in the unit of [`BUDGET`]. Each port has a copy of its subset's addresses, and may get a
-/// slice of its own with the object's metadata.
+/// The size in the unit of [`BUDGET`]. Each port has a copy of its subset's addresses, and may get
+/// a slice of its own with the object's metadata.
 pub(super) fn size(endpoints: &Endpoints) -> u64 {
     const ENTRY_BYTES: usize = 256;
     let copied = endpoints
