@@ -13,17 +13,27 @@ use crate::runtime::cri::{Runtime, RuntimeError, v1 as cri};
 
 /// The time for killed processes to leave their control group.
 const CGROUP_TIMEOUT: Duration = Duration::from_secs(5);
-const CGROUP_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// The time for a runtime to load its state. Until then it accepts connections and fails requests.
+const RUNTIME_START_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Stops and removes all sandboxes of a runtime with their containers, and releases their networks.
 /// A sandbox that cannot be removed is logged.
 ///
 /// # Errors
-/// The sandboxes cannot be listed.
+/// The sandboxes cannot be listed within 30 s.
 pub async fn remove_pods(socket: &Path) -> Result<(), RuntimeError> {
     let runtime = &Runtime::new(socket);
-    let request = cri::ListPodSandboxRequest::default();
-    let sandboxes = runtime.list_pod_sandbox(request).await?.items;
+    let deadline = tokio::time::Instant::now() + RUNTIME_START_TIMEOUT;
+    let sandboxes = loop {
+        let request = cri::ListPodSandboxRequest::default();
+        match runtime.list_pod_sandbox(request).await {
+            Err(_) if tokio::time::Instant::now() < deadline => {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            listed => break listed?.items,
+        }
+    };
     join_all(sandboxes.into_iter().map(|s| async move {
         if let Err(e) = remove(runtime, s.id.clone()).await {
             tracing::warn!(
@@ -63,7 +73,7 @@ pub async fn remove_cgroups(cgroups: &dyn Cgroups, cgroup_root: &str) -> Result<
     loop {
         match cgroups.remove(&group) {
             Err(_) if tokio::time::Instant::now() < deadline => {
-                tokio::time::sleep(CGROUP_RETRY_DELAY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             Err(e) => return Err(e),
             Ok(()) => break,
@@ -80,6 +90,19 @@ mod tests {
     use kontiki_host::cgroups::{CgroupLimits, FakeCgroups};
 
     use super::*;
+    use crate::runtime::fake::FakeRuntime;
+
+    #[tokio::test]
+    async fn the_removal_of_pods_waits_for_a_runtime_that_starts() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let socket = dir.path().join("cri.sock");
+        let start = async {
+            tokio::time::sleep(RETRY_DELAY * 4).await;
+            FakeRuntime::serve(&socket, [10, 244, 0, 0].into()).expect("served")
+        };
+        let (removed, _runtime) = tokio::join!(remove_pods(&socket), start);
+        removed.expect("removed");
+    }
 
     #[tokio::test]
     async fn only_control_groups_of_pods_are_removed() {
