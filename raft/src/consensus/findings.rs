@@ -51,7 +51,7 @@ pub(crate) struct Check {
     pub(crate) acknowledged: Option<LogId>,
     /// The result of the previous round.
     pub(crate) findings: Findings,
-    /// How slow the leader's timers and its disk are.
+    /// How slow the leader's timers, its disk and its requests are.
     pub(crate) delay: Duration,
 }
 

@@ -142,7 +142,7 @@ impl GrpcTransport {
                 None => endpoint.tls_config(self.tls.clone().ca_certificate(self.ca.clone())),
             })
             .map_err(invalid)?
-            .connect_timeout(CONNECT_TIMEOUT + extension)
+            .connect_timeout(CONNECT_TIMEOUT.max(self.timing.base_timeout()) + extension)
             .http2_keep_alive_interval(PEER_PING_AFTER)
             .keep_alive_timeout(PEER_PING_TIMEOUT + extension)
             .keep_alive_while_idle(true)

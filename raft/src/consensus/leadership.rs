@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{Fatal, RaftError};
+use openraft::raft::linearizable_read::LinearizerOption;
 use openraft::{Instant, ReadPolicy, ServerState};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -115,6 +116,19 @@ fn is_leader_with_peers(raft: &Raft) -> bool {
     raft.is_leader() && raft.voter_ids().count() > 1
 }
 
+/// Whether this member leads, and a quorum has acknowledged that within the lease.
+pub(super) fn has_lease(raft: &Raft, timing: &Timing) -> bool {
+    let is_acked = || raft.metrics().borrow_watched().last_quorum_acked.is_some();
+    raft.is_leader()
+        && (!is_leader_with_peers(raft) || is_acked())
+        && time_without_quorum(raft) < timing.lease()
+}
+
+/// A read waits for a new round of heartbeats, for one lease at most.
+pub(super) fn read_policy(timing: &Timing) -> LinearizerOption {
+    LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(timing.lease())
+}
+
 /// Confirms the leadership of this member.
 pub(super) async fn confirm_as_leader(raft: &Raft, timing: &Timing) -> Result<(), StoreError> {
     // The confirmation sends heartbeats. Without a quorum they would keep the followers from
@@ -122,7 +136,7 @@ pub(super) async fn confirm_as_leader(raft: &Raft, timing: &Timing) -> Result<()
     if time_without_quorum(raft) >= ack_timeout(timing) {
         return Err(unavailable("no quorum answers this master".to_owned()));
     }
-    match raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
+    match raft.ensure_linearizable(read_policy(timing)).await {
         Ok(_) => Ok(()),
         Err(RaftError::APIError(error)) => Err(unavailable(error.to_string())),
         Err(RaftError::Fatal(Fatal::Stopped)) => Err(StoreError::Closed),

@@ -19,7 +19,7 @@ use openraft::errors::{ClientWriteError, Fatal, RaftError};
 use tokio::sync::Notify;
 
 use super::Raft;
-use super::leadership::TermClock;
+use super::leadership::{TermClock, has_lease};
 use super::store_core::StoreCore;
 use super::transport::{MemberReport, PeerResponse};
 use crate::Member;
@@ -309,6 +309,10 @@ impl MembershipController {
         raft: &Raft,
         change: ChangeMembers<u64, Member>,
     ) -> Result<(), PeerResponse> {
+        // A change takes effect when it is appended, and without a quorum it rests on old reports.
+        if !has_lease(raft, &self.core.timing) {
+            return Err(PeerResponse::NotLeader(None));
+        }
         let retain_as_learner = true;
         let changed = raft.change_membership(change, retain_as_learner);
         match tokio::time::timeout(MEMBER_CHANGE_TIMEOUT, changed).await {

@@ -39,9 +39,6 @@ use crate::{Bootstrap, Leadership, Member, OpenError, StoreConfig};
 
 /// How long a sole voter may take to become the leader.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
-/// The range of the election timeout, in heartbeat intervals. A follower first waits for the
-/// leader's lease (the longest timeout) to expire, and then for this timeout.
-const ELECTION_HEARTBEATS: (f64, f64) = (1.6, 3.2);
 /// The nice value of the Raft thread, if the process may set it. A heartbeat that waits behind the
 /// API requests of a busy master would cause an election.
 const THREAD_NICE: i32 = -10;
@@ -358,20 +355,21 @@ impl RaftNode {
     }
 
     fn raft_config(&self) -> Config {
-        let heartbeat = self.config.heartbeat.as_millis();
-        let heartbeat = u64::try_from(heartbeat).unwrap_or(u64::MAX / 4);
-        let election = |heartbeats: f64| (heartbeat as f64 * heartbeats) as u64;
+        let timing = &self.core.timing;
+        let ms = |duration: Duration| duration.as_millis() as u64;
         Config {
             cluster_name: self.core.identity.cluster.clone(),
-            heartbeat_interval: heartbeat,
-            election_timeout_min: election(ELECTION_HEARTBEATS.0),
-            election_timeout_max: election(ELECTION_HEARTBEATS.1),
+            heartbeat_interval: ms(timing.heartbeat),
+            // `ElectionGuard` starts the elections. The first time remains the time-out of some
+            // requests; the second is how long a leader accepts writes without a quorum.
+            enable_elect: false,
+            election_timeout_min: ms(timing.base_timeout() / 2),
+            election_timeout_max: ms(timing.base_timeout() + timing.extension_max),
             max_payload_entries: APPEND_ENTRIES_MAX,
             // The log is purged by size in bytes, not by entry count: see `maintenance`.
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
             replication_lag_threshold: u64::MAX,
-            enable_pre_vote: Some(true),
             // A restarted leader may have applied less than it had acknowledged, so it has to be
             // elected again.
             enable_leader_restore: Some(false),

@@ -6,7 +6,6 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use openraft::ReadPolicy;
 use openraft::errors::{ClientWriteError, Fatal, LinearizableReadError, RaftError};
 use openraft::raft::AppendEntriesResponse;
 use openraft::storage::Snapshot;
@@ -29,7 +28,6 @@ pub(crate) struct PeerHandler {
     /// The address at which the others reach this member.
     pub(super) address: String,
     pub(super) membership: Arc<MembershipController>,
-    /// Delays this member's elections while its machine is overloaded.
     pub(super) election_guard: Arc<ElectionGuard>,
 }
 
@@ -138,9 +136,11 @@ impl PeerHandler {
                 PeerResponse::Unavailable("another voter may have a longer log".to_owned())
             }
             PeerRequest::PreVote(rpc) => {
-                PeerResponse::Vote(only_fatal_error(self.raft.pre_vote(rpc).await)?)
+                PeerResponse::Vote(self.election_guard.answer_pre_vote(&self.leader, &rpc))
             }
-            PeerRequest::Vote(rpc) => {
+            PeerRequest::Vote(mut rpc) => {
+                // For a transfer, openraft disregards its own lease, which is the longest possible.
+                rpc.leadership_transfer |= !self.election_guard.has_leader(&self.leader);
                 PeerResponse::Vote(only_fatal_error(self.raft.vote(rpc).await)?)
             }
             PeerRequest::TransferLeader(rpc) => {
@@ -207,7 +207,8 @@ impl PeerHandler {
     }
 
     async fn read_index(&self) -> Result<PeerResponse, Fatal<TypeConfig>> {
-        match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
+        let policy = leadership::read_policy(&self.core.timing);
+        match self.raft.get_read_linearizer(policy).await {
             Ok(linearizer) => Ok(PeerResponse::ReadIndex(*linearizer.read_log_id().log_id())),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                 Ok(PeerResponse::NotLeader(forward.leader_id))

@@ -125,6 +125,7 @@ pub(super) async fn run(member: &LeaderClient) {
             term: member.log.end().term,
             findings: Findings::default(),
             progress: BTreeMap::new(),
+            is_unanswered: false,
         };
         while checker.leads() && !member.other_members().is_empty() {
             checker.check_members().await;
@@ -146,6 +147,8 @@ struct Checker<'a> {
     term: u64,
     findings: Findings,
     progress: BTreeMap<u64, MemberProgress>,
+    /// Whether no member has answered the last round.
+    is_unanswered: bool,
 }
 
 struct MemberProgress {
@@ -169,6 +172,7 @@ impl Checker<'_> {
             core, raft, log, ..
         } = self.member;
         let states = self.ask_members().await;
+        self.is_unanswered = states.is_empty();
         let own = own_state(core, log);
         if !self.leads() {
             return;
@@ -204,6 +208,7 @@ impl Checker<'_> {
             metrics.replication.clone().filter(|_| is_current)
         };
         let acknowledged = acknowledged.unwrap_or_default();
+        let timeout = READ_TIMEOUT + timing.extension_for_round(self.is_unanswered);
         let calls = member.other_members().into_iter().map(|target| {
             let check = PeerRequest::Check(Check {
                 term: self.term,
@@ -212,11 +217,13 @@ impl Checker<'_> {
                 delay: timing.own_delay(),
             });
             async move {
-                let timeout = READ_TIMEOUT + timing.extension();
-                match member.transport.call(&target, check, timeout).await {
-                    Ok(PeerResponse::State(state)) => Some((target.id, *state)),
-                    _ => None,
-                }
+                let started = Instant::now();
+                let answer = member.transport.call(&target, check, timeout).await;
+                let Ok(PeerResponse::State(state)) = answer else {
+                    return None;
+                };
+                timing.record(DelaySource::RoundTrip, started.elapsed());
+                Some((target.id, *state))
             }
         });
         join_all(calls).await.into_iter().flatten().collect()

@@ -1,8 +1,9 @@
 //! [`Timing`]: extends the time-outs of a member by the delays that it observes. No I/O.
 //!
-//! A heartbeat can wait for a processor and for an fsync, on two machines. A member therefore
-//! measures how late its timers fire and how long its fsyncs take, and members report that to each
-//! other. Delays below the heartbeat interval do not count, so a quiet cluster has no extension.
+//! A heartbeat can wait for a processor and for an fsync, on two machines, and for the network. A
+//! member therefore measures how late its timers fire and how long its fsyncs and requests take,
+//! and members report that to each other. Delays below the heartbeat interval do not count, so a
+//! quiet cluster has no extension.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,12 +19,16 @@ const DELAYS_KEPT_MAX: usize = 64;
 /// The extension as a multiple of the delay. An election takes three fsyncs in a row, and members
 /// wait between a half and the whole of the extension, so that they do not campaign together.
 const EXTENSION_PER_DELAY: u32 = 6;
+/// The election timeout without an extension, in heartbeat intervals.
+const ELECTION_HEARTBEATS: f64 = 3.2;
 
 /// Where a delay was observed.
 #[derive(Clone, Copy)]
 pub(crate) enum DelaySource {
     Timer,
     Disk,
+    /// Another member has taken this long to answer a check.
+    RoundTrip,
     /// Another member has reported it, or has taken this long to vote.
     Peer,
 }
@@ -37,10 +42,11 @@ pub(crate) struct Timing {
 
 struct Observed {
     /// For each source, its recent delays with their times.
-    delays: [VecDeque<(Instant, Duration)>; 3],
+    delays: [VecDeque<(Instant, Duration)>; 4],
     is_saving_vote: bool,
     vote_saved_at: Option<Instant>,
-    /// The part of an extension that this member waits before it campaigns.
+    campaigned_at: Instant,
+    /// The part of the election timeout that this member waits before it campaigns.
     patience: f64,
 }
 
@@ -64,6 +70,7 @@ impl Timing {
                 delays: Default::default(),
                 is_saving_vote: false,
                 vote_saved_at: None,
+                campaigned_at: Instant::now(),
                 patience: random_patience(),
             }),
         }
@@ -79,12 +86,13 @@ impl Timing {
         }
     }
 
-    /// The recurring delay of this machine, which it reports to the others.
+    /// The recurring delay that this member has measured, which it reports to the others.
     pub(crate) fn own_delay(&self) -> Duration {
         let observed = self.observed.lock();
-        let [[_, timer], [_, disk]] =
-            [DelaySource::Timer, DelaySource::Disk].map(|source| observed.largest(source));
-        timer.max(disk)
+        let [_, timer] = observed.largest(DelaySource::Timer);
+        let [_, disk] = observed.largest(DelaySource::Disk);
+        let [_, round_trip] = observed.largest(DelaySource::RoundTrip);
+        timer.max(disk).max(round_trip)
     }
 
     /// Whether writes to this machine's disk have been slow repeatedly.
@@ -97,8 +105,30 @@ impl Timing {
         let observed = self.observed.lock();
         let [timer, _] = observed.largest(DelaySource::Timer);
         let [_, disk] = observed.largest(DelaySource::Disk);
+        let [_, round_trip] = observed.largest(DelaySource::RoundTrip);
         let [peer, _] = observed.largest(DelaySource::Peer);
-        self.extension_for(timer.max(disk).max(peer))
+        self.extension_for(timer.max(disk).max(round_trip).max(peer))
+    }
+
+    /// The extension for a round of requests to all members. If none has answered the last round,
+    /// the links may be slower than is known, and only an answer can show that.
+    pub(crate) fn extension_for_round(&self, was_unanswered: bool) -> Duration {
+        if was_unanswered {
+            self.extension_max
+        } else {
+            self.extension()
+        }
+    }
+
+    /// The election timeout of a quiet cluster.
+    pub(crate) fn base_timeout(&self) -> Duration {
+        self.heartbeat.mul_f64(ELECTION_HEARTBEATS)
+    }
+
+    /// How long a leader counts as alive after the last contact. Members support no other
+    /// candidate in this time. Nothing but liveness depends on it: there are no lease reads.
+    pub(crate) fn lease(&self) -> Duration {
+        self.base_timeout() + self.extension() / 2
     }
 
     fn extension_for(&self, delay: Duration) -> Duration {
@@ -118,21 +148,30 @@ impl Timing {
         observed.patience = random_patience();
     }
 
-    /// Whether this member has waited long enough for its leader, and for the last election to end.
-    /// Raft's own election timeout applies as well.
-    pub(crate) fn may_campaign(&self, leader_contact: Option<Instant>) -> bool {
-        let extension = self.extension();
+    pub(crate) fn is_saving_vote(&self) -> bool {
+        self.observed.lock().is_saving_vote
+    }
+
+    /// Records the start of a pre-vote round.
+    pub(crate) fn begin_campaign(&self) {
+        let mut observed = self.observed.lock();
+        observed.campaigned_at = Instant::now();
+        observed.patience = random_patience();
+    }
+
+    /// When this member has waited long enough for its leader, and for the last election to end.
+    /// `None` while it saves a vote.
+    pub(crate) fn campaign_at(&self, leader_contact: Option<Instant>) -> Option<Instant> {
+        let (base, extension) = (self.base_timeout(), self.extension());
         let observed = self.observed.lock();
         let [disk, _] = observed.largest(DelaySource::Disk);
-        let has_waited = |since: Option<Instant>, time: Duration| {
-            since.is_none_or(|since| since.elapsed() >= time.mul_f64(observed.patience))
-        };
-        !observed.is_saving_vote
-            && has_waited(leader_contact, extension)
-            && has_waited(
-                observed.vote_saved_at,
-                extension.max(self.extension_for(disk)),
-            )
+        let timeout = |extension: Duration| (base + extension).mul_f64(observed.patience);
+        let after_leader = leader_contact.map(|at| at + base + timeout(extension));
+        let vote_timeout = timeout(extension.max(self.extension_for(disk)));
+        let after_vote = observed.vote_saved_at.map(|at| at + vote_timeout);
+        let after_campaign = observed.campaigned_at + timeout(Duration::ZERO);
+        let due = after_leader.max(after_vote).max(Some(after_campaign));
+        due.filter(|_| !observed.is_saving_vote)
     }
 }
 
@@ -157,7 +196,8 @@ mod tests {
         timing.record(DelaySource::Timer, ms(5));
         timing.record(DelaySource::Disk, ms(900));
         assert_eq!(timing.extension(), Duration::ZERO, "one slow fsync");
-        assert!(timing.may_campaign(Some(Instant::now())));
+        let wait = || timing.campaign_at(Some(Instant::now())).unwrap() - Instant::now();
+        assert!((ms(336)..=ms(448)).contains(&wait()));
 
         timing.record(DelaySource::Timer, ms(100));
         assert_eq!((timing.extension(), timing.own_delay()), (ms(600), ms(0)));
@@ -166,11 +206,12 @@ mod tests {
             (timing.extension(), timing.own_delay()),
             (ms(1200), ms(200))
         );
-        let contact = Some(Instant::now());
-        advance(ms(599)).await;
-        assert!(!timing.may_campaign(contact));
-        advance(ms(601)).await;
-        assert!(timing.may_campaign(contact));
+        assert!((ms(936)..=ms(1648)).contains(&wait()));
+        assert_eq!(
+            timing.lease(),
+            ms(824),
+            "it ends before any member campaigns"
+        );
         advance(DELAY_WINDOW).await;
         assert_eq!(timing.extension(), Duration::ZERO);
 

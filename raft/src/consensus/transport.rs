@@ -254,8 +254,6 @@ impl RaftPeer {
         match result.map(convert) {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(PeerResponse::NotMember)) => {
-                // A member that was removed while it was down learns of it when it starts an
-                // election.
                 self.core.health.not_member.cancel();
                 Err(Unreachable::from_string(REMOVED_MEMBER_MESSAGE).into())
             }
@@ -323,20 +321,6 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
             .timing
             .record(DelaySource::Peer, started.elapsed());
         Ok(response)
-    }
-
-    async fn pre_vote(
-        &mut self,
-        rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.call(
-            PeerRequest::PreVote(rpc),
-            option.hard_ttl(),
-            RPCTypes::Vote,
-            into_vote_response,
-        )
-        .await
     }
 
     async fn full_snapshot(
@@ -450,9 +434,8 @@ mod tests {
             false,
         );
         let option = || RPCOption::new(Duration::from_secs(1));
-        let rpc = || VoteRequest::new(vote, None);
-        assert!(peer.pre_vote(rpc(), option()).await.is_err());
-        assert!(peer.vote(rpc(), option()).await.is_err());
+        let rpc = VoteRequest::new(vote, None);
+        assert!(peer.vote(rpc, option()).await.is_err());
         let transfer = TransferLeaderRequest::new(vote, 2, None);
         assert!(peer.transfer_leader(transfer, option()).await.is_err());
     }

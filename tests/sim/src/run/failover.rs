@@ -65,21 +65,60 @@ fn a_cluster_whose_disks_need_a_second_keeps_a_leader_and_writes() {
         let leader = cluster.choose_running(Target::Leader).expect("a leader");
         let leaders = cluster.invariants.leader_count();
         for number in 0..20 {
-            let (key, value) = (Bytes::from(format!("{number}")), Bytes::new());
-            let txn = Txn {
-                preconditions: Vec::new(),
-                ops: vec![Op::Put {
-                    key,
-                    value,
-                    ttl: None,
-                }],
-            };
+            let txn = put(format!("{number}"));
             let written =
                 response_unless_stopped_or_timed_out(&leader, leader.store.txn(txn)).await;
             assert!(matches!(written, Some(Ok(_))), "{written:?}");
         }
         assert_eq!(cluster.invariants.leader_count(), leaders);
     });
+}
+
+#[test]
+fn a_cluster_with_slow_links_keeps_a_leader_and_serves_also_after_its_loss() {
+    for one_way_ms in [50, 150, 400] {
+        let (directory, runtime) = new_directory_and_runtime();
+        runtime.block_on(async {
+            let cluster = new_cluster(1, directory.path(), false);
+            form_cluster(3, &cluster).await.expect("a cluster");
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            let delay = Duration::from_millis(one_way_ms);
+            cluster.simulation.network().set_behavior(NetworkBehavior {
+                delay: delay..=delay * 11 / 10,
+                ..NetworkBehavior::default()
+            });
+            // The first phase is longer than the time for which a delay is remembered.
+            for seconds in [70, 5] {
+                tokio::time::sleep(Duration::from_secs(20)).await;
+                let leaders = cluster.invariants.leader_count();
+                let end = cluster.simulation.elapsed() + Duration::from_secs(seconds);
+                while cluster.simulation.elapsed() < end {
+                    for master in cluster.masters().iter().filter_map(|m| m.running()) {
+                        let written = master.store.txn(put("key".to_owned())).await;
+                        assert!(written.is_ok(), "{delay:?}: {written:?}");
+                        let read = master.store.read_index().await;
+                        assert!(read.is_ok(), "{delay:?}: {read:?}");
+                    }
+                    tokio::time::sleep(Duration::from_secs(3)).await;
+                }
+                assert_eq!(cluster.invariants.leader_count(), leaders, "{delay:?}");
+                let leader = cluster.choose(Target::Leader).expect("a leader");
+                cluster.crash(&leader, Crash::PowerLoss);
+            }
+        });
+    }
+}
+
+fn put(key: String) -> Txn {
+    let op = Op::Put {
+        key: Bytes::from(key),
+        value: Bytes::from_static(b"v"),
+        ttl: None,
+    };
+    Txn {
+        preconditions: Vec::new(),
+        ops: vec![op],
+    }
 }
 
 /// The longest times without a write at each of the other masters.
@@ -131,15 +170,7 @@ async fn write_continuously(
 ) {
     let mut writes = JoinSet::new();
     loop {
-        let op = Op::Put {
-            key: Bytes::from(format!("{} {}", master.name(), writes.len())),
-            value: Bytes::from_static(b"v"),
-            ttl: None,
-        };
-        let txn = Txn {
-            preconditions: Vec::new(),
-            ops: vec![op],
-        };
+        let txn = put(format!("{} {}", master.name(), writes.len()));
         let running = master.running().expect("the master runs during the test");
         let (cluster, write_times) = (Arc::clone(&cluster), Arc::clone(&write_times));
         writes.spawn(async move {
