@@ -4,6 +4,7 @@
 pub(crate) mod agent;
 pub(crate) mod dns;
 pub(crate) mod gateway;
+mod listening_ports;
 pub(crate) mod machine_stop;
 pub(crate) mod network_policies;
 pub(crate) mod wireguard_check;
@@ -23,7 +24,7 @@ use kontiki_machine::launch;
 use kontiki_network::{NetworkConfig, NodeIpAndCidrs, PodNetwork};
 use kontiki_pki::tls::{self, ReloadableCertificate};
 use kontiki_proxy::{Proxy, ProxyConfig, ProxyFamily};
-use kontiki_reconcile::Api;
+use kontiki_reconcile::{Api, NodeComponents};
 use kontiki_tunnel::AddressFilter;
 
 use crate::certificates::MasterCertificates;
@@ -98,24 +99,82 @@ pub(crate) fn pod_network_config(config: &KontikiConfig) -> NetworkConfig {
     }
 }
 
-/// Starts the pod network. With `--cni none`, removes the network of an earlier run instead.
-async fn start_pod_network(
-    config: &KontikiConfig,
-    api: &Arc<dyn Api>,
-    host: &HostNetwork,
-    tasks: &Tasks,
-) -> Result<()> {
-    let network = pod_network_config(config);
-    if config.pod_network.is_none() {
-        return kontiki_network::cleanup(&network, host)
-            .await
-            .context("the pod network of an earlier configuration cannot be removed");
+/// What the components of the network are started with.
+#[derive(Clone)]
+struct NetworkContext {
+    config: Arc<KontikiConfig>,
+    api: Arc<dyn Api>,
+    host: HostNetwork,
+    metrics: Metrics,
+    tasks: Tasks,
+}
+
+impl NetworkContext {
+    /// Starts a component whose failure stops no other, and gives the Node this condition.
+    async fn start<Started>(&self, condition: &'static str, start: fn(NetworkContext) -> Started)
+    where
+        Started: Future<Output = Result<()>> + Send + 'static,
+    {
+        let components = NodeComponents {
+            api: &self.api,
+            node: &self.config.node_name,
+            tasks: &self.tasks,
+        };
+        let context = self.clone();
+        let start = move |tasks| {
+            let started = start(NetworkContext {
+                tasks,
+                ..context.clone()
+            });
+            async move { started.await.map_err(|e| format!("{e:#}")) }
+        };
+        components.start(condition, start).await;
     }
-    PodNetwork::start(network.clone(), api, host, tasks)
-        .await
-        .context("the pod network does not start")?;
-    kontiki_network::host_firewall::start(network, api, host.nft.clone(), tasks);
-    Ok(())
+
+    async fn start_proxy(self) -> Result<()> {
+        let config = &self.config;
+        let families = config.by_family(|node_ip, service_cidr, pods| ProxyFamily {
+            node_ip,
+            service_cidr,
+            cluster_cidr: Some(pods),
+        });
+        let proxy = ProxyConfig {
+            local_vips: dns::local_vips(config),
+            node_component_ports: config.listening_tcp_ports(),
+            allows_metadata_access: config.metadata_access,
+            mode: config.proxy_mode,
+            bgp: config.bgp.clone(),
+            healthz_address: Some(config.proxy_healthz),
+            metrics_address: Some(config.proxy_metrics),
+            ..ProxyConfig::new(&config.node_name, families)
+        };
+        Proxy::start(proxy, &self.api, &self.host, &self.tasks, &self.metrics).await?;
+        Ok(())
+    }
+
+    async fn start_dns(self) -> Result<()> {
+        dns::start(&self.config, &self.api, &self.tasks, &self.metrics).await
+    }
+
+    /// With `--cni none`, removes the network of an earlier run instead.
+    async fn start_pod_network(self) -> Result<()> {
+        let (network, host) = (pod_network_config(&self.config), &self.host);
+        if self.config.pod_network.is_none() {
+            kontiki_network::cleanup(&network, host)
+                .await
+                .context("the pod network of an earlier configuration cannot be removed")?;
+            let packaged = PACKAGED_CNI_BIN_DIR.as_ref();
+            return kontiki_network::cni::copy_missing_plugins(packaged, &network.cni_bin_dir)
+                .context("pods may lack a standard CNI plugin");
+        }
+        PodNetwork::start(network.clone(), &self.api, host, &self.tasks).await?;
+        kontiki_network::host_firewall::start(network, &self.api, host.nft.clone(), &self.tasks);
+        Ok(())
+    }
+
+    async fn start_gateway(self) -> Result<()> {
+        gateway::start(&self.config, &self.api, &self.tasks)
+    }
 }
 
 /// Makes the kernel kill pods before the node's components when memory runs out. containerd
@@ -139,7 +198,8 @@ pub(crate) struct Worker {
 /// registers its node.
 ///
 /// # Errors
-/// A component does not start; the message has its name and the reason.
+/// containerd or the kubelet does not start. A component of the network that does not start is
+/// tried again, and gives the Node a condition.
 pub(crate) async fn start(
     config: &KontikiConfig,
     api: &Arc<dyn Api>,
@@ -149,51 +209,35 @@ pub(crate) async fn start(
 ) -> Result<Worker> {
     protect_from_oom_killer();
     let host = HostNetwork::open_in_current_namespace(tasks)?;
-    if config.pod_network.is_some() {
-        kontiki_network::cni::check_plugins(&config.cni_bin_dir)?;
-    } else if let Err(e) = kontiki_network::cni::copy_missing_plugins(
-        PACKAGED_CNI_BIN_DIR.as_ref(),
-        &config.cni_bin_dir,
-    ) {
-        tracing::error!(
-            error = kontiki_base::error_chain(&e),
-            "pods may lack a standard CNI plugin"
-        );
-    }
-
-    // The proxy starts first, so that packets to Services never leave the node. containerd does not
-    // depend on it.
-    let families = config.by_family(|node_ip, service_cidr, pods| ProxyFamily {
-        node_ip,
-        service_cidr,
-        cluster_cidr: Some(pods),
+    let network = NetworkContext {
+        config: Arc::new(config.clone()),
+        api: api.clone(),
+        host: host.clone(),
+        metrics: metrics.clone(),
+        tasks: tasks.clone(),
+    };
+    // The proxy starts first, so that packets to Services never leave the node, and the DNS next,
+    // as its requests have been waiting since the last agent stopped. containerd needs neither.
+    let services = Box::pin(async {
+        network
+            .start("ServiceProxyUnavailable", NetworkContext::start_proxy)
+            .await;
+        network
+            .start("DNSUnavailable", NetworkContext::start_dns)
+            .await;
     });
-    let proxy = ProxyConfig {
-        local_vips: dns::local_vips(config),
-        node_component_ports: config.listening_tcp_ports(),
-        // Whether pods may connect to the cloud's metadata service.
-        allows_metadata_access: config.metadata_access,
-        mode: config.proxy_mode,
-        bgp: config.bgp.clone(),
-        healthz_address: Some(config.proxy_healthz),
-        metrics_address: Some(config.proxy_metrics),
-        ..ProxyConfig::new(&config.node_name, families)
-    };
     let runtime = containerd_config(config);
-    // DNS requests have been waiting since the last agent stopped.
-    let services = async {
-        let started = Proxy::start(proxy, api, &host, tasks, metrics).await;
-        started.context("the service proxy does not start")?;
-        let started = dns::start(config, api, tasks, metrics).await;
-        started.context("the cluster's DNS does not start")
-    };
-    let (services, containerd) = tokio::join!(services, Containerd::start(runtime.clone(), tasks));
-    services?;
+    let ((), containerd) = tokio::join!(services, Containerd::start(runtime.clone(), tasks));
     containerd.context("the container runtime does not start")?;
 
-    start_pod_network(config, api, &host, tasks).await?;
+    network
+        .start("PodNetworkUnavailable", NetworkContext::start_pod_network)
+        .await;
     let network_policies = network_policies::start(config, api, &host, tasks).await?;
-    gateway::start(config, api, tasks)?;
+    network
+        .start("GatewayUnavailable", NetworkContext::start_gateway)
+        .await;
+    listening_ports::start(config, api, tasks);
 
     kontiki_containerd::images::ensure_pause_image(&runtime)
         .await

@@ -197,3 +197,48 @@ fn a_pod_cannot_use_other_addresses_than_its_own() -> Result<()> {
     ensure!(get(&own).is_err());
     Ok(())
 }
+
+#[test]
+fn programs_of_the_host_keep_their_ports_and_stop_no_other_component() -> Result<()> {
+    let lab = start_with_pod(&json!({}))?;
+    lab.kubectl(&["expose", "pod", "web", "--port=80"])?;
+    let on_worker = |script: &str| on(&lab, "worker-1", script);
+    on_worker("echo '{proxyHealthzBindAddress: 0.0.0.0:9100}' >/etc/kontiki/config.yaml")?;
+    on_worker("busybox httpd -p 9100 -h /etc/kontiki </dev/null >/dev/null 2>&1")?;
+    lab.run_subcommand("restart", &["worker-1"])?;
+    let node = || lab.kubectl(&["get", "node/worker-1", "-o=json"]);
+    expect_text("set --proxy-healthz-bind-address", node)?;
+    let status = on(&lab, "master-1", "kontiki status").expect_err("a component has failed");
+    ensure!(
+        format!("{status:#}").contains("ServiceProxyPortInUse"),
+        "{status:#}"
+    );
+    let get = [
+        "exec",
+        "web",
+        "--",
+        "timeout",
+        "2",
+        "wget",
+        "-qO-",
+        "http://web",
+    ];
+    wait::until("the Service answers", DEADLINE, || lab.kubectl(&get))?;
+
+    expect_text(r#"listening-ports": "9100"#, node)?;
+    lab.kubectl(&["create", "service", "loadbalancer", "thief", "--tcp=9100"])?;
+    expect_text("a program of a host", || lab.kubectl(&["get", "events"]))?;
+
+    // Without its own proxy, the node needs no port, rejects Services, and still resolves names.
+    on_worker("echo '{proxyMode: none}' >/etc/kontiki/config.yaml")?;
+    lab.run_subcommand("restart", &["worker-1"])?;
+    wait::until("the Service is refused", DEADLINE, || {
+        let refused = lab.kubectl(&get).err().map(|e| format!("{e:#}"));
+        let is_refused = |text: &String| text.contains("(10.") && text.contains("refused");
+        ensure!(refused.as_ref().is_some_and(is_refused), "{refused:?}");
+        ensure!(!node()?.contains("ComponentFailed"));
+        Ok(())
+    })?;
+    ensure!(!on_worker("ss -ltn")?.contains(":10256"));
+    Ok(())
+}

@@ -10,6 +10,11 @@ use crate::meta::ObjectMeta;
 pub const GRANTED_PORTS_ANNOTATION: &str = "kontiki.dev/granted-ports";
 /// The ports that the gateway of a Node serves, such as `80,443`.
 pub const GATEWAY_PORTS_ANNOTATION: &str = "kontiki.dev/gateway-ports";
+/// The ports on which other programs of a Node's machine listen, such as `22,9100`.
+pub const LISTENING_PORTS_ANNOTATION: &str = "kontiki.dev/listening-ports";
+/// The annotations with the ports that a Node uses.
+pub const NODE_PORTS_ANNOTATIONS: [&str; 2] =
+    [GATEWAY_PORTS_ANNOTATION, LISTENING_PORTS_ANNOTATION];
 /// The TCP port of SSH. It needs a grant.
 pub const SSH_PORT: u16 = 22;
 /// The TCP ports of Ingresses. They need a grant even before the first Ingress exists.
@@ -37,18 +42,18 @@ pub fn is_well_known(protocol: &str, port: u16) -> bool {
     matches!(protocol, "TCP" | "") && (port == SSH_PORT || INGRESS_PORTS.contains(&port))
 }
 
-/// Whether a Service needs a grant for this port on the addresses of nodes, whose gateways serve
-/// `gateway_ports`. `node_ports` are the first and the last node port.
+/// Whether a Service needs a grant for this port on the addresses of nodes, whose gateways and
+/// other programs have `used_ports`. `node_ports` are the first and the last node port.
 pub fn needs_grant(
     protocol: &str,
     port: u16,
-    gateway_ports: &BTreeSet<u16>,
+    used_ports: &BTreeSet<u16>,
     node_ports: (u16, u16),
 ) -> bool {
     match protocol {
         _ if (node_ports.0..=node_ports.1).contains(&port) => true,
         _ if is_well_known("TCP", port) => is_well_known(protocol, port),
-        "TCP" | "" | "UDP" => gateway_ports.contains(&port),
+        "TCP" | "" | "UDP" => used_ports.contains(&port),
         _ => false,
     }
 }

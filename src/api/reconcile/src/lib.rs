@@ -24,7 +24,9 @@ pub mod events;
 #[cfg(any(test, feature = "testing"))]
 pub mod fake;
 pub mod informer;
+mod node_components;
 mod node_events;
+mod node_patcher;
 pub mod shared_informer_factory;
 pub mod volumes;
 pub mod work_queue;
@@ -38,7 +40,9 @@ pub use client::{Client, DeleteOptions, NO_SUBRESOURCE, Preconditions};
 pub use controller::{Action, Reconciler, run};
 pub use events::{EventRecorder, EventType, ObjectRef};
 pub use informer::{Informer, InformerEvent, Selection, View};
+pub use node_components::{COMPONENT_FAILED, NodeComponents};
 pub use node_events::NodeEvents;
+pub use node_patcher::{NodeField, NodePatcher};
 pub use shared_informer_factory::SharedInformerFactory;
 pub use work_queue::WorkQueue;
 

@@ -48,7 +48,8 @@ pub struct ClusterConfiguration {
     pub pod_network: PodNetworkOptions,
 }
 
-/// The values of `--cni` and `--pod-network-mode`; clusters of kubeadm do not publish them.
+/// The values of `--cni`, `--pod-network-mode` and `--proxy-mode`; clusters of kubeadm do not
+/// publish them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the options are documented")]
 pub struct PodNetworkOptions {
@@ -56,6 +57,9 @@ pub struct PodNetworkOptions {
     pub cni: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<String>,
+    /// `none` if another proxy serves the Services. Each node chooses among the other modes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy: Option<String>,
 }
 
 /// All objects for a cluster of this version, as in `v1.36.2+kontiki0.1.0`.
@@ -279,6 +283,7 @@ mod tests {
             pod_network: PodNetworkOptions {
                 cni: None,
                 mode: Some("host-gw".into()),
+                proxy: None,
             },
         }
     }

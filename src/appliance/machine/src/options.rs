@@ -354,7 +354,8 @@ pub struct Options {
     /// Whether the trusted proxies name the client with the PROXY protocol instead [default: false]
     #[arg(long, value_name = "BOOL")]
     pub gateway_proxy_protocol: Option<bool>,
-    /// Service proxy: ipvs, nftables, or auto for ipvs where the kernel supports it [default: auto]
+    /// Service proxy: ipvs, nftables, auto for ipvs where the kernel supports it, or none to leave
+    /// Services to kube-proxy or Cilium [default: auto]
     #[arg(long, value_name = "MODE")]
     pub proxy_mode: Option<String>,
     /// Address of the service proxy's /healthz and /livez [default: 0.0.0.0:10256, with IPv6

@@ -3,6 +3,7 @@
 use anyhow::Result;
 use kontiki_join::kubeadm::PodNetworkOptions;
 use kontiki_membership::{ClusterSettings, MembershipRecord};
+use kontiki_proxy::ProxyMode;
 
 use super::KontikiConfig;
 
@@ -16,15 +17,10 @@ impl KontikiConfig {
             service_node_port_range: format!("{first}-{last}"),
             cluster_dns: self.cluster_dns,
             cluster_domain: self.cluster_domain.clone(),
-            pod_network: match self.pod_network {
-                Some(network) => PodNetworkOptions {
-                    cni: None,
-                    mode: Some(network.mode.to_string()),
-                },
-                None => PodNetworkOptions {
-                    cni: Some("none".to_owned()),
-                    mode: None,
-                },
+            pod_network: PodNetworkOptions {
+                cni: self.pod_network.is_none().then(|| "none".to_owned()),
+                mode: self.pod_network.map(|network| network.mode.to_string()),
+                proxy: (self.proxy_mode == ProxyMode::None).then(|| "none".to_owned()),
             },
             api_virtual_ip: self.api_virtual_ip,
         }
@@ -129,6 +125,21 @@ mod tests {
             mode(options(Some("none"), None), host_gw()),
             some("host-gw")
         );
+    }
+
+    #[test]
+    fn of_the_proxy_modes_nodes_inherit_only_none() {
+        let inherited = |mode: &str| {
+            let cluster = resolve(&Options::parse(&format!("proxyMode: {mode}")).expect("valid"));
+            resolve(
+                &cluster
+                    .cluster_settings()
+                    .apply_as_defaults(Options::default()),
+            )
+            .proxy_mode
+        };
+        assert_eq!(inherited("none"), ProxyMode::None);
+        assert_eq!(inherited("ipvs"), ProxyMode::Auto);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use kontiki_client::{Kubeconfig, RestClient, RestClientConfig};
 use kontiki_machine::MachineRole;
 use kontiki_os::console::{self, Console};
+use kontiki_reconcile::COMPONENT_FAILED;
 use serde::Deserialize;
 
 use crate::certificates::local_url;
@@ -36,6 +37,8 @@ struct NodeStatus {
 struct Condition {
     r#type: String,
     status: String,
+    #[serde(default)]
+    reason: String,
     #[serde(default)]
     message: String,
 }
@@ -66,7 +69,7 @@ pub(super) async fn poll_readiness(role: MachineRole, console: &Console) -> Infa
     }
 }
 
-/// Checks the Ready condition of the node, or `/readyz` of a master without pods. The API client is
+/// Checks the conditions of the node, or `/readyz` of a master without pods. The API client is
 /// kept in `remote`.
 ///
 /// # Errors
@@ -94,7 +97,10 @@ async fn check(role: MachineRole, remote: &mut Option<(RestClient, String)>) -> 
     }
     let answer = get(format!("/api/v1/nodes/{node}")).await?;
     let node: NodeView = serde_json::from_slice(&answer.body)?;
-    let mut conditions = node.status.conditions.into_iter();
+    let mut conditions = node.status.conditions.iter();
+    if let Some(failed) = conditions.clone().find(|c| c.reason == COMPONENT_FAILED) {
+        bail!("{}: {}", failed.r#type, failed.message);
+    }
     match conditions.find(|c| c.r#type == "Ready") {
         Some(c) if c.status == "True" => Ok(()),
         Some(c) => bail!("{}", c.message),

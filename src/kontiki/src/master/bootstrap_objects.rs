@@ -14,6 +14,7 @@ use kontiki_join::kubeadm::{self, ClusterConfiguration};
 use kontiki_join::node_agent_rbac;
 use kontiki_pki::bootstrap::{CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE};
 use kontiki_pki::{Ca, kubeconfig};
+use kontiki_proxy::views::{PROXY_NAME, PROXY_NAME_LABEL};
 use serde_json::{Value, json};
 
 use crate::certificates;
@@ -54,7 +55,7 @@ pub(crate) fn objects(
         resource: known::services(),
         namespace: NAMESPACE,
         object: dns_service(config),
-        mode: ApplyMode::EnsureExists,
+        mode: ApplyMode::ReconcileField("metadata"),
     });
     objects.push(BootstrapObject {
         resource: known::storageclasses(),
@@ -115,7 +116,7 @@ fn local_storage_class() -> Value {
 }
 
 /// Name, labels and ports match CoreDNS, because tools depend on them. The Service has no selector:
-/// the agent of each node serves the address itself.
+/// the agent of each node serves the address itself, and a label keeps other proxies from it.
 fn dns_service(config: &KontikiConfig) -> Value {
     let port = |name: &str, protocol: &str| json!({"name": name, "port": 53, "targetPort": 53, "protocol": protocol});
     json!({
@@ -128,6 +129,7 @@ fn dns_service(config: &KontikiConfig) -> Value {
                 "k8s-app": "kube-dns",
                 "kubernetes.io/cluster-service": "true",
                 "kubernetes.io/name": "CoreDNS",
+                PROXY_NAME_LABEL: PROXY_NAME,
             },
         },
         "spec": {

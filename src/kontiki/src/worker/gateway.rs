@@ -4,7 +4,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use kontiki_base::Tasks;
 use kontiki_gateway::{Gateway, GatewayOptions, GatewayProxy, GatewayProxyOptions};
 use kontiki_reconcile::Api;
@@ -36,6 +36,6 @@ pub(crate) fn start(config: &KontikiConfig, api: &Arc<dyn Api>, tasks: &Tasks) -
         http_port: gateway.http_port,
         https_port: gateway.https_port,
     };
-    Gateway::start(&options, api, Arc::new(proxy), tasks).context("the gateway does not start")?;
+    Gateway::start(&options, api, Arc::new(proxy), tasks)?;
     Ok(())
 }

@@ -27,8 +27,8 @@ impl NetworkAdmission for PolicyAdmission {
     async fn admit(&self, pod: &ObjectMeta, addresses: &[IpAddr]) -> Result<(), String> {
         let (namespace, name, uid) = (&pod.namespace, &pod.name, &pod.uid);
         let admitted = self.policies.admit_pod(namespace, name, uid, addresses);
-        let (admitted, ()) = tokio::join!(admitted, self.sources.update());
-        admitted.map_err(|e| e.to_string())
+        let (admitted, filtered) = tokio::join!(admitted, self.sources.admit(addresses));
+        admitted.map_err(|e| e.to_string()).and(filtered)
     }
 }
 

@@ -150,6 +150,7 @@ impl ClusterSettings {
         options.with_fallback(Options {
             cni,
             pod_network_mode: mode,
+            proxy_mode: self.pod_network.proxy.clone(),
             service_cluster_ip_range: Some(self.service_cluster_ip_range),
             cluster_cidr: Some(self.cluster_cidr),
             service_node_port_range: Some(self.service_node_port_range.clone()),

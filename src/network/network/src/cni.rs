@@ -15,7 +15,7 @@ pub const NETWORK_NAME: &str = "kontiki";
 /// before the files of distribution packages.
 pub const FILE_NAME: &str = "05-kontiki.conflist";
 /// Where libcni keeps the arguments and the result of each attachment.
-const CACHE_DIR: &str = "/var/lib/cni/results";
+pub(crate) const CACHE_DIR: &str = "/var/lib/cni/results";
 /// The plugins that the configuration names.
 const PLUGINS: [&str; 4] = ["bridge", "host-local", "portmap", "loopback"];
 

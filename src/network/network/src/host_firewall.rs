@@ -11,21 +11,22 @@ mod iptables;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_api::catalogue::known;
-use kontiki_api::object::{list, text, time_text};
-use kontiki_base::{Clock, HasIpFamily, SystemClock, Tasks, error_chain};
+use kontiki_api::object::{list, text};
+use kontiki_base::{HasIpFamily, Tasks, error_chain};
 use kontiki_host::nft::{self, ChainState, NFT};
 use kontiki_host::{Nft, NftError};
-use kontiki_reconcile::{Api, CallError, Client, PatchKind};
-use serde_json::{Value, json};
+use kontiki_reconcile::{Api, NodeField, NodePatcher};
+use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::config::NetworkConfig;
 
 pub use iptables::cleanup;
 
-/// The condition that a Node has only while it is true.
-const CONDITION: &str = "FirewallBlocksPods";
+const CONDITION: NodeField = NodeField::Condition {
+    kind: "FirewallBlocksPods",
+    reason: "ForwardingDenied",
+};
 /// Changes of legacy iptables, and of other tables than `filter`, are found at this interval.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -35,28 +36,15 @@ pub fn start(config: NetworkConfig, api: &Arc<dyn Api>, nft: Arc<dyn Nft>, tasks
         "host-ports",
         host_ports::restore_after_flushes(config.clone(), nft.clone()),
     );
-    let (problem, mut reported) = tokio::sync::watch::channel(None);
-    let (client, node) = (
-        Client::new(api.clone(), "kontiki-network"),
-        config.node_name.clone(),
-    );
-    // A task of its own, as the rules are also needed while no master answers.
-    tasks.spawn_until_cancelled("host-firewall-condition", async move {
-        loop {
-            let problem: Option<String> = reported.borrow_and_update().clone();
-            let is_written = set_condition(&client, &node, problem).await.is_ok();
-            if !is_written || reported.changed().await.is_err() {
-                tokio::time::sleep(RESYNC_INTERVAL).await;
-            }
-        }
-    });
+    let problem = NodePatcher::start(CONDITION, api, &config.node_name, tasks);
     tasks.spawn_until_cancelled("host-firewall", async move {
         loop {
             let (seen, started) = (filter_chains(&config, &*nft), Instant::now());
             let found = reconcile(&config).await.err();
-            if found != *problem.borrow() {
-                found.iter().for_each(|found| tracing::warn!("{found}"));
-                problem.send_replace(found);
+            if problem.set(found.clone())
+                && let Some(found) = found
+            {
+                tracing::warn!("{found}");
             }
             while started.elapsed() < RESYNC_INTERVAL {
                 tokio::time::sleep(nft::CHECK_INTERVAL).await;
@@ -126,30 +114,4 @@ async fn blocking_table(ip: &str, mentions: &[String]) -> Result<Option<String>,
         }
     }
     Ok(None)
-}
-
-async fn set_condition(
-    client: &Client,
-    node: &str,
-    problem: Option<String>,
-) -> Result<(), CallError> {
-    let now = time_text(SystemClock.now());
-    let condition = match problem {
-        None => json!({"type": CONDITION, "$patch": "delete"}),
-        Some(message) => json!({
-            "type": CONDITION, "status": "True", "reason": "ForwardingDenied", "message": message,
-            "lastHeartbeatTime": now, "lastTransitionTime": now,
-        }),
-    };
-    let patch = json!({"status": {"conditions": [condition]}});
-    let patched: Result<Value, _> = client
-        .patch(
-            known::nodes(),
-            ("", node),
-            "status",
-            PatchKind::Strategic,
-            &patch,
-        )
-        .await;
-    patched.map(drop)
 }

@@ -4,6 +4,7 @@
 //! discovery for its neighbours, and read their traffic whatever the NetworkPolicies are.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -54,22 +55,39 @@ impl SourceFilter {
         filter
     }
 
-    /// Adds the sandboxes that are new. It has to be called before their containers start. A
-    /// failure is logged, so that pods also run on a kernel without bridge tables.
-    pub async fn update(&self) {
+    /// Ties the port of the sandbox with these addresses to them. It has to be called before the
+    /// sandbox's containers start.
+    ///
+    /// # Errors
+    /// The port is not known, and so cannot be filtered. A kernel without bridge tables is only
+    /// logged, so that pods run there too.
+    pub async fn admit(&self, addresses: &[IpAddr]) -> Result<(), String> {
+        let filtered = self.update().await;
+        // A runtime that is managed externally may attach pods to another network.
+        let allocated = self.ipam_dir.join(cni::NETWORK_NAME);
+        let is_open =
+            |ip: &&IpAddr| !filtered.contains(ip) && allocated.join(ip.to_string()).exists();
+        match addresses.iter().find(is_open) {
+            Some(ip) => Err(format!(
+                "the result of the CNI plugins for the address {ip} cannot be read in {}, so the pod's packets cannot be checked",
+                cni::CACHE_DIR
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Programs the ports of all sandboxes, and returns their addresses.
+    async fn update(&self) -> Vec<IpAddr> {
         let mut programmed = self.programmed.lock().await;
         let dir = self.ipam_dir.clone();
-        let read = move || {
-            cni::attachments(&dir)
-                .iter()
-                .filter_map(port)
-                .collect::<Ports>()
-        };
-        let Ok(desired) = tokio::task::spawn_blocking(read).await else {
-            return;
-        };
+        let attachments = tokio::task::spawn_blocking(move || cni::attachments(&dir)).await;
+        let (mut desired, mut addresses) = (Ports::new(), Vec::new());
+        for port in attachments.iter().flatten().filter_map(Port::parse) {
+            desired.insert(port.link.to_owned(), port.rules());
+            addresses.extend(port.addresses);
+        }
         if desired == *programmed {
-            return;
+            return addresses;
         }
         let mut result = self
             .nft
@@ -85,6 +103,7 @@ impl SourceFilter {
                 "pods can use the addresses of other pods on this node"
             ),
         }
+        addresses
     }
 
     async fn wait_until_flushed(&self) {
@@ -99,33 +118,51 @@ impl SourceFilter {
     }
 }
 
-/// The link and the rules of an attachment.
-fn port(attachment: &Value) -> Option<(String, Vec<String>)> {
-    let [_bridge, port, pod] = list(attachment, &["result", "interfaces"]) else {
-        return None;
-    };
-    let mut rules = vec![
-        format!("ether saddr != {} drop", text(pod, &["mac"])),
-        "icmpv6 type { nd-router-advert, nd-redirect } drop".to_owned(),
-    ];
-    for address in list(attachment, &["result", "ips"]) {
-        match text(address, &["address"]).parse().ok()? {
-            IpNet::V4(net) => rules.extend([
-                format!("ip saddr {} accept", net.addr()),
-                format!("arp saddr ip {{ 0.0.0.0, {} }} accept", net.addr()),
-            ]),
-            // The target of an advertisement follows 64 bits of its header.
-            IpNet::V6(net) => rules.extend([
-                format!(
-                    "icmpv6 type nd-neighbor-advert @th,64,16 != 0xfe80 @th,64,128 != {:#x} drop",
-                    net.addr().to_bits()
-                ),
-                format!("ip6 saddr {{ ::, fe80::/64, {} }} accept", net.addr()),
-            ]),
-        }
+/// The port of the bridge to which a sandbox is attached.
+struct Port<'a> {
+    link: &'a str,
+    pod_mac: &'a str,
+    addresses: Vec<IpAddr>,
+}
+
+impl Port<'_> {
+    fn parse(attachment: &Value) -> Option<Port<'_>> {
+        let [_bridge, port, pod] = list(attachment, &["result", "interfaces"]) else {
+            return None;
+        };
+        let addresses = list(attachment, &["result", "ips"]).iter();
+        let address = |ip| Some(text(ip, &["address"]).parse::<IpNet>().ok()?.addr());
+        Some(Port {
+            link: port["name"].as_str()?,
+            pod_mac: pod["mac"].as_str()?,
+            addresses: addresses.map(address).collect::<Option<_>>()?,
+        })
     }
-    rules.push("drop".to_owned());
-    Some((text(port, &["name"]).to_owned(), rules))
+
+    fn rules(&self) -> Vec<String> {
+        let mut rules = vec![
+            format!("ether saddr != {} drop", self.pod_mac),
+            "icmpv6 type { nd-router-advert, nd-redirect } drop".to_owned(),
+        ];
+        for address in &self.addresses {
+            rules.extend(match address {
+                IpAddr::V4(ip) => [
+                    format!("ip saddr {ip} accept"),
+                    format!("arp saddr ip {{ 0.0.0.0, {ip} }} accept"),
+                ],
+                // The target of an advertisement follows 64 bits of its header.
+                IpAddr::V6(ip) => [
+                    format!(
+                        "icmpv6 type nd-neighbor-advert @th,64,16 != 0xfe80 @th,64,128 != {:#x} drop",
+                        ip.to_bits()
+                    ),
+                    format!("ip6 saddr {{ ::, fe80::/64, {ip} }} accept"),
+                ],
+            });
+        }
+        rules.push("drop".to_owned());
+        rules
+    }
 }
 
 /// The transaction from one state to another. Without an old state it replaces the table.
@@ -153,4 +190,27 @@ fn commands(old: &Ports, new: &Ports) -> String {
         out += &format!("add element {TABLE} ports {{ {link} : goto {link} }}\n");
     }
     out
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_host::FakeNft;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_pod_whose_port_is_unknown_is_not_admitted() {
+        let (dir, tasks) = (tempfile::tempdir().expect("a directory"), Tasks::default());
+        let filter = SourceFilter::start(dir.path().into(), Arc::new(FakeNft::default()), &tasks);
+        let allocated = dir.path().join(cni::NETWORK_NAME);
+        std::fs::create_dir(&allocated).expect("a directory");
+        std::fs::write(allocated.join("10.244.0.5"), "unknown\r\neth0").expect("a file");
+        let refused = filter.admit(&[[10, 244, 0, 5].into()]).await;
+        assert!(
+            refused
+                .expect_err("it has no result")
+                .contains("10.244.0.5")
+        );
+        tasks.stop().await;
+    }
 }

@@ -10,11 +10,13 @@ use kontiki_base::Tasks;
 use kontiki_reconcile::{Api, Informer, InformerEvent, Selection};
 
 use crate::change_tracker::ServiceChangeTracker;
-use crate::config::ProxyConfig;
+use crate::config::{ProxyConfig, ProxyMode};
 use crate::metrics::ProxyMetrics;
 use crate::proxy_health::{ProxyHealth, TO_BE_DELETED_TAINT};
 use crate::service_name::ServiceName;
-use crate::views::{EndpointSliceView, NodeView, ServiceView, TRIGGER_TIME_ANNOTATION};
+use crate::views::{
+    EndpointSliceView, NodeView, PROXY_NAME, PROXY_NAME_LABEL, ServiceView, TRIGGER_TIME_ANNOTATION,
+};
 
 /// The index of slices by the name of their Service.
 pub(crate) const BY_SERVICE: &str = "service";
@@ -86,9 +88,14 @@ impl ClusterState {
             ..all()
         };
         state.nodes.run(tasks, api, known::nodes(), local_node);
-        state.services.run(tasks, api, known::services(), all());
-        let slices = known::endpointslices();
-        state.slices.run(tasks, api, slices, all());
+        let mut served = all();
+        if config.mode == ProxyMode::None {
+            // Other proxies leave these Services alone. That of the cluster's DNS is one.
+            served.label_selector = format!("{PROXY_NAME_LABEL}={PROXY_NAME}");
+        }
+        let (services, slices) = (known::services(), known::endpointslices());
+        state.services.run(tasks, api, services, served.clone());
+        state.slices.run(tasks, api, slices, served);
         state
     }
 }

@@ -20,11 +20,14 @@ pub enum ProxyMode {
     Ipvs,
     /// nftables.
     Nftables,
+    /// Another proxy serves the Services. The node only keeps its DNS address, and its rules that
+    /// reject packets.
+    None,
 }
 
 /// The error for an unknown mode name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("unknown proxy mode {0:?}; valid modes are auto, ipvs and nftables")]
+#[error("unknown proxy mode {0:?}; valid modes are auto, ipvs, nftables and none")]
 pub struct UnknownProxyMode(String);
 
 impl FromStr for ProxyMode {
@@ -35,6 +38,7 @@ impl FromStr for ProxyMode {
             "auto" => Ok(ProxyMode::Auto),
             "ipvs" => Ok(ProxyMode::Ipvs),
             "nftables" => Ok(ProxyMode::Nftables),
+            "none" => Ok(ProxyMode::None),
             other => Err(UnknownProxyMode(other.to_owned())),
         }
     }

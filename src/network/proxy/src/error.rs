@@ -4,7 +4,6 @@ use kontiki_host::LinkError;
 use kontiki_host::sysctl::SysctlError;
 
 use crate::backend::BackendError;
-use crate::http::ListenError;
 
 /// The proxy cannot be started or removed.
 #[derive(Debug, thiserror::Error)]
@@ -21,9 +20,4 @@ pub enum ProxyError {
     /// The mode is `ipvs`, and the kernel does not support it.
     #[error("the proxy mode ipvs is not supported by this kernel; choose auto or nftables")]
     NoIpvs(#[source] ipvs_rs::Error),
-    /// The address for health checks or metrics is in use.
-    #[error(
-        "the service proxy cannot serve health checks or metrics; choose another --proxy-healthz-bind-address or --proxy-metrics-bind-address"
-    )]
-    Listen(#[from] ListenError),
 }

@@ -45,6 +45,16 @@ pub(crate) fn is_flushed(nft: &dyn Nft, family: IpFamily) -> bool {
     nft.is_flushed(family, TABLE_NAME, "filter-forward")
 }
 
+/// Whether the table is that of an agent in the mode `ipvs`.
+pub(crate) async fn has_ipvs_layout(nft: &dyn Nft, family: IpFamily) -> bool {
+    let found = nft.has_chain(
+        nft::family_name(family),
+        TABLE_NAME,
+        static_rules::IPVS_CHAIN,
+    );
+    found.await.unwrap_or(false)
+}
+
 /// The configuration of the rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NftablesConfig {
@@ -61,6 +71,8 @@ pub struct NftablesConfig {
     /// Whether IPVS balances connections to cluster IPs. The table then only rejects, masquerades,
     /// and balances the other frontends.
     pub ipvs_balances_cluster_ips: bool,
+    /// Whether another proxy serves the Services.
+    pub has_other_proxy: bool,
 }
 
 impl NftablesConfig {

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use crate::backend::BackendError;
 use crate::change_tracker::ChangedServices;
 use crate::cluster_state::{BY_SERVICE, ClusterState};
-use crate::config::ProxyConfig;
+use crate::config::{ProxyConfig, ProxyMode};
 use crate::conntrack_cleaner::ConntrackCleaner;
 use crate::family_state::FamilyState;
 use crate::metrics::ProxyMetrics;
@@ -429,6 +429,9 @@ impl Proxier {
 
     /// Deletes UDP flows to endpoints that were removed while no proxy was running.
     async fn delete_leftover_flows(&self) {
+        if self.config.mode == ProxyMode::None {
+            return;
+        }
         for f in &self.families {
             match self.host.conntrack.udp_flows(f.family()).await {
                 Ok(mut flows) => {

@@ -6,17 +6,17 @@ use std::sync::Arc;
 
 use hyper::StatusCode;
 use ipnet::IpNet;
-use kontiki_base::{Clock, DualStack, IpFamily, Metrics, SystemClock, Tasks, metrics};
+use kontiki_base::{Clock, DualStack, IpFamily, Metrics, SystemClock, Tasks, error_chain, metrics};
 use kontiki_host::HostNetwork;
-use kontiki_reconcile::{Api, Client, EventRecorder};
+use kontiki_reconcile::{Api, Client, EventRecorder, NodeComponents};
 use tokio::net::TcpListener;
 
 use crate::cluster_state::ClusterState;
-use crate::config::ProxyConfig;
+use crate::config::{ProxyConfig, ProxyMode};
 use crate::conntrack_cleaner::ConntrackCleaner;
 use crate::error::ProxyError;
 use crate::family_state::FamilyState;
-use crate::http::{self, HttpResponse, ListenError};
+use crate::http::{self, HttpResponse};
 use crate::metrics::ProxyMetrics;
 
 use crate::proxier::Proxier;
@@ -41,7 +41,8 @@ impl Proxy {
     /// server responds.
     ///
     /// # Errors
-    /// A listen address is in use, and nothing was changed; or rules or links cannot be changed.
+    /// Rules or links cannot be changed. A listen address that is in use gives the Node a
+    /// condition instead.
     pub async fn start(
         config: ProxyConfig,
         api: &Arc<dyn Api>,
@@ -53,30 +54,48 @@ impl Proxy {
         let families = config.families.families();
         let health = ProxyHealth::new(families, clock.clone());
         let proxy_metrics = ProxyMetrics::new(metrics, families.primary());
-        let healthz = listen(config.healthz_address).await?;
-        let metrics_listener = listen(config.metrics_address).await?;
-
         let selected = SelectedBackend::select(config.mode).await?;
+        let may_own_ipvs = config.mode != ProxyMode::None
+            || nftables::has_ipvs_layout(&*host.nft, families.primary()).await;
         for family in config.families {
             FamilyState::new(&config, family, &selected, host)
                 .program_rejects_and_local_vips()
                 .await?;
-            if !selected.is_ipvs() {
-                // An earlier process may have used IPVS.
+            // An earlier process may have used IPVS. Those of another proxy stay.
+            if !selected.is_ipvs() && may_own_ipvs {
                 ipvs::cleanup(family.service_cidr).await?;
             }
         }
-        let mode = selected
-            .create_backend(&config, config.families.primary(), host)
-            .name();
+        let mode = match config.mode {
+            ProxyMode::None => "none",
+            _ => selected
+                .create_backend(&config, config.families.primary(), host)
+                .name(),
+        };
         proxy_metrics.set_backend(mode);
         tracing::info!(backend = mode, cidr = %config.families.map(|f| f.service_cidr), "service proxy starts");
-        if let Some(listener) = healthz {
-            serve_health(tasks, listener, &health, &proxy_metrics);
-        }
-        if let Some(listener) = metrics_listener {
-            serve_metrics(tasks, listener, metrics, mode);
-        }
+        let components = NodeComponents {
+            api,
+            node: &config.node_name,
+            tasks,
+        };
+        // kube-proxy needs these ports.
+        let own = |address: Option<SocketAddr>| address.filter(|_| config.mode != ProxyMode::None);
+        let addresses = [config.healthz_address, config.metrics_address].map(own);
+        let served = (health.clone(), proxy_metrics.clone(), metrics.clone());
+        let serve = move |tasks: Tasks| {
+            let (health, proxy_metrics, metrics) = served.clone();
+            async move {
+                if let Some(listener) = listen(addresses[0], "healthz").await? {
+                    serve_health(&tasks, listener, &health, &proxy_metrics);
+                }
+                if let Some(listener) = listen(addresses[1], "metrics").await? {
+                    serve_metrics(&tasks, listener, &metrics, mode);
+                }
+                Ok(())
+            }
+        };
+        components.start("ServiceProxyPortInUse", serve).await;
 
         let client = Client::new(api.clone(), COMPONENT);
         let state = ClusterState::watch(&config, api, tasks, &health, &proxy_metrics);
@@ -149,11 +168,16 @@ pub async fn cleanup(host: &HostNetwork, service_cidr: DualStack<IpNet>) -> Resu
     Ok(links?)
 }
 
-async fn listen(address: Option<SocketAddr>) -> Result<Option<TcpListener>, ListenError> {
-    match address {
-        Some(address) => Ok(Some(http::listen(address).await?)),
-        None => Ok(None),
-    }
+async fn listen(address: Option<SocketAddr>, option: &str) -> Result<Option<TcpListener>, String> {
+    let Some(address) = address else {
+        return Ok(None);
+    };
+    http::listen(address).await.map(Some).map_err(|e| {
+        format!(
+            "{}. Stop the program that has the port, or set --proxy-{option}-bind-address; beside kube-proxy, set --proxy-mode none",
+            error_chain(&e)
+        )
+    })
 }
 
 fn serve_health(

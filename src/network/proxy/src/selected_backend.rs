@@ -20,7 +20,7 @@ pub(crate) enum SelectedBackend {
 
 impl SelectedBackend {
     pub(crate) async fn select(mode: ProxyMode) -> Result<SelectedBackend, ProxyError> {
-        if mode == ProxyMode::Nftables {
+        if matches!(mode, ProxyMode::Nftables | ProxyMode::None) {
             return Ok(SelectedBackend::Nftables);
         }
         match Ipvs::connect().await {
@@ -57,6 +57,7 @@ impl SelectedBackend {
             // nftables blocks it.
             allows_cloud_metadata: config.allows_metadata_access,
             ipvs_balances_cluster_ips: self.is_ipvs(),
+            has_other_proxy: config.mode == ProxyMode::None,
         };
         let nftables = NftablesBackend::new(nftables, host.nft.clone());
         match self {

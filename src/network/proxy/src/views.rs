@@ -14,8 +14,10 @@ use serde::Deserialize;
 
 use crate::service_name::ServiceName;
 
-/// A Service with this label is handled by another proxy.
+/// Only the proxy that this label names serves the Service.
 pub const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
+/// The name of this proxy in [`PROXY_NAME_LABEL`].
+pub const PROXY_NAME: &str = "kontiki";
 /// The annotation of a slice with the time of the pod change that caused its last update.
 pub const TRIGGER_TIME_ANNOTATION: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 

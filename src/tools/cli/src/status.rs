@@ -10,7 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
 use kontiki_api::{ObjectMeta, Reason};
 use kontiki_client::RestClient;
-use kontiki_reconcile::{CallError, ListParams};
+use kontiki_reconcile::{COMPONENT_FAILED, CallError, ListParams};
 use serde::Deserialize;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -39,6 +39,7 @@ struct NodeStatus {
 struct Condition {
     r#type: String,
     status: String,
+    reason: String,
     message: String,
 }
 
@@ -119,7 +120,8 @@ pub async fn run(client: &RestClient, checks: StatusChecks, out: &mut dyn Write)
     Ok(())
 }
 
-/// Prints the nodes and the number of pods, and fails unless all nodes are ready.
+/// Prints the nodes and the number of pods, and fails unless all nodes and their components are
+/// ready.
 async fn check_nodes(api: &kontiki_reconcile::Client, out: &mut dyn Write) -> Result<()> {
     let nodes: Vec<NodeView> = api.list(known::nodes(), ListParams::default()).await?;
     let mut not_ready = Vec::new();
@@ -143,6 +145,13 @@ async fn check_nodes(api: &kontiki_reconcile::Client, out: &mut dyn Write) -> Re
         if !is_ready {
             not_ready.push(format!("{}: {why}", node.metadata.name));
         }
+        let failed = node
+            .status
+            .conditions
+            .iter()
+            .filter(|c| c.reason == COMPONENT_FAILED);
+        not_ready
+            .extend(failed.map(|c| format!("{}: {}: {}", node.metadata.name, c.r#type, c.message)));
     }
     let pods: Vec<PodView> = api.list(known::pods(), ListParams::default()).await?;
     let running = pods.iter().filter(|p| p.status.phase == "Running").count();

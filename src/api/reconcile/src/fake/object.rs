@@ -62,6 +62,10 @@ pub(super) fn patch(kind: PatchKind, old: &Value, body: &[u8]) -> Result<Value, 
             if let Some(Value::Array(changed)) = changed {
                 let mut conditions = read::list(old, &["status", "conditions"]).to_vec();
                 for condition in changed {
+                    if condition["$patch"] == "delete" {
+                        conditions.retain(|c| c["type"] != condition["type"]);
+                        continue;
+                    }
                     match conditions
                         .iter_mut()
                         .find(|c| c["type"] == condition["type"])

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use ipnet::IpNet;
 use kontiki_api::catalogue::known;
-use kontiki_api::reserved_ports::{self, GATEWAY_PORTS_ANNOTATION};
+use kontiki_api::reserved_ports::{self, NODE_PORTS_ANNOTATIONS};
 use kontiki_api::well_known::{ANNOUNCED_BY_ANNOTATION, EXCLUDE_FROM_LOAD_BALANCERS};
 use kontiki_base::{DualStack, IpFamily};
 use kontiki_reconcile::{
@@ -73,7 +73,7 @@ pub fn start(context: &ControllerContext, config: LoadBalancerConfig) {
     let (q, s) = (queue.clone(), services.clone());
     nodes.add_event_handler(move |e| {
         if let InformerEvent::Updated { old, new } = e
-            && (ingress_node(old), gateway_ports(old)) == (ingress_node(new), gateway_ports(new))
+            && (ingress_node(old), used_ports(old)) == (ingress_node(new), used_ports(new))
         {
             return;
         }
@@ -119,8 +119,10 @@ fn enqueue_all(queue: &WorkQueue<ControllerKey>, services: &Informer<Service>) {
     }
 }
 
-fn gateway_ports(node: &NodeView) -> BTreeSet<u16> {
-    reserved_ports::in_annotation(&node.metadata, GATEWAY_PORTS_ANNOTATION)
+fn used_ports(node: &NodeView) -> BTreeSet<u16> {
+    let ports =
+        NODE_PORTS_ANNOTATIONS.map(|key| reserved_ports::in_annotation(&node.metadata, key));
+    ports.into_iter().flatten().collect()
 }
 
 /// Returns the node with its external (or else internal) address in each family, if it can accept
@@ -170,7 +172,7 @@ impl Reconciler<ControllerKey> for ServiceLbController {
                 pool: self.config.pool,
                 host_ports: self.config.host_ports.clone(),
                 node_ports: self.config.node_ports,
-                gateway_ports: nodes.iter().flat_map(|n| gateway_ports(n)).collect(),
+                used_ports: nodes.iter().flat_map(|n| used_ports(n)).collect(),
             };
             plan::plan(&service, &self.nodes_with_endpoints(key), &cluster)
         } else if service.spec.kind == "LoadBalancer" {

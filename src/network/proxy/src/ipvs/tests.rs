@@ -26,6 +26,7 @@ async fn backend(kernel: &Kernel, nft: &Arc<FakeNft>) -> IpvsBackend {
         host_ports: Vec::new(),
         allows_cloud_metadata: false,
         ipvs_balances_cluster_ips: true,
+        has_other_proxy: false,
     };
     let ipvs = kernel.connect().await.expect("it has IPVS");
     let nftables = NftablesBackend::new(config, nft.clone());

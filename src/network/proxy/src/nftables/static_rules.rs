@@ -345,6 +345,10 @@ fn rejection_rules(config: &NftablesConfig, node_port_address: &str) -> Vec<Stri
         // Established connections continue after their Service was removed.
         unknown += &format!(" ct state != established {by_address} != @{IPVS_SERVICES}");
     }
+    if config.has_other_proxy {
+        // kube-proxy's IPVS mode makes the addresses local, and translates packets after this rule.
+        unknown += " fib daddr type != local";
+    }
     rules.push(unknown + " goto refuse");
     rules
 }

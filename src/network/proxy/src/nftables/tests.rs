@@ -25,6 +25,7 @@ fn config() -> NftablesConfig {
         host_ports: vec![6443, 10250],
         allows_cloud_metadata: false,
         ipvs_balances_cluster_ips: false,
+        has_other_proxy: false,
     }
 }
 

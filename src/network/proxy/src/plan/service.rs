@@ -15,7 +15,7 @@ use super::{
     Frontend, Masquerade, NodeTopology, PacketTarget, Protocol, SCHEDULER_ANNOTATION, Scheduler,
     ServiceName, ServiceRoute,
 };
-use crate::views::{EndpointSliceView, PROXY_NAME_LABEL, ServicePortView, ServiceView};
+use crate::views::{EndpointSliceView, PROXY_NAME, PROXY_NAME_LABEL, ServicePortView, ServiceView};
 
 /// The default of `clientIP.timeoutSeconds` in the API.
 const AFFINITY_SECONDS_DEFAULT: u32 = 10_800;
@@ -50,7 +50,11 @@ pub fn plan_service(
     node: &NodeTopology,
 ) -> ServicePlan {
     let spec = &service.spec;
-    let has_other_proxy = service.metadata.labels.contains_key(PROXY_NAME_LABEL);
+    let has_other_proxy = service
+        .metadata
+        .labels
+        .get(PROXY_NAME_LABEL)
+        .is_some_and(|name| name != PROXY_NAME);
     let all_ips = if spec.cluster_ips.is_empty() {
         std::slice::from_ref(&spec.cluster_ip)
     } else {

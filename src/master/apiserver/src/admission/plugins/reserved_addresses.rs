@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use kontiki_api::ApiError;
 use kontiki_api::object::{int, list, map_mut, text};
 use kontiki_api::reserved_ports::{
-    self, GATEWAY_PORTS_ANNOTATION, GRANTED_PORTS_ANNOTATION, INGRESS_PORTS,
+    self, GATEWAY_PORTS_ANNOTATION, GRANTED_PORTS_ANNOTATION, INGRESS_PORTS, NODE_PORTS_ANNOTATIONS,
 };
 use kontiki_auth::authorizer::Attributes;
 use serde_json::Value;
@@ -56,18 +56,19 @@ fn may_use(subresource: &str, request: &AdmissionRequest<'_>, cx: &AdmissionCont
     })
 }
 
-/// The addresses of all Nodes, and the ports that their gateways serve.
-fn node_addresses_and_gateway_ports(
+/// The addresses of all Nodes, and the ports in these annotations of theirs.
+fn node_addresses_and_ports(
     cx: &AdmissionContext<'_>,
+    annotations: &[&str],
 ) -> (BTreeSet<String>, BTreeSet<u16>) {
     let (mut addresses, mut ports) = (BTreeSet::new(), BTreeSet::new());
     cx.objects.for_each("", "nodes", &mut |node| {
         let all = list(node, &["status", "addresses"]).iter();
         addresses.extend(all.map(|address| text(address, &["address"]).to_owned()));
-        ports.extend(reserved_ports::parse(text(
-            node,
-            &["metadata", "annotations", GATEWAY_PORTS_ANNOTATION],
-        )));
+        for key in annotations {
+            let value = text(node, &["metadata", "annotations", key]);
+            ports.extend(reserved_ports::parse(value));
+        }
     });
     (addresses, ports)
 }
@@ -110,7 +111,8 @@ impl AdmissionPlugin for ReservedAddresses {
         {
             return Ok(());
         }
-        if node_addresses_and_gateway_ports(cx).1.is_disjoint(&wanted) {
+        let (_, gateway_ports) = node_addresses_and_ports(cx, &[GATEWAY_PORTS_ANNOTATION]);
+        if gateway_ports.is_disjoint(&wanted) {
             let value = reserved_ports::format(wanted.union(&granted).copied());
             map_mut(request.object_mut(), &["metadata", "annotations"])
                 .insert(GRANTED_PORTS_ANNOTATION.into(), value.into());
@@ -158,7 +160,7 @@ impl AdmissionPlugin for ReservedAddresses {
         {
             return Ok(());
         }
-        let (addresses, gateway_ports) = node_addresses_and_gateway_ports(cx);
+        let (addresses, used_ports) = node_addresses_and_ports(cx, &NODE_PORTS_ANNOTATIONS);
         if !ingress
             .iter()
             .any(|entry| addresses.contains(text(entry, &["ip"])))
@@ -167,7 +169,7 @@ impl AdmissionPlugin for ReservedAddresses {
         }
         let missing_grant = |(protocol, port): (&str, u16)| {
             let is_missing =
-                reserved_ports::needs_grant(protocol, port, &gateway_ports, self.node_ports)
+                reserved_ports::needs_grant(protocol, port, &used_ports, self.node_ports)
                     && !granted.contains(&port);
             is_missing.then(|| {
                 format!(

@@ -36,8 +36,8 @@ pub struct LoadBalancerCluster {
     pub host_ports: Vec<u16>,
     /// The first and the last node port.
     pub node_ports: (u16, u16),
-    /// The ports that the gateways of the nodes serve.
-    pub gateway_ports: BTreeSet<u16>,
+    /// The ports of the gateways and other programs of the nodes.
+    pub used_ports: BTreeSet<u16>,
 }
 
 /// The addresses of a Service.
@@ -131,7 +131,7 @@ fn reserved_port(service: &Service, cluster: &LoadBalancerCluster) -> Option<Str
         }
         // Tenants create Gateways, and nodes report their ports, so neither takes a port away.
         let needs_grant = if is_pending(service) {
-            reserved_ports::needs_grant(protocol, port, &cluster.gateway_ports, cluster.node_ports)
+            reserved_ports::needs_grant(protocol, port, &cluster.used_ports, cluster.node_ports)
         } else {
             reserved_ports::is_well_known(protocol, port)
         };
@@ -141,7 +141,7 @@ fn reserved_port(service: &Service, cluster: &LoadBalancerCluster) -> Option<Str
     }
     let first = missing.first()?;
     Some(format!(
-        "port {first} of the nodes is reserved for Ingresses, Gateways, node ports or SSH. An administrator hands it over with `kubectl annotate --overwrite -n {} service {} {GRANTED_PORTS_ANNOTATION}={}`",
+        "port {first} of the nodes is reserved for Ingresses, Gateways, node ports or a program of a host. An administrator hands it over with `kubectl annotate --overwrite -n {} service {} {GRANTED_PORTS_ANNOTATION}={}`",
         metadata.namespace,
         metadata.name,
         reserved_ports::format(missing.union(&granted).copied())
@@ -313,7 +313,7 @@ mod tests {
             pool: pool.map(|p| p.parse().expect("valid")),
             host_ports: vec![6443],
             node_ports: (30000, 32767),
-            gateway_ports: [5432].into(),
+            used_ports: [5432].into(),
         }
     }
 
@@ -367,7 +367,7 @@ mod tests {
             let holder = service("b", 2, &json!({"ip": "192.0.2.1"}));
             let mut c = cluster(&[&older, &holder], pool);
             assert!(plan(&older, &node_set(&[]), &c).ingress.is_empty());
-            c.gateway_ports.insert(8080);
+            c.used_ports.insert(8080);
             assert_eq!(plan(&holder, &node_set(&[]), &c).error, None);
         }
     }
