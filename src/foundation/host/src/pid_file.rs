@@ -1,5 +1,6 @@
 //! Finds a process that has outlived the agent which started it, and takes over its sockets.
 
+use std::ffi::OsStr;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::{fs, io};
@@ -19,6 +20,7 @@ pub struct PidFile(pub PathBuf);
 #[derive(Debug)]
 pub struct Predecessor {
     pid: u32,
+    started: String,
     pidfd: OwnedFd,
 }
 
@@ -32,6 +34,24 @@ impl PidFile {
         fs::write(&self.0, format!("{pid} {started}\n"))
     }
 
+    /// Adds the start time to a file that has only a PID, as earlier versions wrote it. PIDs are
+    /// reused, so the process has to have `argument` in its command line.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn add_missing_start_time(&self, argument: &OsStr) -> io::Result<()> {
+        let text = fs::read_to_string(&self.0).unwrap_or_default();
+        let Ok(pid) = text.trim().parse() else {
+            return Ok(());
+        };
+        let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        let mut arguments = command.split(|b| *b == 0);
+        if arguments.any(|a| a == argument.as_encoded_bytes()) {
+            self.write(pid)?;
+        }
+        Ok(())
+    }
+
     /// The process, if it still runs.
     pub fn running_process(&self) -> Option<Predecessor> {
         let text = fs::read_to_string(&self.0).ok()?;
@@ -40,19 +60,36 @@ impl PidFile {
         let pidfd = pidfd_open(Pid::from_raw(pid.cast_signed())?, PidfdFlags::empty()).ok()?;
         // PIDs are reused, so the start time is compared. After that, the pidfd keeps referring to
         // the same process.
-        (start_time(pid)? == started).then_some(Predecessor { pid, pidfd })
+        let process = Predecessor {
+            pid,
+            started: started.to_owned(),
+            pidfd,
+        };
+        process.is_running().then_some(process)
     }
 }
 
-/// The start time of a process, in clock ticks since boot.
+/// The start time of a process, in clock ticks since boot; `None` once it has exited.
 fn start_time(pid: u32) -> Option<String> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The name of the program can have spaces and parentheses.
     let fields = &stat[stat.rfind(") ")? + 2..];
-    fields.split(' ').nth(START_TIME_FIELD).map(str::to_owned)
+    let is_zombie = fields.starts_with('Z');
+    let started = fields.split(' ').nth(START_TIME_FIELD)?;
+    (!is_zombie).then(|| started.to_owned())
 }
 
 impl Predecessor {
+    /// The ID of the process.
+    pub fn pid(&self) -> u32 {
+        self.pid
+    }
+
+    /// Whether the process has not exited yet.
+    pub fn is_running(&self) -> bool {
+        start_time(self.pid).is_some_and(|started| started == self.started)
+    }
+
     /// Duplicates the file descriptors of the process, in the order of their numbers.
     pub fn duplicate_descriptors(&self) -> impl Iterator<Item = OwnedFd> {
         let descriptors = fs::read_dir(format!("/proc/{}/fd", self.pid));

@@ -8,7 +8,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use kontiki_base::{Backoff, Tasks, error_chain};
-use rustix::process::{Pid, Signal};
+use kontiki_host::pid_file::{PidFile, Predecessor};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
@@ -92,7 +92,7 @@ pub struct Containerd {
 
 enum ContainerdProcess {
     Child(Child),
-    Adopted(Pid),
+    Adopted(Predecessor),
 }
 
 impl Containerd {
@@ -123,9 +123,9 @@ impl Containerd {
             stop(&config).await;
         }
         let running = match find_running(&config) {
-            Some(pid) => {
-                tracing::info!(pid = pid.as_raw_nonzero(), "adopted the running containerd");
-                ContainerdProcess::Adopted(pid)
+            Some(process) => {
+                tracing::info!(pid = process.pid(), "adopted the running containerd");
+                ContainerdProcess::Adopted(process)
             }
             None => ContainerdProcess::Child(spawn(&config)?),
         };
@@ -152,12 +152,12 @@ async fn supervise(config: &ContainerdConfig, mut running: ContainerdProcess) {
                 let status = child.wait().await;
                 tracing::warn!(?status, log = %config.log_file.display(), "containerd exited, restarting it");
             }
-            ContainerdProcess::Adopted(pid) => {
-                while uses_config(pid, config) {
+            ContainerdProcess::Adopted(process) => {
+                while process.is_running() {
                     tokio::time::sleep(ADOPTED_POLL_INTERVAL).await;
                 }
                 tracing::warn!(
-                    pid = pid.as_raw_nonzero(),
+                    pid = process.pid(),
                     "the adopted containerd exited, restarting it"
                 );
             }
@@ -239,24 +239,19 @@ fn spawn(config: &ContainerdConfig) -> Result<Child, Error> {
         })?;
     let pid = child.id().unwrap_or_default();
     let path = config.pid_file();
-    fs::write(&path, format!("{pid}\n")).map_err(|source| Error::Write { path, source })?;
+    let written = PidFile(path.clone()).write(pid);
+    written.map_err(|source| Error::Write { path, source })?;
     tracing::info!(pid, socket = %config.socket.display(), "containerd started");
     Ok(child)
 }
 
-/// The process in the PID file, if it is a containerd with this configuration.
-pub(crate) fn find_running(config: &ContainerdConfig) -> Option<Pid> {
-    let text = fs::read_to_string(config.pid_file()).ok()?;
-    let pid = Pid::from_raw(text.trim().parse().ok()?)?;
-    uses_config(pid, config).then_some(pid)
-}
-
-/// Whether the process has this configuration file among its arguments: PIDs are reused.
-fn uses_config(pid: Pid, config: &ContainerdConfig) -> bool {
-    let command = fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).unwrap_or_default();
-    command
-        .split(|b| *b == 0)
-        .any(|arg| arg == config.config_file.as_os_str().as_encoded_bytes())
+/// The containerd that an earlier agent has started.
+fn find_running(config: &ContainerdConfig) -> Option<Predecessor> {
+    let pid_file = PidFile(config.pid_file());
+    if let Err(error) = pid_file.add_missing_start_time(config.config_file.as_os_str()) {
+        tracing::warn!(%error, "cannot update the PID file of containerd");
+    }
+    pid_file.running_process()
 }
 
 async fn wait_for_socket(config: &ContainerdConfig) -> Result<(), Error> {
@@ -275,17 +270,16 @@ async fn wait_for_socket(config: &ContainerdConfig) -> Result<(), Error> {
 
 /// Terminates containerd and waits for its exit; containers keep running.
 pub(crate) async fn stop(config: &ContainerdConfig) {
-    let Some(pid) = find_running(config) else {
+    let Some(process) = find_running(config) else {
         return;
     };
     let deadline = Instant::now() + STOP_TIMEOUT;
-    let mut signal = Signal::TERM;
-    while uses_config(pid, config) {
+    while process.is_running() {
         if Instant::now() > deadline {
-            signal = Signal::KILL;
+            process.kill();
+        } else {
+            process.terminate();
         }
-        // The process may have exited in the meantime.
-        let _ = rustix::process::kill_process(pid, signal);
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     // The file may not exist.
@@ -315,6 +309,25 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let config = ContainerdConfig::new(dir.path(), dir.path());
         fs::write(config.pid_file(), std::process::id().to_string()).expect("written");
-        assert_eq!(find_running(&config), None);
+        assert!(find_running(&config).is_none());
+    }
+
+    #[tokio::test]
+    async fn a_process_whose_file_has_no_start_time_is_adopted_and_stopped() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let config = ContainerdConfig::new(dir.path(), dir.path());
+        let mut shell = std::process::Command::new("sh");
+        shell
+            .args(["-c", "echo; read line"])
+            .arg(&config.config_file);
+        shell.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut child = shell.spawn().expect("there is a shell");
+        let output = child.stdout.as_mut().expect("piped");
+        std::io::Read::read_exact(output, &mut [0]).expect("it runs");
+        fs::write(config.pid_file(), format!("{}\n", child.id())).expect("written");
+        assert_eq!(find_running(&config).map(|p| p.pid()), Some(child.id()));
+        // The process is a zombie until the test waits for it.
+        stop(&config).await;
+        assert_eq!(child.wait().expect("it has exited").code(), None);
     }
 }

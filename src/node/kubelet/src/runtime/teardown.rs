@@ -24,16 +24,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The sandboxes cannot be listed within 30 s.
 pub async fn remove_pods(socket: &Path) -> Result<(), RuntimeError> {
     let runtime = &Runtime::new(socket);
-    let deadline = tokio::time::Instant::now() + RUNTIME_START_TIMEOUT;
-    let sandboxes = loop {
-        let request = cri::ListPodSandboxRequest::default();
-        match runtime.list_pod_sandbox(request).await {
-            Err(_) if tokio::time::Instant::now() < deadline => {
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
-            listed => break listed?.items,
-        }
-    };
+    let list = || runtime.list_pod_sandbox(cri::ListPodSandboxRequest::default());
+    let sandboxes = retry_for(RUNTIME_START_TIMEOUT, list).await?.items;
     join_all(sandboxes.into_iter().map(|s| async move {
         if let Err(e) = remove(runtime, s.id.clone()).await {
             tracing::warn!(
@@ -68,21 +60,27 @@ pub fn volume_mount_dirs(root_dir: &Path) -> Vec<PathBuf> {
 /// # Errors
 /// A control group still has processes after the timeout.
 pub async fn remove_cgroups(cgroups: &dyn Cgroups, cgroup_root: &str) -> Result<(), CgroupError> {
-    let deadline = tokio::time::Instant::now() + CGROUP_TIMEOUT;
     let group = kubepods_cgroup(cgroup_root);
-    loop {
-        match cgroups.remove(&group) {
-            Err(_) if tokio::time::Instant::now() < deadline => {
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
-            Err(e) => return Err(e),
-            Ok(()) => break,
-        }
-    }
+    retry_for(CGROUP_TIMEOUT, || async { cgroups.remove(&group) }).await?;
     if !cgroup_root.trim_matches('/').is_empty() {
         cgroups.remove_if_empty(cgroup_root);
     }
     Ok(())
+}
+
+/// Repeats an attempt until it succeeds, or returns its error after the timeout.
+async fn retry_for<T, E, F>(timeout: Duration, attempt: impl Fn() -> F) -> Result<T, E>
+where
+    F: Future<Output = Result<T, E>>,
+{
+    let deadline = tokio::time::Instant::now() + timeout;
+    loop {
+        let result = attempt().await;
+        if result.is_ok() || tokio::time::Instant::now() >= deadline {
+            return result;
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
 }
 
 #[cfg(test)]
