@@ -16,6 +16,7 @@ use kontiki_pki::tls::ReloadableCertificate;
 use kontiki_pki::{CertificateProfile, Lifetime, PeerKey, Pki, files, kubeconfig};
 use kontiki_raft::PeerConfig;
 
+use crate::certificate_metrics::KubeletCertificateMetrics;
 use crate::config::KontikiConfig;
 
 /// The kubeconfig of administrators.
@@ -41,6 +42,8 @@ pub(crate) struct MasterCertificates {
     pub(crate) kubelet_server: ReloadableCertificate,
     /// An API client with the identity of this node.
     pub(crate) node_client: RestClient,
+    /// The metrics of the two certificates of this node.
+    pub(crate) kubelet_metrics: KubeletCertificateMetrics,
 }
 
 /// The node's name and address for its certificates.
@@ -107,6 +110,7 @@ impl MasterCertificates {
             front_proxy: ReloadableCertificate::default(),
             kubelet_server: ReloadableCertificate::default(),
             node_client: node,
+            kubelet_metrics: KubeletCertificateMetrics::default(),
         };
         certificates.renew(config)?;
         Ok(certificates)
@@ -147,11 +151,13 @@ impl MasterCertificates {
             &own_node.serving_profile(),
         )?;
         self.kubelet_server.replace(&kubelet)?;
+        self.kubelet_metrics.server.set_current(&kubelet);
         // `kontiki init` reads these files.
         let profile = CertificateProfile::machine_api(Lifetime::Year).for_master();
         pki.load_or_issue_identity("machine-api", &profile)?;
         let node = pki.load_or_issue_identity("node", &own_node.client_profile())?;
         self.node_client.replace_identity(ca_pem, &node)?;
+        self.kubelet_metrics.client.set_current(&node);
 
         let user = "kubernetes-admin";
         let admin =
@@ -179,6 +185,8 @@ impl MasterCertificates {
             loop {
                 jumps.sleep(&SystemClock, RENEWAL_CHECK_INTERVAL).await;
                 if let Err(e) = certificates.renew(&config) {
+                    certificates.kubelet_metrics.client.count_failed_renewal();
+                    certificates.kubelet_metrics.server.count_failed_renewal();
                     let error = format!("{e:#}");
                     tracing::warn!(error, "the certificates of this master cannot be renewed");
                 }

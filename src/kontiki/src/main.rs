@@ -5,6 +5,7 @@
 //! [`worker::start`] compose a node.
 
 mod args;
+mod certificate_metrics;
 mod certificates;
 mod commands;
 mod config;
@@ -15,6 +16,7 @@ mod init;
 // Runs a master, a worker or both until a signal or a failed task stops the process.
 mod lifecycle;
 mod master;
+mod metrics;
 mod run_dir_lock;
 mod version;
 mod worker;

@@ -27,6 +27,7 @@ use kontiki_proxy::{Proxy, ProxyConfig, ProxyFamily};
 use kontiki_reconcile::{Api, NodeComponents};
 use kontiki_tunnel::AddressFilter;
 
+use crate::certificate_metrics::KubeletCertificateMetrics;
 use crate::certificates::MasterCertificates;
 use crate::config::{KontikiConfig, PACKAGED_CNI_BIN_DIR};
 use crate::version::VERSION;
@@ -42,6 +43,8 @@ pub(crate) struct KubeletTls {
     pub(crate) certificate: ReloadableCertificate,
     /// The CA for client certificates.
     pub(crate) client_ca_pem: String,
+    /// The metrics of the serving certificate and of the node's client certificate.
+    pub(crate) metrics: KubeletCertificateMetrics,
 }
 
 impl KubeletTls {
@@ -50,6 +53,7 @@ impl KubeletTls {
         KubeletTls {
             certificate: certificates.kubelet_server.clone(),
             client_ca_pem: certificates.pki.ca().cert_pem().to_owned(),
+            metrics: certificates.kubelet_metrics.clone(),
         }
     }
 }
@@ -245,6 +249,7 @@ pub(crate) async fn start(
     let archives = config.data_dir.join("images");
     kontiki_containerd::images::import_directory(&runtime, &archives).await;
 
+    tls.metrics.register(metrics);
     let server = tls::server_with_reloadable_cert(
         &tls.certificate,
         &tls.client_ca_pem,

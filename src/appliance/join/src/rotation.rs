@@ -37,6 +37,8 @@ pub struct RotatedCertificate {
     pub path: PathBuf,
     /// Called with the certificate at the start, and after each renewal.
     pub install: InstallCertificate,
+    /// Called after each failed renewal.
+    pub on_failure: Arc<dyn Fn() + Send + Sync>,
 }
 
 impl std::fmt::Debug for RotatedCertificate {
@@ -144,6 +146,7 @@ async fn rotate(
                     backoff.next_delay()
                 }
                 Err(e) => {
+                    (certificate.on_failure)();
                     let validity = current
                         .as_ref()
                         .and_then(|i| Validity::from_pem(&i.cert_pem).ok());

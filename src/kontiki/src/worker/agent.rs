@@ -17,6 +17,7 @@ use kontiki_pki::tls::ReloadableCertificate;
 use kontiki_pki::{Identity, files};
 use kontiki_reconcile::{Api, Client};
 
+use crate::certificate_metrics::{CertificateMetrics, KubeletCertificateMetrics};
 use crate::certificates::node_identity;
 use crate::config::KontikiConfig;
 use crate::worker::{self, wireguard_check};
@@ -157,12 +158,12 @@ pub(crate) async fn start(
             );
         }
     });
-    let serving = ReloadableCertificate::default();
-    start_rotation(config, &joined.ca_pem, &remote, &serving, tasks)?;
     let tls = worker::KubeletTls {
-        certificate: serving,
+        certificate: ReloadableCertificate::default(),
         client_ca_pem: joined.ca_pem,
+        metrics: KubeletCertificateMetrics::default(),
     };
+    start_rotation(config, &remote, &tls, tasks)?;
     let api: Arc<dyn Api> = Arc::new(remote.clone());
     let worker = worker::start(config, &api, tls, metrics, tasks).await?;
     // Opens the reverse tunnels through which the masters reach the addresses of this node and its
@@ -211,13 +212,13 @@ fn save_masters(config: &KontikiConfig, masters: Vec<String>, id: Option<String>
 
 fn start_rotation(
     config: &KontikiConfig,
-    ca_pem: &str,
     remote: &RestClient,
-    serving: &ReloadableCertificate,
+    tls: &worker::KubeletTls,
     tasks: &Tasks,
 ) -> Result<()> {
     let node = node_identity(config);
-    let (rest_client, ca, server_cert) = (remote.clone(), ca_pem.to_owned(), serving.clone());
+    let (rest_client, ca) = (remote.clone(), tls.client_ca_pem.clone());
+    let server_cert = tls.certificate.clone();
     let install_client: InstallCertificate =
         Arc::new(move |i| Ok(rest_client.replace_identity(&ca, i)?));
     let install_server: InstallCertificate = Arc::new(move |i| Ok(server_cert.replace(i)?));
@@ -227,12 +228,14 @@ fn start_rotation(
             node.client_profile(),
             client_certificate_path(config),
             install_client,
+            tls.metrics.client.clone(),
         ),
         (
             Purpose::Serving,
             node.serving_profile(),
             serving_certificate_path(config),
             install_server,
+            tls.metrics.server.clone(),
         ),
     ];
     if std::env::var_os(MACHINE_API_VARIABLE).is_some() {
@@ -242,14 +245,17 @@ fn start_rotation(
             node.machine_api_profile(),
             path,
             Arc::new(|_| Ok(())),
+            CertificateMetrics::default(),
         ));
     }
-    for (purpose, profile, path, install) in certificates {
+    for (purpose, profile, path, install, metrics) in certificates {
+        let failures = metrics.clone();
         let certificate = RotatedCertificate {
             purpose,
             profile,
             path,
-            install,
+            install: Arc::new(move |i| install(i).map(|()| metrics.set_current(i))),
+            on_failure: Arc::new(move || failures.count_failed_renewal()),
         };
         // `kubelet` is the field manager of the writes.
         let client = Client::new(Arc::new(remote.clone()), "kubelet");

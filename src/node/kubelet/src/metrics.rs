@@ -1,11 +1,25 @@
 //! The kubelet's Prometheus metrics.
 
+use std::time::Duration;
+
 use kontiki_base::Metrics;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+
+/// The default buckets of Prometheus' Go client, in seconds.
+pub(crate) const DEFAULT_BUCKETS: [f64; 11] = [
+    0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
+];
+const POD_START_BUCKETS: [f64; 25] = [
+    0.5, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 20.0, 30.0, 45.0, 60.0, 120.0, 180.0, 240.0,
+    300.0, 360.0, 480.0, 600.0, 900.0, 1200.0, 1800.0, 2700.0, 3600.0,
+];
+
+/// A set of one label: its name and its value.
+type OneLabel = [(&'static str, &'static str); 1];
 
 /// The label with the reason for a removal.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -21,6 +35,71 @@ pub struct SignalLabel {
     pub eviction_signal: &'static str,
 }
 
+/// The labels of a container that has exited.
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+pub struct TerminationLabels {
+    /// `container`, `init_container` or `ephemeral_container`.
+    pub container_type: &'static str,
+    /// The exit code.
+    pub exit_code: i32,
+    /// The runtime's reason, as in `OOMKilled`.
+    pub reason: String,
+}
+
+/// Durations by the label `operation_type`.
+#[derive(Clone, Debug)]
+pub struct OperationDurations(Family<OneLabel, Histogram>);
+
+impl OperationDurations {
+    fn register(metrics: &Metrics, name: &str, help: &str, histogram: fn() -> Histogram) -> Self {
+        OperationDurations(metrics.register(name, help, Family::new_with_constructor(histogram)))
+    }
+
+    pub(crate) fn observe(&self, operation: &'static str, duration: Duration) {
+        let histogram = self.0.get_or_create(&[("operation_type", operation)]);
+        histogram.observe(duration.as_secs_f64());
+    }
+}
+
+/// The metrics of calls to the container runtime.
+#[derive(Clone, Debug)]
+pub(crate) struct RuntimeMetrics {
+    calls: Family<OneLabel, Counter>,
+    errors: Family<OneLabel, Counter>,
+    durations: OperationDurations,
+}
+
+impl RuntimeMetrics {
+    pub(crate) fn new(metrics: &Metrics) -> RuntimeMetrics {
+        RuntimeMetrics {
+            calls: metrics.register(
+                "kubelet_runtime_operations",
+                "Calls to the container runtime.",
+                Family::default(),
+            ),
+            errors: metrics.register(
+                "kubelet_runtime_operations_errors",
+                "Failed calls to the container runtime.",
+                Family::default(),
+            ),
+            durations: OperationDurations::register(
+                metrics,
+                "kubelet_runtime_operations_duration_seconds",
+                "Duration of calls to the container runtime.",
+                || Histogram::new(exponential_buckets(0.005, 2.5, 14)),
+            ),
+        }
+    }
+
+    pub(crate) fn observe(&self, operation: &'static str, duration: Duration, has_failed: bool) {
+        let labels = [("operation_type", operation)];
+        self.calls.get_or_create(&labels).inc();
+        // The series starts at 0, because `rate` does not see the first value of a series.
+        self.errors.get_or_create(&labels).inc_by(has_failed.into());
+        self.durations.observe(operation, duration);
+    }
+}
+
 /// Registers `kubelet_node_name`, by which alerts and dashboards find the node of a target.
 pub(crate) fn register_node_name(metrics: &Metrics, node: &str) {
     let names: Family<[(&str, String); 1], Gauge> = metrics.register(
@@ -34,8 +113,8 @@ pub(crate) fn register_node_name(metrics: &Metrics, node: &str) {
 /// The metrics, under upstream's names.
 #[derive(Clone, Debug)]
 pub struct KubeletMetrics {
-    /// Running containers.
-    pub running_containers: Gauge,
+    /// The runtime's containers, by the label `container_state`.
+    pub running_containers: Family<OneLabel, Gauge>,
     /// Ready sandboxes.
     pub running_pods: Gauge,
     /// Started containers.
@@ -55,21 +134,37 @@ pub struct KubeletMetrics {
     pub relist_seconds: Histogram,
     /// Durations of sandbox starts.
     pub sandbox_seconds: Histogram,
-    /// Evicted pods.
-    pub evictions: Family<SignalLabel, Counter>,
+    /// The times between the starts of PLEG relists.
+    pub relist_interval_seconds: Histogram,
+    /// When the last successful relist ended, in seconds since the epoch.
+    pub relist_last_seen: Gauge,
+    /// The times from the kubelet's first sight of a pod until it runs.
+    pub pod_start_seconds: Histogram,
+    /// Durations of the operations that pod workers start.
+    pub pod_operations: OperationDurations,
+    /// Durations of changes to cgroups.
+    pub cgroup_operations: OperationDurations,
+    /// Containers that have exited.
+    pub terminated_containers: Family<TerminationLabels, Counter>,
+    /// 1 while a static pod manifest is invalid or cannot be read.
+    pub config_error: Gauge,
+    /// Evicted pods. It is a gauge, because OpenMetrics would add `_total` to a counter, and
+    /// upstream's name lacks it.
+    pub evictions: Family<SignalLabel, Gauge>,
     /// Images that were removed because no pod used them.
     pub removed_images: Family<ReasonLabel, Counter>,
 }
 
 impl KubeletMetrics {
     /// Creates and registers the metrics.
+    #[allow(clippy::too_many_lines, reason = "a list of metrics")]
     pub fn new(metrics: &Metrics) -> KubeletMetrics {
-        let seconds = || Histogram::new(exponential_buckets(0.001, 2.0, 16));
+        let seconds = || Histogram::new(DEFAULT_BUCKETS);
         KubeletMetrics {
             running_containers: metrics.register(
                 "kubelet_running_containers",
-                "Running containers.",
-                Gauge::default(),
+                "Containers by state.",
+                Family::default(),
             ),
             running_pods: metrics.register(
                 "kubelet_running_pods",
@@ -115,6 +210,43 @@ impl KubeletMetrics {
                 "kubelet_run_podsandbox_duration_seconds",
                 "Duration of sandbox starts.",
                 seconds(),
+            ),
+            relist_interval_seconds: metrics.register(
+                "kubelet_pleg_relist_interval_seconds",
+                "Interval between relists in PLEG.",
+                seconds(),
+            ),
+            relist_last_seen: metrics.register(
+                "kubelet_pleg_last_seen_seconds",
+                "Time of the last successful relist in PLEG.",
+                Gauge::default(),
+            ),
+            pod_start_seconds: metrics.register(
+                "kubelet_pod_start_duration_seconds",
+                "Duration from the kubelet first seeing a pod until the pod runs.",
+                Histogram::new(POD_START_BUCKETS),
+            ),
+            pod_operations: OperationDurations::register(
+                metrics,
+                "kubelet_pod_worker_duration_seconds",
+                "Duration of the operations of pod workers.",
+                seconds,
+            ),
+            cgroup_operations: OperationDurations::register(
+                metrics,
+                "kubelet_cgroup_manager_duration_seconds",
+                "Duration of changes to cgroups.",
+                seconds,
+            ),
+            terminated_containers: metrics.register(
+                "kubelet_terminated_containers",
+                "Containers that have exited.",
+                Family::default(),
+            ),
+            config_error: metrics.register(
+                "kubelet_node_config_error",
+                "1 while a static pod manifest is invalid or cannot be read.",
+                Gauge::default(),
             ),
             evictions: metrics.register(
                 "kubelet_evictions",

@@ -11,6 +11,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Instant;
 
 use async_trait::async_trait;
 use kontiki_base::files::ignore_not_found;
@@ -45,6 +46,7 @@ mod expanded_sizes;
 mod host_tools;
 pub(crate) mod local_volumes;
 mod locks;
+mod metrics;
 mod ownership;
 pub mod plugins;
 mod selinux;
@@ -60,6 +62,7 @@ pub use plugins::csi::DriverError;
 use expanded_sizes::ExpandedSizes;
 use host_tools::InstalledTools;
 pub(crate) use locks::PathLocks;
+use metrics::VolumeMetrics;
 use plugins::csi::{CsiPlugin, CsiVolume};
 use plugins::empty_dir::EmptyDirPlugin;
 use plugins::host_path::HostPathPlugin;
@@ -236,6 +239,7 @@ pub struct Volumes {
     used_claims: Arc<UsedClaims>,
     expanded_sizes: ExpandedSizes,
     selinux_relabel_rules: selinux::ClaimRelabelling,
+    metrics: VolumeMetrics,
 }
 
 /// The data that a pod's volumes project, and the token that cancels their set-up.
@@ -258,6 +262,7 @@ impl Volumes {
         runtime: Runtime,
         client: Client,
         recorder: EventRecorder,
+        metrics: &Metrics,
     ) -> Volumes {
         let root = KubeletRootDir::new(&config.root_dir);
         let node_name = config.node_name.clone();
@@ -290,6 +295,7 @@ impl Volumes {
             used_claims: Arc::default(),
             expanded_sizes: ExpandedSizes::default(),
             selinux_relabel_rules: selinux::ClaimRelabelling::default(),
+            metrics: VolumeMetrics::new(metrics),
             mounts,
             client,
             recorder,
@@ -348,8 +354,12 @@ impl Volumes {
         inputs: VolumeInputs<'_>,
     ) -> Result<VolumePaths, VolumeError> {
         let mut paths = VolumePaths::new();
+        self.metrics.add_pod(pod);
         for v in &pod.spec.volumes {
+            let started = Instant::now();
             let path = self.set_up_volume(pod, v, inputs).await;
+            self.metrics
+                .observe_mount(&pod.metadata.uid, &v.name, started.elapsed(), path.is_ok());
             let path = path.map_err(|e| e.with_step("MountVolume.SetUp", &v.name))?;
             paths.insert(v.name.clone(), path);
         }
@@ -510,6 +520,14 @@ impl Volumes {
     /// # Errors
     /// A plugin fails, or a path cannot be unmounted or removed.
     pub async fn tear_down(&self, uid: &str, dirs: Vec<PathBuf>) -> Result<(), VolumeError> {
+        let started = Instant::now();
+        let result = self.try_tear_down(uid, dirs).await;
+        self.metrics
+            .observe_unmount(uid, started.elapsed(), result.is_ok());
+        result
+    }
+
+    async fn try_tear_down(&self, uid: &str, dirs: Vec<PathBuf>) -> Result<(), VolumeError> {
         // The mount of a sub-path keeps the file system of its volume active, so that a disk would
         // be detached with unwritten data.
         let subpath_dir = self.pod_dir(uid).join(SUBPATH_DIR_NAME);

@@ -132,6 +132,8 @@ pub struct ContainerFailures {
     pub backoff_event_container_id: Option<String>,
     /// The id of the exited container whose `OOMKilled` event was recorded.
     pub oom_event_container_id: Option<String>,
+    /// The id of the exited container that the metrics have counted.
+    pub counted_container_id: Option<String>,
 }
 
 /// The parameters of a termination that the node initiates: eviction, preemption or shutdown.
@@ -218,6 +220,8 @@ pub struct PodState {
     pub pod: Arc<Pod>,
     /// Whether the pod object has been removed from the API server.
     pub is_removed_from_api: bool,
+    /// When this kubelet first saw the pod, for as long as the pod is pending.
+    pub pending_since: Option<Instant>,
     /// The lifecycle stage of the pod.
     pub worker_state: PodWorkerState,
     /// Whether the node has admitted or rejected the pod.
@@ -254,7 +258,9 @@ pub struct PodState {
 impl PodState {
     /// The state of a pod that is new to this kubelet.
     pub fn new(pod: Arc<Pod>) -> PodState {
+        let is_pending = pod.status.phase.as_deref().is_none_or(|p| p == "Pending");
         PodState {
+            pending_since: is_pending.then(Instant::now),
             pod,
             ..PodState::default()
         }

@@ -479,6 +479,7 @@ impl PodWorkers {
                 .resource_manager
                 .add_device_health(&pod.metadata.uid, &mut status);
             context.dra.add_device_health(&pod, &mut status);
+            self.status.update_metrics(&mut locked_state, &pod, &status);
             let is_terminated =
                 matches!(locked_state.worker_state, PodWorkerState::Terminated { .. })
                     && !locked_state.has_prepared_claims;

@@ -2,10 +2,15 @@
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::time::Duration;
 
+use kontiki_base::Metrics;
+use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
+
+use crate::metrics::RuntimeMetrics;
 
 crate::generated::generated_module! {
     /// The generated messages of CRI.
@@ -156,10 +161,13 @@ pub struct Runtime {
     images: ImageServiceClient<Channel>,
     events: containerd::events_client::EventsClient<Channel>,
     snapshots: snapshots::snapshots_client::SnapshotsClient<Channel>,
+    metrics: RuntimeMetrics,
 }
 
+/// Defines the calls without special handling. The text after `as` is the call's name in upstream's
+/// metrics.
 macro_rules! calls {
-    ($($(#[$doc:meta])* $client:ident $name:ident($request:ident) -> $response:ident;)*) => {
+    ($($(#[$doc:meta])* $client:ident $name:ident($request:ident) -> $response:ident as $operation:literal;)*) => {
         $($(#[$doc])*
         ///
         /// # Errors
@@ -168,7 +176,7 @@ macro_rules! calls {
             // Boxed, because the large requests would be part of the futures of all callers.
             let mut client = self.$client.clone();
             let response = Box::pin(client.$name(request));
-            with_timeout(stringify!($request), CALL_TIMEOUT, response).await
+            self.call($operation, stringify!($request), CALL_TIMEOUT, response).await
         })*
     };
 }
@@ -192,54 +200,88 @@ impl Runtime {
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
             events: containerd::events_client::EventsClient::new(channel.clone()),
             snapshots: snapshots::snapshots_client::SnapshotsClient::new(channel),
+            metrics: RuntimeMetrics::new(&Metrics::default()),
         }
+    }
+
+    /// Counts and times the calls in this registry.
+    pub(crate) fn with_metrics(mut self, metrics: &Metrics) -> Runtime {
+        self.metrics = RuntimeMetrics::new(metrics);
+        self
+    }
+
+    /// Waits for the response to a call of CRI. `operation` is its name in the metrics.
+    async fn call<T>(
+        &self,
+        operation: &'static str,
+        call: &'static str,
+        timeout: Duration,
+        response: Pin<Box<impl Future<Output = Result<Response<T>, Status>>>>,
+    ) -> Result<T, RuntimeError> {
+        let started = Instant::now();
+        let result = with_timeout(call, timeout, response).await;
+        self.metrics
+            .observe(operation, started.elapsed(), result.is_err());
+        result
     }
 
     calls! {
         /// The runtime's name and version.
-        runtime version(VersionRequest) -> VersionResponse;
+        runtime version(VersionRequest) -> VersionResponse as "version";
         /// Whether the runtime and its network are ready.
-        runtime status(StatusRequest) -> StatusResponse;
+        runtime status(StatusRequest) -> StatusResponse as "status";
         /// Creates and starts a sandbox.
-        runtime run_pod_sandbox(RunPodSandboxRequest) -> RunPodSandboxResponse;
+        runtime run_pod_sandbox(RunPodSandboxRequest) -> RunPodSandboxResponse as "run_podsandbox";
         /// Stops a sandbox and releases its network.
-        runtime stop_pod_sandbox(StopPodSandboxRequest) -> StopPodSandboxResponse;
+        runtime stop_pod_sandbox(StopPodSandboxRequest)
+            -> StopPodSandboxResponse as "stop_podsandbox";
         /// Removes a sandbox with its containers.
-        runtime remove_pod_sandbox(RemovePodSandboxRequest) -> RemovePodSandboxResponse;
+        runtime remove_pod_sandbox(RemovePodSandboxRequest)
+            -> RemovePodSandboxResponse as "remove_podsandbox";
         /// The state and address of a sandbox.
-        runtime pod_sandbox_status(PodSandboxStatusRequest) -> PodSandboxStatusResponse;
+        runtime pod_sandbox_status(PodSandboxStatusRequest)
+            -> PodSandboxStatusResponse as "podsandbox_status";
         /// All sandboxes.
-        runtime list_pod_sandbox(ListPodSandboxRequest) -> ListPodSandboxResponse;
+        runtime list_pod_sandbox(ListPodSandboxRequest)
+            -> ListPodSandboxResponse as "list_podsandbox";
         /// Creates a container.
-        runtime create_container(CreateContainerRequest) -> CreateContainerResponse;
+        runtime create_container(CreateContainerRequest)
+            -> CreateContainerResponse as "create_container";
         /// Starts a container.
-        runtime start_container(StartContainerRequest) -> StartContainerResponse;
+        runtime start_container(StartContainerRequest)
+            -> StartContainerResponse as "start_container";
         /// Removes a container.
-        runtime remove_container(RemoveContainerRequest) -> RemoveContainerResponse;
+        runtime remove_container(RemoveContainerRequest)
+            -> RemoveContainerResponse as "remove_container";
         /// All containers.
-        runtime list_containers(ListContainersRequest) -> ListContainersResponse;
+        runtime list_containers(ListContainersRequest)
+            -> ListContainersResponse as "list_containers";
         /// The state of a container.
-        runtime container_status(ContainerStatusRequest) -> ContainerStatusResponse;
+        runtime container_status(ContainerStatusRequest)
+            -> ContainerStatusResponse as "container_status";
         /// Changes the resources of a running container.
-        runtime update_container_resources(UpdateContainerResourcesRequest) -> UpdateContainerResourcesResponse;
+        runtime update_container_resources(UpdateContainerResourcesRequest)
+            -> UpdateContainerResourcesResponse as "update_container";
         /// Reopens the log of a container after it was renamed.
-        runtime reopen_container_log(ReopenContainerLogRequest) -> ReopenContainerLogResponse;
+        runtime reopen_container_log(ReopenContainerLogRequest)
+            -> ReopenContainerLogResponse as "reopen_container_log";
         /// Returns the URL for one exec.
-        runtime exec(ExecRequest) -> ExecResponse;
+        runtime exec(ExecRequest) -> ExecResponse as "exec";
         /// Returns the URL for one attach.
-        runtime attach(AttachRequest) -> AttachResponse;
+        runtime attach(AttachRequest) -> AttachResponse as "attach";
         /// Returns the URL for one port-forward.
-        runtime port_forward(PortForwardRequest) -> PortForwardResponse;
+        runtime port_forward(PortForwardRequest) -> PortForwardResponse as "port_forward";
         /// The resource usage of all containers.
-        runtime list_container_stats(ListContainerStatsRequest) -> ListContainerStatsResponse;
+        runtime list_container_stats(ListContainerStatsRequest)
+            -> ListContainerStatsResponse as "list_container_stats";
         /// All images.
-        images list_images(ListImagesRequest) -> ListImagesResponse;
+        images list_images(ListImagesRequest) -> ListImagesResponse as "list_images";
         /// One image, if it exists.
-        images image_status(ImageStatusRequest) -> ImageStatusResponse;
+        images image_status(ImageStatusRequest) -> ImageStatusResponse as "image_status";
         /// Removes an image.
-        images remove_image(RemoveImageRequest) -> RemoveImageResponse;
+        images remove_image(RemoveImageRequest) -> RemoveImageResponse as "remove_image";
         /// The usage of the images' file system.
-        images image_fs_info(ImageFsInfoRequest) -> ImageFsInfoResponse;
+        images image_fs_info(ImageFsInfoRequest) -> ImageFsInfoResponse as "image_fs_info";
     }
 
     /// Stops a container, and kills it after the timeout in seconds.
@@ -258,10 +300,11 @@ impl Runtime {
             container_id,
             timeout,
         };
-        with_timeout(
+        self.call(
+            "stop_container",
             "StopContainerRequest",
             limit,
-            self.runtime.clone().stop_container(request),
+            Box::pin(self.runtime.clone().stop_container(request)),
         )
         .await
         .map(drop)
@@ -283,10 +326,11 @@ impl Runtime {
             cmd: cmd.to_vec(),
             timeout,
         };
-        with_timeout(
+        self.call(
+            "exec_sync",
             "ExecSyncRequest",
             limit + CONNECT_TIMEOUT,
-            self.runtime.clone().exec_sync(request),
+            Box::pin(self.runtime.clone().exec_sync(request)),
         )
         .await
     }
@@ -309,12 +353,14 @@ impl Runtime {
             auth,
             sandbox_config: None,
         };
-        let response = with_timeout(
-            "PullImageRequest",
-            PULL_TIMEOUT,
-            Box::pin(self.images.clone().pull_image(request)),
-        )
-        .await?;
+        let response = self
+            .call(
+                "pull_image",
+                "PullImageRequest",
+                PULL_TIMEOUT,
+                Box::pin(self.images.clone().pull_image(request)),
+            )
+            .await?;
         Ok(response.image_ref)
     }
 

@@ -131,6 +131,7 @@ async fn relist_periodically(
 ) {
     let mut previous = ListedItems::new();
     let mut next_relist_in = None;
+    let mut last_start: Option<Instant> = None;
     loop {
         let period = next_relist_in.unwrap_or(if events.is_stream_open.load(Ordering::Relaxed) {
             RELIST_PERIOD_WITH_EVENTS
@@ -141,6 +142,10 @@ async fn relist_periodically(
         let wait = tokio::time::timeout(period, events.changed.notified());
         if wait.await.is_ok() {
             tokio::time::sleep(EVENT_BATCH_DELAY).await;
+        }
+        if let Some(started) = last_start.replace(Instant::now()) {
+            let interval = started.elapsed().as_secs_f64();
+            metrics.relist_interval_seconds.observe(interval);
         }
         next_relist_in = match list(runtime, metrics).await {
             Ok((items, pods)) => {
@@ -188,6 +193,8 @@ async fn list(
     let containers = containers.await?.containers;
     let elapsed = started.elapsed().as_secs_f64();
     metrics.relist_seconds.observe(elapsed);
+    let now = jiff::Timestamp::now();
+    metrics.relist_last_seen.set(now.as_second());
     let sandboxes: Vec<_> = sandboxes
         .into_iter()
         .map(|s| (sandbox_phase(&s), s.id, s.labels))
@@ -196,15 +203,23 @@ async fn list(
         .into_iter()
         .map(|c| (container_phase(&c), c.id, c.labels))
         .collect();
-    let running = |all: &[(ItemPhase, String, HashMap<String, String>)]| {
-        let count = all
-            .iter()
-            .filter(|(p, ..)| *p == ItemPhase::Running)
-            .count();
+    let count = |all: &[(ItemPhase, String, HashMap<String, String>)], phase| {
+        let count = all.iter().filter(|(p, ..)| *p == phase).count();
         i64::try_from(count).unwrap_or(i64::MAX)
     };
-    metrics.running_pods.set(running(&sandboxes));
-    metrics.running_containers.set(running(&containers));
+    metrics
+        .running_pods
+        .set(count(&sandboxes, ItemPhase::Running));
+    for (state, phase) in [
+        ("created", ItemPhase::Created),
+        ("running", ItemPhase::Running),
+        ("exited", ItemPhase::Exited),
+        ("unknown", ItemPhase::Unknown),
+    ] {
+        let labels = [("container_state", state)];
+        let gauge = metrics.running_containers.get_or_create(&labels);
+        gauge.set(count(&containers, phase));
+    }
     let (mut items, mut pods) = (ListedItems::new(), HashMap::new());
     for (phase, id, labels) in sandboxes.into_iter().chain(containers) {
         let label = |k: &str| labels.get(k).cloned().unwrap_or_default();

@@ -19,6 +19,7 @@ pub(crate) struct TestKubelet {
     pub(crate) runtime: FakeRuntime,
     pub(crate) workers: PodWorkers,
     pub(crate) cgroups: Arc<FakeCgroups>,
+    pub(crate) metrics: Metrics,
     _dir: tempfile::TempDir,
 }
 
@@ -47,12 +48,13 @@ impl TestKubelet {
         let runtime =
             FakeRuntime::serve(&config.cri_socket, [10, 244, 0, 0].into()).expect("a free socket");
         let cgroups = Arc::new(FakeCgroups::default());
+        let metrics = Metrics::default();
         let workers = PodWorkers::new(WorkerContext::new(
             config,
             &api.api(),
             Arc::new(FakeMounts::default()),
             cgroups.clone(),
-            &Metrics::default(),
+            &metrics,
             &Tasks::default(),
         ));
         workers.run(&api.api());
@@ -61,6 +63,7 @@ impl TestKubelet {
             runtime,
             workers,
             cgroups,
+            metrics,
             _dir: dir,
         }
     }

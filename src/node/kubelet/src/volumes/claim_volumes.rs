@@ -98,6 +98,8 @@ impl Volumes {
             claims::get_bound_claim(&self.client, context.pod, &source.claim_name, is_ephemeral)
                 .await?;
         let volume = &bound.volume;
+        self.metrics
+            .resolve_claim(&context.pod.metadata.uid, &pod_volume.name, &volume.spec);
         check_volume_mode(context.pod, pod_volume, volume.is_block())?;
         let set_up = self
             .set_up_persistent(context, &bound, source.read_only)

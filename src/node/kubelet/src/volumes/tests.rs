@@ -51,7 +51,8 @@ fn new_volumes_with_api(api: &FakeApi, root: &Path, mounts: Arc<dyn Mounts>) -> 
     let clock = Arc::new(SystemClock);
     let tasks = Tasks::default();
     let recorder = EventRecorder::start(&tasks, client.clone(), "kubelet", "node1", clock);
-    Volumes::new(&config, mounts, runtime, client, recorder)
+    let metrics = Metrics::default();
+    Volumes::new(&config, mounts, runtime, client, recorder, &metrics)
 }
 
 /// Sets up all volumes of a pod. An error is returned as the text of its event.

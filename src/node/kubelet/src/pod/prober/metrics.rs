@@ -8,15 +8,12 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 
+use crate::metrics::DEFAULT_BUCKETS;
 use crate::pod::view::Pod;
 
 const KINDS: [&str; 3] = ["Liveness", "Readiness", "Startup"];
 const SUCCESSFUL: &str = "successful";
 const FAILED: &str = "failed";
-/// Upstream's histogram buckets, in seconds.
-const BUCKETS: [f64; 11] = [
-    0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
-];
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct ProbeResultLabels {
@@ -48,7 +45,7 @@ pub(crate) struct ProbeMetrics {
 impl Default for ProbeMetrics {
     fn default() -> Self {
         let registry = Metrics::default();
-        let histogram = || Histogram::new(BUCKETS);
+        let histogram = || Histogram::new(DEFAULT_BUCKETS);
         ProbeMetrics {
             results: registry.register(
                 "prober_probe",

@@ -92,6 +92,11 @@ impl ManifestFiles {
         Ok(invalid)
     }
 
+    /// Whether a file is invalid.
+    pub(crate) fn has_errors(&self) -> bool {
+        self.0.values().any(|file| file.error.is_some())
+    }
+
     /// The pods by namespace and name. Of two files with the same pod the first one counts.
     pub(crate) fn pods(&self) -> BTreeMap<PodKey, Arc<StaticPod>> {
         let mut pods = BTreeMap::new();

@@ -2,15 +2,16 @@
 //! share.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use kontiki_base::{Clock, Metrics, SystemClock, Tasks};
-use kontiki_host::cgroups::Cgroups;
+use kontiki_host::cgroups::{CgroupError, CgroupLimits, Cgroups};
 use kontiki_host::mounts::Mounts;
 use kontiki_reconcile::events::EventRecorder;
 use kontiki_reconcile::{Api, Client, WorkQueue};
 
 use crate::config::KubeletConfig;
-use crate::metrics::KubeletMetrics;
+use crate::metrics::{KubeletMetrics, SignalLabel};
 use crate::node::health::SharedNodeHealth;
 use crate::node::machine_info::MachineInfo;
 use crate::pod::state::{ForcedTermination, PodStates, StatusReason};
@@ -66,7 +67,17 @@ impl WorkerContext {
         let client = Client::new(api.clone(), "kubelet");
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         crate::metrics::register_node_name(metrics, &config.node_name);
-        let runtime = Runtime::new(&config.cri_socket);
+        let runtime = Runtime::new(&config.cri_socket).with_metrics(metrics);
+        let own_metrics = KubeletMetrics::new(metrics);
+        for threshold in &config.eviction.thresholds {
+            // The series starts at 0, because `rate` does not see the first value of a series.
+            let eviction_signal = threshold.signal.name();
+            drop(
+                own_metrics
+                    .evictions
+                    .get_or_create(&SignalLabel { eviction_signal }),
+            );
+        }
         let (component, node) = ("kubelet", config.node_name.clone());
         let recorder = EventRecorder::start(tasks, client.clone(), component, node, clock.clone());
         let machine = MachineInfo::detect(&config.root_dir);
@@ -77,6 +88,7 @@ impl WorkerContext {
                 runtime.clone(),
                 client.clone(),
                 recorder.clone(),
+                metrics,
             ),
             dra: Arc::new(DraManager::open(&config, client.clone())),
             resource_manager: Arc::new(ResourceManager::open(&config, &machine, tasks)),
@@ -87,7 +99,7 @@ impl WorkerContext {
             static_pods: StaticPods::default(),
             mirror_pod_queue: WorkQueue::default(),
             node_health: SharedNodeHealth::default(),
-            metrics: KubeletMetrics::new(metrics),
+            metrics: own_metrics,
             tasks: tasks.clone(),
             config,
             machine,
@@ -117,6 +129,22 @@ impl WorkerContext {
         locked_state.terminating.cancel();
         drop(locked_state);
         self.queue.add(uid.to_owned());
+    }
+
+    /// Sets the limits of a cgroup, and creates it if necessary. `operation` is `create` or `update`
+    /// in the metrics.
+    pub(super) fn apply_cgroup(
+        &self,
+        operation: &'static str,
+        path: &str,
+        limits: &CgroupLimits,
+    ) -> Result<(), CgroupError> {
+        let started = Instant::now();
+        let result = self.cgroups.apply(path, limits);
+        self.metrics
+            .cgroup_operations
+            .observe(operation, started.elapsed());
+        result
     }
 
     pub(super) fn swap_policy(&self) -> SwapPolicy<'_> {

@@ -2,7 +2,7 @@
 //! submodules.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
@@ -87,6 +87,7 @@ impl PodExecutor {
         pod: &Arc<Pod>,
         command: PodCommand,
     ) {
+        let (started, operation) = (Instant::now(), operation_type(&command));
         match command {
             PodCommand::SetUp => self.set_up(state, pod).await,
             PodCommand::RefreshVolumes => self.refresh_volumes(state, pod).await,
@@ -134,6 +135,8 @@ impl PodExecutor {
             PodCommand::CleanUp => self.clean_up(state, pod).await,
             PodCommand::DeletePod => self.delete_pod(state, pod).await,
         }
+        let durations = &self.context.metrics.pod_operations;
+        durations.observe(operation, started.elapsed());
     }
 
     fn downward_context(&self, ips: &[String]) -> DownwardContext {
@@ -176,6 +179,19 @@ impl PodExecutor {
             // The end of the operation triggers the next attempt.
             tokio::time::sleep(RUNTIME_RETRY_DELAY).await;
         }
+    }
+}
+
+/// The type of sync in which upstream's pod workers do the work of a command.
+fn operation_type(command: &PodCommand) -> &'static str {
+    match command {
+        PodCommand::SetUp
+        | PodCommand::CreateSandbox { attempt: 0 }
+        | PodCommand::StartContainer { attempt: 0, .. } => "create",
+        PodCommand::Resize => "update",
+        PodCommand::StopSandbox { .. } | PodCommand::StopContainer { restart: None, .. } => "kill",
+        PodCommand::UnprepareClaims | PodCommand::CleanUp | PodCommand::DeletePod => "terminated",
+        _ => "sync",
     }
 }
 

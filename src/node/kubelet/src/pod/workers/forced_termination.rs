@@ -24,7 +24,7 @@ impl PodWorkers {
         let context = &self.context;
         let limits = context.machine.pods_cgroup_limits(&context.config);
         let group = kubepods_cgroup(&context.config.cgroup_root);
-        if let Err(e) = context.cgroups.apply(&group, &limits) {
+        if let Err(e) = context.apply_cgroup("create", &group, &limits) {
             tracing::warn!(
                 error = error_chain(&e),
                 "cannot set the limits of the parent cgroup of all pods"

@@ -73,6 +73,8 @@ impl PodWorkers {
                 return ManifestFiles::default();
             }
         };
+        let has_error = invalid.is_err() || files.has_errors();
+        context.metrics.config_error.set(has_error.into());
         match invalid {
             Ok(invalid) => {
                 for manifest in invalid {

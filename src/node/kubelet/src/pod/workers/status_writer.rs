@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::context::WorkerContext;
 use crate::images::reference::is_pull_failure;
+use crate::metrics::TerminationLabels;
 use crate::pod::crash_backoff::{CrashBackoff, saturating_add};
 use crate::pod::events;
 use crate::pod::state::{PodOperation, PodState, PodWorkerState, SharedPodState, StatusReason};
@@ -31,11 +32,50 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub(super) struct StatusWriter {
     context: Arc<WorkerContext>,
+    started_at: Timestamp,
 }
 
 impl StatusWriter {
     pub(super) fn new(context: Arc<WorkerContext>) -> StatusWriter {
-        StatusWriter { context }
+        StatusWriter {
+            started_at: context.clock.now(),
+            context,
+        }
+    }
+
+    /// Records the pod's start and the exits of its containers in the metrics, each once.
+    pub(super) fn update_metrics(&self, state: &mut PodState, pod: &Pod, status: &Value) {
+        let metrics = &self.context.metrics;
+        if (status["phase"] == "Running" || status["phase"] == "Succeeded")
+            && let Some(since) = state.pending_since.take()
+        {
+            metrics
+                .pod_start_seconds
+                .observe(since.elapsed().as_secs_f64());
+        }
+        for (container_type, containers) in [
+            ("init_container", &pod.spec.init_containers),
+            ("container", &pod.spec.containers),
+            ("ephemeral_container", &pod.spec.ephemeral_containers),
+        ] {
+            for c in containers {
+                let latest = state.runtime.observed.latest_container(&c.name);
+                // Earlier exits were for the previous process to count.
+                let Some(exited) = latest.filter(|l| l.finished_at >= Some(self.started_at)) else {
+                    continue;
+                };
+                let failures = state.container_failures.entry(c.name.clone()).or_default();
+                if failures.counted_container_id.as_ref() != Some(&exited.id) {
+                    failures.counted_container_id = Some(exited.id.clone());
+                    let labels = TerminationLabels {
+                        container_type,
+                        exit_code: exited.exit_code,
+                        reason: exited.reason.clone(),
+                    };
+                    metrics.terminated_containers.get_or_create(&labels).inc();
+                }
+            }
+        }
     }
 
     /// Changes the reason of containers that wait for the next image pull to `ImagePullBackOff`.

@@ -12,6 +12,7 @@ use crate::runtime::runtime_class;
 use crate::testing::kubelet::TestKubelet;
 
 mod lifecycle;
+mod metrics;
 
 #[tokio::test]
 async fn an_exit_is_reported_although_the_runtime_lists_it_only_after_its_event() {

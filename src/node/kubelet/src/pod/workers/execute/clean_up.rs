@@ -1,6 +1,8 @@
 //! Cleans up after a terminated pod: removes its volumes, cgroup and logs, and deletes the pod
 //! object.
 
+use std::time::Instant;
+
 use kontiki_api::catalogue::known;
 use kontiki_base::error_chain;
 use kontiki_reconcile::client::{DeleteOptions, Preconditions};
@@ -44,7 +46,10 @@ impl PodExecutor {
         // through its directory.
         let groups =
             resources::pod_cgroups_for_all_qos_classes(&context.config.cgroup_root, &metadata.uid);
+        let started = Instant::now();
         let removed = groups.iter().try_for_each(|g| context.cgroups.remove(g));
+        let durations = &context.metrics.cgroup_operations;
+        durations.observe("destroy", started.elapsed());
         removed.map_err(|e| error_chain(&e))?;
         let mut dirs = Vec::new();
         if is_deleted {

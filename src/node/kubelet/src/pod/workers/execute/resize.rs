@@ -102,8 +102,7 @@ impl PodExecutor {
         }
         let group = pod_cgroup(&context.config.cgroup_root, pod);
         context
-            .cgroups
-            .apply(&group, &limits)
+            .apply_cgroup("update", &group, &limits)
             .map_err(|e| error_chain(&e))?;
         state.lock().cgroup_limits = Some(limits);
         Ok(())

@@ -95,10 +95,9 @@ impl PodExecutor {
 
     fn create_cgroup(&self, state: &Mutex<PodState>, pod: &Arc<Pod>) -> Result<(), String> {
         let context = &self.context;
-        let apply = |path: &str, limits: &CgroupLimits| {
+        let apply = |operation, path: &str, limits: &CgroupLimits| {
             context
-                .cgroups
-                .apply(path, limits)
+                .apply_cgroup(operation, path, limits)
                 .map_err(|e| error_chain(&e))
         };
         let group = resources::pod_cgroup(&context.config.cgroup_root, pod);
@@ -108,7 +107,7 @@ impl PodExecutor {
                 cpu_shares: Some(CPU_SHARES_BEST_EFFORT),
                 ..CgroupLimits::default()
             };
-            apply(qos_group, &limits)?;
+            apply("update", qos_group, &limits)?;
         }
         let mut limits = resources::pod_limits(pod);
         let is_running = state
@@ -131,7 +130,7 @@ impl PodExecutor {
             pids_max: context.machine.pod_pids_max(&context.config),
             ..limits.clone()
         };
-        apply(&group, &all_limits)?;
+        apply("create", &group, &all_limits)?;
         self.update_burstable_cgroup(pod);
         state.lock().cgroup_limits = Some(limits);
         Ok(())
@@ -156,7 +155,7 @@ impl PodExecutor {
         };
         let group = resources::pod_cgroup(&context.config.cgroup_root, changed);
         let qos_group = group.rsplit_once('/').map_or("", |(parent, _)| parent);
-        if let Err(e) = context.cgroups.apply(qos_group, &limits) {
+        if let Err(e) = context.apply_cgroup("update", qos_group, &limits) {
             tracing::warn!(
                 error = error_chain(&e),
                 "cannot set the CPU weight of Burstable pods"
