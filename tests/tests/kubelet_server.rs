@@ -533,6 +533,22 @@ async fn statistics_have_the_usage_of_containers(node: &KubeletServerFixture) ->
         code == 200 && summary["node"]["memory"]["workingSetBytes"].as_u64() > Some(0),
         "{body}"
     );
+    // Upstream's resource monitor reads these of the node and of both daemons.
+    let (system, whole) = (&summary["node"]["systemContainers"], &summary["node"]);
+    ensure!(
+        system[0]["name"] == "kubelet" && system[1]["name"] == "runtime",
+        "{body}"
+    );
+    for stats in [whole, &system[0], &system[1]] {
+        let memory = ["usageBytes", "workingSetBytes", "rssBytes"];
+        ensure!(
+            memory
+                .iter()
+                .all(|name| stats["memory"][name].as_u64() > Some(0))
+                && stats["cpu"]["usageNanoCores"].is_u64(),
+            "{stats}"
+        );
+    }
     let pod = &summary["pods"][0];
     ensure!(
         pod["podRef"] == json!({"name": "web", "namespace": "default", "uid": "u1"}),

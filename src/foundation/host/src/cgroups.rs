@@ -11,9 +11,11 @@ use kontiki_base::files::ignore_not_found;
 use parking_lot::Mutex;
 
 mod freezer;
+mod pressure;
 mod usage;
 
 pub use freezer::Freezer;
+pub use pressure::{Pressure, ResourcePressure, StallTime};
 pub use usage::{CgroupUsage, IoUsage};
 
 /// The mount point of cgroup hierarchies.

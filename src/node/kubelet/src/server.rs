@@ -14,6 +14,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use kontiki_base::{Metrics, SystemClock, Tasks};
 use kontiki_host::cgroups::Cgroups;
 use kontiki_listener::{ConnectionLimits, HttpListener, HttpTransport};
 use kontiki_reconcile::Api;
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use serde_json::Value;
@@ -41,6 +43,7 @@ mod channel_protocol;
 mod configz;
 mod container_logs;
 mod containers;
+mod cpu_rates;
 mod node_logs;
 // The client of a TLS connection, as its certificate identifies it.
 mod peer;
@@ -57,12 +60,14 @@ mod streaming_client;
 // The handlers of `/exec`, `/attach` and `/portForward`.
 pub(crate) mod pod_resources;
 mod streams;
-// The parts of `/stats/summary` that the runtime does not report: swap, networks, processes and
-// disk usage.
+mod summary;
+// The usage of disks in `/stats/summary`.
 mod summary_details;
+mod system_usage;
 
 use access::AccessControl;
 use cgroup_usage::StatsSources;
+use cpu_rates::CpuRates;
 use peer::Peer;
 use router::KubeletRequestLabels;
 
@@ -101,7 +106,9 @@ struct ServerState {
     node_name: String,
     access: AccessControl,
     stats_sources: StatsSources,
+    cpu_rates: Mutex<CpuRates>,
     runtime: Runtime,
+    cri_socket: PathBuf,
     pods: Arc<dyn PodLister>,
     tasks: Tasks,
     metrics: Metrics,
@@ -143,7 +150,9 @@ pub async fn serve(
             pod_logs_dir: config.pod_logs_dir.clone(),
         },
         configuration: configz::configuration(config),
+        cpu_rates: Mutex::default(),
         runtime: runtime.clone(),
+        cri_socket: config.cri_socket.clone(),
         pods: sources.pods,
         tasks: tasks.clone(),
         request_counter: router::requests_metric(&sources.metrics),

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use super::KernelCgroups;
+use super::{KernelCgroups, Pressure};
 
 /// The unit of `cpuacct.stat` (`USER_HZ`), which is the same on all architectures.
 const NANOS_PER_TICK: u64 = 10_000_000;
@@ -17,7 +17,7 @@ const UNLIMITED_V1_MIN: u64 = 0x7fff_ffff_ffff_0000;
 
 /// The resource usage of a cgroup and its children. Counters start at the cgroup's creation. Values
 /// that the kernel does not track are 0.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct CgroupUsage {
     /// CPU time.
     pub cpu_nanos: u64,
@@ -47,6 +47,12 @@ pub struct CgroupUsage {
     pub inactive_file_bytes: u64,
     /// Swap space.
     pub swap_bytes: u64,
+    /// Page faults.
+    pub page_faults: u64,
+    /// Page faults that have read from a disk.
+    pub major_page_faults: u64,
+    /// How long processes have waited for resources. Only cgroup v2 has that.
+    pub pressure: Pressure,
     /// How often the memory limit was hit.
     pub memory_limit_hits: u64,
     /// Processes that were killed for lack of memory.
@@ -159,6 +165,9 @@ fn usage_v2(dir: &Path) -> CgroupUsage {
         active_file_bytes: memory.get("active_file"),
         inactive_file_bytes: memory.get("inactive_file"),
         swap_bytes: read_number(&dir.join("memory.swap.current")),
+        page_faults: memory.get("pgfault"),
+        major_page_faults: memory.get("pgmajfault"),
+        pressure: Pressure::of_cgroup(dir),
         memory_limit_hits: events.get("max"),
         oom_kills: events.get("oom_kill"),
         tasks: read_number(&dir.join("pids.current")),
@@ -216,6 +225,9 @@ fn usage_v1(dir: &dyn Fn(&str) -> PathBuf) -> CgroupUsage {
         active_file_bytes: memory.get("total_active_file"),
         inactive_file_bytes: memory.get("total_inactive_file"),
         swap_bytes: memory.get("total_swap"),
+        page_faults: memory.get("total_pgfault"),
+        major_page_faults: memory.get("total_pgmajfault"),
+        pressure: Pressure::default(),
         memory_limit_hits: read_number(&memory_dir.join("memory.failcnt")),
         oom_kills: events.get("oom_kill"),
         tasks: read_number(&dir("pids").join("pids.current")),

@@ -42,6 +42,7 @@ pub(super) struct CgroupOwner {
     pub(super) container: String,
     pub(super) namespace: String,
     pub(super) pod: String,
+    pub(super) uid: String,
 }
 
 /// The workload that a cgroup contains.
@@ -59,6 +60,7 @@ pub(super) enum CgroupScope {
 #[derive(Clone, Debug, Default)]
 pub(super) struct CgroupSample {
     pub(super) scope: CgroupScope,
+    pub(super) path: String,
     /// The metric labels in cAdvisor's format, without braces.
     pub(super) labels: String,
     pub(super) owner: CgroupOwner,
@@ -87,6 +89,7 @@ impl CgroupSample {
         let (namespace, pod) = (label(POD_NAMESPACE_LABEL), label(POD_NAME_LABEL));
         CgroupSample {
             scope,
+            path: id.to_owned(),
             labels: format!(
                 "container=\"{container}\",id=\"{}\",image=\"{}\",name=\"{}\",namespace=\"{namespace}\",pod=\"{pod}\"",
                 escape_label_value(id),
@@ -97,6 +100,7 @@ impl CgroupSample {
                 container,
                 namespace,
                 pod,
+                uid: label(POD_UID_LABEL),
             },
             usage,
             ..CgroupSample::default()
@@ -161,6 +165,14 @@ fn interfaces(pid: u32) -> Vec<InterfaceUsage> {
     }
     let text = std::fs::read_to_string(format!("/proc/{pid}/net/dev"));
     parse_interfaces(&text.unwrap_or_default())
+}
+
+/// The interfaces of the node, without its ends of the links to pods.
+pub(super) fn node_interfaces() -> Vec<InterfaceUsage> {
+    let text = std::fs::read_to_string("/proc/self/net/dev").unwrap_or_default();
+    let mut all = parse_interfaces(&text);
+    all.retain(|interface| !interface.name.starts_with("veth"));
+    all
 }
 
 impl StatsSources {
@@ -273,7 +285,7 @@ mod tests {
 
     use super::*;
     use crate::node::host_stats::FakeStats;
-    use crate::server::stats::NodeUsage;
+    use crate::server::system_usage::SystemUsage;
 
     #[test]
     fn containers_have_the_labels_that_dashboards_select_by() {
@@ -328,7 +340,7 @@ mod tests {
         ] {
             assert!(text.contains(want), "{want}\n{text}");
         }
-        let text = super::super::resource_metrics::encode(&groups, &NodeUsage::default());
+        let text = super::super::resource_metrics::encode(&groups, &SystemUsage::default());
         for want in [
             "container_cpu_usage_seconds_total{container=\"web\",namespace=\"n\",pod=\"p\"} 1.5 0\n",
             "pod_memory_working_set_bytes{namespace=\"n\",pod=\"p\"} 60 0\n",

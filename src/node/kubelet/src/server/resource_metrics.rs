@@ -3,39 +3,38 @@
 
 use std::fmt::Write as _;
 
+use kontiki_host::cgroups::CgroupUsage;
+
 use super::cgroup_usage::{CgroupOwner, CgroupSample, CgroupScope};
-use super::stats::{NodeUsage, nanos_to_seconds};
+use super::stats::nanos_to_seconds;
+use super::system_usage::SystemUsage;
 
 /// Reads the value of a metric.
-type ResourceMetricReader = fn(&CgroupSample) -> String;
+type ResourceMetricReader = fn(&CgroupUsage) -> String;
 
 const METRICS: [(&str, &str, ResourceMetricReader); 3] = [
-    ("cpu_usage_seconds_total", "counter", |g| {
-        nanos_to_seconds(g.usage.cpu_nanos).to_string()
+    ("cpu_usage_seconds_total", "counter", |usage| {
+        nanos_to_seconds(usage.cpu_nanos).to_string()
     }),
-    ("memory_working_set_bytes", "gauge", |g| {
-        g.usage.working_set_bytes().to_string()
+    ("memory_working_set_bytes", "gauge", |usage| {
+        usage.working_set_bytes().to_string()
     }),
-    ("swap_usage_bytes", "gauge", |g| {
-        g.usage.swap_bytes.to_string()
+    ("swap_usage_bytes", "gauge", |usage| {
+        usage.swap_bytes.to_string()
     }),
 ];
 
 /// The metrics as Prometheus text, with the time of the measurement.
-pub(super) fn encode(groups: &[CgroupSample], node_usage: &NodeUsage) -> String {
+pub(super) fn encode(groups: &[CgroupSample], node: &SystemUsage) -> String {
     let mut text = String::new();
     let mut write = |line: std::fmt::Arguments<'_>| {
         text.write_fmt(line)
             .expect("writing to a String does not fail");
     };
-    let time_ms = node_usage.measured_at_nanos / 1_000_000;
-    let node_values = [
-        nanos_to_seconds(node_usage.cpu_nanos).to_string(),
-        node_usage.working_set_bytes().to_string(),
-        node_usage.swap_bytes.to_string(),
-    ];
+    let time_ms = node.measured_at_nanos / 1_000_000;
     let groups_in = |scope| groups.iter().filter(move |g| g.scope == scope);
-    for ((name, kind, value), node_value) in METRICS.into_iter().zip(node_values) {
+    for (name, kind, value) in METRICS {
+        let node_value = value(&node.usage);
         write(format_args!(
             "# TYPE node_{name} {kind}\nnode_{name} {node_value} {time_ms}\n"
         ));
@@ -45,10 +44,11 @@ pub(super) fn encode(groups: &[CgroupSample], node_usage: &NodeUsage) -> String 
                 container,
                 namespace,
                 pod,
+                ..
             } = &g.owner;
             write(format_args!(
                 "container_{name}{{container=\"{container}\",namespace=\"{namespace}\",pod=\"{pod}\"}} {} {time_ms}\n",
-                value(g)
+                value(&g.usage)
             ));
         }
         write(format_args!("# TYPE pod_{name} {kind}\n"));
@@ -56,7 +56,7 @@ pub(super) fn encode(groups: &[CgroupSample], node_usage: &NodeUsage) -> String 
             let CgroupOwner { namespace, pod, .. } = &g.owner;
             write(format_args!(
                 "pod_{name}{{namespace=\"{namespace}\",pod=\"{pod}\"}} {} {time_ms}\n",
-                value(g)
+                value(&g.usage)
             ));
         }
     }
@@ -66,6 +66,7 @@ pub(super) fn encode(groups: &[CgroupSample], node_usage: &NodeUsage) -> String 
             container,
             namespace,
             pod,
+            ..
         } = &g.owner;
         if let Some(limit) = g.usage.swap_limit_bytes {
             write(format_args!(
@@ -79,6 +80,7 @@ pub(super) fn encode(groups: &[CgroupSample], node_usage: &NodeUsage) -> String 
             container,
             namespace,
             pod,
+            ..
         } = &g.owner;
         let nanos = u64::try_from(g.created_nanos.unwrap_or(0)).unwrap_or(0);
         write(format_args!(

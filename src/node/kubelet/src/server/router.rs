@@ -10,7 +10,6 @@ use kontiki_listener::HttpPeer;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use serde_json::Value;
 
 use super::ServerState;
 use super::containers::ContainerRef;
@@ -18,10 +17,8 @@ use super::peer::Peer;
 use super::query::KubeletQuery;
 use super::response::{self, KubeletResponseBody};
 use super::streams::StreamKind;
-use super::{
-    cadvisor, container_logs, node_logs, resource_metrics, stats, streams, summary_details,
-};
-use crate::blocking;
+use super::system_usage::SystemUsage;
+use super::{cadvisor, container_logs, node_logs, resource_metrics, stats, streams, summary};
 
 /// The labels of the request counter.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -193,7 +190,7 @@ async fn dispatch(
         )),
         KubeletRoute::ResourceMetrics => {
             let groups = state.stats_sources.sample_cgroups(&state.runtime).await?;
-            let node = stats::NodeUsage::read(&state.stats_sources.root_dir);
+            let node = SystemUsage::of_node();
             Ok(prometheus(resource_metrics::encode(&groups, &node)))
         }
         KubeletRoute::CadvisorMetrics => {
@@ -208,7 +205,10 @@ async fn dispatch(
         KubeletRoute::NodeLogs(path) => {
             node_logs::handle(node_logs::LOG_DIR.as_ref(), path, &query).await
         }
-        KubeletRoute::Summary => Ok(response::json(&summary(state, &query).await?)),
+        KubeletRoute::Summary => {
+            let summary = summary::handle(state, query.flag("only_cpu_and_memory"));
+            Ok(response::json(&Box::pin(summary).await?))
+        }
         KubeletRoute::ContainerLogs(container) => {
             container_logs::handle(state, container, &query).await
         }
@@ -216,25 +216,6 @@ async fn dispatch(
             streams::handle(state, kind, container, &query, req).await
         }
     }
-}
-
-/// `/stats/summary`. With `only_cpu_and_memory` no directory is read.
-async fn summary(state: &ServerState, query: &KubeletQuery) -> Result<Value, ApiError> {
-    let usage = stats::container_usage_from_runtime(&state.runtime).await?;
-    let node_usage = stats::NodeUsage::read(&state.stats_sources.root_dir);
-    let mut summary = stats::summary(&state.node_name, &usage, &node_usage);
-    let groups = state.stats_sources.sample_cgroups(&state.runtime).await?;
-    summary_details::add_cgroup_stats(&mut summary, &state.stats_sources, &groups);
-    if query.flag("only_cpu_and_memory") {
-        return Ok(summary);
-    }
-    let images_dir = state.runtime.images_dir().await;
-    let node = state.stats_sources.clone();
-    let measured = tokio::task::spawn_blocking(move || {
-        summary_details::add_filesystem_stats(&mut summary, &node, images_dir.as_deref());
-        summary
-    });
-    Ok(blocking::join(measured).await)
 }
 
 #[cfg(test)]

@@ -1,8 +1,7 @@
-//! Reads the resource usage of pods and the node from the runtime and `/proc` for `/stats/summary`,
-//! and builds the pod lists of `/pods` and `/runningpods/`.
+//! Reads the resource usage of containers from the runtime for `/stats/summary`, and builds the pod
+//! lists of `/pods` and `/runningpods/`.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 
 use jiff::Timestamp;
@@ -15,9 +14,6 @@ use crate::runtime::cri::{Runtime, v1 as cri};
 use crate::runtime::labels::{
     CONTAINER_NAME_LABEL, POD_NAME_LABEL, POD_NAMESPACE_LABEL, POD_UID_LABEL,
 };
-
-/// The unit of `/proc/stat` (`USER_HZ`), which is the same on all architectures.
-const TICKS_PER_SECOND: u64 = 100;
 
 fn container_status(status: &ContainerStatusView) -> Value {
     json!({
@@ -163,80 +159,7 @@ pub(super) async fn container_usage_from_runtime(
     Ok(usages)
 }
 
-/// The resource usage of the node.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct NodeUsage {
-    pub(super) measured_at_nanos: i64,
-    booted_nanos: i64,
-    pub(super) cpu_nanos: u64,
-    pub(super) swap_bytes: u64,
-    memory_bytes: u64,
-    available_bytes: u64,
-    fs_bytes: u64,
-    fs_available_bytes: u64,
-    fs_inodes: u64,
-    fs_inodes_free: u64,
-}
-
-/// The value of a line such as `MemTotal:  16 kB`, or of `btime 123`.
-fn proc_field(text: &str, name: &str) -> u64 {
-    let line = text.lines().find_map(|l| l.strip_prefix(name));
-    line.and_then(|l| l.split_whitespace().next())
-        .and_then(|n| n.parse().ok())
-        .unwrap_or(0)
-}
-
-impl NodeUsage {
-    /// Reads the node's current usage, including the file system of `root_dir`.
-    pub(super) fn read(root_dir: &Path) -> NodeUsage {
-        let file = |p: &str| std::fs::read_to_string(p).unwrap_or_default();
-        let now = i64::try_from(Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX);
-        let mut node = NodeUsage {
-            measured_at_nanos: now,
-            ..NodeUsage::parse(&file("/proc/stat"), &file("/proc/meminfo"))
-        };
-        if let Ok(fs) = rustix::fs::statvfs(root_dir) {
-            node.fs_bytes = fs.f_blocks * fs.f_frsize;
-            node.fs_available_bytes = fs.f_bavail * fs.f_frsize;
-            (node.fs_inodes, node.fs_inodes_free) = (fs.f_files, fs.f_ffree);
-        }
-        node
-    }
-
-    fn parse(stat: &str, meminfo: &str) -> NodeUsage {
-        // The columns are user, nice, system, idle, iowait, irq, softirq and steal. All but idle
-        // and iowait count as usage.
-        let cpu = stat
-            .lines()
-            .next()
-            .unwrap_or_default()
-            .split_whitespace()
-            .skip(1)
-            .take(8);
-        let busy = cpu
-            .enumerate()
-            .filter(|(i, _)| !matches!(i, 3 | 4))
-            .filter_map(|(_, n)| n.parse::<u64>().ok());
-        NodeUsage {
-            booted_nanos: i64::try_from(proc_field(stat, "btime "))
-                .unwrap_or(0)
-                .saturating_mul(1_000_000_000),
-            cpu_nanos: busy.sum::<u64>() * (1_000_000_000 / TICKS_PER_SECOND),
-            memory_bytes: proc_field(meminfo, "MemTotal:") * 1024,
-            available_bytes: proc_field(meminfo, "MemAvailable:") * 1024,
-            swap_bytes: proc_field(meminfo, "SwapTotal:")
-                .saturating_sub(proc_field(meminfo, "SwapFree:"))
-                * 1024,
-            ..NodeUsage::default()
-        }
-    }
-
-    pub(super) fn working_set_bytes(&self) -> u64 {
-        self.memory_bytes.saturating_sub(self.available_bytes)
-    }
-}
-
-fn format_time(nanos: i64) -> String {
+pub(super) fn format_time(nanos: i64) -> String {
     let t = Timestamp::from_nanosecond(i128::from(nanos)).unwrap_or(Timestamp::UNIX_EPOCH);
     format!("{t:.0}")
 }
@@ -273,8 +196,8 @@ fn by_pod(usage: &[ContainerUsage]) -> BTreeMap<[&str; 3], Vec<&ContainerUsage>>
     pods
 }
 
-/// The `Summary` of the stats API.
-pub(super) fn summary(node_name: &str, usage: &[ContainerUsage], node_usage: &NodeUsage) -> Value {
+/// The `PodStats` of the stats API, as far as the runtime knows them.
+pub(super) fn pods(usage: &[ContainerUsage]) -> Vec<Value> {
     let container = |u: &&ContainerUsage| {
         json!({
             "name": u.container,
@@ -300,24 +223,7 @@ pub(super) fn summary(node_name: &str, usage: &[ContainerUsage], node_usage: &No
             ]),
         })
     };
-    let used = node_usage
-        .fs_bytes
-        .saturating_sub(node_usage.fs_available_bytes);
-    json!({
-        "node": {
-            "nodeName": node_name,
-            "startTime": format_time(node_usage.booted_nanos),
-            "cpu": object_with_time(node_usage.measured_at_nanos, &[("usageCoreNanoSeconds", Some(node_usage.cpu_nanos))]),
-            "memory": object_with_time(node_usage.measured_at_nanos, &[
-                ("availableBytes", Some(node_usage.available_bytes)), ("workingSetBytes", Some(node_usage.working_set_bytes())),
-            ]),
-            "fs": object_with_time(node_usage.measured_at_nanos, &[
-                ("availableBytes", Some(node_usage.fs_available_bytes)), ("capacityBytes", Some(node_usage.fs_bytes)), ("usedBytes", Some(used)),
-                ("inodes", Some(node_usage.fs_inodes)), ("inodesFree", Some(node_usage.fs_inodes_free)),
-            ]),
-        },
-        "pods": by_pod(usage).into_iter().map(pod).collect::<Vec<_>>(),
-    })
+    by_pod(usage).into_iter().map(pod).collect()
 }
 
 #[expect(
@@ -348,22 +254,10 @@ mod tests {
 
     #[test]
     fn the_usage_of_a_pod_is_the_sum_of_its_containers() {
-        let s = summary(
-            "node1",
-            &[
-                container_usage_from_runtime("p", "a"),
-                container_usage_from_runtime("p", "b"),
-            ],
-            &NodeUsage::default(),
-        );
-        let p = &s["pods"][0];
-        assert_eq!(
-            (
-                s["node"]["nodeName"].as_str(),
-                s["pods"].as_array().map(Vec::len)
-            ),
-            (Some("node1"), Some(1))
-        );
+        let pods = pods(&["a", "b"].map(|name| container_usage_from_runtime("p", name)));
+        let [p] = &pods[..] else {
+            panic!("{pods:?}");
+        };
         assert_eq!(
             p["cpu"],
             json!({"time": "1970-01-01T00:00:09Z", "usageCoreNanoSeconds": 3_000_000_000_u64})
@@ -372,20 +266,5 @@ mod tests {
         assert_eq!(p["containers"][1]["name"], "b");
         assert_eq!(p["containers"][1]["startTime"], "1970-01-01T00:00:01Z");
         assert!(p["containers"][0]["memory"].get("rssBytes").is_none());
-    }
-
-    #[test]
-    fn the_usage_of_the_node_is_read_from_proc() {
-        let n = NodeUsage::parse(
-            "cpu  1 2 3 100 100 4 5 6 50 50\ncpu0 1\nbtime 7\n",
-            "MemTotal: 100 kB\nMemAvailable: 40 kB\n",
-        );
-        assert_eq!(
-            (n.cpu_nanos, n.booted_nanos),
-            (21 * 10_000_000, 7_000_000_000)
-        );
-        assert_eq!((n.memory_bytes, n.working_set_bytes()), (102_400, 61_440));
-        let here = NodeUsage::read(Path::new("/"));
-        assert!(here.cpu_nanos > 0 && here.fs_bytes > 0 && here.booted_nanos > 0);
     }
 }

@@ -1,5 +1,4 @@
-//! Adds the parts of `/stats/summary` that do not come from the runtime's statistics: swap,
-//! networks, processes and disk usage. Reads the pods' log and volume directories.
+//! Adds the usage of disks to `/stats/summary`. Reads the pods' log and volume directories.
 
 use std::path::Path;
 
@@ -7,77 +6,21 @@ use kontiki_api::object::text;
 use kontiki_host::DiskUsage;
 use serde_json::{Value, json};
 
-use super::cgroup_usage::{CgroupSample, CgroupScope, InterfaceUsage, StatsSources};
+use super::cgroup_usage::StatsSources;
 use crate::runtime::logs::pod_log_dir;
 use crate::volumes::VolumePlugin as _;
 use crate::volumes::plugins::empty_dir::EmptyDirPlugin;
 use crate::volumes::plugins::projected::ProjectedPlugin;
 
-fn swap(time: &Value, used_bytes: u64, limit_bytes: Option<u64>) -> Value {
-    let mut out = json!({"time": time, "swapUsageBytes": used_bytes});
-    if let Some(limit) = limit_bytes {
-        out["swapAvailableBytes"] = limit.saturating_sub(used_bytes).into();
-    }
-    out
-}
-
-fn interface(interface: &InterfaceUsage) -> Value {
-    let (rx, tx) = (interface.received, interface.transmitted);
-    json!({"name": interface.name, "rxBytes": rx.bytes, "rxErrors": rx.errors, "txBytes": tx.bytes, "txErrors": tx.errors})
-}
-
-fn items<'a>(v: &'a mut Value, key: &str) -> impl Iterator<Item = &'a mut Value> + use<'a> {
+/// The items of an array in an object.
+pub(super) fn items<'a>(
+    v: &'a mut Value,
+    key: &str,
+) -> impl Iterator<Item = &'a mut Value> + use<'a> {
     v.get_mut(key)
         .and_then(Value::as_array_mut)
         .into_iter()
         .flatten()
-}
-
-/// Adds the swap, network and process statistics of the cgroups.
-pub(super) fn add_cgroup_stats(
-    summary: &mut Value,
-    sources: &StatsSources,
-    groups: &[CgroupSample],
-) {
-    let time = summary["node"]["memory"]["time"].clone();
-    let (used, total) = (
-        sources.host.memory().swap_used_bytes,
-        sources.machine.swap_bytes,
-    );
-    summary["node"]["swap"] = swap(&time, used, u64::try_from(total).ok());
-    let processes = sources.host.processes();
-    summary["node"]["rlimit"] =
-        json!({"time": time, "maxpid": processes.max, "curproc": processes.running});
-    let swap_of =
-        |group: &CgroupSample| swap(&time, group.usage.swap_bytes, group.usage.swap_limit_bytes);
-    for pod in items(summary, "pods") {
-        let [namespace, name] = ["namespace", "name"].map(|k| text(pod, &["podRef", k]).to_owned());
-        for group in groups
-            .iter()
-            .filter(|group| group.owner.namespace == namespace && group.owner.pod == name)
-        {
-            match (group.scope, group.interfaces.first()) {
-                (CgroupScope::Pod, _) => {
-                    pod["swap"] = swap_of(group);
-                    pod["process_stats"] = json!({"process_count": group.usage.tasks});
-                }
-                (CgroupScope::Sandbox, Some(first)) => {
-                    let default = group.interfaces.iter().find(|i| i.name == "eth0");
-                    let mut network = interface(default.unwrap_or(first));
-                    network["time"] = time.clone();
-                    network["interfaces"] = group.interfaces.iter().map(interface).collect();
-                    pod["network"] = network;
-                }
-                (CgroupScope::Container, _) => {
-                    for c in items(pod, "containers").filter(|c| c["name"] == group.owner.container)
-                    {
-                        c["swap"] = swap_of(group);
-                    }
-                }
-                _ => {}
-            }
-        }
-    }
 }
 
 /// Adds the usage of logs, volumes and local storage of pods, and of the image file system. This
@@ -95,13 +38,19 @@ pub(super) fn add_filesystem_stats(
             "availableBytes": fs.available_bytes, "inodes": fs.inodes, "inodesFree": fs.inodes_free,
         })
     };
-    if let Some((dir, fs)) = images_dir.and_then(|d| Some((d, sources.host.file_system(d)?))) {
+    let whole = |dir: &Path| {
+        let fs = sources.host.file_system(dir)?;
         let used = DiskUsage {
             bytes: fs.capacity_bytes.saturating_sub(fs.available_bytes),
             inodes: fs.inodes.saturating_sub(fs.inodes_free),
         };
-        summary["node"]["runtime"] =
-            json!({"imageFs": entry(dir, used), "containerFs": entry(dir, used)});
+        Some(entry(dir, used))
+    };
+    if let Some(fs) = whole(&sources.root_dir) {
+        summary["node"]["fs"] = fs;
+    }
+    if let Some(fs) = images_dir.and_then(whole) {
+        summary["node"]["runtime"] = json!({"imageFs": fs, "containerFs": fs});
     }
     let device = |dir: &Path| sources.host.file_system(dir).map(|fs| fs.device);
     for pod in items(summary, "pods") {
@@ -116,6 +65,9 @@ pub(super) fn add_filesystem_stats(
             let (bytes, inodes) = (layer("usedBytes"), layer("inodesUsed"));
             total = total + used + DiskUsage { bytes, inodes };
             c["logs"] = entry(&dir, used);
+            if let Some(dir) = images_dir {
+                c["rootfs"] = entry(dir, DiskUsage { bytes, inodes });
+            }
         }
         let pod_dir = sources.root_dir.join("pods").join(&uid);
         let plugins = [EmptyDirPlugin::DIR_NAME, ProjectedPlugin::DIR_NAME];
@@ -141,15 +93,14 @@ pub(super) fn add_filesystem_stats(
 mod tests {
     use std::sync::Arc;
 
-    use kontiki_host::cgroups::{CgroupUsage, FakeCgroups};
+    use kontiki_host::cgroups::FakeCgroups;
 
     use super::*;
     use crate::node::host_stats::FakeStats;
     use crate::node::machine_info::MachineInfo;
-    use crate::server::cgroup_usage::CgroupOwner;
 
     #[test]
-    fn the_summary_has_the_swap_and_disk_usage_of_a_pod() {
+    fn the_summary_has_the_disk_usage_of_a_pod() {
         let dir = tempfile::tempdir().expect("a directory");
         let volume = dir
             .path()
@@ -168,28 +119,17 @@ mod tests {
             root_dir: dir.path().to_owned(),
             pod_logs_dir: dir.path().join("logs"),
         };
-        let container = CgroupSample {
-            scope: CgroupScope::Container,
-            owner: CgroupOwner {
-                container: "c".into(),
-                namespace: "n".into(),
-                pod: "p".into(),
-            },
-            usage: CgroupUsage {
-                swap_bytes: 4,
-                swap_limit_bytes: Some(10),
-                ..CgroupUsage::default()
-            },
-            ..CgroupSample::default()
-        };
         let mut summary = json!({"node": {}, "pods": [{
             "podRef": {"namespace": "n", "name": "p", "uid": "u"},
             "containers": [{"name": "c", "rootfs": {"usedBytes": 3}}],
         }]});
-        add_cgroup_stats(&mut summary, &node, &[container]);
-        add_filesystem_stats(&mut summary, &node, None);
+        add_filesystem_stats(&mut summary, &node, Some(dir.path()));
         let pod = &summary["pods"][0];
-        assert_eq!(pod["containers"][0]["swap"]["swapAvailableBytes"], 6);
+        assert_eq!(
+            pod["containers"][0]["rootfs"]["capacityBytes"],
+            100_u64 << 30
+        );
+        assert_eq!(summary["node"]["fs"]["usedBytes"], 10_u64 << 30);
         assert_eq!(pod["volume"][0]["name"], "cache");
         assert_eq!(pod["ephemeral-storage"]["usedBytes"], 123);
     }
