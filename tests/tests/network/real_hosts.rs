@@ -78,7 +78,7 @@ fn pods_work_behind_a_firewall_and_after_its_reload() -> Result<()> {
             "2",
             "wget",
             "-qO-",
-            "http://web",
+            "http://web.default",
         ])
     };
     wait::until("the pod answers", DEADLINE, check)?;
@@ -221,7 +221,7 @@ fn programs_of_the_host_keep_their_ports_and_stop_no_other_component() -> Result
         "2",
         "wget",
         "-qO-",
-        "http://web",
+        "http://web.default",
     ];
     wait::until("the Service answers", DEADLINE, || lab.kubectl(&get))?;
 
