@@ -51,6 +51,10 @@ fn the_sample_answers_through_an_ingress_and_a_gateway() -> Result<()> {
     let (manifest, ca_file) = (format!("{dir}/routes.json"), format!("{dir}/ca.crt"));
     std::fs::write(&manifest, routes(&ca)?.to_string())?;
     std::fs::write(&ca_file, ca.cert_pem())?;
+    // A dry run shows the default status, which the controller replaces at once.
+    let reason = "-o=jsonpath={.status.conditions[0].reason}";
+    let reasons = lab.kubectl(&["create", "--dry-run=server", reason, "-f", &manifest])?;
+    ensure!(reasons.trim() == "Pending", "{reasons}");
     lab.kubectl(&["apply", "-f", SAMPLE_MANIFEST, "-f", &manifest])?;
 
     for worker in ["192.0.2.51", "[2001:db8::51]"] {

@@ -187,6 +187,11 @@ impl Engine {
             ));
         }
         metadata::get_mut(&mut new).remove("resourceVersion");
+        if kind.crd_converter.is_some() && new.get("status").is_none() {
+            // The strategy has removed the status, also a defaulted one. Upstream restores that
+            // whenever it reads the object.
+            kind.strategy.default(&mut new);
+        }
         let exists = || ApiError::already_exists(kind.resource, &name);
         if call.options.dry_run {
             if kind.cache.get(namespace, &name).is_some() {
