@@ -17,6 +17,8 @@ use crate::client::Client;
 
 const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+/// The failed attempt that is logged as a warning. The first few fail at every start.
+const ATTEMPTS_BEFORE_WARNING: u32 = 10;
 /// The field manager of the definitions. With it, `kubectl apply --server-side` replaces them
 /// without conflicts.
 const MANAGER: &str = "kubectl";
@@ -64,10 +66,20 @@ impl DefinitionBundle {
         let token = tasks.token().clone();
         let install = async move {
             let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
+            let mut attempts = 0;
             // The definitions are served a moment after they were written.
             while let Err(e) = self.try_install(&client, &class).await {
                 let (group, error) = (self.group, error_chain(&e));
-                tracing::debug!(group, error, "the definitions are not installed yet");
+                attempts += 1;
+                if attempts == ATTEMPTS_BEFORE_WARNING {
+                    tracing::warn!(
+                        group,
+                        error,
+                        "the definitions cannot be installed, retrying"
+                    );
+                } else {
+                    tracing::debug!(group, error, "the definitions are not installed yet");
+                }
                 tokio::time::sleep(backoff.next_delay()).await;
             }
         };

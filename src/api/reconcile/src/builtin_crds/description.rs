@@ -1,19 +1,28 @@
 //! Generates CustomResourceDefinitions from a compact text format. No I/O.
 //!
 //! `resource KIND PLURAL SHORT,NAMES SCOPE VERSION...` starts a resource; `-` stands for no short
-//! name, and the stored version ends with `*`. Below it are `column NAME TYPE PATH` and the fields.
-//! A field is `NAME[!] TYPE [= DEFAULT]`: `!` is for required fields, and the fields of an object
-//! are indented, as are its rules, `rule MESSAGE: CEL`. `NAME[16]` is a list of at most 16 items,
-//! `NAME[16,key]` a list that is merged by this key, `NAME[16,set]` a set, `NAME{16}` a map.
-//! `@NAME` stands for the fields below `group NAME`. The types are in [`scalar_schema`].
+//! name, and the stored version ends with `*`. Below it are its fields, `annotation KEY VALUE`,
+//! `label KEY VALUE`, and `column NAME TYPE PATH` (`wide-column` for `kubectl get -o wide`).
+//!
+//! A field is `NAME[!] TYPE [~ PATTERN] [= DEFAULT] [# DESCRIPTION]`, with `!` if it is required.
+//! The types are in [`scalar_schema`]; a field without a type is an object. `NAME[16]` is a list of
+//! at most 16 items, `NAME[1..16]` one that is not empty, `NAME[]` one without a limit,
+//! `NAME[16,key]` one that is merged by this key, `NAME[16,set]` a set, and `NAME{16}` a map.
+//!
+//! Indented below a field are:
+//! - the fields of an object, and `# TEXT` for more of the description;
+//! - `rule MESSAGE: CEL` for the value or for each item, and `list-rule` for a whole list or map.
+//!   Lines that are indented further continue a rule;
+//! - `with KEYWORD JSON` for any other keyword of the schema of the value or of the items;
+//! - `@NAME` for the lines below `group NAME`, and `version NAME` above lines for one version.
+//!
+//! After `let NAME TEXT`, `<NAME>` stands for the text.
 
 use std::collections::BTreeMap;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::DefinitionBundle;
-
-const RULE: &str = "rule ";
 
 #[derive(Clone, Copy)]
 struct DescriptionLine<'a> {
@@ -21,16 +30,16 @@ struct DescriptionLine<'a> {
     text: &'a str,
 }
 
+/// A line, and the lines that are indented below it.
+type Section<'a> = (&'a str, &'a [DescriptionLine<'a>]);
 type Groups<'a> = BTreeMap<&'a str, &'a [DescriptionLine<'a>]>;
 
 /// The CustomResourceDefinitions of a bundle (one API group), in the order of its
 /// `definition_source`, which is in the format above.
 pub(super) fn definitions(bundle: &DefinitionBundle) -> Vec<Value> {
-    let lines = bundle
-        .definition_source
-        .lines()
-        .filter(|l| !l.is_empty() && !l.starts_with('#'));
+    let lines = expand_constants(bundle.definition_source);
     let lines: Vec<DescriptionLine<'_>> = lines
+        .iter()
         .map(|line| {
             let text = line.trim_start();
             let indent = line.len() - text.len();
@@ -39,73 +48,72 @@ pub(super) fn definitions(bundle: &DefinitionBundle) -> Vec<Value> {
         .collect();
     let (mut groups, mut out) = (Groups::new(), Vec::new());
     for (head, body) in sections(&lines) {
-        match head.text.split_once(' ') {
+        match head.split_once(' ') {
             Some(("group", name)) => {
                 groups.insert(name, body);
             }
             Some(("resource", names)) => out.push(definition(bundle, names, body, &groups)),
-            _ => panic!("{:?} is neither a group nor a resource", head.text),
+            _ => panic!("{head:?} is neither a group nor a resource"),
+        }
+    }
+    out
+}
+
+/// The lines with each `<NAME>` replaced, and without `let`, comments and empty lines.
+fn expand_constants(source: &str) -> Vec<String> {
+    let mut constants: Vec<(String, String)> = Vec::new();
+    let mut out = Vec::new();
+    let lines = source.lines();
+    for line in lines.filter(|l| !l.is_empty() && !l.starts_with('#')) {
+        let mut line = line.to_owned();
+        for (name, text) in &constants {
+            if !line.contains('<') {
+                break;
+            }
+            line = line.replace(name, text);
+        }
+        match line.strip_prefix("let ").and_then(|l| l.split_once(' ')) {
+            Some((name, text)) => constants.push((format!("<{name}>"), text.to_owned())),
+            None => out.push(line),
         }
     }
     out
 }
 
 /// The lines with the smallest indentation, each with the lines below it.
-fn sections<'a>(
-    lines: &'a [DescriptionLine<'a>],
-) -> Vec<(DescriptionLine<'a>, &'a [DescriptionLine<'a>])> {
+fn sections<'a>(lines: &'a [DescriptionLine<'a>]) -> Vec<Section<'a>> {
     let mut out = Vec::new();
     let mut rest = lines;
     while let [head, after @ ..] = rest {
         let end = after.iter().position(|l| l.indent <= head.indent);
         let (body, next) = after.split_at(end.unwrap_or(after.len()));
-        out.push((*head, body));
+        out.push((head.text, body));
         rest = next;
     }
     out
 }
 
-fn definition(
+fn definition<'a>(
     bundle: &DefinitionBundle,
-    names: &str,
-    body: &[DescriptionLine<'_>],
-    groups: &Groups<'_>,
+    names: &'a str,
+    body: &'a [DescriptionLine<'a>],
+    groups: &Groups<'a>,
 ) -> Value {
     let mut words = names.split(' ');
     let mut word = || words.next().expect("KIND PLURAL SHORT SCOPE VERSION...");
     let (kind, plural, short, scope) = (word(), word(), word(), word());
-    let (columns, fields): (Vec<_>, Vec<_>) = sections(body)
-        .into_iter()
-        .partition(|(head, _)| head.text.starts_with("column "));
-    let columns = columns.iter().map(|(head, _)| {
-        let mut words = head.text.splitn(4, ' ').skip(1);
-        let mut word = || words.next().expect("column NAME TYPE PATH");
-        json!({"name": word(), "type": word(), "jsonPath": word()})
+    let mut metadata = json!({
+        "name": format!("{plural}.{}", bundle.group),
+        "annotations": {
+            "api-approved.kubernetes.io": bundle.api_approval_url,
+            bundle.version_annotation: bundle.version,
+        },
     });
-    let columns: Vec<Value> = columns.collect();
-    let has_status = fields.iter().any(|(head, _)| head.text == "status");
-    let mut schema = object_schema(&fields, groups);
-    for (name, kind) in [
-        ("apiVersion", "string"),
-        ("kind", "string"),
-        ("metadata", "object"),
-    ] {
-        schema["properties"][name] = json!({"type": kind});
-    }
-    let subresources = if has_status {
-        json!({"status": {}})
-    } else {
-        json!({})
-    };
-    let versions = words.map(|version| {
-        json!({
-            "name": version.trim_end_matches('*'),
-            "served": true,
-            "storage": version.ends_with('*'),
-            "additionalPrinterColumns": columns,
-            "subresources": subresources,
-            "schema": {"openAPIV3Schema": schema},
-        })
+    let versions = words.map(|word| {
+        let version = word.trim_end_matches('*');
+        let mut entry = VersionGenerator { groups, version }.entry(body, &mut metadata);
+        entry["storage"] = word.ends_with('*').into();
+        entry
     });
     let versions: Vec<Value> = versions.collect();
     let mut names = json!({
@@ -120,153 +128,237 @@ fn definition(
     if short != "-" {
         names["shortNames"] = short.split(',').collect();
     }
-    json!({
+    let mut definition = json!({
         "apiVersion": "apiextensions.k8s.io/v1",
         "kind": "CustomResourceDefinition",
-        "metadata": {
-            "name": format!("{plural}.{}", bundle.group),
-            "annotations": {"api-approved.kubernetes.io": bundle.api_approval_url, bundle.version_annotation: bundle.version},
-        },
+        "metadata": metadata,
         "spec": {
             "group": bundle.group,
             "scope": if scope == "cluster" { "Cluster" } else { "Namespaced" },
             "names": names,
-            "versions": versions,
         },
-    })
-}
-
-/// The schema of an object with these fields.
-fn object_schema(
-    fields: &[(DescriptionLine<'_>, &[DescriptionLine<'_>])],
-    groups: &Groups<'_>,
-) -> Value {
-    let (mut properties, mut required) = (Map::new(), Vec::new());
-    add_fields(fields, groups, &mut properties, &mut required);
-    let mut out = json!({"type": "object", "properties": properties});
-    if !required.is_empty() {
-        out["required"] = json!(required);
-    }
-    let rules = fields.iter().filter_map(|(head, _)| {
-        let rule = head.text.strip_prefix(RULE)?.split_once(": ");
-        let (message, rule) = rule.expect("rule MESSAGE: CEL");
-        Some(json!({"rule": rule, "message": message}))
     });
-    let rules: Vec<Value> = rules.collect();
-    if !rules.is_empty() {
-        out["x-kubernetes-validations"] = json!(rules);
-    }
-    out
+    definition["spec"]["versions"] = versions.into();
+    definition
 }
 
-fn add_fields(
-    fields: &[(DescriptionLine<'_>, &[DescriptionLine<'_>])],
-    groups: &Groups<'_>,
-    properties: &mut Map<String, Value>,
-    required: &mut Vec<String>,
-) {
-    for (head, body) in fields
-        .iter()
-        .filter(|(head, _)| !head.text.starts_with(RULE))
-    {
-        if let Some(group) = head.text.strip_prefix('@') {
-            // The recursion terminates unless groups refer to each other in a cycle. Descriptions
-            // are built into the program.
-            let lines = groups.get(group);
-            let lines = lines.unwrap_or_else(|| panic!("there is no group {group}"));
-            add_fields(&sections(lines), groups, properties, required);
-            continue;
+/// Generates one version of a resource.
+struct VersionGenerator<'a, 'g> {
+    groups: &'g Groups<'a>,
+    version: &'a str,
+}
+
+impl<'a> VersionGenerator<'a, '_> {
+    /// The entry of `spec.versions`. Labels and annotations are added to `metadata`.
+    fn entry(&self, body: &'a [DescriptionLine<'a>], metadata: &mut Value) -> Value {
+        let (mut columns, mut fields) = (Vec::new(), Vec::new());
+        for (head, body) in self.resolved_sections(body) {
+            match head.splitn(4, ' ').collect::<Vec<_>>()[..] {
+                ["annotation", key, value] => metadata["annotations"][key] = value.into(),
+                ["label", key, value] => metadata["labels"][key] = value.into(),
+                ["column", name, kind, path] => {
+                    columns.push(json!({"name": name, "type": kind, "jsonPath": path}));
+                }
+                ["wide-column", name, kind, path] => columns
+                    .push(json!({"name": name, "type": kind, "jsonPath": path, "priority": 1})),
+                _ => fields.push((head, body)),
+            }
         }
-        let (declared, default) = match head.text.split_once(" = ") {
-            Some((declared, default)) => (declared, Some(default)),
-            None => (head.text, None),
+        let mut schema = self.schema(json!({"type": "object"}), None, "", &fields);
+        for (name, kind) in [
+            ("apiVersion", "string"),
+            ("kind", "string"),
+            ("metadata", "object"),
+        ] {
+            schema["properties"][name] = json!({"type": kind});
+        }
+        let mut entry = json!({
+            "name": self.version,
+            "served": true,
+            "additionalPrinterColumns": columns,
+            "subresources": {},
+        });
+        if schema["properties"].get("status").is_some() {
+            entry["subresources"]["status"] = json!({});
+        }
+        entry["schema"]["openAPIV3Schema"] = schema;
+        entry
+    }
+
+    /// The sections, with those of groups and of this version in their places.
+    fn resolved_sections(&self, lines: &'a [DescriptionLine<'a>]) -> Vec<Section<'a>> {
+        let mut out = Vec::new();
+        for (head, body) in sections(lines) {
+            if let Some(group) = head.strip_prefix('@') {
+                // The recursion terminates unless groups refer to each other in a cycle.
+                // Descriptions are built into the program.
+                let lines = self.groups.get(group);
+                let lines = lines.unwrap_or_else(|| panic!("there is no group {group}"));
+                out.extend(self.resolved_sections(lines));
+            } else if let Some(version) = head.strip_prefix("version ") {
+                if version == self.version {
+                    out.extend(self.resolved_sections(body));
+                }
+            } else {
+                out.push((head, body));
+            }
+        }
+        out
+    }
+
+    /// The schema of a field with these sections below it. `value` is the schema of its type, and
+    /// `brackets` are those of a list or map.
+    fn schema(
+        &self,
+        mut value: Value,
+        brackets: Option<&str>,
+        description: &str,
+        sections: &[Section<'a>],
+    ) -> Value {
+        let (mut description, mut list_rules) = (description.to_owned(), Vec::new());
+        for &(head, body) in sections {
+            match head.split_once(' ') {
+                Some(("#", text)) => description = format!("{description} {text}"),
+                Some(("rule", text)) => {
+                    push(&mut value["x-kubernetes-validations"], rule(text, body));
+                }
+                Some(("list-rule", text)) => list_rules.push(rule(text, body)),
+                Some(("with", text)) => {
+                    let (keyword, text) = text.split_once(' ').expect("with KEYWORD JSON");
+                    value[keyword] = parse_json(&continued(text, body));
+                }
+                _ => self.add_field(&mut value, head, body),
+            }
+        }
+        let mut schema = match brackets {
+            Some(brackets) => collection_schema(brackets, value),
+            None => value,
         };
-        let (name, kind) = declared.split_once(' ').unwrap_or((declared, ""));
-        let (name, is_required) = match name.strip_suffix('!') {
-            Some(name) => (name, true),
-            None => (name, false),
-        };
-        let value = if body.is_empty() {
-            scalar_schema(kind)
-        } else {
-            object_schema(&sections(body), groups)
-        };
-        let (name, mut schema) = collection_schema(name, value);
+        for rule in list_rules {
+            push(&mut schema["x-kubernetes-validations"], rule);
+        }
+        if !description.is_empty() {
+            schema["description"] = description.trim_start().into();
+        }
+        schema
+    }
+
+    fn add_field(&self, object: &mut Value, line: &str, body: &'a [DescriptionLine<'a>]) {
+        let (line, description) = split_off(line, " # ");
+        let (line, default) = split_off(line, " = ");
+        let (line, pattern) = split_off(line, " ~ ");
+        let (declared, kind) = split_off(line, " ");
+        let name = declared.trim_end_matches('!');
+        let (name, brackets) = name
+            .find(['[', '{'])
+            .map_or((name, None), |i| (&name[..i], Some(&name[i..])));
+        let mut value = kind.map_or_else(|| json!({"type": "object"}), scalar_schema);
+        if let Some(pattern) = pattern {
+            value["pattern"] = pattern.into();
+        }
+        let (description, body) = (description.unwrap_or(""), self.resolved_sections(body));
+        let mut schema = self.schema(value, brackets, description, &body);
         if let Some(default) = default {
-            let default: Value = serde_json::from_str(default).expect("defaults are JSON");
-            schema["default"] = default;
+            schema["default"] = parse_json(default);
         }
-        if is_required {
-            required.push(name.to_owned());
+        if declared.ends_with('!') {
+            push(&mut object["required"], name.into());
         }
-        properties.insert(name.to_owned(), schema);
+        object["properties"][name] = schema;
     }
 }
 
-/// Returns the name and the schema of a field. `value` is the schema of its items if it is a list
-/// or map.
-fn collection_schema(name: &str, value: Value) -> (&str, Value) {
-    let Some((name, limit)) = name.split_once(['[', '{']) else {
-        return (name, value);
-    };
-    let is_map = limit.ends_with('}');
-    let limit = limit.trim_end_matches([']', '}']);
-    let (max, kind) = limit.split_once(',').unwrap_or((limit, "atomic"));
-    let max: usize = max.parse().expect("NAME[MAX] or NAME{MAX}");
-    if is_map {
-        return (
-            name,
-            json!({"type": "object", "additionalProperties": value, "maxProperties": max}),
-        );
+/// The text before a separator, and the text after it if there is one.
+fn split_off<'a>(text: &'a str, separator: &str) -> (&'a str, Option<&'a str>) {
+    let parts = text.split_once(separator);
+    parts.map_or((text, None), |(before, after)| (before, Some(after)))
+}
+
+/// Appends to a list, which `null` stands for as long as it is empty.
+fn push(list: &mut Value, item: Value) {
+    match list {
+        Value::Array(items) => items.push(item),
+        _ => *list = Value::Array(vec![item]),
     }
-    let mut schema = json!({"type": "array", "items": value, "maxItems": max});
-    schema["x-kubernetes-list-type"] = match kind {
-        "atomic" | "set" => kind.into(),
+}
+
+fn parse_json(text: &str) -> Value {
+    serde_json::from_str(text).unwrap_or_else(|e| panic!("{text} is not JSON: {e}"))
+}
+
+/// A text with the lines that continue it.
+fn continued(text: &str, body: &[DescriptionLine<'_>]) -> String {
+    body.iter()
+        .fold(text.to_owned(), |all, line| all + " " + line.text)
+}
+
+fn rule(text: &str, body: &[DescriptionLine<'_>]) -> Value {
+    let text = continued(text, body);
+    let (message, rule) = text.split_once(": ").expect("rule MESSAGE: CEL");
+    json!({"rule": rule, "message": message})
+}
+
+/// Sets the two keywords from `MAX` or `MIN..MAX`. An empty bound is no limit.
+fn set_bounds(schema: &mut Value, keywords: [&str; 2], bounds: &str) {
+    let (min, max) = bounds.split_once("..").unwrap_or(("", bounds));
+    for (keyword, bound) in keywords.into_iter().zip([min, max]) {
+        if !bound.is_empty() {
+            schema[keyword] = parse_json(bound);
+        }
+    }
+}
+
+/// The schema of a list or map whose items have the schema `value`.
+fn collection_schema(brackets: &str, value: Value) -> Value {
+    let (bounds, kind) = split_off(brackets.trim_matches(['[', ']', '{', '}']), ",");
+    if brackets.starts_with('{') {
+        let mut schema = json!({"type": "object"});
+        schema["additionalProperties"] = value;
+        set_bounds(&mut schema, ["minProperties", "maxProperties"], bounds);
+        return schema;
+    }
+    let mut schema = json!({"type": "array"});
+    schema["items"] = value;
+    set_bounds(&mut schema, ["minItems", "maxItems"], bounds);
+    schema["x-kubernetes-list-type"] = match kind.unwrap_or("atomic") {
+        kind @ ("atomic" | "set") => kind.into(),
         key => {
             schema["x-kubernetes-list-map-keys"] = json!([key]);
             "map".into()
         }
     };
-    (name, schema)
+    schema
 }
 
+/// The schema of a named type, of `A|B` (an enumeration), of `textMAX` or `textMIN..MAX` (a string
+/// of this length), or of `MIN..MAX` (an integer of 32 bits).
 fn scalar_schema(kind: &str) -> Value {
-    let name = "[a-z0-9]([-a-z0-9]*[a-z0-9])?";
-    let text =
-        |max: u64, pattern: String| json!({"type": "string", "maxLength": max, "pattern": pattern});
     match kind {
         "bool" => json!({"type": "boolean"}),
         "string" => json!({"type": "string"}),
         "quantity" => json!({"x-kubernetes-int-or-string": true}),
         "time" => json!({"type": "string", "format": "date-time"}),
-        "int32" | "int64" => json!({"type": "integer", "format": kind, "minimum": 0}),
-        "port" => json!({"type": "integer", "format": "int32", "minimum": 1, "maximum": 65535}),
-        "label" => text(63, format!("^{name}$")),
-        "subdomain" => text(253, format!("^{name}(\\.{name})*$")),
-        "host" => text(253, format!("^(\\*\\.)?{name}(\\.{name})*$")),
-        "group" => text(253, format!("^({name}(\\.{name})*)?$")),
-        "kind" => text(63, "^[a-zA-Z]([-a-zA-Z0-9]*[a-zA-Z0-9])?$".into()),
-        "path253" => text(
-            253,
-            format!("^{name}(\\.{name})*/[A-Za-z0-9/._~%!$&'()*+,;=:-]+$"),
-        ),
-        // The name of a header (RFC 9110).
-        "token" => text(256, "^[A-Za-z0-9!#$%&'*+.^_`|~-]+$".into()),
-        "duration" => text(32, "^([0-9]{1,5}(h|m|s|ms)){1,4}$".into()),
+        "int32" => json!({"type": "integer", "format": kind}),
+        "int64" => json!({"type": "integer", "format": kind, "minimum": 0}),
+        "subdomain" => {
+            let label = "[a-z0-9]([-a-z0-9]*[a-z0-9])?";
+            let pattern = format!("^{label}(\\.{label})*$");
+            json!({"type": "string", "maxLength": 253, "pattern": pattern})
+        }
         _ if kind.contains('|') => {
-            let values: Vec<&str> = kind.split('|').collect();
-            json!({"type": "string", "enum": values})
+            let numbers: Result<Vec<i64>, _> = kind.split('|').map(str::parse).collect();
+            match numbers {
+                Ok(numbers) => json!({"type": "integer", "enum": numbers}),
+                Err(_) => json!({"type": "string", "enum": kind.split('|').collect::<Value>()}),
+            }
         }
         _ => {
-            if let Some((min, max)) = kind.split_once("..") {
-                let bound = |text: &str| text.parse::<i64>().expect("MIN..MAX");
-                return json!({"type": "integer", "format": "int32", "minimum": bound(min), "maximum": bound(max)});
-            }
-            let max = kind
-                .strip_prefix("text")
-                .and_then(|max| max.parse::<u64>().ok());
-            let max = max.unwrap_or_else(|| panic!("{kind:?} is no type"));
-            json!({"type": "string", "maxLength": max})
+            let (mut schema, keywords, bounds) = match kind.strip_prefix("text") {
+                Some(bounds) => (scalar_schema("string"), ["minLength", "maxLength"], bounds),
+                None => (scalar_schema("int32"), ["minimum", "maximum"], kind),
+            };
+            set_bounds(&mut schema, keywords, bounds);
+            schema
         }
     }
 }

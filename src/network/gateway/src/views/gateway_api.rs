@@ -75,8 +75,7 @@ pub struct GatewaySpec {
     pub gateway_class_name: String,
     #[serde(deserialize_with = "null_is_default")]
     pub listeners: Vec<ListenerView>,
-    /// `GatewayTLSConfig`. The built-in CRDs lack this field; only Gateway API CRDs that a user has
-    /// installed have it.
+    /// `GatewayTLSConfig`.
     pub tls: Value,
 }
 
