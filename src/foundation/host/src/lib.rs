@@ -17,6 +17,7 @@ pub mod conntrack;
 mod disk_usage;
 // Injects faults into a mounted file system, for cluster tests.
 pub mod filesystem;
+pub mod gateway_source;
 pub mod links;
 #[cfg(test)]
 mod loop_disk;

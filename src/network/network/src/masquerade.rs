@@ -1,12 +1,14 @@
 //! Generates the commands for the masquerading nftables table of one address family: pod packets
-//! that leave the cluster get the node's address. Tunnel packets are excluded from connection
-//! tracking, because the connections inside them are tracked, and pods cannot send any. No I/O.
+//! that leave the cluster get the node's address, and those of the built-in gateway an address of
+//! their own. Tunnel packets are excluded from connection tracking, because the connections inside
+//! them are tracked, and pods cannot send any. No I/O.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 use kontiki_base::HasIpFamily;
+use kontiki_host::gateway_source::{GATEWAY_PROXY_ID, gateway_source_address};
 use kontiki_host::nft::{self, delete_table_commands};
 
 use crate::config::NodeIpAndCidrs;
@@ -56,9 +58,16 @@ pub(crate) fn commands(
         family.multicast()
     );
     text += &format!("add rule {table} {CHAIN} {rule}\n");
+    // The node's usual source address is also that of masqueraded clients of node ports, so a
+    // NetworkPolicy on another node could not admit the gateway without them.
+    let (pods, node_ip) = (network_family.cluster_cidr, network_family.node_ip);
+    text += &format!(
+        "add rule {table} {CHAIN} meta skuid {GATEWAY_PROXY_ID} {ip} daddr {pods} \
+         {ip} daddr != {pod_cidr} fib saddr type local snat to {}\n",
+        gateway_source_address(pod_cidr)
+    );
     // The socket of the tunnel listens on all addresses and accepts any sender. A pod could send it
     // encapsulated packets with any source address, and so bypass network policies.
-    let (pods, node_ip) = (network_family.cluster_cidr, network_family.node_ip);
     text += &format!("add chain {table} tunnel-port\n");
     for rule in [
         format!("iifname \"{bridge}\" {ip} daddr != {pods} drop"),

@@ -16,6 +16,8 @@
 //! - The table stays in the kernel when the process stops, and the next process replaces it in one
 //!   transaction.
 //! - Traffic between a pod and its own node always passes.
+//! - To ingress rules, the built-in gateway of another node is a pod without labels in the
+//!   namespace `gateway.kontiki.dev`.
 
 mod config;
 pub mod enforcer;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use kontiki_base::{HasIpFamily, IpFamily};
+use kontiki_host::gateway_source::gateway_source_address;
 use kontiki_host::links::vxlan_link_address;
 
 use crate::policy::{Direction, MergedRules, NodeAddresses, ParsedNetworkPolicy};
@@ -178,17 +179,26 @@ impl PolicyPlan {
     pub fn set_node(&mut self, name: &str, node: Option<&NodeView>) {
         let family = self.family();
         let addresses = node.and_then(|n| {
+            let range = n.pod_range(family)?;
             Some(NodeAddresses {
                 addresses: n.addresses().filter(|a| a.family() == family).collect(),
-                pod_network_address: vxlan_link_address(n.pod_range(family)?),
+                pod_network_address: vxlan_link_address(range),
+                gateway_address: gateway_source_address(range),
             })
         });
         if self.nodes.get(name) == addresses.as_ref() {
             return;
         }
-        match addresses {
-            Some(addresses) => drop(self.nodes.insert(name.to_owned(), addresses)),
-            None => drop(self.nodes.remove(name)),
+        let (elements, gateways) = (&mut self.table.elements, rules::GATEWAYS_SET.into());
+        if let Some(old) = self.nodes.remove(name).map(|n| n.gateway_address) {
+            // Another Node can have got the range already.
+            if self.nodes.values().all(|n| n.gateway_address != old) {
+                elements.remove(&gateways, ElementKey::Address(old));
+            }
+        }
+        if let Some(addresses) = addresses {
+            elements.add_to_set(&gateways, ElementKey::Address(addresses.gateway_address));
+            self.nodes.insert(name.to_owned(), addresses);
         }
         self.changed_pods.extend(self.local_pods.keys());
     }

@@ -15,6 +15,11 @@ use kontiki_host::Protocol;
 use crate::ranges::Ranges;
 use crate::views::{IpBlock, PeerView, PodView, PolicySpec, PortOrName, PortView, RuleView};
 
+/// The namespace in which selectors find the built-in gateway. No Namespace can have this name.
+const GATEWAY_NAMESPACE: &str = "gateway.kontiki.dev";
+/// The label with the name of a Namespace, which the API server sets.
+const NAMESPACE_NAME_LABEL: &str = "kubernetes.io/metadata.name";
+
 /// The labels of all Namespaces, by name.
 pub(crate) type LabelsByNamespace = HashMap<String, BTreeMap<String, String>>;
 
@@ -45,6 +50,8 @@ pub(crate) struct NodeAddresses {
     pub(crate) addresses: Vec<IpAddr>,
     /// The source address of the node's packets through the VXLAN link.
     pub(crate) pod_network_address: IpAddr,
+    /// The source address of the built-in gateway's connections to pods of other nodes.
+    pub(crate) gateway_address: IpAddr,
 }
 
 /// A policy. A direction without a rule list is not restricted; a direction with an empty list
@@ -228,6 +235,13 @@ impl PodPeer {
         };
         in_namespace && self.pods.matches(&pod.metadata.labels)
     }
+
+    /// Whether the selectors match a pod without labels in [`GATEWAY_NAMESPACE`].
+    pub(crate) fn matches_gateway(&self) -> bool {
+        let labels = BTreeMap::from([(NAMESPACE_NAME_LABEL.into(), GATEWAY_NAMESPACE.into())]);
+        matches!(&self.namespaces, NamespaceMatch::Labels(s) if s.matches(&labels))
+            && self.pods.matches(&BTreeMap::new())
+    }
 }
 
 /// The selectors, as a comment in the nftables table.
@@ -276,16 +290,16 @@ impl MergedRules {
         }
     }
 
-    /// For each node whose address is in an `ipBlock`, adds the node's address in the pod network,
-    /// which is the source of its packets through the tunnel between nodes.
+    /// For each node whose address is in an `ipBlock`, adds the node's addresses in the pod
+    /// network: the sources of its packets through the tunnel between nodes, and of its gateway's.
     pub(crate) fn add_node_tunnel_addresses(&mut self, nodes: &BTreeMap<String, NodeAddresses>) {
         for peers in self.0.values_mut().flatten() {
             let is_in_block = |address: &IpAddr| peers.ip_blocks.contains(ip::to_integer(*address));
             let in_blocks = nodes
                 .values()
                 .filter(|n| n.addresses.iter().any(is_in_block));
-            let in_network = in_blocks.map(|n| ip::to_integer(n.pod_network_address));
-            let numbers: Ranges = in_network.map(|n| (n, n)).collect();
+            let in_network = in_blocks.flat_map(|n| [n.pod_network_address, n.gateway_address]);
+            let numbers: Ranges = in_network.map(ip::to_integer).map(|n| (n, n)).collect();
             peers.ip_blocks.extend(&numbers);
         }
     }

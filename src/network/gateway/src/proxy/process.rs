@@ -7,6 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use kontiki_base::{Tasks, error_chain};
+use kontiki_host::gateway_source::GATEWAY_PROXY_ID;
 use rustix::process::{Gid, Resource, Rlimit, Uid};
 use tokio::runtime::{Builder, Handle};
 use tokio::signal::unix::{SignalKind, signal};
@@ -16,8 +17,6 @@ use super::control::{ControlMessage, ControlReceiver};
 use super::metrics_server;
 use super::{Proxy, TrustedProxies};
 
-/// The UID and GID of the process, which no account uses.
-const UNPRIVILEGED_ID: u32 = 65_533;
 const WORKER_THREADS_MAX: usize = 8;
 /// The file descriptor limit: two per connection, plus a reserve.
 const FILE_DESCRIPTORS_MAX: u64 = 2 * super::limits::CONNECTIONS_MAX as u64 + 8192;
@@ -110,8 +109,8 @@ fn drop_privileges(root: &Path) -> Result<(), ProxyStartError> {
         rustix::process::chroot(root).map_err(start_error("change the root directory"))?;
         rustix::process::chdir("/").map_err(start_error("change the directory"))?;
         let (user, group) = (
-            Uid::from_raw(UNPRIVILEGED_ID),
-            Gid::from_raw(UNPRIVILEGED_ID),
+            Uid::from_raw(GATEWAY_PROXY_ID),
+            Gid::from_raw(GATEWAY_PROXY_ID),
         );
         rustix::thread::set_thread_groups(&[])
             .map_err(start_error("drop the supplementary groups"))?;

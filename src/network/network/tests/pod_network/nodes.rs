@@ -15,6 +15,7 @@ use std::time::Duration;
 use kontiki_api::catalogue::known;
 use kontiki_base::Tasks;
 use kontiki_host::HostNetwork;
+use kontiki_host::gateway_source::GATEWAY_PROXY_ID;
 use kontiki_host::testing::NetworkNamespace;
 use kontiki_network::node_view::MTU_ANNOTATION;
 use kontiki_network::{NetworkConfig, NetworkMode, VXLAN_LINK, WIREGUARD_LINK, cleanup};
@@ -23,7 +24,7 @@ use serde_json::Value;
 
 use crate::support::{
     TIMEOUT, node_config, node_object, run_cni_plugins, run_pod_network_until_ready_and,
-    source_address_seen_by_server,
+    source_address_of_user, source_address_seen_by_server,
 };
 
 /// The size of IPv4 and UDP headers.
@@ -197,8 +198,8 @@ fn mtu_of(pod: &NetworkNamespace) -> usize {
     mtu.expect("a number")
 }
 
-/// Checks that pods and nodes reach each other without masquerading or fragmentation, and that the
-/// router never sees a pod address.
+/// Checks that pods and nodes reach each other without masquerading or fragmentation, that the
+/// gateway has a source address of its own, and that the router never sees a pod address.
 fn check_connectivity(cluster: &TestCluster, mtu_bytes: usize) {
     for (i, from) in cluster.nodes.iter().enumerate() {
         assert_eq!(mtu_of(&from.pod), mtu_bytes);
@@ -220,6 +221,10 @@ fn check_connectivity(cluster: &TestCluster, mtu_bytes: usize) {
                 [from.address, from.tunnel_address()]
                     .map(|a| a.to_string())
                     .contains(&node)
+            );
+            assert_eq!(
+                source_address_of_user(GATEWAY_PROXY_ID, &from.ns, &format!("{pod}:7000"), &to.pod),
+                format!("10.244.{}.1", i + 1)
             );
             send_packet_of_size(&from.pod, &to.pod, pod, mtu_bytes);
         }

@@ -68,7 +68,7 @@ async fn the_network_waits_for_a_pod_range_and_is_removed_completely() {
     // `direct-nodes` is the set of the nodes that are reached without a tunnel.
     let want = "ip saddr 10.244.7.0/24 ip daddr != { 10.244.0.0/16, 10.96.0.0/12, 224.0.0.0/4 } \
                 ip daddr != @direct-nodes oifname != { \"kontiki0\", \"kontiki-vxlan\", \"kontiki-wg\" } masquerade fully-random";
-    assert_eq!(table.chains["postrouting"], [want]);
+    assert_eq!(table.chains["postrouting"][0], want);
     tasks.stop().await;
 
     for _ in 0..2 {

@@ -138,6 +138,16 @@ pub(crate) fn source_address_seen_by_server(
     to: &str,
     server: &NetworkNamespace,
 ) -> String {
+    source_address_of_user(0, from, to, server)
+}
+
+/// [`source_address_seen_by_server`] for a client with this UID.
+pub(crate) fn source_address_of_user(
+    uid: u32,
+    from: &NetworkNamespace,
+    to: &str,
+    server: &NetworkNamespace,
+) -> String {
     let any = if to.starts_with('[') {
         "[::]:7000"
     } else {
@@ -151,6 +161,8 @@ pub(crate) fn source_address_seen_by_server(
             .expect("writes");
     });
     let text = from.run_inside(|| {
+        // The thread ends with this closure.
+        rustix::thread::set_thread_uid(rustix::process::Uid::from_raw(uid)).expect("root may");
         let mut stream = TcpStream::connect_timeout(&to.parse().expect("an address"), TIMEOUT)
             .unwrap_or_else(|e| panic!("{to}: {e}"));
         let mut text = String::new();

@@ -42,6 +42,8 @@ pub(super) const UNRESTRICTED_CHAIN: &str = "open";
 /// Pairs of equal source and destination address, for pods that connect to themselves through a
 /// Service.
 pub(super) const HAIRPIN_SET: &str = "self";
+/// The source addresses of the built-in gateways of all nodes.
+pub(super) const GATEWAYS_SET: &str = "gateways";
 
 /// The map from the addresses of this node's pods to their chains.
 pub(super) fn pods_map(direction: Direction) -> &'static str {
@@ -96,6 +98,8 @@ pub(super) fn base_table_commands(family: IpFamily, options: &TableOptions) -> S
     command("add", "chain", UNRESTRICTED_CHAIN);
     let pair = format!("{HAIRPIN_SET} {{ type {address} . {address}; }}");
     command("add", "set", &pair);
+    let gateways = format!("{GATEWAYS_SET} {{ type {address}; }}");
+    command("add", "set", &gateways);
     for direction in Direction::BOTH {
         let (name, (pod_field, _)) = (direction.name(), address_fields(direction));
         let pods = pods_map(direction);
@@ -219,9 +223,12 @@ pub(super) fn chain_rules(
                     .ip_blocks
                     .to_nft_elements(|n| family.address_from_integer(n).to_string());
                 let blocks = (!blocks.is_empty()).then(|| format!("{{ {} }}", blocks.join(", ")));
-                let both = pods.into_iter().chain(blocks);
-                both.map(|set| format!("{ip} {peer_field} {set} "))
-                    .collect()
+                // As a destination, the address of a gateway would open all ports of its node.
+                let has_gateways = spec.direction == Direction::Ingress
+                    && peers.pods.iter().any(|peer| peer.matches_gateway());
+                let gateways = has_gateways.then(|| format!("@{GATEWAYS_SET}"));
+                let all = pods.into_iter().chain(gateways).chain(blocks);
+                all.map(|set| format!("{ip} {peer_field} {set} ")).collect()
             }
         };
         let ports = match ports {

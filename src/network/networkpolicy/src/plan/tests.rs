@@ -5,6 +5,7 @@
 mod interpreter;
 mod model;
 
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use kontiki_host::FakeNft;
@@ -19,6 +20,8 @@ use model::{Cluster, Packet};
 pub(super) const NODE: &str = "n1";
 const POD_RANGE: &str = "10.244.1.0/24";
 const PODS: u8 = 6;
+/// The source address of the gateway on the node `n3`.
+const GATEWAY: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 244, 3, 1));
 
 /// A change of the cluster; `None` removes the object.
 #[derive(Clone, Debug)]
@@ -173,6 +176,7 @@ fn packets() -> Vec<Packet> {
         .chain(remote)
         .chain(others)
         .map(IpAddr::from)
+        .chain([GATEWAY])
         .collect();
     let ports = [
         ("tcp", 80),
@@ -230,6 +234,58 @@ proptest! {
             prop_assert_eq!(replaced.table("ip", TABLE_NAME).expect("it exists"), table);
             prop_assert!(plan.take_changes().is_empty());
         }
+    }
+}
+
+#[tokio::test]
+async fn the_gateway_of_another_node_is_a_peer_and_masqueraded_clients_are_not() {
+    let named = |name| json!({"matchLabels": {"kubernetes.io/metadata.name": name}});
+    for (peer, admits_gateway) in [
+        (json!({"namespaceSelector": {}}), true),
+        (json!({"namespaceSelector": {}, "podSelector": {}}), true),
+        (
+            json!({"namespaceSelector": named("gateway.kontiki.dev")}),
+            true,
+        ),
+        (json!({"namespaceSelector": named("kube-system")}), false),
+        (
+            json!({"namespaceSelector": {}, "podSelector": named("a")}),
+            false,
+        ),
+        (json!({"podSelector": {}}), false),
+    ] {
+        let mut plan = PolicyPlan::new(NODE, IpFamily::V4);
+        // A Node is replaced by one with the same range.
+        let node = parse(Some(&json!({"spec": {"podCIDR": "10.244.3.0/24"}})));
+        for (name, node) in [("old", &node), ("n3", &node), ("old", &None)] {
+            plan.set_node(name, node.as_ref());
+        }
+        let name = ObjectName::new("ns", "web");
+        let pod = json!({"metadata": {"namespace": "ns"}, "spec": {"nodeName": NODE}, "status": {"podIPs": [{"ip": "10.244.1.5"}]}});
+        plan.set_pod(&name, parse(Some(&pod)).map(Arc::new).as_ref(), None);
+        let policy = json!({"spec": {"ingress": [{"from": [peer]}], "egress": [{"to": [peer]}]}});
+        plan.set_policy(&name, parse(Some(&policy)).as_ref());
+        let (nft, script) = (
+            FakeNft::default(),
+            plan.replacement_script(&TableOptions::default()),
+        );
+        nft.run(&script).await.expect("a valid script");
+        let table = nft.table("ip", TABLE_NAME).expect("it exists");
+        let passes = |source, destination| {
+            let (protocol, port) = ("tcp", 80);
+            interpreter::passes(
+                &table,
+                &Packet {
+                    source,
+                    destination,
+                    protocol,
+                    port,
+                },
+            )
+        };
+        let [pod, masqueraded] = [[10, 244, 1, 5], [10, 244, 3, 0]].map(IpAddr::from);
+        assert_eq!(passes(GATEWAY, pod), admits_gateway, "{peer}");
+        assert!(!passes(masqueraded, pod) && !passes(pod, GATEWAY), "{peer}");
     }
 }
 

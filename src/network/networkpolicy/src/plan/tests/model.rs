@@ -10,7 +10,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use kontiki_api::labels::LabelSelector;
 
-use super::{NODE, POD_RANGE};
+use super::{GATEWAY, NODE, POD_RANGE};
 use crate::plan::ObjectName;
 use crate::views::{NodeView, PeerView, PodView, PolicyView, PortOrName, PortView, RuleView};
 
@@ -53,6 +53,16 @@ fn matches(selector: &LabelSelector, labels: &Labels) -> bool {
         }
     });
     equal.all(|m| m) && expressions.all(|m| m)
+}
+
+/// The gateway counts as a pod without labels in a namespace of its own.
+fn selects_gateway(peer: &PeerView) -> bool {
+    let name = ("kubernetes.io/metadata.name", "gateway.kontiki.dev");
+    let labels = Labels::from([(name.0.to_owned(), name.1.to_owned())]);
+    let namespaces = peer.namespace_selector.as_ref();
+    let pods = peer.pod_selector.as_ref();
+    namespaces.is_some_and(|s| matches(s, &labels))
+        && pods.is_none_or(|s| matches(s, &Labels::new()))
 }
 
 impl Cluster {
@@ -148,7 +158,9 @@ impl Cluster {
     fn rule_allows(&self, rule: &RuleView, namespace: &str, peer: IpAddr, packet: &Packet) -> bool {
         let mut peers = rule.peers.iter();
         let mut ports = rule.ports.iter();
-        (rule.peers.is_empty() || peers.any(|p| self.matches_peer(p, namespace, peer)))
+        let is_gateway = self.node.is_some() && peer == GATEWAY && peer == packet.source;
+        let is_peer = |p| self.matches_peer(p, namespace, peer) || is_gateway && selects_gateway(p);
+        (rule.peers.is_empty() || peers.any(is_peer))
             && (rule.ports.is_empty() || ports.any(|p| self.matches_port(p, packet)))
     }
 
@@ -159,11 +171,11 @@ impl Cluster {
                 is_in(&block.cidr) && !block.except.iter().any(is_in)
             };
             // The first address of a node's pod range is the node's source address on the VXLAN
-            // link. It also matches if the block has an address of the node.
+            // link. It and the gateway also match if the block has an address of the node.
             let node = self.node.as_ref();
             let node = node.filter(|n| {
                 n.pod_range(kontiki_base::IpFamily::V4)
-                    .is_some_and(|r| r.network() == ip)
+                    .is_some_and(|r| r.network() == ip || ip == GATEWAY)
             });
             return contains(ip) || node.is_some_and(|n| n.addresses().any(contains));
         }
