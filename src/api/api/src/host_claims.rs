@@ -11,7 +11,8 @@ use serde_json::Value;
 use crate::ObjectMeta;
 use crate::object::{list, text};
 
-/// A JSON object with the time (RFC 3339) of each hostname that an update has added.
+/// A JSON object with the time (RFC 3339) of each hostname, and of each parent of a route, that an
+/// update has added.
 pub const HOSTS_ADDED_ANNOTATION: &str = "kontiki.dev/hosts-added";
 /// The other namespaces that may use the object's hostnames, separated by commas; `*` for all.
 pub const SHARE_HOSTS_ANNOTATION: &str = "kontiki.dev/share-hosts-with";
@@ -43,6 +44,11 @@ impl HostClaims {
     pub fn since(&self, hostname: &str) -> &str {
         self.added_at.get(hostname).unwrap_or(&self.created_at)
     }
+
+    /// When a route of this namespace got this entry of its `parentRefs`, as RFC 3339 in UTC.
+    pub fn parent_since(&self, namespace: &str, parent: &Value) -> &str {
+        self.since(&parent_key(namespace, parent))
+    }
 }
 
 /// The items of a list in an annotation, which commas or white space separate.
@@ -51,7 +57,8 @@ pub fn list_items(text: &str) -> impl Iterator<Item = &str> {
     items.filter(|item| !item.is_empty())
 }
 
-/// The hostnames of an Ingress, a Gateway or a route, in lower case.
+/// The hostnames of an Ingress, a Gateway or a route, in lower case. The empty name stands for
+/// listeners without a hostname, through which routes claim theirs.
 fn hostnames(object: &Value) -> BTreeSet<String> {
     let spec = |field| list(object, &["spec", field]).iter();
     let rules = spec("rules").map(|rule| text(rule, &["host"]));
@@ -61,39 +68,51 @@ fn hostnames(object: &Value) -> BTreeSet<String> {
     // An alias is served only beside a hostname.
     let has_host = rules.clone().any(|host| !host.is_empty());
     let aliases = aliases.filter(|_| has_host);
-    let all = rules.chain(listeners).chain(routes).chain(aliases);
-    let all = all.filter(|name| !name.is_empty());
+    let all = rules.chain(routes).chain(aliases);
+    let all = all.filter(|name| !name.is_empty()).chain(listeners);
     all.map(str::to_lowercase).collect()
 }
 
-/// What serves an object: its class, or the Gateways of a route.
-fn parents(object: &Value) -> BTreeSet<&str> {
-    let gateways = list(object, &["spec", "parentRefs"])
-        .iter()
-        .map(|parent| text(parent, &["name"]));
+/// The key of an entry of `parentRefs` in the annotation, which no hostname of a route can equal.
+/// It has all fields, because each decides whether the route is served.
+fn parent_key(route_namespace: &str, parent: &Value) -> String {
+    let [group, kind, name, section] =
+        ["group", "kind", "name", "sectionName"].map(|field| text(parent, &[field]));
+    let namespace = parent["namespace"].as_str().unwrap_or(route_namespace);
+    let port = parent["port"].as_u64().unwrap_or(0);
+    format!("{group}/{kind}/{namespace}/{name}/{section}/{port}")
+}
+
+/// The class that an Ingress or a Gateway names.
+fn class(object: &Value) -> Option<&str> {
     let classes = [
+        text(object, &["spec", "gatewayClassName"]),
         text(object, &["spec", "ingressClassName"]),
         text(
             object,
             &["metadata", "annotations", "kubernetes.io/ingress.class"],
         ),
-        text(object, &["spec", "gatewayClassName"]),
     ];
-    gateways
-        .chain(classes)
-        .filter(|name| !name.is_empty())
-        .collect()
+    classes.into_iter().find(|name| !name.is_empty())
 }
 
 /// The value of [`HOSTS_ADDED_ANNOTATION`] after an update at the time `now`; `None` if the object
-/// has had all of its hostnames from the start.
+/// has had all of its hostnames and parents from the start.
 pub fn hosts_added(old: &Value, new: &Value, now: &str) -> Option<String> {
     let recorded = text(old, &["metadata", "annotations", HOSTS_ADDED_ANNOTATION]);
     let mut added: BTreeMap<String, String> = serde_json::from_str(recorded).unwrap_or_default();
-    let (mut before, after) = (hostnames(old), hostnames(new));
-    // The old parents may not have served the names, so that another namespace has them by now.
-    let (old_parents, new_parents) = (parents(old), parents(new));
-    if !old_parents.is_empty() && old_parents.is_disjoint(&new_parents) {
+    // A route serves a hostname through a parent since it has had both. A new parent thus dates
+    // names that were dormant, and does not date those that an old parent serves.
+    let namespace = text(old, &["metadata", "namespace"]);
+    let keys = |object| {
+        let parents = list(object, &["spec", "parentRefs"]).iter();
+        let mut keys = hostnames(object);
+        keys.extend(parents.map(|parent| parent_key(namespace, parent)));
+        keys
+    };
+    let (mut before, after) = (keys(old), keys(new));
+    // The old class may not have served the names, so that another namespace has them by now.
+    if class(old).is_some() && class(old) != class(new) {
         before.clear();
     }
     added.retain(|name, _| after.contains(name));
@@ -127,5 +146,35 @@ mod tests {
             assert_eq!(added.as_deref(), Some(r#"{"alias":"now","host":"now"}"#));
         }
         assert_eq!(hosts_added(&served, &served, "now"), None);
+    }
+
+    #[test]
+    fn each_new_parent_of_a_route_is_dated() {
+        let route = |parents: &[&Value]| {
+            let spec = json!({"hostnames": ["host"], "parentRefs": parents});
+            json!({"metadata": {"namespace": "shop"}, "spec": spec})
+        };
+        let first = json!({"name": "web"});
+        for second in [
+            json!({"name": "other"}),
+            json!({"name": "web", "namespace": "edge"}),
+            json!({"name": "web", "sectionName": "https"}),
+            json!({"name": "web", "port": 443}),
+        ] {
+            let added = hosts_added(&route(&[&first]), &route(&[&first, &second]), "now");
+            let claims = HostClaims::of(&ObjectMeta {
+                creation_timestamp: Some("created".into()),
+                annotations: [(HOSTS_ADDED_ANNOTATION.into(), added.expect("a date"))].into(),
+                ..ObjectMeta::default()
+            });
+            let since = [&first, &second].map(|parent| claims.parent_since("shop", parent));
+            assert_eq!(since, ["created", "now"], "{second}");
+            assert_eq!(claims.since("host"), "created");
+        }
+        let same = json!({"name": "web", "namespace": "shop"});
+        assert_eq!(
+            hosts_added(&route(&[&first]), &route(&[&same]), "now"),
+            None
+        );
     }
 }

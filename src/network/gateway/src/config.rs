@@ -48,6 +48,17 @@ pub struct HostKey {
     pub hostname: String,
 }
 
+impl HostKey {
+    /// The key of the host that only holds the certificate for hosts without one. A port's
+    /// catch-all host cannot do that, because any Gateway can supply its TLS mode.
+    pub fn of_default_certificate() -> HostKey {
+        HostKey {
+            port: SHARED_ROUTES_PORT,
+            hostname: "default certificate".into(),
+        }
+    }
+}
+
 impl From<HostKey> for String {
     fn from(key: HostKey) -> String {
         format!("{}/{}", key.port, key.hostname)
@@ -71,7 +82,7 @@ impl TryFrom<String> for HostKey {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct VirtualHost {
     /// How TLS connections to this name are handled. `None` on ports without TLS. On a TLS port,
-    /// `None` selects the certificate of the port's catch-all host.
+    /// `None` selects the certificate of the host [`HostKey::of_default_certificate`].
     pub tls: Option<TlsMode>,
     /// HTTP routes in order of precedence: the first match wins.
     pub routes: Vec<HttpRoute>,

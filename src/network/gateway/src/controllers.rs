@@ -25,6 +25,7 @@ use crate::plan_updater::{PlanObserver, PlanUpdate, PlanUpdater};
 use addresses::GatewayAddresses;
 use events::ProblemEventReporter;
 use gateway_status::GatewayStatusWriter;
+use ingress_status::ServedIngresses;
 
 /// The field manager of the writes, and the source of the events.
 const COMPONENT: &str = "kontiki-gateway";
@@ -51,7 +52,7 @@ impl GatewayControllers {
         gateway_class::start(api, clock, tasks);
         let addresses = GatewayAddresses::default();
         let recorder = start_recorder(api, clock, tasks);
-        ingress_status::start(
+        let served_ingresses = ingress_status::start(
             api,
             &addresses,
             &recorder,
@@ -82,6 +83,7 @@ impl GatewayControllers {
                 changes: changes.clone(),
             };
             let observer = LeaderObserver {
+                served_ingresses: served_ingresses.clone(),
                 events: ProblemEventReporter::new(recorder.clone()),
                 status: GatewayStatusWriter {
                     client: client.clone(),
@@ -117,6 +119,7 @@ fn start_recorder(api: &Arc<dyn Api>, clock: &Arc<dyn Clock>, tasks: &Tasks) -> 
 }
 
 struct LeaderObserver {
+    served_ingresses: ServedIngresses,
     events: ProblemEventReporter,
     status: GatewayStatusWriter,
 }
@@ -132,6 +135,7 @@ impl PlanObserver for LeaderObserver {
         {
             return;
         }
+        self.served_ingresses.update(update.plan);
         self.events.report(update.plan, update.objects);
         self.status.write(update.plan, update.objects).await;
     }
@@ -223,6 +227,39 @@ mod tests {
                 .await;
             }
         }
+        tasks.stop().await;
+    }
+
+    #[tokio::test]
+    async fn an_ingress_has_an_address_only_while_it_is_served() {
+        let (api, tasks) = (FakeApi::default(), Tasks::default());
+        api.put(known::nodes(), node("n1", "192.0.2.1", true));
+        let put = |namespace: &str, year: u32| {
+            let created = format!("{year}-01-01T00:00:00Z");
+            let metadata =
+                json!({"name": "web", "namespace": namespace, "creationTimestamp": created});
+            let spec = json!({"ingressClassName": "kontiki", "rules": [{"host": "shop.example"}]});
+            api.put(ingresses(), json!({"metadata": metadata, "spec": spec}));
+        };
+        let only_in = |namespace: &'static str| {
+            move |all: &[Value]| {
+                all.iter().all(|ingress| {
+                    let has_address = ingress["status"]["loadBalancer"]["ingress"].is_array();
+                    has_address == (ingress["metadata"]["namespace"] == namespace)
+                })
+            }
+        };
+        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+        GatewayControllers::start((80, 443), &api.api(), &clock, &tasks).expect("they start");
+        put("evil", 2026);
+        api.wait_for(ingresses(), "got an address", only_in("evil"))
+            .await;
+        put("shop", 2020);
+        api.wait_for(ingresses(), "lost the hostname", only_in("shop"))
+            .await;
+        api.remove(ingresses(), "shop", "web");
+        api.wait_for(ingresses(), "got it back", only_in("evil"))
+            .await;
         tasks.stop().await;
     }
 

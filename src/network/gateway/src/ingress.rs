@@ -16,6 +16,7 @@ use jiff::Timestamp;
 use kontiki_api::host_claims::HostClaims;
 
 pub use self::canary::Canary;
+use self::class::DEFAULT_CERTIFICATE_ANNOTATION;
 pub use self::hosts::{IngressVirtualHosts, virtual_hosts};
 use self::settings::{AuthSettings, HttpsRedirect, Settings};
 use crate::backends::{BackendRef, PortRef};
@@ -102,6 +103,23 @@ impl IngressPlan {
             problems: vec![problem],
             ..IngressPlan::default()
         }
+    }
+
+    /// Removes the certificate for all hostnames, with which the Ingress's namespace would have the
+    /// key to the requests of others.
+    pub fn refuse_default_certificate(&mut self, namespace: &str) {
+        let host = self.hosts.get_mut("");
+        let Some(host) = host.filter(|host| host.certificate.is_some()) else {
+            return;
+        };
+        host.certificate = None;
+        // Requests are still redirected to HTTPS.
+        host.has_tls = true;
+        let message = format!(
+            "rules without a host use the default certificate. An administrator can let this Ingress supply it, with the annotation {DEFAULT_CERTIFICATE_ANNOTATION}={namespace} on its IngressClass"
+        );
+        self.problems
+            .push(Problem::new("DefaultCertificateNotAllowed", message));
     }
 }
 

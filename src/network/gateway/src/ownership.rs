@@ -9,6 +9,9 @@ use kontiki_api::host_claims::{SHARE_HOSTS_ANNOTATION, list_items};
 
 use crate::problem::Problem;
 
+/// The reason of the Event about a hostname that an object may not serve.
+pub const NOT_OWNER_REASON: &str = "HostOwnedByOtherNamespace";
+
 /// The claim of an Ingress, a listener or a route on a hostname.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HostClaim<'a> {
@@ -60,6 +63,6 @@ impl HostOwners {
             "host {:?} is not served: another namespace had it first. That one can share it with the annotation {SHARE_HOSTS_ANNOTATION}={namespace} on its Ingress or Gateway",
             self.hostname
         );
-        Problem::new("HostOwnedByOtherNamespace", message)
+        Problem::new(NOT_OWNER_REASON, message)
     }
 }

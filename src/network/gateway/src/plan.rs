@@ -31,6 +31,7 @@ use crate::gateway_api::{backend_tls, routes};
 use crate::ingress::class::ServedClasses;
 use crate::ingress::{self, IngressPlan};
 use crate::objects::GatewayObjects;
+use crate::ownership::NOT_OWNER_REASON;
 use crate::problem::Problem;
 use crate::views::gateway_api::{RouteKind, RouteView};
 use crate::views::{EndpointSliceView, ObjectName, ReferencedObjectState};
@@ -153,9 +154,23 @@ impl GatewayPlan {
         &self.gateway_api_state
     }
 
-    /// The Ingresses that are served.
+    /// The Ingresses of the served classes.
     pub fn ingresses(&self) -> impl Iterator<Item = &ObjectName> {
         self.ingresses.keys()
+    }
+
+    /// Whether an Ingress serves any hostname. One that is too large does not, nor one whose
+    /// hostnames all belong to other namespaces.
+    pub fn serves(&self, name: &ObjectName) -> bool {
+        let plan = self.ingresses.get(name).into_iter();
+        plan.flat_map(|plan| plan.hosts.keys()).any(|hostname| {
+            let problems = self.host_problems.get(hostname);
+            let problems = problems.and_then(|p| p.of_ingresses.get(name));
+            !problems
+                .into_iter()
+                .flatten()
+                .any(|p| p.reason == NOT_OWNER_REASON)
+        })
     }
 
     /// The settings of an Ingress that are invalid or have no effect.
@@ -396,10 +411,14 @@ impl GatewayPlan {
         };
         let new = ingress.map(|ingress| {
             let size = budget::ingress_size(&ingress, &secret);
-            match self.ingress_budgets.check(&name.namespace, name, size) {
+            let mut plan = match self.ingress_budgets.check(&name.namespace, name, size) {
                 Ok(()) => ingress::translate(&ingress, &secret, now),
                 Err(reason) => IngressPlan::skipped(&ingress, &secret, reason.into()),
+            };
+            if !self.classes.allows_default_certificate(&ingress) {
+                plan.refuse_default_certificate(&name.namespace);
             }
+            plan
         });
         let old = self.ingresses.remove(name);
         if old == new {

@@ -143,7 +143,7 @@ fn policy_status(
     let routes = plan.gateway_api_state().routes().values();
     let routes = routes.filter(|r| r.backends.iter().any(|b| targets.contains(&b.service)));
     let gateways: BTreeSet<&ObjectName> = routes
-        .flat_map(|r| r.listeners.iter().map(|(gateway, _)| gateway))
+        .flat_map(|r| r.listeners.keys().map(|(gateway, _)| gateway))
         .collect();
     // The arguments are the condition's type (its field `kind`) and its reason.
     let mut conditions = [
@@ -242,7 +242,7 @@ fn gateway_status(
         json!({
             "name": listener.name,
             "supportedKinds": kinds,
-            "attachedRoutes": routes.filter(|r| r.listeners.contains(&listener_key)).count(),
+            "attachedRoutes": routes.filter(|r| r.listeners.contains_key(&listener_key)).count(),
             "conditions": conditions_to_json(&listener.conditions, old, generation, now),
         })
     });

@@ -1,7 +1,7 @@
 //! Writes `status.loadBalancer` of Ingresses: the addresses and ports of the nodes whose gateways
 //! serve them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -10,12 +10,14 @@ use kontiki_reconcile::{
     Action, Api, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, PatchKind,
     Reconciler, Selection, WorkQueue, run,
 };
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::COMPONENT;
 use super::addresses::GatewayAddresses;
 use crate::ingress::class::ServedClasses;
 use crate::node::NodeGatewayAddress;
+use crate::plan::GatewayPlan;
 use crate::plan_updater::{ingress_class_resource, ingresses};
 use crate::views::{IngressClassView, IngressView, ObjectName};
 
@@ -24,7 +26,30 @@ const WORKERS: usize = 4;
 /// only a few.
 const ADDRESSES_MAX: usize = 32;
 
+/// Whether each Ingress is served, according to the leader's plan. Clones share the state.
+#[derive(Clone, Default)]
+pub(super) struct ServedIngresses {
+    by_name: Arc<Mutex<BTreeMap<ObjectName, bool>>>,
+    queue: WorkQueue<ObjectName>,
+}
+
+impl ServedIngresses {
+    /// Records the state of the plan, and has the status of changed Ingresses written.
+    pub(super) fn update(&self, plan: &GatewayPlan) {
+        let all = plan.ingresses();
+        let new = all.map(|name| (name.clone(), plan.serves(name))).collect();
+        let mut by_name = self.by_name.lock();
+        let old = std::mem::replace(&mut *by_name, new);
+        for (name, is_served) in &*by_name {
+            if old.get(name) != Some(is_served) {
+                self.queue.add(name.clone());
+            }
+        }
+    }
+}
+
 struct StatusController {
+    served: ServedIngresses,
     classes: Informer<IngressClassView>,
     ingresses: Informer<IngressView>,
     addresses: GatewayAddresses,
@@ -34,15 +59,16 @@ struct StatusController {
 }
 
 /// Starts the controller. `ports` are the HTTP and HTTPS ports for Ingresses; `None` if the gateway
-/// is disabled.
+/// is disabled. Otherwise an Ingress gets its status once the result has been updated with it.
 pub(super) fn start(
     api: &Arc<dyn Api>,
     addresses: &GatewayAddresses,
     recorder: &EventRecorder,
     ports: Option<[u16; 2]>,
     tasks: &Tasks,
-) {
-    let queue: WorkQueue<ObjectName> = WorkQueue::default();
+) -> ServedIngresses {
+    let served = ServedIngresses::default();
+    let queue = served.queue.clone();
     let informer = Informer::<IngressView>::default();
     let q = queue.clone();
     informer.add_event_handler(move |e| {
@@ -65,6 +91,7 @@ pub(super) fn start(
     informer.run(tasks, api, ingresses(), Selection::default());
     classes.run(tasks, api, ingress_class_resource(), Selection::default());
     let controller = StatusController {
+        served: served.clone(),
         classes,
         ingresses: informer,
         addresses: addresses.clone(),
@@ -73,6 +100,7 @@ pub(super) fn start(
         client: Client::new(api.clone(), COMPONENT),
     };
     run(tasks, &queue, WORKERS, Arc::new(controller));
+    served
 }
 
 /// The value of `status.loadBalancer`.
@@ -116,8 +144,12 @@ impl Reconciler<ObjectName> for StatusController {
         let Some(class) = class.filter(|_| !metadata.is_deleting()) else {
             return Ok(Action::AwaitChange);
         };
-        let (desired, obstacle) = match self.ports {
-            Some(ports) => {
+        let is_served = self.served.by_name.lock().get(name).copied();
+        let (desired, obstacle) = match (self.ports, is_served) {
+            (Some(_), None) => return Ok(Action::AwaitChange),
+            // The Event about the plan's problem has the reason.
+            (Some(_), Some(false)) => (json!({}), None),
+            (Some(ports), Some(true)) => {
                 self.addresses.wait_for_sync().await;
                 let addresses = self.addresses.of_class(&class.metadata);
                 (
@@ -125,7 +157,7 @@ impl Reconciler<ObjectName> for StatusController {
                     self.addresses.obstacle(&class.metadata, ports),
                 )
             }
-            None => (
+            (None, _) => (
                 json!({}),
                 Some("the built-in gateway is disabled".to_owned()),
             ),

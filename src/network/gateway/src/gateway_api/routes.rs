@@ -1,7 +1,7 @@
 //! Attaches Gateway API routes to the listeners of Gateways, and computes their `status.parents`.
 //! No I/O.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use kontiki_api::host_claims::HostClaims;
@@ -52,8 +52,9 @@ pub struct RoutePlan {
     pub problem: Option<Problem>,
     /// The ports and hostnames that the route is attached to.
     pub attachments: BTreeSet<RouteAttachment>,
-    /// The listeners, by Gateway and name.
-    pub listeners: BTreeSet<(ObjectName, String)>,
+    /// The listeners, by Gateway and name, each with the time since which a parent reference
+    /// selects it.
+    pub listeners: BTreeMap<(ObjectName, String), String>,
     /// The routes for HTTP.
     pub http_routes: Vec<RankedRoute>,
     /// The backends for TLS, TCP and UDP.
@@ -64,16 +65,23 @@ pub struct RoutePlan {
     pub parent_statuses: Vec<ParentStatus>,
 }
 
-/// The parent references of a route to Gateways that the nodes serve, each with its Gateway.
-fn served_parents<'a>(
-    view: &'a RouteView,
-    listeners: &Listeners,
-) -> Vec<(&'a Value, Reference, ObjectName)> {
+/// A parent reference to a Gateway that the nodes serve.
+struct ServedParent<'a> {
+    raw: &'a Value,
+    reference: Reference,
+    gateway: ObjectName,
+}
+
+fn served_parents<'a>(view: &'a RouteView, listeners: &Listeners) -> Vec<ServedParent<'a>> {
     let name = ObjectName::of(&view.metadata);
     let parent = |raw: &'a Value| {
         let reference = Reference::deserialize(raw).ok()?;
         let gateway = gateway_of(&reference, &name, listeners)?;
-        Some((raw, reference, gateway))
+        Some(ServedParent {
+            raw,
+            reference,
+            gateway,
+        })
     };
     view.spec.parent_refs.iter().filter_map(parent).collect()
 }
@@ -87,13 +95,13 @@ pub fn size(
 ) -> Option<u64> {
     let parents = served_parents(view, listeners);
     let mut plan = RoutePlan::default();
-    for (_, reference, gateway) in &parents {
+    for parent in &parents {
         // A parent that refuses the route adds nothing to its size.
-        drop(plan.attach_to(kind, view, reference, gateway, listeners, objects));
+        drop(plan.attach_to(kind, view, parent, listeners, objects));
     }
     let attached = listeners.all.iter().filter(|l| {
         plan.listeners
-            .iter()
+            .keys()
             .any(|(g, name)| *g == l.gateway && *name == l.name)
     });
     let certificates = attached.filter_map(|listener| listener.certificate.as_ref());
@@ -136,15 +144,15 @@ pub fn attach(
             plan.stream_backends = rules.stream_backends(view);
         }
     }
-    for (raw_parent, reference, gateway) in parents {
+    for parent in parents {
         let accepted = match rules.rejection.clone() {
             Some(refused) => Err(refused),
-            None => plan.attach_to(kind, view, &reference, &gateway, listeners, objects),
+            None => plan.attach_to(kind, view, &parent, listeners, objects),
         };
         let accepted = accepted.err();
         let accepted = accepted.unwrap_or_else(|| Condition::new_true("Accepted", "Accepted"));
         plan.parent_statuses.push(ParentStatus {
-            parent: raw_parent.clone(),
+            parent: parent.raw.clone(),
             conditions: vec![accepted, rules.resolved_refs.clone()],
         });
     }
@@ -200,11 +208,11 @@ impl RoutePlan {
         &mut self,
         kind: RouteKind,
         view: &RouteView,
-        reference: &Reference,
-        gateway: &ObjectName,
+        parent: &ServedParent<'_>,
         listeners: &Listeners,
         objects: &dyn GatewayObjects,
     ) -> Result<(), Condition> {
+        let (reference, gateway) = (&parent.reference, &parent.gateway);
         let refuse = |reason, message: &str| Err(Condition::new_false("Accepted", reason, message));
         let mut found: Vec<&Listener> = listeners.all.iter().collect();
         found.retain(|l| {
@@ -227,6 +235,7 @@ impl RoutePlan {
             );
         }
         let mut is_attached = false;
+        let since = self.claims.parent_since(namespace, parent.raw);
         for listener in found {
             let hostnames = common_hostnames(view, listener);
             if hostnames.is_empty() {
@@ -234,7 +243,10 @@ impl RoutePlan {
             }
             is_attached = true;
             let listener_key = (listener.gateway.clone(), listener.name.clone());
-            self.listeners.insert(listener_key);
+            let earlier = self.listeners.get(&listener_key);
+            if earlier.is_none_or(|earlier| since < earlier.as_str()) {
+                self.listeners.insert(listener_key, since.to_owned());
+            }
             if listener.is_programmed() {
                 self.attachments
                     .extend(hostnames.into_iter().map(|hostname| RouteAttachment {

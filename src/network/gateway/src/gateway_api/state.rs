@@ -196,10 +196,15 @@ impl GatewayState {
             .map(claim)
             .collect();
         for attached in self.attached(hostname) {
-            let mut listeners = self.listeners_for(attached.attachment.port, hostname);
-            if let Some(listener) = listeners.find(|listener| attached.uses(listener)) {
+            let listeners = self.listeners_for(attached.attachment.port, hostname);
+            for listener in listeners.filter(|listener| attached.uses(listener)) {
+                let key = (listener.gateway.clone(), listener.name.clone());
+                let Some(attached_since) = attached.route.listeners.get(&key) else {
+                    continue;
+                };
                 let mut claim = claim(listener);
-                claim.since = claim.since.max(attached.route.claims.since(hostname));
+                let route_since = attached.route.claims.since(hostname);
+                claim.since = claim.since.max(route_since).max(attached_since);
                 let shared_with = &attached.id.1.namespace;
                 out.extend([
                     claim,

@@ -1,5 +1,6 @@
 //! Decides from IngressClasses which Ingresses this gateway serves. No I/O.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::views::{IngressClassView, IngressView};
@@ -9,12 +10,16 @@ use kontiki_api::well_known::{
 
 /// The name of the IngressClass that clusters have from the start.
 pub const CLASS_NAME: &str = "kontiki";
+/// On an IngressClass: the namespace whose Ingresses may supply the default certificate.
+pub const DEFAULT_CERTIFICATE_ANNOTATION: &str = "kontiki.dev/default-certificate-namespace";
 
 /// The IngressClasses that this gateway serves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServedClasses {
     names: Vec<String>,
     default: Option<String>,
+    /// The value of [`DEFAULT_CERTIFICATE_ANNOTATION`], by the name of the class.
+    default_certificate_namespaces: BTreeMap<String, String>,
 }
 
 impl ServedClasses {
@@ -23,7 +28,12 @@ impl ServedClasses {
         let served = classes
             .iter()
             .filter(|c| c.spec.controller == GATEWAY_CONTROLLER_NAME);
+        let namespaces = served.clone().filter_map(|c| {
+            let namespace = c.metadata.annotations.get(DEFAULT_CERTIFICATE_ANNOTATION)?;
+            Some((c.metadata.name.clone(), namespace.clone()))
+        });
         ServedClasses {
+            default_certificate_namespaces: namespaces.collect(),
             names: served.clone().map(|c| c.metadata.name.clone()).collect(),
             default: served
                 .filter(|c| is_default(c))
@@ -35,6 +45,13 @@ impl ServedClasses {
     /// Whether the gateway serves an Ingress.
     pub fn serves(&self, ingress: &IngressView) -> bool {
         self.class_of(ingress).is_some()
+    }
+
+    /// Whether an Ingress may supply the certificate for all hostnames that have none.
+    pub fn allows_default_certificate(&self, ingress: &IngressView) -> bool {
+        let class = self.class_of(ingress);
+        let namespace = class.and_then(|class| self.default_certificate_namespaces.get(class));
+        namespace == Some(&ingress.metadata.namespace)
     }
 
     /// The served class of an Ingress, according to its `ingressClassName`, else its deprecated

@@ -1,15 +1,17 @@
 //! Unit tests of `GatewayPlan` with a hostile namespace `evil` beside the namespace `shop`.
 
-use kontiki_api::host_claims::{HOSTS_ADDED_ANNOTATION, SHARE_HOSTS_ANNOTATION};
+use kontiki_api::host_claims::{HOSTS_ADDED_ANNOTATION, SHARE_HOSTS_ANNOTATION, hosts_added};
 use serde_json::{Value, json};
 
-use super::fake::{FakeObjects, now, secret, simulate_request};
+use super::fake::{FakeObjects, now, secret, service_with_slice, simulate_request, tls_secret};
 use super::gateway_tests::{
     backend_refs, class_and_gateway, condition_reasons, http_listener, objects_with_services, route,
 };
 use super::tests::ingress;
 use super::*;
 use crate::budget::text_bytes;
+use crate::config::{HostKey, TlsMode};
+use crate::ingress::class::DEFAULT_CERTIFICATE_ANNOTATION;
 
 type Object = (&'static str, Value);
 
@@ -137,6 +139,74 @@ fn gateways_and_ingresses_do_not_take_each_others_hostnames() {
 }
 
 #[test]
+fn a_new_parent_neither_wakes_an_old_claim_nor_ends_one() {
+    let [class, gateway] = class_and_gateway(&http_listener());
+    let old = |object| {
+        let (kind, mut object) = evil(object);
+        object["metadata"]["creationTimestamp"] = "2020-01-01T00:00:00Z".into();
+        (kind, object)
+    };
+    let rules = json!([{"backendRefs": backend_refs("a")}]);
+    let with_parents = |parents: Value| {
+        let mut object = old(("HTTPRoute", route("x", &["shop.example"], &rules)));
+        object.1["spec"]["parentRefs"] = parents;
+        object
+    };
+    let served = json!({"name": "gw"});
+    for (before, backend) in [
+        (json!([]), "shop/a:80"),
+        (json!([{"name": "missing"}]), "shop/a:80"),
+        (json!([{"name": "gw", "namespace": "missing"}]), "shop/a:80"),
+        (
+            json!([{"name": "gw", "sectionName": "missing"}]),
+            "shop/a:80",
+        ),
+        (json!([{"name": "gw", "sectionName": "http"}]), "evil/a:80"),
+    ] {
+        let after = before.as_array().into_iter().flatten().chain([&served]);
+        let after = with_parents(after.cloned().collect());
+        let added = hosts_added(&with_parents(before).1, &after.1, "2026-06-01T00:00:00Z");
+        let updated = annotated(after, HOSTS_ADDED_ANNOTATION, &added.unwrap_or_default());
+        let all = [class.clone(), old(gateway.clone()), updated, victim()];
+        let service = service_with_slice("a", "10.244.0.6").map(evil);
+        let plan = objects_with_services(all.into_iter().chain(service)).plan();
+        assert_eq!(
+            simulate_request(plan.config(), "GET http://shop.example/"),
+            backend
+        );
+    }
+}
+
+#[test]
+fn only_a_namespace_that_the_class_names_supplies_the_default_certificate() {
+    let mut hostless = evil(ingress("x", &[], &["/=a"]));
+    hostless.1["spec"]["tls"] = json!([{"secretName": "tls"}]);
+    let listeners = json!([{"name": "https", "port": 443, "protocol": "HTTPS", "tls": {"certificateRefs": [{"name": "tls"}]}}]);
+    let [class, gateway] = class_and_gateway(&listeners);
+    let secret = evil(tls_secret("tls", "evil.example"));
+    let mut objects = objects_with_services([victim(), hostless, class, evil(gateway), secret]);
+    let mut plan = objects.plan();
+    for (namespace, is_allowed) in [("shop", false), ("evil", true), ("", false)] {
+        let class = objects
+            .0
+            .get_mut(&("IngressClass", ObjectName::new("", "kontiki")));
+        class.expect("it exists")["metadata"]["annotations"][DEFAULT_CERTIFICATE_ANNOTATION] =
+            namespace.into();
+        plan.update(
+            &[GatewayObjectChange::IngressClasses].into(),
+            &objects,
+            now(),
+        );
+        let default = &plan.config().hosts[&HostKey::of_default_certificate()].tls;
+        let is_self_signed =
+            matches!(default, Some(TlsMode::Terminate(c)) if c.chain_pem == "default");
+        assert_eq!(is_self_signed, !is_allowed);
+        let is_reported = reasons(&plan, &objects, "x") == ["DefaultCertificateNotAllowed"];
+        assert_eq!(is_reported, !is_allowed);
+    }
+}
+
+#[test]
 fn listeners_do_not_take_the_ports_of_the_cluster() {
     let listener = |port: u16| json!({"name": format!("p{port}"), "port": port, "protocol": "TCP"});
     let plan =
@@ -180,6 +250,7 @@ fn an_ingress_that_multiplies_its_size_is_skipped() {
             objects_with_services([victim(), attack, evil(secret("users", &[("auth", &users)]))]);
         let plan = objects.plan();
         assert_eq!(reasons(&plan, &objects, "x"), ["TooLarge"]);
+        assert!(!plan.serves(&ObjectName::new("evil", "x")));
         assert_eq!(
             simulate_request(plan.config(), "GET http://shop.example/"),
             "shop/a:80"

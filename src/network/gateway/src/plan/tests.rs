@@ -454,8 +454,8 @@ fn ten_thousand_hostnames_are_served() {
     let mut plan = GatewayPlan::new(options());
     plan.update(&objects.initial_changes(), &objects, now());
     // Each hostname, and the empty one for all other hosts, has an entry for port 80 and one for
-    // port 443.
-    assert_eq!(plan.config().hosts.len(), 20_002);
+    // port 443. One more holds the default certificate.
+    assert_eq!(plan.config().hosts.len(), 20_003);
     let (kind, changed) = ingress("i7", &[], &["h7.example.com/=t"]);
     let name = objects.put(kind, changed);
     plan.update(

@@ -63,6 +63,7 @@ impl GatewayPlan {
             .map(|(k, _)| k.clone())
             .collect();
         keys.extend(ports.iter().map(|port| key(*port, hostname.to_owned())));
+        keys.extend(hostname.is_empty().then(HostKey::of_default_certificate));
         for key in &keys {
             self.config.hosts.remove(key);
         }
@@ -122,11 +123,19 @@ impl GatewayPlan {
         }
         let has_certificate = merged.certificate.is_some();
         let mut ports: BTreeMap<u16, ListenerHost> = BTreeMap::new();
+        let mut hosts = Vec::new();
         if !entries.is_empty() || (hostname.is_empty() && !self.ingresses.is_empty()) {
             let default = || self.options.default_certificate.clone();
             let certificate = merged
                 .certificate
                 .or_else(|| hostname.is_empty().then(default));
+            if hostname.is_empty() {
+                let host = VirtualHost {
+                    tls: certificate.clone().map(TlsMode::Terminate),
+                    ..VirtualHost::default()
+                };
+                hosts.push((HostKey::of_default_certificate(), host));
+            }
             let host = |tls, routes| ListenerHost {
                 tls,
                 routes,
@@ -145,14 +154,14 @@ impl GatewayPlan {
             .listener_hosts(hostname, &attached, &owners)
         {
             let host = ports.entry(port).or_default();
-            // The certificate of a listener takes precedence over the default certificate.
+            // The certificate of a listener takes precedence over the self-signed one.
             if !has_certificate || host.tls.is_none() {
                 host.tls = found.tls.or(host.tls.take());
             }
             host.routes.extend(found.routes);
             host.fallbacks = found.fallbacks;
         }
-        let mut hosts = shared_routes(hostname, &attached);
+        hosts.extend(shared_routes(hostname, &attached));
         for (
             port,
             ListenerHost {

@@ -79,12 +79,13 @@ impl HostTable {
         own.or_else(|| fallbacks.find_map(|fallback| fallback.find_route(path, request)))
     }
 
-    /// How TLS connections to a name are handled. Hosts without a certificate use the certificate
-    /// of the port's catch-all host.
+    /// How TLS connections to a name are handled. Hosts without a certificate use the default one.
     pub(crate) fn tls(&self, port: u16, hostname: &str) -> Option<HostTls> {
         let host = self.find(port, hostname)?;
-        let catch_all = || self.ports.get(&port)?.catch_all.as_ref()?.tls.clone();
-        host.tls.clone().or_else(catch_all)
+        host.tls.clone().or_else(|| {
+            let key = HostKey::of_default_certificate();
+            self.find(key.port, &key.hostname)?.tls.clone()
+        })
     }
 }
 

@@ -4,7 +4,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kontiki_gateway::config::{HttpRoute, ListenerProtocol, TlsCertificate, TlsMode, VirtualHost};
+use kontiki_gateway::config::{
+    HostKey, HttpRoute, ListenerProtocol, TlsCertificate, TlsMode, VirtualHost,
+};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -85,6 +87,29 @@ async fn get(stream: &mut TlsStream<TcpStream>) -> String {
     let mut response = vec![0; 4096];
     let length = stream.read(&mut response).await.expect("a response");
     String::from_utf8_lossy(&response[..length]).into_owned()
+}
+
+#[tokio::test]
+async fn a_host_without_a_certificate_is_not_served_by_the_catch_all_host() {
+    let gateway = ProxyUnderTest::start(ListenerProtocol::Tls);
+    let [default, tenant] = ["shop.example.com"; 2].map(certificate);
+    for catch_all in [
+        TlsMode::Terminate(tenant.pem),
+        TlsMode::Passthrough(Vec::new()),
+    ] {
+        gateway.update(|config| {
+            config.hosts.extend([
+                (gateway.host_key("shop.example.com"), VirtualHost::default()),
+                (gateway.host_key(""), host(catch_all)),
+                (
+                    HostKey::of_default_certificate(),
+                    host(TlsMode::Terminate(default.pem.clone())),
+                ),
+            ]);
+        });
+        let connected = connect(gateway.port, "shop.example.com", &[&default]).await;
+        connected.expect("the default certificate");
+    }
 }
 
 #[tokio::test]
