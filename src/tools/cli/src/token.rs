@@ -9,15 +9,18 @@ use anyhow::{Context, Result, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::{SignedDuration, Timestamp};
+use kontiki_api::Reason;
 use kontiki_api::catalogue::known;
 use kontiki_client::RestClient;
 use kontiki_pki::BootstrapToken;
 use kontiki_pki::bootstrap::{MASTER_JOIN_GROUP, NAMESPACE, SECRET_PREFIX, SECRET_TYPE};
-use kontiki_reconcile::{Client, DeleteOptions, ListParams};
+use kontiki_reconcile::{CallError, Client, DeleteOptions, ListParams};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::duration;
+
+const CREATE_ATTEMPTS_MAX: usize = 5;
 
 /// The role that a machine joins with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,11 +121,23 @@ fn join_command(master: &str, role: JoinRole, token: &BootstrapToken, pin: &str)
 pub async fn create_token(rest_client: &RestClient, spec: &TokenSpec) -> Result<BootstrapToken> {
     let token = BootstrapToken::random()?;
     let secret = token_secret(&token, spec, Timestamp::now());
-    client(rest_client)
-        .create(known::secrets(), NAMESPACE, &secret)
-        .await
-        .context("cannot create the token")?;
+    let created = create_secret(&client(rest_client), &secret).await;
+    created.context("cannot create the token")?;
     Ok(token)
+}
+
+/// A token is often needed right after the leader was lost, when the outcome of a write can be
+/// unknown. The name is random, so a repeated request that finds it has found its own Secret.
+async fn create_secret(client: &Client, secret: &Value) -> Result<(), CallError> {
+    let is_unknown = |e: &CallError| e.api_error().is_some_and(|e| e.reason() == Reason::Timeout);
+    let mut attempts = 1;
+    loop {
+        match client.create(known::secrets(), NAMESPACE, secret).await {
+            Err(e) if attempts < CREATE_ATTEMPTS_MAX && is_unknown(&e) => attempts += 1,
+            Err(e) if attempts > 1 && e.is_already_exists() => return Ok(()),
+            result => return result.map(drop),
+        }
+    }
 }
 
 /// The Secret of a token.
@@ -263,6 +278,23 @@ mod tests {
 
     fn token() -> BootstrapToken {
         BootstrapToken::parse("abcdef.0123456789abcdef").expect("a token")
+    }
+
+    #[tokio::test]
+    async fn a_token_is_created_although_the_outcome_of_a_write_was_unknown() {
+        let api = kontiki_reconcile::fake::FakeApi::default();
+        let is_first = std::sync::atomic::AtomicBool::new(true);
+        api.fail_when(move |_| {
+            let unknown = kontiki_api::ApiError::new(Reason::Timeout, "the outcome is unknown");
+            let is_first = is_first.swap(false, std::sync::atomic::Ordering::Relaxed);
+            is_first.then(|| CallError::Refused(unknown))
+        });
+        let secret = json!({"metadata": {"name": "token", "namespace": NAMESPACE}});
+        let client = Client::new(api.api(), "test");
+        create_secret(&client, &secret)
+            .await
+            .expect("it is created");
+        assert_eq!(api.objects(known::secrets()).len(), 1);
     }
 
     fn now() -> Timestamp {
