@@ -7,10 +7,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use kontiki_base::{CancellationToken, Metrics, Tasks};
+use kontiki_base::{CancellationToken, Tasks};
 use kontiki_kubelet::Kubelet;
 use kontiki_raft::Store;
-use prometheus_client::metrics::counter::Counter;
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -18,6 +17,7 @@ use crate::config::KontikiConfig;
 use crate::file_limit::raise_file_limit;
 use crate::master;
 use crate::master::{GracefulShutdown, Master, StoreFailed};
+use crate::metrics::new_registry;
 use crate::run_dir_lock::RunDirLock;
 use crate::worker::{self, agent, machine_stop};
 
@@ -35,13 +35,12 @@ struct RunningComponents {
 pub(crate) async fn run_up(config: &KontikiConfig, _lock: RunDirLock) -> Result<()> {
     raise_file_limit();
     let (tasks, running) = tasks_until_signal(config);
-    let metrics = metrics();
-    let master = cancel_on_error(&tasks, master::start(config, &metrics, &tasks).await)?;
+    let master = cancel_on_error(&tasks, master::start(config, &new_registry(), &tasks).await)?;
     running.master.set(master.shutdown.clone()).ok();
     let tls = worker::KubeletTls::for_master(&master.certificates);
     let worker = cancel_on_error(
         &tasks,
-        worker::start(config, &master.api, tls, &metrics, &tasks).await,
+        worker::start(config, &master.api, tls, &new_registry(), &tasks).await,
     )?;
     running.kubelet.set(worker.kubelet).ok();
     // Other masters may not have a route to this node and its pods, so the node opens reverse
@@ -56,7 +55,7 @@ pub(crate) async fn run_up(config: &KontikiConfig, _lock: RunDirLock) -> Result<
 pub(crate) async fn run_server(config: &KontikiConfig, _lock: RunDirLock) -> Result<()> {
     raise_file_limit();
     let (tasks, running) = tasks_until_signal(config);
-    let master = cancel_on_error(&tasks, master::start(config, &metrics(), &tasks).await)?;
+    let master = cancel_on_error(&tasks, master::start(config, &new_registry(), &tasks).await)?;
     running.master.set(master.shutdown.clone()).ok();
     wait_and_shut_down(&tasks, Some(master)).await
 }
@@ -66,7 +65,7 @@ pub(crate) async fn run_agent(config: &KontikiConfig, _lock: RunDirLock) -> Resu
     config.persist_added_ip_family()?;
     raise_file_limit();
     let (tasks, running) = tasks_until_signal(config);
-    let kubelet = cancel_on_error(&tasks, agent::start(config, &metrics(), &tasks).await)?;
+    let kubelet = cancel_on_error(&tasks, agent::start(config, &new_registry(), &tasks).await)?;
     running.kubelet.set(kubelet).ok();
     wait_and_shut_down(&tasks, None).await
 }
@@ -89,23 +88,6 @@ pub(crate) fn restart_to_repair(error: &anyhow::Error) {
     let (Ok(error) | Err(error)) =
         std::env::current_exe().map(|program| Command::new(program).args(arguments).exec());
     tracing::error!(%error, "this master cannot restart itself");
-}
-
-fn metrics() -> Metrics {
-    let metrics = Metrics::default();
-    let panics = metrics.register(
-        "kontiki_panics",
-        "Panics of tasks and threads",
-        Counter::<u64>::default(),
-    );
-    let print = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        panics.inc();
-        print(panic);
-    }));
-    kontiki_reconcile::register_metrics(&metrics);
-    kontiki_client::register_metrics(&metrics);
-    metrics
 }
 
 /// A task group that SIGTERM and SIGINT cancel: after the graceful shutdown of the components, or

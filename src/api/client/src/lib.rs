@@ -21,7 +21,7 @@ mod rest_client;
 mod tunnels;
 
 pub use kubeconfig::Kubeconfig;
-pub use metrics::register_metrics;
+pub use metrics::{observe_in_process_request, register_metrics};
 pub use request::percent_encode;
 pub use rest_client::{RawResponse, RestClient, RestClientConfig};
 

@@ -1,10 +1,13 @@
 //! Prometheus metrics of the requests to masters, with the names of client-go.
 
+use std::borrow::Cow;
+use std::fmt::{self, Write};
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use http::{Method, StatusCode};
 use kontiki_base::Metrics;
-use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::{Family, MetricConstructor};
 use prometheus_client::metrics::histogram::Histogram;
@@ -14,18 +17,39 @@ const BUCKETS: [f64; 12] = [
     0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0,
 ];
 
+/// The label `host` of the requests of a master's components to their own API server.
+const IN_PROCESS_HOST: &str = "in-process";
+
+/// The status code; `None` if there was no response.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct CodeLabel(Option<StatusCode>);
+
+impl EncodeLabelValue for CodeLabel {
+    fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> fmt::Result {
+        encoder.write_str(self.0.as_ref().map_or("<error>", StatusCode::as_str))
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct MethodLabel(Method);
+
+impl EncodeLabelValue for MethodLabel {
+    fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> fmt::Result {
+        encoder.write_str(self.0.as_str())
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ClientRequestLabels {
-    /// The status code, or `<error>`.
-    code: String,
-    host: String,
-    method: String,
+    code: CodeLabel,
+    host: Cow<'static, str>,
+    method: MethodLabel,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ClientDurationLabels {
-    host: String,
-    verb: String,
+    host: Cow<'static, str>,
+    verb: MethodLabel,
 }
 
 /// The constructor of duration histograms.
@@ -60,24 +84,32 @@ pub fn register_metrics(registry: &Metrics) {
 /// Counts a request. A request without a response has no status code.
 pub(crate) fn observe(
     host: &http::Uri,
-    method: &http::Method,
-    code: Option<http::StatusCode>,
+    method: &Method,
+    code: Option<StatusCode>,
     duration: Duration,
 ) {
     let host = host.authority().map_or("", |a| a.as_str()).to_owned();
-    let code = code.map_or_else(|| "<error>".to_owned(), |c| c.as_str().to_owned());
-    let verb = method.as_str().to_owned();
+    record(host.into(), method, code, duration);
+}
+
+/// Counts a request of a master's component to the API server of its own process. It does not
+/// allocate.
+pub fn observe_in_process_request(method: &Method, code: Option<StatusCode>, duration: Duration) {
+    record(IN_PROCESS_HOST.into(), method, code, duration);
+}
+
+fn record(host: Cow<'static, str>, method: &Method, code: Option<StatusCode>, duration: Duration) {
     let durations = ClientDurationLabels {
-        host: host.clone(),
-        verb: verb.clone(),
+        host,
+        verb: MethodLabel(method.clone()),
     };
     DURATIONS
         .get_or_create(&durations)
         .observe(duration.as_secs_f64());
     let requests = ClientRequestLabels {
-        code,
-        host,
-        method: verb,
+        code: CodeLabel(code),
+        host: durations.host,
+        method: durations.verb,
     };
     REQUESTS.get_or_create(&requests).inc();
 }

@@ -5,6 +5,7 @@
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::time::Instant;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -101,11 +102,16 @@ impl InProcessApi {
             fence: self.fence,
             audit: audit.as_deref(),
         };
+        let started = Instant::now();
         let response = self.dispatcher.dispatch(request).await;
-        match response.result {
-            Ok(reply) => Ok((reply, audit)),
-            Err(error) => Err(call_error(error.into())),
-        }
+        let result = response.result.map_err(ApiError::from);
+        let code = match &result {
+            Ok(Reply::Object(code, ..) | Reply::Value(code, _)) => Some(*code),
+            Ok(_) => Some(StatusCode::OK),
+            Err(error) => StatusCode::from_u16(error.code()).ok(),
+        };
+        kontiki_client::observe_in_process_request(method, code, started.elapsed());
+        Ok((result.map_err(call_error)?, audit))
     }
 
     /// Reads a collection.

@@ -38,4 +38,4 @@ pub use engine::write::STORE_EVENT_SOURCE;
 pub use kontiki_auth::authenticator::AnonymousAccess;
 pub use kontiki_auth::serviceaccount::TokenIssuer;
 pub use start::{ApiServer, ApiServerStartError, RunningApiServer};
-pub use version::BuildInfo;
+pub use version::{BuildInfo, register_build_info};

@@ -22,7 +22,6 @@ mod exposition;
 mod histogram;
 mod labels;
 mod pod_security;
-pub(crate) mod process;
 mod requests;
 
 pub(crate) use admission::{AdmissionMetrics, AdmissionStepMetrics, WebhookObservation};
@@ -112,11 +111,7 @@ pub(crate) struct ServerMetrics {
 
 impl ServerMetrics {
     pub(crate) fn new(registry: &Metrics, build: version::BuildInfo) -> ServerMetrics {
-        registry.register(
-            "kubernetes_build_info",
-            "Always 1, with the version as labels",
-            version::build_info(build),
-        );
+        version::register_build_info(registry, build);
         let authentications: Family<ResultLabels, Gauge> = registry.register(
             "authentication_attempts",
             "Authenticated requests by result",

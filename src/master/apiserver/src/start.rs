@@ -223,6 +223,8 @@ impl ApiServer {
             webhook_client,
         );
         let engine = Arc::new(engine);
+        let api_services = engine.kinds().api_services();
+        api_services.availability_metrics.register(metrics);
         let client_certificates = ClientCertificateVerifier::new(&config.client_ca_pem)?;
         let tls_config = tls::server(&config.serving_certificate, &client_certificates)?;
         let tokens = Arc::new(ServiceAccountTokens::new(

@@ -1,6 +1,7 @@
 //! The served Kubernetes version and the build information, for `/version` and the metric
 //! `kubernetes_build_info`. No I/O.
 
+use kontiki_base::Metrics;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -31,7 +32,7 @@ pub struct BuildInfo {
 
 /// The labels of `kubernetes_build_info`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub(crate) struct BuildLabels {
+struct BuildLabels {
     major: &'static str,
     minor: &'static str,
     git_version: String,
@@ -43,9 +44,13 @@ pub(crate) struct BuildLabels {
     platform: String,
 }
 
-/// The version as a metric.
-pub(crate) fn build_info(build: BuildInfo) -> Family<BuildLabels, Gauge> {
-    let info = Family::<BuildLabels, Gauge>::default();
+/// Registers the metric `kubernetes_build_info`.
+pub fn register_build_info(metrics: &Metrics, build: BuildInfo) {
+    let info: Family<BuildLabels, Gauge> = metrics.register(
+        "kubernetes_build_info",
+        "Always 1, with the version as labels",
+        Family::default(),
+    );
     let labels = BuildLabels {
         major: MAJOR,
         minor: MINOR,
@@ -58,7 +63,6 @@ pub(crate) fn build_info(build: BuildInfo) -> Family<BuildLabels, Gauge> {
         platform: platform(),
     };
     info.get_or_create(&labels).set(1);
-    info
 }
 
 /// The response of `/version`, which `kubectl version` shows.

@@ -35,7 +35,7 @@ use crate::plugins::dynamic_resources::claim_to_deallocate;
 use crate::plugins::{Plugin, Profile};
 use crate::pod::Pod;
 use crate::preemption::{PodDisruptionBudget, PreemptionCandidate, PreemptionFailure, preempt};
-use crate::scheduling_queue::SchedulingQueue;
+use crate::scheduling_queue::{AttemptHistory, SchedulingQueue};
 use crate::select_node::{FitError, NodeSearchCursor, schedule_pod};
 
 /// The maximum number of concurrent bindings. The store batches them into few log entries. At the
@@ -142,7 +142,7 @@ impl SchedulingLoop {
                 permit = self.binding_permits.clone().acquire_owned() => permit.expect("the semaphore is never closed"),
             };
             let started = Stopwatch::now();
-            let (pod, scheduled) = match self.schedule_next() {
+            let (pod, history, scheduled) = match self.schedule_next() {
                 Ok(attempt) => attempt,
                 Err(due) => {
                     drop(permit);
@@ -167,7 +167,7 @@ impl SchedulingLoop {
                 let may_wait = !pod.spec.pvcs.is_empty() || pod.may_have_devices();
                 let _permit = Some(permit).filter(|_| !may_wait);
                 match scheduled {
-                    Ok(node) => this.bind(&pod, &node, started).await,
+                    Ok(node) => this.bind(&pod, &node, started, history).await,
                     Err(failure) => {
                         this.handle_scheduling_failure(&pod, &failure, started)
                             .await;
@@ -179,15 +179,21 @@ impl SchedulingLoop {
 
     /// Schedules the next pod. If no pod is active, the error is the time at which a pod next
     /// becomes active without an event.
-    fn schedule_next(&self) -> Result<(Arc<Pod>, SchedulingResult), Option<Instant>> {
+    fn schedule_next(
+        &self,
+    ) -> Result<(Arc<Pod>, AttemptHistory, SchedulingResult), Option<Instant>> {
         // The pod is taken and assumed under one lock: its deletion comes either before or after
         // both.
         let mut state = self.state.lock();
         let pod = state.queue.pop(Instant::now());
         self.metrics.set_pending_pods(state.queue.pending_pods());
         let pod = pod.ok_or_else(|| state.queue.next_retry_time())?;
+        let history = state.queue.history(&pod.metadata.uid);
+        let history = history.expect("a pod in flight stays in the queue");
+        let started = Stopwatch::now();
         let scheduled = self.schedule_and_assume(&mut state, &pod);
-        Ok((pod, scheduled))
+        self.metrics.record_algorithm(started.elapsed());
+        Ok((pod, history, scheduled))
     }
 
     /// Selects a node, and assumes that the pod is on it, so that the next pod finds its resources
@@ -239,7 +245,7 @@ impl SchedulingLoop {
         }))
     }
 
-    async fn bind(&self, pod: &Pod, node: &str, started: Stopwatch) {
+    async fn bind(&self, pod: &Pod, node: &str, started: Stopwatch, history: AttemptHistory) {
         let meta = &pod.metadata;
         if let Err(e) = self.bind_volumes(pod, node).await {
             let error = error_chain(&e);
@@ -273,7 +279,8 @@ impl SchedulingLoop {
             .await
         {
             Ok(_) => {
-                self.metrics.record_attempt("scheduled", started.elapsed());
+                self.record_attempt("scheduled", pod, started);
+                self.metrics.record_bound_pod(history);
                 let text = format!("Successfully assigned {} to {node}", meta.key());
                 let regarding = ObjectRef::new(known::pods(), meta);
                 self.recorder.record_with_action(
@@ -301,9 +308,15 @@ impl SchedulingLoop {
         }
     }
 
+    fn record_attempt(&self, result: &str, pod: &Pod, started: Stopwatch) {
+        let profile = &pod.spec.scheduler_name;
+        self.metrics
+            .record_attempt(result, profile, started.elapsed());
+    }
+
     /// Releases the resources of a pod that was not bound, and tries again.
     fn unreserve_and_requeue(&self, pod: &Pod, started: Stopwatch) {
-        self.metrics.record_attempt("error", started.elapsed());
+        self.record_attempt("error", pod, started);
         self.release_devices(pod);
         let (uid, now) = (&pod.metadata.uid, Instant::now());
         let mut state = self.state.lock();
@@ -335,8 +348,7 @@ impl SchedulingLoop {
         failure: &SchedulingFailure,
         started: Stopwatch,
     ) {
-        self.metrics
-            .record_attempt("unschedulable", started.elapsed());
+        self.record_attempt("unschedulable", pod, started);
         let SchedulingFailure {
             fit_error,
             preemption,

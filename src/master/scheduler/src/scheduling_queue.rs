@@ -50,6 +50,16 @@ struct QueuedPod {
     /// The number of consecutive errors.
     errors: u32,
     position: QueuePosition,
+    history: AttemptHistory,
+}
+
+/// How long and how often the scheduler has tried to place a pod.
+#[derive(Clone, Copy, Debug)]
+pub struct AttemptHistory {
+    /// When the pod entered the queue.
+    pub queued_at: Instant,
+    /// The number of attempts, with the one in flight.
+    pub attempts: u32,
 }
 
 /// The number of pods in each part of the queue.
@@ -100,6 +110,10 @@ impl SchedulingQueue {
                 failures: 0,
                 errors: 0,
                 position: QueuePosition::Active(key.clone()),
+                history: AttemptHistory {
+                    queued_at: now,
+                    attempts: 0,
+                },
             };
             self.pods.insert(self.last_serial, queued);
             self.active.insert(key);
@@ -151,7 +165,14 @@ impl SchedulingQueue {
         // Event numbers start at 1, so that 0 can stand for a missed event.
         self.next_event_number = self.next_event_number.max(1);
         self.move_to(serial, QueuePosition::InFlight(self.next_event_number));
-        self.pods.get(&serial).map(|q| q.pod.clone())
+        let queued = self.pods.get_mut(&serial)?;
+        queued.history.attempts = queued.history.attempts.saturating_add(1);
+        Some(queued.pod.clone())
+    }
+
+    /// The history of a pod that is in the queue or in flight.
+    pub fn history(&self, uid: &str) -> Option<AttemptHistory> {
+        Some(self.pods.get(self.serials.get(uid)?)?.history)
     }
 
     /// The pods whose backoff or time-out has ended.

@@ -142,7 +142,7 @@ impl DnsMetrics {
         let cache = |name: &str, help: &str| {
             registry.register(&format!("coredns_cache_{name}"), help, Family::default())
         };
-        DnsMetrics {
+        let metrics = DnsMetrics {
             requests: registry.register(
                 "coredns_dns_requests",
                 "Requests by zone, protocol, address family and type.",
@@ -208,7 +208,13 @@ impl DnsMetrics {
                 "Queries refused because too many were in flight.",
                 Counter::default(),
             ),
+        };
+        // Dashboards show an unused cache as empty, not as missing.
+        for labels in [false, true].map(cache_type) {
+            drop(metrics.cache_entries.get_or_create(&labels));
+            drop(metrics.cache_hits.get_or_create(&labels));
         }
+        metrics
     }
 
     /// Counts a request and its answer.

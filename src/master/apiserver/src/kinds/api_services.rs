@@ -18,11 +18,13 @@ use serde_json::Value;
 use crate::storage::cache::{CacheFollower, Entry};
 use crate::storage::keys;
 
+mod availability_metrics;
 mod documents;
 mod interned_resources;
 // The discovery entry of the API group `metrics.k8s.io`.
 mod metrics;
 
+use availability_metrics::AvailabilityMetrics;
 pub(crate) use documents::{ExtensionDocuments, to_aggregated_discovery};
 use interned_resources::InternedResources;
 pub(crate) use metrics::{METRICS_GROUP_VERSION, metrics_resources};
@@ -159,6 +161,7 @@ pub(crate) struct ApiServices {
     pub(crate) availability_queue: WorkQueue<String>,
     /// The names of the APIServices whose documents must be fetched again.
     pub(crate) document_queue: WorkQueue<String>,
+    pub(crate) availability_metrics: AvailabilityMetrics,
 }
 
 #[derive(Default)]
@@ -266,6 +269,12 @@ impl ApiServices {
     }
 
     fn set(&self, name: &str, new: Option<ApiService>) {
+        match &new {
+            Some(service) => self
+                .availability_metrics
+                .set_available(name, service.is_available),
+            None => self.availability_metrics.remove(name),
+        }
         let new = new.map(Arc::new);
         let mut inner = self.inner.write();
         let old = match &new {

@@ -452,9 +452,16 @@ async fn discovery_shows_extension_servers_and_does_not_wait_for_them() {
             .is_none()
     );
 
+    let unavailable = r#"aggregator_unavailable_apiservice{name="v1alpha1.wardle.example.com"}"#;
+    assert!(c.metrics.encode().contains(&format!("{unavailable} 1")));
+
     wardle.is_broken.store(false, Ordering::SeqCst);
     wait_for_status(&c, FLUNDERS, 200).await;
     c.wait_for_freshness("Current").await;
+    let metrics = c.metrics.encode();
+    assert!(metrics.contains(&format!("{unavailable} 0")));
+    let outages = r#"_total{name="v1alpha1.wardle.example.com",reason="FailedDiscoveryCheck"} 1"#;
+    assert!(metrics.contains(outages), "{metrics}");
     assert_eq!(
         c.send_as_admin(Method::DELETE, &path, Value::Null)
             .await
@@ -462,5 +469,6 @@ async fn discovery_shows_extension_servers_and_does_not_wait_for_them() {
         200
     );
     wait_for_status(&c, GROUP_VERSION, 404).await;
+    assert!(!c.metrics.encode().contains("name=\"v1alpha1.wardle"));
     c.tasks.stop().await;
 }

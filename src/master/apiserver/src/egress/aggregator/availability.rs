@@ -201,6 +201,10 @@ impl Reconciler<String> for AvailabilityController {
             },
         };
         self.write_condition(name, &availability).await?;
+        if service.is_available && availability.status == "False" {
+            let metrics = &engine.kinds().api_services().availability_metrics;
+            metrics.count_outage(name, availability.reason);
+        }
         if availability.reason == "FailedDiscoveryCheck" {
             // No watch event reports a recovery, so the check is retried with backoff.
             let mut backoffs = self.backoffs.lock();

@@ -44,7 +44,7 @@ impl Router {
                         let stored = kinds.filter(|k| k.is_storage_version() && k.is_stored());
                         let counts = stored.map(|k| (k.resource, k.cache.count()));
                         self.metrics.set_object_counts(counts);
-                        metrics::process::append_process_metrics(self.metrics.registry.encode())
+                        self.metrics.registry.encode()
                     }
                     ["slis"] => health::sli_metrics(engine, &self.health).await,
                     _ => return respond::page_not_found(),
