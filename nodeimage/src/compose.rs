@@ -28,7 +28,7 @@ const DIRECTORIES: [&str; 8] = [
 ];
 /// Symbolic links: for merged `/usr`, for alternative program names, and for files that are written
 /// at run time.
-const LINKS: [(&str, &str); 18] = [
+const LINKS: [(&str, &str); 19] = [
     ("/bin", "usr/bin"),
     ("/sbin", "usr/sbin"),
     ("/lib", "usr/lib"),
@@ -48,6 +48,7 @@ const LINKS: [(&str, &str); 18] = [
     // Third-party CNI plugins and drivers install files in these directories.
     ("/etc/cni", "../var/etc/cni"),
     ("/opt", "var/opt"),
+    ("/usr/libexec/kubernetes", "../../var/libexec/kubernetes"),
 ];
 const PASSWD: &str = "root:x:0:0:root:/:/nonexistent\nnobody:x:65534:65534:nobody:/:/nonexistent\n";
 const GROUP: &str = "root:x:0:\nnogroup:x:65534:\n";

@@ -28,7 +28,7 @@ const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const OPEN_FILES_MAX: u64 = 1 << 20;
 
 /// Virtual file systems: type, mount point, options.
-const MOUNTS: [(&str, &str, &std::ffi::CStr); 9] = [
+const MOUNTS: [(&str, &str, &std::ffi::CStr); 11] = [
     ("devpts", "/dev/pts", c"mode=0620,ptmxmode=0666"),
     ("tmpfs", "/dev/shm", c"mode=1777"),
     ("mqueue", "/dev/mqueue", c""),
@@ -37,11 +37,16 @@ const MOUNTS: [(&str, &str, &std::ffi::CStr); 9] = [
     ("cgroup2", "/sys/fs/cgroup", c"nsdelegate"),
     ("bpf", "/sys/fs/bpf", c"mode=0700"),
     ("securityfs", "/sys/kernel/security", c""),
+    // For add-ons that attach eBPF programs to tracepoints.
+    ("tracefs", "/sys/kernel/tracing", c""),
+    ("debugfs", "/sys/kernel/debug", c""),
     ("efivarfs", "/sys/firmware/efi/efivars", c""),
 ];
 /// Mount points that some machines do not have.
-const OPTIONAL_MOUNTS: [&str; 3] = [
+const OPTIONAL_MOUNTS: [&str; 5] = [
     "/sys/fs/bpf",
+    "/sys/kernel/tracing",
+    "/sys/kernel/debug",
     "/sys/kernel/security",
     "/sys/firmware/efi/efivars",
 ];

@@ -9,6 +9,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kontiki_base::files::ignore_not_found;
 use kontiki_base::{error_chain, private_dir};
 use kontiki_host::command::{CommandError, HostProgram};
 use kontiki_host::mounts::{KernelMounts, MountError, Mounts};
@@ -22,7 +23,14 @@ pub const MOUNT_POINT: &str = "/var";
 pub const PARTITION: &str = "state";
 const LABEL: &str = "kontiki-state";
 /// Directories below the mount point that programs expect.
-const DIRECTORIES: [&str; 5] = ["etc/cni/net.d", "lib/kontiki", "log", "opt/cni/bin", "tmp"];
+const DIRECTORIES: [&str; 6] = [
+    "etc/cni/net.d",
+    "lib/kontiki",
+    "libexec/kubernetes",
+    "log",
+    "opt/cni/bin",
+    "tmp",
+];
 /// The bind mount of the node's keys on the path that `kontiki` uses by default. Only root can read
 /// them.
 const KEYS_BIND_MOUNT: (&str, &str) = ("etc/kontiki", "/etc/kontiki");
@@ -149,6 +157,7 @@ async fn complete_mounts(
         .iter()
         .try_for_each(|d| fs::create_dir_all(root.join(d)));
     created
+        .and_then(|()| link_run_dir(root))
         .and_then(|()| private_dir::create_dir(&root.join(KEYS_BIND_MOUNT.0)))
         .map_err(|source| StateDiskError::Directories {
             root: root.to_owned(),
@@ -158,6 +167,17 @@ async fn complete_mounts(
         mounts.bind(&root.join(KEYS_BIND_MOUNT.0), keys_dir)?;
     }
     Ok(())
+}
+
+/// Makes `/var/run` a link to `/run`: add-ons use both names for one socket. With earlier versions
+/// pods have created a directory there, whose files were meant to end with the boot.
+fn link_run_dir(root: &Path) -> io::Result<()> {
+    let link = root.join("run");
+    if link.is_symlink() {
+        return Ok(());
+    }
+    ignore_not_found(kontiki_host::remove_tree(&link))?;
+    std::os::unix::fs::symlink("../run", &link)
 }
 
 async fn mount_disk(configured_device: Option<&str>, root: &Path) -> Result<(), StateDiskError> {
@@ -298,6 +318,7 @@ mod tests {
     async fn a_failed_attempt_is_completed_by_the_next_one() {
         let dir = tempfile::tempdir().expect("a directory");
         let (root, keys) = (dir.path().join("var"), dir.path().join("etc/kontiki"));
+        fs::create_dir_all(root.join("run/cilium")).expect("created");
         let mounts = FakeMounts::default();
         let fails = async {
             mounts.bind(dir.path(), &root)?;
@@ -319,6 +340,10 @@ mod tests {
             [keys]
         );
         assert!(root.join("lib/kontiki").is_dir());
+        assert_eq!(
+            fs::read_link(root.join("run")).expect("a link"),
+            Path::new("../run")
+        );
     }
 
     #[tokio::test]
