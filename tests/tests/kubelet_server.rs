@@ -106,6 +106,7 @@ impl KubeletServerFixture {
             config.pod_logs_dir = node.dir.path().join("logs");
             config.log_bytes_max = LOG_BYTES_MAX;
             config.cgroup_root.clone_from(&node.cgroup);
+            config.cri_socket.clone_from(&node.containerd.socket);
             let sources = ServerSources {
                 pods: Arc::new(UnsyncedPods),
                 cgroups: Arc::new(KernelCgroups::default()),

@@ -11,8 +11,8 @@ use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::Gauge;
 
-/// The end of a certificate's validity in seconds since the epoch, or 0 without a certificate. It is
-/// encoded as the seconds that remain.
+/// The end of a certificate's validity in seconds since the epoch, or 0 without a certificate. It
+/// is encoded as the seconds that remain.
 #[derive(Clone, Debug, Default)]
 struct Expiry(Arc<AtomicI64>);
 

@@ -187,6 +187,12 @@ pub(crate) fn data_dir(options: &Options) -> PathBuf {
 }
 
 impl KontikiConfig {
+    /// Whether the node may use the paths that add-ons expect of a machine's only node, such as
+    /// `/var/lib/kubelet`. Only one node at a time can lock the default run directory.
+    pub(crate) fn owns_host_paths(&self) -> bool {
+        self.run_dir == Path::new(DEFAULT_RUN_DIR)
+    }
+
     /// Validates the options and adds defaults. The defaults for the node's name, address and CNI
     /// plugins come from `host`.
     ///

@@ -4,13 +4,13 @@
 pub(crate) mod agent;
 pub(crate) mod dns;
 pub(crate) mod gateway;
+pub(crate) mod kubelet_dir;
 mod listening_ports;
 pub(crate) mod machine_stop;
 pub(crate) mod network_policies;
 pub(crate) mod wireguard_check;
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
@@ -58,16 +58,12 @@ impl KubeletTls {
     }
 }
 
-/// The root directory of the kubelet.
-pub(crate) fn kubelet_dir(data_dir: &Path) -> PathBuf {
-    data_dir.join("kubelet")
-}
-
 /// The configuration of containerd.
 pub(crate) fn containerd_config(config: &KontikiConfig) -> ContainerdConfig {
     let mut runtime = ContainerdConfig::new(&config.data_dir, &config.run_dir);
     runtime.cni_bin_dir.clone_from(&config.cni_bin_dir);
     runtime.registries_dir = config.registries_dir();
+    runtime.uses_host_netns_dir = config.owns_host_paths();
     if config.pod_network.is_none() {
         runtime.cni_conf_dir = EXTERNAL_CNI_CONF_DIR.into();
     }
@@ -256,8 +252,13 @@ pub(crate) async fn start(
         &["h2", "http/1.1"],
     )?;
     let ids_per_pod = config.resources.ids_per_pod;
+    let (root_dir, root_dir_source) = match kubelet_dir::publish(config) {
+        Some(mount) => (mount.target, Some(mount.source)),
+        None => (kubelet_dir::in_data_dir(&config.data_dir), None),
+    };
     let kubelet = kontiki_kubelet::KubeletConfig {
-        root_dir: kubelet_dir(&config.data_dir),
+        root_dir,
+        root_dir_source,
         pod_logs_dir: config.pod_logs_dir.clone(),
         static_pods_path: Some(config.pod_manifest_path.clone()),
         image_pulls_max: config.resources.image_pulls_max,

@@ -171,6 +171,44 @@ fn a_node_has_what_add_ons_read() -> Result<()> {
 }
 
 #[test]
+fn the_kubelets_directory_is_at_its_usual_path_until_the_node_is_down() -> Result<()> {
+    let claim =
+        json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
+    let lab = start_with_pod(&json!({
+        "volumes": [
+            {"name": "root", "hostPath": {"path": "/"}},
+            {"name": "kubelet", "hostPath": {"path": "/var/lib/kubelet", "type": "Directory"}},
+            {"name": "data", "ephemeral": {"volumeClaimTemplate": {"spec": claim}}},
+        ],
+        "containers": [{
+            "name": "c", "image": "nginx:stable", "securityContext": {"privileged": true},
+            "volumeMounts": [
+                {"name": "root", "mountPath": "/host", "mountPropagation": "HostToContainer"},
+                {"name": "kubelet", "mountPath": "/kubelet", "mountPropagation": "Bidirectional"},
+                {"name": "data", "mountPath": "/data"},
+            ],
+        }],
+    }))?;
+    let in_pod = |script: &str| lab.kubectl(&["exec", "web", "--", "sh", "-ec", script]);
+    in_pod("echo kept >/data/file")?;
+    in_pod("cd /kubelet/plugins; busybox mkdir a; busybox mount -t tmpfs x a; : >a/file")?;
+    let files = "plugins/a/file pods/*/volumes/kubernetes.io~local-volume/pvc-*/file";
+    let processes = "pgrep -cf '^kubelet --root-dir=/var/lib/kubelet$'";
+    let on_worker = |script: &str| on(&lab, "worker-1", script);
+    in_pod(&format!("cd /host/var/lib/kubelet; cat {files}"))?;
+    on_worker(&format!("cd /var/lib/kubelet; cat {files}"))?;
+    on_worker(&format!("ls /var/run/netns/cni-*; test $({processes}) = 1"))?;
+    on_worker("! grep kontiki/kubelet/ /proc/mounts")?;
+    // The lab starts the agent of a member again. Its nodes share the machine's cgroups.
+    on_worker("rm /var/lib/kontiki/cluster.json")?;
+    on_worker("kontiki down --cgroup-root /unused --node-ip 192.0.2.51")?;
+    on_worker(&format!(
+        "test ! -e /var/lib/kubelet; test -z \"$(ls /var/run/netns)\"; ! {processes}"
+    ))?;
+    Ok(())
+}
+
+#[test]
 fn a_pod_cannot_use_other_addresses_than_its_own() -> Result<()> {
     let capabilities = json!({"capabilities": {"add": ["NET_ADMIN"]}});
     let lab = start_with_pod(

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
-use rustix::mount::{MountFlags, UnmountFlags};
+use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
 
 mod bind_options;
 
@@ -116,6 +116,22 @@ pub trait Mounts: Send + Sync + 'static {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KernelMounts;
 
+impl KernelMounts {
+    /// Bind-mounts a directory with the mounts below it. Later mounts below `target` propagate to
+    /// and from containers, but not to or from `source`.
+    ///
+    /// # Errors
+    /// The kernel refused.
+    pub fn bind_as_separate_shared_tree(source: &Path, target: &Path) -> Result<(), MountError> {
+        use MountPropagationFlags as Flags;
+        let change = |flags| rustix::mount::mount_change(target, flags | Flags::REC);
+        rustix::mount::mount_bind_recursive(source, target)
+            .and_then(|()| change(Flags::PRIVATE))
+            .and_then(|()| change(Flags::SHARED))
+            .map_err(|e| mount_error("bind a mount on", target, e.into()))
+    }
+}
+
 impl Mounts for KernelMounts {
     fn tmpfs(
         &self,
@@ -190,7 +206,7 @@ impl Mounts for KernelMounts {
     }
 
     fn mount_points_at_or_below(&self, dir: &Path) -> Result<Vec<PathBuf>, MountError> {
-        let path = Path::new("/proc/self/mountinfo");
+        let path = Path::new("/proc/thread-self/mountinfo");
         let text = fs::read(path).map_err(|e| mount_error("read", path, e))?;
         Ok(mount_points(&text, dir))
     }

@@ -94,6 +94,9 @@ pub(crate) async fn clean_up_stopped_node(
     _lock: RunDirLock,
 ) -> Result<()> {
     let mut failures = remove_from_kernel(config, keep).await;
+    if let Err(e) = worker::kubelet_dir::withdraw(config) {
+        failures.push(kontiki_base::error_chain(&e));
+    }
     failures.extend(unmount_all(
         &KernelMounts,
         &config.data_dir,
@@ -134,8 +137,8 @@ fn unmount_all(
     run_dir: &Path,
     keep: KeptFiles,
 ) -> Vec<String> {
-    let mut dirs =
-        kontiki_kubelet::runtime::teardown::volume_mount_dirs(&worker::kubelet_dir(data_dir));
+    let kubelet_dir = worker::kubelet_dir::in_data_dir(data_dir);
+    let mut dirs = kontiki_kubelet::runtime::teardown::volume_mount_dirs(&kubelet_dir);
     dirs.push(run_dir.to_owned());
     if keep != KeptFiles::StateKeysImagesAndLogs {
         dirs.push(data_dir.to_owned());

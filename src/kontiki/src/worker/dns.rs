@@ -1,9 +1,7 @@
 //! Starts the cluster's DNS on sockets that outlive the agent. An idle process holds them, so that
 //! requests wait in them during a restart.
 
-use std::io::Write;
 use std::net::SocketAddr;
-use std::os::fd::AsRawFd;
 use std::process::Stdio;
 use std::sync::Arc;
 
@@ -13,7 +11,6 @@ use kontiki_dns::{Dns, DnsConfig, ListenSockets};
 use kontiki_host::pid_file::PidFile;
 use kontiki_proxy::{LocalVip, Protocol};
 use kontiki_reconcile::Api;
-use rustix::fs::{MemfdFlags, memfd_create};
 
 use crate::config::KontikiConfig;
 
@@ -88,18 +85,9 @@ async fn sockets(config: &KontikiConfig) -> Result<ListenSockets> {
 
 /// Runs the pause program with the sockets as its standard input and output.
 fn start_holder(sockets: &ListenSockets, pid_file: &PidFile) -> Result<()> {
-    let mut program = std::fs::File::from(memfd_create(HOLDER_NAME, MemfdFlags::CLOEXEC)?);
-    program.write_all(kontiki_containerd::pause::PROGRAM)?;
     let [tcp, udp] = sockets.descriptors();
-    let mut holder = tokio::process::Command::new(format!("/proc/self/fd/{}", program.as_raw_fd()))
-        .arg0(HOLDER_NAME)
-        .env_clear()
-        .current_dir("/")
-        .stdin(tcp.try_clone_to_owned()?)
-        .stdout(udp.try_clone_to_owned()?)
-        .stderr(Stdio::null())
-        .process_group(0)
-        .spawn()?;
+    let streams = [tcp.try_clone_to_owned()?, udp.try_clone_to_owned()?].map(Stdio::from);
+    let mut holder = kontiki_containerd::pause::spawn(HOLDER_NAME, &[], streams)?;
     // A holder that the next agent cannot use would keep the port from it.
     let usable = pid_file.write(holder.id().unwrap_or_default()).ok();
     let usable = usable.and_then(|()| pid_file.running_process()?.duplicate_descriptors().next());

@@ -31,6 +31,9 @@ pub struct ContainerdConfig {
     pub binary: PathBuf,
     /// The parent of containerd's own cgroup; empty to stay in the cgroup of the calling process.
     pub cgroup_parent: String,
+    /// Whether the network namespaces of pods are in `/var/run/netns`, where add-ons such as Multus
+    /// and Istio look for them, instead of the state directory.
+    pub uses_host_netns_dir: bool,
     /// Whether another supervisor runs containerd; this crate then only waits for its socket.
     pub is_externally_managed: bool,
 }
@@ -51,6 +54,7 @@ impl ContainerdConfig {
             binary: find_program("containerd", &std::env::var_os("PATH").unwrap_or_default())
                 .unwrap_or_else(|| PathBuf::from("/usr/bin/containerd")),
             cgroup_parent: String::new(),
+            uses_host_netns_dir: false,
             is_externally_managed: false,
         }
     }
@@ -191,9 +195,10 @@ pub fn containerd_toml(config: &ContainerdConfig, host: HostRestrictions) -> Str
     line("disable_hugetlb_controller = false".into());
     // CDI provides the devices of DRA drivers. containerd 1.6 has no CDI and ignores the setting.
     line("enable_cdi = true".into());
-    // Network namespaces are mounted below the state directory, where `teardown::remove_all` finds
-    // and unmounts them.
-    line("netns_mounts_under_state_dir = true".into());
+    if !config.uses_host_netns_dir {
+        // There `teardown::remove_all` finds and unmounts them.
+        line("netns_mounts_under_state_dir = true".into());
+    }
     line("stream_server_address = \"127.0.0.1\"\nstream_server_port = \"0\"".into());
     line(format!(
         "\n[plugins.\"io.containerd.grpc.v1.cri\".registry]\nconfig_path = {}",

@@ -1,14 +1,40 @@
 //! The pause image, built in memory from the pause program of this crate.
 
+use std::io::{self, Write};
+use std::os::fd::AsRawFd;
+use std::process::Stdio;
+
+use rustix::fs::{MemfdFlags, memfd_create};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use tar::{Builder, EntryType, Header};
+use tokio::process::{Child, Command};
 
 /// The image's reference. `localhost` is not a registry, so the image is never pulled.
 pub const IMAGE: &str = concat!("localhost/kontiki-pause:", env!("CARGO_PKG_VERSION"));
 
 /// A static program of a few kilobytes that does nothing until SIGTERM.
 pub static PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/pause"));
+
+/// Runs [`PROGRAM`] on the host with this name, these arguments, and this standard input and
+/// output. It outlives the calling process.
+///
+/// # Errors
+/// The program cannot be started.
+pub fn spawn(name: &str, arguments: &[&str], [input, output]: [Stdio; 2]) -> io::Result<Child> {
+    let mut program = std::fs::File::from(memfd_create(name, MemfdFlags::CLOEXEC)?);
+    program.write_all(PROGRAM)?;
+    Command::new(format!("/proc/self/fd/{}", program.as_raw_fd()))
+        .arg0(name)
+        .args(arguments)
+        .env_clear()
+        .current_dir("/")
+        .stdin(input)
+        .stdout(output)
+        .stderr(Stdio::null())
+        .process_group(0)
+        .spawn()
+}
 
 /// The image as an archive for `ctr images import`.
 pub fn archive() -> Vec<u8> {
@@ -85,7 +111,7 @@ mod tests {
         for entry in tar::Archive::new(&archive[..]).entries().expect("a tar") {
             let mut entry = entry.expect("an entry");
             let mut content = Vec::new();
-            std::io::Read::read_to_end(&mut entry, &mut content).expect("readable");
+            io::Read::read_to_end(&mut entry, &mut content).expect("readable");
             let path = entry.path().expect("a path").display().to_string();
             files.insert(path, content);
         }

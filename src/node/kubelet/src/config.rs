@@ -56,6 +56,8 @@ pub struct KubeletConfig {
     pub node_taints: Vec<Taint>,
     /// The directory of the pods' volumes and other files.
     pub root_dir: PathBuf,
+    /// The directory that is bind-mounted on `root_dir`, if one is, without symlinks.
+    pub root_dir_source: Option<PathBuf>,
     /// The directory with the manifests of static pods, or a single manifest.
     pub static_pods_path: Option<PathBuf>,
     /// The directory of the containers' logs.
@@ -129,6 +131,13 @@ impl KubeletConfig {
             .collect()
     }
 
+    /// The directory of the PersistentVolumes that Kontiki's provisioner creates on this node. They
+    /// store its path, which therefore must not depend on whether `root_dir` is a bind mount.
+    pub(crate) fn local_volumes_dir(&self) -> PathBuf {
+        let parent = self.root_dir_source.as_ref().unwrap_or(&self.root_dir);
+        parent.join("local-volumes")
+    }
+
     /// The defaults for a node of this name and address.
     pub fn new(
         node_name: impl Into<String>,
@@ -143,6 +152,7 @@ impl KubeletConfig {
             node_annotations: Vec::new(),
             node_taints: Vec::new(),
             root_dir: PathBuf::from("/var/lib/kontiki/kubelet"),
+            root_dir_source: None,
             static_pods_path: None,
             pod_logs_dir: PathBuf::from("/var/log/pods"),
             cri_socket: PathBuf::from("/run/kontiki/containerd.sock"),

@@ -53,10 +53,6 @@ use pod::workers::{PodWorkers, WorkerContext};
 use resources::eviction::EvictionManager;
 use server::ServerSources;
 
-/// The directory of local volumes, below the root directory. They are the PersistentVolumes that
-/// Kontiki's built-in provisioner creates on this node.
-const LOCAL_VOLUMES_DIR: &str = "local-volumes";
-
 /// The kubelet could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -157,7 +153,7 @@ impl Kubelet {
             source,
         })?;
         let pods_dir = config.root_dir.join("pods");
-        let local_volumes_dir = config.root_dir.join(LOCAL_VOLUMES_DIR);
+        let local_volumes_dir = config.local_volumes_dir();
         // CSI and DRA drivers create their sockets in these directories.
         let plugins = ["plugins", "plugins_registry"].map(|d| config.root_dir.join(d));
         let own_dirs = [&pods_dir, &local_volumes_dir, &config.pod_logs_dir];
@@ -242,7 +238,7 @@ impl Kubelet {
         };
         node::status::start(node.clone(), address.port(), tasks);
         let (root, disk) = (
-            context.config.root_dir.join(LOCAL_VOLUMES_DIR),
+            context.config.local_volumes_dir(),
             (&context.volumes, context.cgroups.clone()),
         );
         volumes::local_volumes::start(&context.config, root, disk, context.client.clone(), tasks);

@@ -2,12 +2,12 @@
 //! `/var/lib/kubelet`, which pods use for it. No I/O.
 //!
 //! CSI drivers assume `/var/lib/kubelet`: they mount parts of it as `hostPath` volumes, and are
-//! called with paths below it.
+//! called with paths below it. On most nodes that is the actual directory, and no path changes.
 
 use std::path::{Path, PathBuf};
 
 /// The directory of upstream's kubelet.
-const UPSTREAM_ROOT_DIR: &str = "/var/lib/kubelet";
+pub const UPSTREAM_ROOT_DIR: &str = "/var/lib/kubelet";
 
 /// The directory of this kubelet.
 #[derive(Clone, Debug)]

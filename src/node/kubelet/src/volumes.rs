@@ -224,6 +224,7 @@ pub trait VolumePlugin: Send + Sync + 'static {
 /// The volumes of all pods of the node.
 pub struct Volumes {
     pods_dir: PathBuf,
+    local_volumes_dir: PathBuf,
     node_name: String,
     mounts: Arc<dyn Mounts>,
     client: Client,
@@ -276,6 +277,7 @@ impl Volumes {
         );
         Volumes {
             pods_dir: root.join("pods"),
+            local_volumes_dir: config.local_volumes_dir(),
             node_name,
             empty_dir: EmptyDirPlugin::new(mounts.clone()),
             iscsi: IscsiPlugin::new(root.clone(), mounts.clone(), Arc::new(InstalledTools)),

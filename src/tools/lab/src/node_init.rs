@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use kontiki_base::{DualStack, IpFamily};
+use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::mount::{MountFlags, mount, mount_bind};
 use serde::{Deserialize, Serialize};
 
@@ -108,6 +109,7 @@ fn mount_file_systems(spec: &LabNodeSpec) -> Result<(), Error> {
     mount("proc", "/proc", "proc", MountFlags::empty(), None)
         .map_err(|e| file_error("mount", "/proc")(e.into()))?;
     let disk = Path::new(MOUNT_POINT);
+    hide_in_overlay(&disk.join("var/lib/kubelet"))?;
     for part in ["etc", "var", "opt"]
         .into_iter()
         .filter(|part| Path::new("/").join(part).exists())
@@ -156,6 +158,17 @@ fn mount_file_systems(spec: &LabNodeSpec) -> Result<(), Error> {
         std::fs::write(path, content).map_err(Error::file("write", Path::new(path)))?;
     }
     Ok(())
+}
+
+/// Hides the host's directory from a node that does not have its own yet, with a whiteout: a device
+/// with the number 0 in the upper layer. The host may run a kubelet too.
+fn hide_in_overlay(upper: &Path) -> Result<(), Error> {
+    let parent = upper.parent().unwrap_or(upper);
+    std::fs::create_dir_all(parent).map_err(Error::file("make", parent))?;
+    match mknodat(CWD, upper, FileType::CharacterDevice, Mode::empty(), 0) {
+        Ok(()) | Err(rustix::io::Errno::EXIST) => Ok(()),
+        Err(e) => Err(Error::file("make", upper)(e.into())),
+    }
 }
 
 fn mount_image(image: &Path) -> Result<(), Error> {

@@ -78,7 +78,7 @@ fn a_pod_whose_volume_directories_were_removed_can_be_deleted(lab: &TestLab) -> 
     lab.kubectl(&["run", "bereft", "--image=none", &overrides])?;
     wait_for_jsonpath(lab, "pod/bereft", PHASE_AND_RESTARTS, "Running 0")?;
     let uid = lab.kubectl(&["get", "pod/bereft", "--output=jsonpath={.metadata.uid}"])?;
-    let dir = format!("/var/lib/kontiki/kubelet/pods/{uid}");
+    let dir = format!("/var/lib/kubelet/pods/{uid}");
     run_in_worker(
         lab,
         &format!("rm -r /run/vanishing {dir}/volumes/*empty-dir/lost"),

@@ -54,6 +54,12 @@ pub fn volume_mount_dirs(root_dir: &Path) -> Vec<PathBuf> {
     vec![root_dir.join("pods"), root_dir.join("plugins")]
 }
 
+/// Whether any process of a pod runs.
+pub fn has_pod_processes(cgroups: &dyn Cgroups, cgroup_root: &str) -> bool {
+    let usage = cgroups.usage(&kubepods_cgroup(cgroup_root));
+    usage.is_some_and(|usage| usage.tasks > 0)
+}
+
 /// Kills all processes of pods and removes the pods' control groups, and `cgroup_root` if it is
 /// empty then.
 ///

@@ -10,7 +10,7 @@ use super::cgroup_usage::StatsSources;
 use crate::runtime::logs::pod_log_dir;
 use crate::volumes::VolumePlugin as _;
 use crate::volumes::plugins::empty_dir::EmptyDirPlugin;
-use crate::volumes::plugins::projected::ProjectedPlugin;
+use crate::volumes::plugins::projected;
 
 /// The items of an array in an object.
 pub(super) fn items<'a>(
@@ -70,10 +70,10 @@ pub(super) fn add_filesystem_stats(
             }
         }
         let pod_dir = sources.root_dir.join("pods").join(&uid);
-        let plugins = [EmptyDirPlugin::DIR_NAME, ProjectedPlugin::DIR_NAME];
+        let plugins = std::iter::once(EmptyDirPlugin::DIR_NAME).chain(projected::DIR_NAMES);
         let dirs = plugins.map(|plugin| std::fs::read_dir(pod_dir.join("volumes").join(plugin)));
         let mut volumes = sources.volume_claims.volume_stats(&uid);
-        for found in dirs.into_iter().flatten().flatten().flatten() {
+        for found in dirs.flatten().flatten().flatten() {
             let dir = found.path();
             let used = sources.host.disk_usage(&dir);
             // A volume in memory is a file system of its own.

@@ -174,8 +174,8 @@ impl Volumes {
         }
         if let Some(local) = &spec.local {
             // The path comes from an annotation of a Node, whose labels may be those of this one.
-            let own = self.pods_dir.with_file_name(crate::LOCAL_VOLUMES_DIR);
-            if volume.is_provisioned_by_kontiki() && local.path.parent() != Some(&own) {
+            let own = &self.local_volumes_dir;
+            if volume.is_provisioned_by_kontiki() && local.path.parent() != Some(own) {
                 return Err(VolumeError::Invalid(format!(
                     "{} is not in {}, the directory of this node's volumes",
                     local.path.display(),

@@ -224,7 +224,11 @@ async fn a_claim_is_mounted_when_it_is_bound_and_belongs_to_the_group_of_the_pod
     assert!(message(set_up().await).contains("the directory of this node's volumes"));
     api.put(volumes, volume);
     let paths = set_up().await.expect("it is bound");
-    assert_eq!(paths["data"], path);
+    let in_pod = dir
+        .path()
+        .join("pods/u/volumes/kubernetes.io~local-volume/pvc-1");
+    assert_eq!(paths["data"], in_pod);
+    assert!(pod_volumes.mounts.is_mounted(&in_pod).expect("listed"));
     let found = fs::metadata(&path).expect("it was created");
     assert_eq!((found.gid(), found.mode() & 0o7777), (group, 0o2777));
     let mounts = pod_volumes
@@ -305,12 +309,24 @@ async fn the_directory_of_a_local_volume_that_was_created_by_hand_has_to_exist()
         .expect_err("it is missing");
     assert!(text.contains("cannot find"), "{text}");
     fs::create_dir(&path).expect("created");
-    assert_eq!(
-        set_up(&pod_volumes, &pod, &no_objects)
-            .await
-            .expect("it exists")["data"],
-        path
-    );
+    set_up(&pod_volumes, &pod, &no_objects)
+        .await
+        .expect("it exists");
+}
+
+#[tokio::test]
+async fn a_secret_has_upstreams_directory_unless_an_earlier_version_has_set_it_up() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let pod_volumes = new_volumes(dir.path(), Arc::new(FakeMounts::default()));
+    let secret = |name| json!({"name": name, "secret": {"secretName": "keys"}});
+    let pod = pod(json!({"volumes": [secret("old"), secret("new")]}));
+    let volumes = dir.path().join("pods/u/volumes");
+    let old = volumes.join("kubernetes.io~projected/old");
+    fs::create_dir_all(&old).expect("created");
+    let paths = set_up(&pod_volumes, &pod, &objects_with_secret()).await;
+    let paths = paths.expect("set up");
+    assert_eq!(paths["old"], old);
+    assert_eq!(paths["new"], volumes.join("kubernetes.io~secret/new"));
 }
 
 #[tokio::test]

@@ -131,8 +131,8 @@ impl WorkerContext {
         self.queue.add(uid.to_owned());
     }
 
-    /// Sets the limits of a cgroup, and creates it if necessary. `operation` is `create` or `update`
-    /// in the metrics.
+    /// Sets the limits of a cgroup, and creates it if necessary. `operation` is `create` or
+    /// `update` in the metrics.
     pub(super) fn apply_cgroup(
         &self,
         operation: &'static str,

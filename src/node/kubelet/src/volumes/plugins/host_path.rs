@@ -10,6 +10,8 @@ use crate::pod::view::volume::HostPathSource;
 use crate::root_dir::KubeletRootDir;
 use crate::volumes::{VolumeContext, VolumeError, VolumePlugin, file_error};
 
+const SOCKET_NAME: &str = "containerd.sock";
+
 /// The plugin.
 #[derive(Debug)]
 pub struct HostPathPlugin {
@@ -22,8 +24,14 @@ impl HostPathPlugin {
     /// and has no pods.
     fn host_path(&self, path: &Path) -> PathBuf {
         let in_run_dir = path.strip_prefix("/run").or(path.strip_prefix("/var/run"));
-        if in_run_dir == Ok(Path::new("containerd/containerd.sock")) {
-            return self.cri_socket.clone();
+        if let Ok(rest) = in_run_dir.and_then(|path| path.strip_prefix("containerd")) {
+            if rest == Path::new(SOCKET_NAME) {
+                return self.cri_socket.clone();
+            }
+            // Some add-ons mount the socket's directory, to keep it when containerd restarts.
+            if rest.as_os_str().is_empty() && self.cri_socket.ends_with(SOCKET_NAME) {
+                return self.cri_socket.parent().unwrap_or(path).to_owned();
+            }
         }
         self.root.to_host_path(path)
     }
@@ -84,6 +92,22 @@ fn check(path: &Path, kind: &str) -> Result<(), VolumeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_usual_socket_and_its_directory_are_those_of_this_node() {
+        let plugin = HostPathPlugin {
+            root: KubeletRootDir::new(Path::new("/data")),
+            cri_socket: "/own/containerd.sock".into(),
+        };
+        for (path, on_host) in [
+            ("/run/containerd/containerd.sock", "/own/containerd.sock"),
+            ("/var/run/containerd/", "/own"),
+            ("/run/containerd/runc", "/run/containerd/runc"),
+            ("/run", "/run"),
+        ] {
+            assert_eq!(plugin.host_path(Path::new(path)), Path::new(on_host));
+        }
+    }
 
     #[test]
     fn types_are_checked_or_created() {

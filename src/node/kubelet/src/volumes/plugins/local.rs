@@ -86,8 +86,8 @@ impl VolumePlugin for LocalVolumes {
 
     const DIR_NAME: &'static str = "kubernetes.io~local-volume";
 
-    /// Prepares a volume for a pod. Only a disk, or a directory with mount options, is mounted in
-    /// the pod's directory.
+    /// Prepares a volume for a pod. A file system is mounted in the pod's directory, where backup
+    /// programs such as Velero look for it.
     async fn set_up(
         &self,
         context: &VolumeContext<'_>,
@@ -141,14 +141,9 @@ impl VolumePlugin for LocalVolumes {
             ownership::apply_fs_group_once(context.pod, &path, &mount_point).await?;
         }
         let (options, unsupported) = BindOptions::parse(&volume.options);
-        let path = if options.is_empty() {
-            path
-        } else {
-            self.bind(&path, &mount_point, options)?;
-            mount_point
-        };
+        self.bind(&path, &mount_point, options)?;
         Ok(PreparedVolume {
-            path,
+            path: mount_point,
             size_limit: limit,
             unsupported_mount_options: unsupported.into_iter().map(str::to_owned).collect(),
         })
@@ -173,6 +168,9 @@ impl LocalVolumes {
         fs::create_dir_all(dir).map_err(file_error("create", dir))?;
         if !self.mounts.is_mounted(dir)? {
             self.mounts.bind(source, dir)?;
+        }
+        if options.is_empty() {
+            return Ok(());
         }
         // The options are applied to an existing mount too: the kubelet may have stopped between
         // the bind mount and the remount.

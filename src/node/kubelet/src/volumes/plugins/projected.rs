@@ -22,6 +22,16 @@ use crate::volumes::ownership::{common_run_as_user, fs_group};
 use crate::volumes::token::TokenCache;
 use crate::volumes::{VolumeContext, VolumeError, VolumePlugin, dir_entry_names, ensure_tmpfs};
 
+const CONFIG_MAP_DIR_NAME: &str = "kubernetes.io~configmap";
+const SECRET_DIR_NAME: &str = "kubernetes.io~secret";
+const DOWNWARD_API_DIR_NAME: &str = "kubernetes.io~downward-api";
+/// The directories of the four sources below `volumes` of a pod.
+pub(crate) const DIR_NAMES: [&str; 4] = [
+    CONFIG_MAP_DIR_NAME,
+    SECRET_DIR_NAME,
+    DOWNWARD_API_DIR_NAME,
+    ProjectedPlugin::DIR_NAME,
+];
 const MODE_DEFAULT: u32 = 0o644;
 /// The files of all projected volumes of a pod; each volume has an equal share. One key can be
 /// written to any number of paths.
@@ -37,6 +47,8 @@ pub struct ProjectedVolume {
     mode: u32,
     /// Whether the volume is a tmpfs. Secrets are never written to disk.
     in_memory: bool,
+    /// One of [`DIR_NAMES`].
+    dir_name: &'static str,
 }
 
 impl From<&ConfigMapSource> for ProjectedVolume {
@@ -49,6 +61,7 @@ impl From<&ConfigMapSource> for ProjectedVolume {
             projections: vec![projection],
             mode: source.default_mode.unwrap_or(MODE_DEFAULT),
             in_memory: false,
+            dir_name: CONFIG_MAP_DIR_NAME,
         }
     }
 }
@@ -63,6 +76,7 @@ impl From<&SecretSource> for ProjectedVolume {
             projections: vec![projection],
             mode: source.default_mode.unwrap_or(MODE_DEFAULT),
             in_memory: true,
+            dir_name: SECRET_DIR_NAME,
         }
     }
 }
@@ -77,6 +91,7 @@ impl From<&DownwardApiSource> for ProjectedVolume {
             projections: vec![projection],
             mode: source.default_mode.unwrap_or(MODE_DEFAULT),
             in_memory: false,
+            dir_name: DOWNWARD_API_DIR_NAME,
         }
     }
 }
@@ -87,6 +102,7 @@ impl From<&ProjectedSource> for ProjectedVolume {
             projections: source.sources.clone(),
             mode: source.default_mode.unwrap_or(MODE_DEFAULT),
             in_memory: true,
+            dir_name: ProjectedPlugin::DIR_NAME,
         }
     }
 }
@@ -114,7 +130,9 @@ impl VolumePlugin for ProjectedPlugin {
         source: &ProjectedVolume,
     ) -> Result<PathBuf, VolumeError> {
         let files = self.files(context, source).await?;
-        let dir = context.volume_dir::<Self>(name);
+        // Earlier versions have put all four sources into one directory, and their pods still run.
+        let dir = Some(context.volume_dir::<Self>(name)).filter(|dir| dir.exists());
+        let dir = dir.unwrap_or_else(|| context.volumes_dir.join(source.dir_name).join(name));
         if source.in_memory {
             // Neither the size nor the group of the tmpfs is set.
             ensure_tmpfs(&*self.mounts, &dir, None, None)?;
@@ -133,7 +151,8 @@ impl VolumePlugin for ProjectedPlugin {
 
     /// Only waits until the writes that are still running have ended.
     async fn tear_down(&self, pod_uid: &str, volumes_dir: &Path) -> Result<(), VolumeError> {
-        for volume in dir_entry_names(&volumes_dir.join(Self::DIR_NAME)) {
+        let volumes = DIR_NAMES.map(|name| dir_entry_names(&volumes_dir.join(name)));
+        for volume in volumes.concat() {
             let key = Path::new(pod_uid).join(volume);
             drop(self.write_locks.lock(&key).await);
         }

@@ -80,7 +80,7 @@ async fn an_event_names_a_volume_that_cannot_be_updated() {
     let dir = context
         .volumes
         .pod_dir(&uid)
-        .join("volumes/kubernetes.io~projected/v");
+        .join("volumes/kubernetes.io~downward-api/v");
     std::fs::remove_dir_all(&dir).expect("removed");
     std::fs::write(&dir, []).expect("written");
     let state = context.pod_states.get(&uid).expect("the pod runs");
