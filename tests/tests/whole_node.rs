@@ -2,6 +2,9 @@
 //! through its Services, and everyday commands work. The sample is `tests/manifests/nginx.yaml`,
 //! with the NodePort 31045.
 
+#[path = "whole_node/metrics.rs"]
+mod metrics;
+
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::process::Stdio;
@@ -55,6 +58,7 @@ fn the_sample_answers_and_everyday_commands_work() -> Result<()> {
     check_rollouts(&node)?;
     check_logs_and_exec(&node)?;
     check_describe_and_explain(&node)?;
+    metrics::check_metrics(&node)?;
     check_create_and_delete(&node)
 }
 
