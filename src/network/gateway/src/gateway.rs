@@ -5,14 +5,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use kontiki_api::reserved_ports::{self, GATEWAY_PORTS_ANNOTATION};
 use kontiki_base::{Clock, SystemClock, Tasks};
-use kontiki_reconcile::{Api, Client, EventRecorder, ObjectRef};
+use kontiki_reconcile::{Api, Client, EventRecorder, NodeField, NodePatcher, ObjectRef};
 
 use crate::certificates;
 use crate::config::GatewayConfig;
 use crate::plan::PlanOptions;
 use crate::plan_updater::{PlanObserver, PlanUpdate, PlanUpdater};
-use crate::ports_annotation::PortsAnnotator;
+
+/// The addresses in the status of Ingresses are derived from this annotation.
+const SERVED_PORTS: NodeField = NodeField::Annotation(GATEWAY_PORTS_ANNOTATION);
 
 /// The configuration of a node's gateway.
 #[derive(Clone, Debug)]
@@ -57,7 +60,7 @@ impl Gateway {
             https_port: options.https_port,
             default_certificate: certificates::self_signed_default()?,
         };
-        let ports_annotator = PortsAnnotator::start(api, &options.node_name, tasks);
+        let ports_annotator = NodePatcher::start(SERVED_PORTS, api, &options.node_name, tasks);
         let shared = Arc::new(NodeGateway {
             node_name: options.node_name.clone(),
             proxy,
@@ -96,7 +99,7 @@ impl Gateway {
     /// Removes the Node's ports annotation, which an earlier process with the gateway enabled has
     /// left.
     pub fn remove_ports_annotation(node_name: &str, api: &Arc<dyn Api>, tasks: &Tasks) {
-        PortsAnnotator::start(api, node_name, tasks).set(Vec::new());
+        NodePatcher::start(SERVED_PORTS, api, node_name, tasks).set(None);
     }
 }
 
@@ -104,7 +107,7 @@ struct NodeGateway {
     node_name: String,
     proxy: Arc<dyn ConfigReceiver>,
     events: EventRecorder,
-    ports_annotator: PortsAnnotator,
+    ports_annotator: NodePatcher,
 }
 
 struct NodeObserver {
@@ -132,7 +135,9 @@ impl PlanObserver for NodeObserver {
         let served = ports
             .into_iter()
             .filter(|port| !unbound_ports.contains(port));
-        self.shared.ports_annotator.set(served.collect());
+        let served: Vec<u16> = served.collect();
+        let served = (!served.is_empty()).then(|| reserved_ports::format(served));
+        self.shared.ports_annotator.set(served);
         self.unbound_ports = unbound_ports;
         self.is_applied = true;
     }
@@ -141,7 +146,7 @@ impl PlanObserver for NodeObserver {
         // The proxy process and the annotation from before a restart of this process may remain.
         if !self.is_applied {
             self.shared.proxy.apply(GatewayConfig::default()).await;
-            self.shared.ports_annotator.set(Vec::new());
+            self.shared.ports_annotator.set(None);
             self.is_applied = true;
         }
     }

@@ -29,8 +29,6 @@ pub mod objects;
 pub mod ownership;
 pub mod plan;
 mod plan_updater;
-// Publishes the ports that the gateway serves as an annotation of its Node.
-mod ports_annotation;
 // Orders the routes of a hostname.
 pub mod precedence;
 // Configuration errors in objects, which are reported as Events.
