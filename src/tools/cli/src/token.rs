@@ -287,7 +287,7 @@ mod tests {
         api.fail_when(move |_| {
             let unknown = kontiki_api::ApiError::new(Reason::Timeout, "the outcome is unknown");
             let is_first = is_first.swap(false, std::sync::atomic::Ordering::Relaxed);
-            is_first.then(|| CallError::Refused(unknown))
+            is_first.then_some(CallError::Refused(unknown))
         });
         let secret = json!({"metadata": {"name": "token", "namespace": NAMESPACE}});
         let client = Client::new(api.api(), "test");
