@@ -150,8 +150,8 @@ pub(crate) const DEFAULT_RUN_DIR: &str = "/run/kontiki";
 const DEFAULT_DATA_DIR: &str = "/var/lib/kontiki";
 /// A certificate with a shorter lifetime could expire before the client has received it.
 const SIGNING_DURATION_MIN: Duration = Duration::from_secs(10);
-/// Where CNI plugins of other vendors are installed.
-const EXTERNAL_CNI_BIN_DIR: &str = "/opt/cni/bin";
+/// Where add-ons expect the standard CNI plugins, and install theirs.
+pub(crate) const STANDARD_CNI_BIN_DIR: &str = "/opt/cni/bin";
 /// Where Debian installs the standard CNI plugins.
 pub(crate) const PACKAGED_CNI_BIN_DIR: &str = "/usr/lib/cni";
 /// `IFNAMSIZ` without the terminating zero.
@@ -287,13 +287,15 @@ impl KontikiConfig {
         let config_dir = options
             .config_dir
             .unwrap_or_else(|| DEFAULT_CONFIG_DIR.into());
+        let run_dir = options.run_dir.unwrap_or_else(|| DEFAULT_RUN_DIR.into());
+        let is_default_run_dir = run_dir == Path::new(DEFAULT_RUN_DIR);
         let config = KontikiConfig {
             data_dir,
             pod_manifest_path: options
                 .pod_manifest_path
                 .unwrap_or_else(|| config_dir.join(STATIC_PODS_DIR)),
             config_dir,
-            run_dir: options.run_dir.unwrap_or_else(|| DEFAULT_RUN_DIR.into()),
+            run_dir,
             pod_logs_dir: options
                 .pod_logs_dir
                 .unwrap_or_else(|| "/var/log/pods".into()),
@@ -350,8 +352,8 @@ impl KontikiConfig {
             containerd: options.containerd,
             cni_bin_dir: match (options.cni_bin_dir, &pod_network) {
                 (Some(dir), _) => dir,
-                (None, Some(_)) => host.cni_bin_dir.clone(),
-                (None, None) => EXTERNAL_CNI_BIN_DIR.into(),
+                (None, Some(_)) if !is_default_run_dir => host.cni_bin_dir.clone(),
+                (None, _) => STANDARD_CNI_BIN_DIR.into(),
             },
             pod_network,
             pod_bridge,
@@ -553,13 +555,16 @@ mod tests {
     }
 
     #[test]
-    fn plugins_of_other_pod_networks_are_expected_in_opt_cni_bin() {
+    fn plugins_are_in_opt_cni_bin_unless_another_node_may_own_it() {
         let built_in = resolve("podNetworkMode: host-gw").expect("valid");
         let mode = built_in.pod_network.map(|n| n.mode);
         assert_eq!(mode, Some(kontiki_network::NetworkMode::HostGw));
         let external = resolve("cni: none").expect("valid");
         assert_eq!(external.pod_network, None);
         assert_eq!(external.cni_bin_dir, Path::new("/opt/cni/bin"));
+        assert_eq!(built_in.cni_bin_dir, external.cni_bin_dir);
+        let second = resolve("runDir: /run/second").expect("valid");
+        assert_eq!(second.cni_bin_dir, Path::new("/usr/lib/cni"));
     }
 
     #[test]

@@ -11,6 +11,7 @@ pub(crate) mod network_policies;
 pub(crate) mod wireguard_check;
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
@@ -21,7 +22,7 @@ use kontiki_host::HostNetwork;
 use kontiki_kubelet::config::id_pool::IdPool;
 use kontiki_kubelet::{Host, Kubelet};
 use kontiki_machine::launch;
-use kontiki_network::{NetworkConfig, NodeIpAndCidrs, PodNetwork};
+use kontiki_network::{NetworkConfig, NodeIpAndCidrs, PodNetwork, cni};
 use kontiki_pki::tls::{self, ReloadableCertificate};
 use kontiki_proxy::{Proxy, ProxyConfig, ProxyFamily};
 use kontiki_reconcile::{Api, NodeComponents};
@@ -29,13 +30,13 @@ use kontiki_tunnel::AddressFilter;
 
 use crate::certificate_metrics::KubeletCertificateMetrics;
 use crate::certificates::MasterCertificates;
-use crate::config::{KontikiConfig, PACKAGED_CNI_BIN_DIR};
+use crate::config::{KontikiConfig, PACKAGED_CNI_BIN_DIR, STANDARD_CNI_BIN_DIR};
 use crate::version::VERSION;
 
 /// The `oom_score_adj` of the kubelet, as upstream has it.
 const OOM_SCORE: &str = "-999";
-/// Where CNI plugins of other vendors put their configuration.
-const EXTERNAL_CNI_CONF_DIR: &str = "/etc/cni/net.d";
+/// Where add-ons expect the configuration of the pod network, and put theirs.
+const STANDARD_CNI_CONF_DIR: &str = "/etc/cni/net.d";
 
 /// The TLS configuration of the kubelet's server.
 pub(crate) struct KubeletTls {
@@ -64,8 +65,8 @@ pub(crate) fn containerd_config(config: &KontikiConfig) -> ContainerdConfig {
     runtime.cni_bin_dir.clone_from(&config.cni_bin_dir);
     runtime.registries_dir = config.registries_dir();
     runtime.uses_host_netns_dir = config.owns_host_paths();
-    if config.pod_network.is_none() {
-        runtime.cni_conf_dir = EXTERNAL_CNI_CONF_DIR.into();
+    if config.owns_host_paths() || config.pod_network.is_none() {
+        runtime.cni_conf_dir = STANDARD_CNI_CONF_DIR.into();
     }
     if let Some(binary) = &config.containerd {
         runtime.binary.clone_from(binary);
@@ -84,10 +85,15 @@ pub(crate) fn pod_network_config(config: &KontikiConfig) -> NetworkConfig {
         cluster_cidr,
         service_cidr,
     });
-    let containerd = ContainerdConfig::new(&config.data_dir, &config.run_dir);
     let defaults = NetworkConfig::new(&config.node_name, families);
     NetworkConfig {
-        cni_conf_dir: containerd.cni_conf_dir,
+        cni_conf_dir: match config.pod_network {
+            // The directory may have the file of the node that owns it.
+            None if !config.owns_host_paths() => {
+                ContainerdConfig::new(&config.data_dir, &config.run_dir).cni_conf_dir
+            }
+            _ => containerd_config(config).cni_conf_dir,
+        },
         cni_bin_dir: config.cni_bin_dir.clone(),
         ipam_dir: config.data_dir.join("cni/networks"),
         wireguard_key_file: config.data_dir.join("wireguard.key"),
@@ -163,11 +169,18 @@ impl NetworkContext {
             kontiki_network::cleanup(&network, host)
                 .await
                 .context("the pod network of an earlier configuration cannot be removed")?;
-            let packaged = PACKAGED_CNI_BIN_DIR.as_ref();
-            return kontiki_network::cni::copy_missing_plugins(packaged, &network.cni_bin_dir)
-                .context("pods may lack a standard CNI plugin");
+            return provide_cni_plugins(&network).await;
+        }
+        let provided = provide_cni_plugins(&network).await;
+        // On a full disk, the copies of an earlier start serve.
+        match (provided, cni::check_plugins(&network.cni_bin_dir)) {
+            (Err(e), Err(_)) => return Err(e),
+            (Err(e), Ok(())) => tracing::warn!("{e:#}"),
+            (Ok(()), _) => {}
         }
         PodNetwork::start(network.clone(), &self.api, host, &self.tasks).await?;
+        let conf_dir = network.cni_conf_dir.clone();
+        cni::report_conflicts(conf_dir, &network.node_name, &self.api, &self.tasks);
         kontiki_network::host_firewall::start(network, &self.api, host.nft.clone(), &self.tasks);
         Ok(())
     }
@@ -175,6 +188,17 @@ impl NetworkContext {
     async fn start_gateway(self) -> Result<()> {
         gateway::start(&self.config, &self.api, &self.tasks)
     }
+}
+
+/// Fills the standard directory of CNI plugins. Another directory is the administrator's.
+async fn provide_cni_plugins(network: &NetworkConfig) -> Result<()> {
+    if network.cni_bin_dir != Path::new(STANDARD_CNI_BIN_DIR) {
+        return Ok(());
+    }
+    let copy =
+        || cni::provide_plugins(PACKAGED_CNI_BIN_DIR.as_ref(), STANDARD_CNI_BIN_DIR.as_ref());
+    let copied = tokio::task::spawn_blocking(copy).await?;
+    copied.context("pods may lack a standard CNI plugin")
 }
 
 /// Makes the kernel kill pods before the node's components when memory runs out. containerd

@@ -1,5 +1,5 @@
-//! Cluster test of `--cni none`: the node waits for the configuration of a third-party CNI plugin,
-//! and uses it. It runs in a lab (a local cluster of `kontiki lab`).
+//! Cluster tests of third-party CNI plugins: in place of the built-in pod network (`--cni none`),
+//! and on top of it. They run in a lab (a local cluster of `kontiki lab`).
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use kontiki_containerd::pause;
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::network_handle::{HostnameServer, NetworkNamespaceHandle, Protocol};
 use kontiki_tests::wait;
-use serde_json::json;
+use serde_json::{Value, json};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const NODE: &str = "worker-1";
@@ -82,5 +82,44 @@ fn a_node_without_the_built_in_pod_network_uses_the_installed_cni_plugin() -> Re
     ensure!(server == "web", "{server}");
     let ports = shell(&lab, &format!("ip -brief link show master {BRIDGE}"))?;
     ensure!(ports.contains("veth"), "{ports}");
+    Ok(())
+}
+
+#[test]
+fn add_ons_build_on_the_built_in_pod_network_and_other_networks_are_reported() -> Result<()> {
+    let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
+    shell(&lab, "rm /opt/cni/bin/bridge /opt/cni/bin/macvlan")?;
+    lab.run_subcommand("restart", &[NODE])?;
+    wait::until("the node has copied the plugins", DEADLINE, || {
+        shell(&lab, "cd /opt/cni/bin && test -x bridge -a -x macvlan")
+    })?;
+
+    // As Multus does: a network of another name comes first, and calls the built-in one.
+    let built_in = shell(&lab, "cat /etc/cni/net.d/05-kontiki.conflist")?;
+    let mut bridge = serde_json::from_str::<Value>(&built_in)?["plugins"][0].take();
+    (bridge["name"], bridge["cniVersion"]) = ("kontiki".into(), "1.0.0".into());
+    let front =
+        json!({"cniVersion": "1.0.0", "name": "in-front", "type": "front", "calls": "kontiki"});
+    let install = format!(
+        "cd /opt/cni/bin && echo '{bridge}' > /run/delegate && \
+         printf '#!/bin/sh\\ncat > /run/called\\nexec /opt/cni/bin/bridge < /run/delegate\\n' > front && \
+         chmod +x front && cd /etc/cni/net.d && echo '{front}' > .new && mv .new 00-front.conf && \
+         sed s/kontiki/other/ 00-front.conf > .new && mv .new 10-flannel.conf"
+    );
+    shell(&lab, &install)?;
+    let conflict = r#"jsonpath={.status.conditions[?(@.type=="PodNetworkConflict")].message}"#;
+    wait::until("the unused network is reported", DEADLINE, || {
+        let message = lab.kubectl(&["get", "node", NODE, "-o", conflict])?;
+        ensure!(message.contains("10-flannel.conf is ignored"), "{message}");
+        Ok(())
+    })?;
+
+    let image = format!("--image={}", pause::IMAGE);
+    lab.kubectl(&["run", "web", &image, "--image-pull-policy=Never"])?;
+    lab.kubectl(&["wait", "--for=condition=Ready", "pod/web", "--timeout=60s"])?;
+    shell(&lab, "grep in-front /run/called")?;
+    let ip = lab.kubectl(&["get", "pod", "web", "-o", "jsonpath={.status.podIP}"])?;
+    let filter = shell(&lab, "nft list table bridge kontiki-sources")?;
+    ensure!(filter.contains(&format!("ip saddr {ip} ")), "{filter}");
     Ok(())
 }

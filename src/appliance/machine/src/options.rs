@@ -310,7 +310,7 @@ pub struct Options {
     /// Path of the containerd binary [default: found in PATH]
     #[arg(long, value_name = "FILE")]
     pub containerd: Option<PathBuf>,
-    /// Directory of CNI plugins [default: /usr/lib/cni, else /opt/cni/bin]
+    /// Directory of CNI plugins [default: /opt/cni/bin, with copies of /usr/lib/cni]
     #[arg(long, value_name = "DIR")]
     pub cni_bin_dir: Option<PathBuf>,
     /// Pod network: kontiki, or none for a CNI plugin that you install [default: the cluster's

@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use kontiki_base::{HasIpFamily, IpFamily, Tasks};
 use kontiki_host::HostNetwork;
 
-const CNI_BIN_DIRS: [&str; 2] = [super::PACKAGED_CNI_BIN_DIR, super::EXTERNAL_CNI_BIN_DIR];
+const CNI_BIN_DIRS: [&str; 2] = [super::PACKAGED_CNI_BIN_DIR, super::STANDARD_CNI_BIN_DIR];
 
 /// Properties of a host.
 #[derive(Clone, Debug, Default)]

@@ -1,12 +1,20 @@
 //! Builds, writes and removes the CNI configuration file, which the container runtime passes to the
 //! CNI plugins. Cleanup also removes the addresses that `host-local` has allocated.
+//!
+//! Add-ons share the file's directory. Multus puts its own file first and delegates to this one;
+//! Istio and Linkerd append their plugin to this one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
 
 use ipnet::IpNet;
-use kontiki_base::files;
-use kontiki_base::{DualStack, HasIpFamily};
+use kontiki_api::object::{list, text};
+use kontiki_base::{DualStack, HasIpFamily, Tasks, files};
+use kontiki_reconcile::{Api, NodeField, NodePatcher};
 use serde_json::{Value, json};
 
 /// The name of the network, and of the directory in which `host-local` keeps allocated addresses.
@@ -18,6 +26,15 @@ pub const FILE_NAME: &str = "05-kontiki.conflist";
 pub(crate) const CACHE_DIR: &str = "/var/lib/cni/results";
 /// The plugins that the configuration names.
 const PLUGINS: [&str; 4] = ["bridge", "host-local", "portmap", "loopback"];
+/// Lists the copies of [`provide_plugins`] in their directory, one per line.
+const COPIES_FILE: &str = ".kontiki-copies";
+/// Words in the names of the files of container engines, which are not meant for pods.
+const OTHER_ENGINES: [&str; 4] = ["podman", "nerdctl", "crio", "loopback"];
+const CONFLICT: NodeField = NodeField::Condition {
+    kind: "PodNetworkConflict",
+    reason: "OtherCNIConfiguration",
+};
+const CONFLICT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// An error of the CNI plugins or their configuration.
 #[derive(Debug, thiserror::Error)]
@@ -37,7 +54,7 @@ pub enum CniError {
         path: PathBuf,
         /// The cause.
         #[source]
-        source: std::io::Error,
+        source: io::Error,
     },
 }
 
@@ -101,28 +118,51 @@ pub fn check_plugins(bin_dir: &Path) -> Result<(), CniError> {
     }
 }
 
-/// Copies the plugins that `to` lacks. Pod networks such as flannel and Multus install only their
-/// own, and call the standard ones. Links would lead nowhere in the containers of their installers.
+/// Copies the plugins that `to` lacks, and updates earlier copies. What an add-on or the
+/// administrator has installed stays. Pod networks such as flannel and Multus install only their
+/// own, and call the standard ones. Links would lead nowhere in their containers. The call blocks.
 ///
 /// # Errors
 /// A plugin cannot be copied.
-pub fn copy_missing_plugins(from: &Path, to: &Path) -> Result<(), CniError> {
-    for plugin in std::fs::read_dir(from).into_iter().flatten().flatten() {
-        let path = to.join(plugin.file_name());
-        if plugin.path().is_file() && !path.exists() {
-            let program = std::fs::create_dir_all(to).and_then(|()| std::fs::read(plugin.path()));
-            let copied = program.and_then(|program| files::replace(&path, program, 0o755));
-            copied.map_err(|source| CniError::File {
-                action: "write",
-                path,
-                source,
-            })?;
+pub fn provide_plugins(from: &Path, to: &Path) -> Result<(), CniError> {
+    let identity = |path: &Path| {
+        let file = fs::metadata(path)?;
+        let (name, size) = (path.display(), file.size());
+        let (seconds, nanos) = (file.mtime(), file.mtime_nsec());
+        io::Result::Ok(format!("{name} {size} {seconds}.{nanos}\n"))
+    };
+    let record = to.join(COPIES_FILE);
+    let mut copies = fs::read_to_string(&record).unwrap_or_default();
+    let mut provide = |source: &Path, path: &Path| {
+        let old = files::if_exists(identity(path))?;
+        if !source.is_file() || old.as_ref().is_some_and(|old| !copies.contains(old)) {
+            return Ok(());
         }
+        let program = fs::read(source)?;
+        if let Some(old) = &old {
+            if fs::read(path)? == program {
+                return Ok(());
+            }
+            copies = copies.replace(old, "");
+        }
+        fs::create_dir_all(to)?;
+        files::replace(path, program, 0o755)?;
+        copies += &identity(path)?;
+        files::replace(&record, &copies, 0o644)
+    };
+    for plugin in fs::read_dir(from).into_iter().flatten().flatten() {
+        let path = to.join(plugin.file_name());
+        provide(&plugin.path(), &path).map_err(|source| CniError::File {
+            action: "write",
+            path,
+            source,
+        })?;
     }
     Ok(())
 }
 
-/// Writes the configuration atomically. Returns false if it was up to date.
+/// Writes the configuration atomically, and keeps the plugins that add-ons have appended. Returns
+/// false if it was up to date.
 ///
 /// # Errors
 /// The file cannot be written.
@@ -136,30 +176,88 @@ pub fn write(conf_dir: &Path, network: &CniConfig) -> Result<bool, CniError> {
             source,
         }
     };
-    let text = format!("{:#}\n", conflist(network));
-    if std::fs::read_to_string(&path).is_ok_and(|old| old == text) {
+    let old = read_json(&path).unwrap_or_default();
+    let mut new = conflist(network);
+    if let Some(plugins) = new["plugins"].as_array_mut() {
+        let is_appended = |plugin: &&Value| !PLUGINS.contains(&text(plugin, &["type"]));
+        plugins.extend(list(&old, &["plugins"]).iter().filter(is_appended).cloned());
+    }
+    if old == new {
         return Ok(false);
     }
-    std::fs::create_dir_all(conf_dir).map_err(failed("make the directory of"))?;
+    fs::create_dir_all(conf_dir).map_err(failed("make the directory of"))?;
     // The runtime ignores the temporary file, which has another extension.
-    files::replace(&path, text, 0o644).map_err(failed("write"))?;
+    files::replace(&path, format!("{new:#}\n"), 0o644).map_err(failed("write"))?;
     Ok(true)
+}
+
+fn read_json(path: &Path) -> Option<Value> {
+    serde_json::from_slice(&fs::read(path).ok()?).ok()
+}
+
+/// Gives the Node the condition `PodNetworkConflict` while the directory has the configuration of
+/// another pod network, until the tasks stop.
+pub fn report_conflicts(conf_dir: PathBuf, node: &str, api: &Arc<dyn Api>, tasks: &Tasks) {
+    let condition = NodePatcher::start(CONFLICT, api, node, tasks);
+    tasks.spawn_until_cancelled("cni-conflicts", async move {
+        loop {
+            let found = find_conflict(&conf_dir);
+            if condition.set(found.clone())
+                && let Some(found) = found
+            {
+                tracing::warn!("{found}");
+            }
+            tokio::time::sleep(CONFLICT_CHECK_INTERVAL).await;
+        }
+    });
+}
+
+/// Describes the first configuration that does not build on this network.
+fn find_conflict(conf_dir: &Path) -> Option<String> {
+    let files = fs::read_dir(conf_dir).ok()?.flatten();
+    let names: BTreeSet<String> = files.flat_map(|f| f.file_name().into_string()).collect();
+    names.iter().find_map(|name| {
+        let path = conf_dir.join(name);
+        let is_configuration = ["conf", "conflist", "json"].contains(&path.extension()?.to_str()?);
+        if !is_configuration || fs::read_to_string(&path).ok()?.contains(NETWORK_NAME) {
+            return None;
+        }
+        let effect = if name.as_str() < FILE_NAME {
+            "connects new pods in place of the built-in pod network, which also runs"
+        } else if OTHER_ENGINES.iter().any(|word| name.contains(word)) {
+            return None;
+        } else {
+            "is ignored, as the built-in pod network runs"
+        };
+        Some(format!(
+            "{} {effect}: start the nodes with --cni none to use that network, or remove it and the file",
+            path.display()
+        ))
+    })
 }
 
 /// What the runtime has cached of each sandbox in this network: `containerId`, `ifName`,
 /// `capabilityArgs` and `result`.
 pub(crate) fn attachments(ipam_dir: &Path) -> Vec<Value> {
     // `host-local` has a file for each address in use, with its sandbox and interface.
-    let addresses = std::fs::read_dir(ipam_dir.join(NETWORK_NAME))
+    let addresses = fs::read_dir(ipam_dir.join(NETWORK_NAME))
         .into_iter()
         .flatten();
     let owners: BTreeSet<String> = addresses
-        .filter_map(|file| std::fs::read_to_string(file.ok()?.path()).ok())
+        .filter_map(|file| fs::read_to_string(file.ok()?.path()).ok())
         .collect();
-    let read = |owner: &String| {
-        let name = format!("{NETWORK_NAME}-{}", owner.replace("\r\n", "-"));
-        serde_json::from_slice(&std::fs::read(Path::new(CACHE_DIR).join(name)).ok()?).ok()
-    };
+    // A file has the name of the network, the sandbox and the interface. With Multus in front, the
+    // network is that of Multus.
+    let cached = fs::read_dir(CACHE_DIR).into_iter().flatten().flatten();
+    let by_owner: BTreeMap<String, PathBuf> = cached
+        .filter_map(|file| {
+            let name = file.file_name().into_string().ok()?;
+            let mut parts = name.rsplitn(3, '-');
+            let (interface, sandbox) = (parts.next()?, parts.next()?);
+            Some((format!("{sandbox}\r\n{interface}"), file.path()))
+        })
+        .collect();
+    let read = |owner| read_json(by_owner.get(owner)?);
     owners.iter().filter_map(read).collect()
 }
 
@@ -169,14 +267,14 @@ pub(crate) fn attachments(ipam_dir: &Path) -> Vec<Value> {
 /// A file or directory cannot be removed.
 pub fn remove(conf_dir: &Path, ipam_dir: &Path) -> Result<(), CniError> {
     let path = conf_dir.join(FILE_NAME);
-    ignore_missing(std::fs::remove_file(&path), path)?;
+    ignore_missing(fs::remove_file(&path), path)?;
     let path = ipam_dir.join(NETWORK_NAME);
-    ignore_missing(std::fs::remove_dir_all(&path), path)
+    ignore_missing(fs::remove_dir_all(&path), path)
 }
 
-fn ignore_missing(result: std::io::Result<()>, path: PathBuf) -> Result<(), CniError> {
+fn ignore_missing(result: io::Result<()>, path: PathBuf) -> Result<(), CniError> {
     match result {
-        Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(CniError::File {
+        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(CniError::File {
             action: "remove",
             path,
             source: e,
@@ -224,12 +322,69 @@ mod tests {
             ..network()
         };
         assert!(write(dir.path(), &other).expect("writable"), "it changed");
-        let files: Vec<_> = std::fs::read_dir(dir.path()).expect("it exists").collect();
+        let files: Vec<_> = fs::read_dir(dir.path()).expect("it exists").collect();
         assert_eq!(files.len(), 1);
         for _ in 0..2 {
             remove(dir.path(), dir.path()).expect("removable, also twice");
         }
-        assert_eq!(std::fs::read_dir(dir.path()).expect("it exists").count(), 0);
+        assert_eq!(fs::read_dir(dir.path()).expect("it exists").count(), 0);
+    }
+
+    #[test]
+    fn a_plugin_that_an_add_on_has_appended_stays() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (path, mut chained) = (dir.path().join(FILE_NAME), conflist(&network()));
+        let istio = json!({"type": "istio-cni", "log_level": "info"});
+        let plugins = chained["plugins"].as_array_mut().expect("a list");
+        plugins.push(istio.clone());
+        fs::write(&path, chained.to_string()).expect("writable");
+        assert!(!write(dir.path(), &network()).expect("writable"));
+        let other = CniConfig {
+            mtu_bytes: 1400,
+            ..network()
+        };
+        assert!(write(dir.path(), &other).expect("writable"));
+        let written = read_json(&path).expect("JSON");
+        assert_eq!(written["plugins"][0]["mtu"], 1400);
+        assert_eq!(list(&written, &["plugins"])[2..], [istio]);
+    }
+
+    #[test]
+    fn only_other_pod_networks_are_conflicts() {
+        let multus = r#"{"clusterNetwork": "/host/etc/cni/net.d/05-kontiki.conflist"}"#;
+        for (name, content, expected) in [
+            ("00-multus.conf", multus, None),
+            ("87-podman-bridge.conflist", "{}", None),
+            ("10-flannel.conflist.bak", "{}", None),
+            ("10-flannel.conflist", "{}", Some("is ignored")),
+            ("05-cilium.conflist", "{}", Some("connects new pods")),
+        ] {
+            let dir = tempfile::tempdir().expect("a directory");
+            write(dir.path(), &network()).expect("writable");
+            fs::write(dir.path().join(name), content).expect("writable");
+            match (find_conflict(dir.path()), expected) {
+                (None, None) => {}
+                (Some(found), Some(effect)) if found.contains(&format!("{name} {effect}")) => {}
+                (found, _) => panic!("{name}: {found:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn copies_follow_the_package_and_plugins_of_others_stay() {
+        let [from, to] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+        let (from, to) = (from.path(), to.path().join("bin"));
+        let install = |version| {
+            for name in ["bridge", "portmap"] {
+                fs::write(from.join(name), version).expect("writable");
+            }
+            provide_plugins(from, &to).expect("copied");
+            ["bridge", "portmap"].map(|name| fs::read_to_string(to.join(name)).expect("it exists"))
+        };
+        assert_eq!(install("1"), ["1", "1"]);
+        fs::write(to.join("portmap"), "of an add-on").expect("writable");
+        assert_eq!(install("2"), ["2", "of an add-on"]);
+        assert_eq!(install("3"), ["3", "of an add-on"]);
     }
 
     #[test]

@@ -127,7 +127,8 @@ struct Port<'a> {
 
 impl Port<'_> {
     fn parse(attachment: &Value) -> Option<Port<'_>> {
-        let [_bridge, port, pod] = list(attachment, &["result", "interfaces"]) else {
+        // Chained plugins, such as `bandwidth`, append their interfaces.
+        let [_bridge, port, pod, ..] = list(attachment, &["result", "interfaces"]) else {
             return None;
         };
         let addresses = list(attachment, &["result", "ips"]).iter();

@@ -110,29 +110,35 @@ fn mount_file_systems(spec: &LabNodeSpec) -> Result<(), Error> {
         .map_err(|e| file_error("mount", "/proc")(e.into()))?;
     let disk = Path::new(MOUNT_POINT);
     hide_in_overlay(&disk.join("var/lib/kubelet"))?;
-    for part in ["etc", "var", "opt"]
-        .into_iter()
-        .filter(|part| Path::new("/").join(part).exists())
+    hide_in_overlay(&disk.join("etc/cni"))?;
+    // The last one saves each node the copies of the CNI plugins.
+    for (part, lower, target) in [
+        ("etc", "/etc", "/etc"),
+        ("var", "/var", "/var"),
+        ("opt", "/opt", "/opt"),
+        ("cni", "/usr/lib/cni", "/opt/cni/bin"),
+    ]
+    .into_iter()
+    .filter(|(_, lower, _)| Path::new(lower).exists())
     {
         let (upper, work) = (disk.join(part), disk.join(format!(".{part}")));
-        for dir in [&upper, &work] {
+        for dir in [upper.as_path(), &work, Path::new(target)] {
             std::fs::create_dir_all(dir).map_err(Error::file("make", dir))?;
         }
-        let target = format!("/{part}");
         let options = format!(
-            "lowerdir={target},upperdir={},workdir={}",
+            "lowerdir={lower},upperdir={},workdir={}",
             upper.display(),
             work.display()
         );
         let options = std::ffi::CString::new(options).expect("the paths are constants without NUL");
         mount(
             "overlay",
-            &*target,
+            target,
             "overlay",
             MountFlags::empty(),
             options.as_c_str(),
         )
-        .map_err(|e| file_error("mount an overlay on", &target)(e.into()))?;
+        .map_err(|e| file_error("mount an overlay on", target)(e.into()))?;
     }
     // State and keys are directly on the disk, bypassing the overlay, so that fsync reaches the
     // disk.
