@@ -7,6 +7,7 @@
 
 // Formats the results as Markdown and as a summary.
 mod document;
+mod extended;
 mod outcome;
 mod suite;
 // An image registry on each worker, from which the specs' images are pulled.
@@ -43,6 +44,15 @@ const KUBECONFIG: &str = "/etc/kontiki/admin.kubeconfig";
 const GRACE_PERIOD: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// A set of specs.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum SpecSet {
+    /// Those that every certified distribution has to pass.
+    Conformance,
+    /// All others that a lab can run.
+    Extended,
+}
+
 /// The options of a run.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -50,9 +60,10 @@ pub struct Options {
     pub e2e_binary: PathBuf,
     /// An archive with the images that the specs name.
     pub images: Option<PathBuf>,
-    /// Runs the specs of optional features that match this Go regular expression, instead of the
-    /// conformance specs.
-    pub feature_specs_regex: Option<String>,
+    /// The specs to run.
+    pub set: SpecSet,
+    /// Leaves out the specs whose names match. The results count them.
+    pub skip: Option<Regex>,
     /// Runs only the specs whose names match.
     pub only: Option<Regex>,
     /// The number of the lab's masters.
@@ -77,6 +88,10 @@ pub struct SpecResult {
 /// All runs, in the order of the suite.
 #[derive(Clone, Debug)]
 pub struct Results {
+    /// The specs that were selected.
+    pub set: SpecSet,
+    /// The pattern of [`Options::skip`], and the number of specs that it left out.
+    pub left_out: Option<(String, usize)>,
     /// The version of the test binary.
     pub version: String,
     /// The number of the lab's masters.
@@ -89,20 +104,22 @@ pub struct Results {
     pub spec_results: Vec<SpecResult>,
 }
 
-/// Runs the conformance specs on a new lab. `progress` receives each result as it arrives.
+/// Runs a set of specs on a new lab. `progress` receives each result as it arrives.
 ///
 /// # Errors
 /// The test binary, the lab or the images cannot be used. A failed spec is not an error.
 pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Results> {
-    let suite = match &options.feature_specs_regex {
-        Some(features) => Suite::read_features(&options.e2e_binary, features)?,
-        None => Suite::read(&options.e2e_binary)?,
-    };
-    let selected = suite.specs.iter().filter(|s| {
-        let only = options.only.as_ref();
-        only.is_none_or(|o| o.is_match(&s.name))
-    });
-    let specs: Vec<Spec> = selected.cloned().collect();
+    let suite = Suite::read(&options.e2e_binary)?;
+    let matches = |regex: &Option<Regex>, s: &Spec| regex.as_ref().map(|r| r.is_match(&s.name));
+    let (left_out, specs): (Vec<Spec>, Vec<Spec>) = suite
+        .specs
+        .into_iter()
+        .filter(|s| match options.set {
+            SpecSet::Conformance => s.is_conformance(),
+            SpecSet::Extended => extended::contains(s),
+        })
+        .filter(|s| matches(&options.only, s).unwrap_or(true))
+        .partition(|s| matches(&options.skip, s).unwrap_or(false));
     if specs.is_empty() {
         bail!("no spec matches");
     }
@@ -137,6 +154,8 @@ pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Results>
     drop(registries);
     runs.sort_by_key(|(index, _)| *index);
     Ok(Results {
+        set: options.set,
+        left_out: (options.skip.as_ref()).map(|skip| (skip.to_string(), left_out.len())),
         version: suite.version,
         masters: options.masters,
         cores,
@@ -244,10 +263,25 @@ fn run_with_timeout(mut command: Command, limit: Duration) -> Result<bool> {
     Ok(in_time)
 }
 
+impl SpecResult {
+    /// Whether the outcome fails the run: a failure without a known reason, or a conformance spec
+    /// that has skipped itself.
+    pub fn is_unexpected(&self) -> bool {
+        match self.outcome {
+            Outcome::Passed => false,
+            Outcome::Skipped(_) => self.spec.is_conformance(),
+            Outcome::Failed { .. } => extended::failure_reason(&self.spec).is_none(),
+        }
+    }
+}
+
 impl Results {
-    /// The results as a Markdown page for the documentation.
-    pub fn to_markdown(&self) -> String {
-        document::render(self)
+    /// Replaces the section of this set in a Markdown page.
+    ///
+    /// # Errors
+    /// The page lacks the comments that mark the section.
+    pub fn update_page(&self, page: &str) -> Result<String> {
+        document::update(page, self)
     }
 
     /// The totals by group, for a terminal.

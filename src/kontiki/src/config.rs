@@ -610,7 +610,7 @@ mod tests {
             ("cni: none\npodNetworkMtu: 1400", "not to --cni none"),
             (
                 "proxyMode: iptables",
-                "valid modes are auto, ipvs and nftables",
+                "valid modes are auto, ipvs, nftables and none",
             ),
             ("loadBalancerPool: 10.96.7.0/24", "overlaps"),
             ("apiVirtualIp: 192.0.2.1", "is the address of this node"),

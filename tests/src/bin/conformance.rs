@@ -6,10 +6,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
-use kontiki_tests::conformance::{Options, SERVE_IMAGES_SUBCOMMAND, run, serve_images};
+use anyhow::{Context, Result, bail, ensure};
+use kontiki_tests::conformance::{Options, SERVE_IMAGES_SUBCOMMAND, SpecSet, run, serve_images};
 
-const USAGE: &str = "conformance --e2e FILE [--images ARCHIVE] [--features REGEX] [--only REGEX] [--masters N] [--jobs N] [--minutes N] [--logs DIR] [--document FILE]";
+const USAGE: &str = "conformance --e2e FILE [--images ARCHIVE] [--set conformance|extended] [--only REGEX] [--skip REGEX] [--masters N] [--jobs N] [--minutes N] [--logs DIR] [--document FILE]";
 /// With three masters, the specs also cover replication and the requests that a follower serves.
 const MASTERS: usize = 3;
 /// Specs mostly wait, so one core can run several.
@@ -29,7 +29,8 @@ fn args() -> Result<Args> {
     let mut options = Options {
         e2e_binary: PathBuf::new(),
         images: None,
-        feature_specs_regex: None,
+        set: SpecSet::Conformance,
+        skip: None,
         only: None,
         masters: MASTERS,
         jobs: cores * JOBS_PER_CORE,
@@ -46,7 +47,10 @@ fn args() -> Result<Args> {
                 options.e2e_binary = std::path::absolute(&value)?;
             }
             "--images" => options.images = Some(std::path::absolute(&value)?),
-            "--features" => options.feature_specs_regex = Some(value),
+            "--set" if value == "conformance" => options.set = SpecSet::Conformance,
+            "--set" if value == "extended" => options.set = SpecSet::Extended,
+            "--set" => bail!("--set is conformance or extended"),
+            "--skip" => options.skip = Some(value.parse().context("--skip")?),
             "--only" => options.only = Some(value.parse().context("--only")?),
             "--masters" => options.masters = value.parse().context("--masters")?,
             "--jobs" => options.jobs = value.parse().context("--jobs")?,
@@ -83,11 +87,19 @@ fn main() -> Result<()> {
         "the output of each spec is in {}",
         a.options.log_dir.display()
     );
-    let is_conformance = a.options.only.is_none() && a.options.feature_specs_regex.is_none();
-    if let Some(document) = a.document.filter(|_| is_conformance) {
-        std::fs::write(&document, results.to_markdown())
-            .with_context(|| format!("cannot write {}", document.display()))?;
+    if let Some(document) = a.document.filter(|_| a.options.only.is_none()) {
+        let update = || -> Result<()> {
+            let page = results.update_page(&std::fs::read_to_string(&document)?)?;
+            Ok(std::fs::write(&document, page)?)
+        };
+        update().with_context(|| format!("cannot update {}", document.display()))?;
         println!("{} has the results", document.display());
     }
+    let unexpected = results.spec_results.iter().filter(|r| r.is_unexpected());
+    let unexpected = unexpected.count();
+    ensure!(
+        unexpected == 0,
+        "specs that failed without a known reason: {unexpected}"
+    );
     Ok(())
 }

@@ -1,42 +1,76 @@
 //! Formats conformance results as a Markdown page and as a short summary. No I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
-use super::{Outcome, Results, SpecResult, WORKERS};
+use anyhow::{Context, Result};
 
-const HEAD: &str = "\
-# Conformance
+use super::{Outcome, Results, SpecResult, SpecSet, WORKERS, extended};
 
-What Kontiki does with upstream's conformance specs. This page is written by `make conformance E2E=PATH`; [how to run them](get-started/lab.md#upstreams-specs).
-";
+/// Ends a generated section, which begins with a comment that names its set.
+const END: &str = "<!-- end -->";
+/// More specs that fail for one reason are only counted.
+const NAMES_MAX: usize = 6;
 
-struct Group<'a> {
+#[derive(Default)]
+struct Counts {
+    all: usize,
     passed: usize,
-    failed: Vec<&'a str>,
+    skipped: usize,
 }
 
-fn groups(runs: &[SpecResult]) -> BTreeMap<&str, Group<'_>> {
-    let mut groups = BTreeMap::new();
-    for run in runs {
-        let group = groups.entry(run.spec.sig()).or_insert(Group {
-            passed: 0,
-            failed: Vec::new(),
-        });
-        match run.outcome {
-            Outcome::Passed => group.passed += 1,
-            Outcome::Failed { .. } => group.failed.push(&run.spec.name),
+impl Counts {
+    fn of<'a>(runs: impl IntoIterator<Item = &'a SpecResult>) -> Counts {
+        let mut counts = Counts::default();
+        for run in runs {
+            counts.all += 1;
+            counts.passed += usize::from(run.outcome == Outcome::Passed);
+            counts.skipped += usize::from(matches!(run.outcome, Outcome::Skipped(_)));
         }
+        counts
     }
-    groups
+
+    fn failed(&self) -> usize {
+        self.all - self.passed - self.skipped
+    }
 }
 
-pub(super) fn render(results: &Results) -> String {
-    let groups = groups(&results.spec_results);
-    let mut page = HEAD.to_owned();
+/// The counts of each special interest group, and last those of all.
+fn groups(runs: &[SpecResult]) -> Vec<(&str, Counts)> {
+    let names: BTreeSet<&str> = runs.iter().map(|run| run.spec.sig()).collect();
+    let group = |name| {
+        (
+            name,
+            Counts::of(runs.iter().filter(|r| r.spec.sig() == name)),
+        )
+    };
+    let all = ("all", Counts::of(runs));
+    names.into_iter().map(group).chain([all]).collect()
+}
+
+pub(super) fn update(page: &str, results: &Results) -> Result<String> {
+    let begin = match results.set {
+        SpecSet::Conformance => "<!-- conformance -->",
+        SpecSet::Extended => "<!-- extended -->",
+    };
+    let missing = || format!("the page has no section from {begin} to {END}");
+    let (before, rest) = page.split_once(begin).with_context(missing)?;
+    let (_, after) = rest.split_once(END).with_context(missing)?;
+    Ok(format!(
+        "{before}{begin}\n{}\n{END}{after}",
+        render(results)
+    ))
+}
+
+fn render(results: &Results) -> String {
+    let mut page = String::new();
     let mut line = |l: &str| {
         let _infallible = writeln!(page, "{l}");
     };
+    if results.set == SpecSet::Extended {
+        line("\nThe set has all other specs, except those that:\n");
+        extended::exclusion_reasons().for_each(|reason| line(&format!("- {reason}")));
+    }
     line(&format!(
         "\nKubernetes {}, in one run of {} with {} and {} on {}:\n",
         results.version,
@@ -45,22 +79,37 @@ pub(super) fn render(results: &Results) -> String {
         count_with_noun(WORKERS.len(), "worker"),
         count_with_noun(results.cores, "processor core"),
     ));
-    line("| group | specs | pass |\n|---|---|---|");
-    let (mut specs, mut passed) = (0, 0);
-    for (name, group) in &groups {
-        let all = group.passed + group.failed.len();
-        line(&format!("| {name} | {all} | {} |", group.passed));
-        specs += all;
-        passed += group.passed;
+    line("| group | specs | pass | skip themselves | fail |\n|---|---|---|---|---|");
+    for (name, counts) in groups(&results.spec_results) {
+        let (all, passed, skipped) = (counts.all, counts.passed, counts.skipped);
+        line(&format!(
+            "| {name} | {all} | {passed} | {skipped} | {} |",
+            counts.failed()
+        ));
     }
-    line(&format!("| **all** | **{specs}** | **{passed}** |"));
-    if passed < specs {
-        line("\n## What fails");
+    if let Some((pattern, count)) = &results.left_out {
+        line(&format!(
+            "\n**Not run: {} of the set** (`SKIP='{pattern}'`).",
+            count_with_noun(*count, "further spec")
+        ));
     }
-    for (name, group) in groups.iter().filter(|(_, g)| !g.failed.is_empty()) {
-        line(&format!("\n### {name}\n"));
-        for spec in &group.failed {
+    let mut failures: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for run in &results.spec_results {
+        if matches!(run.outcome, Outcome::Failed { .. }) {
+            let reason = extended::failure_reason(&run.spec).unwrap_or("**Not explained.**");
+            failures.entry(reason).or_default().push(&run.spec.name);
+        }
+    }
+    for (reason, specs) in failures {
+        line(&format!(
+            "\n{reason} ({})\n",
+            count_with_noun(specs.len(), "failure")
+        ));
+        for spec in specs.iter().take(NAMES_MAX) {
             line(&format!("- {}", display_name(spec)));
+        }
+        if specs.len() > NAMES_MAX {
+            line(&format!("- and {} more", specs.len() - NAMES_MAX));
         }
     }
     page
@@ -92,15 +141,14 @@ fn display_name(spec: &str) -> String {
 }
 
 pub(super) fn summary(results: &Results) -> String {
-    let groups = groups(&results.spec_results);
     let mut text = String::new();
-    for (name, group) in &groups {
-        let all = group.passed + group.failed.len();
-        let _infallible = writeln!(text, "{name:<16} {:>3} of {all:>3} pass", group.passed);
+    for (name, counts) in groups(&results.spec_results) {
+        let (all, passed, skipped) = (counts.all, counts.passed, counts.skipped);
+        let _infallible = writeln!(
+            text,
+            "{name:<16} {passed:>4} of {all:>4} pass, {skipped} skipped"
+        );
     }
-    let passed: usize = groups.values().map(|g| g.passed).sum();
-    let all = results.spec_results.len();
-    let _infallible = writeln!(text, "{:<16} {passed:>3} of {all:>3} pass", "all");
     let _infallible = write!(text, "{:<16} {}", "time", minutes(results));
     text
 }
@@ -121,6 +169,8 @@ mod tests {
             events: Vec::new(),
         };
         let results = Results {
+            set: SpecSet::Conformance,
+            left_out: Some(("CSI".into(), 2)),
             version: "v1.36.2".into(),
             masters: 3,
             cores: 1,
@@ -128,24 +178,27 @@ mod tests {
             spec_results: vec![
                 run("[sig-node] Pods should run [Conformance]", Outcome::Passed),
                 run("[sig-node] Pods [Serial] should end [Conformance]", failed),
+                run(
+                    "[sig-auth] C should d [Conformance]",
+                    Outcome::Skipped(String::new()),
+                ),
                 run("[sig-auth] A should b [Conformance]", Outcome::Passed),
             ],
         };
-        let page = render(&results);
-        assert!(
-            page.contains("one run of 2 min with 3 masters and 2 workers on 1 processor core:"),
-            "{page}"
-        );
-        assert!(
-            page.contains("| auth | 1 | 1 |\n| node | 2 | 1 |\n| **all** | **3** | **2** |"),
-            "{page}"
-        );
-        assert!(
-            page.ends_with("\n### node\n\n- Pods \\[Serial\\] should end\n"),
-            "{page}"
-        );
-        assert!(
-            summary(&results).ends_with("all                2 of   3 pass\ntime             2 min")
-        );
+        let old =
+            "a\n<!-- conformance -->\nold\n<!-- end -->\nb\n<!-- extended -->\nc\n<!-- end -->\n";
+        let page = update(old, &results).unwrap();
+        for expected in [
+            "a\n<!-- conformance -->\n\nKubernetes v1.36.2, in one run of 2 min with 3 masters and 2 workers on 1 processor core:",
+            "| auth | 2 | 1 | 1 | 0 |\n| node | 2 | 1 | 0 | 1 |\n| all | 4 | 2 | 1 | 1 |",
+            "**Not run: 2 further specs of the set** (`SKIP='CSI'`)",
+            "**Not explained.** (1 failure)\n\n- Pods \\[Serial\\] should end\n\n<!-- end -->\nb\n<!-- extended -->\nc\n",
+        ] {
+            assert!(page.contains(expected), "{page}");
+        }
+        assert!(update("", &results).is_err());
+        assert!(summary(&results).ends_with("2 of    4 pass, 1 skipped\ntime             2 min"));
+        let unexpected = results.spec_results.iter().filter(|r| r.is_unexpected());
+        assert_eq!(unexpected.count(), 2);
     }
 }

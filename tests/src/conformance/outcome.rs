@@ -12,7 +12,9 @@ const LINES_MAX: usize = 5;
 pub enum Outcome {
     /// The spec passed.
     Passed,
-    /// The spec failed or skipped itself.
+    /// The spec skipped itself, for this reason.
+    Skipped(String),
+    /// The spec failed.
     Failed {
         /// The reason that the test binary gives.
         reason: String,
@@ -45,10 +47,12 @@ impl Outcome {
         // A spec that took too long has a progress report, whose step says what it waited for.
         let step = lines.find_map(|l| l.trim_start().strip_prefix("At [By Step] "));
         reason.extend(step);
-        Some(Outcome::Failed {
-            reason: reason.join("\n").trim().to_owned(),
-            events: events(output),
-        })
+        let reason = reason.join("\n").trim().to_owned();
+        if header.starts_with("S [") {
+            return Some(Outcome::Skipped(reason));
+        }
+        let events = events(output);
+        Some(Outcome::Failed { reason, events })
     }
 
     /// The outcome of a process that ended without a report.
@@ -71,6 +75,9 @@ impl Outcome {
         let seconds = took.as_secs_f64();
         match self {
             Outcome::Passed => format!("pass {seconds:>6.1} s  {name}"),
+            Outcome::Skipped(reason) => {
+                format!("skip {seconds:>6.1} s  {name}\n                {reason}")
+            }
             Outcome::Failed { reason, events } => {
                 let mut text = format!("FAIL {seconds:>6.1} s  {name}");
                 let events = events.iter().map(|e| format!("event: {e}"));
@@ -141,7 +148,7 @@ pods.go:1
         let output = format!(
             "{BEGIN}S [SKIPPED] [0.1 seconds]\n[sig-node] Pods [It] x\npods.go:1\n\n  [SKIPPED] needs three nodes\n  In [It] at: x\n"
         );
-        let Some(Outcome::Failed { reason, .. }) = Outcome::parse(&output) else {
+        let Some(Outcome::Skipped(reason)) = Outcome::parse(&output) else {
             panic!("{output}");
         };
         assert_eq!(reason, "[SKIPPED] needs three nodes");

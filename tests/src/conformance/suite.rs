@@ -1,10 +1,11 @@
 //! Lists the specs of upstream's `e2e.test`, by running it and parsing Ginkgo's report.
 
+use std::collections::HashSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
-use kontiki_schema::yaml;
 use serde::Deserialize;
 
 /// Specs of a test binary.
@@ -17,46 +18,29 @@ pub struct Suite {
 }
 
 /// An end-to-end spec.
-#[derive(Clone, Debug, Deserialize, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Spec {
     /// Its full text, as in `[sig-node] Pods should … [Conformance]`.
-    #[serde(rename = "codename")]
     pub name: String,
 }
 
 impl Suite {
-    /// Reads the specs of a test binary.
+    /// Reads all specs of a test binary.
     ///
     /// # Errors
     /// The binary does not run, or is not upstream's.
     pub fn read(e2e: &Path) -> Result<Suite> {
-        let specs = run_e2e(e2e, &["--list-conformance-tests"])?;
-        let specs = yaml::decode(&specs)
-            .with_context(|| format!("{} does not list conformance specs", e2e.display()))?;
-        Suite::new(e2e, specs)
-    }
-
-    /// Reads the specs whose names match a Go regular expression, including features outside of
-    /// conformance.
-    ///
-    /// # Errors
-    /// The test binary does not run, or is not upstream's.
-    pub fn read_features(e2e: &Path, features: &str) -> Result<Suite> {
         let report = tempfile::NamedTempFile::new()?;
-        let (path, focus) = (
-            report.path().display(),
-            format!("--ginkgo.focus={features}"),
-        );
-        let to_file = format!("--ginkgo.json-report={path}");
-        run_e2e(e2e, &["--ginkgo.dry-run", &focus, &to_file])?;
-        let suites: Vec<SuiteReport> = serde_json::from_reader(std::fs::File::open(report.path())?)
+        let to_file = format!("--ginkgo.json-report={}", report.path().display());
+        run_e2e(e2e, &["--ginkgo.dry-run", &to_file])?;
+        let suites: Vec<SuiteReport> = serde_json::from_slice(&std::fs::read(report.path())?)
             .with_context(|| format!("{} does not report its specs", e2e.display()))?;
         let all = suites.into_iter().flat_map(|s| s.spec_reports);
-        let focused = all.filter(|s| s.leaf_node_type == "It" && s.state != "skipped");
-        Suite::new(e2e, focused.map(SpecReport::spec).collect())
-    }
-
-    fn new(e2e: &Path, specs: Vec<Spec>) -> Result<Suite> {
+        let specs = all.filter(|s| s.leaf_node_type == "It" && s.state == "passed");
+        let mut specs: Vec<Spec> = specs.map(SpecReport::spec).collect();
+        // Specs are selected by name, so those of the same name run together.
+        let mut names = HashSet::new();
+        specs.retain(|spec| names.insert(spec.name.clone()));
         let version = run_e2e(e2e, &["--version"])?.trim().to_owned();
         Ok(Suite { version, specs })
     }
@@ -109,6 +93,11 @@ impl Spec {
             .map_or("other", |(group, _)| group)
     }
 
+    /// Whether every certified distribution has to pass it.
+    pub fn is_conformance(&self) -> bool {
+        self.name.contains("[Conformance]")
+    }
+
     /// Whether other specs may not run at the same time.
     pub fn is_serial(&self) -> bool {
         ["[Serial]", "[Disruptive]"]
@@ -128,13 +117,15 @@ impl Spec {
 
     /// A file name that identifies the spec.
     pub(super) fn file_name(&self) -> String {
-        /// The limit of file systems, with room for the extension.
-        const LENGTH_MAX: usize = 240;
+        /// The limit of file systems, with room for a hash and the extension.
+        const LENGTH_MAX: usize = 230;
         let words = self.name.split(|c: char| !c.is_ascii_alphanumeric());
         let words: Vec<&str> = words.filter(|w| !w.is_empty()).collect();
         let mut name = words.join("-");
         name.truncate(LENGTH_MAX);
-        name + ".log"
+        let mut hasher = DefaultHasher::new();
+        self.name.hash(&mut hasher);
+        format!("{name}-{:016x}.log", hasher.finish())
     }
 }
 
@@ -143,18 +134,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn specs_are_read_from_upstreams_list() {
-        let list = "- testname: A\n  codename: '[sig-node] Pods should run\n    [Serial] [Conformance]'\n  release: v1.9\n";
-        let specs: Vec<Spec> = yaml::decode(list).unwrap();
-        assert_eq!(specs[0].sig(), "node");
-        assert!(specs[0].is_serial());
+    fn a_spec_has_its_own_focus_and_file() {
+        let spec = |name: &str| Spec { name: name.into() };
+        let serial = spec("[sig-node] Pods should run [Serial] [Conformance]");
+        assert_eq!(serial.sig(), "node");
+        assert!(serial.is_serial());
         assert_eq!(
-            specs[0].focus_regex(),
+            serial.focus_regex(),
             r"\[sig\-node\] Pods should run \[Serial\] \[Conformance\]$"
         );
-        assert_eq!(
-            specs[0].file_name(),
-            "sig-node-Pods-should-run-Serial-Conformance.log"
-        );
+        let [a, b] = ["a", "b"].map(|end| spec(&("long ".repeat(60) + end)).file_name());
+        assert!(a != b && a.len() <= 255, "{a}");
     }
 }
