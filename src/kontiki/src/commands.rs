@@ -362,8 +362,8 @@ async fn images(i: args::ImageCommand) -> Result<()> {
         }
         args::ImageCommand::Remove { node, name } => {
             use kontiki_kubelet::runtime::cri::{Runtime, v1};
-            let runtime =
-                Runtime::new(&worker::containerd_config(&node_config(node).await?).socket);
+            let containerd = worker::containerd_config(&node_config(node).await?);
+            let runtime = Runtime::new(&containerd.socket);
             let found = runtime.image(&name).await?;
             let found = found.with_context(|| {
                 format!("there is no image {name}: `kontiki image list` shows all")
@@ -395,6 +395,7 @@ async fn images(i: args::ImageCommand) -> Result<()> {
             runtime
                 .remove_image(v1::RemoveImageRequest { image })
                 .await?;
+            kontiki_containerd::images::forget_removed(&containerd).await?;
         }
         args::ImageCommand::List(node) => {
             let runtime = worker::containerd_config(&node_config(node).await?);

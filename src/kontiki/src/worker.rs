@@ -2,6 +2,7 @@
 //! kubelet.
 
 pub(crate) mod agent;
+mod attached_pods;
 pub(crate) mod dns;
 pub(crate) mod gateway;
 pub(crate) mod kubelet_dir;
@@ -166,6 +167,8 @@ impl NetworkContext {
     async fn start_pod_network(self) -> Result<()> {
         let (network, host) = (pod_network_config(&self.config), &self.host);
         if self.config.pod_network.is_none() {
+            let socket = containerd_config(&self.config).socket;
+            attached_pods::stop(&socket, cni::sandbox_ids(&network.ipam_dir)).await;
             kontiki_network::cleanup(&network, host)
                 .await
                 .context("the pod network of an earlier configuration cannot be removed")?;
@@ -178,7 +181,8 @@ impl NetworkContext {
             (Err(e), Ok(())) => tracing::warn!("{e:#}"),
             (Ok(()), _) => {}
         }
-        PodNetwork::start(network.clone(), &self.api, host, &self.tasks).await?;
+        let started = PodNetwork::start(network.clone(), &self.api, host, &self.tasks).await?;
+        started.report_failures(&network.node_name, &self.api, &self.tasks);
         let conf_dir = network.cni_conf_dir.clone();
         cni::report_conflicts(conf_dir, &network.node_name, &self.api, &self.tasks);
         kontiki_network::host_firewall::start(network, &self.api, host.nft.clone(), &self.tasks);
@@ -288,6 +292,7 @@ pub(crate) async fn start(
         image_pulls_max: config.resources.image_pulls_max,
         has_static_cpu_policy: config.resources.has_static_cpu_policy,
         topology: config.resources.topology.clone(),
+        pinned_images_dir: Some(runtime.imports_dir()),
         cri_socket: runtime.socket,
         secondary_node_ip: config.secondary_node_ip,
         cluster_dns: vec![config.cluster_dns],

@@ -91,13 +91,66 @@ fn pods_work_behind_a_firewall_and_after_its_reload() -> Result<()> {
         firewall,
         flush_own_tables,
         &format!("nft flush ruleset; {firewall}"),
+        "iptables -F KONTIKI-FORWARD",
+        "iptables -t nat -F PREROUTING",
+        "iptables-legacy -P FORWARD DROP",
+        "echo 0 >/proc/sys/net/ipv4/ip_forward",
+        "echo 0 >/proc/sys/net/bridge/bridge-nf-call-iptables",
+        "ip address flush kontiki0",
+        "ip link set kontiki0 down",
+        "ip link delete kontiki0",
     ] {
         on(&lab, "worker-1", script)?;
         wait::until(script, RESTORE_DEADLINE, check)?;
     }
 
+    // A saved rule set has outdated copies of the tables, which are marked here.
+    for table in [
+        "ip kontiki-proxy",
+        "ip kontiki-network",
+        "ip kontiki-network-policy",
+        "bridge kontiki-sources",
+    ] {
+        let reload = format!(
+            "rules=$(nft list table {table} | sed 's/policy accept;/& meta mark 0x777 counter;/')
+            echo \"delete table {table}; $rules\" | nft -f -"
+        );
+        on(&lab, "worker-1", &reload)?;
+        wait::until(table, RESTORE_DEADLINE, || {
+            let rules = on(&lab, "worker-1", &format!("nft list table {table}"))?;
+            ensure!(!rules.contains("0x00000777"));
+            Ok(())
+        })?;
+    }
+    on(
+        &lab,
+        "worker-1",
+        "ip route flush proto 107; rm /etc/cni/net.d/*",
+    )?;
+    wait::until(
+        "routes and configuration are back",
+        RESTORE_DEADLINE,
+        || {
+            on(
+                &lab,
+                "worker-1",
+                "ip route | grep 'proto 107'; ls /etc/cni/net.d/*",
+            )
+        },
+    )?;
+
     // Each change of iptables starts a check.
     let conditions = || lab.kubectl(&["get", "node/worker-1", "-o=jsonpath={.status.conditions}"]);
+    let take_link = "link delete kontiki-vxlan\nlink add kontiki-vxlan type bridge";
+    wait::until("the tunnel is replaced", DEADLINE, || {
+        on(
+            &lab,
+            "worker-1",
+            &format!("echo '{take_link}' | ip -batch -"),
+        )
+    })?;
+    expect_text("PodNetworkNotReady", conditions)?;
+    on(&lab, "worker-1", "ip link delete kontiki-vxlan")?;
     on(
         &lab,
         "worker-1",
@@ -107,12 +160,55 @@ fn pods_work_behind_a_firewall_and_after_its_reload() -> Result<()> {
     on(
         &lab,
         "worker-1",
+        "nft 'delete table inet own; add table inet own; add chain inet own i { type filter hook input priority 0; }; add rule inet own i ct state established accept; add rule inet own i iif lo accept; add rule inet own i counter drop'; iptables -F FORWARD",
+    )?;
+    expect_text("`inet own` drops incoming packets", conditions)?;
+    on(
+        &lab,
+        "worker-1",
         "nft delete table inet own; iptables -F FORWARD",
     )?;
     wait::until("the condition is gone", DEADLINE, || {
-        ensure!(!conditions()?.contains("FirewallBlocksPods"));
+        let all = conditions()?;
+        ensure!(!all.contains("FirewallBlocksPods") && !all.contains("PodNetworkNotReady"));
         Ok(())
     })
+}
+
+#[test]
+fn pods_restart_when_their_network_was_turned_off() -> Result<()> {
+    let lab = start_with_pod(&json!({}))?;
+    let restart_with = |cni| {
+        on(
+            &lab,
+            "worker-1",
+            &format!("echo 'cni: {cni}' >/etc/kontiki/config.yaml"),
+        )?;
+        lab.run_subcommand("restart", &["worker-1"])
+    };
+    let pod = |path| lab.kubectl(&["get", "pod/web", &format!("-o=jsonpath={{.status.{path}}}")]);
+    restart_with("none")?;
+    expect_text("false", || pod("containerStatuses[0].ready"))?;
+    restart_with("kontiki")?;
+    wait::until("the pod answers", DEADLINE, || {
+        let get = format!("curl -fsS --noproxy '*' -m 1 http://{}", pod("podIP")?);
+        on(&lab, "worker-1", &get).map(drop)
+    })
+}
+
+#[test]
+fn a_pod_finds_an_imported_image_by_its_digest() -> Result<()> {
+    let lab = start_with_pod(&json!({}))?;
+    let record = on(&lab, "worker-1", "cat /var/lib/kontiki/imported-images/*")?;
+    ensure!(record.contains("nginx:stable@sha256:"), "{record}");
+    lab.kubectl(&["run", "pinned", "--image", record.trim()])?;
+    lab.kubectl(&[
+        "wait",
+        "--for=condition=Ready",
+        "pod/pinned",
+        "--timeout=60s",
+    ])?;
+    Ok(())
 }
 
 #[test]

@@ -160,6 +160,17 @@ pub trait Links: Send + Sync + 'static {
     /// Creates a bridge and brings it up.
     async fn ensure_bridge(&self, name: &str) -> Result<(), LinkError>;
 
+    /// Makes a link a port of a bridge, in hairpin mode, unless it is missing or has a bridge.
+    /// Returns whether it has become one.
+    async fn attach_port(&self, bridge: &str, port: &str) -> Result<bool, LinkError>;
+
+    /// Sets the MAC address of a link.
+    async fn set_mac(&self, name: &str, mac: Mac) -> Result<(), LinkError>;
+
+    /// Whether, since the last call, one of the links with these indexes has changed or lost an
+    /// address, or a rule or a route of this protocol was removed. It takes microseconds.
+    fn take_changes(&self, links: &[u32], route_protocol: u8) -> bool;
+
     /// Brings a link up and sets its MTU. `None` keeps the MTU.
     async fn ensure_up(&self, name: &str, mtu_bytes: Option<u32>) -> Result<(), LinkError>;
 

@@ -89,6 +89,41 @@ pub struct ChainState {
     pub rules: u32,
     /// Whether its policy is `drop`.
     pub drops: bool,
+    /// The kernel's number of its table. A table that is created again gets another.
+    pub table_handle: u64,
+}
+
+/// A table as its owner has written it. The reload of a firewall empties it, or replaces it with
+/// the outdated copy that `nft list ruleset` has saved.
+#[derive(Clone, Copy, Debug)]
+pub struct WrittenTable {
+    /// Family, table and a base chain with rules.
+    names: [&'static str; 3],
+    handle: Option<u64>,
+}
+
+impl WrittenTable {
+    /// Records a table that has just been written. `chain` is one of its base chains.
+    pub fn record(
+        nft: &dyn Nft,
+        family: &'static str,
+        table: &'static str,
+        chain: &'static str,
+    ) -> WrittenTable {
+        let state = nft.chain_state(family, table, chain);
+        WrittenTable {
+            names: [family, table, chain],
+            handle: state.ok().map(|state| state.table_handle),
+        }
+    }
+
+    /// Whether another program is known to have emptied, removed or replaced the table.
+    pub fn is_lost(&self, nft: &dyn Nft) -> bool {
+        let [family, table, chain] = self.names;
+        nft.chain_state(family, table, chain).is_ok_and(|state| {
+            state.rules == 0 || self.handle.is_some_and(|own| own != state.table_handle)
+        })
+    }
 }
 
 /// The packet filter of the host.
@@ -128,18 +163,12 @@ pub trait Nft: Send + Sync + 'static {
     /// Whether a chain exists. Fast even for large tables.
     async fn has_chain(&self, family: &str, table: &str, chain: &str) -> Result<bool, NftError>;
 
-    /// The state of a chain in an `ip`, `ip6` or `bridge` table. It takes microseconds once the
-    /// kernel has loaded nftables.
+    /// The state of a chain in an `ip`, `ip6`, `inet` or `bridge` table. It takes microseconds once
+    /// the kernel has loaded nftables.
     ///
     /// # Errors
     /// The kernel refused.
     fn chain_state(&self, family: &str, table: &str, chain: &str) -> Result<ChainState, NftError>;
-
-    /// Whether a base chain is known to be missing or empty, as after the reload of a firewall.
-    fn is_flushed(&self, family: IpFamily, table: &str, chain: &str) -> bool {
-        self.chain_state(family_name(family), table, chain)
-            .is_ok_and(|state| state.rules == 0)
-    }
 }
 
 /// The nft commands that delete a table, given as family and name, whether or not it exists.

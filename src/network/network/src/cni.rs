@@ -236,6 +236,12 @@ fn find_conflict(conf_dir: &Path) -> Option<String> {
     })
 }
 
+/// The IDs of the sandboxes that have an address in this network.
+pub fn sandbox_ids(ipam_dir: &Path) -> Vec<String> {
+    let id = |attachment: &Value| text(attachment, &["containerId"]).to_owned();
+    attachments(ipam_dir).iter().map(id).collect()
+}
+
 /// What the runtime has cached of each sandbox in this network: `containerId`, `ifName`,
 /// `capabilityArgs` and `result`.
 pub(crate) fn attachments(ipam_dir: &Path) -> Vec<Value> {

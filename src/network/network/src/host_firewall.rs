@@ -11,6 +11,7 @@ mod iptables;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use kontiki_api::object::{list, text};
 use kontiki_base::{HasIpFamily, Tasks, error_chain};
 use kontiki_host::nft::{self, ChainState, NFT};
@@ -20,6 +21,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::config::NetworkConfig;
+use crate::routing_state::TUNNEL_PORT;
 
 pub use iptables::cleanup;
 
@@ -56,16 +58,23 @@ pub fn start(config: NetworkConfig, api: &Arc<dyn Api>, nft: Arc<dyn Nft>, tasks
     });
 }
 
-fn filter_chains(config: &NetworkConfig, nft: &dyn Nft) -> Vec<Option<ChainState>> {
-    let families = config.families.families().into_iter();
-    families
-        .flat_map(|family| {
-            iptables::CHAINS.map(|chain| {
-                nft.chain_state(nft::family_name(family), "filter", chain)
-                    .ok()
-            })
-        })
-        .collect()
+/// What can be read of iptables without running it.
+fn filter_chains(config: &NetworkConfig, nft: &dyn Nft) -> Vec<(bool, Vec<Option<ChainState>>)> {
+    let own = iptables::CHAINS.map(|chain| format!("KONTIKI-{chain}"));
+    let read = |family| {
+        let chains = iptables::CHAINS
+            .into_iter()
+            .chain(own.iter().map(String::as_str));
+        let state = |chain| {
+            nft.chain_state(nft::family_name(family), "filter", chain)
+                .ok()
+        };
+        (
+            iptables::has_legacy_filter(family),
+            chains.map(state).collect(),
+        )
+    };
+    config.families.families().into_iter().map(read).collect()
 }
 
 /// # Errors
@@ -81,12 +90,16 @@ async fn reconcile(config: &NetworkConfig) -> Result<(), String> {
                 error_chain(&e)
             )
         })?;
-        let mentions = [pods.to_string(), config.bridge.clone()];
-        match blocking_table(nft::family_name(family.family()), &mentions).await {
+        match blocking_table(pods, &config.bridge).await {
             Ok(None) => {}
-            Ok(Some(table)) => {
+            Ok(Some((table, "forward"))) => {
                 return Err(format!(
                     "the nftables table `{table}` drops forwarded packets, and has no rule for pods: {remedy} there"
+                ));
+            }
+            Ok(Some((table, _))) => {
+                return Err(format!(
+                    "the nftables table `{table}` drops incoming packets, and has no rule for pods: accept packets from {pods}, which include DNS queries, and UDP port {TUNNEL_PORT} there"
                 ));
             }
             Err(e) => tracing::debug!(error = error_chain(&e), "cannot read the host's firewall"),
@@ -95,23 +108,93 @@ async fn reconcile(config: &NetworkConfig) -> Result<(), String> {
     Ok(())
 }
 
-/// A table that drops forwarded packets by default, and has none of these texts in its rules.
-async fn blocking_table(ip: &str, mentions: &[String]) -> Result<Option<String>, NftError> {
+/// A table that drops packets by default and has no rule for pods, with the hook at which it does.
+async fn blocking_table(
+    pods: IpNet,
+    bridge: &str,
+) -> Result<Option<(String, &'static str)>, NftError> {
     let listing: Value = serde_json::from_slice(&NFT.run(&["-j", "list", "chains"], b"").await?)?;
-    for item in list(&listing, &["nftables"]) {
-        let [family, table, hook, policy] =
-            ["family", "table", "hook", "policy"].map(|key| text(item, &["chain", key]));
-        // firewalld ends its chain with a rule that rejects.
-        if hook == "forward"
-            && [ip, "inet"].contains(&family)
-            && (policy == "drop" || table == "firewalld")
-        {
-            let rules = NFT.run(&["list", "table", family, table], b"").await?;
-            let rules = String::from_utf8_lossy(&rules);
-            if !mentions.iter().any(|text| rules.contains(text)) {
-                return Ok(Some(format!("{family} {table}")));
+    for hook in ["forward", "input"] {
+        for item in list(&listing, &["nftables"]) {
+            let [family, table, chain, policy] =
+                ["family", "table", "name", "policy"].map(|key| text(item, &["chain", key]));
+            if text(item, &["chain", "hook"]) != hook
+                || ![nft::family_name(pods.family()), "inet"].contains(&family)
+                || table.starts_with("kontiki-")
+            {
+                continue;
+            }
+            // The chains of iptables have their exceptions, and can be long.
+            if policy != "drop"
+                && (iptables::CHAINS.contains(&chain) && table == "filter" && family != "inet"
+                    || !ends_with_drop(&list_rules(&["chain", family, table, chain]).await?))
+            {
+                continue;
+            }
+            if !mentions_pods(&list_rules(&["table", family, table]).await?, pods, bridge) {
+                return Ok(Some((format!("{family} {table}"), hook)));
             }
         }
     }
     Ok(None)
+}
+
+async fn list_rules(object: &[&str]) -> Result<String, NftError> {
+    let rules = NFT
+        .run(&[&["--stateless", "list"][..], object].concat(), b"")
+        .await?;
+    Ok(String::from_utf8_lossy(&rules).into_owned())
+}
+
+/// Whether the last rule in the listing of a chain drops every packet, as that of firewalld does.
+fn ends_with_drop(listing: &str) -> bool {
+    let mut lines = listing.lines().map(str::trim);
+    let last = lines
+        .rfind(|line| !["", "}"].contains(line))
+        .unwrap_or_default();
+    // Quoted text is a comment or the prefix of a log.
+    let words = last.split('"').step_by(2).flat_map(str::split_whitespace);
+    let mut words = words.filter(|word| !["counter", "log", "prefix"].contains(word));
+    matches!(words.next(), Some("drop" | "reject"))
+}
+
+/// Whether rules name the bridge, or a range that has all pods.
+fn mentions_pods(rules: &str, pods: IpNet, bridge: &str) -> bool {
+    let words = rules.split([' ', ',', '\n']);
+    let mut ranges = words.filter_map(|word| word.parse::<IpNet>().ok());
+    rules.contains(bridge) || ranges.any(|range| range.prefix_len() > 0 && range.contains(&pods))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_last_rule_without_a_match_closes_a_chain() {
+        for (rule, closes) in [
+            ("reject with icmpx admin-prohibited", true),
+            (
+                "counter log prefix \"denied: \" drop comment \"last\"",
+                true,
+            ),
+            ("ip saddr 192.0.2.1 drop", false),
+            ("log prefix \"drop\"", false),
+            (
+                "type filter hook forward priority filter; policy accept;",
+                false,
+            ),
+        ] {
+            let listing = format!("table inet t {{\n\tchain c {{\n\t\t{rule}\n\t}}\n}}\n");
+            assert_eq!(ends_with_drop(&listing), closes, "{rule}");
+        }
+    }
+
+    #[test]
+    fn a_range_around_the_pods_is_a_rule_for_them() {
+        let pods = "10.244.0.0/16".parse().expect("valid");
+        let mentions = |rules| mentions_pods(rules, pods, "kontiki0");
+        assert!(mentions("ip saddr { 10.0.0.0/8, 192.168.0.0/16 } accept"));
+        assert!(mentions("iifname \"kontiki0\" accept"));
+        assert!(!mentions("ip saddr 10.244.1.0/24 accept"));
+    }
 }

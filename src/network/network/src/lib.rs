@@ -13,6 +13,7 @@
 //! crate does not handle Services or policies, and changes only its own routes, rules, links and
 //! nftables table, apart from the jumps that [`host_firewall`] adds.
 
+mod bridge_ports;
 pub mod cni;
 mod config;
 mod error;

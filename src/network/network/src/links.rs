@@ -90,13 +90,34 @@ pub(crate) async fn set_up(
     Ok(public_key)
 }
 
+/// Whether another program has turned off a sysctl without which pods have no network, or no
+/// policies. Hardening guides put such settings into the files of `sysctl --system`.
+pub(crate) fn has_lost_sysctl(sysctls: &dyn Sysctls, family: IpFamily) -> bool {
+    let mut names = [forwarding_sysctl(family), bridge_filter_sysctl(family)].into_iter();
+    names.any(|name| sysctls.get(name).is_ok_and(|value| value == "0"))
+}
+
+fn forwarding_sysctl(family: IpFamily) -> &'static str {
+    match family {
+        IpFamily::V4 => "net/ipv4/ip_forward",
+        IpFamily::V6 => "net/ipv6/conf/all/forwarding",
+    }
+}
+
+fn bridge_filter_sysctl(family: IpFamily) -> &'static str {
+    match family {
+        IpFamily::V4 => "net/bridge/bridge-nf-call-iptables",
+        IpFamily::V6 => "net/bridge/bridge-nf-call-ip6tables",
+    }
+}
+
 fn enable_ipv4_forwarding(
     sysctls: &dyn Sysctls,
     bridge: &str,
     tunnel: Option<&str>,
 ) -> Result<(), SysctlError> {
     let set = |link: &str, name, value| sysctls.set(&format!("net/ipv4/conf/{link}/{name}"), value);
-    sysctls.set("net/ipv4/ip_forward", "1")?;
+    sysctls.set(forwarding_sysctl(IpFamily::V4), "1")?;
     // A packet from pod to pod through a Service leaves on the link that it arrived on. The kernel
     // would send an ICMP redirect, and following that would bypass the Service.
     set("all", "send_redirects", "0")?;
@@ -120,7 +141,7 @@ fn enable_ipv6_forwarding(
     if sysctls.get(&accept_ra)? == "1" {
         sysctls.set(&accept_ra, "2")?;
     }
-    sysctls.set("net/ipv6/conf/all/forwarding", "1")?;
+    sysctls.set(forwarding_sysctl(IpFamily::V6), "1")?;
     sysctl::enable_ipv6(sysctls, bridge)?;
     if let Some(tunnel) = tunnel {
         sysctl::enable_ipv6(sysctls, tunnel)?;
@@ -132,10 +153,7 @@ fn enable_ipv6_forwarding(
 /// packets between pods of one node bypass nftables, and a client would get answers from the
 /// endpoint's address instead of the Service's.
 async fn enable_bridge_filter(sysctls: &dyn Sysctls, family: IpFamily) -> Result<(), NetworkError> {
-    let name = match family {
-        IpFamily::V4 => "net/bridge/bridge-nf-call-iptables",
-        IpFamily::V6 => "net/bridge/bridge-nf-call-ip6tables",
-    };
+    let name = bridge_filter_sysctl(family);
     match sysctls.set(name, "1") {
         // The sysctl exists only once the module is loaded. `b""` is the standard input of
         // modprobe.

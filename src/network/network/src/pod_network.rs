@@ -12,7 +12,8 @@ use kontiki_base::{Backoff, DualStack, HasIpFamily, IpFamily, SystemClock, Tasks
 use kontiki_host::{HostNetwork, WireGuard, WireGuardPrivateKey, WireGuardPublicKey, nft};
 use kontiki_reconcile::events::ObjectRef;
 use kontiki_reconcile::{
-    Api, Client, EventRecorder, Informer, InformerEvent, PatchKind, Selection,
+    Api, Client, EventRecorder, Informer, InformerEvent, NodeField, NodePatcher, PatchKind,
+    Selection,
 };
 use tokio::sync::{Notify, watch};
 
@@ -27,12 +28,16 @@ use crate::routing_state::{
     self, KONTIKI_ROUTE_PROTOCOL, RoutingState, TUNNEL_PORT, VXLAN_LINK, WIREGUARD_LINK,
 };
 use crate::underlay::Underlay;
-use crate::{links, masquerade, wireguard_key};
+use crate::{bridge_ports, links, masquerade, wireguard_key};
 
 const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(500);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
-/// Other programs can change the kernel state, so it is reconciled periodically.
+/// Not every change by another program is noticed, so the state is also reconciled periodically.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
+const NOT_READY: NodeField = NodeField::Condition {
+    kind: "PodNetworkNotReady",
+    reason: kontiki_reconcile::COMPONENT_FAILED,
+};
 
 /// Whether the pod network is ready.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,6 +115,8 @@ impl PodNetwork {
                 changed: changed.clone(),
                 status: status.clone(),
                 nft_commands: BTreeMap::new(),
+                watched_links: None,
+                bridge_index: None,
                 excluded_nodes: BTreeMap::new(),
             };
             let token = token.clone();
@@ -121,6 +128,23 @@ impl PodNetwork {
             }
         });
         Ok(PodNetwork { status: receiver })
+    }
+
+    /// Gives the Node the condition `PodNetworkNotReady` while the network cannot be set up. The
+    /// runtime does not report that as long as it has the configuration of an earlier run.
+    pub fn report_failures(&self, node: &str, api: &Arc<dyn Api>, tasks: &Tasks) {
+        let condition = NodePatcher::start(NOT_READY, api, node, tasks);
+        let mut status = self.watch();
+        tasks.spawn_until_cancelled("pod-network-condition", async move {
+            while status.changed().await.is_ok() {
+                condition.set(match &*status.borrow_and_update() {
+                    NetworkStatus::NotReady(reason) => Some(reason.clone()),
+                    NetworkStatus::Ready(_) => None,
+                });
+            }
+            // The end of a task would count as a failure.
+            std::future::pending::<()>().await;
+        });
     }
 
     /// The current status.
@@ -149,7 +173,12 @@ struct PodNetworkReconciler {
     changed: Arc<Notify>,
     status: Arc<watch::Sender<NetworkStatus>>,
     /// The commands of the last update of each nftables table.
-    nft_commands: BTreeMap<IpFamily, String>,
+    nft_commands: BTreeMap<IpFamily, (String, nft::WrittenTable)>,
+    /// The indexes of the bridge, the tunnel and the underlays; `None` while the network is not
+    /// ready.
+    watched_links: Option<Vec<u32>>,
+    /// The index of the bridge to which the pods are known to be attached.
+    bridge_index: Option<u32>,
     /// The nodes whose pods the last plan could not reach, to log only changes.
     excluded_nodes: ExcludedNodes,
 }
@@ -182,24 +211,27 @@ impl PodNetworkReconciler {
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
                 () = self.changed.notified() => {}
-                () = self.wait_until_flushed() => self.nft_commands.clear(),
+                () = self.wait_until_changed() => {}
             }
         }
     }
 
-    fn is_flushed(&self, family: IpFamily) -> bool {
-        self.host
-            .nft
-            .is_flushed(family, masquerade::TABLE, masquerade::CHAIN)
-    }
-
-    async fn wait_until_flushed(&self) {
-        while !self
-            .nft_commands
-            .keys()
-            .any(|family| self.is_flushed(*family))
-        {
+    /// Returns when another program has changed what the last successful reconciliation set up.
+    async fn wait_until_changed(&self) {
+        let Some(own_links) = &self.watched_links else {
+            return std::future::pending().await;
+        };
+        let host = &self.host;
+        loop {
             tokio::time::sleep(nft::CHECK_INTERVAL).await;
+            if host.links.take_changes(own_links, KONTIKI_ROUTE_PROTOCOL)
+                || self.nft_commands.iter().any(|(family, (_, table))| {
+                    table.is_lost(&*host.nft) || links::has_lost_sysctl(&*host.sysctls, *family)
+                })
+                || !self.config.cni_conf_dir.join(cni::FILE_NAME).exists()
+            {
+                return;
+            }
         }
     }
 
@@ -239,6 +271,7 @@ impl PodNetworkReconciler {
 
     /// Reconciles the network with the current nodes. Returns false if a part has to be retried.
     async fn reconcile(&mut self) -> Result<bool, NetworkError> {
+        self.watched_links = None;
         let node = self.nodes.get("", &self.config.node_name);
         let Some(node) = node.filter(|n| !n.pod_cidr().is_empty()) else {
             // A recreated Node has no range until controllers allocate one. Until then running pods
@@ -285,6 +318,20 @@ impl PodNetworkReconciler {
             &underlays,
         )
         .await?;
+        let host_links = &*self.host.links;
+        let restored =
+            bridge_ports::restore(&config, host_links, pod_cidr, &mut self.bridge_index).await;
+        if let Err(e) = &restored {
+            tracing::warn!(error = error_chain(e), "running pods may have no network");
+        }
+        let mut watched = Vec::new();
+        let names = [&*config.bridge, VXLAN_LINK, WIREGUARD_LINK].into_iter();
+        for name in names
+            .chain(underlays.iter().map(|underlay| &*underlay.link))
+            .collect::<Vec<_>>()
+        {
+            watched.extend(host_links.link(name).await?.map(|link| link.index));
+        }
         let (mut routing, mut excluded) = (RoutingState::default(), ExcludedNodes::new());
         for family in config.families {
             routing.add_route(plan::unreachable_route(family.cluster_cidr));
@@ -319,13 +366,14 @@ impl PodNetworkReconciler {
             ipam_dir: config.ipam_dir,
         };
         cni::write(&config.cni_conf_dir, &network)?;
+        self.watched_links = Some(watched);
         self.set_status(NetworkStatus::Ready(pod_cidr));
         self.log_excluded(excluded);
         if let Err(e) = &connected {
             tracing::warn!(error = error_chain(e), "not all nodes can be reached");
         }
         let annotated = self.annotate_node(&node, mtu_bytes, public_key).await;
-        Ok(connected.is_ok() && annotated)
+        Ok(connected.is_ok() && restored.is_ok() && annotated)
     }
 
     /// Computes the plan of a family, without changes.
@@ -363,9 +411,13 @@ impl PodNetworkReconciler {
         family: IpFamily,
         commands: String,
     ) -> Result<(), NetworkError> {
-        if self.nft_commands.get(&family) != Some(&commands) || self.is_flushed(family) {
-            self.host.nft.run(&commands).await?;
-            self.nft_commands.insert(family, commands);
+        let (filter, written) = (&*self.host.nft, self.nft_commands.get(&family));
+        if written.is_none_or(|(old, table)| *old != commands || table.is_lost(filter)) {
+            filter.run(&commands).await?;
+            let name = nft::family_name(family);
+            let table =
+                nft::WrittenTable::record(filter, name, masquerade::TABLE, masquerade::CHAIN);
+            self.nft_commands.insert(family, (commands, table));
         }
         Ok(())
     }

@@ -23,12 +23,18 @@ pub(crate) const TABLE: &str = "bridge kontiki-sources";
 /// The rules of each port, by the name of its link.
 type Ports = BTreeMap<String, Vec<String>>;
 
+#[derive(Default)]
+struct Programmed {
+    ports: Ports,
+    table: Option<nft::WrittenTable>,
+}
+
 /// The filter of this node.
 pub struct SourceFilter {
     ipam_dir: PathBuf,
     nft: Arc<dyn Nft>,
     /// What the kernel has; empty if that is unknown.
-    programmed: Mutex<Ports>,
+    programmed: Mutex<Programmed>,
 }
 
 impl std::fmt::Debug for SourceFilter {
@@ -86,18 +92,26 @@ impl SourceFilter {
             desired.insert(port.link.to_owned(), port.rules());
             addresses.extend(port.addresses);
         }
-        if desired == *programmed {
+        if self.is_lost(&programmed) {
+            *programmed = Programmed::default();
+        } else if desired == programmed.ports {
             return addresses;
         }
-        let mut result = self
-            .nft
-            .run(&commands(&std::mem::take(&mut *programmed), &desired))
-            .await;
+        let old = std::mem::take(&mut *programmed).ports;
+        let mut result = self.nft.run(&commands(&old, &desired)).await;
         if result.is_err() {
             result = self.nft.run(&commands(&Ports::new(), &desired)).await;
         }
         match result {
-            Ok(()) => *programmed = desired,
+            Ok(()) if desired.is_empty() => {}
+            Ok(()) => {
+                let table =
+                    nft::WrittenTable::record(&*self.nft, "bridge", TABLE_NAME, "prerouting");
+                *programmed = Programmed {
+                    ports: desired,
+                    table: Some(table),
+                };
+            }
             Err(e) => tracing::error!(
                 error = error_chain(&e),
                 "pods can use the addresses of other pods on this node"
@@ -109,12 +123,16 @@ impl SourceFilter {
     async fn wait_until_flushed(&self) {
         loop {
             tokio::time::sleep(nft::CHECK_INTERVAL).await;
-            let mut programmed = self.programmed.lock().await;
-            let state = || self.nft.chain_state("bridge", TABLE_NAME, "prerouting");
-            if !programmed.is_empty() && state().is_ok_and(|state| state.rules == 0) {
-                return programmed.clear();
+            if self.is_lost(&*self.programmed.lock().await) {
+                return;
             }
         }
+    }
+
+    fn is_lost(&self, programmed: &Programmed) -> bool {
+        programmed
+            .table
+            .is_some_and(|table| table.is_lost(&*self.nft))
     }
 }
 

@@ -68,6 +68,8 @@ struct Enforcement<'a> {
     /// objects.
     plans: Vec<(PolicyPlan, TableOptions)>,
     table_state: TableState,
+    /// The table of each family when it was last replaced.
+    written_tables: Vec<nft::WrittenTable>,
     budgets: NamespaceBudgets<ObjectName>,
 }
 
@@ -109,6 +111,7 @@ impl Enforcer {
                 objects,
                 plans: self.config.families.into_iter().map(plan_of).collect(),
                 table_state: TableState::Unknown,
+                written_tables: Vec::new(),
                 budgets: NamespaceBudgets::new(size::BUDGET),
             };
             enforcement.run().await;
@@ -325,6 +328,10 @@ impl Enforcement<'_> {
             }
             nft.run(&script).await?;
             self.table_state = TableState::Current;
+            let families = enforcer.config.families.into_iter().map(nft::family_name);
+            self.written_tables = families
+                .map(|family| nft::WrittenTable::record(&**nft, family, TABLE_NAME, HOOK_CHAIN))
+                .collect();
             return Ok(());
         }
         for (plan, _) in &mut self.plans {
@@ -344,12 +351,10 @@ impl Enforcement<'_> {
         Ok(())
     }
 
-    /// Writes the table again if another program has removed it.
+    /// Writes the table again if another program has removed or replaced it.
     fn check_table_exists(&mut self) {
-        let is_flushed = |family| self.enforcer.nft.is_flushed(family, TABLE_NAME, HOOK_CHAIN);
-        if self.table_state == TableState::Current
-            && self.enforcer.config.families.into_iter().any(is_flushed)
-        {
+        let is_lost = |table: &nft::WrittenTable| table.is_lost(&*self.enforcer.nft);
+        if self.table_state == TableState::Current && self.written_tables.iter().any(is_lost) {
             tracing::warn!(
                 "another program removed the table of the network policies, writing it again"
             );

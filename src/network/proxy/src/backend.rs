@@ -87,6 +87,12 @@ pub trait ProxyBackend: Send + Sync + 'static {
     /// The kernel cannot be read.
     async fn rules_exist(&mut self) -> Result<bool, BackendError>;
 
+    /// Whether all state outside of nftables is known to be gone, as after `ipvsadm --clear`. It is
+    /// cheap enough to be called twice a second.
+    async fn is_cleared(&mut self) -> bool {
+        false
+    }
+
     /// Whether the kernel still has state for removed endpoints, so that [`ProxyBackend::drain`]
     /// has to be called.
     fn is_draining(&self) -> bool;

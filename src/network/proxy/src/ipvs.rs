@@ -58,6 +58,8 @@ pub struct IpvsBackend {
     service_cidr: IpNet,
     /// The desired state of virtual services that still have connections to removed endpoints.
     draining_services: BTreeMap<ServiceKey, Option<DesiredService>>,
+    /// The virtual services that the kernel has to have.
+    programmed: BTreeSet<ServiceKey>,
     /// Schedulers that the kernel does not support.
     unsupported_schedulers: BTreeSet<Scheduler>,
 }
@@ -94,6 +96,7 @@ impl IpvsBackend {
             nftables,
             service_cidr,
             draining_services: BTreeMap::new(),
+            programmed: BTreeSet::new(),
             unsupported_schedulers: BTreeSet::new(),
         }
     }
@@ -128,6 +131,11 @@ impl IpvsBackend {
                 is_draining,
             } = update;
             commands.extend(service_commands);
+            if desired.is_some() {
+                self.programmed.insert(key);
+            } else {
+                self.programmed.remove(&key);
+            }
             if is_draining {
                 self.draining_services.insert(key, desired);
             } else {
@@ -241,6 +249,7 @@ impl ProxyBackend for IpvsBackend {
             }
         }
         self.draining_services.clear();
+        self.programmed.clear();
         let routes = plan.routes().map(|(_, route)| &**route);
         self.nftables.add_hairpin_masquerading(routes).await?;
         self.apply(services.into_iter().collect(), &current).await?;
@@ -271,7 +280,17 @@ impl ProxyBackend for IpvsBackend {
     }
 
     async fn rules_exist(&mut self) -> Result<bool, BackendError> {
-        self.nftables.rules_exist().await
+        let services = self.ipvs.services().await;
+        let services = services.map_err(ipvs_error("read the services of IPVS"))?;
+        let keys: BTreeSet<ServiceKey> = services.iter().map(|s| s.service.key).collect();
+        Ok(self.programmed.is_subset(&keys) && self.nftables.rules_exist().await?)
+    }
+
+    async fn is_cleared(&mut self) -> bool {
+        match self.programmed.first() {
+            Some(key) => matches!(self.ipvs.service(key).await, Ok(None)),
+            None => false,
+        }
     }
 
     fn is_draining(&self) -> bool {

@@ -40,9 +40,9 @@ use script::{NftScript, TableUpdate};
 /// The name of the table.
 const TABLE_NAME: &str = "kontiki-proxy";
 
-/// Whether another program has removed the table or its rules.
-pub(crate) fn is_flushed(nft: &dyn Nft, family: IpFamily) -> bool {
-    nft.is_flushed(family, TABLE_NAME, "filter-forward")
+/// Records the table right after it was written.
+pub(crate) fn written_table(nft: &dyn Nft, family: IpFamily) -> nft::WrittenTable {
+    nft::WrittenTable::record(nft, nft::family_name(family), TABLE_NAME, "filter-forward")
 }
 
 /// Whether the table is that of an agent in the mode `ipvs`.

@@ -35,7 +35,7 @@ use crate::service_name::ServiceName;
 use crate::stale_flows;
 use crate::views::ServiceView;
 
-/// How often to check that no other program has removed links, or replaced the table.
+/// How often to check that no other program has removed links, or single virtual services.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// How often to check whether connections to removed endpoints have closed.
 const DRAIN_INTERVAL: Duration = Duration::from_secs(2);
@@ -62,6 +62,8 @@ pub(crate) struct Proxier {
     pub(crate) synced: Arc<watch::Sender<bool>>,
     /// The load balancer addresses that the node serves, for the BGP sessions.
     pub(crate) announced_ips: watch::Sender<BTreeSet<IpAddr>>,
+    /// The table of each family after the last full sync.
+    pub(crate) written_tables: Vec<nft::WrittenTable>,
 }
 
 impl Proxier {
@@ -95,17 +97,22 @@ impl Proxier {
                 self.drain().await;
                 last_drain = Instant::now();
             }
-            if last_check.elapsed() >= CHECK_INTERVAL || self.is_flushed() {
+            if last_check.elapsed() >= CHECK_INTERVAL || self.is_flushed().await {
                 self.repair().await;
                 last_check = Instant::now();
             }
         }
     }
 
-    fn is_flushed(&self) -> bool {
-        self.families
+    async fn is_flushed(&mut self) -> bool {
+        for f in &mut self.families {
+            if f.backend.is_cleared().await {
+                return true;
+            }
+        }
+        self.written_tables
             .iter()
-            .any(|f| crate::nftables::is_flushed(&*self.host.nft, f.family()))
+            .any(|table| table.is_lost(&*self.host.nft))
     }
 
     fn is_draining(&self) -> bool {
@@ -321,11 +328,13 @@ impl Proxier {
             let ips = f.load_balancer_ips.desired();
             result = result.and(f.backend.replace(&f.plan, &ips).await);
         }
+        let written = |f: &FamilyState| crate::nftables::written_table(&*self.host.nft, f.family());
+        self.written_tables = self.families.iter().map(written).collect();
         result
     }
 
     async fn is_intact(&mut self) -> Result<bool, BackendError> {
-        if self.is_flushed() {
+        if self.is_flushed().await {
             return Ok(false);
         }
         for f in &mut self.families {

@@ -130,6 +130,7 @@ impl Proxy {
                 recorder: recorder.clone(),
                 synced: synced_sender.clone(),
                 announced_ips: announced_ips.clone(),
+                written_tables: Vec::new(),
             };
             let token = group.token().clone();
             async move {

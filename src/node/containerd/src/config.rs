@@ -64,6 +64,11 @@ impl ContainerdConfig {
         self.state_dir.with_extension("pid")
     }
 
+    /// The directory that has a file for each imported name, with the image's name and digest.
+    pub fn imports_dir(&self) -> PathBuf {
+        self.root_dir.with_file_name("imported-images")
+    }
+
     /// The `PATH` for containerd. Its own directory comes first, so that it runs the shim and the
     /// runc that were installed with it.
     pub(crate) fn search_path(&self) -> OsString {

@@ -1,6 +1,7 @@
 //! Lists and imports images in containerd's store without a registry, by running `ctr`.
 
 mod archive;
+mod references;
 
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -110,22 +111,32 @@ pub struct StoredImage {
 /// Containerd does not run.
 pub async fn list(config: &ContainerdConfig) -> Result<Vec<StoredImage>, Error> {
     check_reachable(config).await?;
+    Ok(parse_image_list(&image_table(config).await?))
+}
+
+async fn image_table(config: &ContainerdConfig) -> Result<String, Error> {
     let mut command = ctr_command(config);
     command.args(["images", "ls"]);
-    Ok(parse_image_list(&run_ctr(command, "images ls").await?))
+    run_ctr(command, "images ls").await
 }
 
 /// Parses the table of `ctr images ls`: reference, media type, digest, size with its unit, and
 /// more.
 fn parse_image_list(table: &str) -> Vec<StoredImage> {
+    let references = references::parse(table).into_iter();
+    let tags = references.filter(|reference| !reference.name.contains('@'));
+    let tagged: Vec<&str> = tags.map(|reference| reference.digest).collect();
     let rows = table.lines().skip(1).filter_map(|line| {
         let cells: Vec<&str> = line.split_whitespace().collect();
         let [name, _, _, size, unit, ..] = cells[..] else {
             return None;
         };
         // The CRI plugin adds a reference for each digest as well.
-        let is_tag = !name.contains('@') && !name.starts_with("sha256:");
-        is_tag.then(|| StoredImage {
+        let is_listed = match name.split_once('@') {
+            Some((_, digest)) => !tagged.contains(&digest),
+            None => !name.starts_with("sha256:"),
+        };
+        is_listed.then(|| StoredImage {
             name: name.to_owned(),
             size: format!("{size} {unit}"),
         })
@@ -133,11 +144,12 @@ fn parse_image_list(table: &str) -> Vec<StoredImage> {
     rows.collect()
 }
 
+/// Returns the output of `ctr`.
 async fn import(
     config: &ContainerdConfig,
     name: &str,
     archive: io::Result<impl BufRead + Send + 'static>,
-) -> Result<(), Error> {
+) -> Result<String, Error> {
     let unreadable = |error: io::Error| Error::CommandFailed {
         program: format!("reading {name}"),
         message: error.to_string(),
@@ -151,7 +163,7 @@ async fn import(
     match written.await {
         // An import that fails early closes its input; its standard error is the better message.
         Ok(Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => Err(unreadable(error)),
-        _ => imported.map(drop),
+        _ => imported,
     }
 }
 
@@ -162,9 +174,53 @@ async fn import(
 pub async fn import_file(config: &ContainerdConfig, path: &Path) -> Result<(), Error> {
     check_reachable(config).await?;
     let file = std::fs::File::open(path).map(BufReader::new);
-    import(config, &path.to_string_lossy(), file).await?;
-    tracing::info!(archive = %path.display(), "images imported");
+    let before = image_table(config).await?;
+    let output = import(config, &path.to_string_lossy(), file).await?;
+    let after = image_table(config).await?;
+    let (old, all) = (references::parse(&before), references::parse(&after));
+    let mut imported = all.clone();
+    imported.retain(|image| match image.name.split_once('@') {
+        // An alias of an earlier import is not a part of this one.
+        Some(_) => output.contains(image.name),
+        None => output.contains(image.digest),
+    });
+    // Not every version of `ctr` prints what it has imported.
+    if imported.is_empty() {
+        imported.extend(all.iter().filter(|image| !old.contains(image)));
+    }
+    if imported.is_empty() {
+        return Err(Error::CommandFailed {
+            program: format!("importing {}", path.display()),
+            message: "its images have no names: save them by name, not by ID".into(),
+        });
+    }
+    for image in &imported {
+        let dir = config.imports_dir();
+        image
+            .record(&dir)
+            .map_err(|source| Error::Write { path: dir, source })?;
+        let aliases = image.missing_aliases(&all);
+        if !aliases.is_empty() {
+            let mut command = ctr_command(config);
+            command
+                .args(["images", "tag", "--force", image.name])
+                .args(aliases);
+            run_ctr(command, "images tag").await?;
+        }
+    }
+    let names: Vec<&str> = imported.iter().map(|image| image.name).collect();
+    tracing::info!(archive = %path.display(), images = names.join(" "), "images imported");
     Ok(())
+}
+
+/// Removes the records of imported images that no longer exist.
+///
+/// # Errors
+/// Containerd does not run, or a record cannot be removed.
+pub async fn forget_removed(config: &ContainerdConfig) -> Result<(), Error> {
+    let (table, path) = (image_table(config).await?, config.imports_dir());
+    references::retain_records(&path, &references::parse(&table))
+        .map_err(|source| Error::Write { path, source })
 }
 
 /// Imports all archives of a directory in the order of their names and returns those that
@@ -175,9 +231,13 @@ pub async fn import_directory(config: &ContainerdConfig, dir: &Path) -> Vec<Path
     };
     let mut archives: Vec<PathBuf> = entries.flatten().map(|e| e.path()).collect();
     archives.retain(|p| {
-        archive::SUFFIXES
-            .iter()
-            .any(|s| p.to_string_lossy().ends_with(s))
+        let name = p.to_string_lossy();
+        let is_archive = archive::SUFFIXES.iter().any(|s| name.ends_with(s));
+        if !is_archive {
+            let endings = archive::SUFFIXES.join(" ");
+            tracing::warn!(file = %name, endings, "not imported: it has none of these endings");
+        }
+        is_archive
     });
     archives.sort();
     let mut imported = Vec::new();

@@ -106,6 +106,8 @@ pub struct KubeletConfig {
     pub image_gc: ImageGcConfig,
     /// Images that are kept although no pod uses them.
     pub pinned_images: Vec<String>,
+    /// A directory whose files each name a further image that is kept.
+    pub pinned_images_dir: Option<PathBuf>,
     /// The order and grace periods of graceful node shutdown.
     pub shutdown_groups: ShutdownGroups,
     /// The address of the kubelet's server; with port 0 a free port is used.
@@ -175,6 +177,7 @@ impl KubeletConfig {
             eviction: EvictionConfig::default(),
             image_gc: ImageGcConfig::default(),
             pinned_images: Vec::new(),
+            pinned_images_dir: None,
             shutdown_groups: ShutdownGroups::new(),
             listen: SocketAddr::from(([0, 0, 0, 0], 10250)),
             tls,

@@ -68,6 +68,22 @@ impl Links for FakeLinks {
         Ok(())
     }
 
+    async fn attach_port(&self, bridge: &str, _port: &str) -> Result<bool, LinkError> {
+        self.check_exists(bridge).map(|()| false)
+    }
+
+    async fn set_mac(&self, name: &str, mac: Mac) -> Result<(), LinkError> {
+        self.check_exists(name)?;
+        if let Some(link) = self.0.lock().links.get_mut(name) {
+            link.mac = mac;
+        }
+        Ok(())
+    }
+
+    fn take_changes(&self, _links: &[u32], _route_protocol: u8) -> bool {
+        false
+    }
+
     async fn ensure_up(&self, name: &str, mtu_bytes: Option<u32>) -> Result<(), LinkError> {
         self.check_exists(name)?;
         if let Some(link) = self.0.lock().links.get_mut(name) {

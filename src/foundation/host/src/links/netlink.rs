@@ -2,6 +2,7 @@
 //! rules.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -13,11 +14,12 @@ use rtnetlink::packet_route::address::{AddressHeaderFlags, AddressMessage};
 use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
 use rtnetlink::packet_route::route::RouteMessage;
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
-use rtnetlink::{Error, Handle, IpVersion, LinkBridge, LinkUnspec, RuleAddRequest};
+use rtnetlink::{Error, Handle, IpVersion, LinkBridge, LinkBridgePort, LinkUnspec, RuleAddRequest};
 
-use super::{KernelRoute, Link, LinkError, Links, RoutingRule};
+use super::{KernelRoute, Link, LinkError, Links, Mac, RoutingRule};
 
 mod addresses;
+mod notifications;
 mod routes;
 mod vxlan;
 mod wireguard;
@@ -37,6 +39,7 @@ const BUSY_RETRY_DELAY: Duration = Duration::from_millis(1);
 #[derive(Clone, Debug)]
 pub struct NetlinkLinks {
     handle: Handle,
+    notifications: Arc<notifications::Notifications>,
 }
 
 impl NetlinkLinks {
@@ -54,7 +57,11 @@ impl NetlinkLinks {
             let _task_handle = task_handle;
             connection.await;
         });
-        Ok(NetlinkLinks { handle })
+        let notifications = notifications::Notifications::open().map_err(LinkError::Socket)?;
+        Ok(NetlinkLinks {
+            handle,
+            notifications: Arc::new(notifications),
+        })
     }
 
     async fn link_message(&self, name: &str) -> Result<Option<LinkMessage>, LinkError> {
@@ -235,6 +242,33 @@ impl Links for NetlinkLinks {
             return Err(LinkError::NotABridge(name.to_owned()));
         }
         self.bring_up(&link).await
+    }
+
+    async fn attach_port(&self, bridge: &str, port: &str) -> Result<bool, LinkError> {
+        let is_bridge = |a: &LinkAttribute| matches!(a, LinkAttribute::Controller(_));
+        let link = self.link_message(port).await?;
+        let Some(link) = link.filter(|link| !link.attributes.iter().any(is_bridge)) else {
+            return Ok(false);
+        };
+        let index = link.header.index;
+        let change = LinkUnspec::new_with_index(index).controller(self.link_index(bridge).await?);
+        let result = self.handle.link().set(change.build()).execute().await;
+        result.map_err(kernel_error("attach link", port))?;
+        let hairpin = LinkBridgePort::new(index).hairpin(true).build();
+        let result = self.handle.link().set_port(hairpin).execute().await;
+        result.map_err(kernel_error("set the hairpin mode of", port))?;
+        Ok(true)
+    }
+
+    async fn set_mac(&self, name: &str, mac: Mac) -> Result<(), LinkError> {
+        let change = LinkUnspec::new_with_index(self.link_index(name).await?);
+        let change = change.address(mac.0.to_vec()).build();
+        let result = self.handle.link().set(change).execute().await;
+        result.map_err(kernel_error("set the MAC address of", name))
+    }
+
+    fn take_changes(&self, links: &[u32], route_protocol: u8) -> bool {
+        self.notifications.take(links, route_protocol)
     }
 
     async fn ensure_up(&self, name: &str, mtu_bytes: Option<u32>) -> Result<(), LinkError> {

@@ -16,8 +16,8 @@ use netlink_packet_core::{
 };
 use netlink_packet_netfilter::nftables::{
     ChainAttribute, ChainMessage, DataAttribute, ListAttribute, NfTablesMessage,
-    SetElementAttribute, SetElementList, SetElementMessage, Verdict as VerdictCode,
-    VerdictAttribute,
+    SetElementAttribute, SetElementList, SetElementMessage, TableAttribute, TableMessage,
+    Verdict as VerdictCode, VerdictAttribute,
 };
 use netlink_packet_netfilter::none::ControlMessage;
 use netlink_packet_netfilter::{
@@ -284,42 +284,56 @@ impl ElementSocket {
             ChainAttribute::Table(table.to_owned()),
             ChainAttribute::Name(chain.to_owned()),
         ];
+        let mut state = ChainState::default();
+        let request = NfTablesMessage::GetChain(ChainMessage { attributes });
+        let Some(NfTablesMessage::NewChain(chain)) = self.get(family, request)? else {
+            return Ok(state);
+        };
+        for attribute in chain.attributes {
+            match attribute {
+                ChainAttribute::Use(rules) => state.rules = rules,
+                ChainAttribute::Policy(policy) => state.drops = policy == POLICY_DROP,
+                _ => {}
+            }
+        }
+        let attributes = vec![TableAttribute::Name(table.to_owned())];
+        let request = NfTablesMessage::GetTable(TableMessage { attributes });
+        if let Some(NfTablesMessage::NewTable(table)) = self.get(family, request)? {
+            for attribute in table.attributes {
+                if let TableAttribute::Handle(handle) = attribute {
+                    state.table_handle = handle;
+                }
+            }
+        }
+        Ok(state)
+    }
+
+    /// Requests one object; `None` if it does not exist.
+    fn get(
+        &self,
+        family: &str,
+        message: NfTablesMessage,
+    ) -> std::io::Result<Option<NfTablesMessage>> {
         let family = match family {
             "ip" => NetfilterProtoFamily::IPv4,
             "ip6" => NetfilterProtoFamily::IPv6,
+            "inet" => NetfilterProtoFamily::Inet,
             "bridge" => NetfilterProtoFamily::Bridge,
             _ => return Err(std::io::ErrorKind::Unsupported.into()),
         };
         let header = NetfilterHeader::new(family, 0, 0);
         let mut request = Vec::new();
-        append_request(
-            &mut request,
-            0,
-            NetfilterMessage::new(
-                header,
-                NfTablesMessage::GetChain(ChainMessage { attributes }),
-            ),
-        );
+        append_request(&mut request, 0, NetfilterMessage::new(header, message));
         let socket = self.0.lock();
         socket.send(&request, 0)?;
         let response = NetlinkMessage::<NetfilterMessage>::deserialize(&socket.recv_from_full()?.0);
         match response.map_err(std::io::Error::other)?.payload {
             NetlinkPayload::InnerMessage(NetfilterMessage {
-                inner: NetfilterMessageInner::NfTables(NfTablesMessage::NewChain(chain)),
+                inner: NetfilterMessageInner::NfTables(object),
                 ..
-            }) => {
-                let mut state = ChainState::default();
-                for attribute in chain.attributes {
-                    match attribute {
-                        ChainAttribute::Use(rules) => state.rules = rules,
-                        ChainAttribute::Policy(policy) => state.drops = policy == POLICY_DROP,
-                        _ => {}
-                    }
-                }
-                Ok(state)
-            }
+            }) => Ok(Some(object)),
             NetlinkPayload::Error(e) if e.to_io().kind() == std::io::ErrorKind::NotFound => {
-                Ok(ChainState::default())
+                Ok(None)
             }
             NetlinkPayload::Error(e) => Err(e.to_io()),
             _ => Err(std::io::ErrorKind::InvalidData.into()),

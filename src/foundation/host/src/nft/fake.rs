@@ -265,6 +265,7 @@ impl Nft for FakeNft {
         Ok(ChainState {
             rules: rules.try_into().unwrap_or(u32::MAX),
             drops: declaration.is_some_and(|text| text.contains("policy drop")),
+            table_handle: 0,
         })
     }
 }

@@ -1,63 +1,84 @@
 //! Restores the host ports of running pods. The CNI plugin `portmap` writes their rules only when a
 //! pod starts, so it is called again with the arguments that the runtime has cached.
 
-use std::io::{self, Write};
+use std::io;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kontiki_api::object::{list, text};
-use kontiki_host::{Nft, nft};
+use kontiki_host::Nft;
+use kontiki_host::nft::{self, ChainState};
 use serde_json::{Value, json};
+use tokio::io::AsyncWriteExt;
+use tokio::process::Command;
 
 use crate::cni::{NETWORK_NAME, attachments};
 use crate::config::NetworkConfig;
 
+/// The chains of the table `nat` from which `portmap` jumps to its own. The jumps stay when the
+/// last pod has gone.
+const CHAINS: [&str; 3] = ["PREROUTING", "OUTPUT", "POSTROUTING"];
+/// The plugin waits for the lock of iptables, which another program may never release.
+const PORTMAP_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Runs until dropped.
 pub(super) async fn restore_after_flushes(config: NetworkConfig, nft: Arc<dyn Nft>) {
-    // The jumps to this chain stay when the last pod has gone.
-    let families_with_rules = || {
+    let read = || -> Vec<ChainState> {
         let families = config.families.families().into_iter();
-        families
-            .filter(|family| !nft.is_flushed(*family, "nat", "CNI-HOSTPORT-DNAT"))
-            .count()
+        let state = |family, chain| nft.chain_state(nft::family_name(family), "nat", chain);
+        let all = families.flat_map(|family| CHAINS.map(|chain| state(family, chain)));
+        all.map(Result::unwrap_or_default).collect()
     };
-    let mut before = 0;
+    let has_lost_rules = |(old, new): (&ChainState, &ChainState)| {
+        old.rules > 0 && (new.rules < old.rules || new.table_handle != old.table_handle)
+    };
+    let mut before = read();
+    // The rules may have been removed while no agent ran.
+    let mut is_lost = before.iter().any(|chain| chain.rules == 0);
     loop {
-        if families_with_rules() < before {
-            let config = config.clone();
-            let restored = tokio::task::spawn_blocking(move || restore_all(&config)).await;
-            if let Ok(Err(error)) = restored {
+        if is_lost {
+            if let Err(error) = restore_all(&config).await {
                 tracing::error!(%error, "another program has removed the rules of host ports, and they cannot be restored: delete their pods");
             }
+            before = read();
         }
-        before = families_with_rules();
         tokio::time::sleep(nft::CHECK_INTERVAL).await;
+        let now = read();
+        is_lost = before.iter().zip(&now).any(has_lost_rules);
+        before = now;
     }
 }
 
-fn restore_all(config: &NetworkConfig) -> io::Result<()> {
+async fn restore_all(config: &NetworkConfig) -> io::Result<()> {
+    let dir = config.ipam_dir.clone();
     let mut result = Ok(());
-    for attachment in attachments(&config.ipam_dir) {
-        if !list(&attachment, &["capabilityArgs", "portMappings"]).is_empty() {
-            result = result.and(call_portmap(&config.cni_bin_dir, &attachment));
+    for attachment in tokio::task::spawn_blocking(move || attachments(&dir)).await? {
+        let mut interfaces = list(&attachment, &["result", "interfaces"]).iter();
+        let namespace = interfaces.find_map(|interface| interface["sandbox"].as_str());
+        // The cache outlasts a reboot, which the namespace does not.
+        if let Some(namespace) = namespace.filter(|path| Path::new(path).exists())
+            && !list(&attachment, &["capabilityArgs", "portMappings"]).is_empty()
+        {
+            let called = call_portmap(&config.cni_bin_dir, &attachment, namespace);
+            let called = tokio::time::timeout(PORTMAP_TIMEOUT, called).await;
+            result = result.and(called.unwrap_or_else(|elapsed| Err(elapsed.into())));
         }
     }
     result
 }
 
-fn call_portmap(bin_dir: &Path, attachment: &Value) -> io::Result<()> {
+async fn call_portmap(bin_dir: &Path, attachment: &Value, namespace: &str) -> io::Result<()> {
     let input = json!({
         "cniVersion": attachment["result"]["cniVersion"], "name": NETWORK_NAME, "type": "portmap",
         "runtimeConfig": attachment["capabilityArgs"], "prevResult": attachment["result"],
     });
-    let mut interfaces = list(attachment, &["result", "interfaces"]).iter();
-    let namespace = interfaces.find_map(|interface| interface["sandbox"].as_str());
     let mut plugin = Command::new(bin_dir.join("portmap"))
         .env("CNI_COMMAND", "ADD")
         .env("CNI_CONTAINERID", text(attachment, &["containerId"]))
         .env("CNI_IFNAME", text(attachment, &["ifName"]))
-        .env("CNI_NETNS", namespace.unwrap_or_default())
+        .env("CNI_NETNS", namespace)
         .env("CNI_PATH", bin_dir)
         .env(
             "PATH",
@@ -65,9 +86,12 @@ fn call_portmap(bin_dir: &Path, attachment: &Value) -> io::Result<()> {
         )
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
+        .kill_on_drop(true)
         .spawn()?;
-    let written = write!(plugin.stdin.take().expect("it is piped"), "{input}");
-    let output = plugin.wait_with_output()?;
+    let mut stdin = plugin.stdin.take().expect("it is piped");
+    let written = stdin.write_all(input.to_string().as_bytes()).await;
+    drop(stdin);
+    let output = plugin.wait_with_output().await?;
     if !output.status.success() {
         return Err(io::Error::other(String::from_utf8_lossy(&output.stdout)));
     }

@@ -97,6 +97,39 @@ async fn virtual_services(kernel: &Kernel) -> Vec<String> {
 }
 
 #[tokio::test]
+async fn virtual_services_that_another_program_removes_are_missed() {
+    let (kernel, nft) = (Kernel::default(), Arc::new(FakeNft::default()));
+    let ipvs = kernel.connect().await.expect("it has IPVS");
+    let mut plan = ProxyPlan::default();
+    set_service(&mut plan, "a", [10, 96, 0, 20], &[[10, 244, 0, 1]]);
+    set_service(&mut plan, "b", [10, 96, 0, 21], &[[10, 244, 0, 2]]);
+    let mut backend = backend(&kernel, &nft).await;
+    backend
+        .replace(&plan, &BTreeSet::new())
+        .await
+        .expect("works");
+    let last = *backend.programmed.last().expect("there are two");
+    for (command, is_cleared) in [
+        (IpvsCommand::DeleteService(last), false),
+        (IpvsCommand::Flush, true),
+    ] {
+        assert!(backend.rules_exist().await.expect("works"));
+        ipvs.run(&command).await.expect("works");
+        assert_eq!(backend.is_cleared().await, is_cleared);
+        assert!(!backend.rules_exist().await.expect("works"));
+        backend
+            .replace(&plan, &BTreeSet::new())
+            .await
+            .expect("works");
+    }
+    let changes = set_service(&mut plan, "a", [10, 96, 0, 20], &[]);
+    backend.apply_changes(&changes).await.expect("works");
+    backend.drain().await.expect("works");
+    assert!(!backend.is_cleared().await);
+    assert!(backend.rules_exist().await.expect("works"));
+}
+
+#[tokio::test]
 async fn virtual_services_outside_of_the_service_range_are_kept() {
     let (kernel, nft) = (Kernel::default(), Arc::new(FakeNft::default()));
     let ipvs = kernel.connect().await.expect("it has IPVS");

@@ -7,7 +7,7 @@ use ruzstd::decoding::StreamingDecoder;
 use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
 
 /// The endings of the names of archives.
-pub(super) const SUFFIXES: [&str; 4] = [".tar", ".tar.gz", ".tgz", ".tar.zst"];
+pub(super) const SUFFIXES: [&str; 5] = [".tar", ".tar.gz", ".tgz", ".tar.zst", ".tzst"];
 
 /// Copies an archive, without its compression by gzip or zstd if it has one.
 pub(super) fn decompress(mut input: impl BufRead, output: &mut impl Write) -> io::Result<()> {
@@ -19,6 +19,11 @@ pub(super) fn decompress(mut input: impl BufRead, output: &mut impl Write) -> io
             }
             Ok(())
         }
+        [0xfd, b'7', b'z', b'X', b'Z', ..]
+        | [b'B', b'Z', b'h', _, b'1', b'A', b'Y', ..]
+        | [0x04, 0x22, 0x4d, 0x18, ..] => Err(io::Error::other(
+            "xz, bzip2 and lz4 are not supported: decompress the archive, or use gzip or zstd",
+        )),
         _ => io::copy(&mut input, output).map(drop),
     }
 }

@@ -1,7 +1,7 @@
 //! Image garbage collection: removes unused images through CRI when the image file system fills up.
 
 use std::collections::{HashMap, HashSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,6 +70,14 @@ fn images_of(pod: &Pod) -> impl Iterator<Item = &str> {
     containers.map(|c| c.image.as_str()).chain(volumes)
 }
 
+/// The image that each file of the directory names.
+fn read_pinned_names(dir: &Path) -> Vec<String> {
+    let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    files
+        .filter_map(|file| std::fs::read_to_string(file.path()).ok())
+        .collect()
+}
+
 /// Updates the records, and returns the images that can be removed, least recently used first.
 fn unused_images(
     records: &mut ImageRecords,
@@ -86,7 +94,7 @@ fn unused_images(
             first_seen: now,
             last_used: None,
         });
-        // Only a pull records a digest. An imported image could not be had again.
+        // An image without a digest was imported with `ctr`, and could not be had again.
         let is_imported = image.repo_digests.is_empty() && !image.repo_tags.is_empty();
         let is_used = image.pinned
             || is_imported
@@ -129,6 +137,7 @@ struct ImageGcInner {
     config: ImageGcConfig,
     /// Names of images that are always kept.
     pinned: Vec<String>,
+    pinned_dir: Option<PathBuf>,
     node_name: String,
     runtime: Runtime,
     host: Arc<dyn HostStats>,
@@ -151,6 +160,7 @@ impl ImageGc {
         let inner = Arc::new(ImageGcInner {
             config: config.image_gc,
             pinned: config.pinned_images.clone(),
+            pinned_dir: config.pinned_images_dir.clone(),
             node_name: config.node_name.clone(),
             runtime,
             host,
@@ -267,7 +277,9 @@ impl ImageGc {
         };
         let pods = pods.iter().filter(|p| !p.is_terminal());
         let mut names: HashSet<&str> = pods.flat_map(|p| images_of(p)).collect();
-        names.extend(inner.pinned.iter().map(String::as_str));
+        let recorded = inner.pinned_dir.as_deref().map(read_pinned_names);
+        let pinned = inner.pinned.iter().chain(recorded.iter().flatten());
+        names.extend(pinned.map(String::as_str));
         let (images, min_age, now) = (images.images, inner.config.min_age, Instant::now());
         let mut records = inner.records.lock();
         Ok(unused_images(
@@ -398,5 +410,25 @@ mod tests {
         assert_eq!(excess_bytes(&config, &fs(150)), Some(50));
         assert_eq!(excess_bytes(&config, &FileSystemStats::default()), None);
         assert_eq!(size_text(1536 << 20), "1.5 GiB");
+    }
+
+    #[test]
+    fn an_image_that_a_file_pins_by_its_digest_is_kept() -> std::io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        std::fs::write(dir.path().join("record"), "web:1@sha256:a")?;
+        let pinned = read_pinned_names(dir.path());
+        let names = pinned.iter().map(String::as_str).collect();
+        let images = [image("a", "example.com/a:1"), image("b", "example.com/b:1")];
+        let (mut records, ids) = (ImageRecords::default(), HashSet::new());
+        let unused = unused_images(
+            &mut records,
+            &images,
+            &ids,
+            &names,
+            Duration::ZERO,
+            Instant::now(),
+        );
+        assert_eq!(unused.iter().map(|i| &*i.id).collect::<Vec<_>>(), ["b"]);
+        Ok(())
     }
 }
