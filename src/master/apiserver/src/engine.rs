@@ -42,6 +42,7 @@ use kontiki_registry::{Context, CustomResource, unsupported_feature_warnings};
 mod admission;
 mod authorization;
 mod binding;
+mod component_statuses;
 mod create;
 mod delete;
 mod eviction;

@@ -245,6 +245,15 @@ impl Engine {
             options.fields.clone(),
             ResourceScope::of(kind.resource),
         );
+        if let Some(mut entries) = self.component_statuses(kind).await {
+            entries.retain(|entry| filter.matches(entry));
+            return Ok(List {
+                entries,
+                revision: self.store.applied_revision().0,
+                continue_token: String::new(),
+                remaining_item_count: None,
+            });
+        }
         if !options.continue_token.is_empty() {
             return self.continue_list(kind, namespace, &filter, options).await;
         }

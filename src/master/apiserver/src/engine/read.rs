@@ -24,6 +24,10 @@ impl Engine {
         target: TargetObject<'_>,
         revision: Option<u64>,
     ) -> Result<Arc<Entry>, ApiError> {
+        if let Some(statuses) = self.component_statuses(target.kind).await {
+            let status = statuses.into_iter().find(|s| &*s.name == target.name);
+            return status.ok_or_else(|| self.missing_object_error(target));
+        }
         match revision {
             None => drop(self.wait_for_read_index().await?),
             Some(r) => self.wait_for_revision(r).await?,

@@ -172,15 +172,37 @@ async fn a_binding_assigns_its_pod_and_no_component_status_exists() {
         .send_as_admin(Method::GET, &format!("{namespace}/pods/p"), Value::Null)
         .await;
     assert_eq!(bound.json()["spec"]["nodeName"], "node-1");
+    c.tasks.stop().await;
+}
 
-    let status = c
-        .send_as_admin(
-            Method::GET,
-            "/api/v1/componentstatuses/scheduler",
-            Value::Null,
-        )
-        .await;
-    assert_eq!(status.json()["reason"], "NotFound");
+#[tokio::test]
+async fn components_are_healthy_while_their_leases_are_renewed() {
+    let c = start_apiserver().await;
+    let now = kontiki_api::object::micro_time_text(jiff::Timestamp::now());
+    for (name, renewed) in [
+        ("kube-scheduler", now.as_str()),
+        ("kube-controller-manager", "2020-01-01T00:00:00.000000Z"),
+    ] {
+        let spec = json!({"renewTime": renewed, "leaseDurationSeconds": 600});
+        let lease = json!({"metadata": {"name": name}, "spec": spec});
+        let path = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
+        assert_eq!(c.send_as_admin(Method::POST, path, lease).await.status, 201);
+    }
+    let get = async |path: &str| {
+        let path = format!("/api/v1/componentstatuses{path}");
+        c.send_as_admin(Method::GET, &path, Value::Null)
+            .await
+            .json()
+    };
+    assert_eq!(get("").await["items"].as_array().map(Vec::len), Some(3));
+    for (name, status) in [
+        ("/scheduler", "True"),
+        ("/etcd-0", "True"),
+        ("/controller-manager", "False"),
+    ] {
+        assert_eq!(get(name).await["conditions"][0]["status"], status, "{name}");
+    }
+    assert_eq!(get("/other").await["reason"], "NotFound");
     c.tasks.stop().await;
 }
 
