@@ -79,7 +79,8 @@ impl PolicyRule {
         if !contains_or_wildcard(&self.verbs, attributes.verb) {
             return false;
         }
-        if attributes.resource.is_empty() {
+        // A review may name neither a resource nor a path; only `*` matches its resource.
+        if attributes.resource.is_empty() && !attributes.path.is_empty() {
             return self
                 .non_resource_urls
                 .iter()

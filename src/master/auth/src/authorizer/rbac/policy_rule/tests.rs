@@ -26,6 +26,15 @@ fn attributes<'a>(
 }
 
 #[test]
+fn a_review_without_a_resource_is_not_one_of_a_url() {
+    let review = attributes("use", "x.io", "", "");
+    assert!(rule(&["x.io"], &["*"], &["use"]).allows(&review));
+    assert!(!rule(&["x.io"], &["a"], &["use"]).allows(&review));
+    let all_urls = PolicyRule::parse(&json!({"nonResourceURLs": ["*"], "verbs": ["*"]}));
+    assert!(!all_urls.allows(&review));
+}
+
+#[test]
 fn resources_subresources_and_wildcards() {
     for (r, a, allowed) in [
         (
