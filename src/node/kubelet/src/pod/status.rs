@@ -121,7 +121,8 @@ pub fn compute(input: &StatusInput<'_>) -> Value {
     );
     // A pod that the node has rejected gets no container statuses: clients would show a waiting
     // container instead of the reason for the rejection.
-    let is_rejected = phase == "Failed" && !has_created_containers(input);
+    let has_reason = input.state.failure.is_some() || input.pod.status.reason.is_some();
+    let is_rejected = phase == "Failed" && has_reason && !has_created_containers(input);
     if !init.is_empty() && !is_rejected {
         pod_status.insert("initContainerStatuses".into(), init.into());
     }

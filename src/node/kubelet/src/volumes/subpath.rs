@@ -50,7 +50,7 @@ pub fn bind(
             let mode = rustix::fs::fstat(&root)
                 .map_err(|e| file_error("read the attributes of", base)(e.into()))?
                 .st_mode;
-            let mode = Mode::from_raw_mode(mode & 0o2777);
+            let mode = Mode::from_raw_mode(mode & 0o3777);
             create_below(root, sub_path, mode).map_err(|e| file_error("create", &path)(e.into()))?
         }
         other => other.map_err(|e| file_error("open", &path)(e.into()))?,
@@ -139,7 +139,7 @@ mod tests {
         std::os::unix::fs::symlink("/etc", base.join("evil")).expect("linked");
         std::os::unix::fs::symlink("a", base.join("fine")).expect("linked");
         let mounts = FakeMounts::default();
-        let open_to_all = fs::Permissions::from_mode(0o2777);
+        let open_to_all = fs::Permissions::from_mode(0o3777);
         fs::set_permissions(&base, open_to_all.clone()).expect("changed");
         bind(&base, "a/b", &target, true, &mounts).expect("bound");
         let made = fs::metadata(base.join("a/b")).expect("there").permissions();

@@ -365,10 +365,9 @@ fn a_pod_that_is_deleted_before_its_containers_have_run_fails() {
     ] {
         let mut case = ExtraInputs::default();
         case.state.worker_state = worker;
-        assert_eq!(
-            status(&deleted, PodRuntimeStatus::default(), case)["phase"],
-            phase
-        );
+        let status = status(&deleted, PodRuntimeStatus::default(), case);
+        assert_eq!(status["phase"], phase);
+        assert_eq!(status["containerStatuses"][0]["name"], "c");
     }
 }
 
