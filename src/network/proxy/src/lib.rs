@@ -22,6 +22,7 @@ mod change_tracker;
 mod cluster_state;
 mod config;
 mod conntrack_cleaner;
+mod conntrack_settings;
 mod error;
 // The routes and the backend of one IP family.
 mod family_state;

@@ -20,6 +20,7 @@ use kontiki_host::nft::elements::{Element, ElementField, ElementValue};
 use kontiki_host::{Nft, NftError, TableObjectNames, nft};
 
 use crate::backend::{BackendError, ProxyBackend};
+use crate::config::ProxyConfig;
 use crate::plan::{
     PacketTarget, PlannedEndpoint, ProxyPlan, RouteChanges, Scheduler, ServiceRoute,
 };
@@ -40,9 +41,20 @@ use script::{NftScript, TableUpdate};
 /// The name of the table.
 const TABLE_NAME: &str = "kontiki-proxy";
 
-/// Records the table right after it was written.
-pub(crate) fn written_table(nft: &dyn Nft, family: IpFamily) -> nft::WrittenTable {
-    nft::WrittenTable::record(nft, nft::family_name(family), TABLE_NAME, "filter-forward")
+/// Records the tables right after they were written.
+pub(crate) fn written_tables(nft: &dyn Nft, config: &ProxyConfig) -> Vec<nft::WrittenTable> {
+    let mut chains = Vec::new();
+    for family in config.families.families() {
+        chains.push((nft::family_name(family), TABLE_NAME, "filter-forward"));
+        if family == IpFamily::V4 {
+            chains.push(("arp", TABLE_NAME, "input"));
+        }
+    }
+    if !config.allows_metadata_access {
+        chains.push(("inet", "kontiki-metadata", "forward"));
+    }
+    let record = |(family, table, chain)| nft::WrittenTable::record(nft, family, table, chain);
+    chains.into_iter().map(record).collect()
 }
 
 /// Whether the table is that of an agent in the mode `ipvs`.

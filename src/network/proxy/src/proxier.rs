@@ -62,7 +62,7 @@ pub(crate) struct Proxier {
     pub(crate) synced: Arc<watch::Sender<bool>>,
     /// The load balancer addresses that the node serves, for the BGP sessions.
     pub(crate) announced_ips: watch::Sender<BTreeSet<IpAddr>>,
-    /// The table of each family after the last full sync.
+    /// The tables after the last full sync.
     pub(crate) written_tables: Vec<nft::WrittenTable>,
 }
 
@@ -328,8 +328,7 @@ impl Proxier {
             let ips = f.load_balancer_ips.desired();
             result = result.and(f.backend.replace(&f.plan, &ips).await);
         }
-        let written = |f: &FamilyState| crate::nftables::written_table(&*self.host.nft, f.family());
-        self.written_tables = self.families.iter().map(written).collect();
+        self.written_tables = crate::nftables::written_tables(&*self.host.nft, &self.config);
         result
     }
 

@@ -23,7 +23,7 @@ use crate::proxier::Proxier;
 use crate::proxy_health::{ProxyHealth, ProxyHealthPath};
 use crate::selected_backend::SelectedBackend;
 use crate::service_health::ServiceHealthServer;
-use crate::{bgp, ipvs, nftables, node_annotation, service_interface};
+use crate::{bgp, conntrack_settings, ipvs, nftables, node_annotation, service_interface};
 
 /// The field manager and event source of upstream's proxy.
 const COMPONENT: &str = "kube-proxy";
@@ -65,6 +65,11 @@ impl Proxy {
             if !selected.is_ipvs() && may_own_ipvs {
                 ipvs::cleanup(family.service_cidr).await?;
             }
+        }
+        // The rules have loaded the module that has these settings.
+        if config.mode != ProxyMode::None {
+            let cores = std::thread::available_parallelism().map_or(1, |n| n.get() as u64);
+            conntrack_settings::apply(&*host.sysctls, cores);
         }
         let mode = match config.mode {
             ProxyMode::None => "none",

@@ -319,6 +319,7 @@ impl ElementSocket {
             "ip6" => NetfilterProtoFamily::IPv6,
             "inet" => NetfilterProtoFamily::Inet,
             "bridge" => NetfilterProtoFamily::Bridge,
+            "arp" => NetfilterProtoFamily::ARP,
             _ => return Err(std::io::ErrorKind::Unsupported.into()),
         };
         let header = NetfilterHeader::new(family, 0, 0);

@@ -8,7 +8,7 @@ use kontiki_proxy::ProxyConfig;
 use kontiki_reconcile::fake::FakeApi;
 
 use crate::cluster::{TestProxy, config};
-use crate::node::{TIMEOUT, TestNode, pod_ip, start_server, tcp_request, udp_request};
+use crate::node::{TIMEOUT, TestNode, WAIT, pod_ip, start_server, tcp_request, udp_request};
 
 const METADATA: Ipv4Addr = Ipv4Addr::new(169, 254, 169, 254);
 
@@ -35,6 +35,16 @@ fn the_metadata_service_is_blocked_for_pods_by_default() {
     // On some clouds the DNS server has the same address.
     assert!(request(53).is_ok());
     assert!(udp_request(&test_node.pods[0], "169.254.169.254:53", TIMEOUT).is_ok());
+    for table in ["inet kontiki-metadata", "arp kontiki-proxy"] {
+        let nft = |verb: &str| {
+            let mut command = std::process::Command::new("nft");
+            command.arg(format!("{verb} table {table}"));
+            let output = test_node.node.run_inside(move || command.output());
+            output.expect("nft runs").status.success()
+        };
+        assert!(nft("delete"));
+        WAIT.until_blocking("the table is restored", || nft("list"));
+    }
     proxy.stop();
     assert!(
         request(80).is_err(),
