@@ -8,8 +8,8 @@ pub(crate) mod gateway;
 pub(crate) mod kubelet_dir;
 mod listening_ports;
 pub(crate) mod machine_stop;
+pub(crate) mod network_check;
 pub(crate) mod network_policies;
-pub(crate) mod wireguard_check;
 
 use std::net::SocketAddr;
 use std::path::Path;

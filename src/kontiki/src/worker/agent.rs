@@ -20,7 +20,7 @@ use kontiki_reconcile::{Api, Client};
 use crate::certificate_metrics::{CertificateMetrics, KubeletCertificateMetrics};
 use crate::certificates::node_identity;
 use crate::config::KontikiConfig;
-use crate::worker::{self, wireguard_check};
+use crate::worker::{self, network_check};
 
 /// `kontiki init` sets this environment variable, as it needs a certificate for the machine API.
 pub(crate) const MACHINE_API_VARIABLE: &str = "KONTIKI_SERVES_MACHINE_API";
@@ -169,11 +169,8 @@ pub(crate) async fn start(
     // Opens the reverse tunnels through which the masters reach the addresses of this node and its
     // pods.
     remote.maintain_tunnels(&api, worker.tunnel_destinations, tasks);
-    if let Some(network) = config.pod_network {
-        // Warns while this worker and the masters disagree about whether the pod network uses
-        // WireGuard.
-        wireguard_check::start(&config.node_name, network.mode, &api, tasks);
-    }
+    let network_options = config.cluster_settings().pod_network;
+    network_check::start(&config.node_name, network_options, &api, tasks);
     Ok(worker.kubelet)
 }
 

@@ -1,15 +1,15 @@
 //! Warns, in the log and with an Event of the Node, while a worker and the masters disagree about
-//! WireGuard.
+//! the network in a way that separates pods.
 //!
-//! A worker keeps the mode of the pod network that it has joined with. Masters that run no pods
-//! have no Node, so the pod network itself does not notice when they change the mode.
+//! A worker keeps the network options that it has joined with. Masters that run no pods have no
+//! Node, so the pod network itself does not notice when they change theirs.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::catalogue::known;
 use kontiki_base::{SystemClock, Tasks, error_chain};
-use kontiki_join::kubeadm;
+use kontiki_join::kubeadm::{self, PodNetworkOptions};
 use kontiki_network::NetworkMode;
 use kontiki_reconcile::events::ObjectRef;
 use kontiki_reconcile::{Api, Client, EventRecorder};
@@ -21,8 +21,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The number of checks after which a warning is repeated, because Events expire after an hour.
 const CHECKS_PER_WARNING: u32 = 30;
 
-/// Starts to compare the mode of this worker with the mode that the masters publish.
-pub(crate) fn start(node_name: &str, mode: NetworkMode, api: &Arc<dyn Api>, tasks: &Tasks) {
+/// Starts to compare the options of this worker with those that the masters publish.
+pub(crate) fn start(node_name: &str, own: PodNetworkOptions, api: &Arc<dyn Api>, tasks: &Tasks) {
     let client = Client::new(api.clone(), COMPONENT);
     let clock = Arc::new(SystemClock);
     let recorder = EventRecorder::start(tasks, client.clone(), COMPONENT, node_name, clock);
@@ -30,9 +30,9 @@ pub(crate) fn start(node_name: &str, mode: NetworkMode, api: &Arc<dyn Api>, task
     let checks = async move {
         let mut mismatches: u32 = 0;
         loop {
-            match published_mode(&client)
+            match published_options(&client)
                 .await
-                .and_then(|masters| mismatch(mode, masters))
+                .and_then(|masters| mismatch(&own, &masters))
             {
                 Some(message) => {
                     if mismatches.is_multiple_of(CHECKS_PER_WARNING) {
@@ -46,11 +46,11 @@ pub(crate) fn start(node_name: &str, mode: NetworkMode, api: &Arc<dyn Api>, task
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     };
-    tasks.spawn_until_cancelled("check of the pod network's encryption", checks);
+    tasks.spawn_until_cancelled("check of the network options", checks);
 }
 
-/// The mode of the masters; `None` if they publish none, or do not answer.
-async fn published_mode(client: &Client) -> Option<NetworkMode> {
+/// The options of the masters; `None` if they do not answer.
+async fn published_options(client: &Client) -> Option<PodNetworkOptions> {
     let (namespace, name) = (kubeadm::NAMESPACE, kubeadm::KUBEADM_CONFIG);
     let read = client.get(known::configmaps(), namespace, name).await;
     let config_map: Value = read
@@ -61,12 +61,31 @@ async fn published_mode(client: &Client) -> Option<NetworkMode> {
             );
         })
         .ok()?;
-    kubeadm::pod_network(&config_map).ok()?.mode?.parse().ok()
+    kubeadm::pod_network(&config_map).ok()
+}
+
+/// The warning for the first option that must not differ. Workers alone may turn a built-in part
+/// off, because masters that run no pods need no replacement.
+fn mismatch(own: &PodNetworkOptions, masters: &PodNetworkOptions) -> Option<String> {
+    let parts = [
+        ("--cni", "pod network", &own.cni, &masters.cni),
+        ("--proxy-mode", "service proxy", &own.proxy, &masters.proxy),
+    ];
+    for (flag, part, own, masters) in parts {
+        if own.is_none() && masters.is_some() {
+            return Some(format!(
+                "the masters have {flag} none, but this node still runs the built-in {part}, \
+                 which conflicts with its replacement; restart this node with {flag} none"
+            ));
+        }
+    }
+    let mode = |options: &PodNetworkOptions| options.mode.as_ref()?.parse().ok();
+    mode_mismatch(mode(own)?, mode(masters)?)
 }
 
 /// The warning if only one side uses WireGuard. The other modes may differ between nodes on
 /// purpose.
-fn mismatch(node_mode: NetworkMode, masters: NetworkMode) -> Option<String> {
+fn mode_mismatch(node_mode: NetworkMode, masters: NetworkMode) -> Option<String> {
     let consequence = match (node_mode, masters) {
         (NetworkMode::WireGuard, NetworkMode::WireGuard) => return None,
         (_, NetworkMode::WireGuard) => "its packets are not encrypted, and its pods",
@@ -86,6 +105,21 @@ mod tests {
 
     use super::*;
 
+    fn options(json: Value) -> PodNetworkOptions {
+        serde_json::from_value(json).unwrap()
+    }
+
+    #[test]
+    fn a_built_in_part_that_the_masters_have_turned_off_is_reported() {
+        let built_in = options(json!({"mode": "vxlan"}));
+        for (key, flag) in [("cni", "--cni none"), ("proxy", "--proxy-mode none")] {
+            let off = options(json!({key: "none"}));
+            assert!(mismatch(&built_in, &off).unwrap().ends_with(flag));
+            assert_eq!(mismatch(&off, &off), None);
+            assert_eq!(mismatch(&off, &built_in), None);
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_worker_gets_an_event_when_the_masters_change_to_wireguard() {
         let (api, tasks) = (FakeApi::default(), Tasks::default());
@@ -99,7 +133,7 @@ mod tests {
             );
         };
         publish("vxlan-cross-subnet");
-        start("n1", NetworkMode::Vxlan, &api.api(), &tasks);
+        start("n1", options(json!({"mode": "vxlan"})), &api.api(), &tasks);
         tokio::time::sleep(CHECK_INTERVAL * 2).await;
         assert_eq!(api.objects(known::events()), Vec::<Value>::new());
         publish("wireguard");
