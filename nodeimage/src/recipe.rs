@@ -40,10 +40,16 @@ pub const PACKAGES: [Package; 36] = [
     package(
         "containernetworking-plugins",
         &[
+            "/usr/lib/cni/bandwidth",
             "/usr/lib/cni/bridge",
+            "/usr/lib/cni/host-device",
             "/usr/lib/cni/host-local",
+            "/usr/lib/cni/ipvlan",
             "/usr/lib/cni/loopback",
+            "/usr/lib/cni/macvlan",
             "/usr/lib/cni/portmap",
+            "/usr/lib/cni/static",
+            "/usr/lib/cni/tuning",
         ],
     ),
     package("nftables", &["/usr/sbin/nft"]),
