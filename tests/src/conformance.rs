@@ -74,6 +74,8 @@ pub struct Options {
     pub spec_timeout: Duration,
     /// Where the whole output of each spec is kept.
     pub log_dir: PathBuf,
+    /// Whether results in `log_dir` count, unless they are failures.
+    pub resume: bool,
 }
 
 /// A spec and its outcome.
@@ -92,6 +94,8 @@ pub struct Results {
     pub set: SpecSet,
     /// The pattern of [`Options::skip`], and the number of specs that it left out.
     pub left_out: Option<(String, usize)>,
+    /// How many results are those of earlier runs.
+    pub resumed: usize,
     /// The version of the test binary.
     pub version: String,
     /// The number of the lab's masters.
@@ -137,31 +141,45 @@ pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Results>
             registries.push(WorkerImageRegistry::start(&lab, worker, archive)?);
         }
     }
+    let (mut runs, mut due) = (Vec::new(), Vec::new());
+    for (index, spec) in specs.into_iter().enumerate() {
+        match earlier_outcome(options, &spec) {
+            Some(outcome) => runs.push((index, SpecResult { spec, outcome })),
+            None => due.push((index, spec)),
+        }
+    }
+    let resumed = runs.len();
     progress(&format!(
         "{} specs of {}, {} at a time",
-        specs.len(),
+        due.len(),
         suite.version,
         options.jobs
     ));
-    let (serial, mut parallel): (Vec<_>, Vec<_>) = specs
-        .into_iter()
-        .enumerate()
-        .partition(|(_, s)| s.is_serial());
+    let (serial, mut parallel): (Vec<_>, Vec<_>) =
+        due.into_iter().partition(|(_, s)| s.is_serial());
     // Slow specs start first, so that they overlap with the others.
     parallel.sort_by_key(|(_, s)| !s.is_slow());
-    let mut runs = run_all(&lab, options, parallel, options.jobs, progress)?;
+    runs.extend(run_all(&lab, options, parallel, options.jobs, progress)?);
     runs.extend(run_all(&lab, options, serial, 1, progress)?);
     drop(registries);
     runs.sort_by_key(|(index, _)| *index);
     Ok(Results {
         set: options.set,
         left_out: (options.skip.as_ref()).map(|skip| (skip.to_string(), left_out.len())),
+        resumed,
         version: suite.version,
         masters: options.masters,
         cores,
         duration: begun.elapsed(),
         spec_results: runs.into_iter().map(|(_, run)| run).collect(),
     })
+}
+
+fn earlier_outcome(options: &Options, spec: &Spec) -> Option<Outcome> {
+    let path = options.log_dir.join(spec.file_name());
+    let output = options.resume.then(|| std::fs::read(path))?.ok()?;
+    let outcome = Outcome::parse(&String::from_utf8_lossy(&output))?;
+    (!matches!(outcome, Outcome::Failed { .. })).then_some(outcome)
 }
 
 fn import_images(lab: &TestLab, archive: &Path) -> Result<()> {

@@ -9,13 +9,13 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_tests::conformance::{Options, SERVE_IMAGES_SUBCOMMAND, SpecSet, run, serve_images};
 
-const USAGE: &str = "conformance --e2e FILE [--images ARCHIVE] [--set conformance|extended] [--only REGEX] [--skip REGEX] [--masters N] [--jobs N] [--minutes N] [--logs DIR] [--document FILE]";
+const USAGE: &str = "conformance --e2e FILE [--images ARCHIVE] [--set conformance|extended] [--only REGEX] [--skip REGEX] [--masters N] [--jobs N] [--minutes N] [--logs DIR | --resume DIR] [--document FILE]";
 /// With three masters, the specs also cover replication and the requests that a follower serves.
 const MASTERS: usize = 3;
 /// Specs mostly wait, so one core can run several.
 const JOBS_PER_CORE: usize = 4;
-/// The slowest spec watches for ten minutes that a pod is not scheduled.
-const MINUTES_MAX: u64 = 13;
+/// The slowest spec watches the back-off of a container for half an hour.
+const MINUTES_MAX: u64 = 40;
 
 struct Args {
     options: Options,
@@ -36,6 +36,7 @@ fn args() -> Result<Args> {
         jobs: cores * JOBS_PER_CORE,
         spec_timeout: Duration::from_secs(MINUTES_MAX * 60),
         log_dir: std::env::temp_dir().join("kontiki-conformance"),
+        resume: false,
     };
     let mut words = std::env::args().skip(1);
     while let Some(flag) = words.next() {
@@ -58,7 +59,10 @@ fn args() -> Result<Args> {
                 let minutes: f64 = value.parse().context("--minutes")?;
                 options.spec_timeout = Duration::from_secs_f64(minutes * 60.0);
             }
-            "--logs" => options.log_dir = std::path::absolute(&value)?,
+            "--logs" | "--resume" => {
+                options.log_dir = std::path::absolute(&value)?;
+                options.resume = flag == "--resume";
+            }
             "--document" => document = Some(PathBuf::from(value)),
             _ => bail!("{flag} is not an option\n{USAGE}"),
         }

@@ -71,10 +71,13 @@ fn render(results: &Results) -> String {
         line("\nThe set has all other specs, except those that:\n");
         extended::exclusion_reasons().for_each(|reason| line(&format!("- {reason}")));
     }
+    let runs = match results.resumed {
+        0 => format!("one run of {}", minutes(results)),
+        earlier => format!("several runs ({earlier} results are from before the last)"),
+    };
     line(&format!(
-        "\nKubernetes {}, in one run of {} with {} and {} on {}:\n",
+        "\nKubernetes {}, in {runs} with {} and {} on {}:\n",
         results.version,
-        minutes(results),
         count_with_noun(results.masters, "master"),
         count_with_noun(WORKERS.len(), "worker"),
         count_with_noun(results.cores, "processor core"),
@@ -171,6 +174,7 @@ mod tests {
         let results = Results {
             set: SpecSet::Conformance,
             left_out: Some(("CSI".into(), 2)),
+            resumed: 0,
             version: "v1.36.2".into(),
             masters: 3,
             cores: 1,
@@ -198,6 +202,11 @@ mod tests {
         }
         assert!(update("", &results).is_err());
         assert!(summary(&results).ends_with("2 of    4 pass, 1 skipped\ntime             2 min"));
+        let resumed = Results {
+            resumed: 3,
+            ..results
+        };
+        assert!(render(&resumed).contains("in several runs (3 results are from before the last)"));
         let unexpected = results.spec_results.iter().filter(|r| r.is_unexpected());
         assert_eq!(unexpected.count(), 2);
     }
