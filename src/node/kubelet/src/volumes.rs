@@ -239,6 +239,8 @@ pub struct Volumes {
     csi: Arc<CsiPlugin>,
     used_claims: Arc<UsedClaims>,
     expanded_sizes: ExpandedSizes,
+    /// Held while a `ReadWriteOncePod` volume is reserved.
+    reservations: tokio::sync::Mutex<()>,
     selinux_relabel_rules: selinux::ClaimRelabelling,
     metrics: VolumeMetrics,
 }
@@ -296,6 +298,7 @@ impl Volumes {
             csi: Arc::new(csi),
             used_claims: Arc::default(),
             expanded_sizes: ExpandedSizes::default(),
+            reservations: tokio::sync::Mutex::default(),
             selinux_relabel_rules: selinux::ClaimRelabelling::default(),
             metrics: VolumeMetrics::new(metrics),
             mounts,
@@ -560,7 +563,10 @@ impl Volumes {
                 let mount = mount.display();
                 return Err(VolumeError::Invalid(format!("{mount} is still mounted")));
             }
-            for d in dirs {
+            for d in dirs
+                .into_iter()
+                .chain([pod_dir.join(RESERVATIONS_DIR_NAME)])
+            {
                 ignore_not_found(kontiki_host::remove_tree(&d))
                     .map_err(file_error("remove", &d))?;
             }
@@ -578,6 +584,8 @@ impl Volumes {
 
 /// The directory below a pod's own in which sub-paths of volumes are mounted.
 const SUBPATH_DIR_NAME: &str = "volume-subpaths";
+/// The directory below a pod's own with an entry for each volume that no other pod may use.
+const RESERVATIONS_DIR_NAME: &str = "reserved-volumes";
 
 fn unmount_all(mounts: &dyn Mounts, dir: &Path) -> Result<(), MountError> {
     let found = mounts.mount_points_at_or_below(dir)?;

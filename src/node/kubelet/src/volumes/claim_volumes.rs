@@ -26,6 +26,7 @@ use crate::volumes::plugins::nfs::NfsVolume;
 mod expansion_error;
 // Expands a `ReadWriteMany` volume on this node after another node has completed the expansion.
 mod shared_expansion;
+mod single_pod;
 
 /// The types of conditions that report an expansion.
 const RESIZE_CONDITIONS: [&str; 4] = [
@@ -101,6 +102,8 @@ impl Volumes {
         self.metrics
             .resolve_claim(&context.pod.metadata.uid, &pod_volume.name, &volume.spec);
         check_volume_mode(context.pod, pod_volume, volume.is_block())?;
+        self.reserve_for_single_pod(&context.pod.metadata.uid, volume)
+            .await?;
         let set_up = self
             .set_up_persistent(context, &bound, source.read_only)
             .await;

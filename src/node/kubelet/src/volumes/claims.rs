@@ -70,7 +70,7 @@ pub(super) struct PersistentVolumeSpec {
     #[serde(deserialize_with = "null_is_default")]
     pub(super) capacity: BTreeMap<String, String>,
     #[serde(deserialize_with = "null_is_default")]
-    access_modes: Vec<String>,
+    pub(super) access_modes: Vec<String>,
     #[serde(deserialize_with = "null_is_default")]
     pub(super) mount_options: Vec<String>,
     volume_mode: Option<String>,

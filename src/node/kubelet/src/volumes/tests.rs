@@ -315,6 +315,34 @@ async fn the_directory_of_a_local_volume_that_was_created_by_hand_has_to_exist()
 }
 
 #[tokio::test]
+async fn a_second_pod_waits_for_a_read_write_once_pod_volume_also_after_a_restart() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let api = FakeApi::default();
+    let start = || new_volumes_with_api(&api, dir.path(), Arc::new(FakeMounts::default()));
+    let [first, second] = ["a", "b"].map(|uid| {
+        let volume = json!({"name": "data", "persistentVolumeClaim": {"claimName": "data"}});
+        let mut pod = pod(json!({"volumes": [volume]}));
+        pod.metadata.uid = uid.into();
+        pod
+    });
+    let claim = json!({"metadata": {"namespace": "n", "name": "data"}, "spec": {"volumeName": "v"}, "status": {"phase": "Bound"}});
+    let claim = api.put(known::persistentvolumeclaims(), claim);
+    let spec = json!({"hostPath": {"path": dir.path()}, "accessModes": ["ReadWriteOncePod"],
+        "claimRef": {"uid": claim["metadata"]["uid"]}});
+    let volume = json!({"metadata": {"name": "v"}, "spec": spec});
+    api.put(known::persistentvolumes(), volume);
+    let objects = ConfigObjects::default();
+    set_up(&start(), &first, &objects).await.expect("set up");
+
+    let volumes = start();
+    let text = set_up(&volumes, &second, &objects).await.unwrap_err();
+    assert!(text.ends_with("in use by another pod"), "{text}");
+    set_up(&volumes, &first, &objects).await.expect("its own");
+    volumes.tear_down("a", Vec::new()).await.expect("torn down");
+    set_up(&volumes, &second, &objects).await.expect("free");
+}
+
+#[tokio::test]
 async fn a_secret_has_upstreams_directory_unless_an_earlier_version_has_set_it_up() {
     let dir = tempfile::tempdir().expect("a directory");
     let pod_volumes = new_volumes(dir.path(), Arc::new(FakeMounts::default()));
