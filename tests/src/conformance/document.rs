@@ -204,7 +204,7 @@ mod tests {
         assert!(summary(&results).ends_with("2 of    4 pass, 1 skipped\ntime             2 min"));
         let resumed = Results {
             resumed: 3,
-            ..results
+            ..results.clone()
         };
         assert!(render(&resumed).contains("in several runs (3 results are from before the last)"));
         let unexpected = results.spec_results.iter().filter(|r| r.is_unexpected());
