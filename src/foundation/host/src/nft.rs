@@ -163,8 +163,8 @@ pub trait Nft: Send + Sync + 'static {
     /// Whether a chain exists. Fast even for large tables.
     async fn has_chain(&self, family: &str, table: &str, chain: &str) -> Result<bool, NftError>;
 
-    /// The state of a chain in an `ip`, `ip6`, `inet` or `bridge` table. It takes microseconds once
-    /// the kernel has loaded nftables.
+    /// The state of a chain in an `ip`, `ip6`, `inet`, `arp` or `bridge` table. It takes
+    /// microseconds once the kernel has loaded nftables.
     ///
     /// # Errors
     /// The kernel refused.

@@ -41,7 +41,7 @@ pub fn archive() -> Vec<u8> {
     single_program_image(IMAGE, "pause", PROGRAM)
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|b| format!("{b:02x}")).collect()
 }
 

@@ -149,7 +149,7 @@ async fn subresources_are_validated() {
 }
 
 #[tokio::test]
-async fn a_binding_assigns_its_pod_and_no_component_status_exists() {
+async fn a_binding_assigns_its_pod() {
     let c = start_apiserver().await;
     let namespace = "/api/v1/namespaces/default";
     let account = json!({"metadata": {"name": "default"}});
