@@ -15,6 +15,7 @@ use kontiki_reconcile::events::{EventRecorder, ObjectRef};
 use kontiki_reconcile::{CallError, Client, PatchKind};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::config::KubeletConfig;
@@ -22,7 +23,7 @@ use crate::config::threshold::Pressure;
 use crate::node::health::{NodeHealth, SharedNodeHealth};
 use crate::node::machine_info::MachineInfo;
 use crate::pod::view::Condition;
-use crate::resources::device_manager::{DeviceCount, DeviceManager};
+use crate::resources::device_manager::{DeviceCount, DeviceManager, is_extended_resource};
 use crate::resources::huge_pages;
 use crate::runtime::cri::{Runtime, v1 as cri};
 
@@ -58,6 +59,8 @@ pub(crate) struct NodeContext {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) health: SharedNodeHealth,
     pub(crate) devices: Arc<DeviceManager>,
+    /// Notified when the extended resources in the Node's capacity change.
+    pub(crate) capacity_changed: Arc<Notify>,
 }
 
 /// The parts of the Node object that a new status is based on.
@@ -73,6 +76,8 @@ struct NodeView {
 struct NodeStatusView {
     #[serde(deserialize_with = "kontiki_api::meta::null_is_default")]
     conditions: Vec<Condition>,
+    capacity: BTreeMap<String, Value>,
+    allocatable: BTreeMap<String, Value>,
 }
 
 /// The state of the container runtime.
@@ -376,6 +381,7 @@ async fn report_periodically(node: &NodeContext, kubelet_port: u16) {
         tokio::select! {
             () = tokio::time::sleep(interval) => {}
             Ok(()) = changes.changed() => {}
+            () = node.capacity_changed.notified() => must_report = true,
             Ok(()) = device_changes.changed() => tokio::time::sleep(DEVICES_DELAY).await,
         }
     }
@@ -447,6 +453,7 @@ async fn report(
         status["runtimeHandlers"] = handlers;
         status["features"] = features;
     }
+    allocate_extended_resources(&mut status, &node.status);
     for (resource, count) in devices {
         status["capacity"][resource] = count.capacity.to_string().into();
         status["allocatable"][resource] = count.allocatable.to_string().into();
@@ -471,6 +478,15 @@ async fn report(
         )
         .await
         .map(drop)
+}
+
+/// Makes the extended resources allocatable that a client has written to the Node's capacity, and
+/// removes those that it has removed there.
+fn allocate_extended_resources(patch: &mut Value, current: &NodeStatusView) {
+    let names = current.capacity.keys().chain(current.allocatable.keys());
+    for name in names.filter(|name| is_extended_resource(name)) {
+        patch["allocatable"][name] = current.capacity.get(name).cloned().unwrap_or_default();
+    }
 }
 
 fn addresses(config: &KubeletConfig) -> Vec<Value> {
@@ -526,6 +542,21 @@ mod tests {
         let disk = full.iter().find(|c| c.kind == "DiskPressure");
         let disk = disk.map(|c| (&*c.status, c.reason.as_deref()));
         assert_eq!(disk, Some(("True", Some("KubeletHasDiskPressure"))));
+    }
+
+    #[test]
+    fn extended_resources_in_the_capacity_become_allocatable() {
+        let current = json!({
+            "capacity": {"cpu": "2", "example.com/new": "4"},
+            "allocatable": {"cpu": "1", "example.com/gone": "1"},
+        });
+        let mut patch = json!({"allocatable": {"cpu": "1"}});
+        allocate_extended_resources(
+            &mut patch,
+            &serde_json::from_value(current).expect("a status"),
+        );
+        let expected = json!({"cpu": "1", "example.com/new": "4", "example.com/gone": null});
+        assert_eq!(patch["allocatable"], expected);
     }
 
     #[test]

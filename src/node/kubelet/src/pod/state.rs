@@ -14,6 +14,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::pod::crash_backoff::{CrashBackoff, saturating_add};
+use crate::pod::view::Container;
 use crate::pod::view::Pod;
 use crate::runtime::runtime_status::{PodRuntimeStatus, RestartReason, RuntimeStatusCache};
 use crate::volumes::VolumePaths;
@@ -128,6 +129,8 @@ pub struct ContainerFailures {
     pub start_failure: Option<StartFailure>,
     /// Set once the container has been restarted.
     pub crash_backoff: Option<CrashBackoff>,
+    /// The container's spec at the last restart that counted for `crash_backoff`.
+    pub crashed_spec: Option<Box<Container>>,
     /// The id of the exited container whose `BackOff` event was recorded.
     pub backoff_event_container_id: Option<String>,
     /// The id of the exited container whose `OOMKilled` event was recorded.
@@ -280,6 +283,22 @@ impl PodState {
             .get(container)?
             .crash_backoff
             .as_ref()
+    }
+
+    /// Resets the crash backoff of containers with a new image or new resources, which may be the
+    /// remedy for their crashes.
+    pub(crate) fn reset_backoffs_of_changed_containers(&mut self, pod: &Pod) {
+        for new in pod.all_containers() {
+            let Some(failures) = self.container_failures.get_mut(&new.name) else {
+                continue;
+            };
+            let spec = &mut failures.crashed_spec;
+            let changed =
+                spec.take_if(|old| old.image != new.image || old.resources != new.resources);
+            if changed.is_some() {
+                failures.crash_backoff = None;
+            }
+        }
     }
 
     /// Makes failed container starts due for an immediate retry, except starts that failed because

@@ -395,6 +395,11 @@ impl PodWorkers {
         next_sync(&locked_state, &pod, plan.wake_at, now)
     }
 
+    /// Returns a signal for changes of the extended resources in the Node's capacity.
+    pub(crate) fn capacity_changes(&self) -> Arc<tokio::sync::Notify> {
+        self.admission.capacity_changes()
+    }
+
     /// Plans the next steps and reports the status. Returns the pod with its allocated resources.
     fn plan(
         &self,
@@ -416,6 +421,7 @@ impl PodWorkers {
         self.admission.admit(&mut locked_state, pod);
         self.check_deadline(&mut locked_state, pod, now);
         let pod = self.admission.allocate(&mut locked_state, pod);
+        locked_state.reset_backoffs_of_changed_containers(&pod);
         let applied = context.allocations.applied_resources(&pod.metadata.uid);
         self.status
             .back_off_image_pulls(&mut locked_state, &pod, now);

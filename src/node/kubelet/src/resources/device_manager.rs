@@ -24,6 +24,8 @@ mod plugin;
 mod pool;
 mod registration;
 
+pub(crate) use registration::is_extended_resource;
+
 pub(crate) use plugin::DevicePlugin;
 pub(crate) use pool::{DeviceIds, DevicePool};
 

@@ -1,6 +1,8 @@
 //! Checks a new pod against the labels and taints of its Node, because a pod that is created with
 //! `nodeName` has not passed the scheduler. No I/O.
 
+use std::collections::BTreeMap;
+
 use ipnet::IpNet;
 use jiff::Timestamp;
 use kontiki_api::ObjectMeta;
@@ -8,19 +10,28 @@ use kontiki_api::meta::null_is_default;
 use kontiki_api::taints::{NO_EXECUTE, Taint, is_tolerated};
 use kontiki_reconcile::View;
 use serde::Deserialize;
+use serde_json::Value;
 
 use crate::config::KubeletConfig;
 use crate::node::machine_info::MachineInfo;
 use crate::node::status as node_status;
 use crate::pod::state::StatusReason;
 use crate::pod::view::Pod;
+use crate::resources::device_manager::is_extended_resource;
 
-/// The labels, taints and pod ranges of a Node.
+/// The labels, taints, pod ranges and capacity of a Node.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct NodePlacement {
     metadata: ObjectMeta,
     spec: NodeSpec,
+    status: NodeStatus,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+struct NodeStatus {
+    capacity: BTreeMap<String, Value>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -54,7 +65,16 @@ impl NodePlacement {
                 taints: config.node_taints.clone(),
                 pod_ranges: Vec::new(),
             },
+            status: NodeStatus::default(),
         }
+    }
+
+    /// The extended resources in the Node's capacity.
+    pub(crate) fn extended_resources(&self) -> Vec<(&String, &Value)> {
+        let capacity = self.status.capacity.iter();
+        capacity
+            .filter(|(name, _)| is_extended_resource(name))
+            .collect()
     }
 
     pub(crate) fn pod_ranges(&self) -> &[IpNet] {

@@ -9,6 +9,7 @@ use kontiki_api::catalogue::known;
 use kontiki_base::error_chain;
 use kontiki_reconcile::{Api, Informer, Selection};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::context::WorkerContext;
 use super::pod_ranges::PodRanges;
@@ -48,6 +49,18 @@ impl PodAdmission {
             node,
             pod_ranges: PodRanges::default(),
         }
+    }
+
+    /// Returns a signal for changes of the extended resources in the Node's capacity.
+    pub(super) fn capacity_changes(&self) -> Arc<Notify> {
+        let changed = Arc::new(Notify::new());
+        let sender = changed.clone();
+        self.node.add_event_handler(move |event| {
+            if event.changes(NodePlacement::extended_resources) {
+                sender.notify_one();
+            }
+        });
+        changed
     }
 
     pub(super) fn run_informers(&self, api: &Arc<dyn Api>) {
@@ -194,7 +207,7 @@ impl PodAdmission {
     }
 
     /// Marks a rejected pod as failed.
-    fn reject(&self, state: &mut PodState, pod: &Pod, why: StatusReason) {
+    pub(super) fn reject(&self, state: &mut PodState, pod: &Pod, why: StatusReason) {
         let StatusReason { reason, message } = why;
         let status_message = format!("Pod was rejected: {message}");
         self.context

@@ -25,7 +25,7 @@ const VERSION: &str = "v1beta1";
 const HEALTHY: &str = "Healthy";
 
 /// Whether `name` is a valid extended resource name, which quotas can limit.
-fn is_extended_resource(name: &str) -> bool {
+pub(crate) fn is_extended_resource(name: &str) -> bool {
     name.contains('/')
         && !name.contains("kubernetes.io/")
         && !name.starts_with("requests.")

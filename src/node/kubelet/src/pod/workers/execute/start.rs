@@ -253,6 +253,7 @@ impl PodExecutor {
                 context.clock.now(),
             );
             failures.crash_backoff = Some(next);
+            failures.crashed_spec = Some(Box::new(container.clone()));
         }
         let request = cri::StartContainerRequest {
             container_id: id.clone(),

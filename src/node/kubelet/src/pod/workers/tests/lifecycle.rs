@@ -199,3 +199,27 @@ async fn the_status_write_for_a_pod_that_is_not_found_backs_off() {
     };
     WAIT.until("the status write backs off", backs_off).await;
 }
+
+#[tokio::test]
+async fn a_new_image_or_new_resources_end_the_crash_backoff() {
+    let kubelet = TestKubelet::start();
+    let memory = |amount: &str| json!({"limits": {"memory": amount}});
+    let crashes = json!({"command": ["exit", "1"], "resources": memory("10Mi")});
+    kubelet.put_pod("p", json!({}), &crashes);
+    let changes = [
+        ("image", json!("example/i:1")),
+        ("image", json!("example/i:2")),
+        ("resources", memory("20Mi")),
+    ];
+    // Each spec gets one restart without a delay, and then the first delay.
+    for (restarts, (field, value)) in (1..).zip(changes) {
+        kubelet.update_pod("p", |pod| pod["spec"]["containers"][0][field] = value);
+        let is_backing_off = |s: &Value| {
+            let container = &s["containerStatuses"][0];
+            let message = container["state"]["waiting"]["message"].as_str();
+            container["restartCount"] == restarts
+                && message.is_some_and(|m| m.starts_with("back-off 10s"))
+        };
+        kubelet.wait_for_status("p", field, is_backing_off).await;
+    }
+}
