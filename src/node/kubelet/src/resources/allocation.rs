@@ -5,7 +5,8 @@
 //! ([`Allocations::resize`]); until then the pod keeps its allocation. The allocated and the
 //! applied resources survive a restart of the kubelet in a file next to the pod's volumes.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use kontiki_host::cgroups::CgroupLimits;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::pod::view::resources::{RESIZABLE_RESOURCES, higher_of_each_limit, pod_limits};
+use crate::pod::view::resources::{Qos, RESIZABLE_RESOURCES, higher_of_each_limit, pod_limits};
 use crate::pod::view::{Container, Pod, ResourceRequirements};
 use crate::runtime::runtime_status::{ContainerState, PodRuntimeStatus};
 
@@ -207,8 +208,8 @@ pub(crate) enum ResizeOutcome<E> {
 #[derive(Default)]
 struct AllocationTable {
     by_uid: HashMap<String, Allocation>,
-    /// Pods whose resize was rejected.
-    pending_resizes: BTreeSet<String>,
+    /// The uids of pods whose resize was rejected, oldest first.
+    pending_resizes: Vec<String>,
 }
 
 /// The allocations of all pods of the node. They are granted one at a time, so that two pods do not
@@ -225,6 +226,35 @@ impl AllocationTable {
             None => p.status.start_time.is_some().then(|| p.clone()),
         };
         pods.iter().filter_map(allocated).collect()
+    }
+
+    /// The pods whose pending resize has precedence over that of `pod`, in upstream's order: by
+    /// priority, then Guaranteed pods, then the oldest request.
+    fn resizes_before<'a>(&self, pod: &Pod, pods: &'a [Arc<Pod>]) -> Vec<&'a Arc<Pod>> {
+        let age = |p: &Pod| {
+            self.pending_resizes
+                .iter()
+                .position(|uid| *uid == p.metadata.uid)
+        };
+        let rank = |p: &Pod| {
+            let priority = Reverse(p.spec.priority.unwrap_or_default());
+            (
+                priority,
+                Qos::of(p) != Qos::Guaranteed,
+                age(p).unwrap_or(usize::MAX),
+            )
+        };
+        let waits = |p: &Pod| age(p).is_some() && !p.metadata.is_deleting() && !p.is_terminal();
+        let mut before: Vec<_> = pods
+            .iter()
+            .filter(|p| waits(p) && rank(p) < rank(pod))
+            .collect();
+        before.sort_by_key(|p| rank(p));
+        before
+    }
+
+    fn end_pending_resize(&mut self, uid: &str) {
+        self.pending_resizes.retain(|pending| pending != uid);
     }
 }
 
@@ -282,12 +312,13 @@ impl Allocations {
     }
 
     /// Allocates changed resources of a pod, unless `reject` returns a reason against it, given the
-    /// other pods.
+    /// pod as it is allocated, as it is desired, and the other pods. Capacity is reserved for the
+    /// pending resizes that have precedence and fit.
     pub(crate) fn resize<E>(
         &self,
-        pod: &Pod,
+        pod: &Arc<Pod>,
         pods: impl FnOnce() -> Vec<Arc<Pod>>,
-        reject: impl FnOnce(&[Arc<Pod>]) -> Option<E>,
+        reject: impl Fn(&Pod, &Pod, &[Arc<Pod>]) -> Option<E>,
     ) -> ResizeOutcome<E> {
         let mut table = self.0.lock();
         let uid = &pod.metadata.uid;
@@ -297,14 +328,27 @@ impl Allocations {
         let requested = PodResources::of(pod);
         if a.admitted.equals(&requested) {
             a.admitted = requested;
-            table.pending_resizes.remove(uid);
+            table.end_pending_resize(uid);
             return ResizeOutcome::Unchanged;
         }
-        if let Some(rejection) = reject(&table.allocated_pods(&pods())) {
-            table.pending_resizes.insert(uid.clone());
+        let allocated = a.admitted.applied_to(pod);
+        let pods = pods();
+        let mut others = table.allocated_pods(&pods);
+        for desired in table.resizes_before(pod, &pods) {
+            let index = others
+                .iter()
+                .position(|p| p.metadata.uid == desired.metadata.uid);
+            if let Some(i) = index.filter(|i| reject(&others[*i], desired, &others).is_none()) {
+                others[i] = desired.clone();
+            }
+        }
+        if let Some(rejection) = reject(&allocated, pod, &others) {
+            if !table.pending_resizes.contains(uid) {
+                table.pending_resizes.push(uid.clone());
+            }
             return ResizeOutcome::Rejected(rejection);
         }
-        table.pending_resizes.remove(uid);
+        table.end_pending_resize(uid);
         if let Some(a) = table.by_uid.get_mut(uid) {
             a.admitted = requested;
         }
@@ -313,7 +357,7 @@ impl Allocations {
 
     /// The uids of pods whose resize was rejected.
     pub(crate) fn pending_resizes(&self) -> Vec<String> {
-        self.0.lock().pending_resizes.iter().cloned().collect()
+        self.0.lock().pending_resizes.clone()
     }
 
     /// The applied resources of a pod.
@@ -345,7 +389,7 @@ impl Allocations {
     pub(crate) fn remove(&self, uid: &str) {
         let mut table = self.0.lock();
         table.by_uid.remove(uid);
-        table.pending_resizes.remove(uid);
+        table.end_pending_resize(uid);
     }
 }
 
@@ -372,7 +416,7 @@ mod tests {
         let all = Allocations::default();
         let (old, new) = (pod("u", &requests("1")), pod("u", &requests("2")));
         assert_eq!(all.admit(&old, &[], |_| None::<()>), None);
-        let rejected = all.resize(&new, Vec::new, |_| Some("full"));
+        let rejected = all.resize(&new, Vec::new, |_, _, _| Some("full"));
         assert!(matches!(rejected, ResizeOutcome::Rejected("full")));
         assert_eq!(all.pending_resizes(), ["u"]);
         let allocated = all.with_allocated_resources(&new);
@@ -380,10 +424,47 @@ mod tests {
             allocated.spec.containers[0].resources,
             old.spec.containers[0].resources
         );
-        let admitted = all.resize(&new, Vec::new, |_| None::<()>);
+        let admitted = all.resize(&new, Vec::new, |_, _, _| None::<()>);
         assert!(matches!(admitted, ResizeOutcome::Granted));
         assert!(all.pending_resizes().is_empty());
         assert!(Arc::ptr_eq(&all.with_allocated_resources(&new), &new));
+    }
+
+    #[test]
+    fn free_capacity_goes_to_the_pending_resize_with_precedence() {
+        let sized = |uid: &str, cpu: &str| {
+            let mut pod = Pod::clone(&pod(uid, &requests(cpu)));
+            pod.spec.priority = uid.starts_with("high").then_some(1);
+            pod.status.qos_class = (uid == "guaranteed").then(|| "Guaranteed".into());
+            Arc::new(pod)
+        };
+        let cpus = |p: &Pod| {
+            let request = p.spec.containers[0].resources.request("cpu");
+            request.expect("a request").to_int_rounded_up()
+        };
+        let uids = ["old", "new", "guaranteed", "high", "high-but-huge"];
+        let desired = uids.map(|uid| sized(uid, if uid.ends_with("huge") { "99" } else { "2" }));
+        let all = Allocations::default();
+        for uid in uids {
+            all.admit(&sized(uid, "1"), &[], |_| None::<()>);
+        }
+        let is_granted = |pod: &Arc<Pod>, capacity: i64| {
+            let reject = |old: &Pod, new: &Pod, others: &[Arc<Pod>]| {
+                let used: i64 = others.iter().map(|p| cpus(p)).sum();
+                (used - cpus(old) + cpus(new) > capacity).then_some(())
+            };
+            matches!(
+                all.resize(pod, || desired.to_vec(), reject),
+                ResizeOutcome::Granted
+            )
+        };
+        assert!(!desired.iter().any(|pod| is_granted(pod, 5)));
+        for (capacity, expected) in (6..).zip(["high", "guaranteed", "old", "new"]) {
+            let granted = [1, 0, 2, 3, 4]
+                .into_iter()
+                .find(|i| is_granted(&desired[*i], capacity));
+            assert_eq!(granted.map(|i| uids[i]), Some(expected));
+        }
     }
 
     #[test]

@@ -28,13 +28,12 @@ impl PodAdmission {
             state.resize = ResizeState::default();
             return context.allocations.with_allocated_resources(pod);
         }
-        let allocated = context.allocations.with_allocated_resources(pod);
         // A resize can be rejected because of swap, of exclusively assigned resources
         // (`resource_manager`), or of the node's capacity.
-        let reject = |others: &[Arc<Pod>]| {
-            let swap_rejection = context.swap_policy().resize_rejection(&allocated, pod);
+        let reject = |allocated: &Pod, pod: &Pod, others: &[Arc<Pod>]| {
+            let swap_rejection = context.swap_policy().resize_rejection(allocated, pod);
             swap_rejection
-                .or_else(|| context.resource_manager.resize_rejection(&allocated, pod))
+                .or_else(|| context.resource_manager.resize_rejection(allocated, pod))
                 .or_else(|| {
                     admission::resize_rejection(pod, others, &context.config, &context.machine)
                 })
@@ -44,7 +43,10 @@ impl PodAdmission {
             .resize(pod, || context.pods.list(), reject)
         {
             ResizeOutcome::Unchanged => {
-                state.resize.pending = None;
+                // A withdrawn resize no longer reserves capacity.
+                if state.resize.pending.take().is_some() {
+                    self.retry_pending_resizes();
+                }
                 context.allocations.with_allocated_resources(pod)
             }
             ResizeOutcome::Granted => {
