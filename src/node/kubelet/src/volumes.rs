@@ -113,6 +113,9 @@ pub enum VolumeError {
     /// A call to a CSI driver failed.
     #[error(transparent)]
     Driver(#[from] DriverError),
+    /// The node cannot attach a further volume, so that the pod has to run elsewhere.
+    #[error("Node has reached its volume attachment limit, rejecting pod: {0}")]
+    AttachLimitExceeded(String),
     /// The pod's spec cannot be fulfilled.
     #[error("{0}")]
     Invalid(String),
@@ -130,10 +133,11 @@ pub enum VolumeError {
 }
 
 impl VolumeError {
-    /// Wraps the error with the step that failed, unless it already names a step.
+    /// Wraps the error with the step that failed, unless it already names a step or is about the
+    /// whole pod.
     fn with_step(self, step: &'static str, volume: &str) -> VolumeError {
         match self {
-            VolumeError::Step { .. } => self,
+            VolumeError::Step { .. } | VolumeError::AttachLimitExceeded(_) => self,
             cause => VolumeError::Step {
                 step,
                 volume: volume.to_owned(),

@@ -236,7 +236,17 @@ impl AttachDetachController {
                     let reference = v.spec.claim_ref.as_ref();
                     reference.is_some_and(|r| r.uid == claim.metadata.uid)
                 };
-                let Some(volume) = volume.filter(|v| is_bound(v) && self.is_attachable(v)) else {
+                // If the driver no longer requires attachment, an existing one stays until the pod
+                // has started: the kubelet may be waiting for it.
+                let is_awaited = |v: &PersistentVolume| {
+                    pod.phase == "Pending"
+                        && self
+                            .attachments
+                            .get("", &attachment_name(v, node))
+                            .is_some()
+                };
+                let is_needed = |v: &PersistentVolume| self.is_attachable(v) || is_awaited(v);
+                let Some(volume) = volume.filter(|v| is_bound(v) && is_needed(v)) else {
                     continue;
                 };
                 let name = &volume.metadata.name;
@@ -274,6 +284,7 @@ impl AttachDetachController {
             let is_own = object.metadata.name == attachment_name(&volume, node);
             is_own.then(|| NodeAttachment {
                 unique_name: unique_volume_name(&volume),
+                is_required: self.is_attachable(&volume),
                 object,
             })
         });

@@ -212,9 +212,9 @@ async fn a_csi_volume_is_attached_for_its_pod_and_detached_when_the_node_has_unm
     let claim_ref = json!({"namespace": "ns", "name": "data", "uid": bound["metadata"]["uid"]});
     fake.put(known::persistentvolumes(), json!({"metadata": {"name": "v"}, "spec": {
         "accessModes": ["ReadWriteOnce"], "csi": {"driver": "d", "volumeHandle": "h"}, "claimRef": claim_ref}}));
-    let pod = json!({"metadata": {"namespace": "ns", "name": "p"},
+    let mut pod = json!({"metadata": {"namespace": "ns", "name": "p"},
         "spec": {"nodeName": "n1", "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]}});
-    fake.put(known::pods(), pod);
+    fake.put(known::pods(), pod.clone());
     fake.wait_for(attachments, "exist", |a| !a.is_empty()).await;
     let mut attachment = fake.objects(attachments).remove(0);
     assert_eq!(attachment["spec"]["attacher"], "d");
@@ -243,6 +243,21 @@ async fn a_csi_volume_is_attached_for_its_pod_and_detached_when_the_node_has_unm
         .await;
     let node = fake.object(nodes, "", "n1").expect("it exists");
     assert_eq!(node["status"]["volumesAttached"], json!([]));
+
+    // The driver stops requiring attachment while a pod starts.
+    pod["status"] = json!({"phase": "Pending"});
+    let mut pod = fake.put(known::pods(), pod);
+    fake.wait_for(attachments, "exist", |a| !a.is_empty()).await;
+    set_in_use(json!([name]));
+    let drivers = by_name("storage.k8s.io", "v1", "csidrivers").expect("it is in the catalogue");
+    fake.put(
+        drivers,
+        json!({"metadata": {"name": "d"}, "spec": {"attachRequired": false}}),
+    );
+    pod["status"]["phase"] = "Running".into();
+    fake.put(known::pods(), pod);
+    fake.wait_for(attachments, "be gone", <[Value]>::is_empty)
+        .await;
     tasks.stop().await;
 }
 

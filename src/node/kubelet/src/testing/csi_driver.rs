@@ -36,6 +36,8 @@ pub(crate) enum Fault {
 #[derive(Default)]
 struct FakeDriverState {
     calls: Vec<String>,
+    /// How many of the node's three slots for volumes are taken by other devices.
+    lost_slots: i64,
     faults: HashMap<&'static str, Fault>,
     last_publish_request: Option<v1::NodePublishVolumeRequest>,
     /// The ids of the published volumes, by target path.
@@ -95,6 +97,11 @@ impl FakeDriver {
             Some(fault) => state.faults.insert(call, fault),
             None => state.faults.remove(call),
         };
+    }
+
+    /// Lowers the number of volumes that the node can attach by one.
+    pub(crate) fn lose_slot(&self) {
+        self.state.lock().lost_slots += 1;
     }
 
     /// Returns and clears the recorded mutating calls, in order.
@@ -237,7 +244,7 @@ impl Node for FakeDriver {
         let segments = HashMap::from([("topology.fake/zone".to_owned(), "z1".to_owned())]);
         Ok(Response::new(v1::NodeGetInfoResponse {
             node_id: "id-1".into(),
-            max_volumes_per_node: 3,
+            max_volumes_per_node: 3 - self.state.lock().lost_slots,
             accessible_topology: Some(v1::Topology { segments }),
         }))
     }

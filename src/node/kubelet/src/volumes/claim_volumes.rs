@@ -36,7 +36,8 @@ const RESIZE_CONDITIONS: [&str; 4] = [
     "NodeResizeError",
 ];
 /// The states of an expansion that this node has to complete.
-const NODE_RESIZE_STATES: [&str; 2] = ["NodeResizePending", "NodeResizeInProgress"];
+const NODE_RESIZE_PENDING: &str = "NodeResizePending";
+const NODE_RESIZE_IN_PROGRESS: &str = "NodeResizeInProgress";
 
 /// The claim of a volume, and whether it was created for the pod.
 fn claim_of(pod: &Pod, volume: &Volume) -> Option<(ClaimSource, bool)> {
@@ -312,7 +313,7 @@ impl Volumes {
         let status = claim.status.allocated_resource_statuses.get("storage");
         let is_pending = status.map_or_else(
             || conditions::is_true(&claim.status.conditions, "FileSystemResizePending"),
-            |s| NODE_RESIZE_STATES.contains(&s.as_str()),
+            |s| s == NODE_RESIZE_PENDING || s == NODE_RESIZE_IN_PROGRESS,
         );
         if !is_pending {
             return Ok(());
@@ -325,6 +326,11 @@ impl Volumes {
             self.report_resize_failure(pod, bound, "FileSystemResizeFailed", &text);
             return Ok(());
         }
+        let mut version = claim.metadata.resource_version.clone();
+        if status.is_some_and(|s| s == NODE_RESIZE_PENDING) {
+            let status = json!({"allocatedResourceStatuses": {"storage": NODE_RESIZE_IN_PROGRESS}});
+            version = self.patch_claim_status(bound, &version, status).await?;
+        }
         if let Err(e) = self
             .expand_file_system(pod, volume, size.to_int_rounded_up())
             .await
@@ -333,7 +339,7 @@ impl Volumes {
                 return Err(e);
             };
             if let Some(status) = expansion_error::status_patch(bound, cause, Timestamp::now()) {
-                self.patch_claim_status(bound, status).await?;
+                self.patch_claim_status(bound, &version, status).await?;
             }
             if !expansion_error::is_expansion_refused(cause) {
                 return Err(e);
@@ -353,23 +359,29 @@ impl Volumes {
             "allocatedResourceStatuses": {"storage": null},
             "conditions": others,
         });
-        self.patch_claim_status(bound, status).await
+        self.patch_claim_status(bound, &version, status)
+            .await
+            .map(drop)
     }
 
+    /// Patches the status of a claim that has the resource version `version`. Returns the new one.
     async fn patch_claim_status(
         &self,
         bound: &BoundClaim,
+        version: &str,
         status: Value,
-    ) -> Result<(), VolumeError> {
+    ) -> Result<String, VolumeError> {
         let (resource, metadata) = (known::persistentvolumeclaims(), &bound.claim.metadata);
-        let mut patch = json!({"metadata": {"resourceVersion": metadata.resource_version}});
+        let mut patch = json!({"metadata": {"resourceVersion": version}});
         patch["status"] = status;
         let key = (&*metadata.namespace, &*metadata.name);
         let patched = self
             .client
             .patch(resource, key, "status", PatchKind::Merge, &patch);
-        let patched = patched.await.map(drop);
-        patched.map_err(|e| VolumeError::Api("the status of the claim", e))
+        let claim = patched
+            .await
+            .map_err(|e| VolumeError::Api("the status of the claim", e))?;
+        Ok(text(&claim, &["metadata", "resourceVersion"]).to_owned())
     }
 
     async fn expand_file_system(

@@ -30,6 +30,8 @@ pub struct NodeAttachment {
     pub object: Arc<VolumeAttachment>,
     /// The name of the volume in the status of the node; empty if the volume does not exist.
     pub unique_name: String,
+    /// Whether the volume's driver requires attachment. Otherwise mounts do not depend on it.
+    pub is_required: bool,
 }
 
 /// The input of [`plan`].
@@ -136,7 +138,8 @@ fn may_detach(
     let is_in_use = input
         .node
         .is_none_or(|n| n.status.volumes_in_use.contains(&attachment.unique_name));
-    if !is_in_use || input.node.is_some_and(NodeView::is_out_of_service) {
+    if !attachment.is_required || !is_in_use || input.node.is_some_and(NodeView::is_out_of_service)
+    {
         return true;
     }
     if input.node.is_some_and(NodeView::is_ready) {
@@ -174,6 +177,7 @@ mod tests {
         NodeAttachment {
             object: Arc::new(view(object)),
             unique_name: format!("kubernetes.io/csi/d^{volume}"),
+            is_required: true,
         }
     }
 

@@ -22,6 +22,7 @@ use crate::root_dir::KubeletRootDir;
 use crate::volumes::locks::PathLocks;
 use crate::volumes::token::TokenCache;
 
+mod attach_limit;
 mod client;
 // Reads a driver's options from its CSIDriver object.
 mod driver_object;
@@ -65,6 +66,8 @@ pub(in crate::volumes) struct CsiPlugin {
     reported_in_use: tokio::sync::Mutex<Option<BTreeSet<String>>>,
     /// The queue of staged volumes that may no longer be used by any pod.
     unstage_queue: WorkQueue<StagedPaths>,
+    /// The queue of drivers whose number of attachable volumes may be due for an update.
+    attach_limit_queue: WorkQueue<String>,
 }
 
 impl CsiPlugin {
@@ -87,16 +90,18 @@ impl CsiPlugin {
             targets_to_republish: Mutex::default(),
             reported_in_use: tokio::sync::Mutex::default(),
             unstage_queue: WorkQueue::default(),
+            attach_limit_queue: WorkQueue::default(),
         }
     }
 
-    /// Starts to create the CSINode, and to unstage volumes that no pod uses.
+    /// Starts to create and update the CSINode, and to unstage volumes that no pod uses.
     pub(in crate::volumes) fn start(self: &Arc<Self>, tasks: &Tasks) {
         for (paths, _) in self.layout.all_staged_volumes() {
             self.unstage_queue.add(paths);
         }
         let unstage = Arc::new(stage::UnstageReconciler(self.clone()));
         run(tasks, &self.unstage_queue, UNSTAGE_WORKERS, unstage);
+        attach_limit::start(self, tasks);
         // The plugin itself is the reconciler of this queue: it updates the CSINode and the Node's
         // `volumesInUse` once after startup.
         let csi_node_queue: WorkQueue<()> = WorkQueue::default();

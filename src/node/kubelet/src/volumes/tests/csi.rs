@@ -288,12 +288,12 @@ async fn a_refused_expansion_shows_in_the_claim_and_does_not_block_pods_for_ever
     let pod = fixture.pod_with_bound_claim("u1");
     fixture.simulate_external_resizer();
     for (error, is_mounted, state, conditions) in [
-        (Status::aborted("busy"), false, "NodeResizePending", 0),
-        (Status::internal("broken"), false, "NodeResizePending", 1),
+        (Status::aborted("busy"), false, "NodeResizeInProgress", 0),
+        (Status::internal("broken"), false, "NodeResizeInProgress", 1),
         (
             Status::failed_precondition("in use"),
             true,
-            "NodeResizePending",
+            "NodeResizeInProgress",
             1,
         ),
         (
@@ -389,5 +389,47 @@ async fn a_published_volume_stays_staged_when_the_driver_fails_after_a_kubelet_r
         fixture.driver.has_call("unstage")
     })
     .await;
+    fixture.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn a_changing_attach_limit_is_published_and_rejects_pods_that_exceed_it() {
+    let fixture = Fixture::start().await;
+    let (drivers, csi_nodes) = (storage_resource("csidrivers"), storage_resource("csinodes"));
+    let limit = |nodes: &[Value]| nodes[0]["spec"]["drivers"][0]["allocatable"]["count"].clone();
+    let mut driver = fixture.api.object(drivers, "", DRIVER_NAME).expect("there");
+    driver["spec"]["attachRequired"] = true.into();
+    driver["spec"]["nodeAllocatableUpdatePeriodSeconds"] = 3600.into();
+    fixture.driver.lose_slot();
+    fixture.api.put(drivers, driver);
+    fixture
+        .api
+        .wait_for(csi_nodes, "have the new limit", |n| limit(n) == 2)
+        .await;
+
+    fixture.driver.lose_slot();
+    let name = "csi-".to_owned() + &sha2_hex(&format!("h{DRIVER_NAME}node1"));
+    let status = json!({"attachError": {"message": "no slot", "errorCode": 8}});
+    let attachment = json!({"metadata": {"name": name}, "status": status});
+    fixture
+        .api
+        .put(storage_resource("volumeattachments"), attachment);
+    let pod = fixture.pod_with_bound_claim("u1");
+    let pass_the_deadline = async {
+        let is_read = |r: &kontiki_reconcile::Request| format!("{r:?}").contains(&name);
+        WAIT.until("the attachment is read", async || {
+            fixture.api.requests().iter().any(is_read)
+        })
+        .await;
+        tokio::time::pause();
+        tokio::time::advance(std::time::Duration::from_secs(61)).await;
+        tokio::time::resume();
+    };
+    let (set_up, ()) = tokio::join!(fixture.set_up(&pod), pass_the_deadline);
+    assert_eq!(
+        set_up.expect_err("there is no slot"),
+        "Node has reached its volume attachment limit, rejecting pod: no slot"
+    );
+    assert_eq!(limit(&fixture.api.objects(csi_nodes)), 1);
     fixture.tasks.stop().await;
 }

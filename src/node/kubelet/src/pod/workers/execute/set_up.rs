@@ -12,11 +12,11 @@ use parking_lot::Mutex;
 use super::PodExecutor;
 use crate::pod::config_cache::{self, ConfigReferences};
 use crate::pod::events;
-use crate::pod::state::{PodSetupState, PodState, RetryDelay};
+use crate::pod::state::{PodSetupState, PodState, RetryDelay, StatusReason};
 use crate::pod::view::volume::Volume;
 use crate::pod::view::{Pod, Qos, resources};
 use crate::runtime::logs;
-use crate::volumes::{VolumeInputs, VolumePaths};
+use crate::volumes::{VolumeError, VolumeInputs, VolumePaths};
 
 const SET_UP_RETRY: RetryDelay = RetryDelay {
     initial: Duration::from_millis(500),
@@ -90,6 +90,13 @@ impl PodExecutor {
             terminating: &terminating,
         };
         let set_up = context.volumes.set_up(&trimmed_pod, inputs).await;
+        if let Err(e @ VolumeError::AttachLimitExceeded(_)) = &set_up {
+            let why = StatusReason {
+                reason: "VolumeAttachmentLimitExceeded".into(),
+                message: e.to_string(),
+            };
+            self.admission.reject(&mut state.lock(), pod, why);
+        }
         set_up.map_err(|e| error_chain(&e))
     }
 

@@ -1,7 +1,8 @@
 //! [`DriverOptions`]: reads the options for a driver's volumes from its CSIDriver object.
 
-use kontiki_api::catalogue;
 use kontiki_api::meta::null_is_default;
+use kontiki_api::{ObjectMeta, Resource, catalogue};
+use kontiki_reconcile::View;
 use serde::Deserialize;
 
 use super::CsiPlugin;
@@ -11,8 +12,20 @@ use crate::volumes::VolumeError;
 /// `storage.k8s.io/v1` CSIDriver.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct CsiDriver {
-    spec: DriverOptions,
+pub(super) struct CsiDriver {
+    metadata: ObjectMeta,
+    pub(super) spec: DriverOptions,
+}
+
+impl View for CsiDriver {
+    fn metadata(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+}
+
+pub(super) fn csi_drivers() -> &'static Resource {
+    catalogue::by_name("storage.k8s.io", "v1", "csidrivers")
+        .expect("the resource is in the catalogue")
 }
 
 /// The spec of a CSIDriver.
@@ -28,6 +41,8 @@ pub(super) struct DriverOptions {
     pub(super) token_requests: Vec<TokenRequest>,
     #[serde(deserialize_with = "null_is_default")]
     pub(super) service_account_token_in_secrets: bool,
+    /// Set if the number of volumes that the node can attach changes over time.
+    pub(super) node_allocatable_update_period_seconds: Option<u64>,
 }
 
 /// A token of the pod's service account that the driver needs.
@@ -49,6 +64,7 @@ impl Default for DriverOptions {
             volume_lifecycle_modes: vec!["Persistent".into()],
             token_requests: Vec::new(),
             service_account_token_in_secrets: false,
+            node_allocatable_update_period_seconds: None,
         }
     }
 }
@@ -61,8 +77,6 @@ impl CsiPlugin {
         volume: &CsiVolume,
     ) -> Result<DriverOptions, VolumeError> {
         let driver = &volume.source.driver;
-        let drivers = catalogue::by_name("storage.k8s.io", "v1", "csidrivers")
-            .expect("the resource is in the catalogue");
         let mode = if volume.is_ephemeral {
             "Ephemeral"
         } else {
@@ -72,8 +86,12 @@ impl CsiPlugin {
             let message = format!("volume mode {mode:?} not supported by driver {driver} ({why})");
             Err(VolumeError::Invalid(message))
         };
-        match self.client.get::<CsiDriver>(drivers, "", driver).await {
-            Ok(CsiDriver { spec }) => {
+        match self
+            .client
+            .get::<CsiDriver>(csi_drivers(), "", driver)
+            .await
+        {
+            Ok(CsiDriver { spec, .. }) => {
                 let modes = &spec.volume_lifecycle_modes;
                 if modes.iter().any(|m| m == mode) {
                     return Ok(spec);

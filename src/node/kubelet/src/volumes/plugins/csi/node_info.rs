@@ -27,6 +27,15 @@ fn csi_nodes() -> &'static Resource {
         .expect("the resource is in the catalogue")
 }
 
+/// Sets the number of attachable volumes in a driver's entry of the CSINode. Zero means no limit.
+fn set_allocatable(entry: &mut Value, info: &NodeGetInfoResponse) {
+    if info.max_volumes_per_node > 0 {
+        entry["allocatable"] = json!({"count": info.max_volumes_per_node});
+    } else if let Some(fields) = entry.as_object_mut() {
+        fields.remove("allocatable");
+    }
+}
+
 impl CsiPlugin {
     async fn node(&self) -> Result<ObjectMeta, CallError> {
         let node = self
@@ -88,16 +97,28 @@ impl CsiPlugin {
         let mut entry = json!({
             "name": driver, "nodeID": info.node_id, "topologyKeys": topology.keys().collect::<BTreeSet<_>>(),
         });
-        if info.max_volumes_per_node > 0 {
-            entry["allocatable"] = json!({"count": info.max_volumes_per_node});
-        }
-        self.set_driver(driver, Some(entry)).await
+        set_allocatable(&mut entry, info);
+        self.change_driver(driver, |_| Some(entry)).await
+    }
+
+    /// Publishes how many volumes a driver can attach, unless it has unregistered.
+    pub(super) async fn set_attach_limit(
+        &self,
+        driver: &str,
+        info: &NodeGetInfoResponse,
+    ) -> Result<(), CallError> {
+        let change = |entry: Option<Value>| {
+            let mut entry = entry?;
+            set_allocatable(&mut entry, info);
+            Some(entry)
+        };
+        self.change_driver(driver, change).await
     }
 
     /// Undoes [`CsiPlugin::publish_driver_node_info`], except for the labels, which volumes may
     /// refer to.
     pub(super) async fn remove_driver_node_info(&self, driver: &str) -> Result<(), CallError> {
-        self.set_driver(driver, None).await?;
+        self.change_driver(driver, |_| None).await?;
         let node = self.node().await?;
         self.set_node_id(&node, driver, None, &BTreeMap::new())
             .await
@@ -134,11 +155,19 @@ impl CsiPlugin {
         patched.await.map(drop)
     }
 
-    async fn set_driver(&self, driver: &str, entry: Option<Value>) -> Result<(), CallError> {
+    /// Adds, replaces or removes a driver's entry in the CSINode.
+    async fn change_driver(
+        &self,
+        driver: &str,
+        change: impl FnOnce(Option<Value>) -> Option<Value>,
+    ) -> Result<(), CallError> {
         let csi_node = self.ensure_csi_node().await?;
         let before = list(&csi_node, &["spec", "drivers"]);
-        let others = before.iter().filter(|d| text(d, &["name"]) != driver);
-        let drivers: Vec<Value> = others.cloned().chain(entry).collect();
+        let mut drivers = before.to_vec();
+        let index = drivers.iter().position(|d| text(d, &["name"]) == driver);
+        if let Some(entry) = change(index.map(|i| drivers.remove(i))) {
+            drivers.insert(index.unwrap_or(drivers.len()), entry);
+        }
         if drivers == before {
             return Ok(());
         }

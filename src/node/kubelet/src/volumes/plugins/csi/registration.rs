@@ -100,6 +100,7 @@ impl PluginHandler for CsiPlugin {
             registration_socket: plugin.registration_socket,
         };
         self.drivers.0.lock().insert(name.clone(), registered);
+        self.attach_limit_queue.add(name.clone());
         // Unused volumes may have waited for the driver in order to be unstaged.
         for (paths, _) in self.layout.all_staged_volumes() {
             self.unstage_queue.add(paths);

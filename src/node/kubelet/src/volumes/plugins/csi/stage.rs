@@ -19,6 +19,7 @@ use kontiki_reconcile::{Action, CallError, PatchKind, Reconciler};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
+use tonic::Code;
 
 use super::client::{CsiDriverClient, CsiNodeCapabilities};
 use super::driver_object::DriverOptions;
@@ -52,9 +53,11 @@ struct AttachmentStatus {
 }
 
 #[derive(Default, Deserialize)]
-#[serde(default)]
+#[serde(rename_all = "camelCase", default)]
 struct AttachError {
     message: String,
+    /// The gRPC code of the driver's error.
+    error_code: Option<i32>,
 }
 
 fn volume_attachments() -> &'static Resource {
@@ -89,7 +92,7 @@ impl CsiPlugin {
             // mounted.
             let reported = self.report_volumes_in_use().await;
             reported.map_err(|e| VolumeError::Api("the status of the node", e))?;
-            let attached = self.wait_for_attachment(volume).await;
+            let attached = self.wait_for_attachment(volume, options).await;
             publish_context =
                 attached.map_err(|e| e.with_step("MountVolume.WaitForAttach", &volume.name))?;
         }
@@ -137,6 +140,7 @@ impl CsiPlugin {
     async fn wait_for_attachment(
         &self,
         volume: &CsiVolume,
+        options: &DriverOptions,
     ) -> Result<HashMap<String, String>, VolumeError> {
         let name = volume.attachment_name(&self.node_name);
         let handle = &volume.source.volume_handle;
@@ -145,6 +149,12 @@ impl CsiPlugin {
         loop {
             let found: Result<VolumeAttachment, CallError> =
                 self.client.get(volume_attachments(), "", &name).await;
+            let error = found
+                .as_ref()
+                .ok()
+                .and_then(|a| a.status.attach_error.as_ref());
+            let is_exhausted =
+                error.and_then(|e| e.error_code) == Some(Code::ResourceExhausted.into());
             let problem = match found {
                 Ok(a) if a.metadata.is_deleting() => "volume attachment is being deleted".into(),
                 Ok(a) if a.status.attached => {
@@ -167,6 +177,11 @@ impl CsiPlugin {
                 }
             };
             if Instant::now() >= deadline {
+                if is_exhausted && options.node_allocatable_update_period_seconds.is_some() {
+                    // The scheduler must not send the pod's replacement to this node again.
+                    self.update_attach_limit(&volume.source.driver).await;
+                    return Err(VolumeError::AttachLimitExceeded(problem));
+                }
                 return Err(VolumeError::Invalid(problem));
             }
             tokio::time::sleep(backoff.next_delay()).await;
