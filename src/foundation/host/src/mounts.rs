@@ -33,9 +33,9 @@ pub struct MountError {
 
 /// The mounts of this mount namespace.
 pub trait Mounts: Send + Sync + 'static {
-    /// Mounts a world-writable tmpfs on an existing directory. Without a size the kernel's default
-    /// limit applies. With a group, the tmpfs and all new files in it belong to that group. Its
-    /// files are never swapped out, from Linux 6.4 on.
+    /// Mounts a world-writable, sticky tmpfs on an existing directory. Without a size the kernel's
+    /// default limit applies. With a group, the tmpfs and all new files in it belong to that group.
+    /// Its files are never swapped out, from Linux 6.4 on.
     ///
     /// # Errors
     /// The kernel refused.
@@ -139,7 +139,7 @@ impl Mounts for KernelMounts {
         size_bytes: Option<u64>,
         group: Option<u32>,
     ) -> Result<(), MountError> {
-        let mode = group.map_or_else(|| "mode=0777".to_owned(), |g| format!("mode=2777,gid={g}"));
+        let mode = group.map_or_else(|| "mode=1777".to_owned(), |g| format!("mode=3777,gid={g}"));
         let size = size_bytes.map_or_else(String::new, |s| format!(",size={s}"));
         let mount = |swap: &str| {
             let options = std::ffi::CString::new(format!("{mode}{size}{swap}"));
