@@ -13,7 +13,8 @@ use crate::registry::{Images, Registry};
 
 /// The first argument of a process that is such a registry.
 pub const SERVE_IMAGES_SUBCOMMAND: &str = "serve-images";
-const ADDRESS: &str = "127.0.0.1:5000";
+/// Port 5000 stays free for the registry that some specs run in the host's network.
+const ADDRESS: &str = "127.0.0.1:5999";
 /// containerd's default registry configuration.
 const CONFIG_DIR: &str = "/etc/kontiki/registries/_default";
 
