@@ -11,14 +11,6 @@ use kontiki_vm::{Vm, find_test_binary};
 const TIMEOUT: Duration = Duration::from_secs(1150);
 const IPVS: &str = "src/foundation/ipvs/tests/kernel/main.rs";
 const PROXY: &str = "src/network/proxy/tests/netns/main.rs";
-/// The tests of the proxy's behaviour that is specific to IPVS.
-const IPVS_TESTS: [&str; 5] = [
-    "services::",
-    "ipv6::cluster_ips",
-    "affinity::",
-    "schedulers::",
-    "upstream_bugs::",
-];
 
 fn ipvs_vm() -> Vm {
     Vm::new(TIMEOUT)
@@ -29,11 +21,12 @@ fn ipvs_vm() -> Vm {
         .with_env("KONTIKI_TEST_SIZE_DIVISOR", "10")
 }
 
+/// The proxy's other tests take minutes under emulation, and are in [`long`].
 #[test]
 fn tests_of_ipvs_pass() -> Result<()> {
     ipvs_vm().run_suites(&[
         (find_test_binary(IPVS)?, &[]),
-        (find_test_binary(PROXY)?, &IPVS_TESTS),
+        (find_test_binary(PROXY)?, &["services::"]),
     ])
 }
 
