@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use rustix::fs::inotify::WatchFlags;
 use tokio::fs::File;
-use tokio::io::{AsyncReadExt, AsyncSeekExt};
+use tokio::io::{AsyncReadExt, AsyncSeekExt, Take};
 use tokio::time::Instant;
 
 use super::format::{Formatter, LogOptions};
@@ -35,7 +35,7 @@ pub type IsContainerRunning = Box<dyn Fn() -> BoxFuture<'static, bool> + Send + 
 /// Reads the log of one container. It reads on demand, so a slow client costs one block.
 pub struct ContainerLogReader {
     path: PathBuf,
-    file: File,
+    file: Take<File>,
     formatter: Formatter,
     follow: Option<FollowState>,
     block: Vec<u8>,
@@ -70,15 +70,22 @@ impl ContainerLogReader {
             container_exited: false,
         });
         let mut file = File::open(path).await?;
+        let (mut start, end) = (0, file.metadata().await?.len());
         if let Some(lines) = options.tail_lines {
             let (mut blocking, stream) = (file.try_clone().await?.into_std().await, options.stream);
             let found = tokio::task::spawn_blocking(move || {
-                tail::start_offset(&mut blocking, lines, stream)
+                tail::start_offset(&mut blocking, end, lines, stream)
             })
             .await;
-            let start = found.map_err(io::Error::other)??;
+            start = found.map_err(io::Error::other)??;
             file.seek(SeekFrom::Start(start)).await?;
         }
+        // Later lines would exceed `tail_lines`, or never let the log of a fast writer end.
+        let file = file.take(if options.follow {
+            u64::MAX
+        } else {
+            end - start
+        });
         let formatter = Formatter::new(options);
         Ok(ContainerLogReader {
             path: path.to_owned(),
@@ -116,8 +123,8 @@ impl ContainerLogReader {
             };
             if let Some(file) = follow.successor.take() {
                 self.formatter.finish(&mut out);
-                self.file = file;
-            } else if let Some(file) = open_if_rotated(&self.file, &self.path).await? {
+                self.file = file.take(u64::MAX);
+            } else if let Some(file) = open_if_rotated(self.file.get_ref(), &self.path).await? {
                 follow.successor = Some(file);
                 tokio::time::sleep(LAST_WRITE_DELAY).await;
             } else if follow.container_exited {
@@ -208,6 +215,22 @@ mod tests {
             .expect("in time")
             .expect("read");
         read.map(|b| String::from_utf8(b.to_vec()).expect("UTF-8"))
+    }
+
+    #[tokio::test]
+    async fn a_tail_has_no_lines_that_are_written_while_it_is_read() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("0.log");
+        append(&path, "a");
+        append(&path, "b");
+        let options = LogOptions {
+            tail_lines: Some(1),
+            ..LogOptions::default()
+        };
+        let mut reader = open(&path, options, &Arc::new(AtomicBool::new(true))).await;
+        append(&path, "c");
+        assert_eq!(next(&mut reader).await.as_deref(), Some("b\n"));
+        assert_eq!(next(&mut reader).await, None);
     }
 
     #[tokio::test]

@@ -22,22 +22,24 @@ fn prepend(head: &mut Vec<u8>, piece: &[u8]) {
     *head = joined;
 }
 
-/// The offset of the last `lines` lines. Only the blocks after it are read.
+/// The offset of the last `lines` lines before the offset `end`. Only the blocks after it are read.
 pub(super) fn start_offset<F: Read + Seek>(
     file: &mut F,
+    end: u64,
     lines: u64,
     stream: Option<LogStream>,
 ) -> io::Result<u64> {
-    start_offset_with_block_size(file, lines, stream, BLOCK_BYTES)
+    start_offset_with_block_size(file, end, lines, stream, BLOCK_BYTES)
 }
 
 fn start_offset_with_block_size<F: Read + Seek>(
     file: &mut F,
+    end: u64,
     lines: u64,
     stream: Option<LogStream>,
     block_bytes: u64,
 ) -> io::Result<u64> {
-    let mut block_end = file.seek(SeekFrom::End(0))?;
+    let mut block_end = end;
     if lines == 0 {
         return Ok(block_end);
     }
@@ -83,7 +85,14 @@ mod tests {
     fn tail(lines: u64, stream: Option<LogStream>) -> &'static str {
         let starts: Vec<u64> = [1, 3, 16, 1000]
             .map(|b| {
-                start_offset_with_block_size(&mut Cursor::new(LOG), lines, stream, b).expect("read")
+                start_offset_with_block_size(
+                    &mut Cursor::new(LOG),
+                    LOG.len() as u64,
+                    lines,
+                    stream,
+                    b,
+                )
+                .expect("read")
             })
             .into();
         assert!(starts.iter().all(|s| *s == starts[0]), "{starts:?}");
@@ -109,7 +118,7 @@ mod tests {
     fn a_file_without_lines_is_read_from_its_start() {
         for text in ["", "\n", "garbage"] {
             assert_eq!(
-                start_offset(&mut Cursor::new(text), 1, None).expect("read"),
+                start_offset(&mut Cursor::new(&text), text.len() as u64, 1, None).expect("read"),
                 0,
                 "{text:?}"
             );
