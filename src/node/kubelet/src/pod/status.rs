@@ -130,10 +130,12 @@ pub fn compute(input: &StatusInput<'_>) -> Value {
         pod_status.insert("containerStatuses".into(), main.into());
     }
     if let Some(allocated) = &spec.resources {
-        let mut pod_level = json!({});
         let applied = input.applied_resources.pod.as_ref().unwrap_or(allocated);
-        add_resources(&mut pod_level, allocated, applied);
-        pod_status.extend(pod_level.as_object().cloned().unwrap_or_default());
+        pod_status.insert("resources".into(), json!(applied));
+    }
+    let requests = crate::pod::view::resources::pod_requests(input.pod);
+    if !requests.is_empty() {
+        pod_status.insert("allocatedResources".into(), json!(requests));
     }
     if !ephemeral.is_empty() {
         pod_status.insert("ephemeralContainerStatuses".into(), ephemeral.into());
@@ -486,7 +488,7 @@ fn mount_status(mount: &VolumeMount, features: &PodRuntimeFeatures) -> Value {
     out
 }
 
-/// Adds the allocated and the applied resources of a container or pod.
+/// Adds the allocated and the applied resources of a container.
 fn add_resources(
     status: &mut Value,
     allocated: &ResourceRequirements,

@@ -32,6 +32,10 @@ pub struct PodResources {
     pub containers: BTreeMap<String, ResourceRequirements>,
     /// The pod-level resources.
     pub pod: Option<ResourceRequirements>,
+    /// The pod-level resources from which a container has its limits, by container name. They
+    /// differ from `pod` while a resize has reached only some containers. Missing means `pod`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    inherited: BTreeMap<String, ResourceRequirements>,
 }
 
 impl PodResources {
@@ -43,7 +47,13 @@ impl PodResources {
                 .map(|c| (c.name.clone(), c.resources.clone()))
                 .collect(),
             pod: pod.spec.resources.clone(),
+            inherited: BTreeMap::new(),
         }
+    }
+
+    /// The pod-level resources from which a container has its limits.
+    fn inherited_by(&self, container: &Container) -> Option<&ResourceRequirements> {
+        self.inherited.get(&container.name).or(self.pod.as_ref())
     }
 
     /// Returns the pod with these resources in its spec.
@@ -64,17 +74,17 @@ impl PodResources {
 
     /// Compares quantities, not their notation.
     fn equals(&self, other: &PodResources) -> bool {
-        let none = ResourceRequirements::default();
-        let same = |a: &ResourceRequirements, b: &ResourceRequirements| {
-            !RESIZABLE_RESOURCES.iter().any(|r| a.differs(b, r))
-        };
-        let pod_level = |r: &PodResources| r.pod.clone().unwrap_or_default();
-        same(&pod_level(self), &pod_level(other))
-            && self
-                .containers
-                .iter()
-                .all(|(name, r)| same(r, other.containers.get(name).unwrap_or(&none)))
+        let mut containers = self.containers.iter();
+        is_same(self.pod.as_ref(), other.pod.as_ref())
+            && containers.all(|(name, r)| is_same(Some(r), other.containers.get(name)))
     }
+}
+
+/// Whether the resizable resources are equal, whatever their notation.
+fn is_same(a: Option<&ResourceRequirements>, b: Option<&ResourceRequirements>) -> bool {
+    let none = ResourceRequirements::default();
+    let (a, b) = (a.unwrap_or(&none), b.unwrap_or(&none));
+    !RESIZABLE_RESOURCES.iter().any(|r| a.differs(b, r))
 }
 
 /// How a running container gets the resources of its spec.
@@ -108,7 +118,7 @@ pub fn container_resize(
     let mut out = ContainerResize::None;
     for name in RESIZABLE_RESOURCES {
         let limits_differ = limit(&container.resources, pod.spec.resources.as_ref(), name)
-            != limit(old, applied.pod.as_ref(), name);
+            != limit(old, applied.inherited_by(container), name);
         if !limits_differ && !container.resources.differs(old, name) {
             continue;
         }
@@ -133,7 +143,7 @@ pub struct ResizeDiff {
     pub needs_container_restart: bool,
     /// The limits of the pod's cgroup have to be raised before its containers can be resized.
     pub raise_limits: bool,
-    /// The limits of the pod's cgroup differ from the desired limits.
+    /// The limits of the pod's cgroup, or the pod-level resources, differ from the desired ones.
     pub limits_differ: bool,
 }
 
@@ -157,7 +167,8 @@ impl ResizeDiff {
         }
         if let Some(current) = limits {
             let final_limits = pod_limits(pod);
-            out.limits_differ = *current != final_limits;
+            out.limits_differ = *current != final_limits
+                || !is_same(applied.pod.as_ref(), pod.spec.resources.as_ref());
             out.raise_limits = higher_of_each_limit(current, &final_limits) != *current;
         }
         out
@@ -371,8 +382,14 @@ impl Allocations {
     }
 
     /// Records that the runtime has applied the resources of a container.
-    pub(crate) fn record_applied_resources(&self, uid: &str, container: &Container) {
-        if let Some(a) = self.0.lock().by_uid.get_mut(uid) {
+    pub(crate) fn record_applied_resources(&self, pod: &Pod, container: &Container) {
+        if let Some(a) = self.0.lock().by_uid.get_mut(&pod.metadata.uid) {
+            let (name, inherited) = (container.name.clone(), &mut a.applied.inherited);
+            if pod.spec.resources.is_some() || a.applied.pod.is_some() {
+                inherited.insert(name, pod.spec.resources.clone().unwrap_or_default());
+            } else {
+                inherited.remove(&name);
+            }
             let containers = &mut a.applied.containers;
             containers.insert(container.name.clone(), container.resources.clone());
         }

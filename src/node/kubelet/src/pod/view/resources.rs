@@ -193,6 +193,26 @@ pub(crate) fn pod_request(pod: &Pod, resource: &str, amount: fn(Quantity) -> i64
         .saturating_add(overhead(pod, resource).map_or(0, amount))
 }
 
+/// The result of [`pod_request`] for each resource that the pod or a container requests.
+pub(crate) fn pod_requests(pod: &Pod) -> BTreeMap<&str, String> {
+    let all = pod
+        .all_containers()
+        .map(|c| &c.resources)
+        .chain(&pod.spec.resources);
+    let names = all.flat_map(|r| r.requests.keys());
+    let total = |name: &str| {
+        let units = || pod_request(pod, name, Quantity::to_int_rounded_up);
+        match name {
+            "cpu" => Quantity::from_millis(cpu_request_millis(pod)),
+            _ if name.contains('/') => Quantity::from_units(units()),
+            _ => Quantity::from_bytes(units()),
+        }
+    };
+    names
+        .map(|name| (name.as_str(), total(name).to_string()))
+        .collect()
+}
+
 /// The CPU that a pod requests, in thousandths of a core.
 pub fn cpu_request_millis(pod: &Pod) -> i64 {
     pod_request(pod, "cpu", Quantity::millis)

@@ -422,7 +422,7 @@ async fn a_changing_attach_limit_is_published_and_rejects_pods_that_exceed_it() 
         })
         .await;
         tokio::time::pause();
-        tokio::time::advance(std::time::Duration::from_secs(61)).await;
+        tokio::time::advance(Duration::from_secs(61)).await;
         tokio::time::resume();
     };
     let (set_up, ()) = tokio::join!(fixture.set_up(&pod), pass_the_deadline);

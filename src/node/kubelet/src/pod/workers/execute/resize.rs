@@ -77,7 +77,7 @@ impl PodExecutor {
             };
             let updated = context.runtime.update_container_resources(request).await;
             updated.map_err(|e| error_chain(&e))?;
-            context.allocations.record_applied_resources(uid, c);
+            context.allocations.record_applied_resources(pod, c);
         }
         // Containers that have to be restarted still have their old resources. With `None`, the
         // limits of the pod's cgroup are not compared.

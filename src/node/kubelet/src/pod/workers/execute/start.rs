@@ -230,7 +230,7 @@ impl PodExecutor {
             sandbox_config: Some(sandbox),
         };
         let uid = &pod.metadata.uid;
-        context.allocations.record_applied_resources(uid, container);
+        context.allocations.record_applied_resources(pod, container);
         context.allocations.save(uid, &context.volumes.pod_dir(uid));
         let created = context.runtime.create_container(request).await;
         let created =

@@ -223,3 +223,40 @@ async fn a_new_image_or_new_resources_end_the_crash_backoff() {
         kubelet.wait_for_status("p", field, is_backing_off).await;
     }
 }
+
+#[tokio::test]
+async fn a_resize_of_the_pod_restarts_a_container_without_own_limits_once() {
+    let kubelet = TestKubelet::start();
+    let policy = json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]);
+    let cpu = |amount: &str| json!({"requests": {"cpu": amount}, "limits": {"cpu": amount}});
+    kubelet.put_pod(
+        "p",
+        json!({"resources": cpu("20m")}),
+        &json!({"resizePolicy": policy}),
+    );
+    for (restarts, amount) in (0..).zip(["20m", "30m", "25m"]) {
+        kubelet.update_pod("p", |pod| pod["spec"]["resources"] = cpu(amount));
+        let is_resized = |s: &Value| {
+            let container = &s["containerStatuses"][0];
+            container["restartCount"] == restarts
+                && container["state"]["running"].is_object()
+                && s["resources"] == cpu(amount)
+                && !s["conditions"].to_string().contains("PodResizeInProgress")
+        };
+        kubelet.wait_for_status("p", amount, is_resized).await;
+    }
+}
+
+#[tokio::test]
+async fn the_status_has_the_sum_of_the_allocated_requests() {
+    let kubelet = TestKubelet::start();
+    let requests = json!({"requests": {"cpu": "20m", "memory": "1Mi"}});
+    let sidecar = json!({"name": "s", "image": "example/i:1", "restartPolicy": "Always", "resources": requests});
+    kubelet.put_pod(
+        "p",
+        json!({"initContainers": [sidecar]}),
+        &json!({"resources": requests}),
+    );
+    let has_sum = |s: &Value| s["allocatedResources"] == json!({"cpu": "40m", "memory": "2Mi"});
+    kubelet.wait_for_status("p", "had the sum", has_sum).await;
+}
