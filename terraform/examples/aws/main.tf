@@ -15,10 +15,16 @@ variable "image" {
   type        = string
 }
 
+variable "admins" {
+  description = "The address ranges from which the cluster is administered"
+  type        = list(string)
+}
+
 module "cluster" {
   source          = "../../modules/aws"
   secrets         = var.secrets
   image           = var.image
+  api_clients     = var.admins
   zones           = ["eu-central-1a", "eu-central-1b", "eu-central-1c"]
   masters         = 3
   workers         = 3
@@ -27,4 +33,8 @@ module "cluster" {
 
 output "kubeconfig_command" {
   value = module.cluster.kubeconfig_command
+}
+
+output "master_addresses" {
+  value = module.cluster.master_addresses
 }

@@ -20,16 +20,26 @@ variable "image" {
   type        = string
 }
 
+variable "admins" {
+  description = "The address ranges from which the cluster is administered"
+  type        = list(string)
+}
+
 module "cluster" {
-  source  = "../../modules/google"
-  secrets = var.secrets
-  image   = var.image
-  region  = "europe-west3"
-  zones   = ["europe-west3-a", "europe-west3-b", "europe-west3-c"]
-  masters = 3
-  workers = 3
+  source      = "../../modules/google"
+  secrets     = var.secrets
+  image       = var.image
+  api_clients = var.admins
+  region      = "europe-west3"
+  zones       = ["europe-west3-a", "europe-west3-b", "europe-west3-c"]
+  masters     = 3
+  workers     = 3
 }
 
 output "kubeconfig_command" {
   value = module.cluster.kubeconfig_command
+}
+
+output "master_addresses" {
+  value = module.cluster.master_addresses
 }

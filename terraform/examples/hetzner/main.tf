@@ -19,12 +19,18 @@ variable "image" {
   type        = string
 }
 
+variable "admins" {
+  description = "The address ranges from which the cluster is administered"
+  type        = list(string)
+}
+
 module "cluster" {
-  source  = "../../modules/hetzner"
-  secrets = var.secrets
-  image   = var.image
-  masters = 3
-  workers = 3
+  source        = "../../modules/hetzner"
+  secrets       = var.secrets
+  image         = var.image
+  admin_clients = var.admins
+  masters       = 3
+  workers       = 3
   config = {
     registries = {
       "docker.io" = { mirrors = ["https://mirror.gcr.io"] }
@@ -34,4 +40,8 @@ module "cluster" {
 
 output "kubeconfig_command" {
   value = module.cluster.kubeconfig_command
+}
+
+output "master_addresses" {
+  value = module.cluster.master_addresses
 }

@@ -34,3 +34,7 @@ module "cluster" {
 output "kubeconfig_command" {
   value = module.cluster.kubeconfig_command
 }
+
+output "master_addresses" {
+  value = module.cluster.master_addresses
+}

@@ -19,10 +19,16 @@ variable "image" {
   type        = string
 }
 
+variable "admins" {
+  description = "The address ranges from which the cluster is administered"
+  type        = list(string)
+}
+
 module "cluster" {
   source           = "../../modules/openstack"
   secrets          = var.secrets
   image            = var.image
+  api_clients      = var.admins
   external_network = "public"
   masters          = 3
   workers          = 3
@@ -33,4 +39,8 @@ module "cluster" {
 
 output "kubeconfig_command" {
   value = module.cluster.kubeconfig_command
+}
+
+output "master_addresses" {
+  value = module.cluster.master_addresses
 }

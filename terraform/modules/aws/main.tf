@@ -21,20 +21,16 @@ locals {
     masters  = aws_security_group.masters.id
     machines = aws_security_group.machines.id
   }
-  # The load balancer checks the masters from within the network.
-  clients = {
-    masters  = concat(var.api_clients, [var.network])
-    machines = var.service_clients
-  }
-  from_clients = merge([
-    for name, rule in module.ports.rules : {
-      for range in local.clients[rule.of] : "${name} ${range}" => merge(rule, { range = range })
-    } if rule.from == "clients"
-  ]...)
 }
 
 module "ports" {
   source = "../ports"
+  clients = {
+    # The load balancer checks the masters from within the network.
+    api      = concat(var.api_clients, [var.network])
+    admins   = var.admin_clients == null ? var.api_clients : var.admin_clients
+    services = var.service_clients
+  }
 }
 
 module "master" {
@@ -110,7 +106,7 @@ resource "aws_vpc_security_group_egress_rule" "all" {
 }
 
 resource "aws_vpc_security_group_ingress_rule" "inside" {
-  for_each                     = { for name, rule in module.ports.rules : name => rule if rule.from != "clients" }
+  for_each                     = module.ports.inside
   security_group_id            = local.groups[each.value.of]
   referenced_security_group_id = local.groups[each.value.from]
   description                  = each.key
@@ -120,7 +116,7 @@ resource "aws_vpc_security_group_ingress_rule" "inside" {
 }
 
 resource "aws_vpc_security_group_ingress_rule" "clients" {
-  for_each          = local.from_clients
+  for_each          = module.ports.outside_by_range
   security_group_id = local.groups[each.value.of]
   cidr_ipv4         = each.value.range
   description       = each.key
@@ -222,7 +218,7 @@ resource "aws_launch_template" "worker" {
 resource "aws_autoscaling_group" "workers" {
   name                = "${var.name}-workers"
   min_size            = var.workers
-  max_size            = var.workers
+  max_size            = max(var.workers, var.workers_max)
   vpc_zone_identifier = aws_subnet.cluster[*].id
 
   # Applies to new machines only. With a fixed version each new token would replace running machines.
@@ -240,4 +236,14 @@ output "endpoint" {
 output "kubeconfig_command" {
   description = "The command that sets the server of the administrator's kubeconfig"
   value       = "kubectl --kubeconfig admin.kubeconfig config set-cluster kontiki --server https://${aws_lb.api.dns_name}:6443"
+}
+
+output "master_addresses" {
+  description = "The addresses of the masters, for `kontiki machine`"
+  value       = aws_instance.master[*].public_ip
+}
+
+output "worker_group" {
+  description = "The name of the instance group, which lists the workers and their addresses"
+  value       = aws_autoscaling_group.workers.name
 }

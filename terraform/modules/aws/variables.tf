@@ -32,6 +32,12 @@ variable "workers" {
   default     = 2
 }
 
+variable "workers_max" {
+  description = "The number of workers up to which an autoscaler may grow the group; `workers` is then the minimum"
+  type        = number
+  default     = 0
+}
+
 variable "config" {
   description = "Further fields of all machine configs, as in docs/reference/machine-config.md"
   type        = any
@@ -68,13 +74,23 @@ variable "disk_gib" {
 }
 
 variable "api_clients" {
-  description = "Address ranges with access to the API"
+  description = "Address ranges with access to the API; they have to include the machine that bootstraps the cluster"
   type        = list(string)
-  default     = ["0.0.0.0/0"]
+
+  validation {
+    condition     = length(var.api_clients) > 0 && alltrue([for range in var.api_clients : can(cidrhost(range, 0))])
+    error_message = "Name at least one address range, such as 198.51.100.7/32, or 0.0.0.0/0 for everywhere."
+  }
+}
+
+variable "admin_clients" {
+  description = "Address ranges with access to the machine API; by default those of `api_clients`"
+  type        = list(string)
+  default     = null
 }
 
 variable "service_clients" {
-  description = "Address ranges with access to the node ports of Services"
+  description = "Address ranges with access to Ingresses and to the node ports of Services"
   type        = list(string)
   default     = []
 }

@@ -15,15 +15,16 @@ locals {
   # Machines connect to the masters directly: a load balancer does not forward to the machine that connects.
   endpoints = concat([for address in local.addresses : "${address}:6443"], ["${google_compute_global_address.api.address}:6443"])
   master    = var.workers == 0 ? "master-worker" : "master"
-  clients = {
-    # The load balancer and its health checks connect from these ranges, independent of the client.
-    masters  = ["130.211.0.0/22", "35.191.0.0/16"]
-    machines = var.service_clients
-  }
 }
 
 module "ports" {
   source = "../ports"
+  clients = {
+    # The load balancer and its health checks connect from these ranges, independent of the client.
+    api      = ["130.211.0.0/22", "35.191.0.0/16"]
+    admins   = var.admin_clients == null ? var.api_clients : var.admin_clients
+    services = var.service_clients
+  }
 }
 
 module "master" {
@@ -56,7 +57,7 @@ resource "google_compute_subnetwork" "cluster" {
 }
 
 resource "google_compute_firewall" "inside" {
-  for_each    = { for name, rule in module.ports.rules : name => rule if rule.from != "clients" }
+  for_each    = module.ports.inside
   name        = "${var.name}-${each.key}"
   network     = google_compute_network.cluster.id
   source_tags = ["${var.name}-${each.value.from}"]
@@ -69,10 +70,10 @@ resource "google_compute_firewall" "inside" {
 }
 
 resource "google_compute_firewall" "clients" {
-  for_each      = { for name, rule in module.ports.rules : name => rule if rule.from == "clients" && length(local.clients[rule.of]) > 0 }
+  for_each      = module.ports.outside
   name          = "${var.name}-${each.key}"
   network       = google_compute_network.cluster.id
-  source_ranges = local.clients[each.value.of]
+  source_ranges = each.value.ranges
   target_tags   = ["${var.name}-${each.value.of}"]
 
   allow {
@@ -107,14 +108,51 @@ resource "google_compute_instance_group" "masters" {
   }
 }
 
+# Only the load balancer sees the addresses of clients.
+resource "google_compute_security_policy" "api" {
+  name = "${var.name}-api"
+
+  # A rule takes ten ranges.
+  dynamic "rule" {
+    for_each = chunklist(var.api_clients, 10)
+
+    content {
+      action   = "allow"
+      priority = 1000 + rule.key
+
+      match {
+        versioned_expr = "SRC_IPS_V1"
+
+        config {
+          src_ip_ranges = rule.value
+        }
+      }
+    }
+  }
+
+  rule {
+    action   = "deny(403)"
+    priority = 2147483647
+
+    match {
+      versioned_expr = "SRC_IPS_V1"
+
+      config {
+        src_ip_ranges = ["*"]
+      }
+    }
+  }
+}
+
 resource "google_compute_backend_service" "api" {
   name                  = "${var.name}-api"
   protocol              = "TCP"
   port_name             = "api"
   load_balancing_scheme = "EXTERNAL_MANAGED"
   # Watches can be idle for minutes.
-  timeout_sec   = 3600
-  health_checks = [google_compute_health_check.api.id]
+  timeout_sec     = 3600
+  health_checks   = [google_compute_health_check.api.id]
+  security_policy = google_compute_security_policy.api.id
 
   dynamic "backend" {
     for_each = google_compute_instance_group.masters
@@ -164,7 +202,7 @@ resource "google_compute_instance" "master" {
   }
 
   lifecycle {
-    ignore_changes = [boot_disk[0].initialize_params[0].image, metadata]
+    ignore_changes = [boot_disk[0].initialize_params, metadata]
   }
 }
 
@@ -220,4 +258,14 @@ output "endpoint" {
 output "kubeconfig_command" {
   description = "The command that sets the server of the administrator's kubeconfig"
   value       = "kubectl --kubeconfig admin.kubeconfig config set-cluster kontiki --server https://${google_compute_global_address.api.address}:6443"
+}
+
+output "master_addresses" {
+  description = "The addresses of the masters, for `kontiki machine`"
+  value       = google_compute_instance.master[*].network_interface[0].access_config[0].nat_ip
+}
+
+output "worker_group" {
+  description = "The name of the instance group, which lists the workers and their addresses"
+  value       = google_compute_region_instance_group_manager.workers.name
 }

@@ -72,8 +72,24 @@ variable "disk_gib" {
   default     = 20
 }
 
+variable "api_clients" {
+  description = "Address ranges with access to the API; they have to include the machine that bootstraps the cluster"
+  type        = list(string)
+
+  validation {
+    condition     = length(var.api_clients) > 0 && alltrue([for range in var.api_clients : can(cidrhost(range, 0))])
+    error_message = "Name at least one address range, such as 198.51.100.7/32, or 0.0.0.0/0 for everywhere."
+  }
+}
+
+variable "admin_clients" {
+  description = "Address ranges with access to the machine API; by default those of `api_clients`"
+  type        = list(string)
+  default     = null
+}
+
 variable "service_clients" {
-  description = "Address ranges with access to the node ports of Services"
+  description = "Address ranges with access to Ingresses and to the node ports of Services"
   type        = list(string)
   default     = []
 }

@@ -5,7 +5,7 @@ terraform {
   required_providers {
     hcloud = {
       source  = "hetznercloud/hcloud"
-      version = ">= 1.57"
+      version = ">= 1.63"
     }
   }
 }
@@ -15,15 +15,16 @@ locals {
   workers   = [for i in range(var.workers) : cidrhost(var.network, 20 + i)]
   endpoints = concat([for address in local.masters : "${address}:6443"], ["${hcloud_load_balancer.api.ipv4}:6443"])
   master    = var.workers == 0 ? "master-worker" : "master"
-  # The firewall is for public addresses; the private network has none.
-  clients = {
-    masters  = var.api_clients
-    machines = var.service_clients
-  }
 }
 
 module "ports" {
   source = "../ports"
+  clients = {
+    # The firewall is for public addresses. The load balancer uses the private network, which has none.
+    api      = []
+    admins   = var.admin_clients
+    services = var.service_clients
+  }
 }
 
 module "master" {
@@ -62,14 +63,14 @@ resource "hcloud_firewall" "cluster" {
   name = var.name
 
   dynamic "rule" {
-    for_each = { for name, rule in module.ports.rules : name => rule if rule.from == "clients" && length(local.clients[rule.of]) > 0 }
+    for_each = module.ports.outside
 
     content {
       description = rule.key
       direction   = "in"
       protocol    = rule.value.protocol
       port        = rule.value.ports
-      source_ips  = local.clients[rule.value.of]
+      source_ips  = rule.value.ranges
     }
   }
 }
@@ -157,4 +158,14 @@ output "endpoint" {
 output "kubeconfig_command" {
   description = "The command that sets the server of the administrator's kubeconfig"
   value       = "kubectl --kubeconfig admin.kubeconfig config set-cluster kontiki --server https://${hcloud_load_balancer.api.ipv4}:6443"
+}
+
+output "master_addresses" {
+  description = "The addresses of the masters, for `kontiki machine`"
+  value       = hcloud_server.master[*].ipv4_address
+}
+
+output "worker_addresses" {
+  description = "The addresses of the workers, for `kontiki machine`"
+  value       = hcloud_server.worker[*].ipv4_address
 }

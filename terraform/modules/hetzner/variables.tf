@@ -68,14 +68,13 @@ variable "worker_type" {
   default     = "cx23"
 }
 
-variable "api_clients" {
-  description = "Address ranges with access to the API"
+variable "admin_clients" {
+  description = "Address ranges with access to the machine API. The API is open to all: the load balancer has no firewall"
   type        = list(string)
-  default     = ["0.0.0.0/0"]
 }
 
 variable "service_clients" {
-  description = "Address ranges with access to the node ports of Services"
+  description = "Address ranges with access to Ingresses and to the node ports of Services"
   type        = list(string)
   default     = []
 }

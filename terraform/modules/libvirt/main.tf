@@ -13,6 +13,7 @@ terraform {
 locals {
   # Lower addresses belong to the host and to DHCP.
   addresses = [for i in range(var.masters) : cidrhost(var.network, 10 + i)]
+  workers   = [for i in range(var.workers) : cidrhost(var.network, 20 + i)]
   endpoints = [for address in local.addresses : "${address}:6443"]
   master    = var.workers == 0 ? "master-worker" : "master"
 }
@@ -45,18 +46,29 @@ resource "libvirt_network" "cluster" {
   }
 }
 
-resource "libvirt_volume" "image" {
-  name   = "${var.name}-image.qcow2"
+# Each machine has its own base volume: replacing a shared one would destroy all disks.
+resource "libvirt_volume" "master_image" {
+  count  = var.masters
+  name   = "${var.name}-master-${count.index + 1}-image.qcow2"
   pool   = var.pool
   source = var.image
+
+  lifecycle {
+    ignore_changes = [source]
+  }
 }
 
 resource "libvirt_volume" "master" {
   count          = var.masters
   name           = "${var.name}-master-${count.index + 1}.qcow2"
   pool           = var.pool
-  base_volume_id = libvirt_volume.image.id
+  base_volume_id = libvirt_volume.master_image[count.index].id
   size           = var.disk_gib * 1024 * 1024 * 1024
+
+  # Another size would replace the disk.
+  lifecycle {
+    ignore_changes = [size]
+  }
 }
 
 resource "libvirt_cloudinit_disk" "master" {
@@ -68,7 +80,8 @@ resource "libvirt_cloudinit_disk" "master" {
 
   # The token changes, and is only needed until the machine has joined.
   lifecycle {
-    ignore_changes = [user_data]
+    ignore_changes       = [user_data]
+    replace_triggered_by = [libvirt_volume.master_image[count.index].id]
   }
 }
 
@@ -101,12 +114,28 @@ resource "libvirt_domain" "master" {
   }
 }
 
+resource "libvirt_volume" "worker_image" {
+  count  = var.workers
+  name   = "${var.name}-worker-${count.index + 1}-image.qcow2"
+  pool   = var.pool
+  source = var.image
+
+  lifecycle {
+    ignore_changes = [source]
+  }
+}
+
 resource "libvirt_volume" "worker" {
   count          = var.workers
   name           = "${var.name}-worker-${count.index + 1}.qcow2"
   pool           = var.pool
-  base_volume_id = libvirt_volume.image.id
+  base_volume_id = libvirt_volume.worker_image[count.index].id
   size           = var.disk_gib * 1024 * 1024 * 1024
+
+  # Another size would replace the disk.
+  lifecycle {
+    ignore_changes = [size]
+  }
 }
 
 resource "libvirt_cloudinit_disk" "worker" {
@@ -118,7 +147,8 @@ resource "libvirt_cloudinit_disk" "worker" {
 
   # The token changes, and is only needed until the machine has joined.
   lifecycle {
-    ignore_changes = [user_data]
+    ignore_changes       = [user_data]
+    replace_triggered_by = [libvirt_volume.worker_image[count.index].id]
   }
 }
 
@@ -141,6 +171,7 @@ resource "libvirt_domain" "worker" {
 
   network_interface {
     network_id = libvirt_network.cluster.id
+    addresses  = [local.workers[count.index]]
   }
 
   console {
@@ -158,4 +189,14 @@ output "endpoint" {
 output "kubeconfig_command" {
   description = "The command that sets the server of the administrator's kubeconfig"
   value       = "kubectl --kubeconfig admin.kubeconfig config set-cluster kontiki --server https://${local.endpoints[0]}"
+}
+
+output "master_addresses" {
+  description = "The addresses of the masters, for `kontiki machine`"
+  value       = local.addresses
+}
+
+output "worker_addresses" {
+  description = "The addresses of the workers, for `kontiki machine`"
+  value       = local.workers
 }

@@ -19,20 +19,16 @@ locals {
     masters  = openstack_networking_secgroup_v2.masters.id
     machines = openstack_networking_secgroup_v2.machines.id
   }
-  # The load balancer is in the network itself.
-  clients = {
-    masters  = [var.network]
-    machines = var.service_clients
-  }
-  from_clients = merge([
-    for name, rule in module.ports.rules : {
-      for range in local.clients[rule.of] : "${name} ${range}" => merge(rule, { range = range })
-    } if rule.from == "clients"
-  ]...)
 }
 
 module "ports" {
   source = "../ports"
+  clients = {
+    # The load balancer is in the network itself.
+    api      = [var.network]
+    admins   = var.admin_clients == null ? var.api_clients : var.admin_clients
+    services = var.service_clients
+  }
 }
 
 module "master" {
@@ -88,7 +84,7 @@ resource "openstack_networking_secgroup_v2" "masters" {
 }
 
 resource "openstack_networking_secgroup_rule_v2" "inside" {
-  for_each          = { for name, rule in module.ports.rules : name => rule if rule.from != "clients" }
+  for_each          = module.ports.inside
   security_group_id = local.groups[each.value.of]
   remote_group_id   = local.groups[each.value.from]
   description       = each.key
@@ -100,7 +96,7 @@ resource "openstack_networking_secgroup_rule_v2" "inside" {
 }
 
 resource "openstack_networking_secgroup_rule_v2" "clients" {
-  for_each          = local.from_clients
+  for_each          = module.ports.outside_by_range
   security_group_id = local.groups[each.value.of]
   remote_ip_prefix  = each.value.range
   description       = each.key
@@ -231,4 +227,14 @@ output "endpoint" {
 output "kubeconfig_command" {
   description = "The command that sets the server of the administrator's kubeconfig"
   value       = "kubectl --kubeconfig admin.kubeconfig config set-cluster kontiki --server https://${local.api}:6443"
+}
+
+output "master_addresses" {
+  description = "The addresses of the masters, for `kontiki machine`"
+  value       = local.addresses
+}
+
+output "worker_addresses" {
+  description = "The addresses of the workers, for `kontiki machine`"
+  value       = openstack_compute_instance_v2.worker[*].access_ip_v4
 }

@@ -1,25 +1,51 @@
-# The ports of the machines and the clients that need access, as in docs/operate/node.md. `machines` includes masters.
+# The ports of the machines and who needs access, as in docs/operate/node.md. `machines` includes masters.
+
+variable "clients" {
+  description = "Address ranges with access to the API, to the machine API, and to Ingresses and node ports"
+  type        = object({ api = list(string), admins = list(string), services = list(string) })
+  default     = { api = [], admins = [], services = [] }
+}
 
 locals {
+  table = {
+    api          = { protocol = "tcp", first = 6443, last = 6443, of = "masters", from = "api" }
+    api-inside   = { protocol = "tcp", first = 6443, last = 6443, of = "masters", from = "machines" }
+    store        = { protocol = "tcp", first = 2380, last = 2380, of = "masters", from = "masters" }
+    kubelet      = { protocol = "tcp", first = 10250, last = 10250, of = "machines", from = "machines" }
+    machine      = { protocol = "tcp", first = 10240, last = 10240, of = "machines", from = "admins" }
+    pods         = { protocol = "udp", first = 8473, last = 8473, of = "machines", from = "machines" }
+    health       = { protocol = "tcp", first = 10256, last = 10256, of = "machines", from = "services" }
+    http         = { protocol = "tcp", first = 80, last = 80, of = "machines", from = "services" }
+    https        = { protocol = "tcp", first = 443, last = 443, of = "machines", from = "services" }
+    services     = { protocol = "tcp", first = 30000, last = 32767, of = "machines", from = "services" }
+    services-udp = { protocol = "udp", first = 30000, last = 32767, of = "machines", from = "services" }
+  }
   rules = {
-    api        = { protocol = "tcp", first = 6443, last = 6443, of = "masters", from = "clients" }
-    api-inside = { protocol = "tcp", first = 6443, last = 6443, of = "masters", from = "machines" }
-    store      = { protocol = "tcp", first = 2380, last = 2380, of = "masters", from = "masters" }
-    kubelet    = { protocol = "tcp", first = 10250, last = 10250, of = "machines", from = "masters" }
-    machine    = { protocol = "tcp", first = 10240, last = 10240, of = "machines", from = "clients" }
-    pods       = { protocol = "udp", first = 8473, last = 8473, of = "machines", from = "machines" }
-    health     = { protocol = "tcp", first = 10256, last = 10256, of = "machines", from = "clients" }
-    http       = { protocol = "tcp", first = 80, last = 80, of = "machines", from = "clients" }
-    https      = { protocol = "tcp", first = 443, last = 443, of = "machines", from = "clients" }
-    services   = { protocol = "tcp", first = 30000, last = 32767, of = "machines", from = "clients" }
+    for name, rule in local.table : name => merge(rule, {
+      ports  = rule.first == rule.last ? tostring(rule.first) : "${rule.first}-${rule.last}"
+      ranges = lookup(var.clients, rule.from, [])
+    })
   }
 }
 
 output "rules" {
-  description = "By name: protocol, first and last port, the port range as text, the machines that listen, and the clients that need access"
-  value = {
-    for name, rule in local.rules : name => merge(rule, {
-      ports = rule.first == rule.last ? tostring(rule.first) : "${rule.first}-${rule.last}"
-    })
-  }
+  description = "By name: protocol, first and last port, the port range as text, the machines that listen, who needs access, and their address ranges"
+  value       = local.rules
+}
+
+output "inside" {
+  description = "The rules between machines"
+  value       = { for name, rule in local.rules : name => rule if contains(["masters", "machines"], rule.from) }
+}
+
+output "outside" {
+  description = "The rules for clients, without those that have no address range"
+  value       = { for name, rule in local.rules : name => rule if length(rule.ranges) > 0 }
+}
+
+output "outside_by_range" {
+  description = "The rules for clients, once for each `range`"
+  value = merge([
+    for name, rule in local.rules : { for range in rule.ranges : "${name} ${range}" => merge(rule, { range = range }) }
+  ]...)
 }

@@ -42,6 +42,7 @@ fn variables() -> Map<String, Value> {
         }
         image = "image"
         project = "project"
+        admins = ["198.51.100.7/32"]
     });
     variables.as_object().expect("an object").clone()
 }
@@ -126,4 +127,41 @@ fn the_firewalls_open_the_ports_that_the_documentation_names() {
         .map(str::to_owned)
         .collect();
     assert_eq!(open, documented);
+}
+
+#[test]
+fn the_machine_api_is_open_to_administrators_only() {
+    let clients = value!({clients = {api = ["a"], admins = ["b"], services = ["c"]}});
+    let clients = clients.as_object().expect("an object");
+    let outputs = evaluate::outputs(&terraform_directory("modules/ports"), clients);
+    let rules = outputs["outside_by_range"].as_object().expect("rules");
+    let machine_api: Vec<_> = rules.keys().filter(|k| k.starts_with("machine ")).collect();
+    assert_eq!(machine_api, ["machine b"]);
+}
+
+/// Templates of instance groups are exempt: they apply to new machines only.
+#[test]
+fn a_new_image_or_token_replaces_no_machine() {
+    for dir in terraform_subdirectories("modules") {
+        let text = std::fs::read_to_string(dir.join("main.tf")).expect("read");
+        let body = hcl::parse(&text).expect("valid");
+        for block in body.blocks().filter(|b| b.identifier() == "resource") {
+            let text = hcl::format::to_string(block).expect("formatted");
+            let (arguments, ignored) = text.split_once("ignore_changes").unwrap_or((&text, ""));
+            let ignored = ignored
+                .split("replace_triggered_by")
+                .next()
+                .expect("a part");
+            let uses = arguments
+                .lines()
+                .filter(|l| l.contains("var.image") || l.contains(".user_data"));
+            for line in uses.filter(|_| !block.labels[0].as_str().ends_with("_template")) {
+                let name = line.split_whitespace().next().expect("a name");
+                let is_ignored = ignored.contains(name)
+                    || name == "image" && ignored.contains("initialize_params")
+                    || name.contains("user-data") && ignored.contains("metadata");
+                assert!(is_ignored, "{}: {text}", dir.display());
+            }
+        }
+    }
 }
