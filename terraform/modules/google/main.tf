@@ -12,7 +12,7 @@ terraform {
 
 locals {
   addresses = [for i in range(var.masters) : cidrhost(var.network, 10 + i)]
-  # Machines connect to the masters directly: a load balancer does not forward to the machine that connects.
+  # Machines connect to the masters directly. The load balancer admits only `api_clients`, and is listed for the API's certificate.
   endpoints = concat([for address in local.addresses : "${address}:6443"], ["${google_compute_global_address.api.address}:6443"])
   master    = var.workers == 0 ? "master-worker" : "master"
 }
@@ -262,7 +262,7 @@ output "kubeconfig_command" {
 
 output "master_addresses" {
   description = "The addresses of the masters, for `kontiki machine`"
-  value       = google_compute_instance.master[*].network_interface[0].access_config[0].nat_ip
+  value       = flatten(google_compute_instance.master[*].network_interface[*].access_config[*].nat_ip)
 }
 
 output "worker_group" {

@@ -20,5 +20,3 @@ failures:
     reason: The kubectl of the run was older than the command `kuberc`, which does not contact the cluster.
   - specs: 'PrivilegedPod .* should enable privileged commands'
     reason: The kernel of the run had no `dummy` links.
-  - specs: 'PLR guaranteed qos .* (cpu|mem) restart'
-    reason: The machine of the run lacked `CAP_SYS_RESOURCE`, without which a container cannot get a negative `oom_score_adj`.

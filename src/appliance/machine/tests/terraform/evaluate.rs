@@ -178,13 +178,15 @@ fn context(scope: &BTreeMap<String, Value>) -> Context<'static> {
     for (name, value) in scope {
         context.declare_var(name.as_str(), value.clone());
     }
-    let functions: [(&str, Function); 11] = [
+    let functions: [(&str, Function); 12] = [
         ("cidrhost", cidr_host),
         ("cidrsubnet", cidr_subnet),
         ("range", |a| Ok((0..number(&a[0])?).collect())),
         ("length", length),
         ("concat", concat),
         ("merge", merge),
+        // Only placeholders are flattened.
+        ("flatten", |a| Ok(a[0].clone())),
         ("lookup", |a| {
             let fields = a[0].as_object().ok_or("not an object")?;
             Ok(fields.get(text(&a[1])?).unwrap_or(&a[2]).clone())

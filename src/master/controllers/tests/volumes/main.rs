@@ -244,16 +244,28 @@ async fn a_csi_volume_is_attached_for_its_pod_and_detached_when_the_node_has_unm
     let node = fake.object(nodes, "", "n1").expect("it exists");
     assert_eq!(node["status"]["volumesAttached"], json!([]));
 
-    // The driver stops requiring attachment while a pod starts.
+    // The driver stops requiring attachment while a pod starts, and another one runs.
+    let claim =
+        json!({"metadata": {"namespace": "ns", "name": "other"}, "spec": {"volumeName": "w"}});
+    let claim = fake.put(known::persistentvolumeclaims(), claim);
+    let claim_ref = json!({"namespace": "ns", "name": "other", "uid": claim["metadata"]["uid"]});
+    fake.put(known::persistentvolumes(), json!({"metadata": {"name": "w"}, "spec": {
+        "accessModes": ["ReadWriteOnce"], "csi": {"driver": "d", "volumeHandle": "i"}, "claimRef": claim_ref}}));
+    fake.put(known::pods(), json!({"metadata": {"namespace": "ns", "name": "q"}, "status": {"phase": "Running"},
+        "spec": {"nodeName": "n1", "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "other"}}]}}));
     pod["status"] = json!({"phase": "Pending"});
     let mut pod = fake.put(known::pods(), pod);
-    fake.wait_for(attachments, "exist", |a| !a.is_empty()).await;
+    fake.wait_for(attachments, "exist", |a| a.len() == 2).await;
     set_in_use(json!([name]));
     let drivers = by_name("storage.k8s.io", "v1", "csidrivers").expect("it is in the catalogue");
     fake.put(
         drivers,
         json!({"metadata": {"name": "d"}, "spec": {"attachRequired": false}}),
     );
+    fake.wait_for(attachments, "be that of the starting pod", |a| {
+        a.len() == 1 && a[0]["spec"]["source"]["persistentVolumeName"] == "v"
+    })
+    .await;
     pod["status"]["phase"] = "Running".into();
     fake.put(known::pods(), pod);
     fake.wait_for(attachments, "be gone", <[Value]>::is_empty)
