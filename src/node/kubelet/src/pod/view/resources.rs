@@ -201,6 +201,10 @@ pub(crate) fn pod_requests(pod: &Pod) -> BTreeMap<&str, String> {
         .chain(&pod.spec.resources);
     let names = all.flat_map(|r| r.requests.keys());
     let total = |name: &str| {
+        // A pod-level request keeps its fractions of a unit.
+        if let Some(request) = pod.spec.resources.as_ref().and_then(|r| r.request(name)) {
+            return overhead(pod, name).map_or(request, |more| request + more);
+        }
         let units = || pod_request(pod, name, Quantity::to_int_rounded_up);
         match name {
             "cpu" => Quantity::from_millis(cpu_request_millis(pod)),
