@@ -7,7 +7,7 @@ excluded:
     reason: test a feature that is off by default
   - specs: '\[Disruptive\]|\[Feature:([A-Za-z]*(Upgrade|Downgrade|Migration)|Reboot|HAMaster|KubeDNSAutoscaler|NodeProblemDetector|Kind|Example|RuntimeHandler)\]|SSH should|crictl should|DNS configMap|Flexvolumes should|RuntimeClass with scheduling'
     reason: need SSH to the nodes, or the system pods, runtime handlers and scripts of upstream's test clusters
-  - specs: '\[Flaky\]|\[Feature:([A-Za-z]*ResourceUsageTracking|PerformanceDNS|Networking-Performance|ComprehensiveNamespaceDraining|PodGarbageCollector)\]|Logging soak'
+  - specs: '\[Flaky\]|\[Feature:([A-Za-z]*ResourceUsageTracking|PerformanceDNS|Networking-Performance|ComprehensiveNamespaceDraining|PodGarbageCollector)\]|Logging soak|at scale within performance constraints'
     reason: are marked as flaky, or are load tests
   - specs: '\[Feature:(Networking-(IPv4|IPv6|DNS)|IPv6DualStack|SELinux[A-Za-z]*|DownwardAPIHugePages)\]'
     reason: need the internet, dual stack, SELinux or huge pages

@@ -32,7 +32,8 @@ impl Suite {
     pub fn read(e2e: &Path) -> Result<Suite> {
         let report = tempfile::NamedTempFile::new()?;
         let to_file = format!("--ginkgo.json-report={}", report.path().display());
-        run_e2e(e2e, &["--ginkgo.dry-run", &to_file])?;
+        // Without a focus, the suite skips all specs with a `Feature` tag.
+        run_e2e(e2e, &["--ginkgo.dry-run", "--ginkgo.focus=.", &to_file])?;
         let suites: Vec<SuiteReport> = serde_json::from_slice(&std::fs::read(report.path())?)
             .with_context(|| format!("{} does not report its specs", e2e.display()))?;
         let all = suites.into_iter().flat_map(|s| s.spec_reports);
