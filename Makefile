@@ -18,7 +18,7 @@ BIN := $(DEBUG_DIR)/kontiki
 RELEASE_BIN := $(RELEASE_DIR)/kontiki
 
 # What is measured or released links an optimised RocksDB.
-release install image build-bench bench bench-ha faults sim apicheck: ROCKSDB_OPT := 2
+release install image dist build-bench bench bench-ha faults sim apicheck: ROCKSDB_OPT := 2
 
 # $(call option,--name,VALUE) is empty without a value.
 option = $(if $(2),$(1) '$(2)')
@@ -42,10 +42,17 @@ release: setup-build ## Builds the program as it is released, fully optimised
 install: release ## Puts the program into PREFIX/bin (PREFIX=/usr/local), where the manuals' commands find it
 	$(if $(filter 0,$(shell id -u)),,sudo) install -D -s -m 755 $(RELEASE_BIN) $(or $(PREFIX),/usr/local)/bin/kontiki
 
-image: release ## Builds the node image: a disk that boots into Kontiki and nothing else, for metal, clouds and VMs
+SIGNING = $(call option,--key,$(KEY)) $(call option,--trust,$(TRUST))
+
+image: build-image-tool ## Builds the node image: a disk that boots into Kontiki and nothing else, for metal, clouds and VMs
+	$(RELEASE_DIR)/kontiki-image build $(SIGNING)
+
+dist: build-image-tool ## Builds a signed release with the Debian package and the node image: make dist [KEY=NAME.key] [TRUST=NEXT.pub] [OUT=DIR]
+	$(RELEASE_DIR)/kontiki-image dist $(SIGNING) $(call option,--out,$(OUT))
+
+build-image-tool: release
 	@tests/scripts/setup image
 	cargo build --release --locked -p kontiki-image
-	$(RELEASE_DIR)/kontiki-image build
 
 test: setup-test ## Installs what is needed and runs the tests; says which long ones it leaves out
 	@cargo xtask test

@@ -10,11 +10,12 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 use kontiki_machine::boot_entry::{BootEntry, DEFAULT_ENTRY, ENTRIES_DIR, Slot};
+use kontiki_machine::release::TRUSTED_KEYS_PATH;
 use ring::digest::{SHA256, digest};
 
 use crate::command::run;
 use crate::lock::{self, PackageLock};
-use crate::{FileTree, NodeImageFiles, compose, cpio, disk, sbom, uki};
+use crate::{FileTree, NodeImageFiles, compose, cpio, disk, sbom, uki, verity};
 
 /// The zstd level for released images. Compression takes over a minute.
 pub const ZSTD_LEVEL_RELEASE: u32 = 12;
@@ -24,6 +25,8 @@ pub const ZSTD_LEVEL_FAST: u32 = 1;
 const FINGERPRINT_FILE: &str = "inputs";
 /// The number of leading [`NodeImageFiles::files`] that a machine boots from.
 const BOOT_FILES: usize = 5;
+/// With the editor, anyone at the console could change the kernel's arguments.
+const LOADER_CONFIG: &str = "timeout 0\neditor no\n";
 
 /// The inputs of a build, and its output directory.
 #[derive(Clone, Debug)]
@@ -34,6 +37,8 @@ pub struct BuildInputs {
     pub program: PathBuf,
     /// The program `kontiki-stage1`, PID 1 of the initramfs.
     pub initramfs_init: PathBuf,
+    /// The public keys that may sign upgrades of this image, one per line.
+    pub trusted_keys: String,
     /// The compression level of the root file system.
     pub compression_level: u32,
     /// The cache directory of packages.
@@ -52,8 +57,8 @@ pub fn build(inputs: &BuildInputs, report: impl FnMut(&str, u128)) -> Result<Nod
     build_files(inputs, BuildScope::Release, report)
 }
 
-/// As [`build`], but only the files that a machine boots from: no compressed disk, bill of
-/// materials and checksums.
+/// As [`build`], but only the files that a machine boots from: no compressed disk, and no bill of
+/// materials.
 ///
 /// # Errors
 /// See [`build`].
@@ -106,12 +111,16 @@ fn build_files(
     let _missing = fs::remove_file(&fingerprint_file);
     let packages = inputs.lock.fetch(&inputs.cache)?;
     step("packages");
-    let contents = compose::compose(&packages, &inputs.program, &inputs.initramfs_init)?;
+    let mut contents = compose::compose(&packages, &inputs.program, &inputs.initramfs_init)?;
+    let keys = inputs.trusted_keys.as_str();
+    contents.root.add_file(TRUSTED_KEYS_PATH, keys, 0o644);
     step("files");
     fs::write(&image.kernel, &contents.kernel)?;
-    let initrd = BufWriter::new(fs::File::create(&image.initrd)?);
-    cpio::write(&contents.initramfs, initrd)?;
     write_squashfs(&contents.root, &image.root, inputs.compression_level)?;
+    let table = verity::append_hash_tree(&image.root)?;
+    let initramfs = &mut contents.initramfs;
+    initramfs.add_file(verity::TABLE_PATH, table, 0o644);
+    cpio::write(initramfs, BufWriter::new(fs::File::create(&image.initrd)?))?;
     let stub = contents.efi.contents(Path::new("/linuxx64.efi.stub"))?;
     uki::pack(stub, &image)?;
     step("root file system");
@@ -132,9 +141,7 @@ fn build_files(
         step("compressed disk");
         let document = sbom::document(&inputs.lock, &contents.root, &fingerprint)?;
         fs::write(&image.sbom, format!("{document:#}\n"))?;
-        // All files but the last, which is the checksum file itself.
-        fs::write(&image.checksums, checksums(&image.files()[..7])?)?;
-        step("manifest");
+        step("bill of materials");
     }
     fs::write(&fingerprint_file, &fingerprint)?;
     Ok(image)
@@ -150,27 +157,18 @@ fn esp_files(boot_loader: &[u8], image: &NodeImageFiles) -> Result<BTreeMap<Stri
     Ok(BTreeMap::from([
         ("EFI/BOOT/BOOTX64.EFI".into(), boot_loader.to_vec()),
         (Slot::A.kernel_path().into(), fs::read(&image.uki)?),
-        ("loader/loader.conf".into(), b"timeout 0\n".to_vec()),
+        ("loader/loader.conf".into(), LOADER_CONFIG.into()),
         (format!("{ENTRIES_DIR}/{DEFAULT_ENTRY}"), entry.into_bytes()),
     ]))
-}
-
-/// Checksums in the format of `sha256sum --check`.
-fn checksums(files: &[&Path]) -> Result<String> {
-    let sums = lock::checksums(files)?;
-    let lines = files.iter().zip(sums).map(|(file, sum)| {
-        let name = file.file_name().unwrap_or_default().to_string_lossy();
-        format!("{sum}  {name}\n")
-    });
-    Ok(lines.collect())
 }
 
 /// The checksum of everything that affects the image.
 fn fingerprint(inputs: &BuildInputs, scope: BuildScope) -> Result<String> {
     let builder = std::env::current_exe()?;
-    let programs = checksums(&[&builder, &inputs.initramfs_init, &inputs.program])?;
+    let programs = lock::checksums(&[&builder, &inputs.initramfs_init, &inputs.program])?;
     let options = format!("{scope:?} {}\n", inputs.compression_level);
-    let text = format!("{programs}{options}{}", inputs.lock.text());
+    let keys = &inputs.trusted_keys;
+    let text = format!("{programs:?}{options}{keys}{}", inputs.lock.text());
     Ok(lock::hex(&digest(&SHA256, text.as_bytes())))
 }
 

@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 use crate::command::run;
-use crate::recipe::{INITRAMFS_MODULES, LIBRARY_DIR, PACKAGES};
+use crate::recipe::{DMSETUP_PATH, INITRAMFS_MODULES, LIBRARY_DIR, PACKAGES};
 use crate::tree::{FileEntry, FileTree};
 use crate::{deb, libraries};
 
@@ -109,11 +109,13 @@ pub(crate) fn compose(
     }
     let mut efi = FileTree::default();
     root.move_subtree_to(Path::new("/usr/lib/systemd/boot/efi"), &mut efi);
+    let dmsetup = root.remove(Path::new(DMSETUP_PATH));
+    let dmsetup = dmsetup.context("the recipe has no dmsetup")?;
     bundle_certificates(&mut root)?;
     root.add_file(KONTIKI_PATH, strip_debug_info(program)?, 0o755);
     libraries::add_needed_libraries(&mut root, &library_files)?;
     let (kernel, modules) = unpack_kernel(kernel)?;
-    let initramfs = build_initramfs(&modules, stage1, &library_files)?;
+    let initramfs = build_initramfs(&modules, stage1, dmsetup, &library_files)?;
     for (path, entry) in modules.entries() {
         root.insert(path, entry.clone());
     }
@@ -236,15 +238,17 @@ fn kernel_release(modules: &FileTree) -> Result<String> {
     Ok(release.to_string_lossy().into_owned())
 }
 
-/// The initramfs: the init program with its libraries, and the modules that it loads, numbered in
-/// load order.
+/// The initramfs: the init program and `dmsetup` with their libraries, and the modules to load,
+/// numbered in load order.
 fn build_initramfs(
     modules: &FileTree,
     stage1: &Path,
+    dmsetup: FileEntry,
     library_files: &FileTree,
 ) -> Result<FileTree> {
     let mut tree = FileTree::default();
     tree.add_file("/init", strip_debug_info(stage1)?, 0o755);
+    tree.insert(DMSETUP_PATH, dmsetup);
     libraries::add_needed_libraries(&mut tree, library_files)?;
     tree.add_symlink("/lib64", "usr/lib64");
     tree.add_symlink("/lib", "usr/lib");

@@ -11,7 +11,7 @@ pub struct NodeImageFiles {
     pub kernel: PathBuf,
     /// The initramfs.
     pub initrd: PathBuf,
-    /// The root file system.
+    /// The root file system, followed by its hash tree for dm-verity.
     pub root: PathBuf,
     /// The unified kernel image for UEFI. With the root file system it is the input of an upgrade.
     pub uki: PathBuf,
@@ -21,8 +21,6 @@ pub struct NodeImageFiles {
     pub qcow2: PathBuf,
     /// The software bill of materials as SPDX.
     pub sbom: PathBuf,
-    /// The checksums of all other files.
-    pub checksums: PathBuf,
 }
 
 impl NodeImageFiles {
@@ -36,12 +34,11 @@ impl NodeImageFiles {
             disk: dir.join("kontiki.raw"),
             qcow2: dir.join("kontiki.qcow2"),
             sbom: dir.join("kontiki.spdx.json"),
-            checksums: dir.join("SHA256SUMS"),
         }
     }
 
-    /// All files: the boot files first, the checksums last.
-    pub fn files(&self) -> [&Path; 8] {
+    /// All files: the boot files first.
+    pub fn files(&self) -> [&Path; 7] {
         [
             &self.kernel,
             &self.initrd,
@@ -50,7 +47,6 @@ impl NodeImageFiles {
             &self.disk,
             &self.qcow2,
             &self.sbom,
-            &self.checksums,
         ]
     }
 }

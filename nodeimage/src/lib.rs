@@ -1,6 +1,7 @@
-//! Builds the node image from Debian packages and the program `kontiki`.
+//! Builds the node image from Debian packages and the program `kontiki`, and releases with both.
 //!
-//! Entry point: [`build`]. [`recipe`] lists the packages, and the [`lock`] file their versions.
+//! Entry points: [`build`] and [`write_release`]. [`recipe`] lists the packages, and the [`lock`]
+//! file their versions.
 //!
 //! Invariants: builds are reproducible. Nothing is installed, mounted or run as root; packages are
 //! only unpacked. The image contains the files of the recipe and the libraries that they need, and
@@ -19,13 +20,18 @@ mod build;
 // Assembles the root file system and the initramfs.
 mod compose;
 mod disk;
+mod dist;
 mod image_files;
 mod libraries;
 mod sbom;
+mod signing;
 mod uki;
+mod verity;
 
 pub use build::{BuildInputs, ZSTD_LEVEL_FAST, ZSTD_LEVEL_RELEASE, build, build_boot_files};
 pub use compose::strip_debug_info;
 pub use disk::nocloud_volume;
+pub use dist::{DEBIAN_PACKAGE_FILE, write_release};
 pub use image_files::NodeImageFiles;
+pub use signing::{ReleaseKey, read_public_keys};
 pub use tree::{FileEntry, FileTree};

@@ -52,6 +52,20 @@ pub(crate) fn add_needed_libraries(tree: &mut FileTree, available: &FileTree) ->
     Ok(())
 }
 
+/// The oldest version of glibc that a program runs with, as in `2.34`.
+///
+/// # Errors
+/// The program does not use glibc.
+pub(crate) fn glibc_version_min(program: &[u8]) -> Result<String> {
+    let versions = elf_dependencies(program)?.versions;
+    let minors = versions.iter().filter_map(|version| {
+        let minor = version.strip_prefix("GLIBC_2.")?.split('.').next()?;
+        minor.parse::<u32>().ok()
+    });
+    let minor = minors.max().context("the program does not use glibc")?;
+    Ok(format!("2.{minor}"))
+}
+
 /// Copies a file, following and including symbolic links.
 fn copy_with_links(tree: &mut FileTree, available: &FileTree, path: &Path) {
     let mut path = path.to_owned();

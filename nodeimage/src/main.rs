@@ -1,6 +1,6 @@
-//! The command line of `kontiki-image`: builds the node image, writes NoCloud seed images, and
-//! updates the package lock file. It downloads Debian packages and writes files; it needs no root
-//! privileges.
+//! The command line of `kontiki-image`: builds the node image and releases, writes NoCloud seed
+//! images, and updates the package lock file. It downloads Debian packages and writes files; it
+//! needs no root privileges.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -9,24 +9,22 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 use clap::Parser;
 use kontiki_image::lock::{self, PackageLock};
-use kontiki_image::{BuildInputs, ZSTD_LEVEL_RELEASE, build, nocloud_volume, recipe};
+use kontiki_image::{
+    BuildInputs, ReleaseKey, ZSTD_LEVEL_RELEASE, build, nocloud_volume, read_public_keys, recipe,
+    write_release,
+};
+
+/// The default key, in the home directory.
+const DEFAULT_KEY: &str = ".config/kontiki/release.key";
 
 /// Builds the node image: a disk that boots into Kontiki and nothing else.
 #[derive(Debug, Parser)]
 #[command(name = "kontiki-image", disable_help_subcommand = true)]
 enum NodeImageArgs {
     /// Builds the image from the locked versions of Debian packages
-    Build {
-        /// The `kontiki` binary [default: the one in the directory of this program]
-        #[arg(long, value_name = "FILE")]
-        program: Option<PathBuf>,
-        /// Output directory [default: image in the cache]
-        #[arg(long, value_name = "DIR")]
-        out: Option<PathBuf>,
-        /// Cache directory
-        #[arg(long, value_name = "DIR", env = "KONTIKI_CACHE")]
-        cache: PathBuf,
-    },
+    Build(BuildArgs),
+    /// Builds a release: the image, the program and its Debian package, and an install script
+    Dist(BuildArgs),
     /// Writes a machine config to a small disk image, for virtual machines without a cloud's user
     /// data
     Seed {
@@ -48,6 +46,59 @@ enum NodeImageArgs {
     },
 }
 
+#[derive(Debug, clap::Args)]
+struct BuildArgs {
+    /// The `kontiki` binary [default: the one in the directory of this program]
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
+    /// The key of minisign that signs, with NAME.pub beside NAME.key [default:
+    /// ~/.config/kontiki/release.key, which is generated]
+    #[arg(long, value_name = "FILE")]
+    key: Option<PathBuf>,
+    /// Further public keys that may sign later releases
+    #[arg(long, value_name = "FILE", value_delimiter = ',')]
+    trust: Vec<PathBuf>,
+    /// Output directory [default: image or dist in the cache]
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
+    /// Cache directory
+    #[arg(long, value_name = "DIR", env = "KONTIKI_CACHE")]
+    cache: PathBuf,
+}
+
+impl BuildArgs {
+    fn key(&self) -> Result<ReleaseKey> {
+        if let Some(file) = &self.key {
+            return ReleaseKey::open(file);
+        }
+        let home = std::env::home_dir().context("there is no home directory; give --key")?;
+        let file = home.join(DEFAULT_KEY);
+        print(&format!(
+            "signing with {}. Keep a copy: machines accept upgrades only with this key",
+            file.display()
+        ));
+        ReleaseKey::open_or_generate(&file)
+    }
+
+    fn inputs(&self, key: &ReleaseKey, out: PathBuf) -> Result<BuildInputs> {
+        let mut trusted_keys = key.public_key().to_owned();
+        for file in &self.trust {
+            trusted_keys += &read_public_keys(file)?;
+        }
+        let this_program = std::env::current_exe()?;
+        let program = self.program.clone();
+        Ok(BuildInputs {
+            lock: PackageLock::read(Path::new(lock::FILE))?,
+            program: program.unwrap_or_else(|| this_program.with_file_name("kontiki")),
+            initramfs_init: this_program.with_file_name("kontiki-stage1"),
+            trusted_keys,
+            compression_level: ZSTD_LEVEL_RELEASE,
+            out,
+            cache: self.cache.join("packages"),
+        })
+    }
+}
+
 fn main() -> ExitCode {
     match run(NodeImageArgs::parse()) {
         Ok(()) => ExitCode::SUCCESS,
@@ -60,27 +111,26 @@ fn main() -> ExitCode {
 
 fn run(args: NodeImageArgs) -> Result<()> {
     match args {
-        NodeImageArgs::Build {
-            program,
-            out,
-            cache,
-        } => {
-            let this_program = std::env::current_exe()?;
-            let inputs = BuildInputs {
-                lock: PackageLock::read(Path::new(lock::FILE))?,
-                program: program.unwrap_or_else(|| this_program.with_file_name("kontiki")),
-                initramfs_init: this_program.with_file_name("kontiki-stage1"),
-                compression_level: ZSTD_LEVEL_RELEASE,
-                out: out.unwrap_or_else(|| cache.join("image")),
-                cache: cache.join("packages"),
-            };
-            build(&inputs, |step, ms| print(&format!("{step:<24} {ms:>6} ms")))?;
-            for file in std::fs::read_dir(&inputs.out)? {
-                let file = file?;
-                let size = file.metadata()?.len();
-                print(&format!("{:>12} {}", size, file.path().display()));
-            }
-            Ok(())
+        NodeImageArgs::Build(args) => {
+            let key = args.key()?;
+            let out = args.out.clone().unwrap_or(args.cache.join("image"));
+            let image = build(&args.inputs(&key, out.clone())?, print_step)?;
+            key.sign_files(&out, &image.files())?;
+            print_files(&out)
+        }
+        NodeImageArgs::Dist(args) => {
+            let key = args.key()?;
+            let inputs = args.inputs(&key, args.cache.join("dist-image"))?;
+            let image = build(&inputs, print_step)?;
+            let out = args.out.unwrap_or(args.cache.join("dist"));
+            write_release(
+                &out,
+                &inputs.program,
+                Some(&image),
+                &key,
+                &inputs.trusted_keys,
+            )?;
+            print_files(&out)
         }
         NodeImageArgs::Seed { document, output } => {
             let text = std::fs::read_to_string(&document)
@@ -100,6 +150,20 @@ fn run(args: NodeImageArgs) -> Result<()> {
             Ok(())
         }
     }
+}
+
+fn print_step(step: &str, ms: u128) {
+    print(&format!("{step:<24} {ms:>6} ms"));
+}
+
+fn print_files(dir: &Path) -> Result<()> {
+    let mut files = std::fs::read_dir(dir)?.collect::<Result<Vec<_>, _>>()?;
+    files.sort_by_key(std::fs::DirEntry::file_name);
+    for file in files {
+        let size = file.metadata()?.len();
+        print(&format!("{size:>12} {}", file.path().display()));
+    }
+    Ok(())
 }
 
 fn print(line: &str) {

@@ -12,6 +12,9 @@ pub const LIBRARY_DIR: &str = "/usr/lib/x86_64-linux-gnu";
 /// and virtual machines; `linux-image-amd64` has all drivers.
 pub const KERNEL_METAPACKAGE: &str = "linux-image-cloud-amd64";
 
+/// The program that sets up dm-verity. It is in the initramfs only.
+pub const DMSETUP_PATH: &str = "/usr/sbin/dmsetup";
+
 /// A package with the files that are taken from it. A `/` at the end denotes a directory.
 #[derive(Clone, Copy, Debug)]
 pub struct Package {
@@ -26,7 +29,7 @@ const fn package(name: &'static str, files: &'static [&'static str]) -> Package 
 }
 
 /// All packages except the kernel.
-pub const PACKAGES: [Package; 36] = [
+pub const PACKAGES: [Package; 41] = [
     // Containers and their network.
     package(
         "containerd",
@@ -63,6 +66,7 @@ pub const PACKAGES: [Package; 36] = [
         ],
     ),
     // The machine.
+    package("dmsetup", &[DMSETUP_PATH]),
     package("kmod", &["/usr/bin/kmod", "/usr/lib/modprobe.d/"]),
     package(
         "e2fsprogs",
@@ -83,6 +87,7 @@ pub const PACKAGES: [Package; 36] = [
     package("libbsd0", &[]),
     package("libc6", &[]),
     package("libcom-err2", &[]),
+    package("libdevmapper1.02.1", &[]),
     package("libedit2", &[]),
     package("libext2fs2", &[]),
     package("libgcc-s1", &[]),
@@ -97,10 +102,13 @@ pub const PACKAGES: [Package; 36] = [
     package("libnfnetlink0", &[]),
     package("libnftables1", &[]),
     package("libnftnl11", &[]),
+    package("libpcre2-8-0", &[]),
     package("libseccomp2", &[]),
+    package("libselinux1", &[]),
     package("libssl3", &[]),
     package("libstdc++6", &[]),
     package("libtinfo6", &[]),
+    package("libudev1", &[]),
     package("libuuid1", &[]),
     package("libxtables12", &[]),
     package("libzstd1", &[]),
@@ -108,7 +116,7 @@ pub const PACKAGES: [Package; 36] = [
 
 /// The kernel modules that the initramfs loads, in this order, to mount the root file system.
 /// Modules that are built into the kernel, and those for absent hardware, are skipped.
-pub const INITRAMFS_MODULES: [&str; 17] = [
+pub const INITRAMFS_MODULES: [&str; 18] = [
     "virtio_pci",
     "virtio_mmio",
     "virtio_blk",
@@ -124,6 +132,7 @@ pub const INITRAMFS_MODULES: [&str; 17] = [
     "mpt3sas",
     "usb_storage",
     "sd_mod",
+    "dm-verity",
     "squashfs",
     "overlay",
 ];

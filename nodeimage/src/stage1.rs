@@ -4,10 +4,13 @@
 //! `root=` on the kernel's command line selects the device: `/dev/NAME`, or `PARTLABEL=NAME` for a
 //! partition by its name. If one of the two slots (A/B root partitions) cannot be mounted, the
 //! other one is tried.
+//!
+//! The root file system is read through dm-verity, with the root hash of this initramfs. Only the
+//! one that was built with this kernel is mounted, and a changed block is never read.
 
 use std::convert::Infallible;
 use std::fs;
-use std::io::Write;
+use std::io::{Read, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -25,6 +28,12 @@ const ERROR_DISPLAY_TIME: Duration = Duration::from_secs(10);
 const SLOTS: [&str; 2] = ["PARTLABEL=root-a", "PARTLABEL=root-b"];
 const INIT: &str = "/usr/bin/kontiki";
 const NEW_ROOT: &str = "/root";
+/// The table for the device mapper, with `DEVICE` in place of the disk.
+const VERITY_TABLE: &str = "/verity-table";
+/// The first device of the device mapper, and its name.
+const VERITY_DEVICE: &str = "/dev/dm-0";
+const VERITY_NAME: &str = "root";
+const READ_BYTES: usize = 1 << 20;
 
 fn main() -> ExitCode {
     let Err(e) = run();
@@ -101,16 +110,38 @@ fn mount_root(root_spec: &str) -> Result<()> {
         }
         std::thread::park_timeout(DISK_POLL_INTERVAL);
     };
-    mount(&device, NEW_ROOT, "squashfs", MountFlags::RDONLY, None)
-        .with_context(|| format!("{root_spec} ({}) has no root file system", device.display()))?;
-    // The other slot may contain another version, whose modules do not fit this kernel.
-    let release = rustix::system::uname();
-    let modules = format!("/usr/lib/modules/{}", release.release().to_string_lossy());
-    for required in [INIT, &modules] {
-        if !Path::new(NEW_ROOT).join(&required[1..]).exists() {
-            rustix::mount::unmount(NEW_ROOT, rustix::mount::UnmountFlags::empty())?;
-            bail!("{root_spec} has no {required}");
-        }
+    let table = fs::read_to_string(VERITY_TABLE)?.replace("DEVICE", &device.to_string_lossy());
+    let damaged = || {
+        format!(
+            "the root file system on {root_spec} ({}) is damaged, was changed, or is that of another version",
+            device.display()
+        )
+    };
+    dmsetup(&["create", VERITY_NAME, "--readonly", "--table", &table]).with_context(damaged)?;
+    if let Err(e) = read_all_blocks() {
+        dmsetup(&["remove", VERITY_NAME])?;
+        return Err(e).with_context(damaged);
+    }
+    let flags = MountFlags::RDONLY;
+    mount(VERITY_DEVICE, NEW_ROOT, "squashfs", flags, None)
+        .with_context(|| format!("cannot mount {root_spec}"))
+}
+
+/// dm-verity checks a block when it is read. Without this, a damaged machine would boot, and fail
+/// at some later time.
+fn read_all_blocks() -> std::io::Result<()> {
+    let mut device = fs::File::open(VERITY_DEVICE)?;
+    let mut buffer = vec![0; READ_BYTES];
+    while device.read(&mut buffer)? > 0 {}
+    Ok(())
+}
+
+fn dmsetup(arguments: &[&str]) -> Result<()> {
+    let mut command = Command::new("/usr/sbin/dmsetup");
+    let output = command.env("DM_DISABLE_UDEV", "1").args(arguments).output();
+    let output = output.context("cannot run dmsetup")?;
+    if !output.status.success() {
+        bail!("{}", String::from_utf8_lossy(&output.stderr).trim());
     }
     Ok(())
 }

@@ -57,6 +57,11 @@ impl FileTree {
         );
     }
 
+    /// Removes a file or a link.
+    pub fn remove(&mut self, at: &Path) -> Option<FileEntry> {
+        self.0.remove(at)
+    }
+
     /// Adds a symbolic link.
     pub fn add_symlink(&mut self, at: impl Into<PathBuf>, target: impl Into<PathBuf>) {
         self.insert(at, FileEntry::Link(target.into()));
@@ -139,8 +144,17 @@ impl FileTree {
         for (path, entry) in self.entries() {
             let to = directory.join(path.strip_prefix("/").unwrap_or(path));
             match entry {
-                FileEntry::Directory => fs::create_dir_all(to)?,
-                FileEntry::File { contents, .. } => fs::write(to, contents)?,
+                FileEntry::Directory => {
+                    fs::create_dir_all(&to)?;
+                    fs::set_permissions(to, fs::Permissions::from_mode(0o755))?;
+                }
+                FileEntry::File {
+                    permissions,
+                    contents,
+                } => {
+                    fs::write(&to, contents)?;
+                    fs::set_permissions(to, fs::Permissions::from_mode(*permissions))?;
+                }
                 FileEntry::Link(target) => std::os::unix::fs::symlink(target, to)?,
             }
         }

@@ -1,7 +1,6 @@
 //! Tests that building the whole image is reproducible and incremental. The image is not booted,
 //! and a small program replaces `kontiki`.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -16,6 +15,7 @@ fn inputs(out: &Path) -> Result<BuildInputs> {
         lock: PackageLock::read(Path::new(lock::FILE))?,
         program: env!("CARGO_BIN_EXE_kontiki-image").into(),
         initramfs_init: env!("CARGO_BIN_EXE_kontiki-stage1").into(),
+        trusted_keys: String::new(),
         compression_level: ZSTD_LEVEL_FAST,
         cache: cache
             .context("there is no home directory")?
@@ -40,8 +40,8 @@ fn builds_are_reproducible_and_incremental() -> Result<()> {
     let (image, _) = build_with_steps(&first)?;
     let (again, _) = build_with_steps(&second)?;
     assert_eq!(
-        fs::read_to_string(&image.checksums)?,
-        fs::read_to_string(&again.checksums)?
+        lock::checksums(&image.files())?,
+        lock::checksums(&again.files())?
     );
     let (_, steps) = build_with_steps(&first)?;
     assert_eq!(steps, ["up to date"]);

@@ -22,11 +22,11 @@ pub(crate) struct Args {
 /// The subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum KontikiCommand {
-    /// Runs master and worker in one process: a whole cluster on one node
-    Up(NodeArgs),
-    /// Runs a master: store, API server, scheduler, controllers
-    Server(NodeArgs),
-    /// Joins a cluster as a worker, or with --server as a master, and runs it
+    /// Starts master and worker in one process: a whole cluster on one node
+    Up(StartArgs),
+    /// Starts a master: store, API server, scheduler, controllers
+    Server(StartArgs),
+    /// Joins a cluster as a worker, or with --server as a master, and starts it
     Join(JoinArgs),
     /// Lists the masters of the cluster, or removes one
     Members(MembersArgs),
@@ -45,12 +45,12 @@ pub(crate) enum KontikiCommand {
     /// Makes a single-master cluster from this master's disk, when the other masters are lost for
     /// good
     Recover(RecoverArgs),
-    /// Runs the worker that this machine has joined as: kubelet, service proxy, cluster DNS
-    Agent(NodeArgs),
+    /// Starts the worker that this machine has joined as: kubelet, service proxy, cluster DNS
+    Agent(StartArgs),
     /// Removes this worker from its cluster: drains and deletes its node, then resets the machine
     Leave(LeaveArgs),
-    /// Stops the node on this machine, its containers, and removes its links, rules, mounts and
-    /// cgroups
+    /// Stops the node on this machine and its containers, and removes its service, links, rules,
+    /// mounts and cgroups
     Down(NodeArgs),
     /// Does what `down` does, and also removes state, keys and logs, except for snapshots and
     /// their key
@@ -109,6 +109,16 @@ pub(crate) struct NodeArgs {
     pub(crate) options: Options,
 }
 
+/// Options of the commands that start a node.
+#[derive(Debug, Default, clap::Args)]
+pub(crate) struct StartArgs {
+    /// Runs the node in this process, as on a machine without systemd, and installs no service
+    #[arg(long)]
+    pub(crate) foreground: bool,
+    #[command(flatten)]
+    pub(crate) node: NodeArgs,
+}
+
 /// Options of `join`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct JoinArgs {
@@ -145,7 +155,7 @@ pub(crate) struct JoinArgs {
     #[arg(long, conflicts_with = "discovery_token_ca_cert_hash")]
     pub(crate) discovery_token_unsafe_skip_ca_verification: bool,
     #[command(flatten)]
-    pub(crate) node: NodeArgs,
+    pub(crate) start: StartArgs,
 }
 
 /// Options of `members`.
@@ -194,8 +204,9 @@ pub(crate) enum TokenCommand {
 pub(crate) struct TokenCreateArgs {
     #[command(flatten)]
     pub(crate) access: ClusterAccess,
-    /// The role that machines join with when they use the token
-    #[arg(long, value_parser = ["server", "worker"], default_value = "worker")]
+    /// The role that machines join with when they use the token; `server,worker` prints the
+    /// command for a master that also runs pods
+    #[arg(long, value_parser = ["server", "worker", "server,worker"], default_value = "worker")]
     pub(crate) role: String,
     /// How long the token is valid, such as 24h or 90m; 0 for no expiry
     #[arg(long, value_name = "DURATION", default_value = "24h")]
@@ -531,7 +542,7 @@ mod tests {
         let KontikiCommand::Server(run) = args.command else {
             panic!("not a server command")
         };
-        assert_eq!(run.options.controllers, Some(vec![String::new()]));
+        assert_eq!(run.node.options.controllers, Some(vec![String::new()]));
     }
 
     /// The Markdown files in `directory` and below it.

@@ -11,6 +11,7 @@ pub(crate) mod machine;
 pub(crate) mod output;
 pub(crate) mod recover;
 pub(crate) mod snapshot;
+mod start;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -28,6 +29,7 @@ use crate::args::{self, Args, KontikiCommand};
 use crate::config::host_facts::HostFacts;
 use crate::config::{self, KontikiConfig, Options};
 use crate::run_dir_lock::RunDirLock;
+use crate::service::NodeRole;
 use crate::version::{BUILD, VERSION};
 use crate::{lifecycle, worker};
 use down::KeptFiles;
@@ -98,34 +100,16 @@ async fn dispatch(command: KontikiCommand) -> Result<()> {
         );
     }
     match command {
-        KontikiCommand::Up(node) => {
-            let (_, config) = config_with_cluster_defaults(node).await?;
-            lifecycle::run_up(&config, RunDirLock::acquire(&config)?).await
-        }
-        KontikiCommand::Server(node) => {
-            let (_, config) = config_with_cluster_defaults(node).await?;
-            lifecycle::run_server(&config, RunDirLock::acquire(&config)?).await
-        }
-        KontikiCommand::Join(mut join_args) => {
-            let (options, config) =
-                config_with_cluster_defaults(std::mem::take(&mut join_args.node)).await?;
-            if join::worker::is_change_of_masters(&join_args, &config)? {
-                let lock = RunDirLock::acquire(&config)?;
-                join::worker::change_masters(&join::master_urls(&join_args)?, &config).await?;
-                return lifecycle::run_agent(&config, lock).await;
-            }
-            let target = join::JoinTarget::read(&join_args)?;
-            let lock = RunDirLock::acquire(&config)?;
-            if !join_args.server {
-                let config = join::worker::join(&target, options, config).await?;
-                return lifecycle::run_agent(&config, lock).await;
-            }
-            let config = Box::pin(join::master::join(&target, options, config)).await?;
-            if join_args.worker {
-                lifecycle::run_up(&config, lock).await
-            } else {
-                lifecycle::run_server(&config, lock).await
-            }
+        KontikiCommand::Up(start) => start_node(NodeRole::MasterAndWorker, start, None).await,
+        KontikiCommand::Server(start) => start_node(NodeRole::Master, start, None).await,
+        KontikiCommand::Agent(start) => start_node(NodeRole::Worker, start, None).await,
+        KontikiCommand::Join(mut join) => {
+            let role = match (join.server, join.worker) {
+                (true, true) => NodeRole::MasterAndWorker,
+                (true, false) => NodeRole::Master,
+                (false, _) => NodeRole::Worker,
+            };
+            start_node(role, std::mem::take(&mut join.start), Some(join)).await
         }
         KontikiCommand::Members(m) => members(&m).await,
         KontikiCommand::Snapshot(s) => Box::pin(snapshots(s)).await,
@@ -137,10 +121,6 @@ async fn dispatch(command: KontikiCommand) -> Result<()> {
             recover::recover(&r, &config).await
         }
         KontikiCommand::Token(t) => token(&t).await,
-        KontikiCommand::Agent(node) => {
-            let (_, config) = config_with_cluster_defaults(node).await?;
-            lifecycle::run_agent(&config, RunDirLock::acquire(&config)?).await
-        }
         KontikiCommand::Leave(mut l) => {
             let (_, config) = config_with_cluster_defaults(std::mem::take(&mut l.node)).await?;
             leave::leave(&l, &config).await
@@ -174,6 +154,25 @@ async fn dispatch(command: KontikiCommand) -> Result<()> {
         }
         KontikiCommand::Version(v) => version(v.output.as_deref()),
     }
+}
+
+async fn start_node(
+    role: NodeRole,
+    start: args::StartArgs,
+    join: Option<args::JoinArgs>,
+) -> Result<()> {
+    let flags = start.node.options.clone();
+    let config_file = start.node.config.clone();
+    let (options, config) = config_with_cluster_defaults(start.node).await?;
+    let start = start::NodeStart {
+        role,
+        join,
+        is_foreground: start.foreground,
+        flags,
+        config_file,
+        options,
+    };
+    Box::pin(start.run(config)).await
 }
 
 /// Starts logging, and resolves the configuration. `HostFacts` takes the name of the pod bridge to
@@ -332,7 +331,7 @@ async fn token(command: &args::TokenCommand) -> Result<()> {
     match command {
         args::TokenCommand::Create(create) => {
             let spec = TokenSpec {
-                role: if create.role == "server" {
+                role: if create.role.starts_with("server") {
                     JoinRole::Server
                 } else {
                     JoinRole::Worker
@@ -345,7 +344,9 @@ async fn token(command: &args::TokenCommand) -> Result<()> {
                 return token::create_and_print(&client, &spec, out).await;
             }
             let kubeconfig = Kubeconfig::read(&create.access.kubeconfig_path())?;
-            token::create_and_print_join_command(&client, &kubeconfig.ca_pem, &spec, out).await
+            let is_also_worker = create.role == "server,worker";
+            let ca = &kubeconfig.ca_pem;
+            token::create_and_print_join_command(&client, ca, &spec, is_also_worker, out).await
         }
         args::TokenCommand::List(l) => token::list(&l.access.connect()?, out).await,
         args::TokenCommand::Delete(d) => token::delete(&d.access.connect()?, &d.tokens, out).await,

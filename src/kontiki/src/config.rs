@@ -157,16 +157,19 @@ pub(crate) const PACKAGED_CNI_BIN_DIR: &str = "/usr/lib/cni";
 /// `IFNAMSIZ` without the terminating zero.
 const LINK_NAME_BYTES_MAX: usize = 15;
 
+/// The configuration file. `file` is the value of `--config`.
+pub(crate) fn config_file_path(flags: &Options, file: Option<&Path>) -> PathBuf {
+    let dir = flags.config_dir.as_deref();
+    let dir = dir.unwrap_or(Path::new(DEFAULT_CONFIG_DIR));
+    file.map_or_else(|| dir.join(DEFAULT_FILE), Path::to_owned)
+}
+
 /// Adds the options of the configuration file; flags take precedence.
 ///
 /// # Errors
 /// The file cannot be read, or has unknown or invalid fields.
 pub(crate) fn merge_config_file(flags: Options, file: Option<&Path>) -> Result<Options> {
-    let dir = flags
-        .config_dir
-        .clone()
-        .unwrap_or_else(|| DEFAULT_CONFIG_DIR.into());
-    let path = file.map_or_else(|| dir.join(DEFAULT_FILE), Path::to_owned);
+    let path = config_file_path(&flags, file);
     let text = match std::fs::read_to_string(&path) {
         Ok(text) => text,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound && file.is_none() => return Ok(flags),

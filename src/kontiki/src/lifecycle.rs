@@ -19,6 +19,7 @@ use crate::master;
 use crate::master::{GracefulShutdown, Master, StoreFailed};
 use crate::metrics::new_registry;
 use crate::run_dir_lock::RunDirLock;
+use crate::service::notify;
 use crate::worker::{self, agent, machine_stop};
 
 /// How long the store may take to close after a failure.
@@ -96,6 +97,7 @@ pub(crate) fn restart_to_repair(error: &anyhow::Error) {
 fn tasks_until_signal(config: &KontikiConfig) -> (Tasks, RunningComponents) {
     let tasks = Tasks::new(CancellationToken::new());
     let (token, running) = (tasks.token().clone(), RunningComponents::default());
+    notify::feed_watchdog(&tasks);
     let (components, run_dir) = (running.clone(), config.run_dir.clone());
     tasks.spawn_transient("signals", async move {
         let (Ok(mut term), Ok(mut int), Ok(mut power)) = (
@@ -121,6 +123,7 @@ fn tasks_until_signal(config: &KontikiConfig) -> (Tasks, RunningComponents) {
                 && !kubelet.node_shutdown_period().is_zero()
                 && machine_stop::is_system_shutting_down().await
             {
+                notify::terminating_pods(kubelet.node_shutdown_period());
                 kubelet.shut_down_node(&token).await;
             }
             tracing::info!("stopping; containers go on");
@@ -138,8 +141,9 @@ fn tasks_until_signal(config: &KontikiConfig) -> (Tasks, RunningComponents) {
     (tasks, running)
 }
 
-/// Waits until the task group is cancelled, and closes the store last.
+/// Reports readiness, waits until the task group is cancelled, and closes the store last.
 async fn wait_and_shut_down(tasks: &Tasks, master: Option<Master>) -> Result<()> {
+    notify::ready();
     tasks.token().cancelled().await;
     if let (Some(master), Some(_)) = (&master, tasks.failure()) {
         // After a task failure, the signal handler has not run the graceful shutdown.

@@ -18,6 +18,7 @@ mod lifecycle;
 mod master;
 mod metrics;
 mod run_dir_lock;
+mod service;
 mod version;
 mod worker;
 

@@ -39,18 +39,20 @@ impl RunDirLock {
     pub(crate) fn acquire(config: &KontikiConfig) -> Result<RunDirLock> {
         RunDirLock::try_acquire(config)?.with_context(|| {
             format!(
-                "a node is already running in {}; stop its service or send it SIGTERM, which keeps its pods running, or give this one directories of its own",
+                "a node is already running in {}; stop it with `systemctl stop kontiki` or SIGTERM, which keeps its pods running, or give this one directories of its own",
                 config.run_dir.display()
             )
         })
     }
 
-    /// Stops the process that holds the lock, if there is one, with SIGTERM and then SIGKILL, and
-    /// locks the run directory. The process cannot start again while the lock is held.
+    /// Removes the node's service, stops the process that holds the lock, if there is one, with
+    /// SIGTERM and then SIGKILL, and locks the run directory. The process cannot start again while
+    /// the lock is held.
     ///
     /// # Errors
     /// The process does not stop.
     pub(crate) async fn stop_holder_and_acquire(config: &KontikiConfig) -> Result<RunDirLock> {
+        crate::service::remove(config).await?;
         if let Some(lock) = RunDirLock::try_acquire(config)? {
             return Ok(lock);
         }

@@ -13,6 +13,7 @@ mod accelerator;
 mod binaries;
 // Generates the machine configs of a test cluster of node images.
 mod cluster_configs;
+mod debian_vm;
 mod initrd;
 pub mod node_vm;
 mod qemu;
@@ -27,6 +28,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 pub use binaries::{find_test_binary, find_workspace_program};
 pub use cluster_configs::ClusterConfigs;
+pub use debian_vm::DebianVm;
 use kontiki_image::{FileTree, cpio, strip_debug_info};
 pub use qemu::{Accelerator, QemuConfig, QemuProcess};
 

@@ -13,7 +13,7 @@ use kontiki_base::testing::Wait;
 use kontiki_host::testing::NetworkNamespace;
 use kontiki_image::command;
 use kontiki_image::lock::{self, PackageLock};
-use kontiki_image::{BuildInputs, NodeImageFiles, ZSTD_LEVEL_FAST, ZSTD_LEVEL_RELEASE};
+use kontiki_image::{BuildInputs, NodeImageFiles, ReleaseKey, ZSTD_LEVEL_FAST, ZSTD_LEVEL_RELEASE};
 
 use crate::accelerator;
 use crate::qemu::{Accelerator, QemuConfig, QemuProcess};
@@ -53,6 +53,14 @@ pub fn build_release_image(program: &Path) -> Result<NodeImageFiles> {
     )
 }
 
+/// The key that the images of tests trust.
+///
+/// # Errors
+/// It cannot be generated.
+pub fn release_key() -> Result<ReleaseKey> {
+    ReleaseKey::open_or_generate(&cache_dir()?.join("vm/key/release.key"))
+}
+
 fn inputs(program: &Path, compression_level: u32, out: &str) -> Result<BuildInputs> {
     let target = program.parent().context("a program has a directory")?;
     let cache = cache_dir()?;
@@ -60,6 +68,7 @@ fn inputs(program: &Path, compression_level: u32, out: &str) -> Result<BuildInpu
         lock: PackageLock::read(Path::new(lock::FILE))?,
         program: program.into(),
         initramfs_init: target.join("kontiki-stage1"),
+        trusted_keys: release_key()?.public_key().to_owned(),
         compression_level,
         cache: cache.join("packages"),
         out: cache.join(out),
@@ -166,17 +175,29 @@ impl Lan {
     /// # Errors
     /// The disks cannot be created.
     pub fn create_vm(&self, number: u8, config: &str) -> Result<NodeVm> {
+        Ok(NodeVm {
+            network: Some(self.0.path()),
+            mac: Lan::mac(number),
+            ..NodeVm::new(config, self.add_tap(number))?
+        })
+    }
+
+    /// Adds the link of a machine. Returns the value of QEMU's `-netdev`, with the id `n`.
+    pub(crate) fn add_tap(&self, number: u8) -> String {
         let link = format!("tap{number}");
         if !self.0.ip("link").contains(&format!(": {link}:")) {
             self.0.ip(&format!("tuntap add {link} mode tap"));
             self.0.ip(&format!("link set {link} master lan up"));
         }
-        let netdev = format!("tap,id=n,ifname={link},script=no,downscript=no");
-        Ok(NodeVm {
-            network: Some(self.0.path()),
-            mac: format!("52:54:00:00:00:{number:02x}"),
-            ..NodeVm::new(config, netdev)?
-        })
+        format!("tap,id=n,ifname={link},script=no,downscript=no")
+    }
+
+    pub(crate) fn mac(number: u8) -> String {
+        format!("52:54:00:00:00:{number:02x}")
+    }
+
+    pub(crate) fn namespace(&self) -> &NetworkNamespace {
+        &self.0
     }
 }
 
@@ -256,13 +277,17 @@ impl NodeVm {
             drive(&image.root, ",readonly=on"),
             drive(&state, ",cache=unsafe"),
         ];
-        QemuConfig::new(&image.kernel, &image.initrd, detect_accelerator(image)?)
-            .with_kernel_arguments("root=/dev/vda")
-            .with_arguments(&["-drive", &drives[0], "-drive", &drives[1]])
-            .with_arguments(&self.devices().each_ref().map(String::as_str))
-            .with_memory_mib(MEMORY_MIB)
-            .with_network(self.network.as_deref())
-            .start(timeout)
+        QemuConfig::new(
+            &image.kernel,
+            &image.initrd,
+            detect_accelerator(&image.kernel)?,
+        )
+        .with_kernel_arguments("root=/dev/vda")
+        .with_arguments(&["-drive", &drives[0], "-drive", &drives[1]])
+        .with_arguments(&self.devices().each_ref().map(String::as_str))
+        .with_memory_mib(MEMORY_MIB)
+        .with_network(self.network.as_deref())
+        .start(timeout)
     }
 
     /// Boots the disk image with UEFI firmware. Changes to the disk persist until the next start.
@@ -296,7 +321,7 @@ impl NodeVm {
             drive(&disk, ",cache=unsafe"),
         ];
         let drives = drives.iter().flat_map(|d| ["-drive", d]);
-        QemuConfig::with_firmware(detect_accelerator(image)?)
+        QemuConfig::with_firmware(detect_accelerator(&image.kernel)?)
             .with_arguments(&drives.collect::<Vec<_>>())
             .with_arguments(&self.devices().each_ref().map(String::as_str))
             .with_memory_mib(MEMORY_MIB)
@@ -319,13 +344,13 @@ impl NodeVm {
     }
 }
 
-fn drive(file: &Path, more: &str) -> String {
+pub(crate) fn drive(file: &Path, more: &str) -> String {
     format!("if=virtio,format=raw,file={}{more}", file.display())
 }
 
-fn detect_accelerator(image: &NodeImageFiles) -> Result<Accelerator> {
+pub(crate) fn detect_accelerator(kernel: &Path) -> Result<Accelerator> {
     accelerator::detect(
-        &image.kernel,
+        kernel,
         &crate::find_host_program("busybox")?,
         &cache_dir()?.join("vm"),
     )

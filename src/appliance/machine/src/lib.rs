@@ -22,6 +22,7 @@ pub mod metadata;
 pub mod options;
 #[cfg(test)]
 mod reference_docs_test;
+pub mod release;
 pub mod secret;
 pub mod sources;
 mod validation;

@@ -210,27 +210,35 @@ impl MachineService {
             ));
         };
         let failed = |e: UpgradeError| Status::failed_precondition(error_chain(&e));
-        let mut upgrade = None;
-        while let Some(chunk) = timeout(CHUNK_TIMEOUT, chunks.next()).await.map_err(|_| {
-            Status::deadline_exceeded("the rest of the new version did not arrive in time")
-        })? {
-            let chunk = chunk?;
-            let upgrade = match &mut upgrade {
-                Some(started) => started,
-                None => upgrade.insert(OsUpgrade::begin().map_err(failed)?),
-            };
+        let release = next_message(&mut chunks)
+            .await?
+            .and_then(|first| first.release);
+        let release =
+            release.ok_or_else(|| Status::invalid_argument("the upgrade has no signed release"))?;
+        let mut upgrade = OsUpgrade::begin(
+            &release.manifest,
+            &release.signature,
+            release.allow_downgrade,
+        )
+        .map_err(failed)?;
+        while let Some(chunk) = next_message(&mut chunks).await? {
             let part = match chunk.part() {
                 UpgradePart::Kernel => &mut upgrade.kernel,
                 UpgradePart::Root => &mut upgrade.root,
             };
-            // `sha256` is empty, except in the last chunk of a part, where it is the checksum of
-            // the whole part.
-            let written = part.write(&chunk.data, &chunk.sha256).await;
-            written.map_err(failed)?;
+            part.write(&chunk.data).await.map_err(failed)?;
         }
-        let upgrade = upgrade.ok_or_else(|| Status::invalid_argument("the upgrade is empty"))?;
-        upgrade.finish().map_err(failed)
+        upgrade.finish().await.map_err(failed)
     }
+}
+
+/// The next message of an upgrade; `None` at its end.
+async fn next_message(
+    messages: &mut (impl Stream<Item = Result<UpgradeRequest, Status>> + Unpin),
+) -> Result<Option<UpgradeRequest>, Status> {
+    let late = |_| Status::deadline_exceeded("the rest of the new version did not arrive in time");
+    let message = timeout(CHUNK_TIMEOUT, messages.next()).await;
+    message.map_err(late)?.transpose()
 }
 
 #[async_trait]

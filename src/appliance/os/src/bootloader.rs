@@ -89,8 +89,9 @@ pub async fn supervise_trial_boot(console: &Console) {
 pub(crate) fn running_slot() -> Option<Slot> {
     let device = fs::metadata("/").ok()?.st_dev();
     let (major, minor) = (major(device), minor(device));
-    let entry = format!("/sys/dev/block/{major}:{minor}");
-    Slot::from_partition_name(&partitions::name_of(entry.as_ref())?)
+    // The root is a device of dm-verity, on top of the partition.
+    let mut below = fs::read_dir(format!("/sys/dev/block/{major}:{minor}/slaves")).ok()?;
+    Slot::from_partition_name(&partitions::name_of(&below.next()?.ok()?.path())?)
 }
 
 /// The boot loader entries on the ESP, which stays mounted for the lifetime of this value.

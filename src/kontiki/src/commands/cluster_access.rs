@@ -46,7 +46,7 @@ impl ClusterAccess {
 /// A client for the server of a kubeconfig. If the masters share a virtual IP, a client on a master
 /// falls back to that master's own address, because the virtual IP is briefly unassigned after a
 /// failure.
-fn client(path: &Path) -> Result<RestClient, SetupError> {
+pub(super) fn client(path: &Path) -> Result<RestClient, SetupError> {
     let mut remote = RestClientConfig::from(Kubeconfig::read(path)?);
     let local = path.with_file_name(LOCAL_KUBECONFIG);
     if path.ends_with(ADMIN_KUBECONFIG) && local.exists() {

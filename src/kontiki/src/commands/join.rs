@@ -151,7 +151,7 @@ fn master_url(text: &str) -> Result<String> {
 
 /// Checks that a port is free, before the cluster adds this machine. `program` is the likely owner
 /// of the port.
-fn check_port_is_free(address: IpAddr, port: u16, program: &str) -> Result<()> {
+pub(super) fn check_port_is_free(address: IpAddr, port: u16, program: &str) -> Result<()> {
     std::net::TcpListener::bind(SocketAddr::new(address, port))
         .map(drop)
         .with_context(|| format!("cannot listen on port {port}; {program} may already be running"))

@@ -71,7 +71,7 @@ impl ContainerdConfig {
 
     /// The `PATH` for containerd. Its own directory comes first, so that it runs the shim and the
     /// runc that were installed with it.
-    pub(crate) fn search_path(&self) -> OsString {
+    pub fn search_path(&self) -> OsString {
         let inherited = std::env::var_os("PATH").unwrap_or_default();
         let binary_dir = self.binary.parent().map(Path::to_owned);
         let system = ["/usr/sbin", "/usr/bin"].map(PathBuf::from);
@@ -87,7 +87,7 @@ impl ContainerdConfig {
 }
 
 /// Finds the first program of this name in a `PATH`.
-pub(crate) fn find_program(name: &str, path: &OsStr) -> Option<PathBuf> {
+pub fn find_program(name: &str, path: &OsStr) -> Option<PathBuf> {
     let mut candidates = std::env::split_paths(path).map(|dir| dir.join(name));
     candidates.find(|file| file.is_absolute() && file.is_file())
 }

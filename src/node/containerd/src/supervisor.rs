@@ -225,6 +225,8 @@ fn spawn(config: &ContainerdConfig) -> Result<Child, Error> {
         .arg("--config")
         .arg(&config.config_file)
         .env("PATH", config.search_path())
+        // runc would wait for each container to report its readiness to systemd.
+        .env_remove("NOTIFY_SOCKET")
         .stdin(Stdio::null())
         .stdout(out)
         .stderr(err)

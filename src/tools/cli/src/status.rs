@@ -80,6 +80,26 @@ impl NodeView {
     fn ready_condition(&self) -> Option<&Condition> {
         self.status.conditions.iter().find(|c| c.r#type == "Ready")
     }
+
+    fn why_not_ready(&self) -> Option<&str> {
+        match self.ready_condition() {
+            Some(condition) if condition.status == "True" => None,
+            Some(condition) => Some(&condition.message),
+            None => Some("no status yet"),
+        }
+    }
+}
+
+/// Why a node is not ready; `None` if it is.
+///
+/// # Errors
+/// The Node cannot be read.
+pub async fn why_node_is_not_ready(
+    api: &kontiki_reconcile::Client,
+    name: &str,
+) -> Result<Option<String>> {
+    let node: NodeView = api.get(known::nodes(), "", name).await?;
+    Ok(node.why_not_ready().map(str::to_owned))
 }
 
 /// What `kontiki status` checks in addition to API server, scheduler and controllers.
@@ -126,16 +146,9 @@ async fn check_nodes(api: &kontiki_reconcile::Client, out: &mut dyn Write) -> Re
     let nodes: Vec<NodeView> = api.list(known::nodes(), ListParams::default()).await?;
     let mut not_ready = Vec::new();
     for node in &nodes {
-        let condition = node.ready_condition();
-        let is_ready = condition.is_some_and(|c| c.status == "True");
-        let (readiness, why) = if is_ready {
-            ("Ready", "")
-        } else {
-            (
-                "NotReady",
-                condition.map_or("no status yet", |c| &c.message),
-            )
-        };
+        let is_ready = node.why_not_ready().is_none();
+        let readiness = if is_ready { "Ready" } else { "NotReady" };
+        let why = node.why_not_ready().unwrap_or_default();
         let info = &node.status.node_info;
         writeln!(
             out,

@@ -91,17 +91,15 @@ pub async fn create_and_print_join_command(
     rest_client: &RestClient,
     ca_pem: &str,
     spec: &TokenSpec,
+    is_also_worker: bool,
     out: &mut dyn Write,
 ) -> Result<()> {
     let pin =
         kontiki_pki::ca::public_key_pin(ca_pem).context("the kubeconfig's CA is not usable")?;
     let token = create_token(rest_client, spec).await?;
-    writeln!(
-        out,
-        "{}",
-        join_command(&rest_client.current_master(), spec.role, &token, &pin)
-    )?;
-    Ok(())
+    let command = join_command(&rest_client.current_master(), spec.role, &token, &pin);
+    let worker = if is_also_worker { " --worker" } else { "" };
+    Ok(writeln!(out, "{command}{worker}")?)
 }
 
 fn join_command(master: &str, role: JoinRole, token: &BootstrapToken, pin: &str) -> String {

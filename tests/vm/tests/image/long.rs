@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
+use kontiki_image::{NodeImageFiles, ReleaseKey};
 use kontiki_vm::node_vm::{self, Lan, NodeVm};
 use kontiki_vm::{ClusterConfigs, QemuProcess, print_line};
 
@@ -29,7 +30,7 @@ const WORKERS: [VmWorker; 3] = [
     },
 ];
 
-/// An upgrade that fails, one that succeeds, and a reset.
+/// Upgrades that are refused, one that fails, one that succeeds, and a reset.
 #[test]
 fn a_failed_upgrade_is_rolled_back_and_a_reset_removes_the_state() -> Result<()> {
     let mut node = SingleNode::start("audit=0")?;
@@ -38,16 +39,34 @@ fn a_failed_upgrade_is_rolled_back_and_a_reset_removes_the_state() -> Result<()>
         "the machine reboots before its node starts"
     );
     let broken = node.configs.dir().join("broken");
+    let files = NodeImageFiles::in_dir(&broken);
+    let files = [files.uki, files.root];
     std::fs::create_dir(&broken)?;
-    std::fs::copy(&node.image.uki, broken.join("kontiki.efi"))?;
-    std::fs::write(broken.join("root.squashfs"), [7; 1 << 20])?;
+    std::fs::copy(&node.image.uki, &files[0])?;
+    std::fs::write(&files[1], [7; 1 << 20])?;
     let upgrade = |node: &SingleNode, dir: &Path| {
         node.machine_command(&["upgrade", "--image", &dir.to_string_lossy()])
     };
+    let refusal = || upgrade(&node, &broken).expect_err("refused").to_string();
+    assert!(refusal().contains("release.json"), "it has no manifest");
+    let foreign = ReleaseKey::open_or_generate(&node.configs.dir().join("foreign.key"))?;
+    foreign.sign_files(&broken, &files)?;
+    assert!(refusal().contains("signed with an unknown key"));
+    let key = node_vm::release_key()?;
+    key.sign_files(&broken, &files)?;
+    std::fs::write(&files[1], [8; 1 << 20])?;
+    assert!(refusal().contains("root.squashfs does not match"));
+    let signature = std::fs::read(broken.join("release.json.minisig"))?;
+    key.sign_files(&broken, &files)?;
+    std::fs::write(broken.join("release.json.minisig"), signature)?;
+    assert!(refusal().contains("the signature does not match"));
+
+    key.sign_files(&broken, &files)?;
     let failed = upgrade(&node, &broken).expect_err("the image has no root file system");
     assert!(failed.to_string().contains("has rolled back"), "{failed}");
     node.wait_for_reboot_and_ready()?;
     let image_dir = node.image.uki.parent().unwrap_or(&node.image.uki);
+    key.sign_files(image_dir, &[&node.image.uki, &node.image.root])?;
     let output = upgrade(&node, image_dir)?;
     assert!(output.contains("ready with"), "{output}");
     assert!(

@@ -123,3 +123,26 @@ fn a_machine_boots_from_its_disk_and_is_managed_through_the_machine_api() -> Res
     assert!(node.has_kernel_argument("init_on_alloc=0")?);
     node.shut_down()
 }
+
+#[test]
+fn an_image_with_one_changed_bit_does_not_boot() -> Result<()> {
+    let mut image = node_vm::build_test_image(&kontiki_vm::find_workspace_program("kontiki")?)?;
+    let mut root = std::fs::read(&image.root)?;
+    // A block that no boot needs would not be noticed by a check on demand.
+    let middle = root.len() / 2;
+    root[middle] ^= 1;
+    let changed = tempfile::NamedTempFile::new()?;
+    std::fs::write(&changed, root)?;
+    image.root = changed.path().into();
+    let (disks, []) = NodeVm::standalone("", [])?;
+    let mut machine = disks.start(&image, VM_LIFETIME_MAX)?;
+    while let Some(line) = machine.next_line()? {
+        print_line(&line);
+        assert!(!line.contains("health"), "the machine has booted");
+        if line.contains("cannot boot") {
+            assert!(line.contains("is damaged, was changed"), "{line}");
+            return Ok(());
+        }
+    }
+    anyhow::bail!("the machine has ended without a message")
+}

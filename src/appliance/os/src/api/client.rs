@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use futures::{Stream, TryStreamExt};
 use kontiki_machine::config::InitConfig;
+use kontiki_machine::release::{self, FileDigest, ReleaseError, ReleaseManifest};
 use kontiki_machine::{SecretString, boot_entry};
 use kontiki_pki::{Identity, MACHINE_API_DNS_NAME, MASTER_API_DNS_NAME};
-use sha2::{Digest, Sha256};
 use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 
 use super::proto::machine_client::MachineClient as GrpcClient;
 use super::proto::{
-    ApplyConfigRequest, BootstrapRequest, GetConfigRequest, LogsRequest, RebootRequest,
+    ApplyConfigRequest, BootstrapRequest, GetConfigRequest, LogsRequest, RebootRequest, Release,
     ResetRequest, ShutdownRequest, StatusRequest, UpgradeRequest,
 };
 use super::{LogSource, MachineAction, PORT, StatusResponse, UpgradePart};
@@ -27,6 +27,11 @@ use super::{LogSource, MachineAction, PORT, StatusResponse, UpgradePart};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The size of the chunks of an upgrade.
 const CHUNK_BYTES: usize = 1 << 20;
+/// The parts of an upgrade, and their files.
+const UPGRADE_PARTS: [(UpgradePart, &str); 2] = [
+    (UpgradePart::Kernel, boot_entry::KERNEL_FILE),
+    (UpgradePart::Root, boot_entry::ROOT_FILE),
+];
 /// The timeout of all calls except logs and upgrades.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -53,7 +58,7 @@ pub enum ClientError {
     )]
     NotMaster(String),
     /// A file of the image cannot be read.
-    #[error("cannot read {}: it is part of what `make image` writes", path.display())]
+    #[error("cannot read {}: it is part of a release, and of what `make image` writes", path.display())]
     Image {
         /// The file.
         path: PathBuf,
@@ -61,6 +66,9 @@ pub enum ClientError {
         #[source]
         source: io::Error,
     },
+    /// The files of an image do not match its manifest.
+    #[error(transparent)]
+    Release(#[from] ReleaseError),
     /// The machine refused the call.
     #[error("{0}")]
     Refused(String),
@@ -231,15 +239,22 @@ impl MachineClient {
     /// to its previous version if the node does not become ready.
     ///
     /// # Errors
-    /// The image cannot be read; see also [`MachineClient::status`].
-    pub async fn upgrade(&mut self, image: &Path) -> Result<(), ClientError> {
+    /// The image cannot be read or is damaged; see also [`MachineClient::status`].
+    pub async fn upgrade(
+        &mut self,
+        image: &Path,
+        allow_downgrade: bool,
+    ) -> Result<(), ClientError> {
+        let dir = image.to_owned();
+        let release = tokio::task::spawn_blocking(move || read_release(&dir, allow_downgrade));
+        let first = UpgradeRequest {
+            release: Some(release.await.expect("reading files does not panic")?),
+            ..UpgradeRequest::default()
+        };
         let (sender, chunks) = mpsc::channel(1);
-        let parts = [
-            (UpgradePart::Kernel, boot_entry::KERNEL_FILE),
-            (UpgradePart::Root, boot_entry::ROOT_FILE),
-        ];
+        sender.try_send(first).expect("the channel is empty");
         let read = async move {
-            for (part, name) in parts {
+            for (part, name) in UPGRADE_PARTS {
                 let path = image.join(name);
                 let sent = send_file(part, &path, &sender).await;
                 sent.map_err(|source| ClientError::Image { path, source })?;
@@ -270,32 +285,46 @@ impl MachineClient {
     }
 }
 
-/// Sends a file in chunks, followed by an empty chunk with its checksum. Returns early when the
-/// receiver is closed.
+/// Reads the signed manifest of an image. The machine checks the files as well, but only after it
+/// has overwritten its previous version with them.
+fn read_release(image: &Path, allow_downgrade: bool) -> Result<Release, ClientError> {
+    let unreadable = |path: PathBuf| move |source| ClientError::Image { path, source };
+    let read = |name| std::fs::read(image.join(name)).map_err(unreadable(image.join(name)));
+    let manifest = read(release::MANIFEST_FILE)?;
+    let signature = String::from_utf8_lossy(&read(release::SIGNATURE_FILE)?).into_owned();
+    let listed = ReleaseManifest::parse_unverified(&manifest)?;
+    for (_, name) in UPGRADE_PARTS {
+        let digest = std::fs::File::open(image.join(name)).and_then(FileDigest::read);
+        if digest.map_err(unreadable(image.join(name)))? != *listed.file(name)? {
+            return Err(ReleaseError::Damaged(name.to_owned()).into());
+        }
+    }
+    Ok(Release {
+        manifest,
+        signature,
+        allow_downgrade,
+    })
+}
+
+/// Sends a file in chunks. Returns early when the receiver is closed.
 async fn send_file(
     part: UpgradePart,
     path: &Path,
     to: &mpsc::Sender<UpgradeRequest>,
 ) -> io::Result<()> {
-    let (mut file, mut hasher) = (tokio::fs::File::open(path).await?, Sha256::new());
+    let mut file = tokio::fs::File::open(path).await?;
     loop {
         let mut data = Vec::with_capacity(CHUNK_BYTES);
-        (&mut file)
-            .take(CHUNK_BYTES as u64)
-            .read_to_end(&mut data)
-            .await?;
-        hasher.update(&data);
-        let is_last = data.is_empty();
+        let mut chunk = (&mut file).take(CHUNK_BYTES as u64);
+        if chunk.read_to_end(&mut data).await? == 0 {
+            return Ok(());
+        }
         let request = UpgradeRequest {
             part: part.into(),
             data,
-            sha256: if is_last {
-                hasher.finalize_reset().to_vec()
-            } else {
-                Vec::new()
-            },
+            release: None,
         };
-        if to.send(request).await.is_err() || is_last {
+        if to.send(request).await.is_err() {
             return Ok(());
         }
     }

@@ -135,7 +135,7 @@ async fn a_stalled_upgrade_times_out_and_frees_the_lock() {
     let timed_out = first.await.expect_err("it sends nothing");
     assert_eq!(timed_out.code(), tonic::Code::DeadlineExceeded);
     let refused = second().await.expect_err("it is empty");
-    assert_eq!(refused.message(), "the upgrade is empty");
+    assert_eq!(refused.message(), "the upgrade has no signed release");
 }
 
 #[tokio::test]

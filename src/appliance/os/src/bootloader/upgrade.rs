@@ -4,7 +4,10 @@
 
 use std::io;
 
-use sha2::{Digest, Sha256};
+use kontiki_machine::boot_entry::{KERNEL_FILE, ROOT_FILE};
+use kontiki_machine::release::{
+    FileDigest, FileHasher, ReleaseError, ReleaseManifest, TRUSTED_KEYS_PATH,
+};
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
 
@@ -23,7 +26,7 @@ pub enum UpgradeError {
     #[error("the running version is still on trial; wait until the node is ready")]
     TrialRunning,
     /// A part cannot be written.
-    #[error("cannot write the {what} of the new version")]
+    #[error("cannot write {what} of the new version")]
     Write {
         /// The part.
         what: &'static str,
@@ -31,9 +34,9 @@ pub enum UpgradeError {
         #[source]
         source: io::Error,
     },
-    /// A part is incomplete, or its checksum does not match.
-    #[error("the {0} of the new version is incomplete or damaged; try again")]
-    Corrupt(&'static str),
+    /// The release is not trusted or does not fit this machine, or a part differs from it.
+    #[error(transparent)]
+    Release(#[from] ReleaseError),
 }
 
 /// An upgrade in progress. The new version does not boot before [`OsUpgrade::finish`].
@@ -50,41 +53,48 @@ pub struct OsUpgrade {
 pub struct UpgradePart {
     name: &'static str,
     file: File,
-    hasher: Sha256,
-    is_complete: bool,
+    hasher: FileHasher,
+    signed_digest: FileDigest,
+}
+
+const ENTRY: &str = "the boot loader entry";
+
+fn write_error(what: &'static str) -> impl Fn(io::Error) -> UpgradeError {
+    move |source| UpgradeError::Write { what, source }
 }
 
 impl OsUpgrade {
-    /// Discards the contents of the inactive slot and opens it for writing.
+    /// Verifies a release with the keys of the running version. Then discards the contents of the
+    /// inactive slot, and opens it for writing.
     ///
     /// # Errors
-    /// The machine has no slots, the running version is on trial, or the slot cannot be opened.
-    pub fn begin() -> Result<OsUpgrade, UpgradeError> {
-        let write_error = |what| move |source| UpgradeError::Write { what, source };
+    /// The release is refused, the machine has no slots, the running version is on trial, or the
+    /// slot cannot be opened.
+    pub fn begin(
+        manifest: &[u8],
+        signature: &str,
+        allows_downgrade: bool,
+    ) -> Result<OsUpgrade, UpgradeError> {
+        let keys = std::fs::read_to_string(TRUSTED_KEYS_PATH).map_err(|_| ReleaseError::Keys)?;
+        let release = ReleaseManifest::verify(manifest, signature, &keys)?;
+        release.check_upgrade(&ReleaseManifest::current(), allows_downgrade)?;
+        let kernel_digest = release.file(KERNEL_FILE)?;
+        let root_digest = release.file(ROOT_FILE)?;
         let entries = BootEntries::open()
-            .map_err(write_error("boot loader entry"))?
+            .map_err(write_error(ENTRY))?
             .ok_or(UpgradeError::NoSlots)?;
         if entries.is_trial() {
             return Err(UpgradeError::TrialRunning);
         }
-        entries
-            .discard_trial()
-            .map_err(write_error("boot loader entry"))?;
+        entries.discard_trial().map_err(write_error(ENTRY))?;
         let slot = entries.running_slot.other();
         let device =
             partitions::find_by_name(slot.partition_name()).ok_or(UpgradeError::NoSlots)?;
-        let part = |what, file: io::Result<std::fs::File>| {
-            Ok(UpgradePart {
-                name: what,
-                file: file.map_err(write_error(what))?.into(),
-                hasher: Sha256::new(),
-                is_complete: false,
-            })
-        };
         let kernel = std::fs::File::create(entries.esp.join(slot.kernel_path()));
+        let root = std::fs::File::options().write(true).open(device);
         Ok(OsUpgrade {
-            kernel: part("kernel", kernel)?,
-            root: part("root", std::fs::File::options().write(true).open(device))?,
+            kernel: UpgradePart::new(KERNEL_FILE, kernel, kernel_digest)?,
+            root: UpgradePart::new(ROOT_FILE, root, root_digest)?,
             entries,
         })
     }
@@ -92,43 +102,45 @@ impl OsUpgrade {
     /// Boots the new version on trial at the next boot.
     ///
     /// # Errors
-    /// A part is incomplete, or the boot loader entry cannot be written.
-    pub fn finish(self) -> Result<(), UpgradeError> {
-        if let Some(part) = [&self.kernel, &self.root]
-            .into_iter()
-            .find(|p| !p.is_complete)
-        {
-            return Err(UpgradeError::Corrupt(part.name));
-        }
-        self.entries
-            .schedule_trial()
-            .map_err(|source| UpgradeError::Write {
-                what: "boot loader entry",
-                source,
-            })
+    /// A part differs from the manifest, or the boot loader entry cannot be written.
+    pub async fn finish(self) -> Result<(), UpgradeError> {
+        self.kernel.finish().await?;
+        self.root.finish().await?;
+        self.entries.schedule_trial().map_err(write_error(ENTRY))
     }
 }
 
 impl UpgradePart {
-    /// Appends a chunk. `sha256` is empty, except with the last chunk, where it is the checksum of
-    /// the whole part.
+    fn new(
+        name: &'static str,
+        file: io::Result<std::fs::File>,
+        signed_digest: &FileDigest,
+    ) -> Result<UpgradePart, UpgradeError> {
+        Ok(UpgradePart {
+            name,
+            file: file.map_err(write_error(name))?.into(),
+            hasher: FileHasher::default(),
+            signed_digest: signed_digest.clone(),
+        })
+    }
+
+    /// Appends a chunk.
     ///
     /// # Errors
-    /// The chunk cannot be written, or the checksum does not match.
-    pub async fn write(&mut self, chunk: &[u8], sha256: &[u8]) -> Result<(), UpgradeError> {
-        let failed = |source| UpgradeError::Write {
-            what: self.name,
-            source,
-        };
-        self.file.write_all(chunk).await.map_err(failed)?;
-        self.hasher.update(chunk);
-        if !sha256.is_empty() {
-            self.file.flush().await.map_err(failed)?;
-            self.file.sync_all().await.map_err(failed)?;
-            if self.hasher.finalize_reset().as_slice() != sha256 {
-                return Err(UpgradeError::Corrupt(self.name));
-            }
-            self.is_complete = true;
+    /// The chunk cannot be written, or the part gets larger than the manifest says.
+    pub async fn write(&mut self, chunk: &[u8]) -> Result<(), UpgradeError> {
+        if self.hasher.update(chunk) > self.signed_digest.bytes {
+            return Err(ReleaseError::Damaged(self.name.to_owned()).into());
+        }
+        let written = self.file.write_all(chunk).await;
+        written.map_err(write_error(self.name))
+    }
+
+    async fn finish(mut self) -> Result<(), UpgradeError> {
+        self.file.flush().await.map_err(write_error(self.name))?;
+        self.file.sync_all().await.map_err(write_error(self.name))?;
+        if self.hasher.finish() != self.signed_digest {
+            return Err(ReleaseError::Damaged(self.name.to_owned()).into());
         }
         Ok(())
     }
@@ -139,25 +151,22 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_part_is_complete_when_its_checksum_matches() {
+    async fn a_part_is_accepted_only_as_it_was_signed() {
         let file = tempfile::NamedTempFile::new().expect("a file");
-        let part = || UpgradePart {
-            name: "root",
-            file: file.reopen().expect("there").into(),
-            hasher: Sha256::new(),
-            is_complete: false,
+        let signed = FileDigest::read(&b"a root"[..]).expect("read");
+        let receive = async |chunks: &[&str]| {
+            let mut part = UpgradePart::new(ROOT_FILE, file.reopen(), &signed)?;
+            for chunk in chunks {
+                part.write(chunk.as_bytes()).await?;
+            }
+            part.finish().await
         };
-        let checksum = Sha256::digest(b"a root");
-        let mut complete = part();
-        complete.write(b"a ", b"").await.expect("written");
-        assert!(!complete.is_complete);
-        complete.write(b"root", &checksum).await.expect("written");
-        assert!(complete.is_complete);
+        receive(&["a ", "root"]).await.expect("as signed");
         assert_eq!(std::fs::read(file.path()).expect("there"), b"a root");
-        let e = part()
-            .write(b"a rot", &checksum)
-            .await
-            .expect_err("damaged");
-        assert!(e.to_string().contains("incomplete or damaged"), "{e}");
+        for chunks in [&[][..], &["a "], &["a boot"], &["a root", "kit"]] {
+            let e = receive(chunks).await.expect_err("not as signed");
+            assert!(e.to_string().contains("damaged or changed"), "{e}");
+        }
+        assert_eq!(std::fs::read(file.path()).expect("there").len(), 6);
     }
 }

@@ -116,9 +116,12 @@ pub(crate) struct ApplyArgs {
 pub(crate) struct UpgradeArgs {
     #[command(flatten)]
     machines: MachineTargets,
-    /// The directory of the image, as `make image` writes it
+    /// The directory of a release, or the one that `make image` writes
     #[arg(long, value_name = "DIR")]
     image: PathBuf,
+    /// Accepts a release that is older than the running version
+    #[arg(long)]
+    allow_downgrade: bool,
 }
 
 /// Runs a subcommand on each machine in turn.
@@ -211,7 +214,7 @@ async fn run_on(
         }
         RemoteCommand::Upgrade(u) => {
             let before = machine.status().await?;
-            machine.upgrade(&u.image).await?;
+            machine.upgrade(&u.image, u.allow_downgrade).await?;
             writeln!(out, "has the new version, and boots it")?;
             let poll_status = async || connect().await?.status().await;
             let after = wait_for_upgrade(&before, poll_status).await?;

@@ -1,0 +1,107 @@
+#!/bin/sh
+# Installs Kontiki from a release, after it has verified the signature and the checksum:
+#
+#   sh install.sh URL|DIRECTORY
+#
+# With apt it installs the Debian package. Elsewhere, or with PREFIX set, it puts the program into
+# PREFIX/bin (default /usr/local). It starts no node; one that runs is restarted, and keeps its pods.
+#
+# KONTIKI_KEYS replaces the trusted public keys. ALLOW_DOWNGRADE=1 accepts an older release.
+set -eu
+
+fail() {
+  echo "install.sh: $*" >&2
+  exit 1
+}
+
+# download NAME
+download() {
+  case $source in
+    http://* | https://*) curl --fail --silent --show-error --location --output "$work/$1" "$source/$1" ;;
+    *) cp "$source/$1" "$work/$1" ;;
+  esac || fail "cannot get $source/$1; nothing was installed"
+}
+
+# A key of minisign is an algorithm (2 bytes), an id (8) and an Ed25519 key (32). A signature has
+# the same prefix, and signs the BLAKE2b hash of the file.
+is_signed() {
+  sed -n 2p "$work/release.json.minisig" | base64 -d 2>/dev/null | tail -c 64 >"$work/signature"
+  openssl dgst -blake2b512 -binary "$work/release.json" >"$work/hash"
+  for key in $keys; do
+    { echo MCowBQYDK2VwAyEA | base64 -d && echo "$key" | base64 -d | tail -c 32; } >"$work/key.der"
+    openssl pkeyutl -verify -rawin -pubin -keyform DER -inkey "$work/key.der" \
+      -in "$work/hash" -sigfile "$work/signature" >/dev/null 2>&1 && return
+  done
+  return 1
+}
+
+# The string after a pattern in the manifest.
+field() {
+  tr -d ' \n' <"$work/release.json" | sed -n "s/.*$1:\"\([^\"]*\)\".*/\1/p"
+}
+
+# is_older A B. With `~`, a pre-release sorts before its release.
+is_older() {
+  [ "$1" != "$2" ] && [ "$(printf '%s\n' "$1" "$2" | tr - '~' | sort -V | head -n 1 | tr '~' -)" = "$1" ]
+}
+
+# A function, so that a truncated script does nothing.
+main() {
+  keys=${KONTIKI_KEYS:-"@KEYS@"}
+  [ $# -eq 1 ] || fail "give the URL or the directory of a release: sh install.sh URL"
+  source=${1%/}
+  case $(openssl version 2>/dev/null) in
+    "OpenSSL "[3-9]*) ;;
+    *) fail "the signature cannot be verified without OpenSSL 3; install the package openssl" ;;
+  esac
+  work=$(mktemp -d)
+  trap 'rm -rf "$work"' EXIT
+
+  download release.json
+  download release.json.minisig
+  is_signed || fail "release.json is not signed with a trusted key, or was changed; nothing was installed"
+
+  machine=$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')
+  architecture=$(field '"architecture"')
+  [ "$architecture" = "$machine" ] || fail "the release is for $architecture, and this machine needs one for $machine"
+
+  if [ -z "${PREFIX:-}" ] && command -v apt-get >/dev/null; then
+    file=kontiki.deb program=/usr/bin/kontiki
+  else
+    file=kontiki program=${PREFIX:-/usr/local}/bin/kontiki
+  fi
+  version=$(field '"version"')
+  required=$(field '"upgradesFrom"')
+  installed=$("$program" --version 2>/dev/null | sed -n 's/.*+kontiki//p')
+  if [ -n "$installed" ]; then
+    if is_older "$version" "$installed" && [ -z "${ALLOW_DOWNGRADE:-}" ]; then
+      fail "release $version is older than the installed $installed; ALLOW_DOWNGRADE=1 installs it anyway"
+    fi
+    ! is_older "$installed" "$required" || fail "the release cannot upgrade the installed $installed: upgrade to $required first"
+  fi
+
+  download $file
+  [ "$(sha256sum <"$work/$file" | cut -d ' ' -f 1)" = "$(field "\"$file\":{\"bytes\":[0-9]*,\"sha256\"")" ] ||
+    fail "$file does not match release.json: it is incomplete, damaged or changed; nothing was installed"
+
+  if [ $file = kontiki.deb ]; then
+    [ "$(id -u)" -eq 0 ] || fail "installing the package requires root; use sudo"
+    # apt reads the file as another user.
+    chmod 755 "$work"
+    apt-get install --simulate --allow-downgrades "$work/$file" >/dev/null 2>&1 || apt-get update -qq
+    DEBIAN_FRONTEND=noninteractive apt-get install -y --reinstall --allow-downgrades --no-install-recommends "$work/$file" </dev/null
+    return
+  fi
+  install -D -m 755 "$work/$file" "$program.new" || fail "cannot write $program; use sudo, or set PREFIX"
+  if ! "$program.new" --version >/dev/null; then
+    rm -f "$program.new"
+    fail "the program does not run on this system, whose libraries may be too old; nothing was installed"
+  fi
+  mv "$program.new" "$program"
+  if grep -qs "^ExecStart=\"$program\"" /etc/systemd/system/kontiki.service; then
+    systemctl try-restart --no-block kontiki.service
+  fi
+  echo "Kontiki $version is installed. \`kontiki up\` starts a cluster on this machine; \`kontiki join\` joins one."
+}
+
+main "$@"

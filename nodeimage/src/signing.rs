@@ -1,0 +1,132 @@
+//! [`ReleaseKey`]: signs the manifest of a release with the program `minisign`, which also asks for
+//! the key's password.
+
+use std::fs;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result};
+use kontiki_machine::release::{self, FileDigest, MANIFEST_FILE, ReleaseManifest, SIGNATURE_FILE};
+
+use crate::command::run;
+
+/// The key of a publisher: `NAME.key`, with its public key in `NAME.pub`.
+#[derive(Clone, Debug)]
+pub struct ReleaseKey {
+    secret_file: PathBuf,
+    public_key: String,
+}
+
+impl ReleaseKey {
+    /// Opens the key in a file.
+    ///
+    /// # Errors
+    /// It or its public key is missing.
+    pub fn open(secret_file: &Path) -> Result<ReleaseKey> {
+        fs::metadata(secret_file)
+            .with_context(|| format!("cannot read the key {}", secret_file.display()))?;
+        Ok(ReleaseKey {
+            secret_file: secret_file.to_owned(),
+            public_key: read_public_keys(&secret_file.with_extension("pub"))?,
+        })
+    }
+
+    /// As [`ReleaseKey::open`], but generates a key without a password if there is none.
+    ///
+    /// # Errors
+    /// The key cannot be generated.
+    pub fn open_or_generate(secret_file: &Path) -> Result<ReleaseKey> {
+        let dir = secret_file.parent().context("a key has a directory")?;
+        let mut private_dir = fs::DirBuilder::new();
+        private_dir.recursive(true).mode(0o700).create(dir)?;
+        let _guard = crate::lock::lock_dir(dir)?;
+        if !secret_file.exists() {
+            run(Command::new("minisign")
+                .args(["-G", "-W", "-s"])
+                .arg(secret_file)
+                .arg("-p")
+                .arg(secret_file.with_extension("pub")))?;
+        }
+        ReleaseKey::open(secret_file)
+    }
+
+    /// The public key, as one line with its newline.
+    pub fn public_key(&self) -> &str {
+        &self.public_key
+    }
+
+    /// Writes the manifest of these files of a directory, and its signature.
+    ///
+    /// # Errors
+    /// A file cannot be read, or the password is wrong.
+    pub fn sign_files(&self, dir: &Path, files: &[impl AsRef<Path>]) -> Result<()> {
+        let mut manifest = ReleaseManifest::current();
+        for file in files.iter().map(AsRef::as_ref) {
+            let digest = fs::File::open(file).and_then(FileDigest::read);
+            let digest = digest.with_context(|| format!("cannot read {}", file.display()))?;
+            let name = file.strip_prefix(dir)?.to_string_lossy().into_owned();
+            manifest.files.insert(name, digest);
+        }
+        let text = serde_json::to_string_pretty(&manifest)? + "\n";
+        fs::write(dir.join(MANIFEST_FILE), &text)?;
+        let comment = format!("kontiki {} {}", manifest.version, manifest.architecture);
+        // The prompt for the password is on the standard output.
+        run(Command::new("minisign")
+            .args(["-S", "-t", &comment, "-s"])
+            .arg(&self.secret_file)
+            .arg("-m")
+            .arg(dir.join(MANIFEST_FILE))
+            .stdin(Stdio::inherit())
+            .stdout(Stdio::inherit()))?;
+        let signature = fs::read_to_string(dir.join(SIGNATURE_FILE))?;
+        ReleaseManifest::verify(text.as_bytes(), &signature, &self.public_key)
+            .with_context(|| format!("{} has another public key", self.secret_file.display()))?;
+        Ok(())
+    }
+}
+
+/// The public keys in a file, one per line.
+///
+/// # Errors
+/// The file cannot be read, or has something else.
+pub fn read_public_keys(file: &Path) -> Result<String> {
+    let unusable = || format!("cannot use the public key {}", file.display());
+    let text = fs::read_to_string(file).with_context(unusable)?;
+    Ok(release::key_lines(&text).with_context(unusable)?.join("\n") + "\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_machine::release::ReleaseError;
+
+    use super::*;
+
+    #[test]
+    fn only_an_unchanged_manifest_of_a_trusted_key_is_accepted() -> Result<()> {
+        let dir = tempfile::tempdir()?;
+        let dir = dir.path();
+        let old = ReleaseKey::open_or_generate(&dir.join("old.key"))?;
+        let new = ReleaseKey::open_or_generate(&dir.join("new.key"))?;
+        fs::write(dir.join("a"), "abc")?;
+        new.sign_files(dir, &[dir.join("a")])?;
+        let manifest = fs::read_to_string(dir.join(MANIFEST_FILE))?;
+        let signature = fs::read_to_string(dir.join(SIGNATURE_FILE))?;
+        let verify = |manifest: &str, signature: &str, keys: &str| {
+            ReleaseManifest::verify(manifest.as_bytes(), signature, keys)
+        };
+        let both = format!("{}{}", old.public_key(), new.public_key());
+        let release = verify(&manifest, &signature, &both)?;
+        assert!(release.file("a")?.sha256.starts_with("ba7816bf"));
+        let changed = manifest.replace("ba7816bf", "00000000");
+        let refused = verify(&changed, &signature, &both);
+        assert!(matches!(refused, Err(ReleaseError::WrongSignature)));
+        let refused = verify(&manifest, &signature, old.public_key());
+        assert!(matches!(refused, Err(ReleaseError::UnknownKey)));
+        let refused = verify(&manifest, "", &both);
+        assert!(matches!(refused, Err(ReleaseError::NoSignature)));
+        let refused = verify(&manifest, &signature, "");
+        assert!(matches!(refused, Err(ReleaseError::Keys)));
+        Ok(())
+    }
+}

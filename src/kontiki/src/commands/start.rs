@@ -1,0 +1,244 @@
+//! `kontiki up`, `server`, `agent` and `join`: runs a node in this process, or installs it as a
+//! systemd service and waits until it is ready.
+//!
+//! A join is completed before the service starts, so the service never has the token.
+
+mod host_check;
+mod saved_options;
+
+use std::io::Write;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use kontiki_cli::status::{self, StatusChecks};
+use kontiki_reconcile::Client;
+use tokio::time::Instant;
+
+use super::{cluster_access, join, output};
+use crate::args::JoinArgs;
+use crate::certificates::ADMIN_KUBECONFIG;
+use crate::config::{self, KontikiConfig, Options};
+use crate::lifecycle;
+use crate::run_dir_lock::RunDirLock;
+use crate::service::{self, NodeRole, ServiceState};
+use crate::worker::agent::JoinedWorker;
+use saved_options::ConfigFileChange;
+
+const READY_TIMEOUT: Duration = Duration::from_secs(180);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A call to a master that does not answer must not hide a failure of the service, which lasts for
+/// its `RestartSec`.
+const STATE_CHECK_INTERVAL: Duration = Duration::from_millis(300);
+
+/// A command that starts a node.
+pub(crate) struct NodeStart {
+    pub(crate) role: NodeRole,
+    pub(crate) join: Option<JoinArgs>,
+    pub(crate) is_foreground: bool,
+    /// The options on the command line.
+    pub(crate) flags: Options,
+    /// The value of `--config`.
+    pub(crate) config_file: Option<PathBuf>,
+    /// The flags together with the configuration file.
+    pub(crate) options: Options,
+}
+
+impl NodeStart {
+    /// Returns when the service is ready, or else when the node stops.
+    ///
+    /// # Errors
+    /// The host is not suitable, the join is refused, or the node fails.
+    pub(crate) async fn run(self, config: KontikiConfig) -> Result<()> {
+        if !self.is_foreground && service::is_available(&config) && !service::is_main_process() {
+            return self.install(config).await;
+        }
+        let lock = RunDirLock::acquire(&config)?;
+        let config = self.join(config).await?;
+        match self.role {
+            NodeRole::MasterAndWorker => lifecycle::run_up(&config, lock).await,
+            NodeRole::Master => lifecycle::run_server(&config, lock).await,
+            NodeRole::Worker => lifecycle::run_agent(&config, lock).await,
+        }
+    }
+
+    /// Joins a cluster if the command says so. Returns the configuration with its settings.
+    async fn join(&self, config: KontikiConfig) -> Result<KontikiConfig> {
+        let Some(args) = &self.join else {
+            return Ok(config);
+        };
+        if join::worker::is_change_of_masters(args, &config)? {
+            join::worker::change_masters(&join::master_urls(args)?, &config).await?;
+            return Ok(config);
+        }
+        let target = join::JoinTarget::read(args)?;
+        if args.server {
+            Box::pin(join::master::join(&target, self.options.clone(), config)).await
+        } else {
+            join::worker::join(&target, self.options.clone(), config).await
+        }
+    }
+
+    /// Installs the service. If it does not start, the host gets its previous service and
+    /// configuration file back.
+    async fn install(self, config: KontikiConfig) -> Result<()> {
+        let previous_unit = service::installed_unit()?;
+        let previous_role = previous_unit.as_deref().and_then(NodeRole::of_unit);
+        if previous_role == Some(NodeRole::MasterAndWorker) && self.role == NodeRole::Master {
+            bail!(
+                "this machine also runs pods: use `kontiki up`. To make it only a master, drain and delete its Node, and run `kontiki down` first"
+            );
+        }
+        host_check::check_software(self.role, &config).await?;
+        host_check::warn_about_environment();
+        let file = config::config_file_path(&self.flags, self.config_file.as_deref());
+        let change = ConfigFileChange::new(std::path::absolute(file)?, &self.flags)?;
+        let is_default = change.path() == config::config_file_path(&Options::default(), None);
+        let unit = service::unit_text(
+            &std::env::current_exe()?,
+            self.role,
+            (!is_default).then_some(change.path()),
+            &std::path::absolute(&config.data_dir)?,
+        );
+        if previous_unit.is_some() {
+            service::stop().await?;
+        }
+        let started = self.start_service(config.clone(), &change, &unit).await;
+        let (config, readiness) = match started {
+            Ok(started) => started,
+            Err(e) => {
+                change.undo()?;
+                match &previous_unit {
+                    Some(unit) => service::stop().await.and(service::start(unit).await)?,
+                    None => service::remove(&config).await?,
+                }
+                return Err(e);
+            }
+        };
+        readiness.context(
+            "the service runs and keeps trying (`journalctl -u kontiki` has its log), but it is not ready",
+        )?;
+        self.print_next_steps(&config, &change)
+    }
+
+    /// Joins, saves the options, and starts the service. The inner result says whether a service
+    /// that runs has become ready.
+    async fn start_service(
+        &self,
+        config: KontikiConfig,
+        change: &ConfigFileChange,
+        unit: &str,
+    ) -> Result<(KontikiConfig, Result<()>)> {
+        let lock = RunDirLock::acquire(&config)?;
+        host_check::check_ports(self.role, &config)?;
+        let config = self.join(config).await?;
+        drop(lock);
+        change.apply()?;
+        service::start(unit).await?;
+        writeln!(
+            output::stdout(),
+            "Started the service kontiki; waiting until it is ready."
+        )?;
+        let readiness = tokio::select! {
+            readiness = wait_until_ready(self.role, &config) => readiness,
+            error = wait_for_failure() => return Err(error),
+        };
+        Ok((config, readiness))
+    }
+
+    fn print_next_steps(&self, config: &KontikiConfig, change: &ConfigFileChange) -> Result<()> {
+        let out = &mut output::stdout();
+        let name = &config.node_name;
+        let role = match self.role {
+            NodeRole::MasterAndWorker => "master and worker",
+            NodeRole::Master => "master",
+            NodeRole::Worker => "worker",
+        };
+        writeln!(out, "{name} is ready as {role}, and starts at every boot.")?;
+        if !change.is_empty() {
+            writeln!(out, "The options are saved in {}.", change.path().display())?;
+        }
+        if self.role.runs_pods() && config.pod_network.is_none() {
+            writeln!(
+                out,
+                "Its Node stays NotReady until you install a CNI plugin."
+            )?;
+        }
+        writeln!(out, "\nIts log:          journalctl -u kontiki")?;
+        if !self.role.is_master() {
+            return Ok(writeln!(out, "On a master:      kontiki status")?);
+        }
+        let kubeconfig = config.config_dir.join(ADMIN_KUBECONFIG);
+        writeln!(
+            out,
+            "For kubectl:      export KUBECONFIG={}",
+            kubeconfig.display()
+        )?;
+        let create = "kontiki token create --print-join-command";
+        let also_worker = if self.role.runs_pods() { ",worker" } else { "" };
+        writeln!(out, "To add a master:  {create} --role server{also_worker}")?;
+        writeln!(out, "To add a worker:  {create}")?;
+        let key = config.dirs().encryption_key_file();
+        Ok(writeln!(
+            out,
+            "Keep a copy of {}: no snapshot can be restored without it.",
+            key.display()
+        )?)
+    }
+}
+
+/// Returns when the process of the service has exited, with the end of its log.
+async fn wait_for_failure() -> anyhow::Error {
+    loop {
+        match service::state().await {
+            Ok(ServiceState::Failed) => {
+                let log = service::last_log_lines().await;
+                return anyhow!(
+                    "the service did not start, and is as it was before. The end of its log:\n{}",
+                    log.trim_end()
+                );
+            }
+            Ok(_) => tokio::time::sleep(STATE_CHECK_INTERVAL).await,
+            Err(e) => return e,
+        }
+    }
+}
+
+async fn wait_until_ready(role: NodeRole, config: &KontikiConfig) -> Result<()> {
+    let deadline = Instant::now() + READY_TIMEOUT;
+    loop {
+        let readiness = check_ready(role, config).await;
+        if readiness.is_ok() || Instant::now() > deadline {
+            return readiness;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Checks this machine only: the failure of another one is no reason to wait.
+async fn check_ready(role: NodeRole, config: &KontikiConfig) -> Result<()> {
+    ensure!(
+        service::state().await? == ServiceState::Ready,
+        "it is still starting; a master needs more than half of the masters for that"
+    );
+    let client = match JoinedWorker::read(config)? {
+        Some(worker) => worker.rest_client()?,
+        None => cluster_access::client(&config.config_dir.join(ADMIN_KUBECONFIG))?,
+    };
+    if role.is_master() {
+        let checks = StatusChecks {
+            masters: false,
+            nodes: false,
+        };
+        status::run(&client, checks, &mut std::io::sink()).await?;
+    }
+    if role.runs_pods() {
+        let api = Client::new(Arc::new(client), "kontiki");
+        let reason = status::why_node_is_not_ready(&api, &config.node_name).await?;
+        if let Some(reason) = reason.filter(|_| config.pod_network.is_some()) {
+            bail!("the Node is NotReady: {reason}");
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,94 @@
+//! Checks that a host can run a node, before anything on it or in the cluster is changed.
+
+use anyhow::{Result, bail, ensure};
+use kontiki_containerd::config::find_program;
+
+use crate::commands::join::check_port_is_free;
+use crate::config::KontikiConfig;
+use crate::service::{self, NodeRole};
+use crate::worker;
+
+/// The services of other distributions that run a kubelet.
+const OTHER_KUBELETS: [&str; 7] = [
+    "kubelet",
+    "k3s",
+    "k3s-agent",
+    "rke2-server",
+    "rke2-agent",
+    "k0sworker",
+    "snap.microk8s.daemon-kubelite",
+];
+
+/// Checks the rights, the programs and the other services of the host.
+///
+/// # Errors
+/// The message says what to install or to stop.
+pub(super) async fn check_software(role: NodeRole, config: &KontikiConfig) -> Result<()> {
+    ensure!(
+        rustix::process::geteuid().is_root(),
+        "installing the service requires root; use sudo, or --foreground with directories of your own"
+    );
+    if !role.runs_pods() {
+        return Ok(());
+    }
+    if let Some(other) = service::first_active(&OTHER_KUBELETS).await {
+        bail!(
+            "the service {other} runs a kubelet on this machine, and two of them would remove each other's pods and rules. Uninstall it first; nothing was changed"
+        );
+    }
+    let missing = missing_packages(config);
+    ensure!(
+        missing.is_empty(),
+        "a node that runs pods needs more programs. On Debian: apt-get install {}",
+        missing.join(" ")
+    );
+    Ok(())
+}
+
+/// Debian's packages for the programs that are missing.
+fn missing_packages(config: &KontikiConfig) -> Vec<&'static str> {
+    let runtime = worker::containerd_config(config);
+    let has = |program| find_program(program, &runtime.search_path()).is_some();
+    let has_plugins = config.pod_network.is_none() || config.cni_bin_dir.join("bridge").is_file();
+    let packages = [
+        (
+            "containerd",
+            runtime.is_externally_managed || runtime.binary.is_file(),
+        ),
+        ("runc", runtime.is_externally_managed || has("runc")),
+        ("containernetworking-plugins", has_plugins),
+        ("nftables", has("nft")),
+        ("conntrack", has("conntrack")),
+    ];
+    let missing = packages.into_iter().filter(|(_, is_present)| !is_present);
+    missing.map(|(package, _)| package).collect()
+}
+
+/// Warns about the variables for proxies and S3, as the service does not inherit them.
+pub(super) fn warn_about_environment() {
+    let saved = std::fs::read_to_string(service::ENVIRONMENT_FILE).unwrap_or_default();
+    for (name, _) in std::env::vars_os() {
+        let name = name.to_string_lossy();
+        let is_used = name.starts_with("AWS_") || name.to_uppercase().ends_with("_PROXY");
+        if is_used && !saved.contains(&format!("{name}=")) {
+            let file = service::ENVIRONMENT_FILE;
+            tracing::warn!("the service does not inherit {name}; if it needs it, set it in {file}");
+        }
+    }
+}
+
+/// Checks that no other program has the node's ports.
+///
+/// # Errors
+/// One is in use.
+pub(super) fn check_ports(role: NodeRole, config: &KontikiConfig) -> Result<()> {
+    let address = config.bind_address;
+    if role.is_master() {
+        check_port_is_free(address, config.secure_port, "another API server")?;
+        check_port_is_free(address, config.peer_port, "etcd")?;
+    }
+    if role.runs_pods() {
+        check_port_is_free(address, config.kubelet_port, "a kubelet")?;
+    }
+    Ok(())
+}

@@ -1,0 +1,129 @@
+//! The life of a cluster that is installed as docs/install/debian.md says.
+
+use anyhow::Result;
+use kontiki_vm::node_vm::{self, Lan};
+use kontiki_vm::{DebianVm, print_line};
+
+const POD: &str = r"kontiki apply -f - <<EOF
+apiVersion: v1
+kind: Pod
+metadata: {name: web, namespace: default}
+spec:
+  nodeName: debian-1
+  containers: [{name: web, image: 'nginx:stable'}]
+EOF";
+/// The process ids of the containers of all pods.
+const CONTAINERS: &str = "find /sys/fs/cgroup/kubepods* -name cgroup.procs | xargs cat | sort";
+const POD_ANSWERS: &str = r#"ip=$(kontiki get --raw /api/v1/namespaces/default/pods/web | sed -n 's/.*"podIP":"\([^"]*\)".*/\1/p')
+timeout 10 bash -c "exec 3<>/dev/tcp/$ip/80""#;
+/// What a node could leave on its host, other than its data.
+const HOST_STATE: &str = "ip -o link | cut -d: -f2; ip route; nft list tables; findmnt -rno TARGET | grep -v credentials | sort
+ls /etc/systemd/system /etc/systemd/system/multi-user.target.wants
+find /etc/cni /opt/cni /run/kontiki /var/lib/kubelet /sys/fs/cgroup/kubepods* ! -type d 2>/dev/null || true
+pgrep -l 'kontiki|kubelet|shim|pause' || true";
+
+/// Runs a script, and prints what a user would see.
+fn show(machine: &DebianVm<'_>, script: &str) -> Result<String> {
+    let output = machine.run(script)?;
+    print_line(&format!("$ {script}\n{output}"));
+    Ok(output)
+}
+
+fn refusal(machine: &DebianVm<'_>, script: &str) -> String {
+    let error = machine.run(script).expect_err(script).to_string();
+    print_line(&error);
+    error
+}
+
+#[test]
+fn three_hosts_become_a_cluster_survive_a_reboot_and_are_left_clean() -> Result<()> {
+    let files = tempfile::tempdir()?;
+    let program = kontiki_vm::find_workspace_program("kontiki")?;
+    let key = node_vm::release_key()?;
+    let release = files.path().join("release");
+    kontiki_image::write_release(&release, &program, None, &key, key.public_key())?;
+    std::fs::copy(xtask::artefacts::web_image()?, files.path().join("web.tar"))?;
+    let lan = Lan::new();
+    let start = |number| DebianVm::start(&lan, number, files.path());
+    let mut machines = [start(1)?, start(2)?, start(3)?];
+    for machine in &machines {
+        machine.wait_for_boot()?;
+        show(machine, "sh /mnt/release/install.sh /mnt/release")?;
+    }
+    let clean_host = machines[2].run(HOST_STATE)?;
+    create_cluster(&machines)?;
+    restart_and_fail_to_restart(&machines[0])?;
+    for machine in &mut machines {
+        machine.reboot()?;
+    }
+    for machine in &machines {
+        machine.wait_for_boot()?;
+        machine.run_until("systemctl is-active kontiki; kontiki status")?;
+    }
+    machines[2].run_until(POD_ANSWERS)?;
+    remove_and_join_as_worker(&machines[0], &machines[2], &clean_host)
+}
+
+fn create_cluster([first, others @ ..]: &[DebianVm<'_>; 3]) -> Result<()> {
+    first.run("systemd-run --unit k3s sleep 1000")?;
+    assert!(refusal(first, "kontiki up").contains("the service k3s runs a kubelet"));
+    first.run("systemctl stop k3s; test ! -e /var/lib/kontiki")?;
+    let output = show(first, "kontiki up --max-pods 50")?;
+    assert!(output.contains("debian-1 is ready as master and worker"));
+    let join = first.run("kontiki token create --print-join-command --role server,worker")?;
+    let wrong_pin = join.replace("sha256:", &format!("sha256:{} #", "0".repeat(64)));
+    refusal(&others[0], &wrong_pin);
+    others[0].run("test ! -e /etc/systemd/system/kontiki.service")?;
+    for machine in others {
+        assert!(show(machine, &join)?.contains("is ready as master and worker"));
+    }
+    first.run_until("kontiki status; test $(kontiki status | grep -c ' Ready ') = 3")?;
+    first.run("kontiki get --raw /api/v1/nodes/debian-1 | grep -q '\"pods\":\"50\"'")?;
+    first.run("kontiki image import /mnt/web.tar")?;
+    first.run(POD)?;
+    others[1].run_until(POD_ANSWERS)
+}
+
+/// Pods survive an upgrade of the package, and a start with an option that cannot work.
+fn restart_and_fail_to_restart(machine: &DebianVm<'_>) -> Result<()> {
+    let containers = machine.run(CONTAINERS)?;
+    assert!(!containers.is_empty());
+    let main_pid = "systemctl show --value -p MainPID kontiki";
+    let before = machine.run(main_pid)?;
+    machine.run("sh /mnt/release/install.sh /mnt/release")?;
+    let has_restarted = format!("test $({main_pid}) != {before}");
+    machine.run_until(&format!("{has_restarted}systemctl is-active kontiki"))?;
+    let error = refusal(machine, "kontiki up --scheduler-config missing.yaml");
+    assert!(error.contains("did not start") && error.contains("/missing.yaml"));
+    assert!(refusal(machine, "kontiki server").contains("also runs pods"));
+    assert_eq!(
+        machine.run("cat /etc/kontiki/config.yaml")?,
+        "maxPods: 50\n"
+    );
+    machine.run_until("systemctl is-active kontiki; kontiki status")?;
+    assert_eq!(machine.run(CONTAINERS)?, containers);
+    Ok(())
+}
+
+fn remove_and_join_as_worker(
+    master: &DebianVm<'_>,
+    machine: &DebianVm<'_>,
+    clean_host: &str,
+) -> Result<()> {
+    master.run("kontiki members remove debian-3")?;
+    show(machine, "apt-get remove -y kontiki")?;
+    assert_eq!(machine.run(HOST_STATE)?, clean_host);
+    machine.run("test -e /var/lib/kontiki/cluster.json -a -e /etc/kontiki/pki/ca.key")?;
+    machine.run("dpkg --purge kontiki; test ! -e /var/lib/kontiki -a ! -e /etc/kontiki")?;
+    machine.run("apt-get install -y /mnt/release/kontiki.deb")?;
+    let join = master.run("kontiki token create --print-join-command")?;
+    let output = show(machine, &format!("{} --node-name worker-1", join.trim()))?;
+    assert!(output.contains("worker-1 is ready as worker"));
+    let token = join.split(' ').skip_while(|word| *word != "--token").nth(1);
+    let secret = token.and_then(|t| t.split_once('.')).map_or("", |t| t.1);
+    let search = format!("grep -rl {secret} /etc /var/lib/kontiki/*.json || true");
+    assert_eq!(machine.run(&search)?, "");
+    machine.run("kontiki leave")?;
+    assert_eq!(machine.run(HOST_STATE)?, clean_host);
+    Ok(())
+}
