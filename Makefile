@@ -95,11 +95,11 @@ faults: release setup-test ## Clients on a lab under fault: make faults MINUTES=
 	KONTIKI_BIN=$(RELEASE_BIN) $(RELEASE_DIR)/faults --minutes $(or $(MINUTES),5) --masters $(or $(MASTERS),3) \
 	  $(call option,--seed,$(SEED)) $(call option,--only,$(ONLY))
 
-conformance: build setup-test ## Upstream's specs on a lab: make conformance E2E=PATH/TO/e2e.test [SET=extended] [IMAGES=ARCHIVE] [MASTERS=3] [JOBS=8] [ONLY=REGEX] [SKIP=REGEX] [RESUME=DIR]
+conformance: build setup-test ## Upstream's specs on a lab: make conformance E2E=PATH/TO/e2e.test [SET=extended] [IMAGES=ARCHIVE] [MANIFESTS=DIR] [MASTERS=3] [JOBS=8] [ONLY=REGEX] [SKIP=REGEX] [RESUME=DIR]
 	cargo build --locked --workspace --bin conformance
 	KONTIKI_BIN=$(BIN) $(DEBUG_DIR)/conformance --e2e "$(E2E)" --document docs/conformance.md $(call option,--images,$(IMAGES)) \
 	  $(call option,--masters,$(MASTERS)) $(call option,--only,$(ONLY)) $(call option,--set,$(SET)) $(call option,--skip,$(SKIP)) $(call option,--jobs,$(JOBS)) \
-	  $(call option,--resume,$(RESUME))
+	  $(call option,--resume,$(RESUME)) $(call option,--manifests,$(MANIFESTS))
 
 sim: setup-build ## The store's engine on simulated machines, seed by seed: make sim SEEDS=10000 (or SEEDS=5..9, or SEED=7 TRACE=1)
 	cargo build --profile sim --locked -p kontiki-sim

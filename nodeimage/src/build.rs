@@ -9,7 +9,9 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
-use kontiki_machine::boot_entry::{BootEntry, DEFAULT_ENTRY, ENTRIES_DIR, Slot};
+use kontiki_machine::boot_entry::{
+    BootEntry, DEFAULT_ENTRY, ENTRIES_DIR, LOADER_CONFIG, LOADER_CONFIG_FILE, Slot,
+};
 use kontiki_machine::release::TRUSTED_KEYS_PATH;
 use ring::digest::{SHA256, digest};
 
@@ -25,8 +27,6 @@ pub const ZSTD_LEVEL_FAST: u32 = 1;
 const FINGERPRINT_FILE: &str = "inputs";
 /// The number of leading [`NodeImageFiles::files`] that a machine boots from.
 const BOOT_FILES: usize = 5;
-/// With the editor, anyone at the console could change the kernel's arguments.
-const LOADER_CONFIG: &str = "timeout 0\neditor no\n";
 
 /// The inputs of a build, and its output directory.
 #[derive(Clone, Debug)]
@@ -157,7 +157,7 @@ fn esp_files(boot_loader: &[u8], image: &NodeImageFiles) -> Result<BTreeMap<Stri
     Ok(BTreeMap::from([
         ("EFI/BOOT/BOOTX64.EFI".into(), boot_loader.to_vec()),
         (Slot::A.kernel_path().into(), fs::read(&image.uki)?),
-        ("loader/loader.conf".into(), LOADER_CONFIG.into()),
+        (LOADER_CONFIG_FILE.into(), LOADER_CONFIG.into()),
         (format!("{ENTRIES_DIR}/{DEFAULT_ENTRY}"), entry.into_bytes()),
     ]))
 }

@@ -67,7 +67,7 @@ pub fn write_release(
     }
     let files = fs::read_dir(&dir)?.map(|entry| Ok(entry?.path()));
     key.sign_files(&dir, &files.collect::<Result<Vec<PathBuf>>>()?)?;
-    if out.exists() {
+    if out.join(MANIFEST_FILE).exists() {
         remove_release(&out)?;
     }
     Ok(fs::rename(dir, out)?)

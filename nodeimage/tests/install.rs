@@ -28,6 +28,7 @@ fn only_a_whole_signed_and_fitting_release_is_installed() -> Result<()> {
     let next = ReleaseKey::open_or_generate(&dir.path().join("next.key"))?;
     ReleaseKey::open_or_generate(&dir.path().join("foreign.key"))?;
     let keys = format!("{}{}", key.public_key(), next.public_key());
+    fs::create_dir(&release)?;
     write_release(&release, Path::new("/bin/true"), None, &key, &keys)?;
     let sign = |key: &str| format!("minisign -Sm release.json -s \"$0\"/../{key}.key");
     let edit = |expression: &str| format!("sed -i '{expression}' release.json");

@@ -35,8 +35,10 @@ use worker_registry::WorkerImageRegistry;
 use crate::lab::TestLab;
 
 const WORKERS: [&str; 2] = ["worker-1", "worker-2"];
-/// Images of the specs take a few GiB when they are unpacked.
-const DISK_MIB: &str = "16384";
+/// The disks are sparse. A stress spec reserves 10 GiB for block volumes, and several run at a time.
+const DISK_MIB: &str = "65536";
+/// Most specs of load balancers use port 80, so each needs an address of its own.
+const LOAD_BALANCER_POOL: &str = "192.0.2.224/28";
 /// The administrator's kubeconfig on a master.
 const KUBECONFIG: &str = "/etc/kontiki/admin.kubeconfig";
 /// The time for a spec to clean up and report after its time limit, before its processes are
@@ -60,6 +62,8 @@ pub struct Options {
     pub e2e_binary: PathBuf,
     /// An archive with the images that the specs name.
     pub images: Option<PathBuf>,
+    /// A directory with the add-ons that specs expect, such as the controller of snapshots.
+    pub manifests: Option<PathBuf>,
     /// The specs to run.
     pub set: SpecSet,
     /// Leaves out the specs whose names match. The results count them.
@@ -132,7 +136,10 @@ pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Results>
     let workers = WORKERS.len().to_string();
     let cores = std::thread::available_parallelism()?.get();
     let begun = Instant::now();
-    let flags = ["--workers", &workers, "--disk-size", DISK_MIB];
+    let mut flags = vec!["--workers", &workers, "--disk-size", DISK_MIB];
+    if options.set == SpecSet::Extended {
+        flags.extend(["--load-balancer-pool", LOAD_BALANCER_POOL]);
+    }
     let lab = TestLab::start_with_masters(options.masters, &flags)?;
     let mut registries = Vec::new();
     if let Some(archive) = &options.images {
@@ -140,6 +147,10 @@ pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Results>
         for worker in WORKERS {
             registries.push(WorkerImageRegistry::start(&lab, worker, archive)?);
         }
+    }
+    if let Some(dir) = &options.manifests {
+        let files = format!("--filename={}", dir.display());
+        lab.kubectl(&["apply", "--server-side", "--recursive", &files])?;
     }
     let (mut runs, mut due) = (Vec::new(), Vec::new());
     for (index, spec) in specs.into_iter().enumerate() {

@@ -67,6 +67,8 @@ main() {
 
   if [ -z "${PREFIX:-}" ] && command -v apt-get >/dev/null; then
     file=kontiki.deb program=/usr/bin/kontiki
+    [ ! -e /usr/local/bin/kontiki ] ||
+      fail "/usr/local/bin/kontiki would hide the program of the package. Remove it, or replace it with PREFIX=/usr/local"
   else
     file=kontiki program=${PREFIX:-/usr/local}/bin/kontiki
   fi

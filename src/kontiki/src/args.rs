@@ -61,7 +61,7 @@ pub(crate) enum KontikiCommand {
     Get(GetArgs),
     /// Applies manifests (server-side)
     Apply(ApplyArgs),
-    /// Manages the container images of this node
+    /// Pushes container images to the cluster, and manages those of this node
     #[command(subcommand)]
     Image(ImageCommand),
     /// Creates, validates and compares machine configs, and manages machines of the node image
@@ -92,7 +92,9 @@ impl KontikiCommand {
             KontikiCommand::Leave(_) => Some("leave"),
             KontikiCommand::Down(_) => Some("down"),
             KontikiCommand::Reset(_) => Some("reset"),
-            KontikiCommand::Image(_) => Some("image"),
+            KontikiCommand::Image(
+                ImageCommand::Import(_) | ImageCommand::List(_) | ImageCommand::Remove { .. },
+            ) => Some("image"),
             _ => None,
         }
     }
@@ -438,11 +440,22 @@ pub(crate) struct ApplyArgs {
 /// The subcommands of `image`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImageCommand {
-    /// Loads images from archives (docker save or OCI layout; .tar, .tar.gz or .tar.zst)
+    /// Gives the images of an archive to the whole cluster: nodes pull them from the masters
+    Push(crate::commands::pushed_images::PushArgs),
+    /// Lists the pushed images, and the masters that have them
+    ListPushed(ClusterAccess),
+    /// Removes a pushed image from the masters
+    RemovePushed {
+        #[command(flatten)]
+        access: ClusterAccess,
+        /// The image, as in nginx:1.29
+        name: String,
+    },
+    /// Loads images into this node from archives (docker save or OCI layout; .tar, .tar.gz or .tar.zst)
     Import(ImageImportArgs),
-    /// Lists the images that pods can be started from without a registry
+    /// Lists the images of this node
     List(NodeArgs),
-    /// Removes an image with all its names. Imported images are never removed otherwise
+    /// Removes an image of this node with all its names. Imported images are never removed otherwise
     Remove {
         #[command(flatten)]
         node: NodeArgs,

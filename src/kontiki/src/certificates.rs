@@ -42,6 +42,8 @@ pub(crate) struct MasterCertificates {
     pub(crate) kubelet_server: ReloadableCertificate,
     /// An API client with the identity of this node.
     pub(crate) node_client: RestClient,
+    /// The same for pushed images, which also uses the other masters.
+    pub(crate) all_masters_client: RestClient,
     /// The metrics of the two certificates of this node.
     pub(crate) kubelet_metrics: KubeletCertificateMetrics,
 }
@@ -98,18 +100,19 @@ impl MasterCertificates {
     /// # Errors
     /// A file exists but is not usable; it is left unchanged.
     pub(crate) fn load_or_issue(config: &KontikiConfig, pki: Pki) -> Result<MasterCertificates> {
-        let node = RestClient::new(&RestClientConfig {
+        let client = RestClientConfig {
             masters: vec![local_url(config)],
             ca_pem: pki.ca().cert_pem().to_owned(),
             ..RestClientConfig::default()
-        })?;
+        };
         let certificates = MasterCertificates {
             pki,
             apiserver: ReloadableCertificate::default(),
             kubelet_client: ReloadableCertificate::default(),
             front_proxy: ReloadableCertificate::default(),
             kubelet_server: ReloadableCertificate::default(),
-            node_client: node,
+            node_client: RestClient::new(&client)?,
+            all_masters_client: RestClient::new(&client)?,
             kubelet_metrics: KubeletCertificateMetrics::default(),
         };
         certificates.renew(config)?;
@@ -157,6 +160,7 @@ impl MasterCertificates {
         pki.load_or_issue_identity("machine-api", &profile)?;
         let node = pki.load_or_issue_identity("node", &own_node.client_profile())?;
         self.node_client.replace_identity(ca_pem, &node)?;
+        self.all_masters_client.replace_identity(ca_pem, &node)?;
         self.kubelet_metrics.client.set_current(&node);
 
         let user = "kubernetes-admin";

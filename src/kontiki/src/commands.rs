@@ -9,6 +9,7 @@ pub(crate) mod lab;
 pub(crate) mod leave;
 pub(crate) mod machine;
 pub(crate) mod output;
+pub(crate) mod pushed_images;
 pub(crate) mod recover;
 pub(crate) mod snapshot;
 mod start;
@@ -355,6 +356,11 @@ async fn token(command: &args::TokenCommand) -> Result<()> {
 
 async fn images(i: args::ImageCommand) -> Result<()> {
     match i {
+        args::ImageCommand::Push(push) => pushed_images::push(push).await?,
+        args::ImageCommand::ListPushed(access) => pushed_images::list(&access).await?,
+        args::ImageCommand::RemovePushed { access, name } => {
+            pushed_images::remove(&access, &name).await?;
+        }
         args::ImageCommand::Import(i) => {
             let runtime = worker::containerd_config(&node_config(i.node).await?);
             for file in &i.files {

@@ -269,7 +269,8 @@ fn spawn_node_process(launch: LaunchSpec, console: &Console, tasks: &Tasks) {
     tasks.spawn("program", async move {
         let command = || {
             let mut program = Command::new("/proc/self/exe");
-            program.args(&launch.arguments);
+            // A `hostPath` volume can create the directory by which systemd is recognized.
+            program.args(&launch.arguments).arg("--foreground");
             program.env(crate::worker::agent::MACHINE_API_VARIABLE, "1");
             for (name, value) in &launch.environment {
                 program.env(name, value.expose());

@@ -39,9 +39,10 @@ pub(crate) async fn run_up(config: &KontikiConfig, _lock: RunDirLock) -> Result<
     let master = cancel_on_error(&tasks, master::start(config, &new_registry(), &tasks).await)?;
     running.master.set(master.shutdown.clone()).ok();
     let tls = worker::KubeletTls::for_master(&master.certificates);
+    let masters = &master.certificates.all_masters_client;
     let worker = cancel_on_error(
         &tasks,
-        worker::start(config, &master.api, tls, &new_registry(), &tasks).await,
+        worker::start(config, &master.api, masters, tls, &new_registry(), &tasks).await,
     )?;
     running.kubelet.set(worker.kubelet).ok();
     // Other masters may not have a route to this node and its pods, so the node opens reverse

@@ -29,9 +29,10 @@ use kontiki_controllers::apps::statefulset;
 use kontiki_controllers::certificates::csrapproving::FindMasters;
 use kontiki_controllers::core::serviceaccount_token::TokenSigner;
 use kontiki_controllers::discovery::silent_nodes::FindSilentNodes;
-use kontiki_endpoints::KontikiHttpEndpoints;
+use kontiki_endpoints::{KontikiHttpEndpoints, PushedImages};
 use kontiki_monitoring::Monitor;
 use kontiki_pki::Ca;
+use kontiki_pushedimages::{BlobDir, ImageClient};
 use kontiki_raft::MemberProblem;
 use kontiki_raft::{RaftStore, Store, StoreFailure};
 use kontiki_reconcile::{Api, NodeEvents, SharedInformerFactory};
@@ -225,6 +226,8 @@ async fn start_components(
         version::program(),
         encode_cluster_section,
     ));
+    let blobs = BlobDir(config.data_dir.join("pushed-images"));
+    let images = PushedImages::new(store.clone(), store.node_id(), blobs);
     let endpoints = KontikiHttpEndpoints {
         version: version::VERSION,
         membership: store.clone(),
@@ -234,6 +237,7 @@ async fn start_components(
         snapshots: Some(snapshots.clone()),
         encryption: Some(encrypted.clone()),
         service_account_keys: Some(service_account_keys.clone()),
+        images: images.clone(),
     };
     let ca = certificates.pki.ca();
     let apiserver_config = kontiki_apiserver::ApiServerConfig {
@@ -294,6 +298,9 @@ async fn start_components(
         find_silent_nodes: silent_nodes_of(&apiserver),
     };
     monitor.start(metrics, tasks);
+    let peers = certificates.all_masters_client.clone();
+    peers.watch_masters(&api, tasks, drop);
+    images.start_sync(ImageClient(peers), tasks)?;
     let control_plane = ControlPlane {
         cluster_id: store.cluster_id().to_owned(),
         holder_identity: format!("{}_{:016x}", config.node_name, store.node_id()),

@@ -46,7 +46,7 @@ impl NodeRole {
     }
 
     /// The role in the result of [`unit_text`].
-    pub(crate) fn of_unit(text: &str) -> Option<NodeRole> {
+    fn of_unit(text: &str) -> Option<NodeRole> {
         let roles = [
             NodeRole::MasterAndWorker,
             NodeRole::Master,
@@ -63,7 +63,7 @@ pub(crate) enum ServiceState {
     /// It is stopped, or has not reported its readiness yet.
     NotReady,
     Ready,
-    /// It has exited since the last [`start`].
+    /// It has exited since it was last started.
     Failed,
 }
 
@@ -89,7 +89,6 @@ pub(crate) fn unit_text(
     config_file: Option<&Path>,
     data_dir: &Path,
 ) -> String {
-    let config = config_file.map(|file| format!(" --config {}", quote(file).replace('$', "$$")));
     format!(
         "{HEADER}\
 [Unit]
@@ -102,6 +101,8 @@ StartLimitIntervalSec=0
 [Service]
 Type=notify
 ExecStart={program} {subcommand} --foreground{config}
+# Without it there is no HOME, and so no ~/.aws.
+User=root
 EnvironmentFile=-{ENVIRONMENT_FILE}
 Restart=always
 RestartSec=2
@@ -121,8 +122,13 @@ WantedBy=multi-user.target
         data_dir = quote(data_dir),
         program = quote(program),
         subcommand = role.subcommand(),
-        config = config.unwrap_or_default(),
+        config = config_argument(config_file),
     )
+}
+
+fn config_argument(file: Option<&Path>) -> String {
+    let argument = file.map(|file| format!(" --config {}", quote(file).replace('$', "$$")));
+    argument.unwrap_or_default()
 }
 
 /// Quotes a path as systemd.syntax(7) says.
@@ -136,7 +142,7 @@ fn quote(path: &Path) -> String {
 ///
 /// # Errors
 /// The administrator has written a unit of that name.
-pub(crate) fn installed_unit() -> Result<Option<String>> {
+fn installed_unit() -> Result<Option<String>> {
     let text = files::if_exists(std::fs::read_to_string(UNIT_FILE)).context(UNIT_FILE)?;
     if text.as_ref().is_some_and(|text| !text.starts_with(HEADER)) {
         bail!(
@@ -146,15 +152,87 @@ pub(crate) fn installed_unit() -> Result<Option<String>> {
     Ok(text)
 }
 
-/// Writes the unit file and starts the service, now and at every boot. It does not wait.
+/// The service as it was before a command changed it.
+pub(crate) struct InstalledService {
+    unit: String,
+    was_enabled: bool,
+    pub(crate) was_running: bool,
+}
+
+impl InstalledService {
+    /// `None` if there is no service.
+    ///
+    /// # Errors
+    /// The administrator has written a unit of that name, or systemd does not answer.
+    pub(crate) async fn read() -> Result<Option<InstalledService>> {
+        let Some(unit) = installed_unit()? else {
+            return Ok(None);
+        };
+        let state = systemctl(&["show", "--value", "--property=ActiveState", UNIT]).await?;
+        Ok(Some(InstalledService {
+            unit,
+            was_enabled: systemctl(&["is-enabled", UNIT]).await.is_ok(),
+            was_running: matches!(state.trim(), "active" | "activating"),
+        }))
+    }
+
+    /// Checks that a command means the node of this service. With other directories it would start
+    /// a new, empty cluster in its place.
+    ///
+    /// # Errors
+    /// The role or the configuration file differs.
+    pub(crate) fn check_is_same_node(&self, role: NodeRole, file: Option<&Path>) -> Result<()> {
+        let mut lines = self.unit.lines();
+        let arguments = lines.find_map(|line| line.split_once(" --foreground"));
+        let config = arguments.map_or("", |(_, config)| config);
+        let installed = NodeRole::of_unit(&self.unit).unwrap_or(role);
+        ensure!(
+            installed == role && config == config_argument(file),
+            "the service of this machine runs `kontiki {}{config}`: use that command. To give it another role or configuration file, run `kontiki down{config}` first, which stops its pods",
+            installed.subcommand()
+        );
+        Ok(())
+    }
+
+    /// Puts the unit back, and starts it only if it ran. A failed step skips no other.
+    ///
+    /// # Errors
+    /// The file cannot be written, or systemd does not answer.
+    pub(crate) async fn restore(&self) -> Result<()> {
+        let mut done = write_unit(&self.unit).await;
+        if !self.was_enabled {
+            done = done.and(systemctl(&["disable", UNIT]).await.map(drop));
+        }
+        // A process that still runs is the previous one.
+        if !self.was_running || !matches!(state().await, Ok(ServiceState::Ready)) {
+            done = done.and(stop().await);
+        }
+        if self.was_running {
+            done = done.and(systemctl(&["start", "--no-block", UNIT]).await.map(drop));
+        }
+        done
+    }
+}
+
+/// Writes the unit file, unless it has this text.
 ///
 /// # Errors
-/// The file cannot be written, or systemd refuses it.
-pub(crate) async fn start(unit_text: &str) -> Result<()> {
-    files::replace(Path::new(UNIT_FILE), unit_text, 0o644)
+/// The file cannot be written, or systemd does not answer.
+pub(crate) async fn write_unit(text: &str) -> Result<()> {
+    if std::fs::read_to_string(UNIT_FILE).is_ok_and(|old| old == text) {
+        return Ok(());
+    }
+    files::replace(Path::new(UNIT_FILE), text, 0o644)
         .with_context(|| format!("cannot write {UNIT_FILE}"))?;
-    // `enable` reloads the unit files.
-    systemctl(&["enable", UNIT]).await?;
+    systemctl(&["daemon-reload"]).await.map(drop)
+}
+
+/// Starts the service, now and at every boot. It does not wait.
+///
+/// # Errors
+/// systemd refuses it.
+pub(crate) async fn enable_and_start() -> Result<()> {
+    systemctl(&["enable", "--no-reload", UNIT]).await?;
     systemctl(&["start", "--no-block", UNIT]).await?;
     // The link of `enable` has to survive a power failure too.
     let links = "/etc/systemd/system/multi-user.target.wants/kontiki.service";
@@ -236,13 +314,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_quoted_and_the_role_can_be_read_back() {
+    fn paths_are_quoted_and_another_node_is_recognized() {
         let config = Path::new("/a \"b\"/100%/$c.yaml");
         let program = Path::new("/usr/bin/kontiki");
         let text = unit_text(program, NodeRole::Worker, Some(config), Path::new("/d"));
         let want =
             r#"ExecStart="/usr/bin/kontiki" agent --foreground --config "/a \"b\"/100%%/$$c.yaml""#;
         assert!(text.lines().any(|line| line == want), "{text}");
-        assert_eq!(NodeRole::of_unit(&text), Some(NodeRole::Worker));
+        let installed = InstalledService {
+            unit: text,
+            was_enabled: true,
+            was_running: true,
+        };
+        let is_same = |role, file| installed.check_is_same_node(role, file).is_ok();
+        assert!(is_same(NodeRole::Worker, Some(config)));
+        assert!(!is_same(NodeRole::Worker, None) && !is_same(NodeRole::Master, Some(config)));
     }
 }

@@ -10,6 +10,7 @@ mod listening_ports;
 pub(crate) mod machine_stop;
 pub(crate) mod network_check;
 pub(crate) mod network_policies;
+mod pushed_images;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -18,6 +19,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 
 use kontiki_base::{Metrics, Tasks};
+use kontiki_client::RestClient;
 use kontiki_containerd::{Containerd, ContainerdConfig};
 use kontiki_host::HostNetwork;
 use kontiki_kubelet::config::id_pool::IdPool;
@@ -26,6 +28,7 @@ use kontiki_machine::launch;
 use kontiki_network::{NetworkConfig, NodeIpAndCidrs, PodNetwork, cni};
 use kontiki_pki::tls::{self, ReloadableCertificate};
 use kontiki_proxy::{Proxy, ProxyConfig, ProxyFamily};
+use kontiki_pushedimages::ImageClient;
 use kontiki_reconcile::{Api, NodeComponents};
 use kontiki_tunnel::AddressFilter;
 
@@ -231,6 +234,7 @@ pub(crate) struct Worker {
 pub(crate) async fn start(
     config: &KontikiConfig,
     api: &Arc<dyn Api>,
+    masters: &RestClient,
     tls: KubeletTls,
     metrics: &Metrics,
     tasks: &Tasks,
@@ -293,6 +297,11 @@ pub(crate) async fn start(
         has_static_cpu_policy: config.resources.has_static_cpu_policy,
         topology: config.resources.topology.clone(),
         pinned_images_dir: Some(runtime.imports_dir()),
+        image_source: Some(Arc::new(pushed_images::PushedImageSource {
+            masters: ImageClient(masters.clone()),
+            runtime: runtime.clone(),
+            names_dir: config.data_dir.join("pushed-names"),
+        })),
         cri_socket: runtime.socket,
         secondary_node_ip: config.secondary_node_ip,
         cluster_dns: vec![config.cluster_dns],

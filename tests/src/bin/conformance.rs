@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_tests::conformance::{Options, SERVE_IMAGES_SUBCOMMAND, SpecSet, run, serve_images};
 
-const USAGE: &str = "conformance --e2e FILE [--images ARCHIVE] [--set conformance|extended] [--only REGEX] [--skip REGEX] [--masters N] [--jobs N] [--minutes N] [--logs DIR | --resume DIR] [--document FILE]";
+const USAGE: &str = "conformance --e2e FILE [--images ARCHIVE] [--manifests DIR] [--set conformance|extended] [--only REGEX] [--skip REGEX] [--masters N] [--jobs N] [--minutes N] [--logs DIR | --resume DIR] [--document FILE]";
 /// With three masters, the specs also cover replication and the requests that a follower serves.
 const MASTERS: usize = 3;
 /// Specs mostly wait, so one core can run several.
@@ -29,6 +29,7 @@ fn args() -> Result<Args> {
     let mut options = Options {
         e2e_binary: PathBuf::new(),
         images: None,
+        manifests: None,
         set: SpecSet::Conformance,
         skip: None,
         only: None,
@@ -48,6 +49,7 @@ fn args() -> Result<Args> {
                 options.e2e_binary = std::path::absolute(&value)?;
             }
             "--images" => options.images = Some(std::path::absolute(&value)?),
+            "--manifests" => options.manifests = Some(value.into()),
             "--set" if value == "conformance" => options.set = SpecSet::Conformance,
             "--set" if value == "extended" => options.set = SpecSet::Extended,
             "--set" => bail!("--set is conformance or extended"),

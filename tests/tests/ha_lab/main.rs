@@ -8,6 +8,7 @@
 mod fake_nodes;
 // A long-running test: workloads of every kind while the leader is killed.
 mod long;
+mod pushed_images;
 // Damaged and full disks, and how the cluster reports them.
 mod repair;
 

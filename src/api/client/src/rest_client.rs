@@ -330,12 +330,12 @@ impl RestClient {
     /// for the next start ([`RestClientConfig::known_masters`]).
     pub fn watch_masters(
         &self,
+        api: &Arc<dyn Api>,
         tasks: &Tasks,
         on_change: impl Fn(Vec<String>) + Send + Sync + 'static,
     ) {
-        let api: Arc<dyn Api> = Arc::new(self.clone());
         let client = self.clone();
-        crate::masters::watch_masters(&api, tasks, move |listed| {
+        crate::masters::watch_masters(api, tasks, move |listed| {
             if !listed.is_empty() {
                 on_change(listed.iter().map(display_address).collect());
             }

@@ -10,6 +10,10 @@ use crate::launch::KERNEL_ARGUMENTS;
 
 /// The directory of entries on the EFI system partition (ESP).
 pub const ENTRIES_DIR: &str = "loader/entries";
+/// The file on the ESP with [`LOADER_CONFIG`].
+pub const LOADER_CONFIG_FILE: &str = "loader/loader.conf";
+/// The boot loader's settings. Its editor would let the console change the kernel's arguments.
+pub const LOADER_CONFIG: &str = "timeout 0\neditor no\n";
 /// The file of the default entry.
 pub const DEFAULT_ENTRY: &str = "kontiki.conf";
 /// The file of the trial entry: it boots a new version once after an upgrade, until that version is

@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kontiki_machine::boot_entry::{
-    BootEntry, DEFAULT_ENTRY, ENTRIES_DIR, Slot, TRIAL_ENTRY, TRIAL_PREFIX,
+    BootEntry, DEFAULT_ENTRY, ENTRIES_DIR, LOADER_CONFIG, LOADER_CONFIG_FILE, Slot, TRIAL_ENTRY,
+    TRIAL_PREFIX,
 };
 use kontiki_pki::files::ReadableBy;
 use rustix::fs::{major, minor};
@@ -165,6 +166,9 @@ impl BootEntries {
             return Ok(());
         };
         let entry = read_entry(&path)?;
+        let settings = self.esp.join(LOADER_CONFIG_FILE);
+        kontiki_pki::files::write(&settings, LOADER_CONFIG, ReadableBy::Everyone)
+            .map_err(io::Error::other)?;
         self.write(DEFAULT_ENTRY, &entry)?;
         fs::remove_file(path)
     }

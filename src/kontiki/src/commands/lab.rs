@@ -97,6 +97,9 @@ pub(crate) struct UpArgs {
     /// A virtual IP for the API server, such as 192.0.2.100, which the leader holds
     #[arg(long, value_name = "IP")]
     api_virtual_ip: Option<std::net::IpAddr>,
+    /// Addresses for LoadBalancer Services, such as 192.0.2.224/28 [default: those of the nodes]
+    #[arg(long, value_name = "CIDR")]
+    load_balancer_pool: Option<ipnet::IpNet>,
     /// The address families of the network and the cluster: IPv4, IPv6, or both, with the primary
     /// one first
     #[arg(long, value_name = "FAMILY[,FAMILY]", default_value = "IPv4")]
@@ -287,6 +290,7 @@ fn up(args: &UpArgs) -> Result<()> {
         disk_mib: args.disk_size,
         log_level: args.log_level.clone(),
         api_virtual_ip: args.api_virtual_ip,
+        load_balancer_pool: args.load_balancer_pool,
         ip_families: args.ip_families,
     };
     let mut out = crate::commands::output::stdout();

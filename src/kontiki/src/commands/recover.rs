@@ -96,7 +96,7 @@ fn check_no_quorum(answers: &[(Member, PeerQuorumStatus)], others_are_lost: bool
     for (member, answer) in answers {
         match answer {
             PeerQuorumStatus::HasQuorum => bail!(
-                "the cluster works: {} at {} answers with a quorum. Start this master with `kontiki server`; if it does not come \
+                "the cluster works: {} at {} answers with a quorum. Start this master as before; if it does not come \
                  back, remove it with `kontiki members remove` there and join it again with an empty disk",
                 member.name,
                 member.address

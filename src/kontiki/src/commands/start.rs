@@ -8,12 +8,15 @@ mod saved_options;
 
 use std::io::Write;
 use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use kontiki_cli::status::{self, StatusChecks};
+use kontiki_membership::MembershipRecord;
 use kontiki_reconcile::Client;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
 use super::{cluster_access, join, output};
@@ -22,11 +25,13 @@ use crate::certificates::ADMIN_KUBECONFIG;
 use crate::config::{self, KontikiConfig, Options};
 use crate::lifecycle;
 use crate::run_dir_lock::RunDirLock;
-use crate::service::{self, NodeRole, ServiceState};
+use crate::service::{self, InstalledService, NodeRole, ServiceState};
 use crate::worker::agent::JoinedWorker;
 use saved_options::ConfigFileChange;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(180);
+/// How long the previous service is watched after a failed start.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A call to a master that does not answer must not hide a failure of the service, which lasts for
 /// its `RestartSec`.
@@ -83,68 +88,70 @@ impl NodeStart {
     /// Installs the service. If it does not start, the host gets its previous service and
     /// configuration file back.
     async fn install(self, config: KontikiConfig) -> Result<()> {
-        let previous_unit = service::installed_unit()?;
-        let previous_role = previous_unit.as_deref().and_then(NodeRole::of_unit);
-        if previous_role == Some(NodeRole::MasterAndWorker) && self.role == NodeRole::Master {
-            bail!(
-                "this machine also runs pods: use `kontiki up`. To make it only a master, drain and delete its Node, and run `kontiki down` first"
-            );
-        }
-        host_check::check_software(self.role, &config).await?;
-        host_check::warn_about_environment();
         let file = config::config_file_path(&self.flags, self.config_file.as_deref());
         let change = ConfigFileChange::new(std::path::absolute(file)?, &self.flags)?;
         let is_default = change.path() == config::config_file_path(&Options::default(), None);
-        let unit = service::unit_text(
-            &std::env::current_exe()?,
-            self.role,
-            (!is_default).then_some(change.path()),
-            &std::path::absolute(&config.data_dir)?,
-        );
-        if previous_unit.is_some() {
-            service::stop().await?;
+        let config_file = (!is_default).then_some(change.path());
+        let previous = InstalledService::read().await?;
+        if let Some(previous) = &previous {
+            previous.check_is_same_node(self.role, config_file)?;
         }
-        let started = self.start_service(config.clone(), &change, &unit).await;
-        let (config, readiness) = match started {
-            Ok(started) => started,
-            Err(e) => {
-                change.undo()?;
-                match &previous_unit {
-                    Some(unit) => service::stop().await.and(service::start(unit).await)?,
-                    None => service::remove(&config).await?,
-                }
-                return Err(e);
-            }
+        host_check::check_software(self.role, &config).await?;
+        host_check::warn_about_environment();
+        let data_dir = std::path::absolute(&config.data_dir)?;
+        let unit = service::unit_text(&std::env::current_exe()?, self.role, config_file, &data_dir);
+        let membership = || MembershipRecord::read(&data_dir).ok().flatten();
+        let membership_before = membership();
+        let mut interrupted = pin!(interruption()?);
+        let started = tokio::select! {
+            started = self.start_service(config.clone(), &change, &unit) => started,
+            () = &mut interrupted => Err(anyhow!("interrupted")),
         };
-        readiness.context(
-            "the service runs and keeps trying (`journalctl -u kontiki` has its log), but it is not ready",
-        )?;
-        self.print_next_steps(&config, &change)
+        let error = match started {
+            Err(error) => error,
+            Ok(config) => tokio::select! {
+                error = wait_for_failure() => error,
+                () = interrupted => bail!("interrupted; the service keeps running"),
+                readiness = wait_until_ready(self.role, &config) => {
+                    readiness.context(
+                        "the service runs and keeps trying (`journalctl -u kontiki` has its log), but it is not ready",
+                    )?;
+                    return self.print_next_steps(&config, &change);
+                }
+            },
+        };
+        // The state on the disk may depend on the new options by now.
+        if membership() != membership_before && !change.is_empty() {
+            let file = change.path().display();
+            tracing::warn!("the cluster was changed, so the new options stay in {file}");
+        } else if let Err(e) = change.undo() {
+            tracing::error!("{e:#}");
+        }
+        if let Err(e) = restore_service(previous, &config).await {
+            tracing::error!("the previous service does not run either: {e:#}");
+        }
+        Err(error)
     }
 
-    /// Joins, saves the options, and starts the service. The inner result says whether a service
-    /// that runs has become ready.
+    /// Saves the options, joins, and starts the service without waiting for it.
     async fn start_service(
         &self,
         config: KontikiConfig,
         change: &ConfigFileChange,
         unit: &str,
-    ) -> Result<(KontikiConfig, Result<()>)> {
+    ) -> Result<KontikiConfig> {
+        // A full disk must show before a running node is stopped.
+        change.apply()?;
+        service::write_unit(unit).await?;
+        service::stop().await?;
         let lock = RunDirLock::acquire(&config)?;
         host_check::check_ports(self.role, &config)?;
         let config = self.join(config).await?;
         drop(lock);
-        change.apply()?;
-        service::start(unit).await?;
-        writeln!(
-            output::stdout(),
-            "Started the service kontiki; waiting until it is ready."
-        )?;
-        let readiness = tokio::select! {
-            readiness = wait_until_ready(self.role, &config) => readiness,
-            error = wait_for_failure() => return Err(error),
-        };
-        Ok((config, readiness))
+        service::enable_and_start().await?;
+        let message = "Started the service kontiki; waiting until it is ready.";
+        writeln!(output::stdout(), "{message}")?;
+        Ok(config)
     }
 
     fn print_next_steps(&self, config: &KontikiConfig, change: &ConfigFileChange) -> Result<()> {
@@ -188,17 +195,49 @@ impl NodeStart {
     }
 }
 
+/// Completes at Ctrl-C, at the end of an SSH session, or at SIGTERM.
+fn interruption() -> Result<impl Future<Output = ()>> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut hangup = signal(SignalKind::hangup())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = hangup.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    })
+}
+
+async fn restore_service(previous: Option<InstalledService>, config: &KontikiConfig) -> Result<()> {
+    let Some(previous) = previous else {
+        return service::remove(config).await;
+    };
+    previous.restore().await?;
+    let deadline = Instant::now() + RESTORE_TIMEOUT;
+    while previous.was_running && Instant::now() < deadline {
+        match service::state().await? {
+            ServiceState::Ready => break,
+            ServiceState::Failed => return Err(failure_with_log().await),
+            ServiceState::NotReady => tokio::time::sleep(STATE_CHECK_INTERVAL).await,
+        }
+    }
+    Ok(())
+}
+
+async fn failure_with_log() -> anyhow::Error {
+    let log = service::last_log_lines().await;
+    anyhow!(
+        "the service did not start. The end of its log:\n{}",
+        log.trim_end()
+    )
+}
+
 /// Returns when the process of the service has exited, with the end of its log.
 async fn wait_for_failure() -> anyhow::Error {
     loop {
         match service::state().await {
-            Ok(ServiceState::Failed) => {
-                let log = service::last_log_lines().await;
-                return anyhow!(
-                    "the service did not start, and is as it was before. The end of its log:\n{}",
-                    log.trim_end()
-                );
-            }
+            Ok(ServiceState::Failed) => return failure_with_log().await,
             Ok(_) => tokio::time::sleep(STATE_CHECK_INTERVAL).await,
             Err(e) => return e,
         }

@@ -150,7 +150,8 @@ pub(crate) async fn start(
         );
     }
     let (own_config, client) = (config.clone(), remote.clone());
-    remote.watch_masters(tasks, move |masters| {
+    let api: Arc<dyn Api> = Arc::new(remote.clone());
+    remote.watch_masters(&api, tasks, move |masters| {
         if let Err(e) = save_masters(&own_config, masters, client.cluster_id()) {
             tracing::warn!(
                 error = format!("{e:#}"),
@@ -164,8 +165,7 @@ pub(crate) async fn start(
         metrics: KubeletCertificateMetrics::default(),
     };
     start_rotation(config, &remote, &tls, tasks)?;
-    let api: Arc<dyn Api> = Arc::new(remote.clone());
-    let worker = worker::start(config, &api, tls, metrics, tasks).await?;
+    let worker = worker::start(config, &api, &remote, tls, metrics, tasks).await?;
     // Opens the reverse tunnels through which the masters reach the addresses of this node and its
     // pods.
     remote.maintain_tunnels(&api, worker.tunnel_destinations, tasks);

@@ -6,5 +6,5 @@ pub mod encryption;
 pub(crate) mod keys;
 pub mod masters;
 pub mod service_account_keys;
-pub(crate) mod store_error;
+pub mod store_error;
 pub(crate) mod stored;

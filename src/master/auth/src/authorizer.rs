@@ -24,6 +24,8 @@ use rbac::{RbacAuthorizer, RbacBinding};
 pub const ENDPOINTS_PATH: &str = "/kontiki/v1/";
 /// The endpoint that adds a master. In this path and in `--role server`, "server" means master.
 pub const JOIN_MASTER_PATH: &str = "/kontiki/v1/servers";
+/// The prefix of the endpoints from which nodes pull pushed images.
+const IMAGE_PULL_PATH: &str = "/kontiki/v1/images/";
 
 /// How long a request that would be denied waits for this master's cache to catch up: another
 /// master may have just granted the permission.
@@ -144,6 +146,8 @@ impl Authorizer {
 fn is_endpoint_allowed(user: &UserInfo, attributes: &Attributes<'_>) -> bool {
     if attributes.path == JOIN_MASTER_PATH && attributes.verb == "post" {
         user.is_in_group(MASTER_JOIN_GROUP)
+    } else if attributes.path.starts_with(IMAGE_PULL_PATH) && attributes.verb == "get" {
+        user.is_in_group(MASTERS) || node::node_identity(user).is_some()
     } else {
         user.is_in_group(MASTERS)
     }

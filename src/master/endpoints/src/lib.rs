@@ -1,10 +1,11 @@
 //! Serves Kontiki's own HTTP endpoints below `/kontiki/v1/`: `servers` (a machine joins as a
-//! master), `members`, `snapshot`, `secrets` and `service-accounts`.
+//! master), `members`, `snapshot`, `secrets`, `service-accounts` and `images`.
 //!
 //! Entry point: [`KontikiHttpEndpoints`], which the API server calls.
 //!
 //! Invariants: the API server has already authenticated and authorized each request.
 
+mod images;
 mod secrets;
 mod service_accounts;
 
@@ -28,6 +29,8 @@ use kontiki_raft::{ClusterError, MemberRole, MemberStatus, RaftStore, Store, Sto
 use kontiki_snapshot::SnapshotError;
 use kontiki_snapshot::source::SnapshotSource;
 use serde_json::{Value, json};
+
+pub use images::PushedImages;
 
 /// The path from which a snapshot is downloaded.
 pub const SNAPSHOT_PATH: &str = "/kontiki/v1/snapshot";
@@ -90,6 +93,8 @@ pub struct KontikiHttpEndpoints {
     pub encryption: Option<Arc<EncryptedStore>>,
     /// `None` refuses requests about the keys of tokens.
     pub service_account_keys: Option<Arc<ServiceAccountKeys>>,
+    /// The images that were pushed to the cluster.
+    pub images: Arc<PushedImages>,
 }
 
 #[async_trait]
@@ -97,6 +102,7 @@ impl CustomEndpoints for KontikiHttpEndpoints {
     async fn handle(&self, call: EndpointRequest) -> Result<EndpointResponse, ApiError> {
         let parts: Vec<&str> = call.path.trim_end_matches('/').splitn(2, '/').collect();
         match (call.method.as_str(), parts.as_slice()) {
+            (_, ["images", ..]) => self.images.answer(&call, &*self.membership).await,
             ("POST", ["servers"]) => self.join(&call).await,
             ("GET", ["members"]) => {
                 let members = self.members().await?;
@@ -362,6 +368,11 @@ mod tests {
             snapshots: None,
             encryption: None,
             service_account_keys: None,
+            images: PushedImages::new(
+                Arc::new(kontiki_raft::memory()),
+                1,
+                kontiki_pushedimages::BlobDir("/absent".into()),
+            ),
         };
         let call = async |method: &str, path: &str, body: Value| {
             let call = EndpointRequest {

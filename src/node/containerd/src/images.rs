@@ -1,9 +1,9 @@
 //! Lists and imports images in containerd's store without a registry, by running `ctr`.
 
-mod archive;
+pub mod archive;
 mod references;
 
-use std::io::{self, BufRead, BufReader};
+use std::io::{self, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -57,12 +57,8 @@ pub async fn ensure_pause_image(config: &ContainerdConfig) -> Result<(), Error> 
     {
         return Ok(());
     }
-    import(
-        config,
-        "the pause image",
-        Ok(io::Cursor::new(crate::pause::archive())),
-    )
-    .await?;
+    let write = |out: &mut io::PipeWriter| out.write_all(&crate::pause::archive());
+    import(config, "the pause image", write).await?;
     let deadline = tokio::time::Instant::now() + CRI_SYNC_TIMEOUT;
     while !is_managed_by_cri(config, &config.sandbox_image).await? {
         if tokio::time::Instant::now() > deadline {
@@ -144,19 +140,22 @@ fn parse_image_list(table: &str) -> Vec<StoredImage> {
     rows.collect()
 }
 
-/// Returns the output of `ctr`.
-async fn import(
+/// Imports the tar archive that `write` produces on a thread that may block. `name` describes it in
+/// errors. Returns the output of `ctr`.
+///
+/// # Errors
+/// `write` or the import fails.
+pub async fn import(
     config: &ContainerdConfig,
     name: &str,
-    archive: io::Result<impl BufRead + Send + 'static>,
+    write: impl FnOnce(&mut io::PipeWriter) -> io::Result<()> + Send + 'static,
 ) -> Result<String, Error> {
     let unreadable = |error: io::Error| Error::CommandFailed {
         program: format!("reading {name}"),
         message: error.to_string(),
     };
-    let archive = archive.map_err(unreadable)?;
     let (reader, mut writer) = io::pipe().map_err(unreadable)?;
-    let written = tokio::task::spawn_blocking(move || archive::decompress(archive, &mut writer));
+    let written = tokio::task::spawn_blocking(move || write(&mut writer));
     let mut command = ctr_command(config);
     command.args(["images", "import", "-"]).stdin(reader);
     let imported = run_ctr(command, &format!("images import {name}")).await;
@@ -175,7 +174,8 @@ pub async fn import_file(config: &ContainerdConfig, path: &Path) -> Result<(), E
     check_reachable(config).await?;
     let file = std::fs::File::open(path).map(BufReader::new);
     let before = image_table(config).await?;
-    let output = import(config, &path.to_string_lossy(), file).await?;
+    let write = |out: &mut io::PipeWriter| archive::decompress(file?, out);
+    let output = import(config, &path.to_string_lossy(), write).await?;
     let after = image_table(config).await?;
     let (old, all) = (references::parse(&before), references::parse(&after));
     let mut imported = all.clone();

@@ -1,6 +1,8 @@
 //! Starts containerd or adopts the running process, and restarts it when it exits. Writes its
 //! configuration, PID and log files.
 
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -9,6 +11,7 @@ use std::time::Duration;
 
 use kontiki_base::{Backoff, Tasks, error_chain};
 use kontiki_host::pid_file::{PidFile, Predecessor};
+use sha2::{Digest, Sha256};
 use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
@@ -116,7 +119,7 @@ impl Containerd {
         }
         // The configuration depends on what the host supports, such as AppArmor, SELinux and
         // overlayfs.
-        let settings = containerd_toml(&config, HostRestrictions::detect(&config.root_dir));
+        let settings = config_text(&config);
         if fs::read_to_string(&config.config_file).ok() != Some(settings) {
             // A running containerd does not reload its configuration. Containers keep running
             // without it.
@@ -202,8 +205,22 @@ fn create_dir(dir: &Path) -> Result<(), Error> {
     })
 }
 
-fn spawn(config: &ContainerdConfig) -> Result<Child, Error> {
+/// The configuration file. It changes with the variables for HTTP proxies, which restarts
+/// containerd; they can have passwords, so it has their hash.
+fn config_text(config: &ContainerdConfig) -> String {
     let text = containerd_toml(config, HostRestrictions::detect(&config.root_dir));
+    let is_proxy = |name: &OsString| name.to_string_lossy().to_uppercase().ends_with("_PROXY");
+    let proxies = std::env::vars_os().filter(|(name, _)| is_proxy(name));
+    let proxies: BTreeMap<_, _> = proxies.collect();
+    if proxies.is_empty() {
+        return text;
+    }
+    let hash = Sha256::digest(format!("{proxies:?}"));
+    format!("{text}# For the proxies {hash:x}.\n")
+}
+
+fn spawn(config: &ContainerdConfig) -> Result<Child, Error> {
+    let text = config_text(config);
     fs::write(&config.config_file, text).map_err(|source| Error::Write {
         path: config.config_file.clone(),
         source,

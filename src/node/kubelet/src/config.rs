@@ -78,6 +78,8 @@ pub struct KubeletConfig {
     /// The file with registry credentials for all pods, as `docker login` writes it. It need not
     /// exist.
     pub registry_credentials: Option<PathBuf>,
+    /// Is asked for an image before its registry.
+    pub image_source: Option<Arc<dyn crate::ImageSource>>,
     /// Delays the start of a pod's containers until its NetworkPolicies are enforced; `None` starts
     /// them immediately.
     pub network_admission: Option<Arc<dyn NetworkAdmission>>,
@@ -164,6 +166,7 @@ impl KubeletConfig {
             image_pulls_max: IMAGE_PULLS_MAX_DEFAULT,
             cluster_dns: vec![IpAddr::from([10, 96, 0, 10])],
             registry_credentials: None,
+            image_source: None,
             network_admission: None,
             cluster_domain: "cluster.local".to_owned(),
             resolv_conf: PathBuf::from("/etc/resolv.conf"),

@@ -5,3 +5,4 @@ pub mod gc;
 pub(crate) mod pulled_images;
 pub mod reference;
 pub mod registry_credentials;
+pub(crate) mod source;

@@ -45,6 +45,7 @@ pub mod volumes;
 
 pub use config::{KubeletConfig, ReservedResources};
 use images::gc::ImageGc;
+pub use images::source::ImageSource;
 pub use node::host::Host;
 use node::host_stats::HostStats;
 use node::status::NodeContext;

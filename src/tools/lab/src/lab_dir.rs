@@ -43,6 +43,8 @@ pub(crate) struct LabConfig {
     pub(crate) fake_nodes: u32,
     #[serde(default)]
     pub(crate) api_virtual_ip: Option<IpAddr>,
+    #[serde(default)]
+    pub(crate) load_balancer_pool: Option<ipnet::IpNet>,
 }
 
 impl LabConfig {
@@ -61,6 +63,7 @@ impl LabConfig {
             log_level,
             fake_nodes,
             api_virtual_ip: None,
+            load_balancer_pool: None,
         }
     }
 

@@ -42,6 +42,8 @@ pub struct LabOptions {
     pub log_level: Option<String>,
     /// The virtual IP of the API server, in the network of the lab.
     pub api_virtual_ip: Option<IpAddr>,
+    /// The addresses for LoadBalancer Services, in the network of the lab.
+    pub load_balancer_pool: Option<ipnet::IpNet>,
     /// The address families of the lab's network and of its cluster.
     pub ip_families: DualStack<IpFamily>,
 }
@@ -120,6 +122,7 @@ fn prepare(dir: &LabDir, options: &LabOptions) -> Result<(), Error> {
         options.log_level.clone(),
     );
     config.api_virtual_ip = options.api_virtual_ip;
+    config.load_balancer_pool = options.load_balancer_pool;
     dir.write_config(&config)
 }
 

@@ -95,12 +95,15 @@ fn restart_and_fail_to_restart(machine: &DebianVm<'_>) -> Result<()> {
     machine.run_until(&format!("{has_restarted}systemctl is-active kontiki"))?;
     let error = refusal(machine, "kontiki up --scheduler-config missing.yaml");
     assert!(error.contains("did not start") && error.contains("/missing.yaml"));
-    assert!(refusal(machine, "kontiki server").contains("also runs pods"));
+    assert!(refusal(machine, "kontiki server").contains("runs `kontiki up`"));
+    assert!(refusal(machine, "kontiki up --config-dir /srv").contains("runs `kontiki up`"));
     assert_eq!(
         machine.run("cat /etc/kontiki/config.yaml")?,
         "maxPods: 50\n"
     );
-    machine.run_until("systemctl is-active kontiki; kontiki status")?;
+    machine.run("systemctl is-active kontiki; systemctl stop kontiki")?;
+    refusal(machine, "kontiki up --scheduler-config missing.yaml");
+    machine.run("test $(systemctl is-active kontiki) != activating; kontiki up")?;
     assert_eq!(machine.run(CONTAINERS)?, containers);
     Ok(())
 }

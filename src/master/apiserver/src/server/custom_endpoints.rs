@@ -1,8 +1,8 @@
 //! The interface for Kontiki's own endpoints under `/kontiki/v1/`. The API server authenticates and
 //! authorizes the requests; the `kontiki` binary implements [`CustomEndpoints`] to handle them.
 //!
-//! A bootstrap token for masters may add a master. Everything else is for administrators only, not
-//! for components of the cluster.
+//! A bootstrap token for masters may add a master, and a node may pull pushed images. Everything
+//! else is for administrators only, not for components of the cluster.
 
 use std::pin::Pin;
 

@@ -4,7 +4,7 @@ use kontiki_api::{ApiError, Reason};
 use kontiki_raft::StoreError;
 
 /// The API error for a failure of the store.
-pub(crate) fn store_api_error(e: &StoreError) -> ApiError {
+pub fn store_api_error(e: &StoreError) -> ApiError {
     match e {
         StoreError::Compacted { .. } => {
             ApiError::expired("The resourceVersion for the provided list is too old.")

@@ -224,9 +224,20 @@ fn roles_do_not_apply_to_kontikis_own_endpoints() {
             ("get /kontiki/v1/servers", may_use_other_endpoints),
             ("get /kontiki/v1/snapshot", may_use_other_endpoints),
             ("delete /kontiki/v1/members/a", may_use_other_endpoints),
+            ("get /kontiki/v1/images/name", may_use_other_endpoints),
         ];
         assert_decisions(&c, user, &table);
     }
+    let node = user("system:node:n1", &["system:nodes", AUTHENTICATED]);
+    let table = [
+        ("get /kontiki/v1/images/name", true),
+        ("get /kontiki/v1/images", false),
+        ("post /kontiki/v1/images", false),
+        ("put /kontiki/v1/images/blobs/a", false),
+        ("delete /kontiki/v1/images/name", false),
+        ("get /kontiki/v1/snapshot", false),
+    ];
+    assert_decisions(&c, &node, &table);
     let join = attributes("post /kontiki/v1/servers");
     assert!(
         forbidden(&worker, &join, "")

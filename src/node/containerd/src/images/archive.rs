@@ -10,7 +10,10 @@ use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
 pub(super) const SUFFIXES: [&str; 5] = [".tar", ".tar.gz", ".tgz", ".tar.zst", ".tzst"];
 
 /// Copies an archive, without its compression by gzip or zstd if it has one.
-pub(super) fn decompress(mut input: impl BufRead, output: &mut impl Write) -> io::Result<()> {
+///
+/// # Errors
+/// The archive is truncated or has another compression, or the output fails.
+pub fn decompress(mut input: impl BufRead, output: &mut impl Write) -> io::Result<()> {
     match input.fill_buf()? {
         [0x1f, 0x8b, ..] => io::copy(&mut MultiGzDecoder::new(input), output).map(drop),
         [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {

@@ -115,6 +115,14 @@ impl<'a> ImageReference<'a> {
     pub fn name(&self) -> String {
         format!("{}/{}", self.registry, self.repository)
     }
+
+    /// The name with the digest or else the tag, as in `docker.io/library/nginx:latest`.
+    pub fn full_name(&self) -> String {
+        match self.digest {
+            Some(digest) => format!("{}@{digest}", self.name()),
+            None => format!("{}:{}", self.name(), self.tag.unwrap_or("latest")),
+        }
+    }
 }
 
 /// Splits a reference into registry and remainder. The first component is a registry only if it has

@@ -1,6 +1,7 @@
 //! Pulls the images of containers and image volumes through CRI, and mounts the image volumes.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use kontiki_api::go_duration;
 use kontiki_base::error_chain;
@@ -17,6 +18,10 @@ use crate::pod::view::{Container, Pod};
 use crate::pod::workers::execute::PodExecutor;
 use crate::pod::workers::execute::start::{CONFIG_AGE_MAX, ContainerStartError};
 use crate::runtime::cri::{RuntimeError, v1 as cri};
+
+/// How long the runtime may take to list an image that the image source has loaded.
+const LOADED_IMAGE_TIMEOUT: Duration = Duration::from_secs(10);
+const LOADED_IMAGE_POLL_INTERVAL: Duration = Duration::from_millis(30);
 
 /// The images that a container needs.
 pub(in crate::pod::workers::execute) struct ContainerImages {
@@ -157,7 +162,7 @@ impl PodExecutor {
         context
             .recorder
             .normal(object_ref.clone(), "Pulling", message);
-        self.pull(object_ref, named, credentials)
+        self.pull(object_ref, named, &parsed.full_name(), credentials)
             .await
             .map_err(|e| {
                 let message = format!("Failed to pull image \"{image}\": {}", e.grpc_errors);
@@ -170,52 +175,95 @@ impl PodExecutor {
             })
     }
 
-    /// Pulls an image with each of the credentials, until one is accepted.
+    /// Pulls an image from the image source, or else from its registry.
     async fn pull(
         &self,
         object_ref: &ObjectRef,
         image: NamedImage<'_>,
-        mut credentials: Vec<PullCredentials>,
+        full_name: &str,
+        credentials: Vec<PullCredentials>,
     ) -> Result<cri::Image, PullError> {
         let context = &self.context;
-        if credentials.is_empty() {
-            credentials.push(PullCredentials::None);
-        }
         let waiting_since = Instant::now();
         let _permit = self.image_pull_permits.acquire().await;
         let pulling_since = Instant::now();
         let pull = self.pulled_images.begin_pull(image);
+        let pulled = match self.pull_from_source(full_name).await.transpose() {
+            Some(found) => found.map(|found| (found, PullCredentials::None)),
+            None => self.pull_from_registry(image.reference, credentials).await,
+        };
+        if pulled.is_err() && matches!(context.runtime.image(image.reference).await, Ok(None)) {
+            self.pulled_images.clear_interrupted_pull(image);
+        }
+        let (found, credentials) = pulled?;
+        self.record_pull(pull, &found, &credentials).await;
+        let message = format!(
+            "Successfully pulled image \"{}\" in {} ({} including waiting). Image size: {} bytes.",
+            image.reference,
+            go_duration::format(pulling_since.elapsed()),
+            go_duration::format(waiting_since.elapsed()),
+            found.size
+        );
+        context
+            .recorder
+            .normal(object_ref.clone(), "Pulled", message);
+        Ok(found)
+    }
+
+    /// `None` if the image source does not have the image.
+    async fn pull_from_source(&self, name: &str) -> Result<Option<cri::Image>, PullError> {
+        let Some(source) = &self.context.config.image_source else {
+            return Ok(None);
+        };
+        let present = self.find_image(name).await?.unwrap_or_default();
+        let loaded = source.pull(name, &present.repo_digests).await;
+        let Some(by_digest) = loaded.map_err(|e| PullError::from_text(&e))? else {
+            return Ok(None);
+        };
+        // Until the runtime has noticed the import, the name is missing or has its earlier image.
+        let deadline = Instant::now() + LOADED_IMAGE_TIMEOUT;
+        while Instant::now() < deadline {
+            let found = self.find_image(name).await?;
+            if let Some(found) = found.filter(|found| found.repo_digests.contains(&by_digest)) {
+                return Ok(Some(found));
+            }
+            tokio::time::sleep(LOADED_IMAGE_POLL_INTERVAL).await;
+        }
+        Err(PullError::from_text(
+            "the runtime does not list the pushed image; it may be for another platform",
+        ))
+    }
+
+    /// Pulls with each of the credentials, and returns those that were accepted.
+    async fn pull_from_registry(
+        &self,
+        image: &str,
+        mut credentials: Vec<PullCredentials>,
+    ) -> Result<(cri::Image, PullCredentials), PullError> {
+        if credentials.is_empty() {
+            credentials.push(PullCredentials::None);
+        }
         let mut errors: Vec<RuntimeError> = Vec::new();
         for attempt in credentials {
             let auth = match &attempt {
                 PullCredentials::None => None,
                 PullCredentials::Node(auth) | PullCredentials::Pod(auth) => Some(auth.clone()),
             };
-            if let Err(e) = context.runtime.pull_image(image.reference, auth).await {
+            if let Err(e) = self.context.runtime.pull_image(image, auth).await {
                 errors.push(e);
                 continue;
             }
-            let found = context.runtime.image(image.reference).await;
-            let found = found.map_err(|e| PullError::new(&[e]))?;
+            let found = self.find_image(image).await?;
             let found =
                 found.ok_or_else(|| PullError::from_text("the pulled image cannot be found"))?;
-            self.record_pull(pull, &found, &attempt).await;
-            let message = format!(
-                "Successfully pulled image \"{}\" in {} ({} including waiting). Image size: {} bytes.",
-                image.reference,
-                go_duration::format(pulling_since.elapsed()),
-                go_duration::format(waiting_since.elapsed()),
-                found.size
-            );
-            context
-                .recorder
-                .normal(object_ref.clone(), "Pulled", message);
-            return Ok(found);
-        }
-        if matches!(context.runtime.image(image.reference).await, Ok(None)) {
-            self.pulled_images.clear_interrupted_pull(image);
+            return Ok((found, attempt));
         }
         Err(PullError::new(&errors))
+    }
+
+    async fn find_image(&self, image: &str) -> Result<Option<cri::Image>, PullError> {
+        let found = self.context.runtime.image(image).await;
+        found.map_err(|e| PullError::new(&[e]))
     }
 
     async fn record_pull(

@@ -1,0 +1,57 @@
+//! Gives the kubelet the images that were pushed to the cluster.
+
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use kontiki_base::{error_chain, files};
+use kontiki_containerd::ContainerdConfig;
+use kontiki_kubelet::ImageSource;
+use kontiki_pushedimages::{Digest, ImageClient};
+
+/// How long masters that do not answer delay a pull from a registry.
+const FIND_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub(super) struct PushedImageSource {
+    pub(super) masters: ImageClient,
+    pub(super) runtime: ContainerdConfig,
+    /// Has a file for each name that came from the masters. While they do not answer, a registry
+    /// must not supply another image of that name.
+    pub(super) names_dir: PathBuf,
+}
+
+impl PushedImageSource {
+    async fn try_pull(&self, name: &str, present: &[String]) -> io::Result<Option<String>> {
+        let marker = self.names_dir.join(Digest::of(name.as_bytes()).to_string());
+        let found = tokio::time::timeout(FIND_TIMEOUT, self.masters.find(name)).await;
+        let mut image = match found.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())) {
+            Ok(image) => image,
+            Err(_) if !marker.exists() => return Ok(None),
+            Err(e) if e.kind() == ErrorKind::NotFound => {
+                return files::ignore_not_found(std::fs::remove_file(marker)).map(|()| None);
+            }
+            Err(e) => return Err(e),
+        };
+        if !marker.exists() {
+            std::fs::create_dir_all(&self.names_dir)?;
+            files::replace(&marker, name, 0o644)?;
+        }
+        // A pull by digest sets no tag.
+        name.clone_into(&mut image.name);
+        let by_digest = image.name_with_digest();
+        if !present.contains(&by_digest) {
+            self.masters.import(image, &self.runtime).await?;
+        }
+        Ok(Some(by_digest))
+    }
+}
+
+#[async_trait]
+impl ImageSource for PushedImageSource {
+    async fn pull(&self, name: &str, present: &[String]) -> Result<Option<String>, String> {
+        let pulled = self.try_pull(name, present).await;
+        pulled.map_err(|e| format!("cannot get the pushed image: {}", error_chain(&e)))
+    }
+}

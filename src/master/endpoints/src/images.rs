@@ -1,0 +1,338 @@
+//! [`PushedImages`]: the HTTP endpoints of `kontiki image push`, and the task that copies the
+//! blobs of all images to this master.
+//!
+//! The store has the names and the lists of blobs; the blobs are files. A master that lacks one
+//! answers 503, so that clients ask the next master.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream;
+use kontiki_api::{ApiError, Reason};
+use kontiki_apiserver::server::custom_endpoints::{EndpointRequest, EndpointResponse};
+use kontiki_apiserver::storage::store_error::store_api_error;
+use kontiki_base::{Backoff, Tasks, error_chain};
+use kontiki_pushedimages::{Blob, BlobDir, Digest, Image, ImageClient, ImageStatus};
+use kontiki_raft::{Observer, Op, Range, Revision, StatePart, Store, StoreChange, Txn};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tokio::sync::Notify;
+use tokio::task::spawn_blocking;
+
+use crate::{Membership, api_error};
+
+/// The name of an image follows; the value is the [`Image`].
+const NAMES_PREFIX: &str = "/images/names/";
+/// A member ID follows; the value has the [`content_id`] of each image whose blobs that master has.
+const MASTERS_PREFIX: &str = "/images/masters/";
+/// How often the files are compared with the store while nothing changes.
+const SYNC_INTERVAL: Duration = Duration::from_secs(300);
+const RETRY_DELAY_INITIAL: Duration = Duration::from_secs(1);
+
+/// The images of the cluster on one master.
+pub struct PushedImages {
+    store: Arc<dyn Store>,
+    member_id: u64,
+    blobs: BlobDir,
+    changed: Arc<ChangeObserver>,
+}
+
+#[derive(Default)]
+struct ChangeObserver(Notify);
+
+impl Observer for ChangeObserver {
+    fn replace_state(&self, _: Vec<StatePart<'_>>, _: Revision) {
+        self.0.notify_one();
+    }
+
+    fn apply_changes(&self, _: &[Arc<StoreChange>]) {
+        self.0.notify_one();
+    }
+}
+
+impl PushedImages {
+    /// The images in this store, with their blobs in `blobs`.
+    pub fn new(store: Arc<dyn Store>, member_id: u64, blobs: BlobDir) -> Arc<PushedImages> {
+        Arc::new(PushedImages {
+            store,
+            member_id,
+            blobs,
+            changed: Arc::default(),
+        })
+    }
+
+    /// Starts to copy missing blobs from other masters, and to remove unused ones.
+    ///
+    /// # Errors
+    /// The store has stopped.
+    pub fn start_sync(self: Arc<Self>, peers: ImageClient, tasks: &Tasks) -> Result<(), ApiError> {
+        let names = Range::prefix(NAMES_PREFIX.as_bytes());
+        let registration = self.store.observe(names, self.changed.clone());
+        let registration = registration.map_err(|e| store_api_error(&e))?;
+        tasks.spawn_until_cancelled("pushed images", async move {
+            let _registration = registration;
+            let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, SYNC_INTERVAL);
+            let mut delay = SYNC_INTERVAL;
+            loop {
+                let _timed_out = tokio::time::timeout(delay, self.changed.0.notified()).await;
+                delay = match self.sync(&peers).await {
+                    Ok(true) => {
+                        backoff.reset();
+                        SYNC_INTERVAL
+                    }
+                    Ok(false) => backoff.next_delay(),
+                    Err(error) => {
+                        tracing::warn!(%error, "cannot compare the pushed images with the store");
+                        backoff.next_delay()
+                    }
+                };
+            }
+        });
+        Ok(())
+    }
+
+    /// Returns whether this master has all blobs.
+    async fn sync(&self, peers: &ImageClient) -> Result<bool, ApiError> {
+        if self.images()?.is_empty() && !self.blobs.0.exists() {
+            return Ok(true);
+        }
+        // A master that is catching up must not remove the blobs of newer images.
+        self.catch_up().await?;
+        let mut images = self.images()?;
+        let all = images.clone();
+        let remove = move |dir: BlobDir| dir.remove_unused(all.iter().flat_map(|i| &i.blobs));
+        self.on_disk(remove).await?;
+        let mut complete = self.report(&images).await?;
+        // Images that no master has, as after a restore, must not delay a new one.
+        let available = self.on_any_master()?;
+        images.sort_by_key(|image| !available.contains(&content_id(image)));
+        for image in &images {
+            if complete.contains(&content_id(image)) {
+                continue;
+            }
+            let copy = async {
+                for blob in image.blobs.iter().filter(|blob| !self.blobs.has(blob)) {
+                    peers.download(blob, &self.blobs).await?;
+                }
+                io::Result::Ok(())
+            };
+            match copy.await {
+                Ok(()) => complete = self.report(&images).await?,
+                Err(e) => {
+                    let (image, error) = (&image.name, error_chain(&e));
+                    tracing::warn!(image, error, "cannot copy a pushed image to this master");
+                }
+            }
+            if self.images()?.iter().any(|new| !images.contains(new)) {
+                break;
+            }
+        }
+        Ok(images.iter().all(|i| complete.contains(&content_id(i))))
+    }
+
+    /// Records in the store which of the images this master has, and returns their ids.
+    async fn report(&self, images: &[Image]) -> Result<BTreeSet<Digest>, ApiError> {
+        let images = images.to_vec();
+        let find = move |dir: BlobDir| {
+            let has = |image: &&Image| image.blobs.iter().all(|blob| dir.has(blob));
+            Ok(images.iter().filter(has).map(content_id).collect())
+        };
+        let complete: BTreeSet<Digest> = self.on_disk(find).await?;
+        if self.on_master(self.member_id)? != complete {
+            let key = master_key(self.member_id);
+            self.write(key, Some(json!(complete))).await?;
+        }
+        Ok(complete)
+    }
+
+    /// Answers a request whose path begins with `images`.
+    pub(crate) async fn answer(
+        &self,
+        call: &EndpointRequest,
+        membership: &dyn Membership,
+    ) -> Result<EndpointResponse, ApiError> {
+        let parts: Vec<&str> = call.path.split('/').skip(1).collect();
+        let digest = |text: &str| Digest::try_from(text.to_owned()).map_err(ApiError::bad_request);
+        let answer = match (call.method.as_str(), parts.as_slice()) {
+            ("GET", []) => json!(self.list(membership).await?),
+            ("POST", []) => self.add(parse(&call.body)?, &call.user).await?,
+            ("GET", ["name"]) => json!(self.find(&parameter::<String>(call, "name")?)?),
+            ("DELETE", ["name"]) => {
+                self.catch_up().await?;
+                let image = self.find(&parameter::<String>(call, "name")?)?.name;
+                self.write(format!("{NAMES_PREFIX}{image}"), None).await?;
+                tracing::info!(image, by = call.user, "a pushed image was removed");
+                Value::Null
+            }
+            ("POST", ["missing"]) => json!(self.missing(parse(&call.body)?).await?),
+            ("PUT", ["blobs", text]) => {
+                let (size, offset) = (parameter(call, "size")?, parameter(call, "offset")?);
+                let (digest, part) = (digest(text)?, call.body.clone());
+                let write = move |dir: BlobDir| dir.write(&Blob { digest, size }, offset, &part);
+                json!(self.on_disk(write).await?)
+            }
+            ("GET", ["blobs", text]) => return self.serve_blob(digest(text)?).await,
+            _ => {
+                let message = format!("there is no endpoint {} {:?}", call.method, call.path);
+                return Err(ApiError::new(Reason::NotFound, message));
+            }
+        };
+        Ok(EndpointResponse::json(&answer))
+    }
+
+    async fn list(&self, membership: &dyn Membership) -> Result<Vec<ImageStatus>, ApiError> {
+        self.catch_up().await?;
+        let mut masters = Vec::new();
+        for member in membership.members().await.map_err(|e| api_error(&e))? {
+            masters.push((member.member.name, self.on_master(member.id)?));
+        }
+        masters.sort();
+        let status = |image| {
+            let id = content_id(&image);
+            let names = |has: bool| {
+                let matching = masters.iter().filter(|(_, ids)| ids.contains(&id) == has);
+                matching.map(|(name, _)| name.clone()).collect()
+            };
+            ImageStatus {
+                image,
+                masters: names(true),
+                missing_on: names(false),
+            }
+        };
+        Ok(self.images()?.into_iter().map(status).collect())
+    }
+
+    async fn add(&self, image: Image, user: &str) -> Result<Value, ApiError> {
+        if image.name.is_empty() || !image.blobs.contains(&image.manifest) {
+            return Err(ApiError::bad_request("the image has no name or manifest"));
+        }
+        if let Some(blob) = self.missing(image.blobs.clone()).await?.first() {
+            let message = format!("this master lacks the blob {}; push again", blob.digest);
+            return Err(ApiError::new(Reason::Conflict, message));
+        }
+        let (name, digest) = (&image.name, &image.manifest.digest);
+        let key = format!("{NAMES_PREFIX}{name}");
+        self.write(key, Some(json!(image))).await?;
+        tracing::info!(image = name, %digest, by = user, "an image was pushed");
+        Ok(Value::Null)
+    }
+
+    /// Reads this master's state, so that nodes also get an answer without a quorum.
+    fn find(&self, name: &str) -> Result<Image, ApiError> {
+        let mut found = self.read(&format!("{NAMES_PREFIX}{name}"))?;
+        if let Some((repository, _)) = name.split_once('@').filter(|_| found.is_none()) {
+            let tagged = self.read_all::<Image>(&format!("{NAMES_PREFIX}{repository}:"))?;
+            found = tagged.into_iter().find(|i| i.name_with_digest() == name);
+        }
+        found.ok_or_else(|| ApiError::new(Reason::NotFound, format!("{name} was not pushed")))
+    }
+
+    async fn missing(&self, mut blobs: BTreeSet<Blob>) -> Result<BTreeSet<Blob>, ApiError> {
+        self.on_disk(move |dir| {
+            blobs.retain(|blob| !dir.retain(blob));
+            Ok(blobs)
+        })
+        .await
+    }
+
+    async fn serve_blob(&self, digest: Digest) -> Result<EndpointResponse, ApiError> {
+        let chunks = self.on_disk(move |dir| dir.read(digest)).await?;
+        let state = (chunks, self.changed.clone());
+        let chunks = stream::unfold(state, |(mut chunks, changed)| async move {
+            let (chunk, chunks) = spawn_blocking(|| (chunks.next(), chunks)).await.ok()?;
+            let chunk = chunk?.map(Bytes::from).map_err(|error| {
+                tracing::warn!(%error, "cannot read the blob of a pushed image");
+                changed.0.notify_one();
+                error.into()
+            });
+            Some((chunk, (chunks, changed)))
+        });
+        let content_type = "application/octet-stream";
+        Ok(EndpointResponse::stream(content_type, Box::pin(chunks)))
+    }
+
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(BlobDir) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let dir = self.blobs.clone();
+        let done = spawn_blocking(|| work(dir)).await;
+        done.map_err(ApiError::internal)?.map_err(|e| match e.kind() {
+            io::ErrorKind::NotFound => ApiError::new(
+                Reason::ServiceUnavailable,
+                "no master that was reached has all blobs of the image; if `kontiki image list-pushed` shows it on none, push it again",
+            ),
+            io::ErrorKind::StorageFull => {
+                ApiError::new(Reason::RequestEntityTooLarge, e.to_string())
+            }
+            io::ErrorKind::InvalidData => ApiError::bad_request(e.to_string()),
+            _ => ApiError::internal(e),
+        })
+    }
+
+    fn images(&self) -> Result<Vec<Image>, ApiError> {
+        self.read_all(NAMES_PREFIX)
+    }
+
+    fn on_master(&self, member_id: u64) -> Result<BTreeSet<Digest>, ApiError> {
+        Ok(self.read(&master_key(member_id))?.unwrap_or_default())
+    }
+
+    fn on_any_master(&self) -> Result<BTreeSet<Digest>, ApiError> {
+        let lists = self.read_all::<Vec<Digest>>(MASTERS_PREFIX)?;
+        Ok(lists.into_iter().flatten().collect())
+    }
+
+    async fn catch_up(&self) -> Result<(), ApiError> {
+        let revision = self.store.read_index().await;
+        revision.map(drop).map_err(|e| store_api_error(&e))
+    }
+
+    fn read<T: DeserializeOwned>(&self, key: &str) -> Result<Option<T>, ApiError> {
+        let stored = self.store.get(key.as_bytes(), None);
+        let stored = stored.map_err(|e| store_api_error(&e))?;
+        stored.map(|kv| parse(&kv.value)).transpose()
+    }
+
+    fn read_all<T: DeserializeOwned>(&self, prefix: &str) -> Result<Vec<T>, ApiError> {
+        let page = self.store.range(Range::prefix(prefix.to_owned()), None, 0);
+        let page = page.map_err(|e| store_api_error(&e))?;
+        page.kvs.iter().map(|kv| parse(&kv.value)).collect()
+    }
+
+    /// `None` deletes the key.
+    async fn write(&self, key: String, value: Option<Value>) -> Result<(), ApiError> {
+        let (key, ttl) = (Bytes::from(key), None);
+        let ops = vec![match value.map(|value| value.to_string().into()) {
+            Some(value) => Op::Put { key, value, ttl },
+            None => Op::Delete { key },
+        }];
+        let preconditions = Vec::new();
+        let outcome = self.store.txn(Txn { preconditions, ops }).await;
+        outcome.map(drop).map_err(|e| store_api_error(&e))
+    }
+}
+
+/// Identifies the set of blobs. One index can be pushed with the blobs of different platforms.
+fn content_id(image: &Image) -> Digest {
+    let digests: String = image.blobs.iter().map(|b| b.digest.to_string()).collect();
+    Digest::of(digests.as_bytes())
+}
+
+fn master_key(member_id: u64) -> String {
+    format!("{MASTERS_PREFIX}{member_id:016x}")
+}
+
+fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T, ApiError> {
+    serde_json::from_slice(json).map_err(|e| ApiError::bad_request(e.to_string()))
+}
+
+fn parameter<T: std::str::FromStr>(call: &EndpointRequest, name: &str) -> Result<T, ApiError> {
+    let found = call.query.iter().find(|(key, _)| key == name);
+    let value = found.and_then(|(_, value)| value.parse().ok());
+    value
+        .ok_or_else(|| ApiError::bad_request(format!("the parameter {name} is missing or invalid")))
+}

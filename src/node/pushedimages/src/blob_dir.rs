@@ -1,0 +1,197 @@
+//! [`BlobDir`]: the blobs on the disk of a master, one file each. All calls block.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use kontiki_base::files;
+use sha2::{Digest as _, Sha256};
+
+use crate::{Blob, CHUNK_BYTES, Digest, invalid};
+
+/// The store shares the disk. Images leave it a tenth, or this much.
+const FREE_BYTES_MAX: u64 = 8 << 30;
+const FREE_DIVISOR: u64 = 10;
+/// A blob without an image may belong to a push that is under way.
+const UNUSED_AGE_MIN: Duration = Duration::from_hours(1);
+
+/// A directory of blobs, which is created with the first one.
+#[derive(Clone, Debug)]
+pub struct BlobDir(pub PathBuf);
+
+impl BlobDir {
+    fn path(&self, digest: &Digest) -> PathBuf {
+        self.0.join(digest.hex())
+    }
+
+    /// Whether the blob is here.
+    pub fn has(&self, blob: &Blob) -> bool {
+        let metadata = self.path(&blob.digest).metadata();
+        metadata.is_ok_and(|m| m.len() == blob.size)
+    }
+
+    /// As [`BlobDir::has`], and keeps the blob for an hour even if no image uses it.
+    pub fn retain(&self, blob: &Blob) -> bool {
+        let file = File::open(self.path(&blob.digest));
+        self.has(blob) && file.and_then(|f| f.set_modified(SystemTime::now())).is_ok()
+    }
+
+    /// Writes a part of a blob. Parts come in order; writers of the same blob may overlap. With
+    /// the last part the blob is verified, and durable.
+    ///
+    /// # Errors
+    /// `StorageFull` if too little of the disk would remain; `InvalidData` if an earlier part is
+    /// missing, or the content is not that of the blob.
+    pub fn write(&self, blob: &Blob, offset: u64, part: &[u8]) -> io::Result<()> {
+        if self.has(blob) {
+            return Ok(());
+        }
+        if offset == 0 {
+            let mut private = fs::DirBuilder::new();
+            private.recursive(true).mode(0o700).create(&self.0)?;
+            self.check_room(blob.size)?;
+        }
+        let path = self.path(&blob.digest);
+        let partial = files::temporary_path(&path);
+        let mut options = File::options();
+        let file = options.read(true).write(true).create(true).open(&partial)?;
+        let end = offset.saturating_add(part.len() as u64);
+        if offset > file.metadata()?.len() || end > blob.size {
+            return Err(invalid(
+                "this master lacks the earlier parts of the blob; push again",
+            ));
+        }
+        file.write_all_at(part, offset)?;
+        if end < blob.size {
+            // One sync of a whole layer would stall those of the store.
+            return file.sync_data();
+        }
+        let finished = if Blob::read(&file)? == *blob {
+            file.sync_all().and_then(|()| fs::rename(&partial, &path))
+        } else {
+            let message = format!("the content does not have the digest {}", blob.digest);
+            fs::remove_file(&partial).and(Err(invalid(message)))
+        };
+        // Another writer may have finished first.
+        finished.or_else(|e| self.has(blob).then_some(()).ok_or(e))?;
+        files::sync_parent(&path)
+    }
+
+    fn check_room(&self, size: u64) -> io::Result<()> {
+        let disk = rustix::fs::statvfs(&self.0)?;
+        let reserved = (disk.f_blocks * disk.f_frsize / FREE_DIVISOR).min(FREE_BYTES_MAX);
+        let room = (disk.f_bavail * disk.f_frsize).saturating_sub(reserved);
+        if size <= room {
+            return Ok(());
+        }
+        let message = format!(
+            "the master's disk has room for {} MiB of images, and a layer needs {} MiB; enlarge it, or remove images with `kontiki image remove-pushed`",
+            room >> 20,
+            size.div_ceil(1 << 20)
+        );
+        Err(io::Error::new(io::ErrorKind::StorageFull, message))
+    }
+
+    /// The content of a blob, in chunks. A damaged one is removed, and ends with an error.
+    ///
+    /// # Errors
+    /// `NotFound` if it is not here.
+    pub fn read(
+        &self,
+        digest: Digest,
+    ) -> io::Result<impl Iterator<Item = io::Result<Vec<u8>>> + Send + Sync + use<>> {
+        let path = self.path(&digest);
+        let file = File::open(&path)?;
+        let (mut remaining, mut hasher) = (Some(file.metadata()?.len()), Sha256::new());
+        Ok(std::iter::from_fn(move || {
+            let (before, mut chunk) = (remaining.take()?, Vec::new());
+            let read = (&file).take(CHUNK_BYTES).read_to_end(&mut chunk);
+            hasher.update(&chunk);
+            if read.is_ok() && before > CHUNK_BYTES {
+                remaining = Some(before - CHUNK_BYTES);
+            } else if Digest::of_hasher(hasher.clone()) != digest {
+                let damaged = invalid(format!("{} was damaged, and is removed", path.display()));
+                return Some(fs::remove_file(&path).and(Err(damaged)));
+            }
+            Some(Ok(chunk))
+        }))
+    }
+
+    /// Removes all other blobs and partial ones, unless they were written or retained in the last
+    /// hour.
+    ///
+    /// # Errors
+    /// The directory cannot be read or changed.
+    pub fn remove_unused<'a>(&self, used: impl Iterator<Item = &'a Blob>) -> io::Result<()> {
+        let used: BTreeSet<PathBuf> = used.map(|blob| self.path(&blob.digest)).collect();
+        let entries = files::if_exists(fs::read_dir(&self.0))?;
+        for entry in entries.into_iter().flatten() {
+            let path = entry?.path();
+            let age = path
+                .metadata()
+                .and_then(|m| m.modified())
+                .map(|t| t.elapsed());
+            if !used.contains(&path) && matches!(age, Ok(Ok(age)) if age > UNUSED_AGE_MIN) {
+                files::ignore_not_found(fs::remove_file(path))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn blob(content: &str) -> Blob {
+        Blob::read(content.as_bytes()).expect("in memory")
+    }
+
+    #[test]
+    fn only_whole_and_intact_blobs_are_kept() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let (blobs, abc) = (BlobDir(dir.path().join("blobs")), blob("abc"));
+        blobs.write(&abc, 0, b"a")?;
+        assert!(blobs.write(&abc, 2, b"c").is_err(), "a gap");
+        assert!(blobs.write(&abc, 1, b"bx").is_err(), "other content");
+        assert!(!blobs.has(&abc));
+        for (offset, part) in [(0, "ab"), (0, "a"), (2, "c"), (1, "bc")] {
+            blobs.write(&abc, offset, part.as_bytes())?;
+        }
+        let read = || {
+            blobs
+                .read(abc.digest.clone())?
+                .collect::<io::Result<Vec<_>>>()
+        };
+        assert_eq!(read()?, [b"abc"]);
+        fs::write(blobs.path(&abc.digest), "abd")?;
+        assert!(read().is_err() && !blobs.has(&abc));
+        let huge = Blob {
+            size: u64::MAX,
+            ..abc
+        };
+        let refused = blobs.write(&huge, 0, b"a").expect_err("no room");
+        assert_eq!(refused.kind(), io::ErrorKind::StorageFull);
+        Ok(())
+    }
+
+    #[test]
+    fn a_blob_without_an_image_is_removed_after_an_hour() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let blobs = BlobDir(dir.path().into());
+        let contents = ["used", "retained", "unused"];
+        let all = contents.map(blob);
+        for (blob, content) in all.iter().zip(contents) {
+            blobs.write(blob, 0, content.as_bytes())?;
+            let long_ago = SystemTime::now() - 2 * UNUSED_AGE_MIN;
+            File::open(blobs.path(&blob.digest))?.set_modified(long_ago)?;
+        }
+        assert!(blobs.retain(&all[1]));
+        blobs.remove_unused(all[..1].iter())?;
+        assert_eq!(all.map(|blob| blobs.has(&blob)), [true, true, false]);
+        Ok(())
+    }
+}
