@@ -1,11 +1,11 @@
 # The extended set: every spec that is not a conformance spec, without those under `excluded`.
 # `specs` is a regular expression for the names of specs; the first entry that matches counts.
 excluded:
-  - specs: '\[sig-(windows|cloud-provider|testing)|gce-localssd|Driver: (pd|azure|vsphere|cinder)|Multi-AZ|\[Feature:(Windows|Cluster(Size|Scale)|CloudProvider|GKE|GPU|StorageProvider|KubeletCredentialProviders)'
+  - specs: '\[sig-(windows|cloud-provider|testing)|gce-localssd|Driver: (pd|azure|vsphere|cinder)|Multi-AZ|\[Feature:(Windows|Cluster(Size|Scale)|CloudProvider|GKE|GPU|StorageProvider|KubeletCredentialProviders)|load balancer cleanup finalizer'
     reason: need Windows, a cloud or special hardware
-  - specs: '\[Feature:OffByDefault\]|\[Alpha\]|\[Feature:(CBOR|StorageVersionAPI|NodeLogQuery|Flexvolumes|volumegroupsnapshot|snapshotmetadata)\]'
+  - specs: '\[Feature:OffByDefault\]|\[Alpha\]|\[Feature:(CBOR|StorageVersionAPI|NodeLogQuery|Flexvolumes|volumegroupsnapshot|snapshotmetadata)\]|\[DRA\].* with v1beta[12] API'
     reason: test a feature that is off by default
-  - specs: '\[Disruptive\]|\[Feature:([A-Za-z]*(Upgrade|Downgrade|Migration)|Reboot|HAMaster|KubeDNSAutoscaler|NodeProblemDetector|Kind|Example|RuntimeHandler)\]|SSH should|crictl should|DNS configMap|Flexvolumes should|RuntimeClass with scheduling'
+  - specs: '\[Disruptive\]|\[Feature:([A-Za-z]*(Upgrade|Downgrade|Migration)|BoundServiceAccountTokenVolume|Reboot|HAMaster|KubeDNSAutoscaler|NodeProblemDetector|Kind|Example|RuntimeHandler)\]|SSH should|crictl should|DNS configMap|Flexvolumes should|RuntimeClass with scheduling'
     reason: need SSH to the nodes, or the system pods, runtime handlers and scripts of upstream's test clusters
   - specs: '\[Flaky\]|\[Feature:([A-Za-z]*ResourceUsageTracking|PerformanceDNS|Networking-Performance|ComprehensiveNamespaceDraining|PodGarbageCollector)\]|Logging soak|at scale within performance constraints'
     reason: are marked as flaky, or are load tests
@@ -16,7 +16,7 @@ excluded:
 
 # Why specs of the set fail. Any other failure fails the run.
 failures:
-  - specs: 'kubectl kuberc commands'
-    reason: The kubectl of the run was older than the command `kuberc`, which does not contact the cluster.
+  - specs: 'ExternalTrafficPolicy: Local .* should work for type=LoadBalancer'
+    reason: The spec takes any client in the /16 of the nodes for a translated one, and the lab has its client there. The pod saw the client's own address.
   - specs: 'PrivilegedPod .* should enable privileged commands'
     reason: The kernel of the run had no `dummy` links.

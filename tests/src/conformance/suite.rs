@@ -67,6 +67,8 @@ impl SpecReport {
     fn spec(self) -> Spec {
         let mut texts = self.container_hierarchy_texts.unwrap_or_default();
         texts.push(self.leaf_node_text);
+        // Ginkgo matches the focus against a name without them.
+        texts.retain(|text| !text.is_empty());
         Spec {
             name: texts.join(" "),
         }

@@ -68,6 +68,11 @@ impl BootstrapToken {
         })
     }
 
+    /// A token whose secret may have any form. Upstream signs with it, but authenticates no client.
+    pub fn for_signing(id: String, secret: String) -> Option<BootstrapToken> {
+        (BootstrapToken::is_id(&id) && !secret.is_empty()).then_some(BootstrapToken { id, secret })
+    }
+
     /// Whether the text is the id of a token.
     pub fn is_id(text: &str) -> bool {
         text.len() == ID_CHARS && text.bytes().all(|b| ALPHABET.contains(&b))

@@ -1,8 +1,6 @@
 //! [`WritablePart`]: the fields of an object that a write to a subresource may change. Other fields
 //! in the request are reset to their stored values. No I/O.
 
-use std::collections::HashMap;
-
 use kontiki_api::object;
 use serde_json::Value;
 
@@ -33,8 +31,8 @@ enum Writable {
     All,
     /// Some fields of an object.
     Fields(&'static [(&'static str, Writable)]),
-    /// A portion of each item of a list. Items are paired by name, and cannot be added, removed or
-    /// moved.
+    /// A portion of each item of a list. A list whose names differ is left as it was sent, for
+    /// the validation to refuse.
     Items(&'static Writable),
 }
 
@@ -104,18 +102,18 @@ fn reset(new: &mut Value, old: &Value, writable: Writable) {
             found.map(|(_, writable)| *writable)
         }),
         Items(writable) => {
-            let sent = new.as_array_mut().map(std::mem::take).unwrap_or_default();
-            let named = |item: Value| (object::text(&item, &["name"]).to_owned(), item);
-            let mut sent: HashMap<String, Value> = sent.into_iter().map(named).collect();
-            let items = old.as_array().into_iter().flatten().map(|old| {
-                let item = sent.remove(object::text(old, &["name"]));
-                let mut item = item.unwrap_or_else(|| old.clone());
-                reset(&mut item, old, *writable);
-                item
-            });
-            *new = items.collect();
+            let (sent, stored) = (object::list(new, &[]), object::list(old, &[]));
+            if sent.iter().map(item_name).eq(stored.iter().map(item_name)) {
+                for (item, old) in new.as_array_mut().into_iter().flatten().zip(stored) {
+                    reset(item, old, *writable);
+                }
+            }
         }
     }
+}
+
+fn item_name(item: &Value) -> &str {
+    object::text(item, &["name"])
 }
 
 /// Resets the fields of an object in place. Only fields that differ are copied, because updates of
@@ -129,7 +127,8 @@ fn reset_fields(new: &mut Value, old: &Value, writable: &dyn Fn(&str) -> Option<
             reset(value, &Value::Null, inner);
             true
         }
-        Some(Items(_)) | None => false,
+        Some(Items(_)) => !object::list(value, &[]).is_empty(),
+        None => false,
     });
     for (name, value) in old.as_object().into_iter().flatten() {
         match writable(name) {
@@ -224,14 +223,12 @@ mod tests {
     }
 
     #[test]
-    fn a_resize_neither_adds_nor_removes_containers() {
+    fn other_containers_of_a_resize_reach_the_validation() {
         let container = |name: &str, resources: i64| json!({"name": name, "resources": resources});
         let old = json!({"containers": [container("a", 1), container("b", 1)]});
         let mut new = json!({"containers": [container("b", 2), container("c", 2)], "initContainers": [container("d", 2)]});
+        let sent = new.clone();
         reset(&mut new, &old, POD_RESOURCES);
-        assert_eq!(
-            new,
-            json!({"containers": [container("a", 1), container("b", 2)]})
-        );
+        assert_eq!(new, sent);
     }
 }

@@ -73,8 +73,8 @@ impl BootstrapTokenSecret {
 
     /// The token, if it may sign the ConfigMap `cluster-info` now.
     pub fn signing_token(&self, now: Timestamp) -> Option<BootstrapToken> {
-        let text = format!("{}.{}", self.value("token-id"), self.value("token-secret"));
-        let token = BootstrapToken::parse(&text)?;
+        let token =
+            BootstrapToken::for_signing(self.value("token-id"), self.value("token-secret"))?;
         let signs = self.r#type == SECRET_TYPE
             && self.metadata.name == format!("{SECRET_PREFIX}{}", token.id())
             && !self.metadata.is_deleting()
@@ -117,11 +117,12 @@ pub(crate) mod tests {
             view.signing_token(now).is_some()
         };
         assert!(signs(&[]) && signs(&[("expiration", "2030-01-01T00:00:01Z")]));
+        assert!(signs(&[("token-secret", "of any form")]));
         for bad in [
             ("expiration", "2030-01-01T00:00:00Z"),
             ("expiration", "tomorrow"),
             ("usage-bootstrap-signing", "false"),
-            ("token-secret", "short"),
+            ("token-secret", ""),
             ("token-id", "abcdee"),
         ] {
             assert!(!signs(&[bad]), "{bad:?}");

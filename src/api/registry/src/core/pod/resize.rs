@@ -41,12 +41,35 @@ pub(super) fn validate(new: &Value, old: &Value) -> Errors {
         let why = "Pod running on node without support for resize";
         errors.push(Error::forbidden(&at, why));
     }
+    let other_containers = validate_same_containers(&at, new, old);
+    if !other_containers.is_empty() {
+        return [errors, other_containers].concat();
+    }
     validate_pod_resources(&mut errors, &at, new, old);
     for key in ["initContainers", "containers"] {
         let (containers, old_containers) = (list(new, &["spec", key]), list(old, &["spec", key]));
         for (i, (c, previous)) in containers.iter().zip(old_containers).enumerate() {
             let at = at.child(key).index(i);
             validate_container_resources(&mut errors, &at, c, previous, key == "initContainers");
+        }
+    }
+    errors
+}
+
+fn validate_same_containers(at: &Path, new: &Value, old: &Value) -> Errors {
+    let mut errors = Errors::new();
+    for key in ["containers", "initContainers"] {
+        let (containers, old_containers) = (list(new, &["spec", key]), list(old, &["spec", key]));
+        if containers.len() != old_containers.len() {
+            let why = format!("{key} may not be added or removed on resize");
+            errors.push(Error::forbidden(&at.child(key), why));
+            continue;
+        }
+        for (i, (c, previous)) in containers.iter().zip(old_containers).enumerate() {
+            if text(c, &["name"]) != text(previous, &["name"]) {
+                let why = format!("{key} may not be renamed or reordered on resize");
+                errors.push(Error::forbidden(&at.child(key).index(i).child("name"), why));
+            }
         }
     }
     errors
@@ -161,6 +184,20 @@ mod tests {
     fn resize_errors(from: Value, to: Value) -> Vec<String> {
         let errors = validate(&pod(to), &pod(from));
         errors.iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn the_containers_stay_the_same() {
+        let old = pod(json!({}));
+        let mut new = old.clone();
+        new["spec"]["initContainers"] = old["spec"]["containers"].clone();
+        new["spec"]["containers"][0]["name"] = "other".into();
+        let errors: Vec<String> = validate(&new, &old).iter().map(Error::to_string).collect();
+        let expected = [
+            "spec.containers[0].name: Forbidden: containers may not be renamed or reordered on resize",
+            "spec.initContainers: Forbidden: initContainers may not be added or removed on resize",
+        ];
+        assert_eq!(errors, expected);
     }
 
     #[test]
