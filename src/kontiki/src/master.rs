@@ -30,6 +30,7 @@ use kontiki_controllers::certificates::csrapproving::FindMasters;
 use kontiki_controllers::core::serviceaccount_token::TokenSigner;
 use kontiki_controllers::discovery::silent_nodes::FindSilentNodes;
 use kontiki_endpoints::{KontikiHttpEndpoints, PushedImages};
+use kontiki_kubelet::config::threshold::Signal;
 use kontiki_monitoring::Monitor;
 use kontiki_pki::Ca;
 use kontiki_pushedimages::{BlobDir, ImageClient};
@@ -145,6 +146,18 @@ fn admission_configuration(config: &KontikiConfig) -> Result<AdmissionConfigurat
     Ok(admission)
 }
 
+/// The layers of pushed images, which must not make a master evict its pods.
+fn blob_dir(config: &KontikiConfig) -> Result<BlobDir> {
+    let disk = rustix::fs::statvfs(&config.data_dir)?;
+    let capacity = i64::try_from(disk.f_blocks * disk.f_frsize)?;
+    let threshold = |signal| config.resources.eviction.hard_threshold(signal, capacity);
+    let bytes = threshold(Signal::NodeFsAvailable).max(threshold(Signal::ImageFsAvailable));
+    Ok(BlobDir {
+        path: config.data_dir.join("pushed-images"),
+        eviction_bytes: bytes.try_into()?,
+    })
+}
+
 /// Reads the file of `--admission-control-config-file`.
 fn read_admission_file(file: &Path) -> Result<AdmissionConfiguration> {
     let text = std::fs::read_to_string(file);
@@ -226,8 +239,7 @@ async fn start_components(
         version::program(),
         encode_cluster_section,
     ));
-    let blobs = BlobDir(config.data_dir.join("pushed-images"));
-    let images = PushedImages::new(store.clone(), store.node_id(), blobs);
+    let images = PushedImages::new(store.clone(), store.node_id(), blob_dir(config)?);
     let endpoints = KontikiHttpEndpoints {
         version: version::VERSION,
         membership: store.clone(),

@@ -82,6 +82,14 @@ fn read(file: &Path, name: Option<&str>) -> Result<(ImageArchive, Vec<Image>)> {
             image.manifest.digest
         );
     }
+    for image in &images {
+        let is_rival = |other: &Image| other.name == image.name && other.manifest != image.manifest;
+        ensure!(
+            !images.iter().any(is_rival),
+            "several images have the name {}; those of different platforms need a common index",
+            image.name
+        );
+    }
     Ok((archive, images))
 }
 

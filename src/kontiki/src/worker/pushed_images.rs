@@ -12,6 +12,8 @@ use kontiki_pushedimages::{Digest, ImageClient};
 
 /// How long masters that do not answer delay a pull from a registry.
 const FIND_TIMEOUT: Duration = Duration::from_secs(10);
+/// As for a pull from a registry.
+const IMPORT_TIMEOUT: Duration = Duration::from_mins(30);
 
 #[derive(Debug)]
 pub(super) struct PushedImageSource {
@@ -28,11 +30,14 @@ impl PushedImageSource {
         let found = tokio::time::timeout(FIND_TIMEOUT, self.masters.find(name)).await;
         let mut image = match found.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())) {
             Ok(image) => image,
-            Err(_) if !marker.exists() => return Ok(None),
             Err(e) if e.kind() == ErrorKind::NotFound => {
                 return files::ignore_not_found(std::fs::remove_file(marker)).map(|()| None);
             }
-            Err(e) => return Err(e),
+            Err(e) if marker.exists() => return Err(e),
+            Err(error) => {
+                tracing::warn!(name, %error, "cannot ask the masters for a pushed image; pulling from the registry");
+                return Ok(None);
+            }
         };
         if !marker.exists() {
             std::fs::create_dir_all(&self.names_dir)?;
@@ -42,7 +47,8 @@ impl PushedImageSource {
         name.clone_into(&mut image.name);
         let by_digest = image.name_with_digest();
         if !present.contains(&by_digest) {
-            self.masters.import(image, &self.runtime).await?;
+            let imported = self.masters.import(&image, &self.runtime);
+            tokio::time::timeout(IMPORT_TIMEOUT, imported).await??;
         }
         Ok(Some(by_digest))
     }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use kontiki_apiserver::storage::store_error::store_api_error;
 use kontiki_base::{Backoff, Tasks, error_chain};
 use kontiki_pushedimages::{Blob, BlobDir, Digest, Image, ImageClient, ImageStatus};
 use kontiki_raft::{Observer, Op, Range, Revision, StatePart, Store, StoreChange, Txn};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
@@ -31,6 +32,11 @@ const MASTERS_PREFIX: &str = "/images/masters/";
 /// How often the files are compared with the store while nothing changes.
 const SYNC_INTERVAL: Duration = Duration::from_secs(300);
 const RETRY_DELAY_INITIAL: Duration = Duration::from_secs(1);
+/// How long a master tries to learn whether it has missed the push of an unknown name.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Further downloads get 503, and their clients try the next master.
+const DOWNLOADS_MAX: usize = 256;
+const DOWNLOADS_PER_USER_MAX: usize = 8;
 
 /// The images of the cluster on one master.
 pub struct PushedImages {
@@ -38,6 +44,8 @@ pub struct PushedImages {
     member_id: u64,
     blobs: BlobDir,
     changed: Arc<ChangeObserver>,
+    /// The user of each download. The stream of the response owns the name.
+    downloads: Mutex<Vec<Weak<str>>>,
 }
 
 #[derive(Default)]
@@ -61,6 +69,7 @@ impl PushedImages {
             member_id,
             blobs,
             changed: Arc::default(),
+            downloads: Mutex::default(),
         })
     }
 
@@ -96,7 +105,7 @@ impl PushedImages {
 
     /// Returns whether this master has all blobs.
     async fn sync(&self, peers: &ImageClient) -> Result<bool, ApiError> {
-        if self.images()?.is_empty() && !self.blobs.0.exists() {
+        if self.images()?.is_empty() && !self.blobs.path.exists() {
             return Ok(true);
         }
         // A master that is catching up must not remove the blobs of newer images.
@@ -159,13 +168,10 @@ impl PushedImages {
         let answer = match (call.method.as_str(), parts.as_slice()) {
             ("GET", []) => json!(self.list(membership).await?),
             ("POST", []) => self.add(parse(&call.body)?, &call.user).await?,
-            ("GET", ["name"]) => json!(self.find(&parameter::<String>(call, "name")?)?),
+            ("GET", ["name"]) => json!(self.find(&parameter::<String>(call, "name")?).await?),
             ("DELETE", ["name"]) => {
-                self.catch_up().await?;
-                let image = self.find(&parameter::<String>(call, "name")?)?.name;
-                self.write(format!("{NAMES_PREFIX}{image}"), None).await?;
-                tracing::info!(image, by = call.user, "a pushed image was removed");
-                Value::Null
+                self.remove(&parameter::<String>(call, "name")?, &call.user)
+                    .await?
             }
             ("POST", ["missing"]) => json!(self.missing(parse(&call.body)?).await?),
             ("PUT", ["blobs", text]) => {
@@ -174,7 +180,7 @@ impl PushedImages {
                 let write = move |dir: BlobDir| dir.write(&Blob { digest, size }, offset, &part);
                 json!(self.on_disk(write).await?)
             }
-            ("GET", ["blobs", text]) => return self.serve_blob(digest(text)?).await,
+            ("GET", ["blobs", text]) => return self.serve_blob(digest(text)?, &call.user).await,
             _ => {
                 let message = format!("there is no endpoint {} {:?}", call.method, call.path);
                 return Err(ApiError::new(Reason::NotFound, message));
@@ -220,14 +226,38 @@ impl PushedImages {
         Ok(Value::Null)
     }
 
-    /// Reads this master's state, so that nodes also get an answer without a quorum.
-    fn find(&self, name: &str) -> Result<Image, ApiError> {
+    async fn remove(&self, name: &str, user: &str) -> Result<Value, ApiError> {
+        self.catch_up().await?;
+        let image = self.find(name).await?.name;
+        if image != name {
+            let message = format!("this is the digest of {image}; remove the image by its tags");
+            return Err(ApiError::bad_request(message));
+        }
+        self.write(format!("{NAMES_PREFIX}{image}"), None).await?;
+        tracing::info!(image, by = user, "a pushed image was removed");
+        Ok(Value::Null)
+    }
+
+    /// A known image is also found without a quorum. "Not found" sends a node to a registry, so it
+    /// needs the newest state.
+    async fn find(&self, name: &str) -> Result<Image, ApiError> {
+        if let Some(image) = self.find_locally(name)? {
+            return Ok(image);
+        }
+        let caught_up = tokio::time::timeout(CATCH_UP_TIMEOUT, self.catch_up()).await;
+        caught_up
+            .map_err(|_| ApiError::new(Reason::ServiceUnavailable, "there is no quorum"))??;
+        let found = self.find_locally(name)?;
+        found.ok_or_else(|| ApiError::new(Reason::NotFound, format!("{name} was not pushed")))
+    }
+
+    fn find_locally(&self, name: &str) -> Result<Option<Image>, ApiError> {
         let mut found = self.read(&format!("{NAMES_PREFIX}{name}"))?;
         if let Some((repository, _)) = name.split_once('@').filter(|_| found.is_none()) {
             let tagged = self.read_all::<Image>(&format!("{NAMES_PREFIX}{repository}:"))?;
             found = tagged.into_iter().find(|i| i.name_with_digest() == name);
         }
-        found.ok_or_else(|| ApiError::new(Reason::NotFound, format!("{name} was not pushed")))
+        Ok(found)
     }
 
     async fn missing(&self, mut blobs: BTreeSet<Blob>) -> Result<BTreeSet<Blob>, ApiError> {
@@ -238,17 +268,33 @@ impl PushedImages {
         .await
     }
 
-    async fn serve_blob(&self, digest: Digest) -> Result<EndpointResponse, ApiError> {
+    /// The download counts until the result is dropped.
+    fn begin_download(&self, user: &str) -> Result<Arc<str>, ApiError> {
+        let mut downloads = self.downloads.lock();
+        downloads.retain(|download| download.strong_count() > 0);
+        let users = downloads.iter().filter_map(Weak::upgrade);
+        let of_user = users.filter(|other| **other == *user).count();
+        if downloads.len() >= DOWNLOADS_MAX || of_user >= DOWNLOADS_PER_USER_MAX {
+            let message = "too many images are being downloaded; the pull is tried again";
+            return Err(ApiError::new(Reason::ServiceUnavailable, message));
+        }
+        let download = Arc::from(user);
+        downloads.push(Arc::downgrade(&download));
+        Ok(download)
+    }
+
+    async fn serve_blob(&self, digest: Digest, user: &str) -> Result<EndpointResponse, ApiError> {
+        let download = self.begin_download(user)?;
         let chunks = self.on_disk(move |dir| dir.read(digest)).await?;
-        let state = (chunks, self.changed.clone());
-        let chunks = stream::unfold(state, |(mut chunks, changed)| async move {
+        let state = (chunks, self.changed.clone(), download);
+        let chunks = stream::unfold(state, |(mut chunks, changed, download)| async move {
             let (chunk, chunks) = spawn_blocking(|| (chunks.next(), chunks)).await.ok()?;
             let chunk = chunk?.map(Bytes::from).map_err(|error| {
                 tracing::warn!(%error, "cannot read the blob of a pushed image");
                 changed.0.notify_one();
                 error.into()
             });
-            Some((chunk, (chunks, changed)))
+            Some((chunk, (chunks, changed, download)))
         });
         let content_type = "application/octet-stream";
         Ok(EndpointResponse::stream(content_type, Box::pin(chunks)))
@@ -335,4 +381,29 @@ fn parameter<T: std::str::FromStr>(call: &EndpointRequest, name: &str) -> Result
     let value = found.and_then(|(_, value)| value.parse().ok());
     value
         .ok_or_else(|| ApiError::bad_request(format!("the parameter {name} is missing or invalid")))
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    pub(crate) fn without_blobs() -> Arc<PushedImages> {
+        let blobs = BlobDir {
+            path: "/nonexistent".into(),
+            eviction_bytes: 0,
+        };
+        PushedImages::new(Arc::new(kontiki_raft::memory()), 1, blobs)
+    }
+
+    #[test]
+    fn a_node_that_does_not_read_takes_few_downloads() {
+        let images = without_blobs();
+        let begin = |user: &str| images.begin_download(user).ok();
+        let mut stalled: Vec<_> = (0..1000).filter_map(|_| begin("a")).collect();
+        assert_eq!(stalled.len(), DOWNLOADS_PER_USER_MAX);
+        stalled.extend((0..1000).filter_map(|n| begin(&n.to_string())));
+        assert_eq!(stalled.len(), DOWNLOADS_MAX);
+        stalled.clear();
+        assert!(begin("a").is_some());
+    }
 }

@@ -368,11 +368,7 @@ mod tests {
             snapshots: None,
             encryption: None,
             service_account_keys: None,
-            images: PushedImages::new(
-                Arc::new(kontiki_raft::memory()),
-                1,
-                kontiki_pushedimages::BlobDir("/absent".into()),
-            ),
+            images: images::tests::without_blobs(),
         };
         let call = async |method: &str, path: &str, body: Value| {
             let call = EndpointRequest {

@@ -47,6 +47,8 @@ struct Descriptor {
     blob: Blob,
     #[serde(default)]
     annotations: BTreeMap<String, String>,
+    #[serde(default)]
+    platform: Value,
 }
 
 /// An index, or a manifest.
@@ -202,7 +204,9 @@ impl ImageArchive {
             to.extend(Some(part.blob).filter(has));
         }
         for child in manifest.manifests.into_iter().flatten() {
-            is_complete |= self.collect_blobs(&child.blob, depth - 1, to)?;
+            // Attestations have this platform.
+            let is_image = child.platform["os"] != "unknown";
+            is_complete |= self.collect_blobs(&child.blob, depth - 1, to)? && is_image;
         }
         Ok(is_complete)
     }

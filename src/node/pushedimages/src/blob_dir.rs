@@ -10,21 +10,28 @@ use std::time::{Duration, SystemTime};
 use kontiki_base::files;
 use sha2::{Digest as _, Sha256};
 
-use crate::{Blob, CHUNK_BYTES, Digest, invalid};
+use crate::{Blob, Digest, invalid};
 
-/// The store shares the disk. Images leave it a tenth, or this much.
-const FREE_BYTES_MAX: u64 = 8 << 30;
-const FREE_DIVISOR: u64 = 10;
+/// The store shares the disk. Images leave it a twentieth, or this much.
+const MARGIN_BYTES_MAX: u64 = 2 << 30;
+const MARGIN_DIVISOR: u64 = 20;
+/// Each download that is under way has a chunk in memory.
+const READ_BYTES: u64 = 128 << 10;
 /// A blob without an image may belong to a push that is under way.
 const UNUSED_AGE_MIN: Duration = Duration::from_hours(1);
 
 /// A directory of blobs, which is created with the first one.
 #[derive(Clone, Debug)]
-pub struct BlobDir(pub PathBuf);
+pub struct BlobDir {
+    /// The directory.
+    pub path: PathBuf,
+    /// With fewer free bytes on the disk, the node evicts pods.
+    pub eviction_bytes: u64,
+}
 
 impl BlobDir {
     fn path(&self, digest: &Digest) -> PathBuf {
-        self.0.join(digest.hex())
+        self.path.join(digest.hex())
     }
 
     /// Whether the blob is here.
@@ -49,13 +56,14 @@ impl BlobDir {
         if self.has(blob) {
             return Ok(());
         }
-        if offset == 0 {
-            let mut private = fs::DirBuilder::new();
-            private.recursive(true).mode(0o700).create(&self.0)?;
-            self.check_room(blob.size)?;
-        }
         let path = self.path(&blob.digest);
         let partial = files::temporary_path(&path);
+        if offset == 0 {
+            let mut private = fs::DirBuilder::new();
+            private.recursive(true).mode(0o700).create(&self.path)?;
+            let written = partial.metadata().map_or(0, |m| m.len());
+            self.check_room(blob.size.saturating_sub(written))?;
+        }
         let mut options = File::options();
         let file = options.read(true).write(true).create(true).open(&partial)?;
         let end = offset.saturating_add(part.len() as u64);
@@ -81,9 +89,9 @@ impl BlobDir {
     }
 
     fn check_room(&self, size: u64) -> io::Result<()> {
-        let disk = rustix::fs::statvfs(&self.0)?;
-        let reserved = (disk.f_blocks * disk.f_frsize / FREE_DIVISOR).min(FREE_BYTES_MAX);
-        let room = (disk.f_bavail * disk.f_frsize).saturating_sub(reserved);
+        let disk = rustix::fs::statvfs(&self.path)?;
+        let margin = (disk.f_blocks * disk.f_frsize / MARGIN_DIVISOR).min(MARGIN_BYTES_MAX);
+        let room = (disk.f_bavail * disk.f_frsize).saturating_sub(self.eviction_bytes + margin);
         if size <= room {
             return Ok(());
         }
@@ -108,10 +116,10 @@ impl BlobDir {
         let (mut remaining, mut hasher) = (Some(file.metadata()?.len()), Sha256::new());
         Ok(std::iter::from_fn(move || {
             let (before, mut chunk) = (remaining.take()?, Vec::new());
-            let read = (&file).take(CHUNK_BYTES).read_to_end(&mut chunk);
+            let read = (&file).take(READ_BYTES).read_to_end(&mut chunk);
             hasher.update(&chunk);
-            if read.is_ok() && before > CHUNK_BYTES {
-                remaining = Some(before - CHUNK_BYTES);
+            if read.is_ok() && before > READ_BYTES {
+                remaining = Some(before - READ_BYTES);
             } else if Digest::of_hasher(hasher.clone()) != digest {
                 let damaged = invalid(format!("{} was damaged, and is removed", path.display()));
                 return Some(fs::remove_file(&path).and(Err(damaged)));
@@ -120,21 +128,22 @@ impl BlobDir {
         }))
     }
 
-    /// Removes all other blobs and partial ones, unless they were written or retained in the last
-    /// hour.
+    /// Retains these blobs. Removes all others, and partial ones, unless they were written or
+    /// retained in the last hour.
     ///
     /// # Errors
     /// The directory cannot be read or changed.
     pub fn remove_unused<'a>(&self, used: impl Iterator<Item = &'a Blob>) -> io::Result<()> {
-        let used: BTreeSet<PathBuf> = used.map(|blob| self.path(&blob.digest)).collect();
-        let entries = files::if_exists(fs::read_dir(&self.0))?;
+        let retained = used.inspect(|blob| _ = self.retain(blob));
+        let used: BTreeSet<PathBuf> = retained.map(|blob| self.path(&blob.digest)).collect();
+        let is_old = |file: &fs::Metadata| {
+            let age = file.modified().map(|time| time.elapsed());
+            file.is_file() && matches!(age, Ok(Ok(age)) if age > UNUSED_AGE_MIN)
+        };
+        let entries = files::if_exists(fs::read_dir(&self.path))?;
         for entry in entries.into_iter().flatten() {
             let path = entry?.path();
-            let age = path
-                .metadata()
-                .and_then(|m| m.modified())
-                .map(|t| t.elapsed());
-            if !used.contains(&path) && matches!(age, Ok(Ok(age)) if age > UNUSED_AGE_MIN) {
+            if !used.contains(&path) && path.metadata().is_ok_and(|file| is_old(&file)) {
                 files::ignore_not_found(fs::remove_file(path))?;
             }
         }
@@ -146,6 +155,14 @@ impl BlobDir {
 mod tests {
     use super::*;
 
+    fn blob_dir(path: PathBuf) -> BlobDir {
+        let eviction_bytes = 0;
+        BlobDir {
+            path,
+            eviction_bytes,
+        }
+    }
+
     fn blob(content: &str) -> Blob {
         Blob::read(content.as_bytes()).expect("in memory")
     }
@@ -153,7 +170,7 @@ mod tests {
     #[test]
     fn only_whole_and_intact_blobs_are_kept() -> io::Result<()> {
         let dir = tempfile::tempdir()?;
-        let (blobs, abc) = (BlobDir(dir.path().join("blobs")), blob("abc"));
+        let (blobs, abc) = (blob_dir(dir.path().join("blobs")), blob("abc"));
         blobs.write(&abc, 0, b"a")?;
         assert!(blobs.write(&abc, 2, b"c").is_err(), "a gap");
         assert!(blobs.write(&abc, 1, b"bx").is_err(), "other content");
@@ -181,7 +198,7 @@ mod tests {
     #[test]
     fn a_blob_without_an_image_is_removed_after_an_hour() -> io::Result<()> {
         let dir = tempfile::tempdir()?;
-        let blobs = BlobDir(dir.path().into());
+        let blobs = blob_dir(dir.path().into());
         let contents = ["used", "retained", "unused"];
         let all = contents.map(blob);
         for (blob, content) in all.iter().zip(contents) {
@@ -190,7 +207,12 @@ mod tests {
             File::open(blobs.path(&blob.digest))?.set_modified(long_ago)?;
         }
         assert!(blobs.retain(&all[1]));
+        let disk_dir = dir.path().join("lost+found");
+        fs::create_dir(&disk_dir)?;
+        File::open(disk_dir)?.set_modified(SystemTime::UNIX_EPOCH)?;
         blobs.remove_unused(all[..1].iter())?;
+        // The hour of a blob begins when its image is removed.
+        blobs.remove_unused([].iter())?;
         assert_eq!(all.map(|blob| blobs.has(&blob)), [true, true, false]);
         Ok(())
     }

@@ -10,14 +10,17 @@ use kontiki_client::{RestClient, percent_encode};
 use kontiki_containerd::ContainerdConfig;
 use serde::de::DeserializeOwned;
 use serde_json::json;
+use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::runtime::Handle;
+use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
-use tokio_util::io::{StreamReader, SyncIoBridge};
+use tokio_util::io::StreamReader;
 
 use crate::archive::NAME_ANNOTATION;
 use crate::{Blob, BlobDir, CHUNK_BYTES, Image, ImageArchive, ImageStatus};
 
 const PATH: &str = "/kontiki/v1/images";
+const TAR_BLOCK_BYTES: usize = 512;
 
 /// A client for the images of a cluster. An error has the answer of the master, or says that none
 /// was reached; its kind is `NotFound` for an image that was not pushed.
@@ -52,7 +55,8 @@ impl ImageClient {
         let bytes = missing.iter().map(|blob: &Blob| blob.size).sum();
         let client = self.clone();
         let upload = move |blob: &Blob, content: &mut dyn Read| {
-            for_each_chunk(blob, content, |offset, chunk| {
+            empty_chunks(blob).try_for_each(|(offset, mut chunk)| {
+                content.read_exact(&mut chunk)?;
                 let path = format!("/blobs/{}?size={}&offset={offset}", blob.digest, blob.size);
                 Handle::current().block_on(client.call(Method::PUT, &path, chunk))
             })
@@ -67,33 +71,47 @@ impl ImageClient {
 
     /// Copies a blob from any master that has it.
     pub async fn download(&self, blob: &Blob, to: &BlobDir) -> io::Result<()> {
-        let (client, blob, to) = (self.clone(), blob.clone(), to.clone());
-        spawn_blocking(move || {
-            let write = |offset, chunk: Vec<u8>| to.write(&blob, offset, &chunk);
-            for_each_chunk(&blob, &mut client.open_blob(&blob)?, write)
-        })
-        .await?
+        let mut content = self.open_blob(blob).await?;
+        for (offset, mut chunk) in empty_chunks(blob) {
+            content.read_exact(&mut chunk).await?;
+            let (blob, to) = (blob.clone(), to.clone());
+            spawn_blocking(move || to.write(&blob, offset, &chunk)).await??;
+        }
+        Ok(())
     }
 
     /// Loads an image into containerd, under its name and its digest.
-    pub async fn import(&self, image: Image, to: &ContainerdConfig) -> io::Result<()> {
-        let (client, name) = (self.clone(), image.name.clone());
-        let write = move |out: &mut io::PipeWriter| client.write_oci_layout(&image, out);
-        let imported = kontiki_containerd::images::import(to, &name, write).await;
-        imported.map(drop).map_err(io::Error::other)
+    pub async fn import(&self, image: &Image, to: &ContainerdConfig) -> io::Result<()> {
+        let (sender, mut receiver) = mpsc::channel::<Vec<u8>>(1);
+        let write = move |out: &mut io::PipeWriter| {
+            std::iter::from_fn(|| receiver.blocking_recv()).try_for_each(|b| out.write_all(&b))
+        };
+        let imported = kontiki_containerd::images::import(to, &image.name, write);
+        match tokio::join!(self.send_oci_layout(image, sender), imported) {
+            // The import has ended first, and has the better message.
+            (Err(e), _) if e.kind() != io::ErrorKind::BrokenPipe => Err(e),
+            (_, imported) => imported.map(drop).map_err(io::Error::other),
+        }
     }
 
-    /// The call blocks.
-    fn write_oci_layout(&self, image: &Image, out: impl Write) -> io::Result<()> {
-        let mut tar = tar::Builder::new(out);
-        let mut append = |path: &str, size: u64, content: &mut dyn Read| {
-            let mut header = tar::Header::new_gnu();
-            header.set_size(size);
-            tar.append_data(&mut header, path, content)
+    /// Sends the parts of a tar archive.
+    async fn send_oci_layout(&self, image: &Image, to: mpsc::Sender<Vec<u8>>) -> io::Result<()> {
+        let send = async |bytes| {
+            let sent = to.send(bytes).await;
+            sent.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))
         };
         for blob in &image.blobs {
-            let path = format!("blobs/sha256/{}", blob.digest.hex());
-            append(&path, blob.size, &mut self.open_blob(blob)?)?;
+            let mut content = self.open_blob(blob).await?;
+            let mut header = tar::Header::new_gnu();
+            header.set_path(format!("blobs/sha256/{}", blob.digest.hex()))?;
+            header.set_size(blob.size);
+            header.set_cksum();
+            send(header.as_bytes().to_vec()).await?;
+            for (_, mut chunk) in empty_chunks(blob) {
+                content.read_exact(&mut chunk).await?;
+                chunk.resize(chunk.len().next_multiple_of(TAR_BLOCK_BYTES), 0);
+                send(chunk).await?;
+            }
         }
         // The names come last, so that an interrupted import sets none.
         let Blob { digest, size } = &image.manifest;
@@ -103,19 +121,19 @@ impl ImageClient {
         });
         let index = json!({"schemaVersion": 2, "manifests": manifests.collect::<Vec<_>>()});
         let layout = json!({"imageLayoutVersion": "1.0.0"});
+        let mut end = tar::Builder::new(Vec::new());
         for (path, document) in [("oci-layout", layout), ("index.json", index)] {
-            let text = document.to_string();
-            append(path, text.len() as u64, &mut text.as_bytes())?;
+            let (text, mut header) = (document.to_string(), tar::Header::new_gnu());
+            header.set_size(text.len() as u64);
+            end.append_data(&mut header, path, text.as_bytes())?;
         }
-        tar.finish()
+        send(end.into_inner()?).await
     }
 
-    /// The call and the reader block.
-    fn open_blob(&self, blob: &Blob) -> io::Result<impl Read + use<>> {
+    async fn open_blob(&self, blob: &Blob) -> io::Result<impl AsyncRead + Unpin + use<>> {
         let path = format!("{PATH}/blobs/{}", blob.digest);
-        let chunks = Handle::current().block_on(self.0.get_stream(&path));
-        let reader = StreamReader::new(chunks.map_err(io::Error::other)?);
-        Ok(SyncIoBridge::new(reader))
+        let chunks = self.0.get_stream(&path).await.map_err(io::Error::other)?;
+        Ok(StreamReader::new(chunks))
     }
 
     async fn call<T: DeserializeOwned>(
@@ -138,16 +156,13 @@ fn name_path(name: &str) -> String {
     format!("/name?name={}", percent_encode(name))
 }
 
-/// Passes the parts of a blob with their offsets. An empty blob has one part.
-fn for_each_chunk(
-    blob: &Blob,
-    content: &mut dyn Read,
-    mut use_chunk: impl FnMut(u64, Vec<u8>) -> io::Result<()>,
-) -> io::Result<()> {
-    for offset in (0..blob.size.max(1)).step_by(CHUNK_BYTES as usize) {
-        let mut chunk = vec![0; CHUNK_BYTES.min(blob.size - offset) as usize];
-        content.read_exact(&mut chunk)?;
-        use_chunk(offset, chunk)?;
-    }
-    Ok(())
+/// A buffer for each part of a blob, with its offset. An empty blob has one part.
+fn empty_chunks(blob: &Blob) -> impl Iterator<Item = (u64, Vec<u8>)> {
+    let offsets = (0..blob.size.max(1)).step_by(CHUNK_BYTES as usize);
+    offsets.map(|offset| {
+        (
+            offset,
+            vec![0; CHUNK_BYTES.min(blob.size - offset) as usize],
+        )
+    })
 }

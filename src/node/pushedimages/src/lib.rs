@@ -25,7 +25,7 @@ pub use blob_dir::BlobDir;
 pub use client::ImageClient;
 
 /// The most bytes of a blob in one request.
-pub const CHUNK_BYTES: u64 = 1 << 20;
+const CHUNK_BYTES: u64 = 1 << 20;
 const ALGORITHM: &str = "sha256:";
 
 /// The SHA-256 of a blob, as in `sha256:ba78…`.
