@@ -1,10 +1,12 @@
 //! Checks that a host can run a node, before anything on it or in the cluster is changed.
 
+use std::path::Path;
+
 use anyhow::{Result, bail, ensure};
 use kontiki_containerd::config::find_program;
 
 use crate::commands::join::check_port_is_free;
-use crate::config::KontikiConfig;
+use crate::config::{KontikiConfig, PACKAGED_CNI_BIN_DIR, STANDARD_CNI_BIN_DIR};
 use crate::service::{self, NodeRole};
 use crate::worker;
 
@@ -49,7 +51,11 @@ pub(super) async fn check_software(role: NodeRole, config: &KontikiConfig) -> Re
 fn missing_packages(config: &KontikiConfig) -> Vec<&'static str> {
     let runtime = worker::containerd_config(config);
     let has = |program| find_program(program, &runtime.search_path()).is_some();
-    let has_plugins = config.pod_network.is_none() || config.cni_bin_dir.join("bridge").is_file();
+    // The first start fills the standard directory.
+    let is_standard = config.cni_bin_dir == Path::new(STANDARD_CNI_BIN_DIR);
+    let has_plugins = config.pod_network.is_none()
+        || config.cni_bin_dir.join("bridge").is_file()
+        || is_standard && Path::new(PACKAGED_CNI_BIN_DIR).join("bridge").is_file();
     let packages = [
         (
             "containerd",
