@@ -12,12 +12,13 @@ use anyhow::{Context, Result, bail};
 use kontiki_machine::boot_entry::{
     BootEntry, DEFAULT_ENTRY, ENTRIES_DIR, LOADER_CONFIG, LOADER_CONFIG_FILE, Slot,
 };
+use kontiki_machine::install_medium;
 use kontiki_machine::release::TRUSTED_KEYS_PATH;
 use ring::digest::{SHA256, digest};
 
 use crate::command::run;
 use crate::lock::{self, PackageLock};
-use crate::{FileTree, NodeImageFiles, compose, cpio, disk, sbom, uki, verity};
+use crate::{FileTree, NodeImageFiles, compose, cpio, disk, iso, sbom, uki, verity};
 
 /// The zstd level for released images. Compression takes over a minute.
 pub const ZSTD_LEVEL_RELEASE: u32 = 12;
@@ -26,7 +27,7 @@ pub const ZSTD_LEVEL_FAST: u32 = 1;
 /// The file with the fingerprint of the inputs of an image directory.
 const FINGERPRINT_FILE: &str = "inputs";
 /// The number of leading [`NodeImageFiles::files`] that a machine boots from.
-const BOOT_FILES: usize = 5;
+const BOOT_FILES: usize = 6;
 
 /// The inputs of a build, and its output directory.
 #[derive(Clone, Debug)]
@@ -125,8 +126,16 @@ fn build_files(
     uki::pack(stub, &image)?;
     step("root file system");
     let boot_loader = contents.efi.contents(Path::new("/systemd-bootx64.efi"))?;
-    disk::write(&image.disk, &esp_files(boot_loader, &image)?, &image.root)?;
-    step("disk");
+    let entry = BootEntry::new(Slot::A, &[]).render(DEFAULT_ENTRY);
+    disk::write(
+        &image.disk,
+        &esp_files(boot_loader, &image, &entry)?,
+        &image.root,
+    )?;
+    let slot = format!("PARTLABEL={}", Slot::A.partition_name());
+    let entry = entry.replace(&slot, install_medium::ROOT_SPEC);
+    iso::write(&image, &esp_files(boot_loader, &image, &entry)?)?;
+    step("disk and ISO");
     if scope == BuildScope::Release {
         let mut convert = Command::new("qemu-img");
         convert.args([
@@ -149,16 +158,17 @@ fn build_files(
 
 /// The files of the EFI system partition (ESP): the boot loader, whose menu is hidden unless a key
 /// is held, and the kernel of slot A, the first of the two A/B slots that upgrades alternate
-/// between.
-fn esp_files(boot_loader: &[u8], image: &NodeImageFiles) -> Result<BTreeMap<String, Vec<u8>>> {
-    // The boot loader's entry without additional kernel arguments, as the text of the file named
-    // `DEFAULT_ENTRY`.
-    let entry = BootEntry::new(Slot::A, &[]).render(DEFAULT_ENTRY);
+/// between. `entry` is the text of the boot loader's entry.
+fn esp_files(
+    boot_loader: &[u8],
+    image: &NodeImageFiles,
+    entry: &str,
+) -> Result<BTreeMap<String, Vec<u8>>> {
     Ok(BTreeMap::from([
         ("EFI/BOOT/BOOTX64.EFI".into(), boot_loader.to_vec()),
         (Slot::A.kernel_path().into(), fs::read(&image.uki)?),
         (LOADER_CONFIG_FILE.into(), LOADER_CONFIG.into()),
-        (format!("{ENTRIES_DIR}/{DEFAULT_ENTRY}"), entry.into_bytes()),
+        (format!("{ENTRIES_DIR}/{DEFAULT_ENTRY}"), entry.into()),
     ]))
 }
 

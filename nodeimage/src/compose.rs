@@ -252,7 +252,7 @@ fn build_initramfs(
     libraries::add_needed_libraries(&mut tree, library_files)?;
     tree.add_symlink("/lib64", "usr/lib64");
     tree.add_symlink("/lib", "usr/lib");
-    for directory in ["/dev", "/modules", "/proc", "/root", "/sys"] {
+    for directory in ["/dev", "/iso", "/modules", "/proc", "/root", "/sys"] {
         tree.insert(directory, FileEntry::Directory);
     }
     let release_dir = Path::new(MODULES_DIR).join(kernel_release(modules)?);

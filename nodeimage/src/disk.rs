@@ -17,6 +17,7 @@ use gpt::disk::LogicalBlockSize;
 use gpt::mbr::ProtectiveMBR;
 use gpt::partition::Partition;
 use gpt::partition_types::{EFI, LINUX_FS, Type};
+use kontiki_machine::install_medium::ROOT_OFFSET;
 use uuid::Uuid;
 
 const SECTOR_BYTES: u64 = 512;
@@ -96,6 +97,42 @@ pub(crate) fn write(to: &Path, esp_files: &BTreeMap<String, Vec<u8>>, root: &Pat
         PARTITIONS[1].size_mib
     );
     write_sparse(&file, start(2), &root)
+}
+
+/// The ranges of a disk image that a disk needs, by offset: the partition table, the used part of
+/// the ESP, the root file system, and the empty state partition with the table's backup.
+///
+/// # Errors
+/// The disk image cannot be read.
+pub(crate) fn read_parts(disk: &Path, root_bytes: u64) -> Result<[(u64, Vec<u8>); 4]> {
+    let (file, partitions) = (File::open(disk)?, partitions());
+    let read = |number: u32, bytes: u64| -> Result<(u64, Vec<u8>)> {
+        let offset = partitions
+            .get(&number)
+            .map_or(0, |p| p.first_lba * SECTOR_BYTES);
+        let mut contents = vec![0; usize::try_from(bytes)?];
+        file.read_exact_at(&mut contents, offset)?;
+        Ok((offset, contents))
+    };
+    let (mut esp, root) = (read(1, PARTITIONS[0].size_mib * MIB)?, read(2, root_bytes)?);
+    ensure!(root.0 == ROOT_OFFSET, "the first slot has moved");
+    // A file can end with zeros.
+    let last = esp.1.iter().rposition(|byte| *byte != 0).unwrap_or(0);
+    esp.1.truncate(last + MIB as usize);
+    Ok([read(0, MIB)?, esp, root, read(4, 2 * MIB)?])
+}
+
+/// A FAT file system that has just the room for these files.
+///
+/// # Errors
+/// It cannot be written.
+pub(crate) fn smallest_esp(files: &BTreeMap<String, Vec<u8>>) -> Result<Vec<u8>> {
+    let bytes: u64 = files.values().map(|contents| contents.len() as u64).sum();
+    fat_volume(
+        FormatVolumeOptions::new(),
+        files,
+        bytes.next_multiple_of(MIB) + MIB,
+    )
 }
 
 fn partitions() -> BTreeMap<u32, Partition> {

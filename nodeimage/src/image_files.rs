@@ -17,6 +17,8 @@ pub struct NodeImageFiles {
     pub uki: PathBuf,
     /// A raw disk image for UEFI.
     pub disk: PathBuf,
+    /// The ISO that installs the disk image.
+    pub iso: PathBuf,
     /// The disk image as compressed qcow2.
     pub qcow2: PathBuf,
     /// The software bill of materials as SPDX.
@@ -32,19 +34,21 @@ impl NodeImageFiles {
             root: dir.join(ROOT_FILE),
             uki: dir.join(KERNEL_FILE),
             disk: dir.join("kontiki.raw"),
+            iso: dir.join("kontiki.iso"),
             qcow2: dir.join("kontiki.qcow2"),
             sbom: dir.join("kontiki.spdx.json"),
         }
     }
 
     /// All files: the boot files first.
-    pub fn files(&self) -> [&Path; 7] {
+    pub fn files(&self) -> [&Path; 8] {
         [
             &self.kernel,
             &self.initrd,
             &self.root,
             &self.uki,
             &self.disk,
+            &self.iso,
             &self.qcow2,
             &self.sbom,
         ]

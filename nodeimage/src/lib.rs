@@ -22,6 +22,7 @@ mod compose;
 mod disk;
 mod dist;
 mod image_files;
+mod iso;
 mod libraries;
 mod sbom;
 mod signing;

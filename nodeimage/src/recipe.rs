@@ -116,7 +116,7 @@ pub const PACKAGES: [Package; 41] = [
 
 /// The kernel modules that the initramfs loads, in this order, to mount the root file system.
 /// Modules that are built into the kernel, and those for absent hardware, are skipped.
-pub const INITRAMFS_MODULES: [&str; 18] = [
+pub const INITRAMFS_MODULES: [&str; 24] = [
     "virtio_pci",
     "virtio_mmio",
     "virtio_blk",
@@ -130,8 +130,14 @@ pub const INITRAMFS_MODULES: [&str; 18] = [
     "nvme",
     "megaraid_sas",
     "mpt3sas",
+    "xhci-pci",
+    "ehci-pci",
     "usb_storage",
+    "uas",
     "sd_mod",
+    "sr_mod",
+    "isofs",
+    "loop",
     "dm-verity",
     "squashfs",
     "overlay",

@@ -2,7 +2,7 @@
 //! system and switches to it.
 //!
 //! `root=` on the kernel's command line selects the device: `/dev/NAME`, or `PARTLABEL=NAME` for a
-//! partition by its name. If one of the two slots (A/B root partitions) cannot be mounted, the
+//! partition by its name, or `ISO` for the medium that installs the image. If one of the two slots (A/B root partitions) cannot be mounted, the
 //! other one is tried.
 //!
 //! The root file system is read through dm-verity, with the root hash of this initramfs. Only the
@@ -11,12 +11,16 @@
 use std::convert::Infallible;
 use std::fs;
 use std::io::{Read, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use kontiki_machine::install_medium::{PARTS_DIR, ROOT_OFFSET, ROOT_SPEC, is_medium};
+use rustix::ioctl::{IntegerSetter, Opcode, ioctl};
 use rustix::mount::{MountFlags, mount, mount_move};
 
 /// How long to wait for the disk to appear.
@@ -33,6 +37,10 @@ const VERITY_TABLE: &str = "/verity-table";
 /// The first device of the device mapper, and its name.
 const VERITY_DEVICE: &str = "/dev/dm-0";
 const VERITY_NAME: &str = "root";
+const ISO_MOUNT_POINT: &str = "/iso";
+const LOOP_DEVICE: &str = "/dev/loop0";
+/// LOOP_SET_FD of linux/loop.h.
+const LOOP_SET_FD: Opcode = 0x4c00;
 const READ_BYTES: usize = 1 << 20;
 
 fn main() -> ExitCode {
@@ -110,6 +118,10 @@ fn mount_root(root_spec: &str) -> Result<()> {
         }
         std::thread::park_timeout(DISK_POLL_INTERVAL);
     };
+    let device = match root_spec {
+        ROOT_SPEC => attach_root_of_iso(&device).context("cannot read the ISO")?,
+        _ => device,
+    };
     let table = fs::read_to_string(VERITY_TABLE)?.replace("DEVICE", &device.to_string_lossy());
     let damaged = || {
         format!(
@@ -125,6 +137,17 @@ fn mount_root(root_spec: &str) -> Result<()> {
     let flags = MountFlags::RDONLY;
     mount(VERITY_DEVICE, NEW_ROOT, "squashfs", flags, None)
         .with_context(|| format!("cannot mount {root_spec}"))
+}
+
+/// Returns a loop device with the root file system of the ISO on this device.
+#[allow(unsafe_code, reason = "rustix has no safe wrapper for this call")]
+fn attach_root_of_iso(device: &Path) -> Result<PathBuf> {
+    mount(device, ISO_MOUNT_POINT, "iso9660", MountFlags::RDONLY, None)?;
+    let root = fs::File::open(format!("{ISO_MOUNT_POINT}/{PARTS_DIR}/{ROOT_OFFSET}"))?;
+    let (device, descriptor) = (fs::File::open(LOOP_DEVICE)?, root.as_raw_fd().try_into()?);
+    // SAFETY: the call takes a file descriptor as its argument, and accesses no memory.
+    unsafe { ioctl(device, IntegerSetter::<LOOP_SET_FD>::new_usize(descriptor)) }?;
+    Ok(LOOP_DEVICE.into())
 }
 
 /// dm-verity checks a block when it is read. Without this, a damaged machine would boot, and fail
@@ -148,6 +171,11 @@ fn dmsetup(arguments: &[&str]) -> Result<()> {
 
 /// The device, if it has appeared.
 fn find_device(root_spec: &str) -> Option<PathBuf> {
+    if root_spec == ROOT_SPEC {
+        let disks = fs::read_dir("/sys/block").ok()?.flatten();
+        let mut disks = disks.map(|disk| Path::new("/dev").join(disk.file_name()));
+        return disks.find(|disk| is_medium(|to, at| fs::File::open(disk)?.read_exact_at(to, at)));
+    }
     let Some(label) = root_spec.strip_prefix("PARTLABEL=") else {
         return Path::new(root_spec).exists().then(|| root_spec.into());
     };

@@ -3,6 +3,7 @@
 
 mod health;
 mod machine_api;
+mod maintenance;
 // Selects the serving certificate of the machine API.
 mod serving_identity;
 
@@ -26,8 +27,8 @@ use kontiki_os::network::{LinkStatuses, NetworkManager};
 use kontiki_os::pid1::{self, PowerAction};
 use kontiki_os::supervisor::{self, LOG_FILE, ProgramLog};
 use kontiki_os::{
-    bootloader, clock, config_files, config_store, config_volumes, identity, kernel_modules,
-    power_button, state_disk, watchdog,
+    bootloader, clock, config_files, config_store, config_volumes, identity, installer,
+    kernel_modules, power_button, state_disk, watchdog,
 };
 use tokio::process::Command;
 
@@ -35,6 +36,7 @@ use crate::version::VERSION;
 use crate::worker::machine_stop;
 use crate::{args, config};
 use machine_api::MachineApi;
+use maintenance::Maintenance;
 
 const RETRY_INITIAL: Duration = Duration::from_secs(2);
 const RETRY_MAX: Duration = Duration::from_secs(60);
@@ -140,13 +142,7 @@ async fn start(
 ) -> Result<Infallible> {
     let links: Arc<dyn Links> = Arc::new(NetlinkLinks::open(tasks)?);
     console.update(|s| s.health = "loading the machine config".into());
-    let config = match find_config(&links, tasks).await {
-        Ok(ResolvedConfig { source, config }) => {
-            tracing::info!(%source, "found the machine config");
-            config
-        }
-        Err(e) => cached_config(e).await?,
-    };
+    let config = wait_for_config(api, console, &links, tasks).await?;
     api.set_config(&config, machine_tasks).await;
     console.update(|s| {
         s.role = role_text(&config).into();
@@ -210,13 +206,41 @@ async fn start(
     }
 }
 
+/// Returns the machine config. A machine that has never had one waits in maintenance mode, and one
+/// that runs from the ISO gets no further.
+async fn wait_for_config(
+    api: &Arc<MachineApi>,
+    console: &Console,
+    links: &Arc<dyn Links>,
+    tasks: &Tasks,
+) -> Result<MachineConfig> {
+    let found = find_config(links, tasks).await;
+    let found = found.map(|ResolvedConfig { source, config }| {
+        tracing::info!(%source, "found the machine config");
+        config
+    });
+    let maintenance = Maintenance::new(api, console);
+    if installer::runs_from_iso() {
+        match maintenance.run_installer(found, links, tasks).await? {}
+    }
+    let why = match found {
+        Ok(config) => return Ok(config),
+        Err(e) => match cached_config(e).await {
+            Err(e) if is_not_found(&e) && installer::has_esp() => e,
+            cached => return cached,
+        },
+    };
+    match maintenance.wait(&why, links, tasks).await? {}
+}
+
+fn is_not_found(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(SourceError::NotFound))
+}
+
 /// Returns the machine config cached by the last start, for when no source provides one any more.
 /// An invalid config is an error.
 async fn cached_config(error: anyhow::Error) -> Result<MachineConfig> {
-    let is_missing = match error.downcast_ref::<SourceError>() {
-        Some(e) => matches!(e, SourceError::NotFound),
-        None => error.downcast_ref::<io::Error>().is_some(),
-    };
+    let is_missing = is_not_found(&error) || error.downcast_ref::<io::Error>().is_some();
     if !is_missing || state_disk::prepare(None).await.is_err() {
         return Err(error);
     }

@@ -20,3 +20,11 @@ failures:
     reason: The spec takes any client in the /16 of the nodes for a translated one, and the lab has its client there. The pod saw the client's own address.
   - specs: 'PrivilegedPod .* should enable privileged commands'
     reason: The kernel of the run had no `dummy` links.
+  - specs: 'should not set default value if no default IngressClass'
+    reason: The spec expects a cluster without a default IngressClass, and the built-in gateway has one.
+  - specs: '\[Feature:SCTPConnectivity\]'
+    reason: The kernel of the run had no SCTP.
+  - specs: '(?i)InPlace Resize.*guaranteed.*(cpu|mem) restart'
+    reason: The host of the run lacked `CAP_SYS_RESOURCE`, so that containers of Guaranteed pods got no negative `oom_score_adj`.
+  - specs: 'provision storage with any volume data source|\[Feature:StatefulSet\]'
+    reason: The run lacked the images of the volume populator and of the databases.

@@ -218,7 +218,7 @@ pub struct NodeVm {
 
 impl NodeVm {
     /// A virtual machine without other nodes, with an address from DHCP. Returns the host's ports
-    /// that are forwarded to `ports`.
+    /// that are forwarded to `ports`. With an empty `config` it has none.
     ///
     /// # Errors
     /// The disks cannot be created.
@@ -236,10 +236,11 @@ impl NodeVm {
     fn new(config: &str, netdev: String) -> Result<NodeVm> {
         let dir = tempfile::tempdir()?;
         File::create(dir.path().join("state"))?.set_len(DISK_BYTES)?;
-        std::fs::write(
-            dir.path().join("seed"),
-            kontiki_image::nocloud_volume(config)?,
-        )?;
+        let seed = match config {
+            "" => vec![0; 1 << 20],
+            _ => kontiki_image::nocloud_volume(config)?,
+        };
+        std::fs::write(dir.path().join("seed"), seed)?;
         Ok(NodeVm {
             dir,
             network: None,
@@ -299,17 +300,40 @@ impl NodeVm {
         image: &NodeImageFiles,
         timeout: Duration,
     ) -> Result<QemuProcess> {
-        let (disk, settings) = (
-            self.dir.path().join("disk"),
-            self.dir.path().join("settings"),
-        );
+        let disk = self.dir.path().join("disk");
         if !disk.exists() {
             let sparse = ["--sparse=always", "--reflink=auto"];
             command::run(Command::new("cp").args(sparse).args([&image.disk, &disk]))?;
-            File::options()
-                .write(true)
-                .open(&disk)?
-                .set_len(DISK_BYTES)?;
+        }
+        self.with_firmware(image)?.start(timeout)
+    }
+
+    /// Boots with the ISO in a CD drive, and a disk that begins with `old_data`. The firmware
+    /// prefers the disk.
+    ///
+    /// # Errors
+    /// QEMU or its firmware is not installed.
+    pub fn start_from_iso(
+        &self,
+        image: &NodeImageFiles,
+        old_data: &[u8],
+        timeout: Duration,
+    ) -> Result<QemuProcess> {
+        std::fs::write(self.dir.path().join("disk"), old_data)?;
+        let iso = format!("if=none,id=cd,media=cdrom,file={}", image.iso.display());
+        let drive = ["-device", "virtio-scsi", "-drive", &iso, "-device"];
+        let config = self.with_firmware(image)?.with_arguments(&drive);
+        let config = config.with_arguments(&["scsi-cd,drive=cd,bootindex=2"]);
+        config.start(timeout)
+    }
+
+    fn with_firmware(&self, image: &NodeImageFiles) -> Result<QemuConfig> {
+        let [disk, settings] = ["disk", "settings"].map(|name| self.dir.path().join(name));
+        File::options()
+            .write(true)
+            .open(&disk)?
+            .set_len(DISK_BYTES)?;
+        if !settings.exists() {
             std::fs::copy(FIRMWARE[1], &settings)
                 .context("there is no firmware; `tests/scripts/setup test` installs it")?;
         }
@@ -318,15 +342,20 @@ impl NodeVm {
         let drives = [
             flash(Path::new(FIRMWARE[0]), ",readonly=on"),
             flash(&settings, ""),
-            drive(&disk, ",cache=unsafe"),
+            format!(
+                "if=none,id=disk,format=raw,cache=unsafe,file={}",
+                disk.display()
+            ),
         ];
         let drives = drives.iter().flat_map(|d| ["-drive", d]);
-        QemuConfig::with_firmware(detect_accelerator(&image.kernel)?)
-            .with_arguments(&drives.collect::<Vec<_>>())
-            .with_arguments(&self.devices().each_ref().map(String::as_str))
-            .with_memory_mib(MEMORY_MIB)
-            .with_network(self.network.as_deref())
-            .start(timeout)
+        Ok(
+            QemuConfig::with_firmware(detect_accelerator(&image.kernel)?)
+                .with_arguments(&drives.collect::<Vec<_>>())
+                .with_arguments(&["-device", "virtio-blk-pci,drive=disk,bootindex=1"])
+                .with_arguments(&self.devices().each_ref().map(String::as_str))
+                .with_memory_mib(MEMORY_MIB)
+                .with_network(self.network.as_deref()),
+        )
     }
 
     /// The volume with the machine config, and the network card.
@@ -361,7 +390,7 @@ pub(crate) fn detect_accelerator(kernel: &Path) -> Result<Accelerator> {
 /// # Errors
 /// The virtual machine ended, or its timeout has expired.
 pub fn wait_until_ready(machine: &mut QemuProcess, mut log: impl FnMut(&str)) -> Result<()> {
-    wait_for_line(machine, READY, &mut log)
+    wait_for_line(machine, READY, &mut log).map(drop)
 }
 
 /// Waits until the machine has rebooted and its node is ready.
@@ -373,18 +402,22 @@ pub fn wait_for_reboot_and_ready(
     mut log: impl FnMut(&str),
 ) -> Result<()> {
     wait_for_line(machine, BOOTED, &mut log)?;
-    wait_for_line(machine, READY, &mut log)
+    wait_until_ready(machine, log)
 }
 
-fn wait_for_line(
+/// Returns the next line of the console that has this text.
+///
+/// # Errors
+/// See [`wait_until_ready`].
+pub fn wait_for_line(
     machine: &mut QemuProcess,
     wanted: &str,
     log: &mut impl FnMut(&str),
-) -> Result<()> {
+) -> Result<String> {
     while let Some(line) = machine.next_line()? {
         log(&line);
         if line.contains(wanted) {
-            return Ok(());
+            return Ok(line);
         }
     }
     bail!("the virtual machine ended before its console showed {wanted:?}")

@@ -16,6 +16,7 @@ mod decode;
 pub mod diff;
 pub mod field_error;
 mod file_mode;
+pub mod install_medium;
 pub mod launch;
 // Fetches the user data and the host name from a cloud's metadata service.
 pub mod metadata;

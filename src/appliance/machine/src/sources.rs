@@ -43,7 +43,8 @@ const ENDPOINTS_ARGUMENT: &str = "kontiki.endpoints";
 const CONFIG_ARGUMENT: &str = "kontiki.config";
 pub(crate) const KONTIKI_KERNEL_ARGUMENT_PREFIX: &str = "kontiki.";
 /// The file on the EFI system partition (ESP).
-const ESP_FILE: &str = "kontiki.yaml";
+/// The file with the machine config on the ESP.
+pub const ESP_FILE: &str = "kontiki.yaml";
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::URL_SAFE,
     GeneralPurposeConfig::new().with_decode_padding_mode(Indifferent),

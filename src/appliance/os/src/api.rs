@@ -45,16 +45,16 @@ mod proto {
 }
 
 pub use client::{ClientError, MachineClient};
-pub use proto::StatusResponse;
 pub use proto::logs_request::Source as LogSource;
 use proto::machine_server::{Machine, MachineServer};
 use proto::upgrade_request::Part as UpgradePart;
 use proto::{
     ApplyConfigRequest, ApplyConfigResponse, BootstrapRequest, BootstrapResponse, GetConfigRequest,
-    GetConfigResponse, LogsRequest, LogsResponse, RebootRequest, RebootResponse, ResetRequest,
-    ResetResponse, ShutdownRequest, ShutdownResponse, StatusRequest, UpgradeRequest,
+    GetConfigResponse, InstallResponse, LogsRequest, LogsResponse, RebootRequest, RebootResponse,
+    ResetRequest, ResetResponse, ShutdownRequest, ShutdownResponse, StatusRequest, UpgradeRequest,
     UpgradeResponse,
 };
+pub use proto::{InstallRequest, StatusResponse};
 
 use crate::bootloader::{OsUpgrade, UpgradeError};
 use crate::console::MachineStatus;
@@ -62,7 +62,7 @@ use crate::console::MachineStatus;
 /// The port of the machine API.
 pub const PORT: u16 = 10240;
 /// The only group with access.
-const ADMIN_GROUP: &str = "system:masters";
+pub const ADMIN_GROUP: &str = "system:masters";
 /// The interval of HTTP/2 keepalive pings, and their timeout. Closing the connection of a client
 /// that has vanished ends its calls, such as an upgrade.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 20 });
@@ -105,6 +105,14 @@ pub trait MachineControl: Send + Sync + 'static {
     /// # Errors
     /// The reason why the machine refuses, as text for the client.
     fn bootstrap(&self, init: InitConfig) -> Result<(), String>;
+
+    /// Installs a machine that is in maintenance mode, and returns what was done. The call blocks.
+    ///
+    /// # Errors
+    /// The reason why the machine refuses, as text for the client.
+    fn install(&self, _: &InstallRequest) -> Result<String, String> {
+        Err("this machine has a config; `kontiki machine apply` changes it".to_owned())
+    }
 
     /// Starts the action and returns at once.
     fn start_action(&self, action: MachineAction);
@@ -277,6 +285,17 @@ impl Machine for MachineService {
         let applied = self.machine.apply_config(&document, dry_run);
         let changes = applied.map_err(Status::failed_precondition)?;
         Ok(Response::new(ApplyConfigResponse { changes }))
+    }
+
+    async fn install(
+        &self,
+        request: Request<InstallRequest>,
+    ) -> Result<Response<InstallResponse>, Status> {
+        let machine = self.machine.clone();
+        let done = tokio::task::spawn_blocking(move || machine.install(request.get_ref())).await;
+        let done = done.map_err(|e| Status::internal(e.to_string()))?;
+        let message = done.map_err(Status::failed_precondition)?;
+        Ok(Response::new(InstallResponse { message }))
     }
 
     async fn bootstrap(

@@ -29,6 +29,8 @@ pub struct MachineStatus {
     pub health: String,
     /// The last error, until the step that failed succeeds.
     pub error: Option<String>,
+    /// The code of the maintenance mode. Only the console shows it.
+    pub setup_code: Option<kontiki_pki::SetupCode>,
     /// Whether the running version is on trial, meaning that the upgrade is not committed yet. It
     /// is not shown on the console.
     pub is_trial: bool,
@@ -43,6 +45,9 @@ impl fmt::Display for MachineStatus {
         writeln!(f, "  address  {}", or_dash(&addresses.join(", ")))?;
         writeln!(f, "  role     {}", or_dash(&self.role))?;
         writeln!(f, "  health   {}", or_dash(&self.health))?;
+        if let Some(code) = &self.setup_code {
+            writeln!(f, "  code     {code}")?;
+        }
         if let Some(error) = &self.error {
             writeln!(f, "  error    {error}")?;
         }
@@ -126,7 +131,7 @@ mod tests {
             role: "worker".into(),
             health: "starting".into(),
             error: Some("the token has expired".into()),
-            is_trial: false,
+            ..MachineStatus::default()
         };
         let want = "Kontiki 1\n  name     raft-1\n  address  192.0.2.1\n  role     worker\n  health   starting\n  error    the token has expired\n";
         assert_eq!(status.to_string(), want);

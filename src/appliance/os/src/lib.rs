@@ -20,6 +20,7 @@ pub mod config_volumes;
 pub mod console;
 pub mod dhcp;
 pub mod identity;
+pub mod installer;
 pub mod kernel_modules;
 pub mod network;
 pub mod partitions;

@@ -1,14 +1,16 @@
-//! Changes the size of a partition in the kernel while its disk is in use, with the ioctl `BLKPG`.
+//! Changes the partitions of a disk in the kernel, with the ioctls `BLKPG` and `BLKRRPART`.
 //! The partition table on the disk is not written.
 
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
 
-use rustix::ioctl::{Opcode, Setter, ioctl};
+use rustix::ioctl::{NoArg, Opcode, Setter, ioctl};
 
 /// BLKPG of linux/fs.h, which predates encoded argument sizes.
 const BLKPG: Opcode = 0x1269;
+/// BLKRRPART of linux/fs.h.
+const BLKRRPART: Opcode = 0x125f;
 /// BLKPG_RESIZE_PARTITION of linux/blkpg.h.
 const BLKPG_RESIZE_PARTITION: i32 = 3;
 
@@ -31,6 +33,16 @@ struct BlkpgArgument {
     flags: i32,
     length: i32,
     data: *const BlkpgPartition,
+}
+
+/// Makes the kernel read the partition table again.
+///
+/// # Errors
+/// A partition is in use.
+#[allow(unsafe_code, reason = "rustix has no safe wrapper for this call")]
+pub fn reread(disk: &File) -> io::Result<()> {
+    // SAFETY: the call takes no argument.
+    Ok(unsafe { ioctl(disk.as_fd(), NoArg::<BLKRRPART>::new()) }?)
 }
 
 /// Sets the size of a partition. `start_bytes` is its current start, which cannot change.

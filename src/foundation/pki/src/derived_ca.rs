@@ -32,13 +32,22 @@ impl Ca {
 
     fn derive(&self, common_name: &str) -> Result<Ca, Error> {
         let seed = EncryptionKey::derive(self.key_pem(), common_name)?;
-        let key = KeyPair::try_from([ED25519_PKCS8_PREFIX, seed.expose()].concat());
+        let validity = with_certificate(self.cert_pem(), |c| {
+            c.validity().not_before.timestamp()..c.validity().not_after.timestamp()
+        })?;
+        Ca::from_seed(common_name, seed.expose(), validity)
+    }
+
+    /// The CA with the Ed25519 key of these 32 bytes. `validity` is in Unix time.
+    pub(crate) fn from_seed(
+        common_name: &str,
+        seed: &[u8],
+        validity: std::ops::Range<i64>,
+    ) -> Result<Ca, Error> {
+        let key = KeyPair::try_from([ED25519_PKCS8_PREFIX, seed].concat());
         let key = key.map_err(|source| Error::Issue {
             subject: common_name.to_owned(),
             source,
-        })?;
-        let validity = with_certificate(self.cert_pem(), |c| {
-            c.validity().not_before.timestamp()..c.validity().not_after.timestamp()
         })?;
         Ca::self_signed(common_name, &key, validity)
     }

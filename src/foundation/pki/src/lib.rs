@@ -23,6 +23,7 @@ mod pem;
 // Renewal of a certificate: when it is due, and the key and signing request for its replacement.
 pub mod rotation;
 // Issues certificates for certificate signing requests.
+mod setup_code;
 pub mod sign;
 pub mod subject;
 pub mod tls;
@@ -35,6 +36,7 @@ pub use cluster_keys::ClusterKeys;
 pub use encryption::EncryptionKey;
 pub use master_pki::Pki;
 pub use peer_key::PeerKey;
+pub use setup_code::SetupCode;
 pub use subject::CertificateSubject;
 
 /// Errors of keys and certificates.

@@ -29,13 +29,16 @@ use crate::service::{self, InstalledService, NodeRole, ServiceState};
 use crate::worker::agent::JoinedWorker;
 use saved_options::ConfigFileChange;
 
-const READY_TIMEOUT: Duration = Duration::from_secs(180);
+/// Slow boards and emulated machines take minutes.
+const READY_TIMEOUT: Duration = Duration::from_mins(8);
+/// How often the reason for waiting is printed.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 /// How long the previous service is watched after a failed start.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A call to a master that does not answer must not hide a failure of the service, which lasts for
 /// its `RestartSec`.
-const STATE_CHECK_INTERVAL: Duration = Duration::from_millis(300);
+const STATE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A command that starts a node.
 pub(crate) struct NodeStart {
@@ -246,10 +249,16 @@ async fn wait_for_failure() -> anyhow::Error {
 
 async fn wait_until_ready(role: NodeRole, config: &KontikiConfig) -> Result<()> {
     let deadline = Instant::now() + READY_TIMEOUT;
+    let mut next_progress = Instant::now() + PROGRESS_INTERVAL;
     loop {
-        let readiness = check_ready(role, config).await;
-        if readiness.is_ok() || Instant::now() > deadline {
-            return readiness;
+        match check_ready(role, config).await {
+            Err(why) if Instant::now() < deadline => {
+                if Instant::now() > next_progress {
+                    next_progress += PROGRESS_INTERVAL;
+                    writeln!(output::stdout(), "Waiting: {why:#}")?;
+                }
+            }
+            readiness => return readiness,
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

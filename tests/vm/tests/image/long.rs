@@ -98,6 +98,68 @@ fn a_failed_upgrade_is_rolled_back_and_a_reset_removes_the_state() -> Result<()>
     node.shut_down()
 }
 
+#[test]
+fn the_iso_waits_for_a_config_and_keeps_foreign_data_until_it_is_told() -> Result<()> {
+    let kontiki = kontiki_vm::find_workspace_program("kontiki")?;
+    let image = node_vm::build_test_image(&kontiki)?;
+    let arguments = ["--endpoint", "10.0.2.15:6443", "--pods-on-masters"];
+    let configs = ClusterConfigs::new(&kontiki, &arguments)?;
+    let file = configs.dir().join("machine.yaml");
+    std::fs::write(&file, super::machine_config(&configs, "")?)?;
+    let (disks, [machine_api_port, api_port]) = NodeVm::standalone("", [10_240, 6443])?;
+    let mut node = SingleNode {
+        machine: disks.start_from_iso(&image, &vec![0xa5; 700 << 20], VM_LIFETIME_MAX)?,
+        kubeconfig: configs.kubeconfig_for(&format!("127.0.0.1:{api_port}"))?,
+        configs,
+        image,
+        machine_api_port,
+        _disks: disks,
+    };
+    node_vm::wait_for_line(&mut node.machine, "address  10.0.2.15", &mut print_line)?;
+    let code = node_vm::wait_for_line(&mut node.machine, "  code  ", &mut print_line)?;
+    let code = code.split_whitespace().last().unwrap_or_default();
+    let install = |code: &str, more: &[&str]| {
+        let command = ["install", "-f", &file.to_string_lossy(), "--code", code];
+        let done = node.machine_command(&[&command, more].concat());
+        done.unwrap_or_else(|e| e.to_string())
+    };
+    let output = install("0000-0000-0000-0000-0000", &[]);
+    assert!(output.contains("cannot connect"), "{output}");
+    let output = install(code, &[]);
+    let disk = output.split_once("or more: ").map_or("", |(_, list)| list);
+    assert!(disk.contains("(8 GiB, has data)"), "{output}");
+    let disk = disk.split(' ').next().unwrap_or_default();
+    assert!(install(code, &["--disk", disk]).contains("is not empty"));
+    let output = install(code, &["--disk", disk, "--erase"]);
+    assert!(output.contains("is installed on"), "{output}");
+    node_vm::wait_for_line(&mut node.machine, "starting the node", &mut print_line)?;
+    node.bootstrap()?;
+    node_vm::wait_until_ready(&mut node.machine, print_line)?;
+    node.shut_down()
+}
+
+/// The worker has a volume with its config and an empty disk, so it needs no command.
+#[test]
+fn a_worker_installs_itself_from_the_iso_and_joins() -> Result<()> {
+    let kontiki = kontiki_vm::find_workspace_program("kontiki")?;
+    let image = node_vm::build_test_image(&kontiki)?;
+    let endpoint = ["--endpoint", "192.0.2.1:6443"];
+    let (lan, configs) = (Lan::new(), ClusterConfigs::new(&kontiki, &endpoint)?);
+    let machine = |number: u8, config: &str| {
+        let fields =
+            format!("network: {{links: [{{addresses: [192.0.2.{number}/24], name: eth0}}]}}");
+        lan.create_vm(number, &configs.machine_config(config, &fields)?)
+    };
+    let (master, worker) = (machine(1, "master.yaml")?, machine(11, "worker.yaml")?);
+    let _master = master.start_from_disk(&image, VM_LIFETIME_MAX)?;
+    let mut worker = worker.start_from_iso(&image, &[], VM_LIFETIME_MAX)?;
+    let (bootstrap, kubeconfig) = (configs.bootstrap_args("192.0.2.1"), configs.kubeconfig());
+    let bootstrap = bootstrap.each_ref().map(String::as_str);
+    let bootstrap = [&bootstrap[..], &["--kubeconfig", &kubeconfig]].concat();
+    lan.run_until(CLUSTER_TIMEOUT, &kontiki, &bootstrap, |_| true)?;
+    node_vm::wait_until_ready(&mut worker, print_line)
+}
+
 /// Three masters and two workers boot the image with nothing but their machine configs.
 #[test]
 fn services_survive_the_loss_of_a_master_and_a_worker() -> Result<()> {

@@ -32,7 +32,7 @@ const UPGRADE_PARTS: [(UpgradePart, &str); 2] = [
     (UpgradePart::Kernel, boot_entry::KERNEL_FILE),
     (UpgradePart::Root, boot_entry::ROOT_FILE),
 ];
-/// The timeout of all calls except logs and upgrades.
+/// The timeout of all calls except logs, installations and upgrades.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A call of the machine API failed.
@@ -43,7 +43,7 @@ pub enum ClientError {
     Address(String),
     /// The machine cannot be reached, or its certificate is not of this cluster's CA.
     #[error(
-        "cannot connect to the machine API of {address}. Check that the machine is on, that port {PORT} is open, and that its machine config has the `api` field of this cluster. Its console shows its status"
+        "cannot connect to the machine API of {address}. Check that the machine is on, that port {PORT} is open, and that its machine config has the `api` field of this cluster, or in maintenance mode that --code is right. Its console shows its status"
     )]
     Unreachable {
         /// The address.
@@ -213,6 +213,14 @@ impl MachineClient {
     ) -> Result<String, ClientError> {
         let request = with_timeout(ApplyConfigRequest { document, dry_run });
         Ok(self.0.apply_config(request).await?.into_inner().changes)
+    }
+
+    /// Installs a machine that is in maintenance mode, and returns what was done.
+    ///
+    /// # Errors
+    /// See [`MachineClient::status`].
+    pub async fn install(&mut self, request: super::InstallRequest) -> Result<String, ClientError> {
+        Ok(self.0.install(request).await?.into_inner().message)
     }
 
     /// Bootstraps a new cluster on the machine. `init` has its CA and join tokens; missing ones are

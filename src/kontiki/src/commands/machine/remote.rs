@@ -9,9 +9,12 @@ use anyhow::{Context, Result, bail};
 use clap::{Subcommand, ValueEnum};
 use futures::TryStreamExt;
 use kontiki_client::Kubeconfig;
-use kontiki_os::api::{ClientError, LogSource, MachineAction, MachineClient, StatusResponse};
+use kontiki_os::api::{
+    ADMIN_GROUP, ClientError, InstallRequest, LogSource, MachineAction, MachineClient,
+    StatusResponse,
+};
 use kontiki_os::console;
-use kontiki_pki::Identity;
+use kontiki_pki::{Identity, SetupCode};
 use tokio::time::Instant;
 
 use crate::commands::cluster_access::ClusterAccess;
@@ -35,6 +38,9 @@ pub(crate) struct MachineTargets {
         value_delimiter = ','
     )]
     nodes: Vec<String>,
+    /// For a machine in maintenance mode, in place of a kubeconfig: the code on its console
+    #[arg(long, value_name = "CODE")]
+    code: Option<SetupCode>,
     #[command(flatten)]
     access: ClusterAccess,
 }
@@ -48,6 +54,8 @@ pub(crate) enum RemoteCommand {
     Logs(LogsArgs),
     /// Prints the machine config, with its secrets
     Config(MachineTargets),
+    /// Gives a machine in maintenance mode its config, and installs it if it runs from the ISO
+    Install(InstallArgs),
     /// Applies another machine config; a later change at its original source overrides it
     Apply(ApplyArgs),
     /// Upgrades machines to another version of the image, one at a time; each waits until the
@@ -98,6 +106,22 @@ enum LogProgram {
     Containerd,
 }
 
+/// Options of `machine install`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct InstallArgs {
+    #[command(flatten)]
+    machines: MachineTargets,
+    /// The machine config
+    #[arg(long, short, value_name = "FILE", requires = "code")]
+    filename: PathBuf,
+    /// The disk, as in /dev/sda [default: the only empty one]
+    #[arg(long, value_name = "DEVICE")]
+    disk: Option<String>,
+    /// Deletes all data of the disk
+    #[arg(long, requires = "disk")]
+    erase: bool,
+}
+
 /// Options of `machine apply`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ApplyArgs {
@@ -136,18 +160,24 @@ pub(crate) async fn run(command: &RemoteCommand, out: &mut impl Write) -> Result
         | RemoteCommand::Shutdown(m) => m,
         RemoteCommand::Reset(r) => &r.machines,
         RemoteCommand::Logs(l) => &l.machines,
+        RemoteCommand::Install(i) => &i.machines,
         RemoteCommand::Apply(a) => &a.machines,
         RemoteCommand::Upgrade(u) => &u.machines,
     };
-    let path = machines.access.kubeconfig_path();
-    let kubeconfig = Kubeconfig::read(&path)?;
-    let identity = client_identity(&kubeconfig, &path)?;
+    let (ca_pem, identity) = if let Some(code) = &machines.code {
+        code.credentials(ADMIN_GROUP)?
+    } else {
+        let path = machines.access.kubeconfig_path();
+        let kubeconfig = Kubeconfig::read(&path)?;
+        let identity = client_identity(&kubeconfig, &path)?;
+        (kubeconfig.ca_pem, identity)
+    };
     let mut failed = Vec::new();
     for node in &machines.nodes {
         if machines.nodes.len() > 1 {
             writeln!(out, "{node}:")?;
         }
-        if let Err(e) = run_on(node, &kubeconfig.ca_pem, &identity, command, out).await {
+        if let Err(e) = run_on(node, &ca_pem, &identity, command, out).await {
             failed.push(format!("{node}: {e:#}"));
             if matches!(command, RemoteCommand::Upgrade(_)) {
                 failed.push("The remaining machines were not changed.".into());
@@ -186,6 +216,16 @@ async fn run_on(
     match command {
         RemoteCommand::Status(_) => write!(out, "{}", format_status(&machine.status().await?))?,
         RemoteCommand::Config(_) => write!(out, "{}", machine.config().await?)?,
+        RemoteCommand::Install(i) => {
+            let document = std::fs::read_to_string(&i.filename)
+                .with_context(|| format!("cannot read {}", i.filename.display()))?;
+            let request = InstallRequest {
+                document,
+                disk: i.disk.clone().unwrap_or_default(),
+                erase: i.erase,
+            };
+            writeln!(out, "{}", machine.install(request).await?)?;
+        }
         RemoteCommand::Apply(a) => {
             let machine_config = std::fs::read_to_string(&a.filename)
                 .with_context(|| format!("cannot read {}", a.filename.display()))?;

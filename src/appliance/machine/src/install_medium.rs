@@ -1,0 +1,21 @@
+//! The layout of the ISO that installs the node image. No I/O.
+//!
+//! It has the parts of the disk image that are not empty. The system that boots from it uses the
+//! root file system among them.
+
+/// The volume label.
+pub const LABEL: &str = "KONTIKI_INSTALL";
+/// The value of `root=` on the kernel's command line for a boot from the ISO.
+pub const ROOT_SPEC: &str = "ISO";
+/// The directory of the parts. The name of each is its offset on the disk, in bytes.
+pub const PARTS_DIR: &str = "disk";
+/// The offset of the first root file system.
+pub const ROOT_OFFSET: u64 = 129 << 20;
+/// Where ISO 9660 has the label.
+const LABEL_OFFSET: u64 = 32_768 + 40;
+
+/// Whether a device has the ISO. `read_at` fills a buffer from an offset of the device.
+pub fn is_medium(read_at: impl FnOnce(&mut [u8], u64) -> std::io::Result<()>) -> bool {
+    let mut label = [0; LABEL.len()];
+    read_at(&mut label, LABEL_OFFSET).is_ok() && label == LABEL.as_bytes()
+}

@@ -1,0 +1,144 @@
+//! The maintenance mode: a machine that has no config, or that runs from the ISO, serves the
+//! machine API to the holder of the code on its console, and waits for `kontiki machine install`.
+
+use std::convert::Infallible;
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use kontiki_base::Tasks;
+use kontiki_host::Links;
+use kontiki_machine::MachineConfig;
+use kontiki_machine::config::{InitConfig, NetworkConfig};
+use kontiki_os::api::{self, InstallRequest, MachineAction, MachineControl};
+use kontiki_os::console::{Console, MachineStatus};
+use kontiki_os::installer;
+use kontiki_os::network::NetworkManager;
+use kontiki_pki::SetupCode;
+use parking_lot::Mutex;
+
+use super::machine_api::MachineApi;
+use crate::commands::machine;
+
+const NOT_CONFIGURED: &str = "this machine is in maintenance mode: use `kontiki machine install`";
+
+/// A machine in maintenance mode.
+pub(super) struct Maintenance {
+    api: Arc<MachineApi>,
+    console: Console,
+    /// Is locked during an installation.
+    is_installed: Mutex<bool>,
+}
+
+impl Maintenance {
+    pub(super) fn new(api: &Arc<MachineApi>, console: &Console) -> Arc<Maintenance> {
+        Arc::new(Maintenance {
+            api: api.clone(),
+            console: console.clone(),
+            is_installed: Mutex::new(false),
+        })
+    }
+
+    /// On the ISO: with a config from a volume, installs on the only empty disk. Otherwise waits.
+    pub(super) async fn run_installer(
+        self: Arc<Self>,
+        found: Result<MachineConfig>,
+        links: &Arc<dyn Links>,
+        tasks: &Tasks,
+    ) -> Result<Infallible> {
+        let disks = tokio::task::spawn_blocking(installer::disks).await?;
+        let why = match (found, installer::choose(&disks, None, false)) {
+            (_, Err(why)) => anyhow!(why),
+            (Err(why), Ok(_)) => why,
+            (Ok(config), Ok(_)) => {
+                let request = InstallRequest {
+                    document: config.to_yaml(),
+                    ..InstallRequest::default()
+                };
+                let this = self.clone();
+                match tokio::task::spawn_blocking(move || this.try_install(&request)).await? {
+                    Ok(_) => return std::future::pending().await,
+                    Err(why) => why,
+                }
+            }
+        };
+        self.wait(&why, links, tasks).await
+    }
+
+    /// Serves the machine API until the machine reboots.
+    pub(super) async fn wait(
+        self: Arc<Self>,
+        why: &anyhow::Error,
+        links: &Arc<dyn Links>,
+        tasks: &Tasks,
+    ) -> Result<Infallible> {
+        let network = NetworkManager::start(&NetworkConfig::default(), None, links, tasks).await?;
+        let code = SetupCode::random()?;
+        let (ca_pem, identity) = code.credentials(api::ADMIN_GROUP)?;
+        let served = api::serve(&identity, &ca_pem, self.clone(), tasks).await;
+        served.context("the machine API is not served")?;
+        self.console.update(|s| {
+            s.health = "in maintenance mode, waiting for `kontiki machine install`".into();
+            s.error = Some(format!("{why:#}"));
+            s.setup_code = Some(code);
+        });
+        let mut changes = network.watch();
+        loop {
+            let addresses = super::addresses(&changes.borrow_and_update());
+            self.console.update(|s| s.addresses = addresses);
+            let changed = changes.changed().await;
+            changed.context("the network configuration has stopped")?;
+        }
+    }
+
+    fn try_install(&self, request: &InstallRequest) -> Result<String> {
+        machine::parse_and_validate(&request.document)
+            .context("the machine config is not valid")?;
+        let mut is_installed = self.is_installed.lock();
+        ensure!(!*is_installed, "the machine is installed, and reboots");
+        let named = Some(Path::new(&request.disk)).filter(|_| !request.disk.is_empty());
+        let mut done = "has its config".to_owned();
+        if installer::runs_from_iso() {
+            let disks = installer::disks();
+            let disk = installer::choose(&disks, named, request.erase).map_err(|e| anyhow!(e))?;
+            tracing::info!(%disk, "installing");
+            installer::install(disk).with_context(|| format!("cannot install on {disk}"))?;
+            done = format!("is installed on {}", disk.path().display());
+        } else {
+            ensure!(
+                named.is_none(),
+                "this machine runs from its disk; --disk is for a boot from the ISO"
+            );
+        }
+        installer::save_config(&request.document).context("cannot store the machine config")?;
+        *is_installed = true;
+        self.start_action(MachineAction::Reboot);
+        Ok(format!("the machine {done}, and reboots"))
+    }
+}
+
+impl MachineControl for Maintenance {
+    fn status(&self) -> MachineStatus {
+        self.console.status()
+    }
+
+    fn config(&self) -> String {
+        String::new()
+    }
+
+    fn apply_config(&self, _: &str, _: bool) -> Result<String, String> {
+        Err(NOT_CONFIGURED.to_owned())
+    }
+
+    fn bootstrap(&self, _: InitConfig) -> Result<(), String> {
+        Err(NOT_CONFIGURED.to_owned())
+    }
+
+    fn install(&self, request: &InstallRequest) -> Result<String, String> {
+        self.try_install(request).map_err(|e| format!("{e:#}"))
+    }
+
+    fn start_action(&self, action: MachineAction) {
+        self.api.start_action(action);
+    }
+}
