@@ -206,8 +206,8 @@ async fn start(
     }
 }
 
-/// Returns the machine config. A machine that has never had one waits in maintenance mode, and one
-/// that runs from the ISO gets no further.
+/// Returns the machine config. A machine that has never had one waits in maintenance mode, unless
+/// it is in a cloud. One that runs from the ISO gets no further.
 async fn wait_for_config(
     api: &Arc<MachineApi>,
     console: &Console,
@@ -226,11 +226,15 @@ async fn wait_for_config(
     let why = match found {
         Ok(config) => return Ok(config),
         Err(e) => match cached_config(e).await {
-            Err(e) if is_not_found(&e) && installer::has_esp() => e,
+            Err(e) if is_not_found(&e) && installer::has_esp() && detect_cloud().is_none() => e,
             cached => return cached,
         },
     };
-    match maintenance.wait(&why, links, tasks).await? {}
+    tokio::select! {
+        failed = maintenance.clone().wait(&why, links, tasks) => match failed? {},
+        () = maintenance.wait_for_volume() => console.update(|s| s.setup_code = None),
+    }
+    bail!("a volume with a machine config has appeared; starting again")
 }
 
 fn is_not_found(error: &anyhow::Error) -> bool {
@@ -241,8 +245,12 @@ fn is_not_found(error: &anyhow::Error) -> bool {
 /// An invalid config is an error.
 async fn cached_config(error: anyhow::Error) -> Result<MachineConfig> {
     let is_missing = is_not_found(&error) || error.downcast_ref::<io::Error>().is_some();
-    if !is_missing || state_disk::prepare(None).await.is_err() {
+    if !is_missing {
         return Err(error);
+    }
+    match state_disk::prepare(None).await {
+        Err(state_disk::StateDiskError::Missing(_)) => return Err(error),
+        prepared => prepared?,
     }
     let config = config_store::ConfigStore::default()
         .current()
@@ -257,12 +265,7 @@ async fn find_config(links: &Arc<dyn Links>, tasks: &Tasks) -> Result<ResolvedCo
     let command_line = std::fs::read_to_string("/proc/cmdline")?;
     let candidates = tokio::task::spawn_blocking(config_volumes::read_all).await??;
     let found = sources::resolve(&command_line, candidates);
-    let firmware = |name| {
-        let text = std::fs::read_to_string(format!("/sys/class/dmi/id/{name}"));
-        text.unwrap_or_default().trim().to_owned()
-    };
-    let service = metadata::detect(&firmware("sys_vendor"), &firmware("product_name"));
-    let (Err(SourceError::NotFound), Some(service)) = (&found, service) else {
+    let (Err(SourceError::NotFound), Some(service)) = (&found, detect_cloud()) else {
         return Ok(found?);
     };
     // This network configuration is temporary, because the machine config can have another one.
@@ -278,6 +281,14 @@ async fn find_config(links: &Arc<dyn Links>, tasks: &Tasks) -> Result<ResolvedCo
         &command_line,
         candidate.into_iter().collect(),
     )?)
+}
+
+fn detect_cloud() -> Option<&'static metadata::MetadataService> {
+    let firmware = |name| {
+        let text = std::fs::read_to_string(format!("/sys/class/dmi/id/{name}"));
+        text.unwrap_or_default().trim().to_owned()
+    };
+    metadata::detect(&firmware("sys_vendor"), &firmware("product_name"))
 }
 
 fn connect_metadata_service() -> io::Result<TcpStream> {

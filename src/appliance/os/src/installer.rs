@@ -41,6 +41,8 @@ enum Content {
     Empty,
     Kontiki,
     Foreign,
+    /// Foreign, with a partition that is named like one of the image.
+    Ambiguous,
 }
 
 impl Disk {
@@ -55,7 +57,7 @@ impl fmt::Display for Disk {
         let content = match self.content {
             Content::Empty => "empty",
             Content::Kontiki => "has Kontiki",
-            Content::Foreign => "has data",
+            Content::Foreign | Content::Ambiguous => "has data",
         };
         let (path, gib) = (self.path.display(), self.bytes >> 30);
         write!(f, "{path} ({}{gib} GiB, {content})", self.model)
@@ -103,10 +105,15 @@ fn inspect(dir: &Path) -> Option<Disk> {
     if !is_hardware || number("ro")? != 0 || bytes < DISK_BYTES_MIN || is_medium(&path) {
         return None;
     }
-    let mut children = fs::read_dir(dir).ok()?.flatten();
-    let is_slot = |name: String| Slot::from_partition_name(&name).is_some();
-    let content = if children.any(|child| partitions::name_of(&child.path()).is_some_and(is_slot)) {
+    let children = fs::read_dir(dir).ok()?.flatten();
+    let names: Vec<String> = children
+        .filter_map(|c| partitions::name_of(&c.path()))
+        .collect();
+    let has = |name: &str| names.iter().any(|other| other == name);
+    let content = if has(Slot::A.partition_name()) {
         Content::Kontiki
+    } else if has(ESP_PARTITION_NAME) || has(crate::state_disk::PARTITION) {
+        Content::Ambiguous
     } else if has_empty_edges(&path, bytes).unwrap_or(false) {
         Content::Empty
     } else {
@@ -150,9 +157,15 @@ pub fn choose<'a>(
         ))
     };
     // Partitions are found by their names, which have to be unique in a machine.
-    let is_other = |disk: &&Disk| disk.content == Content::Kontiki && named != Some(&disk.path);
-    if let Some(Disk { path, .. }) = disks.iter().find(is_other) {
+    let is_taken = |disk: &&Disk| matches!(disk.content, Content::Kontiki | Content::Ambiguous);
+    let taken: Vec<&Disk> = disks.iter().filter(is_taken).collect();
+    if let Some(Disk { path, content, .. }) = taken.iter().find(|d| named != Some(&d.path)) {
         let path = path.display();
+        if taken.len() > 1 || *content == Content::Ambiguous {
+            return refuse(format!(
+                "{path} has a partition named esp, state or root-a, which the machine would take for its own: rename it, or detach the disk"
+            ));
+        }
         return refuse(format!(
             "Kontiki is installed on {path}: remove the ISO and reboot, or replace it and all its data with --disk {path} --erase"
         ));
@@ -240,7 +253,7 @@ fn with_mount(
 
 #[cfg(test)]
 mod tests {
-    use super::Content::{Empty, Foreign, Kontiki};
+    use super::Content::{Ambiguous, Empty, Foreign, Kontiki};
     use super::*;
 
     /// The disks are `/dev/0`, `/dev/1` and so on.
@@ -261,6 +274,7 @@ mod tests {
     fn data_is_overwritten_only_on_a_named_disk_and_on_request() {
         for (contents, named, erase, start) in [
             (&[Foreign, Empty][..], None, false, "/dev/1"),
+            (&[Ambiguous, Empty], None, false, "/dev/0 has a partition"),
             (&[Empty, Empty], None, false, "choose one"),
             (&[Foreign], None, true, "choose one"),
             (&[Empty], Some("/dev/7"), true, "choose one"),
@@ -280,7 +294,7 @@ mod tests {
                 "{contents:?} {named:?}: {choice}"
             );
         }
-        for content in [Foreign, Kontiki] {
+        for content in [Foreign, Kontiki, Ambiguous] {
             assert_eq!(choice(&[content], Some("/dev/0"), true), "/dev/0");
         }
     }

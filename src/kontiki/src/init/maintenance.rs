@@ -4,23 +4,27 @@
 use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use kontiki_base::Tasks;
 use kontiki_host::Links;
 use kontiki_machine::MachineConfig;
 use kontiki_machine::config::{InitConfig, NetworkConfig};
+use kontiki_machine::sources::{self, ConfigCandidate, ConfigSource};
 use kontiki_os::api::{self, InstallRequest, MachineAction, MachineControl};
 use kontiki_os::console::{Console, MachineStatus};
-use kontiki_os::installer;
 use kontiki_os::network::NetworkManager;
+use kontiki_os::{config_volumes, installer};
 use kontiki_pki::SetupCode;
 use parking_lot::Mutex;
+use tokio::task::spawn_blocking;
 
 use super::machine_api::MachineApi;
 use crate::commands::machine;
 
 const NOT_CONFIGURED: &str = "this machine is in maintenance mode: use `kontiki machine install`";
+const VOLUME_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A machine in maintenance mode.
 pub(super) struct Maintenance {
@@ -46,17 +50,14 @@ impl Maintenance {
         links: &Arc<dyn Links>,
         tasks: &Tasks,
     ) -> Result<Infallible> {
-        let disks = tokio::task::spawn_blocking(installer::disks).await?;
+        let disks = spawn_blocking(installer::disks).await?;
         let why = match (found, installer::choose(&disks, None, false)) {
             (_, Err(why)) => anyhow!(why),
             (Err(why), Ok(_)) => why,
-            (Ok(config), Ok(_)) => {
-                let request = InstallRequest {
-                    document: config.to_yaml(),
-                    ..InstallRequest::default()
-                };
+            // The next boot finds the config in the same source.
+            (Ok(_), Ok(_)) => {
                 let this = self.clone();
-                match tokio::task::spawn_blocking(move || this.try_install(&request)).await? {
+                match spawn_blocking(move || this.try_install(&InstallRequest::default())).await? {
                     Ok(_) => return std::future::pending().await,
                     Err(why) => why,
                 }
@@ -91,30 +92,67 @@ impl Maintenance {
         }
     }
 
+    /// Returns when a volume has a config, as one that was attached late.
+    pub(super) async fn wait_for_volume(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(VOLUME_POLL_INTERVAL).await;
+            let this = self.clone();
+            let has_config = spawn_blocking(move || {
+                let is_installed = this.is_installed.lock();
+                !*is_installed && config_volumes::read_all().is_ok_and(|all| !all.is_empty())
+            });
+            if has_config.await.unwrap_or(false) {
+                return;
+            }
+        }
+    }
+
+    /// An empty `document` is not stored.
     fn try_install(&self, request: &InstallRequest) -> Result<String> {
-        machine::parse_and_validate(&request.document)
-            .context("the machine config is not valid")?;
         let mut is_installed = self.is_installed.lock();
         ensure!(!*is_installed, "the machine is installed, and reboots");
+        if !request.document.is_empty() {
+            check_other_sources(&request.document)?;
+        }
         let named = Some(Path::new(&request.disk)).filter(|_| !request.disk.is_empty());
-        let mut done = "has its config".to_owned();
+        let mut done = "has its config, and reboots".to_owned();
         if installer::runs_from_iso() {
             let disks = installer::disks();
             let disk = installer::choose(&disks, named, request.erase).map_err(|e| anyhow!(e))?;
             tracing::info!(%disk, "installing");
             installer::install(disk).with_context(|| format!("cannot install on {disk}"))?;
-            done = format!("is installed on {}", disk.path().display());
+            done = format!(
+                "is installed on {}, and reboots. Remove the ISO, unless the machine prefers the disk",
+                disk.path().display()
+            );
         } else {
             ensure!(
                 named.is_none(),
                 "this machine runs from its disk; --disk is for a boot from the ISO"
             );
         }
-        installer::save_config(&request.document).context("cannot store the machine config")?;
+        if !request.document.is_empty() {
+            installer::save_config(&request.document).context("cannot store the machine config")?;
+        }
         *is_installed = true;
         self.start_action(MachineAction::Reboot);
-        Ok(format!("the machine {done}, and reboots"))
+        Ok(format!("the machine {done}"))
     }
+}
+
+/// Checks that the next boot can use this config: it reads the other volumes too.
+fn check_other_sources(document: &str) -> Result<()> {
+    let mut candidates = config_volumes::read_all()?;
+    candidates.retain(|candidate| candidate.source != ConfigSource::Esp);
+    candidates.push(ConfigCandidate {
+        source: ConfigSource::Esp,
+        text: document.into(),
+        host_name: None,
+    });
+    let resolved = sources::resolve("", candidates);
+    resolved
+        .map(drop)
+        .context("nothing was installed, because of a volume of the machine")
 }
 
 impl MachineControl for Maintenance {
@@ -135,7 +173,10 @@ impl MachineControl for Maintenance {
     }
 
     fn install(&self, request: &InstallRequest) -> Result<String, String> {
-        self.try_install(request).map_err(|e| format!("{e:#}"))
+        let valid = machine::parse_and_validate(&request.document);
+        let valid = valid.context("the machine config is not valid");
+        let done = valid.and_then(|_| self.try_install(request));
+        done.map_err(|e| format!("{e:#}"))
     }
 
     fn start_action(&self, action: MachineAction) {
