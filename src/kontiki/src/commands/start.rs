@@ -60,10 +60,10 @@ impl NodeStart {
     /// The host is not suitable, the join is refused, or the node fails.
     pub(crate) async fn run(self, config: KontikiConfig) -> Result<()> {
         if !self.is_foreground && service::is_available(&config) && !service::is_main_process() {
-            return self.install(config).await;
+            return Box::pin(self.install(config)).await;
         }
         let lock = RunDirLock::acquire(&config)?;
-        let config = self.join(config).await?;
+        let config = Box::pin(self.join(config)).await?;
         match self.role {
             NodeRole::MasterAndWorker => lifecycle::run_up(&config, lock).await,
             NodeRole::Master => lifecycle::run_server(&config, lock).await,
@@ -110,6 +110,7 @@ impl NodeStart {
             started = self.start_service(config.clone(), &change, &unit) => started,
             () = &mut interrupted => Err(anyhow!("interrupted")),
         };
+        let has_service = started.is_ok();
         let error = match started {
             Err(error) => error,
             Ok(config) => tokio::select! {
@@ -123,12 +124,14 @@ impl NodeStart {
                 }
             },
         };
-        // The state on the disk may depend on the new options by now.
-        if membership() != membership_before && !change.is_empty() {
+        // The cluster may count on this machine by now, and its state may need the new options.
+        if membership() == membership_before {
+            change.undo().unwrap_or_else(|e| tracing::error!("{e:#}"));
+        } else if has_service {
             let file = change.path().display();
-            tracing::warn!("the cluster was changed, so the new options stay in {file}");
-        } else if let Err(e) = change.undo() {
-            tracing::error!("{e:#}");
+            bail!(
+                "{error:#}\nThis machine belongs to a cluster now, so the service keeps trying, with the options in {file}."
+            );
         }
         if let Err(e) = restore_service(previous, &config).await {
             tracing::error!("the previous service does not run either: {e:#}");
@@ -149,7 +152,7 @@ impl NodeStart {
         service::stop().await?;
         let lock = RunDirLock::acquire(&config)?;
         host_check::check_ports(self.role, &config)?;
-        let config = self.join(config).await?;
+        let config = Box::pin(self.join(config)).await?;
         drop(lock);
         service::enable_and_start().await?;
         let message = "Started the service kontiki; waiting until it is ready.";

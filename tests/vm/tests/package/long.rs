@@ -29,6 +29,23 @@ fn show(machine: &DebianVm<'_>, script: &str) -> Result<String> {
     Ok(output)
 }
 
+/// Runs a step on all machines at the same time.
+fn on_all(
+    machines: &mut [DebianVm<'_>],
+    step: impl Fn(&DebianVm<'_>) -> Result<()> + Sync,
+) -> Result<()> {
+    let step = &step;
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = machines
+            .iter_mut()
+            .map(|m| scope.spawn(move || step(m)))
+            .collect();
+        threads
+            .into_iter()
+            .try_for_each(|t| t.join().expect("no panic"))
+    })
+}
+
 fn refusal(machine: &DebianVm<'_>, script: &str) -> String {
     let error = machine.run(script).expect_err(script).to_string();
     print_line(&error);
@@ -46,10 +63,10 @@ fn three_hosts_become_a_cluster_survive_a_reboot_and_are_left_clean() -> Result<
     let lan = Lan::new();
     let start = |number| DebianVm::start(&lan, number, files.path());
     let mut machines = [start(1)?, start(2)?, start(3)?];
-    for machine in &machines {
+    on_all(&mut machines, |machine| {
         machine.wait_for_boot()?;
-        show(machine, "sh /mnt/release/install.sh /mnt/release")?;
-    }
+        show(machine, "sh /mnt/release/install.sh /mnt/release").map(drop)
+    })?;
     let clean_host = machines[2].run(HOST_STATE)?;
     create_cluster(&machines)?;
     restart_and_fail_to_restart(&machines[0])?;
