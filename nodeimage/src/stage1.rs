@@ -2,8 +2,8 @@
 //! system and switches to it.
 //!
 //! `root=` on the kernel's command line selects the device: `/dev/NAME`, or `PARTLABEL=NAME` for a
-//! partition by its name, or `ISO` for the medium that installs the image. If one of the two slots (A/B root partitions) cannot be mounted, the
-//! other one is tried.
+//! partition by its name, or `ISO` for the medium that installs the image. If one of the two slots
+//! (A/B root partitions) cannot be mounted, the other one is tried.
 //!
 //! The root file system is read through dm-verity, with the root hash of this initramfs. Only the
 //! one that was built with this kernel is mounted, and a changed block is never read.

@@ -35,7 +35,7 @@ use worker_registry::WorkerImageRegistry;
 use crate::lab::TestLab;
 
 const WORKERS: [&str; 2] = ["worker-1", "worker-2"];
-/// The disks are sparse. A stress spec reserves 10 GiB for block volumes, and several run at a time.
+/// The disks are sparse. Each stress spec reserves 10 GiB for block volumes.
 const DISK_MIB: &str = "65536";
 /// Most specs of load balancers use port 80, so each needs an address of its own.
 const LOAD_BALANCER_POOL: &str = "192.0.2.224/28";

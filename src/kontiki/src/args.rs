@@ -451,11 +451,11 @@ pub(crate) enum ImageCommand {
         /// The image, as in nginx:1.29
         name: String,
     },
-    /// Loads images into this node from archives (docker save or OCI layout; .tar, .tar.gz or .tar.zst)
+    /// Loads archives into this node (docker save or OCI layout; .tar, .tar.gz or .tar.zst)
     Import(ImageImportArgs),
     /// Lists the images of this node
     List(NodeArgs),
-    /// Removes an image of this node with all its names. Imported images are never removed otherwise
+    /// Removes an image of this node with all its names. Nothing else removes imported images
     Remove {
         #[command(flatten)]
         node: NodeArgs,
