@@ -95,38 +95,3 @@ pub fn read_public_keys(file: &Path) -> Result<String> {
     let text = fs::read_to_string(file).with_context(unusable)?;
     Ok(release::key_lines(&text).with_context(unusable)?.join("\n") + "\n")
 }
-
-#[cfg(test)]
-mod tests {
-    use kontiki_machine::release::ReleaseError;
-
-    use super::*;
-
-    #[test]
-    fn only_an_unchanged_manifest_of_a_trusted_key_is_accepted() -> Result<()> {
-        let dir = tempfile::tempdir()?;
-        let dir = dir.path();
-        let old = ReleaseKey::open_or_generate(&dir.join("old.key"))?;
-        let new = ReleaseKey::open_or_generate(&dir.join("new.key"))?;
-        fs::write(dir.join("a"), "abc")?;
-        new.sign_files(dir, &[dir.join("a")])?;
-        let manifest = fs::read_to_string(dir.join(MANIFEST_FILE))?;
-        let signature = fs::read_to_string(dir.join(SIGNATURE_FILE))?;
-        let verify = |manifest: &str, signature: &str, keys: &str| {
-            ReleaseManifest::verify(manifest.as_bytes(), signature, keys)
-        };
-        let both = format!("{}{}", old.public_key(), new.public_key());
-        let release = verify(&manifest, &signature, &both)?;
-        assert!(release.file("a")?.sha256.starts_with("ba7816bf"));
-        let changed = manifest.replace("ba7816bf", "00000000");
-        let refused = verify(&changed, &signature, &both);
-        assert!(matches!(refused, Err(ReleaseError::WrongSignature)));
-        let refused = verify(&manifest, &signature, old.public_key());
-        assert!(matches!(refused, Err(ReleaseError::UnknownKey)));
-        let refused = verify(&manifest, "", &both);
-        assert!(matches!(refused, Err(ReleaseError::NoSignature)));
-        let refused = verify(&manifest, &signature, "");
-        assert!(matches!(refused, Err(ReleaseError::Keys)));
-        Ok(())
-    }
-}

@@ -1,4 +1,4 @@
-//! Tests of the install script of a release. A small program replaces `kontiki`.
+//! Tests of the signature and the install script of a release. A small program replaces `kontiki`.
 
 use std::fs;
 use std::path::Path;
@@ -6,6 +6,7 @@ use std::process::Command;
 
 use anyhow::Result;
 use kontiki_image::{ReleaseKey, command, write_release};
+use kontiki_machine::release::{MANIFEST_FILE, ReleaseError, ReleaseManifest, SIGNATURE_FILE};
 
 /// Runs the script of `release` with a copy of that directory that `change` has changed. Returns
 /// the error, or the empty string.
@@ -64,5 +65,33 @@ fn only_a_whole_signed_and_fitting_release_is_installed() -> Result<()> {
         assert!(write_release(out, Path::new("/bin/true"), None, &key, &keys).is_err());
     }
     assert!(release.join("index.html").exists() && program.exists());
+    Ok(())
+}
+
+#[test]
+fn only_an_unchanged_manifest_of_a_trusted_key_is_accepted() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let dir = dir.path();
+    let old = ReleaseKey::open_or_generate(&dir.join("old.key"))?;
+    let new = ReleaseKey::open_or_generate(&dir.join("new.key"))?;
+    fs::write(dir.join("a"), "abc")?;
+    new.sign_files(dir, &[dir.join("a")])?;
+    let manifest = fs::read_to_string(dir.join(MANIFEST_FILE))?;
+    let signature = fs::read_to_string(dir.join(SIGNATURE_FILE))?;
+    let verify = |manifest: &str, signature: &str, keys: &str| {
+        ReleaseManifest::verify(manifest.as_bytes(), signature, keys)
+    };
+    let both = format!("{}{}", old.public_key(), new.public_key());
+    let release = verify(&manifest, &signature, &both)?;
+    assert!(release.file("a")?.sha256.starts_with("ba7816bf"));
+    let changed = manifest.replace("ba7816bf", "00000000");
+    let refused = verify(&changed, &signature, &both);
+    assert!(matches!(refused, Err(ReleaseError::WrongSignature)));
+    let refused = verify(&manifest, &signature, old.public_key());
+    assert!(matches!(refused, Err(ReleaseError::UnknownKey)));
+    let refused = verify(&manifest, "", &both);
+    assert!(matches!(refused, Err(ReleaseError::NoSignature)));
+    let refused = verify(&manifest, &signature, "");
+    assert!(matches!(refused, Err(ReleaseError::Keys)));
     Ok(())
 }

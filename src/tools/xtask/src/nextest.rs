@@ -8,7 +8,7 @@ use xtask::process::Run;
 use crate::tools::tool;
 
 const UNIT_TESTS: &str =
-    "not (package(kontiki-tests) or package(kontiki-vm) or binary_id(kontiki-image::image))";
+    "not (package(kontiki-tests) or package(kontiki-vm) or binary_id(kontiki-image::*))";
 const LONG_TESTS: &str = "test(/(^|::)long::/)";
 
 /// The arguments that select the tests that need neither a cluster, a virtual machine nor the node
