@@ -63,7 +63,7 @@ pub(crate) enum ServiceState {
     /// It is stopped, or has not reported its readiness yet.
     NotReady,
     Ready,
-    /// It has exited since it was last started.
+    /// It has exited since it was last started, and is not ready again.
     Failed,
 }
 
@@ -208,7 +208,7 @@ impl InstalledService {
             done = done.and(stop().await);
         }
         if self.was_running {
-            done = done.and(systemctl(&["start", "--no-block", UNIT]).await.map(drop));
+            done = done.and(start().await);
         }
         done
     }
@@ -233,10 +233,16 @@ pub(crate) async fn write_unit(text: &str) -> Result<()> {
 /// systemd refuses it.
 pub(crate) async fn enable_and_start() -> Result<()> {
     systemctl(&["enable", "--no-reload", UNIT]).await?;
-    systemctl(&["start", "--no-block", UNIT]).await?;
+    start().await?;
     // The link of `enable` has to survive a power failure too.
     let links = "/etc/systemd/system/multi-user.target.wants/kontiki.service";
     Ok(files::sync_parent(Path::new(links))?)
+}
+
+async fn start() -> Result<()> {
+    // It resets the count of restarts, and fails for a unit that is not loaded.
+    let _not_loaded = systemctl(&["reset-failed", UNIT]).await;
+    systemctl(&["start", "--no-block", UNIT]).await.map(drop)
 }
 
 /// Stops the process of an installed service. Pods keep running.
@@ -268,18 +274,19 @@ pub(crate) async fn remove(config: &KontikiConfig) -> Result<()> {
 /// # Errors
 /// systemd does not answer.
 pub(crate) async fn state() -> Result<ServiceState> {
-    let properties = systemctl(&["show", "--property=SubState", UNIT]).await?;
-    Ok(match properties.trim().trim_start_matches("SubState=") {
-        "running" => ServiceState::Ready,
-        "failed" | "auto-restart" | "auto-restart-queued" => ServiceState::Failed,
-        _ => ServiceState::NotReady,
+    let text = systemctl(&["show", "--property=SubState,NRestarts", UNIT]).await?;
+    let value = |key| text.lines().find_map(|line| line.strip_prefix(key));
+    Ok(match (value("SubState="), value("NRestarts=")) {
+        (Some("running"), _) => ServiceState::Ready,
+        (Some("failed" | "auto-restart"), _) => ServiceState::Failed,
+        (_, Some("0")) => ServiceState::NotReady,
+        _ => ServiceState::Failed,
     })
 }
 
-/// The end of the output of the service's last process.
+/// The end of the output of the service's processes.
 pub(crate) async fn last_log_lines() -> String {
-    let id = systemctl(&["show", "--value", "--property=InvocationID", UNIT]).await;
-    let filter = format!("_SYSTEMD_INVOCATION_ID={}", id.unwrap_or_default().trim());
+    let filter = format!("_SYSTEMD_UNIT={UNIT}");
     let _old_lines_suffice = run("journalctl", &["--sync"]).await;
     let lines = run("journalctl", &["--output=cat", LOG_LINES, &filter]).await;
     lines.unwrap_or_default()

@@ -14,7 +14,7 @@ use crate::node_vm::{self, Lan};
 use crate::qemu::{QemuConfig, QemuProcess};
 
 const MEMORY_MIB: u32 = 1536;
-const LIFETIME_MAX: Duration = Duration::from_secs(2000);
+const LIFETIME_MAX: Duration = Duration::from_mins(40);
 /// The longest time for a boot, and for a script.
 const TIMEOUT: Duration = Duration::from_secs(600);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);

@@ -35,10 +35,11 @@ const READY_TIMEOUT: Duration = Duration::from_mins(8);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 /// How long the previous service is watched after a failed start.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// A call to a master that does not answer must not hide a failure of the service, which lasts for
-/// its `RestartSec`.
-const STATE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// On a slow machine the checks would take the processor from the node, so a pause is this many
+/// times as long as its check.
+const PAUSE_FACTOR: u32 = 8;
 
 /// A command that starts a node.
 pub(crate) struct NodeStart {
@@ -222,13 +223,19 @@ async fn restore_service(previous: Option<InstalledService>, config: &KontikiCon
     previous.restore().await?;
     let deadline = Instant::now() + RESTORE_TIMEOUT;
     while previous.was_running && Instant::now() < deadline {
+        let checked_at = Instant::now();
         match service::state().await? {
             ServiceState::Ready => break,
             ServiceState::Failed => return Err(failure_with_log().await),
-            ServiceState::NotReady => tokio::time::sleep(STATE_CHECK_INTERVAL).await,
+            ServiceState::NotReady => pause_after(checked_at).await,
         }
     }
     Ok(())
+}
+
+async fn pause_after(check_start: Instant) {
+    let pause = check_start.elapsed() * PAUSE_FACTOR;
+    tokio::time::sleep(pause.clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
 }
 
 async fn failure_with_log() -> anyhow::Error {
@@ -242,9 +249,10 @@ async fn failure_with_log() -> anyhow::Error {
 /// Returns when the process of the service has exited, with the end of its log.
 async fn wait_for_failure() -> anyhow::Error {
     loop {
+        let checked_at = Instant::now();
         match service::state().await {
             Ok(ServiceState::Failed) => return failure_with_log().await,
-            Ok(_) => tokio::time::sleep(STATE_CHECK_INTERVAL).await,
+            Ok(_) => pause_after(checked_at).await,
             Err(e) => return e,
         }
     }
@@ -254,6 +262,7 @@ async fn wait_until_ready(role: NodeRole, config: &KontikiConfig) -> Result<()> 
     let deadline = Instant::now() + READY_TIMEOUT;
     let mut next_progress = Instant::now() + PROGRESS_INTERVAL;
     loop {
+        let checked_at = Instant::now();
         match check_ready(role, config).await {
             Err(why) if Instant::now() < deadline => {
                 if Instant::now() > next_progress {
@@ -263,7 +272,7 @@ async fn wait_until_ready(role: NodeRole, config: &KontikiConfig) -> Result<()> 
             }
             readiness => return readiness,
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        pause_after(checked_at).await;
     }
 }
 
@@ -271,7 +280,7 @@ async fn wait_until_ready(role: NodeRole, config: &KontikiConfig) -> Result<()> 
 async fn check_ready(role: NodeRole, config: &KontikiConfig) -> Result<()> {
     ensure!(
         service::state().await? == ServiceState::Ready,
-        "it is still starting; a master needs more than half of the masters for that"
+        "it is still starting, which can wait for the masters"
     );
     let client = match JoinedWorker::read(config)? {
         Some(worker) => worker.rest_client()?,

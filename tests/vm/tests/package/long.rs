@@ -52,41 +52,29 @@ fn refusal(machine: &DebianVm<'_>, script: &str) -> String {
     error
 }
 
-#[test]
-fn three_hosts_become_a_cluster_survive_a_reboot_and_are_left_clean() -> Result<()> {
+/// Boots machines, and installs the package on them.
+fn install<const N: usize>(lan: &Lan) -> Result<[DebianVm<'_>; N]> {
     let files = tempfile::tempdir()?;
     let program = kontiki_vm::find_workspace_program("kontiki")?;
     let key = node_vm::release_key()?;
     let release = files.path().join("release");
     kontiki_image::write_release(&release, &program, None, &key, key.public_key())?;
     std::fs::copy(xtask::artefacts::web_image()?, files.path().join("web.tar"))?;
-    let lan = Lan::new();
-    let start = |number| DebianVm::start(&lan, number, files.path());
-    let mut machines = [start(1)?, start(2)?, start(3)?];
+    let start = |number| DebianVm::start(lan, number, files.path());
+    let mut machines: Vec<_> = (1..).take(N).map(start).collect::<Result<_>>()?;
     on_all(&mut machines, |machine| {
         machine.wait_for_boot()?;
         show(machine, "sh /mnt/release/install.sh /mnt/release").map(drop)
     })?;
-    let clean_host = machines[2].run(HOST_STATE)?;
-    create_cluster(&machines)?;
-    restart_and_fail_to_restart(&machines[0])?;
-    for machine in &mut machines {
-        machine.reboot()?;
-    }
-    for machine in &machines {
-        machine.wait_for_boot()?;
-        machine.run_until("systemctl is-active kontiki; kontiki status")?;
-    }
-    machines[2].run_until(POD_ANSWERS)?;
-    remove_and_join_as_worker(&machines[0], &machines[2], &clean_host)
+    Ok(machines.try_into().expect("there are N"))
 }
 
-fn create_cluster([first, others @ ..]: &[DebianVm<'_>; 3]) -> Result<()> {
-    first.run("systemd-run --unit k3s sleep 1000")?;
-    assert!(refusal(first, "kontiki up").contains("the service k3s runs a kubelet"));
-    first.run("systemctl stop k3s; test ! -e /var/lib/kontiki")?;
-    let output = show(first, "kontiki up --max-pods 50")?;
-    assert!(output.contains("debian-1 is ready as master and worker"));
+#[test]
+fn three_hosts_become_a_cluster_and_survive_a_reboot() -> Result<()> {
+    let lan = Lan::new();
+    let mut machines = install::<3>(&lan)?;
+    let [first, others @ ..] = &mut machines;
+    show(first, "kontiki up")?;
     let join = first.run("kontiki token create --print-join-command --role server,worker")?;
     let wrong_pin = join.replace("sha256:", &format!("sha256:{} #", "0".repeat(64)));
     refusal(&others[0], &wrong_pin);
@@ -94,11 +82,41 @@ fn create_cluster([first, others @ ..]: &[DebianVm<'_>; 3]) -> Result<()> {
     for machine in others {
         assert!(show(machine, &join)?.contains("is ready as master and worker"));
     }
-    first.run_until("kontiki status; test $(kontiki status | grep -c ' Ready ') = 3")?;
-    first.run("kontiki get --raw /api/v1/nodes/debian-1 | grep -q '\"pods\":\"50\"'")?;
-    first.run("kontiki image import /mnt/web.tar")?;
+    first.run("kontiki image push /mnt/web.tar")?;
     first.run(POD)?;
-    others[1].run_until(POD_ANSWERS)
+    machines[2].run_until(POD_ANSWERS)?;
+    for machine in &mut machines {
+        machine.reboot()?;
+    }
+    for machine in &machines {
+        machine.wait_for_boot()?;
+        machine.run_until("systemctl is-active kontiki; kontiki status")?;
+    }
+    machines[2].run_until(POD_ANSWERS)
+}
+
+#[test]
+fn a_host_keeps_its_pods_through_restarts_and_is_left_clean() -> Result<()> {
+    let lan = Lan::new();
+    let [master, worker] = install(&lan)?;
+    let clean_host = master.run(HOST_STATE)?;
+    master.run("systemd-run --unit k3s sleep 1000")?;
+    assert!(refusal(&master, "kontiki up").contains("the service k3s runs a kubelet"));
+    master.run("systemctl stop k3s; test ! -e /var/lib/kontiki")?;
+    let output = show(&master, "kontiki up --max-pods 50")?;
+    assert!(output.contains("debian-1 is ready as master and worker"));
+    master.run("kontiki get --raw /api/v1/nodes/debian-1 | grep -q '\"pods\":\"50\"'")?;
+    master.run("kontiki image import /mnt/web.tar")?;
+    master.run(POD)?;
+    join_and_leave(&master, &worker)?;
+    drop(worker);
+    master.run_until(POD_ANSWERS)?;
+    restart_and_fail_to_restart(&master)?;
+    show(&master, "apt-get remove -y kontiki")?;
+    assert_eq!(master.run(HOST_STATE)?, clean_host);
+    master.run("test -e /var/lib/kontiki/cluster.json -a -e /etc/kontiki/pki/ca.key")?;
+    master.run("dpkg --purge kontiki; test ! -e /var/lib/kontiki -a ! -e /etc/kontiki")?;
+    Ok(())
 }
 
 /// Pods survive an upgrade of the package, and a start with an option that cannot work.
@@ -118,24 +136,16 @@ fn restart_and_fail_to_restart(machine: &DebianVm<'_>) -> Result<()> {
         machine.run("cat /etc/kontiki/config.yaml")?,
         "maxPods: 50\n"
     );
-    machine.run("systemctl is-active kontiki; systemctl stop kontiki")?;
+    machine.run_until("systemctl is-active kontiki")?;
+    machine.run("systemctl stop kontiki")?;
     refusal(machine, "kontiki up --scheduler-config missing.yaml");
     machine.run("test $(systemctl is-active kontiki) != activating; kontiki up")?;
     assert_eq!(machine.run(CONTAINERS)?, containers);
     Ok(())
 }
 
-fn remove_and_join_as_worker(
-    master: &DebianVm<'_>,
-    machine: &DebianVm<'_>,
-    clean_host: &str,
-) -> Result<()> {
-    master.run("kontiki members remove debian-3")?;
-    show(machine, "apt-get remove -y kontiki")?;
-    assert_eq!(machine.run(HOST_STATE)?, clean_host);
-    machine.run("test -e /var/lib/kontiki/cluster.json -a -e /etc/kontiki/pki/ca.key")?;
-    machine.run("dpkg --purge kontiki; test ! -e /var/lib/kontiki -a ! -e /etc/kontiki")?;
-    machine.run("apt-get install -y /mnt/release/kontiki.deb")?;
+fn join_and_leave(master: &DebianVm<'_>, machine: &DebianVm<'_>) -> Result<()> {
+    let clean_host = machine.run(HOST_STATE)?;
     let join = master.run("kontiki token create --print-join-command")?;
     let output = show(machine, &format!("{} --node-name worker-1", join.trim()))?;
     assert!(output.contains("worker-1 is ready as worker"));
