@@ -207,7 +207,12 @@ async fn remove_pod_network(config: &KontikiConfig, host: &HostNetwork) -> Resul
     kontiki_networkpolicy::cleanup(&*host.nft).await?;
     kontiki_network::host_firewall::cleanup().await?;
     let network = worker::pod_network_config(config);
-    Ok(kontiki_network::cleanup(&network, host).await?)
+    kontiki_network::cleanup(&network, host).await?;
+    // Other nodes of this machine share the directory.
+    if config.owns_host_paths() {
+        kontiki_network::cni::remove_copied_plugins(&network.cni_bin_dir)?;
+    }
+    Ok(())
 }
 
 /// Removes a directory, except for the kept paths and the directories that lead to them.

@@ -118,6 +118,32 @@ pub fn check_plugins(bin_dir: &Path) -> Result<(), CniError> {
     }
 }
 
+/// The line of a copy in [`COPIES_FILE`], which differs once the file is replaced.
+fn identity(path: &Path) -> io::Result<String> {
+    let file = fs::metadata(path)?;
+    let (name, size) = (path.display(), file.size());
+    let (seconds, nanos) = (file.mtime(), file.mtime_nsec());
+    Ok(format!("{name} {size} {seconds}.{nanos}\n"))
+}
+
+/// Removes the copies that [`provide_plugins`] has made, and no other plugins.
+///
+/// # Errors
+/// A copy cannot be removed.
+pub fn remove_copied_plugins(dir: &Path) -> io::Result<()> {
+    let record = dir.join(COPIES_FILE);
+    let Some(copies) = files::if_exists(fs::read_to_string(&record))? else {
+        return Ok(());
+    };
+    for plugin in fs::read_dir(dir)? {
+        let path = plugin?.path();
+        if identity(&path).is_ok_and(|line| copies.contains(&line)) {
+            fs::remove_file(path)?;
+        }
+    }
+    fs::remove_file(record)
+}
+
 /// Copies the plugins that `to` lacks, and updates earlier copies. What an add-on or the
 /// administrator has installed stays. Pod networks such as flannel and Multus install only their
 /// own, and call the standard ones. Links would lead nowhere in their containers. The call blocks.
@@ -125,12 +151,6 @@ pub fn check_plugins(bin_dir: &Path) -> Result<(), CniError> {
 /// # Errors
 /// A plugin cannot be copied.
 pub fn provide_plugins(from: &Path, to: &Path) -> Result<(), CniError> {
-    let identity = |path: &Path| {
-        let file = fs::metadata(path)?;
-        let (name, size) = (path.display(), file.size());
-        let (seconds, nanos) = (file.mtime(), file.mtime_nsec());
-        io::Result::Ok(format!("{name} {size} {seconds}.{nanos}\n"))
-    };
     let record = to.join(COPIES_FILE);
     let mut copies = fs::read_to_string(&record).unwrap_or_default();
     let mut provide = |source: &Path, path: &Path| {
