@@ -43,7 +43,7 @@ fn a_failed_upgrade_is_rolled_back_and_a_reset_removes_the_state() -> Result<()>
     let files = [files.uki, files.root];
     std::fs::create_dir(&broken)?;
     std::fs::copy(&node.image.uki, &files[0])?;
-    std::fs::write(&files[1], [7; 1 << 20])?;
+    std::fs::write(&files[1], vec![7; 1 << 20])?;
     let upgrade = |node: &SingleNode, dir: &Path| {
         node.machine_command(&["upgrade", "--image", &dir.to_string_lossy()])
     };
@@ -54,7 +54,7 @@ fn a_failed_upgrade_is_rolled_back_and_a_reset_removes_the_state() -> Result<()>
     assert!(refusal().contains("signed with an unknown key"));
     let key = node_vm::release_key()?;
     key.sign_files(&broken, &files)?;
-    std::fs::write(&files[1], [8; 1 << 20])?;
+    std::fs::write(&files[1], vec![8; 1 << 20])?;
     assert!(refusal().contains("root.squashfs does not match"));
     let signature = std::fs::read(broken.join("release.json.minisig"))?;
     key.sign_files(&broken, &files)?;
