@@ -42,12 +42,12 @@ release: setup-build ## Builds the program as it is released, fully optimised
 install: release ## Puts the program into PREFIX/bin (PREFIX=/usr/local), where the manuals' commands find it
 	$(if $(filter 0,$(shell id -u)),,sudo) install -D -s -m 755 $(RELEASE_BIN) $(or $(PREFIX),/usr/local)/bin/kontiki
 
-SIGNING = $(call option,--key,$(KEY)) $(call option,--trust,$(TRUST))
+SIGNING = $(call option,--key,$(KEY)) $(call option,--trust,$(TRUST)) $(call option,--secure-boot-key,$(SECURE_BOOT_KEY))
 
 image: build-image-tool ## Builds the node image: a disk that boots into Kontiki and nothing else, for metal, clouds and VMs
 	$(RELEASE_DIR)/kontiki-image build $(SIGNING)
 
-dist: build-image-tool ## Builds a signed release with the Debian package and the node image: make dist [KEY=NAME.key] [TRUST=NEXT.pub] [OUT=DIR]
+dist: build-image-tool ## Builds a signed release with the Debian package and the node image: make dist [KEY=NAME.key] [TRUST=NEXT.pub] [SECURE_BOOT_KEY=NAME.key] [OUT=DIR]
 	$(RELEASE_DIR)/kontiki-image dist $(SIGNING) $(call option,--out,$(OUT))
 
 build-image-tool: release

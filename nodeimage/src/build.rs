@@ -10,24 +10,26 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 use kontiki_machine::boot_entry::{
-    BootEntry, DEFAULT_ENTRY, ENTRIES_DIR, LOADER_CONFIG, LOADER_CONFIG_FILE, Slot,
+    BootEntry, DEFAULT_ENTRY, ENTRIES_DIR, GRUB_DEFAULT_FILE, LOADER_CONFIG, LOADER_CONFIG_FILE,
+    Slot,
 };
-use kontiki_machine::install_medium;
 use kontiki_machine::release::TRUSTED_KEYS_PATH;
 use ring::digest::{SHA256, digest};
 
 use crate::command::run;
 use crate::lock::{self, PackageLock};
-use crate::{FileTree, NodeImageFiles, compose, cpio, disk, iso, sbom, uki, verity};
+use crate::{
+    FileTree, NodeImageFiles, SecureBootKey, compose, cpio, disk, grub, iso, sbom, uki, verity,
+};
 
 /// The zstd level for released images. Compression takes over a minute.
-pub const ZSTD_LEVEL_RELEASE: u32 = 12;
+pub const ZSTD_LEVEL_RELEASE: u32 = 17;
 /// The level of zstd for tests: the root file system gets a tenth larger, and takes three seconds.
 pub const ZSTD_LEVEL_FAST: u32 = 1;
 /// The file with the fingerprint of the inputs of an image directory.
 const FINGERPRINT_FILE: &str = "inputs";
 /// The number of leading [`NodeImageFiles::files`] that a machine boots from.
-const BOOT_FILES: usize = 6;
+const BOOT_FILES: usize = 7;
 
 /// The inputs of a build, and its output directory.
 #[derive(Clone, Debug)]
@@ -40,6 +42,8 @@ pub struct BuildInputs {
     pub initramfs_init: PathBuf,
     /// The public keys that may sign upgrades of this image, one per line.
     pub trusted_keys: String,
+    /// The key that signs the boot loader and the kernel for Secure Boot.
+    pub secure_boot_key: Option<SecureBootKey>,
     /// The compression level of the root file system.
     pub compression_level: u32,
     /// The cache directory of packages.
@@ -123,18 +127,18 @@ fn build_files(
     initramfs.add_file(verity::TABLE_PATH, table, 0o644);
     cpio::write(initramfs, BufWriter::new(fs::File::create(&image.initrd)?))?;
     let stub = contents.efi.contents(Path::new("/linuxx64.efi.stub"))?;
-    uki::pack(stub, &image)?;
+    uki::pack(stub, &image, inputs.secure_boot_key.as_ref())?;
     step("root file system");
     let boot_loader = contents.efi.contents(Path::new("/systemd-bootx64.efi"))?;
-    let entry = BootEntry::new(Slot::A, &[]).render(DEFAULT_ENTRY);
-    disk::write(
-        &image.disk,
-        &esp_files(boot_loader, &image, &entry)?,
-        &image.root,
-    )?;
-    let slot = format!("PARTLABEL={}", Slot::A.partition_name());
-    let entry = entry.replace(&slot, install_medium::ROOT_SPEC);
-    iso::write(&image, &esp_files(boot_loader, &image, &entry)?)?;
+    let boot_loader = match &inputs.secure_boot_key {
+        Some(key) => key.sign(boot_loader)?,
+        None => boot_loader.to_vec(),
+    };
+    disk::write(&image.disk, &esp_files(boot_loader, &image)?, &image.root)?;
+    let grub = grub::link(&contents.grub)?;
+    disk::add_grub(&image.disk, &grub)?;
+    iso::write(&image, &grub)?;
+    fs::write(&image.ipxe, iso::ipxe_script())?;
     step("disk and ISO");
     if scope == BuildScope::Release {
         let mut convert = Command::new("qemu-img");
@@ -158,24 +162,30 @@ fn build_files(
 
 /// The files of the EFI system partition (ESP): the boot loader, whose menu is hidden unless a key
 /// is held, and the kernel of slot A, the first of the two A/B slots that upgrades alternate
-/// between. `entry` is the text of the boot loader's entry.
-fn esp_files(
-    boot_loader: &[u8],
-    image: &NodeImageFiles,
-    entry: &str,
-) -> Result<BTreeMap<String, Vec<u8>>> {
+/// between.
+fn esp_files(boot_loader: Vec<u8>, image: &NodeImageFiles) -> Result<BTreeMap<String, Vec<u8>>> {
+    let (entry, kernel) = (BootEntry::new(Slot::A, &[]), fs::read(&image.uki)?);
+    let for_grub = entry.render_for_grub(&kernel);
+    let for_grub = for_grub.context("the unified kernel image lacks a section")?;
     Ok(BTreeMap::from([
-        ("EFI/BOOT/BOOTX64.EFI".into(), boot_loader.to_vec()),
-        (Slot::A.kernel_path().into(), fs::read(&image.uki)?),
+        (disk::EFI_BOOT_FILE.into(), boot_loader),
+        (Slot::A.kernel_path().into(), kernel),
         (LOADER_CONFIG_FILE.into(), LOADER_CONFIG.into()),
-        (format!("{ENTRIES_DIR}/{DEFAULT_ENTRY}"), entry.into()),
+        (
+            format!("{ENTRIES_DIR}/{DEFAULT_ENTRY}"),
+            entry.render(DEFAULT_ENTRY).into(),
+        ),
+        (grub::SCRIPT_FILE.into(), grub::DISK_SCRIPT.into()),
+        (GRUB_DEFAULT_FILE.into(), for_grub.into()),
     ]))
 }
 
 /// The checksum of everything that affects the image.
 fn fingerprint(inputs: &BuildInputs, scope: BuildScope) -> Result<String> {
     let builder = std::env::current_exe()?;
-    let programs = lock::checksums(&[&builder, &inputs.initramfs_init, &inputs.program])?;
+    let mut files = vec![&builder, &inputs.initramfs_init, &inputs.program];
+    files.extend(inputs.secure_boot_key.iter().map(|key| &key.certificate));
+    let programs = lock::checksums(&files)?;
     let options = format!("{scope:?} {}\n", inputs.compression_level);
     let keys = &inputs.trusted_keys;
     let text = format!("{programs:?}{options}{keys}{}", inputs.lock.text());

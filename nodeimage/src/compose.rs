@@ -2,13 +2,14 @@
 //! Kontiki's programs. Runs `strip` and `depmod`.
 
 use std::collections::BTreeMap;
+use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 use crate::command::run;
-use crate::recipe::{DMSETUP_PATH, INITRAMFS_MODULES, LIBRARY_DIR, PACKAGES};
+use crate::recipe::{self, DMSETUP_PATH, GRUB_MKIMAGE_PATH, LIBRARY_DIR, Package};
 use crate::tree::{FileEntry, FileTree};
 use crate::{deb, libraries};
 
@@ -28,11 +29,13 @@ const DIRECTORIES: [&str; 8] = [
 ];
 /// Symbolic links: for merged `/usr`, for alternative program names, and for files that are written
 /// at run time.
-const LINKS: [(&str, &str); 19] = [
+const LINKS: [(&str, &str); 20] = [
     ("/bin", "usr/bin"),
     ("/sbin", "usr/sbin"),
     ("/lib", "usr/lib"),
     ("/lib64", "usr/lib64"),
+    // iSCSI drivers run it in the host's mount namespace, with a `PATH` of their own.
+    ("/usr/bin/iscsiadm", "../sbin/iscsiadm"),
     ("/usr/sbin/modprobe", "../bin/kmod"),
     ("/usr/sbin/iptables", "xtables-nft-multi"),
     ("/usr/sbin/iptables-save", "xtables-nft-multi"),
@@ -67,11 +70,12 @@ pub(crate) struct ImageContents {
     pub(crate) kernel: Vec<u8>,
     /// The boot loader and the stub of unified kernel images.
     pub(crate) efi: FileTree,
+    /// GRUB's parts, and the program that links them with its libraries.
+    pub(crate) grub: FileTree,
 }
 
-/// Composes the contents. `packages` are the kernel and all packages of the recipe (`PACKAGES`,
-/// which lists the files to take from each), in order. `stage1` is the init program of the
-/// initramfs.
+/// Composes the contents. `packages` are the kernel and those of [`recipe::packages`], in order.
+/// `stage1` is the init program of the initramfs.
 ///
 /// # Errors
 /// A package lacks a file of the recipe, or a program lacks a library.
@@ -84,21 +88,8 @@ pub(crate) fn compose(
         .split_first()
         .context("the package list has no kernel")?;
     let (mut root, mut library_files) = (FileTree::default(), FileTree::default());
-    for (recipe, package) in PACKAGES.iter().zip(packages) {
-        let copyright = format!("/usr/share/doc/{}/copyright", recipe.name);
-        // A package for which the recipe lists no files only provides shared libraries.
-        let is_library = |p: &Path| recipe.files.is_empty() && is_library(p);
-        let is_wanted = |p: &Path| {
-            let selects = |f: &&str| p == Path::new(f) || f.ends_with('/') && p.starts_with(f);
-            recipe.files.iter().any(selects) || p == Path::new(&copyright)
-        };
-        let files = deb::unpack(package, |p| is_wanted(p) || is_library(p))?;
-        for file in recipe.files {
-            if !files.entries().any(|(p, _)| p.starts_with(file)) {
-                bail!("{} has no {file}", package.display());
-            }
-        }
-        for (path, entry) in files.entries() {
+    for (recipe, package) in recipe::packages().zip(packages) {
+        for (path, entry) in unpack_package(&recipe, package)?.entries() {
             let target_tree = if is_library(path) {
                 &mut library_files
             } else {
@@ -106,6 +97,17 @@ pub(crate) fn compose(
             };
             target_tree.insert(path, entry.clone());
         }
+    }
+    let mut grub = FileTree::default();
+    root.move_subtree_to(Path::new("/usr/lib/grub"), &mut grub);
+    let mkimage = root.remove(Path::new(GRUB_MKIMAGE_PATH));
+    grub.insert(
+        GRUB_MKIMAGE_PATH,
+        mkimage.context("the recipe has no GRUB")?,
+    );
+    libraries::add_needed_libraries(&mut grub, &library_files)?;
+    for name in recipe::LOADED_LIBRARIES {
+        libraries::add_library(&mut root, &library_files, name)?;
     }
     let mut efi = FileTree::default();
     root.move_subtree_to(Path::new("/usr/lib/systemd/boot/efi"), &mut efi);
@@ -125,13 +127,35 @@ pub(crate) fn compose(
         initramfs,
         kernel,
         efi,
+        grub,
     })
+}
+
+/// The files that the recipe takes from a package, with its copyright file. A package for which it
+/// lists none provides its libraries.
+///
+/// # Errors
+/// The package lacks a file.
+pub(crate) fn unpack_package(recipe: &Package, package: &Path) -> Result<FileTree> {
+    let copyright = format!("/usr/share/doc/{}/copyright", recipe.name);
+    let files = deb::unpack(package, |p| {
+        let selects = |f: &&str| p == Path::new(f) || f.ends_with('/') && p.starts_with(f);
+        let is_wanted = recipe.files.iter().any(selects) || p == Path::new(&copyright);
+        is_wanted || recipe.files.is_empty() && is_library(p)
+    })?;
+    for file in recipe.files {
+        if !files.entries().any(|(p, _)| p.starts_with(file)) {
+            bail!("{} has no {file}", package.display());
+        }
+    }
+    Ok(files)
 }
 
 fn is_library(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let parent = path.parent().unwrap_or(path);
-    name.contains(".so") && (parent == Path::new(LIBRARY_DIR) || parent == Path::new("/usr/lib64"))
+    let dirs = [LIBRARY_DIR, &format!("{LIBRARY_DIR}/systemd"), "/usr/lib64"];
+    name.contains(".so") && dirs.iter().any(|dir| parent == Path::new(dir))
 }
 
 /// A program without debug information, which is most of its size. Function names stay for
@@ -172,6 +196,12 @@ fn add_system_files(root: &mut FileTree) {
     for (path, target) in LINKS {
         root.add_symlink(path, target);
     }
+    // The module would create `bond0` itself, in another mode than the configured one.
+    root.add_file(
+        "/usr/lib/modprobe.d/kontiki.conf",
+        "options bonding max_bonds=0\n",
+        0o644,
+    );
     root.add_file("/etc/passwd", PASSWD, 0o644);
     root.add_file("/etc/group", GROUP, 0o644);
     root.add_file("/etc/nsswitch.conf", NSSWITCH, 0o644);
@@ -186,8 +216,14 @@ fn add_system_files(root: &mut FileTree) {
 fn unpack_kernel(package: &Path) -> Result<(Vec<u8>, FileTree)> {
     let is_kernel = |p: &Path| p.starts_with("/boot/") && p.to_string_lossy().contains("vmlinuz");
     let is_copyright = |p: &Path| p.starts_with("/usr/share/doc") && p.ends_with("copyright");
+    let is_omitted = |p: &Path| {
+        let path = p.to_string_lossy();
+        let (_, below) = path.split_once("/kernel/").unwrap_or_default();
+        let mut dirs = recipe::OMITTED_MODULES.split_whitespace();
+        dirs.any(|dir| Path::new(below).starts_with(dir))
+    };
     let files = deb::unpack(package, |p| {
-        is_kernel(p) || is_copyright(p) || p.starts_with(MODULES_DIR)
+        is_kernel(p) || is_copyright(p) || p.starts_with(MODULES_DIR) && !is_omitted(p)
     })?;
     let (mut modules, mut image) = (FileTree::default(), None);
     for (path, entry) in files.entries() {
@@ -238,8 +274,8 @@ fn kernel_release(modules: &FileTree) -> Result<String> {
     Ok(release.to_string_lossy().into_owned())
 }
 
-/// The initramfs: the init program and `dmsetup` with their libraries, and the modules to load,
-/// numbered in load order.
+/// The initramfs: the init program and `dmsetup` with their libraries, and modules. Each line of
+/// `/modules/index` has a pattern for the aliases of devices, and the files to load for them.
 fn build_initramfs(
     modules: &FileTree,
     stage1: &Path,
@@ -252,19 +288,39 @@ fn build_initramfs(
     libraries::add_needed_libraries(&mut tree, library_files)?;
     tree.add_symlink("/lib64", "usr/lib64");
     tree.add_symlink("/lib", "usr/lib");
-    for directory in ["/dev", "/iso", "/modules", "/proc", "/root", "/sys"] {
+    for directory in ["/dev", "/iso", "/proc", "/root", "/sys"] {
         tree.insert(directory, FileEntry::Directory);
     }
     let release_dir = Path::new(MODULES_DIR).join(kernel_release(modules)?);
-    let modules_dep = modules.contents(&release_dir.join("modules.dep"))?;
-    for (i, path) in load_order(&String::from_utf8_lossy(modules_dep), &INITRAMFS_MODULES)
-        .iter()
-        .enumerate()
-    {
-        let name = Path::new(path).file_name().unwrap_or_default();
-        let to = format!("/modules/{i:02}-{}", name.to_string_lossy());
-        tree.add_file(to, modules.contents(&release_dir.join(path))?, 0o644);
+    let read = |name| modules.contents(&release_dir.join(name));
+    let dependencies = String::from_utf8_lossy(read("modules.dep")?);
+    let aliases = String::from_utf8_lossy(read("modules.alias")?);
+    let mut index = String::new();
+    let mut add = |patterns: &[&str], names: &[&str]| -> Result<()> {
+        let mut files = Vec::new();
+        for path in load_order(&dependencies, names) {
+            let name = path.rsplit('/').next().unwrap_or_default().to_owned();
+            let contents = modules.contents(&release_dir.join(&path))?;
+            tree.add_file(format!("/modules/{name}"), contents, 0o644);
+            files.push(name);
+        }
+        for pattern in patterns {
+            writeln!(index, "{pattern} {}", files.join(" "))?;
+        }
+        Ok(())
+    };
+    let words = |text: &'static str| text.split_whitespace().collect::<Vec<_>>();
+    add(&["always"], &words(recipe::INITRAMFS_MODULES))?;
+    add(&["iso"], &words(recipe::ISO_MODULES))?;
+    for name in words(recipe::DISK_MODULES) {
+        let suffix = format!(" {}", name.replace('-', "_"));
+        let lines = aliases.lines();
+        let patterns = lines.filter_map(|l| l.strip_suffix(&suffix)?.strip_prefix("alias "));
+        let patterns: Vec<&str> = patterns.collect();
+        ensure!(!patterns.is_empty(), "the kernel has no module {name}");
+        add(&patterns, &[name])?;
     }
+    tree.add_file("/modules/index", index, 0o644);
     Ok(tree)
 }
 
@@ -273,7 +329,7 @@ fn build_initramfs(
 fn load_order(modules_dep: &str, wanted: &[&str]) -> Vec<String> {
     let name = |path: &str| {
         let file = path.rsplit('/').next().unwrap_or(path);
-        file.trim_end_matches(".ko").replace('-', "_")
+        file.split('.').next().unwrap_or(file).replace('-', "_")
     };
     let needs: BTreeMap<String, (&str, &str)> = modules_dep
         .lines()

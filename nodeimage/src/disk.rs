@@ -20,6 +20,10 @@ use gpt::partition_types::{EFI, LINUX_FS, Type};
 use kontiki_machine::install_medium::ROOT_OFFSET;
 use uuid::Uuid;
 
+use crate::grub::{self, Grub};
+
+/// The program that firmware boots from an ESP.
+pub(crate) const EFI_BOOT_FILE: &str = "EFI/BOOT/BOOTX64.EFI";
 const SECTOR_BYTES: u64 = 512;
 const MIB: u64 = 1 << 20;
 /// Fixed IDs keep builds reproducible. Duplicate IDs on several machines are harmless, because
@@ -34,8 +38,8 @@ struct PartitionSpec {
     size_mib: u64,
 }
 
-/// The ESP fits two unified kernel images, and each slot twice the current size of the root file
-/// system.
+/// The ESP fits two unified kernel images, and each slot three times the current size of the root
+/// file system.
 const PARTITIONS: [PartitionSpec; 4] = [
     PartitionSpec {
         name: "esp",
@@ -45,12 +49,12 @@ const PARTITIONS: [PartitionSpec; 4] = [
     PartitionSpec {
         name: "root-a",
         kind: LINUX_FS,
-        size_mib: 256,
+        size_mib: 384,
     },
     PartitionSpec {
         name: "root-b",
         kind: LINUX_FS,
-        size_mib: 256,
+        size_mib: 384,
     },
     PartitionSpec {
         name: "state",
@@ -58,6 +62,18 @@ const PARTITIONS: [PartitionSpec; 4] = [
         size_mib: 1,
     },
 ];
+
+/// Makes a disk image bootable by a BIOS.
+///
+/// # Errors
+/// It cannot be written.
+pub(crate) fn add_grub(disk: &Path, grub: &Grub) -> Result<()> {
+    let offset = grub::CORE_SECTOR * SECTOR_BYTES;
+    ensure!(offset + grub.core.len() as u64 <= MIB, "GRUB is too large");
+    let file = File::options().write(true).open(disk)?;
+    file.write_all_at(&grub.boot_code, 0)?;
+    Ok(file.write_all_at(&grub.core, offset)?)
+}
 
 /// Writes the disk image with these files on the ESP and the root file system in the first slot.
 /// Empty ranges stay sparse.

@@ -2,16 +2,19 @@
 //! packages, the node image, and the signed manifest of both.
 
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{BufWriter, ErrorKind};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use kontiki_machine::release::{MANIFEST_FILE, ReleaseManifest};
+use kontiki_machine::release::{MANIFEST_FILE, RUNTIME_DIR, ReleaseManifest};
 
 use crate::command::run;
-use crate::{FileTree, NodeImageFiles, ReleaseKey, libraries, strip_debug_info};
+use crate::lock::PackageLock;
+use crate::{
+    FileEntry, FileTree, NodeImageFiles, ReleaseKey, compose, libraries, recipe, strip_debug_info,
+};
 
 /// The name of the Debian package in a release.
 pub const DEBIAN_PACKAGE_FILE: &str = "kontiki.deb";
@@ -28,18 +31,47 @@ const MAINTAINER_SCRIPTS: [(&str, &str); 3] = [
 const NODE_PACKAGES: &str =
     "containerd, runc, containernetworking-plugins, nftables, conntrack, iproute2, ca-certificates";
 
-/// Writes a release to a directory, in place of an earlier one. Without an `image` it has only the
-/// packages. `trusted_keys` are the public keys for the install script, one per line.
+/// The contents of a release.
+#[derive(Clone, Copy, Debug)]
+pub struct ReleaseInputs<'a> {
+    /// The program `kontiki`.
+    pub program: &'a Path,
+    /// The further files of the archive for other distributions; see [`container_runtime`].
+    pub runtime: &'a FileTree,
+    /// Without the node image a release has only the packages.
+    pub image: Option<&'a NodeImageFiles>,
+    /// The public keys for the install script, one per line.
+    pub trusted_keys: &'a str,
+}
+
+/// The container runtime of the node image, in the directories where `bin/kontiki` looks for it.
+///
+/// # Errors
+/// A package cannot be downloaded into the cache.
+pub fn container_runtime(lock: &PackageLock, cache: &Path) -> Result<FileTree> {
+    let mut tree = FileTree::default();
+    // The first package is the kernel.
+    for (recipe, package) in recipe::RUNTIME.iter().zip(&lock.fetch(cache)?[1..]) {
+        for (path, entry) in compose::unpack_package(recipe, package)?.entries() {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            let to = match entry {
+                FileEntry::Directory => continue,
+                _ if name == "copyright" => format!("{}.copyright", recipe.name),
+                _ if path.starts_with("/usr/lib/cni") => format!("cni/{name}"),
+                _ => name.into_owned(),
+            };
+            tree.insert(Path::new("/").join(RUNTIME_DIR).join(to), entry.clone());
+        }
+    }
+    Ok(tree)
+}
+
+/// Writes a release to a directory, in place of an earlier one.
 ///
 /// # Errors
 /// The directory has other files than a release, or a tool is missing.
-pub fn write_release(
-    out: &Path,
-    program: &Path,
-    image: Option<&NodeImageFiles>,
-    key: &ReleaseKey,
-    trusted_keys: &str,
-) -> Result<()> {
+pub fn write_release(out: &Path, inputs: &ReleaseInputs<'_>, key: &ReleaseKey) -> Result<()> {
+    let trusted_keys = inputs.trusted_keys;
     let is_free = match fs::read_dir(out) {
         Ok(mut entries) => entries.next().is_none(),
         Err(e) => e.kind() == ErrorKind::NotFound,
@@ -55,15 +87,20 @@ pub fn write_release(
     let staging = tempfile::tempdir_in(parent)?;
     let dir = staging.path().join("release");
     fs::create_dir(&dir)?;
-    let program = strip_debug_info(program)?;
+    let program = strip_debug_info(inputs.program)?;
     write_file(&dir.join("kontiki"), &program, 0o755)?;
     write_debian_package(&program, &dir.join(DEBIAN_PACKAGE_FILE))?;
+    let mut archive = inputs.runtime.clone();
+    archive.add_file("/bin/kontiki", program, 0o755);
+    archive.write_tar(BufWriter::new(fs::File::create(dir.join("kontiki.tar"))?))?;
+    run(Command::new("gzip").arg("-n").arg(dir.join("kontiki.tar")))?;
     let script = INSTALL_SCRIPT.replace("@KEYS@", trusted_keys.trim());
     write_file(&dir.join("install.sh"), script.as_bytes(), 0o755)?;
     fs::write(dir.join("release-keys.pub"), trusted_keys)?;
     fs::write(dir.join("release-notes.md"), release_notes(CHANGELOG))?;
-    if let Some(image) = image {
+    if let Some(image) = inputs.image {
         copy_image(image, &dir)?;
+        write_cloud_images(&image.disk, &dir)?;
     }
     let files = fs::read_dir(&dir)?.map(|entry| Ok(entry?.path()));
     key.sign_files(&dir, &files.collect::<Result<Vec<PathBuf>>>()?)?;
@@ -100,6 +137,32 @@ fn copy_image(image: &NodeImageFiles, dir: &Path) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// The disk in the formats that AWS and Google Cloud import.
+fn write_cloud_images(disk: &Path, dir: &Path) -> Result<()> {
+    run(Command::new("qemu-img")
+        .args(["convert", "-O", "vmdk", "-o", "subformat=streamOptimized"])
+        .args([disk, &dir.join("kontiki.vmdk")]))?;
+    let work = tempfile::tempdir()?;
+    let copy = work.path().join("disk.raw");
+    run(Command::new("cp")
+        .arg("--sparse=always")
+        .args([disk, &copy]))?;
+    let copy = fs::File::options().write(true).open(copy)?;
+    copy.set_len(copy.metadata()?.len().next_multiple_of(1 << 30))?;
+    run(Command::new("tar")
+        .args([
+            "--format=oldgnu",
+            "--owner=0",
+            "--group=0",
+            "--mtime=@1",
+            "-Sczf",
+        ])
+        .arg(dir.join("kontiki-google.tar.gz"))
+        .arg("disk.raw")
+        .current_dir(&work))
+    .map(drop)
 }
 
 /// The newest section of the changelog.

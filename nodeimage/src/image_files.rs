@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use kontiki_machine::boot_entry::{KERNEL_FILE, ROOT_FILE};
+use kontiki_machine::install_medium::ISO_FILE;
 
 /// The files of an image.
 #[derive(Clone, Debug)]
@@ -15,10 +16,12 @@ pub struct NodeImageFiles {
     pub root: PathBuf,
     /// The unified kernel image for UEFI. With the root file system it is the input of an upgrade.
     pub uki: PathBuf,
-    /// A raw disk image for UEFI.
+    /// A raw disk image for UEFI and BIOS.
     pub disk: PathBuf,
     /// The ISO that installs the disk image.
     pub iso: PathBuf,
+    /// The script that boots the ISO over the network.
+    pub ipxe: PathBuf,
     /// The disk image as compressed qcow2.
     pub qcow2: PathBuf,
     /// The software bill of materials as SPDX.
@@ -34,14 +37,15 @@ impl NodeImageFiles {
             root: dir.join(ROOT_FILE),
             uki: dir.join(KERNEL_FILE),
             disk: dir.join("kontiki.raw"),
-            iso: dir.join("kontiki.iso"),
+            iso: dir.join(ISO_FILE),
+            ipxe: dir.join("kontiki.ipxe"),
             qcow2: dir.join("kontiki.qcow2"),
             sbom: dir.join("kontiki.spdx.json"),
         }
     }
 
     /// All files: the boot files first.
-    pub fn files(&self) -> [&Path; 8] {
+    pub fn files(&self) -> [&Path; 9] {
         [
             &self.kernel,
             &self.initrd,
@@ -49,6 +53,7 @@ impl NodeImageFiles {
             &self.uki,
             &self.disk,
             &self.iso,
+            &self.ipxe,
             &self.qcow2,
             &self.sbom,
         ]

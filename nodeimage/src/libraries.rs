@@ -2,7 +2,7 @@
 //! checks their symbol versions.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use object::Endianness;
@@ -32,7 +32,7 @@ pub(crate) fn add_needed_libraries(tree: &mut FileTree, available: &FileTree) ->
             let path = match name.strip_prefix('/') {
                 // The dynamic loader, by its absolute path.
                 Some(loader) => Path::new("/usr").join(loader),
-                None => Path::new(LIBRARY_DIR).join(name),
+                None => library_path(name),
             };
             let contents = available.contents(&path).with_context(|| {
                 format!("{file} needs {name}, but no package in the recipe provides it")
@@ -45,10 +45,27 @@ pub(crate) fn add_needed_libraries(tree: &mut FileTree, available: &FileTree) ->
         }
         if let Some(missing) = needs.versions.difference(&provided).next() {
             bail!(
-                "{file} needs {missing}, which the image's libraries do not provide; build it on the Debian release that the image is based on"
+                "{file} needs {missing}, which the image's libraries do not provide; build it on the Debian release of the image, or on an older one"
             );
         }
     }
+    Ok(())
+}
+
+/// systemd's programs have the directory of their private library in their search path.
+fn library_path(name: &str) -> PathBuf {
+    let is_private = name.starts_with("libsystemd-shared");
+    let dir = Path::new(LIBRARY_DIR).join(if is_private { "systemd" } else { "" });
+    dir.join(name)
+}
+
+/// Adds a library that no ELF header names.
+///
+/// # Errors
+/// It is not available.
+pub(crate) fn add_library(tree: &mut FileTree, available: &FileTree, name: &str) -> Result<()> {
+    available.contents(&library_path(name))?;
+    copy_with_links(tree, available, &library_path(name));
     Ok(())
 }
 
@@ -85,9 +102,9 @@ struct Dependencies {
     versions: BTreeSet<String>,
 }
 
-/// The dependencies of an ELF file; none for other files.
+/// The dependencies of a 64-bit ELF file; none for other files.
 fn elf_dependencies(contents: &[u8]) -> Result<Dependencies> {
-    if !contents.starts_with(b"\x7fELF") {
+    if !contents.starts_with(b"\x7fELF\x02") {
         return Ok(Dependencies::default());
     }
     let header = FileHeader64::<Endianness>::parse(contents)?;

@@ -12,7 +12,7 @@ use ring::digest::{self, Digest, SHA256};
 use rustix::fs::FlockOperation;
 
 use crate::command::run;
-use crate::recipe::{ARCHITECTURE, PACKAGES, RELEASE};
+use crate::recipe::{self, ARCHITECTURE, KERNEL_METAPACKAGE, STABLE, TESTING};
 
 /// The path of the lock file.
 pub const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/packages.lock");
@@ -233,26 +233,23 @@ fn download(
 ///
 /// # Errors
 /// The package lists cannot be downloaded or lack a package.
-pub fn resolve_newest(cache: &Path, kernel: &str) -> Result<PackageLock> {
-    let apt = IsolatedApt::new(&cache.join("apt"))?;
-    let kernel = apt.show(&[kernel])?;
+pub fn resolve_newest(cache: &Path) -> Result<PackageLock> {
+    let stable = IsolatedApt::new(cache, STABLE)?;
+    let testing = IsolatedApt::new(cache, TESTING)?;
+    let kernel = stable.show(KERNEL_METAPACKAGE)?;
     let depends = field(&kernel, "Depends")?.split([' ', ',']);
     let mut depends = depends.filter(|d| d.starts_with("linux-image-"));
     let kernel = depends
         .next()
         .context("the metapackage does not depend on a kernel")?;
-    let names: Vec<&str> = [kernel]
-        .into_iter()
-        .chain(PACKAGES.map(|p| p.name))
-        .collect();
-    let apt_output = apt.show(&names)?;
-    let packages = names.iter().map(|name| {
-        let mut stanzas = apt_output.split("\n\n");
-        let text = stanzas.find(|t| field(t, "Package").is_ok_and(|n| n == *name));
-        let text = text.with_context(|| format!("Debian {RELEASE} has no package {name}"))?;
+    let mut packages = vec![(kernel, STABLE)];
+    packages.extend(recipe::packages().map(|p| (p.name, p.release)));
+    let packages = packages.into_iter().map(|(name, release)| {
+        let apt = if release == STABLE { &stable } else { &testing };
+        let text = &apt.show(name)?;
         let get = |key| field(text, key).map(str::to_owned);
         Ok(LockedPackage {
-            name: (*name).to_owned(),
+            name: name.to_owned(),
             version: get("Version")?,
             sha256: get("SHA256")?,
             path: get("Filename")?,
@@ -269,18 +266,19 @@ pub fn resolve_newest(cache: &Path, kernel: &str) -> Result<PackageLock> {
 struct IsolatedApt(Vec<String>);
 
 impl IsolatedApt {
-    fn new(dir: &Path) -> Result<IsolatedApt> {
+    fn new(cache: &Path, release: &str) -> Result<IsolatedApt> {
+        let dir = &cache.join(format!("apt-{release}"));
         for part in ["lists/partial", "cache/archives/partial"] {
             fs::create_dir_all(dir.join(part))?;
         }
         let source = |archive: &str, suite: &str| {
-            format!("deb [signed-by={KEYRING}] {MIRROR}/{archive} {suite} main\n")
+            format!("deb [signed-by={KEYRING}] {MIRROR}/{archive} {suite} main non-free-firmware\n")
         };
-        let sources = [
-            source("debian", RELEASE),
-            source("debian", &format!("{RELEASE}-updates")),
-            source("debian-security", &format!("{RELEASE}-security")),
-        ];
+        let mut sources = vec![source("debian", release)];
+        if release == STABLE {
+            sources.push(source("debian", &format!("{release}-updates")));
+            sources.push(source("debian-security", &format!("{release}-security")));
+        }
         fs::write(dir.join("sources.list"), sources.concat())?;
         fs::write(dir.join("status"), "")?;
         let options = [
@@ -298,10 +296,10 @@ impl IsolatedApt {
         Ok(apt)
     }
 
-    fn show(&self, names: &[&str]) -> Result<String> {
+    fn show(&self, name: &str) -> Result<String> {
         let mut show = Command::new("apt-cache");
         show.args(&self.0).args(["show", "--no-all-versions"]);
-        run(show.args(names))
+        run(show.arg(name)).with_context(|| format!("Debian has no package {name}"))
     }
 }
 
@@ -321,7 +319,7 @@ mod tests {
         let lock = PackageLock::read(Path::new(FILE)).expect("the lock file is readable");
         assert_eq!(PackageLock::parse(&lock.text()).expect("a lock"), lock);
         lock.kernel().expect("a kernel");
-        for package in PACKAGES {
+        for package in recipe::packages() {
             let known = lock.packages.iter().any(|p| p.name == package.name);
             assert!(
                 known,
@@ -329,7 +327,7 @@ mod tests {
                 package.name
             );
         }
-        assert_eq!(lock.packages.len(), PACKAGES.len() + 1);
+        assert_eq!(lock.packages.len(), recipe::packages().count() + 1);
     }
 
     #[test]

@@ -10,8 +10,8 @@ use anyhow::{Context, Result};
 use clap::Parser;
 use kontiki_image::lock::{self, PackageLock};
 use kontiki_image::{
-    BuildInputs, ReleaseKey, ZSTD_LEVEL_RELEASE, build, nocloud_volume, read_public_keys, recipe,
-    write_release,
+    BuildInputs, ReleaseInputs, ReleaseKey, SecureBootKey, ZSTD_LEVEL_RELEASE, build,
+    container_runtime, nocloud_volume, read_public_keys, write_release,
 };
 
 /// The default key, in the home directory.
@@ -37,9 +37,6 @@ enum NodeImageArgs {
     },
     /// Updates the lock file to the newest versions of the packages
     Lock {
-        /// Debian's kernel metapackage; linux-image-amd64 has the drivers for physical machines
-        #[arg(long, value_name = "PACKAGE", default_value = recipe::KERNEL_METAPACKAGE)]
-        kernel: String,
         /// Cache directory
         #[arg(long, value_name = "DIR", env = "KONTIKI_CACHE")]
         cache: PathBuf,
@@ -58,6 +55,9 @@ struct BuildArgs {
     /// Further public keys that may sign later releases
     #[arg(long, value_name = "FILE", value_delimiter = ',')]
     trust: Vec<PathBuf>,
+    /// The RSA key that signs for Secure Boot, with its certificate NAME.crt beside NAME.key
+    #[arg(long, value_name = "FILE")]
+    secure_boot_key: Option<PathBuf>,
     /// Output directory [default: image or dist in the cache]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
@@ -92,6 +92,10 @@ impl BuildArgs {
             program: program.unwrap_or_else(|| this_program.with_file_name("kontiki")),
             initramfs_init: this_program.with_file_name("kontiki-stage1"),
             trusted_keys,
+            secure_boot_key: self.secure_boot_key.clone().map(|key| SecureBootKey {
+                certificate: key.with_extension("crt"),
+                key,
+            }),
             compression_level: ZSTD_LEVEL_RELEASE,
             out,
             cache: self.cache.join("packages"),
@@ -123,13 +127,13 @@ fn run(args: NodeImageArgs) -> Result<()> {
             let inputs = args.inputs(&key, args.cache.join("dist-image"))?;
             let image = build(&inputs, print_step)?;
             let out = args.out.unwrap_or(args.cache.join("dist"));
-            write_release(
-                &out,
-                &inputs.program,
-                Some(&image),
-                &key,
-                &inputs.trusted_keys,
-            )?;
+            let release = ReleaseInputs {
+                program: &inputs.program,
+                runtime: &container_runtime(&inputs.lock, &inputs.cache)?,
+                image: Some(&image),
+                trusted_keys: &inputs.trusted_keys,
+            };
+            write_release(&out, &release, &key)?;
             print_files(&out)
         }
         NodeImageArgs::Seed { document, output } => {
@@ -138,8 +142,8 @@ fn run(args: NodeImageArgs) -> Result<()> {
             std::fs::write(&output, nocloud_volume(&text)?)
                 .with_context(|| format!("cannot write {}", output.display()))
         }
-        NodeImageArgs::Lock { kernel, cache } => {
-            let lock = lock::resolve_newest(&cache.join("packages"), &kernel)?;
+        NodeImageArgs::Lock { cache } => {
+            let lock = lock::resolve_newest(&cache.join("packages"))?;
             std::fs::write(lock::FILE, lock.text())
                 .with_context(|| format!("cannot write {}", lock::FILE))?;
             print(&format!(

@@ -2,36 +2,58 @@
 //!
 //! Paths are those after the merge of `/bin`, `/sbin` and `/lib` into `/usr`.
 
-/// The Debian release that the packages come from.
-pub const RELEASE: &str = "bookworm";
 /// The architecture in Debian's terms.
 pub const ARCHITECTURE: &str = "amd64";
 /// The library directory of the architecture.
 pub const LIBRARY_DIR: &str = "/usr/lib/x86_64-linux-gnu";
-/// The default metapackage, which depends on the newest kernel. This one has the drivers for clouds
-/// and virtual machines; `linux-image-amd64` has all drivers.
-pub const KERNEL_METAPACKAGE: &str = "linux-image-cloud-amd64";
+/// The metapackage that depends on the newest kernel.
+pub const KERNEL_METAPACKAGE: &str = "linux-image-amd64";
+/// The Debian release that the packages come from.
+pub const STABLE: &str = "trixie";
+/// The release for the container runtime, of which the stable one has only version 1.
+pub const TESTING: &str = "forky";
 
 /// The program that sets up dm-verity. It is in the initramfs only.
 pub const DMSETUP_PATH: &str = "/usr/sbin/dmsetup";
+/// The program that links GRUB. It runs during the build only.
+pub const GRUB_MKIMAGE_PATH: &str = "/usr/bin/grub-mkimage";
 
 /// A package with the files that are taken from it. A `/` at the end denotes a directory.
 #[derive(Clone, Copy, Debug)]
 pub struct Package {
     /// The name in Debian.
     pub name: &'static str,
+    /// The release.
+    pub release: &'static str,
     /// The files; empty for packages that only provide libraries.
     pub files: &'static [&'static str],
 }
 
 const fn package(name: &'static str, files: &'static [&'static str]) -> Package {
-    Package { name, files }
+    Package {
+        name,
+        release: STABLE,
+        files,
+    }
+}
+
+const fn newer_package(name: &'static str, files: &'static [&'static str]) -> Package {
+    Package {
+        release: TESTING,
+        ..package(name, files)
+    }
 }
 
 /// All packages except the kernel.
-pub const PACKAGES: [Package; 41] = [
-    // Containers and their network.
-    package(
+pub fn packages() -> impl Iterator<Item = Package> {
+    let libraries = LIBRARY_PACKAGES.split_whitespace();
+    let with_files = RUNTIME.into_iter().chain(SYSTEM);
+    with_files.chain(libraries.map(|name| package(name, &[])))
+}
+
+/// The container runtime. A release has it for other distributions too.
+pub const RUNTIME: [Package; 3] = [
+    newer_package(
         "containerd",
         &[
             "/usr/bin/containerd",
@@ -39,8 +61,8 @@ pub const PACKAGES: [Package; 41] = [
             "/usr/bin/ctr",
         ],
     ),
-    package("runc", &["/usr/sbin/runc"]),
-    package(
+    newer_package("runc", &["/usr/sbin/runc"]),
+    newer_package(
         "containernetworking-plugins",
         &[
             "/usr/lib/cni/bandwidth",
@@ -55,6 +77,9 @@ pub const PACKAGES: [Package; 41] = [
             "/usr/lib/cni/tuning",
         ],
     ),
+];
+
+const SYSTEM: [Package; 25] = [
     package("nftables", &["/usr/sbin/nft"]),
     package("conntrack", &["/usr/sbin/conntrack"]),
     // Used by the CNI plugin `portmap`.
@@ -65,9 +90,22 @@ pub const PACKAGES: [Package; 41] = [
             "/usr/lib/x86_64-linux-gnu/xtables/",
         ],
     ),
-    // The machine.
-    package("dmsetup", &[DMSETUP_PATH]),
     package("kmod", &["/usr/bin/kmod", "/usr/lib/modprobe.d/"]),
+    package("ca-certificates", &["/usr/share/ca-certificates/"]),
+    package("netbase", &["/etc/protocols", "/etc/services"]),
+    // Disks. udev has no rules that rename network links.
+    package("dmsetup", &[DMSETUP_PATH]),
+    package(
+        "udev",
+        &[
+            "/usr/bin/udevadm",
+            "/usr/lib/systemd/systemd-udevd",
+            "/usr/lib/udev/ata_id",
+            "/usr/lib/udev/scsi_id",
+            "/usr/lib/udev/rules.d/60-persistent-storage.rules",
+            "/usr/lib/udev/rules.d/80-drivers.rules",
+        ],
+    ),
     package(
         "e2fsprogs",
         &[
@@ -78,70 +116,83 @@ pub const PACKAGES: [Package; 41] = [
             "/etc/mke2fs.conf",
         ],
     ),
-    package("ca-certificates", &["/usr/share/ca-certificates/"]),
-    package("netbase", &["/etc/protocols", "/etc/services"]),
-    // The boot loader and the stub of unified kernel images.
+    package(
+        "xfsprogs",
+        &[
+            "/usr/sbin/mkfs.xfs",
+            "/usr/sbin/xfs_growfs",
+            "/usr/sbin/xfs_repair",
+        ],
+    ),
+    package("mount", &["/usr/bin/mount", "/usr/bin/umount"]),
+    package("util-linux", &["/usr/sbin/blkid"]),
+    package(
+        "open-iscsi",
+        &[
+            "/usr/sbin/iscsiadm",
+            "/usr/sbin/iscsid",
+            "/etc/iscsi/iscsid.conf",
+        ],
+    ),
+    package("cryptsetup-bin", &["/usr/sbin/cryptsetup"]),
+    package(
+        "systemd-cryptsetup",
+        &[
+            "/usr/bin/systemd-cryptenroll",
+            "/usr/lib/x86_64-linux-gnu/cryptsetup/libcryptsetup-token-systemd-tpm2.so",
+        ],
+    ),
+    // The boot loaders, and the stub of unified kernel images.
     package("systemd-boot-efi", &["/usr/lib/systemd/boot/efi/"]),
-    // Libraries.
-    package("libblkid1", &[]),
-    package("libbsd0", &[]),
-    package("libc6", &[]),
-    package("libcom-err2", &[]),
-    package("libdevmapper1.02.1", &[]),
-    package("libedit2", &[]),
-    package("libext2fs2", &[]),
-    package("libgcc-s1", &[]),
-    package("libgmp10", &[]),
-    package("libip4tc2", &[]),
-    package("libip6tc2", &[]),
-    package("libjansson4", &[]),
-    package("liblzma5", &[]),
-    package("libmd0", &[]),
-    package("libmnl0", &[]),
-    package("libnetfilter-conntrack3", &[]),
-    package("libnfnetlink0", &[]),
-    package("libnftables1", &[]),
-    package("libnftnl11", &[]),
-    package("libpcre2-8-0", &[]),
-    package("libseccomp2", &[]),
-    package("libselinux1", &[]),
-    package("libssl3", &[]),
-    package("libstdc++6", &[]),
-    package("libtinfo6", &[]),
-    package("libudev1", &[]),
-    package("libuuid1", &[]),
-    package("libxtables12", &[]),
-    package("libzstd1", &[]),
+    package("grub-pc-bin", &["/usr/lib/grub/i386-pc/"]),
+    package("grub-common", &[GRUB_MKIMAGE_PATH]),
+    // The firmware of network cards and storage adapters.
+    package("firmware-bnx2", &["/usr/lib/firmware/"]),
+    package("firmware-bnx2x", &["/usr/lib/firmware/"]),
+    package("firmware-qlogic", &["/usr/lib/firmware/qed/"]),
+    package("firmware-realtek", &["/usr/lib/firmware/rtl_nic/"]),
+    package("firmware-intel-misc", &["/usr/lib/firmware/intel/ice/ddp/"]),
+    package(
+        "firmware-misc-nonfree",
+        &["/usr/lib/firmware/tigon/", "/usr/lib/firmware/cxgb4/"],
+    ),
+    package("firmware-linux-free", &["/usr/lib/firmware/isci/"]),
 ];
 
-/// The kernel modules that the initramfs loads, in this order, to mount the root file system.
-/// Modules that are built into the kernel, and those for absent hardware, are skipped.
-pub const INITRAMFS_MODULES: [&str; 24] = [
-    "virtio_pci",
-    "virtio_mmio",
-    "virtio_blk",
-    "virtio_scsi",
-    "xen-blkfront",
-    "hv_storvsc",
-    "vmw_pvscsi",
-    "ata_piix",
-    "ata_generic",
-    "ahci",
-    "nvme",
-    "megaraid_sas",
-    "mpt3sas",
-    "xhci-pci",
-    "ehci-pci",
-    "usb_storage",
-    "uas",
-    "sd_mod",
-    "sr_mod",
-    "isofs",
-    "loop",
-    "dm-verity",
-    "squashfs",
-    "overlay",
+/// The packages of the libraries that the programs need.
+const LIBRARY_PACKAGES: &str = "libacl1 libaudit1 libblkid1 libbsd0 libc6 libcap-ng0 libcap2 libcom-err2 libcrypt1 \
+    libcryptsetup12 libdevmapper1.02.1 libedit2 libext2fs2t64 libgcc-s1 libgmp10 libinih1 libisns0t64 libjansson4 \
+    libjson-c5 libkmod2 liblzma5 libmd0 libmnl0 libmount1 libnetfilter-conntrack3 libnfnetlink0 libnftables1 libnftnl11 \
+    libopeniscsiusr libpam0g libpcre2-8-0 libpopt0 libseccomp2 libselinux1 libssl3t64 libstdc++6 libsystemd-shared \
+    libsystemd0 libtinfo6 libtss2-esys-3.0.2-0t64 libtss2-mu-4.0.1-0t64 libtss2-rc0t64 libtss2-sys1t64 \
+    libtss2-tcti-device0t64 libudev1 liburcu8t64 libuuid1 libxtables12 libzstd1 zlib1g";
+
+/// Libraries that systemd's programs load at run time, so that no ELF header names them.
+pub const LOADED_LIBRARIES: [&str; 5] = [
+    "libkmod.so.2",
+    "libtss2-esys.so.0",
+    "libtss2-mu.so.0",
+    "libtss2-rc.so.0",
+    "libtss2-tcti-device.so.0",
 ];
+
+/// The directories of kernel modules that a node has no use for. They are half of the size.
+pub const OMITTED_MODULES: &str = "sound drivers/accel drivers/accessibility drivers/atm drivers/bluetooth \
+    drivers/comedi drivers/firewire drivers/gpu drivers/iio drivers/infiniband drivers/input/joystick \
+    drivers/input/mouse drivers/input/tablet drivers/input/touchscreen drivers/isdn drivers/media drivers/memstick \
+    drivers/net/can drivers/net/hamradio drivers/net/ieee802154 drivers/net/wireless drivers/net/wwan drivers/nfc \
+    drivers/platform drivers/soundwire drivers/staging drivers/usb/gadget drivers/video drivers/w1 fs/afs \
+    fs/bcachefs fs/f2fs fs/gfs2 fs/jfs fs/ocfs2 fs/reiserfs fs/ubifs net/bluetooth net/can net/mac80211 net/nfc \
+    net/wireless";
+
+/// The kernel modules that the initramfs always loads. Those that are built in are skipped.
+pub const INITRAMFS_MODULES: &str = "dm-verity squashfs overlay efivarfs";
+/// The modules that it loads for the ISO.
+pub const ISO_MODULES: &str = "loop isofs";
+/// The modules that it loads if the machine has a device for them.
+pub const DISK_MODULES: &str = "virtio_mmio virtio_blk virtio_scsi xen-blkfront hv_vmbus hv_storvsc vmw_pvscsi \
+    ata_piix ata_generic ahci nvme vmd megaraid_sas mpt3sas mpi3mr mptsas mptspi hpsa smartpqi aacraid sdhci-pci \
+    sdhci-acpi mmc_block xhci-pci ehci-pci usb-storage uas sd_mod sr_mod sha256-ssse3";
 
 #[cfg(test)]
 mod tests {
@@ -149,11 +200,11 @@ mod tests {
 
     #[test]
     fn packages_are_unique_and_paths_are_merged() {
-        let mut names: Vec<&str> = PACKAGES.iter().map(|p| p.name).collect();
+        let mut names: Vec<&str> = packages().map(|p| p.name).collect();
         names.sort_unstable();
         names.dedup();
-        assert_eq!(names.len(), PACKAGES.len());
-        for file in PACKAGES.iter().flat_map(|p| p.files) {
+        assert_eq!(names.len(), packages().count());
+        for file in packages().flat_map(|p| p.files) {
             let known = ["/usr/", "/etc/"].iter().any(|d| file.starts_with(d));
             assert!(known, "{file}");
         }

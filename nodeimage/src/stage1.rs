@@ -2,12 +2,14 @@
 //! system and switches to it.
 //!
 //! `root=` on the kernel's command line selects the device: `/dev/NAME`, or `PARTLABEL=NAME` for a
-//! partition by its name, or `ISO` for the medium that installs the image. If one of the two slots
-//! (A/B root partitions) cannot be mounted, the other one is tried.
+//! partition by its name. With Secure Boot there is no such argument, and the file of the kernel
+//! selects one of the two slots (A/B root partitions). If that cannot be mounted, the other one is
+//! tried. Any other kernel belongs to the ISO, which is a device or a file of the initramfs.
 //!
 //! The root file system is read through dm-verity, with the root hash of this initramfs. Only the
 //! one that was built with this kernel is mounted, and a changed block is never read.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::fs;
 use std::io::{Read, Write};
@@ -19,13 +21,14 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use kontiki_machine::install_medium::{PARTS_DIR, ROOT_OFFSET, ROOT_SPEC, is_medium};
+use kontiki_machine::boot_entry::Slot;
+use kontiki_machine::install_medium::{ISO_FILE, PARTS_DIR, ROOT_OFFSET, is_medium};
 use rustix::ioctl::{IntegerSetter, Opcode, ioctl};
-use rustix::mount::{MountFlags, mount, mount_move};
+use rustix::mount::{MountFlags, UnmountFlags, mount, mount_move, unmount};
 
 /// How long to wait for the disk to appear.
 const DISK_TIMEOUT: Duration = Duration::from_secs(30);
-const DISK_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const DISK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long an error stays on the screen before the kernel reboots.
 const ERROR_DISPLAY_TIME: Duration = Duration::from_secs(10);
 /// The values of `root=` for the two slots.
@@ -38,7 +41,15 @@ const VERITY_TABLE: &str = "/verity-table";
 const VERITY_DEVICE: &str = "/dev/dm-0";
 const VERITY_NAME: &str = "root";
 const ISO_MOUNT_POINT: &str = "/iso";
-const LOOP_DEVICE: &str = "/dev/loop0";
+/// Stands for the ISO in place of a value of `root=`.
+const ISO: &str = "the ISO";
+/// The loop devices for the root file system of the ISO, and for an ISO that is a file.
+const LOOP_DEVICES: [&str; 2] = ["/dev/loop0", "/dev/loop1"];
+const EFI_VARIABLES: &str = "/sys/firmware/efi/efivars";
+/// The variable in which the stub has the path of the unified kernel image.
+const IMAGE_VARIABLE: &str = "StubImageIdentifier-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
+/// MODULE_INIT_COMPRESSED_FILE of linux/module.h.
+const COMPRESSED_MODULE: i32 = 4;
 /// LOOP_SET_FD of linux/loop.h.
 const LOOP_SET_FD: Opcode = 0x4c00;
 const READ_BYTES: usize = 1 << 20;
@@ -56,19 +67,27 @@ fn run() -> Result<Infallible> {
         mount(kind, mount_point, kind, flags, None)
             .with_context(|| format!("cannot mount {mount_point}"))?;
     }
-    load_modules()?;
+    let index = fs::read_to_string("/modules/index")?;
+    let mut modules = Modules::new(&index);
+    modules.load_for("always");
     let cmdline = fs::read_to_string("/proc/cmdline")?;
-    let root_spec = cmdline
-        .split_whitespace()
-        .find_map(|a| a.strip_prefix("root="));
-    let root_spec = root_spec.context("the kernel's command line has no root=")?;
-    if let Err(e) = mount_root(root_spec) {
+    let mut arguments = cmdline.split_whitespace();
+    let root_spec = arguments.find_map(|a| a.strip_prefix("root="));
+    let root_spec = root_spec.unwrap_or_else(|| slot_of_kernel().unwrap_or(ISO));
+    if root_spec == ISO {
+        modules.load_for("iso");
+        let file = Path::new("/").join(ISO_FILE);
+        if file.exists() {
+            attach_loop(LOOP_DEVICES[1], &file).context("cannot read the ISO")?;
+        }
+    }
+    if let Err(e) = mount_root(root_spec, &mut modules) {
         let other = SLOTS
             .iter()
             .find(|s| SLOTS.contains(&root_spec) && **s != root_spec);
         let Some(other) = other else { return Err(e) };
         log(&format!("{e:#}; trying {other}"));
-        mount_root(other)?;
+        mount_root(other, &mut modules)?;
     }
     for mount_point in ["/dev", "/proc", "/sys"] {
         mount_move(mount_point, format!("{NEW_ROOT}{mount_point}"))
@@ -90,23 +109,92 @@ fn run() -> Result<Infallible> {
     Err(Command::new(INIT).arg("init").exec()).with_context(|| format!("cannot run {INIT}"))
 }
 
-/// Loads all modules in the order of their file names. Modules for absent hardware fail, which is
-/// expected.
-fn load_modules() -> Result<()> {
-    let mut files: Vec<PathBuf> = fs::read_dir("/modules")?
-        .map(|e| Ok(e?.path()))
-        .collect::<Result<_>>()?;
-    files.sort();
-    for path in files {
-        let file = fs::File::open(&path)?;
-        let _result = rustix::system::finit_module(&file, c"", 0);
-    }
-    Ok(())
+/// The slot whose kernel file UEFI has booted.
+fn slot_of_kernel() -> Option<&'static str> {
+    mount(
+        "efivarfs",
+        EFI_VARIABLES,
+        "efivarfs",
+        MountFlags::RDONLY,
+        None,
+    )
+    .ok()?;
+    let value = fs::read(Path::new(EFI_VARIABLES).join(IMAGE_VARIABLE));
+    unmount(EFI_VARIABLES, UnmountFlags::empty()).ok()?;
+    // The path is ASCII in UTF-16.
+    let path = String::from_utf8_lossy(&value.ok()?).replace('\0', "");
+    let path = path.replace('\\', "/").to_lowercase();
+    let mut slots = Slot::ALL.into_iter().zip(SLOTS);
+    let found = slots.find(|(slot, _)| path.ends_with(&slot.kernel_path().to_lowercase()));
+    found.map(|(_, root_spec)| root_spec)
 }
 
-fn mount_root(root_spec: &str) -> Result<()> {
+/// The kernel modules of the initramfs.
+struct Modules<'a> {
+    /// The literal start of a pattern for aliases, the pattern, and the files to load in order.
+    index: Vec<(&'a str, &'a str, &'a str)>,
+    /// The devices, aliases and files that were handled.
+    seen: BTreeSet<String>,
+}
+
+impl<'a> Modules<'a> {
+    fn new(index: &'a str) -> Modules<'a> {
+        let lines = index.lines().filter_map(|line| {
+            let (pattern, files) = line.split_once(' ')?;
+            Some((pattern.split('*').next()?, pattern, files))
+        });
+        Modules {
+            index: lines.collect(),
+            seen: BTreeSet::new(),
+        }
+    }
+
+    /// Loads the modules of the devices that have appeared, which can make further ones appear.
+    fn load_for_new_devices(&mut self) {
+        let list = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
+        let devices = list("/sys/bus".into()).flat_map(|bus| list(bus.path().join("devices")));
+        for device in devices.map(|device| device.path()) {
+            if self.seen.insert(device.display().to_string())
+                && let Ok(alias) = fs::read_to_string(device.join("modalias"))
+            {
+                self.load_for(alias.trim());
+            }
+        }
+    }
+
+    fn load_for(&mut self, alias: &str) {
+        if !self.seen.insert(alias.to_owned()) {
+            return;
+        }
+        for (start, pattern, files) in &self.index {
+            if !alias.starts_with(start) || !matches(pattern, alias) {
+                continue;
+            }
+            for name in files.split_whitespace() {
+                if self.seen.insert(name.to_owned())
+                    && let Ok(file) = fs::File::open(Path::new("/modules").join(name))
+                {
+                    // A module can refuse the hardware.
+                    let _result = rustix::system::finit_module(&file, c"", COMPRESSED_MODULE);
+                }
+            }
+        }
+    }
+}
+
+/// Whether a text matches a pattern in which `*` stands for any characters.
+fn matches(pattern: &str, text: &str) -> bool {
+    let Some((start, pattern)) = pattern.split_once('*') else {
+        return pattern == text;
+    };
+    let rest = text.strip_prefix(start);
+    rest.is_some_and(|r| (0..=r.len()).any(|at| r.get(at..).is_some_and(|r| matches(pattern, r))))
+}
+
+fn mount_root(root_spec: &str, modules: &mut Modules<'_>) -> Result<()> {
     let start = Instant::now();
     let device = loop {
+        modules.load_for_new_devices();
         if let Some(device) = find_device(root_spec) {
             break device;
         }
@@ -119,7 +207,7 @@ fn mount_root(root_spec: &str) -> Result<()> {
         std::thread::park_timeout(DISK_POLL_INTERVAL);
     };
     let device = match root_spec {
-        ROOT_SPEC => attach_root_of_iso(&device).context("cannot read the ISO")?,
+        ISO => attach_root_of_iso(&device).context("cannot read the ISO")?,
         _ => device,
     };
     let table = fs::read_to_string(VERITY_TABLE)?.replace("DEVICE", &device.to_string_lossy());
@@ -140,14 +228,19 @@ fn mount_root(root_spec: &str) -> Result<()> {
 }
 
 /// Returns a loop device with the root file system of the ISO on this device.
-#[allow(unsafe_code, reason = "rustix has no safe wrapper for this call")]
 fn attach_root_of_iso(device: &Path) -> Result<PathBuf> {
     mount(device, ISO_MOUNT_POINT, "iso9660", MountFlags::RDONLY, None)?;
-    let root = fs::File::open(format!("{ISO_MOUNT_POINT}/{PARTS_DIR}/{ROOT_OFFSET}"))?;
-    let (device, descriptor) = (fs::File::open(LOOP_DEVICE)?, root.as_raw_fd().try_into()?);
+    let root = format!("{ISO_MOUNT_POINT}/{PARTS_DIR}/{ROOT_OFFSET}");
+    attach_loop(LOOP_DEVICES[0], root.as_ref())?;
+    Ok(LOOP_DEVICES[0].into())
+}
+
+#[allow(unsafe_code, reason = "rustix has no safe wrapper for this call")]
+fn attach_loop(device: &str, file: &Path) -> Result<()> {
+    let file = fs::File::open(file)?;
+    let (device, descriptor) = (fs::File::open(device)?, file.as_raw_fd().try_into()?);
     // SAFETY: the call takes a file descriptor as its argument, and accesses no memory.
-    unsafe { ioctl(device, IntegerSetter::<LOOP_SET_FD>::new_usize(descriptor)) }?;
-    Ok(LOOP_DEVICE.into())
+    Ok(unsafe { ioctl(device, IntegerSetter::<LOOP_SET_FD>::new_usize(descriptor)) }?)
 }
 
 /// dm-verity checks a block when it is read. Without this, a damaged machine would boot, and fail
@@ -171,7 +264,7 @@ fn dmsetup(arguments: &[&str]) -> Result<()> {
 
 /// The device, if it has appeared.
 fn find_device(root_spec: &str) -> Option<PathBuf> {
-    if root_spec == ROOT_SPEC {
+    if root_spec == ISO {
         let disks = fs::read_dir("/sys/block").ok()?.flatten();
         let mut disks = disks.map(|disk| Path::new("/dev").join(disk.file_name()));
         return disks.find(|disk| is_medium(|to, at| fs::File::open(disk)?.read_exact_at(to, at)));

@@ -1,25 +1,49 @@
 //! Builds the unified kernel image (UKI) with `objcopy`: systemd's EFI stub, with the kernel and
-//! the initramfs as additional sections.
+//! the initramfs as additional sections. Signs programs for Secure Boot with `sbsign`.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use kontiki_machine::launch::KERNEL_ARGUMENTS;
+use kontiki_machine::pe::PeHeaders;
 
 use crate::NodeImageFiles;
 use crate::command::run;
 
 /// The alignment of sections.
 const PAGE_BYTES: u64 = 4096;
-/// The address of the first added section, after the stub's own sections.
-const FIRST_SECTION_ADDRESS: u64 = 0x10_0000;
 
-/// Writes the unified kernel image. It has no command line: the boot loader entry provides it,
-/// because it differs between the two slots (A/B root partitions).
+/// A key for Secure Boot.
+#[derive(Clone, Debug)]
+pub struct SecureBootKey {
+    /// The file with the RSA key, as PEM without a password.
+    pub key: PathBuf,
+    /// The file with its certificate, as PEM.
+    pub certificate: PathBuf,
+}
+
+impl SecureBootKey {
+    /// Returns a program for UEFI with a signature.
+    pub(crate) fn sign(&self, program: &[u8]) -> Result<Vec<u8>> {
+        let dir = tempfile::tempdir()?;
+        let [unsigned, signed] = ["unsigned", "signed"].map(|name| dir.path().join(name));
+        fs::write(&unsigned, program)?;
+        run(Command::new("sbsign")
+            .args([Path::new("--key"), &self.key])
+            .args([Path::new("--cert"), &self.certificate])
+            .args([Path::new("--output"), &signed, &unsigned]))?;
+        Ok(fs::read(signed)?)
+    }
+}
+
+/// Writes the unified kernel image. The arguments of a boot loader entry replace its command line,
+/// except with Secure Boot.
 ///
 /// # Errors
 /// `objcopy` is not installed, or cannot read the stub.
-pub(crate) fn pack(stub: &[u8], image: &NodeImageFiles) -> Result<()> {
+pub(crate) fn pack(stub: &[u8], image: &NodeImageFiles, key: Option<&SecureBootKey>) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let file = |name: &str, contents: &[u8]| -> Result<_> {
         let path = dir.path().join(name);
@@ -32,11 +56,13 @@ pub(crate) fn pack(stub: &[u8], image: &NodeImageFiles) -> Result<()> {
     );
     let sections = [
         (".osrel", file("osrel", release.as_bytes())?),
-        (".linux", image.kernel.clone()),
+        (".cmdline", file("cmdline", KERNEL_ARGUMENTS.as_bytes())?),
         (".initrd", image.initrd.clone()),
+        (".linux", image.kernel.clone()),
     ];
     let mut objcopy = Command::new("objcopy");
-    let mut address = FIRST_SECTION_ADDRESS;
+    let headers = PeHeaders::parse(stub).context("the stub is not a program for UEFI")?;
+    let mut address = headers.end_address.next_multiple_of(PAGE_BYTES);
     for (name, contents) in &sections {
         let size = fs::metadata(contents)
             .with_context(|| format!("cannot read {}", contents.display()))?
@@ -47,27 +73,13 @@ pub(crate) fn pack(stub: &[u8], image: &NodeImageFiles) -> Result<()> {
     }
     run(objcopy.arg(file("stub", stub)?).arg(&image.uki))?;
     let mut packed = fs::read(&image.uki)?;
-    clear_timestamp(&mut packed);
-    Ok(fs::write(&image.uki, packed)?)
-}
-
-/// Clears the timestamp of the PE header and the checksum, for reproducible builds. Firmware
-/// ignores both.
-fn clear_timestamp(pe: &mut [u8]) {
-    /// The offset of the pointer to the PE header.
-    const HEADER_POINTER: usize = 0x3c;
-    /// The offsets of the timestamp and the checksum in the PE header.
-    const FIELDS: [usize; 2] = [8, 88];
-    let header = pe.get(HEADER_POINTER..HEADER_POINTER + 4);
-    let header = header
-        .and_then(|b| b.try_into().ok())
-        .map(u32::from_le_bytes);
-    let Some(header) = header.and_then(|h| usize::try_from(h).ok()) else {
-        return;
-    };
-    for at in FIELDS.map(|field| header + field) {
-        if let Some(field) = pe.get_mut(at..at + 4) {
-            field.fill(0);
-        }
+    // Clears the timestamp and the checksum, for reproducible builds. Firmware ignores both.
+    let headers = PeHeaders::parse(&packed).context("objcopy has written no program")?;
+    for field in [8, 88] {
+        packed[headers.offset + field..][..4].fill(0);
     }
+    if let Some(key) = key {
+        packed = key.sign(&packed)?;
+    }
+    Ok(fs::write(&image.uki, packed)?)
 }

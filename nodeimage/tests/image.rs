@@ -16,6 +16,7 @@ fn inputs(out: &Path) -> Result<BuildInputs> {
         program: env!("CARGO_BIN_EXE_kontiki-image").into(),
         initramfs_init: env!("CARGO_BIN_EXE_kontiki-stage1").into(),
         trusted_keys: String::new(),
+        secure_boot_key: None,
         compression_level: ZSTD_LEVEL_FAST,
         cache: cache
             .context("there is no home directory")?

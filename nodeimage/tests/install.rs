@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
-use kontiki_image::{ReleaseKey, command, write_release};
+use kontiki_image::{FileTree, ReleaseInputs, ReleaseKey, command, write_release};
 use kontiki_machine::release::{MANIFEST_FILE, ReleaseError, ReleaseManifest, SIGNATURE_FILE};
 
 /// Runs the script of `release` with a copy of that directory that `change` has changed. Returns
@@ -30,7 +30,16 @@ fn only_a_whole_signed_and_fitting_release_is_installed() -> Result<()> {
     ReleaseKey::open_or_generate(&dir.path().join("foreign.key"))?;
     let keys = format!("{}{}", key.public_key(), next.public_key());
     fs::create_dir(&release)?;
-    write_release(&release, Path::new("/bin/true"), None, &key, &keys)?;
+    let mut runtime = FileTree::default();
+    runtime.add_file("/lib/kontiki/cni/bridge", "", 0o755);
+    runtime.add_file("/lib/kontiki/runc", "#!/bin/false\n", 0o755);
+    let inputs = ReleaseInputs {
+        program: Path::new("/bin/true"),
+        runtime: &runtime,
+        image: None,
+        trusted_keys: &keys,
+    };
+    write_release(&release, &inputs, &key)?;
     let sign = |key: &str| format!("minisign -Sm release.json -s \"$0\"/../{key}.key");
     let edit = |expression: &str| format!("sed -i '{expression}' release.json");
     let edit_and_sign = |expression| format!("{} && {}", edit(expression), sign("own"));
@@ -40,7 +49,10 @@ fn only_a_whole_signed_and_fitting_release_is_installed() -> Result<()> {
         (": >release.json.minisig".to_owned(), "not signed"),
         (sign("foreign"), "not signed"),
         (edit("s/\"bytes\": /&1/"), "not signed"),
-        ("truncate -s 1000 kontiki".to_owned(), "is incomplete"),
+        (
+            "truncate -s 1000 kontiki.tar.gz".to_owned(),
+            "is incomplete",
+        ),
         (edit_and_sign("s/a..64\"/s390x\"/"), "is for s390x"),
     ] {
         let error = install(&release, &prefix, &change)?;
@@ -49,6 +61,8 @@ fn only_a_whole_signed_and_fitting_release_is_installed() -> Result<()> {
     }
     assert_eq!(install(&release, &prefix, &sign("next"))?, "");
     assert_eq!(fs::read(&program)?, fs::read(release.join("kontiki"))?);
+    assert!(prefix.join("lib/kontiki/cni/bridge").exists());
+    assert!(!prefix.join("lib/kontiki/runc").exists(), "it does not run");
 
     for (installed, want) in [("10.0.0", "is older than"), ("0.0.9", "cannot upgrade")] {
         let old = format!("#!/bin/sh\necho kontiki v1.36.2+kontiki{installed}\n");
@@ -59,10 +73,10 @@ fn only_a_whole_signed_and_fitting_release_is_installed() -> Result<()> {
     }
 
     // A release replaces only a release.
-    write_release(&release, Path::new("/bin/true"), None, &key, &keys)?;
+    write_release(&release, &inputs, &key)?;
     fs::write(release.join("index.html"), "")?;
     for out in [&release, &prefix] {
-        assert!(write_release(out, Path::new("/bin/true"), None, &key, &keys).is_err());
+        assert!(write_release(out, &inputs, &key).is_err());
     }
     assert!(release.join("index.html").exists() && program.exists());
     Ok(())

@@ -4,7 +4,8 @@
 #   sh install.sh URL|DIRECTORY
 #
 # With apt it installs the Debian package. Elsewhere, or with PREFIX set, it puts the program into
-# PREFIX/bin (default /usr/local). It starts no node; one that runs is restarted, and keeps its pods.
+# PREFIX/bin (default /usr/local), and containerd, runc and the CNI plugins into PREFIX/lib/kontiki.
+# It starts no node; one that runs is restarted, and keeps its pods.
 #
 # KONTIKI_KEYS replaces the trusted public keys. ALLOW_DOWNGRADE=1 accepts an older release.
 set -eu
@@ -70,7 +71,8 @@ main() {
     [ ! -e /usr/local/bin/kontiki ] ||
       fail "/usr/local/bin/kontiki would hide the program of the package. Remove it, or replace it with PREFIX=/usr/local"
   else
-    file=kontiki program=${PREFIX:-/usr/local}/bin/kontiki
+    prefix=${PREFIX:-/usr/local}
+    file=kontiki.tar.gz program=$prefix/bin/kontiki
   fi
   version=$(field '"version"')
   required=$(field '"upgradesFrom"')
@@ -94,12 +96,22 @@ main() {
     DEBIAN_FRONTEND=noninteractive apt-get install -y --reinstall --allow-downgrades --no-install-recommends "$work/$file" </dev/null
     return
   fi
-  install -D -m 755 "$work/$file" "$program.new" || fail "cannot write $program; use sudo, or set PREFIX"
-  if ! "$program.new" --version >/dev/null; then
-    rm -f "$program.new"
+  # Below the prefix, because /tmp may not allow programs, and so that files are moved in one step.
+  mkdir -p "$prefix/bin" "$prefix/lib/kontiki/cni" && new=$(mktemp -d "$prefix/lib/kontiki/.new.XXXXXX") ||
+    fail "cannot write to $prefix; use sudo, or set PREFIX"
+  trap 'rm -rf "$work" "$new"' EXIT
+  tar -xzf "$work/$file" -C "$new" || fail "cannot unpack $file into $prefix; nothing was installed"
+  "$new/bin/kontiki" --version >/dev/null ||
     fail "the program does not run on this system, whose libraries may be too old; nothing was installed"
+  if [ -e "$new/lib/kontiki/runc" ] && ! "$new/lib/kontiki/runc" --version >/dev/null 2>&1; then
+    rm -f "$new/lib/kontiki/runc" "$prefix/lib/kontiki/runc"
+    echo "The runc of this release needs glibc 2.38 and libseccomp. Install the runc of your distribution instead."
   fi
-  mv "$program.new" "$program"
+  for part in $(cd "$new" && find . -type f | sort -r); do
+    mv -f "$new/$part" "$prefix/$part"
+  done
+  # A moved file keeps its SELinux label.
+  ! command -v restorecon >/dev/null || restorecon -R "$program" "$prefix/lib/kontiki"
   if grep -qs "^ExecStart=\"$program\"" /etc/systemd/system/kontiki.service; then
     systemctl try-restart --no-block kontiki.service
   fi

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 use kontiki_machine::Options;
 
+use crate::commands::bundle::BundleCommand;
 use crate::commands::cluster_access::ClusterAccess;
 use crate::commands::lab::LabCommand;
 use crate::commands::machine::MachineCommand;
@@ -64,6 +65,9 @@ pub(crate) enum KontikiCommand {
     /// Pushes container images to the cluster, and manages those of this node
     #[command(subcommand)]
     Image(ImageCommand),
+    /// Packs a release and images into one file, for a site without a network
+    #[command(subcommand)]
+    Bundle(BundleCommand),
     /// Creates, validates and compares machine configs, and manages machines of the node image
     #[command(subcommand)]
     Machine(MachineCommand),

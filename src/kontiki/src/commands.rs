@@ -1,6 +1,7 @@
 //! Dispatches the subcommands: sets up logging and the async runtime, resolves the configuration,
 //! and calls the implementation.
 
+pub(crate) mod bundle;
 pub(crate) mod cluster_access;
 pub(crate) mod down;
 pub(crate) mod fake_nodes;
@@ -143,6 +144,7 @@ async fn dispatch(command: KontikiCommand) -> Result<()> {
         }
         KontikiCommand::Apply(a) => apply(&a).await,
         KontikiCommand::Image(i) => images(i).await,
+        KontikiCommand::Bundle(b) => bundle::run(&b),
         KontikiCommand::Machine(m) => machine::run(&m).await,
         KontikiCommand::Init(_) | KontikiCommand::GatewayProxy(_) => {
             unreachable!("they start their async runtime themselves")
@@ -212,9 +214,7 @@ async fn config_with_cluster_defaults(node: args::NodeArgs) -> Result<(Options, 
         Some(settings) => settings.apply_as_defaults(options.clone()),
         None => options.clone(),
     };
-    // The hostname may have changed after the node has registered.
-    let name = record.worker_name().map(str::to_owned);
-    let name = name.or_else(|| kontiki_membership::master_name(&config::data_dir(&options)));
+    let name = config::registered_name(&record, &options);
     with_cluster.node_name = with_cluster.node_name.or(name);
     let config = KontikiConfig::resolve(with_cluster, &host)?;
     record.check_options_match_cluster_settings(

@@ -3,6 +3,7 @@
 
 mod addresses;
 mod audit;
+mod cloud;
 mod cluster_settings;
 mod node_resources;
 mod parse;
@@ -28,7 +29,7 @@ use kontiki_base::{DualStack, IpFamily, ip};
 use kontiki_cli::duration;
 use kontiki_cli::token::JoinRole;
 pub(crate) use kontiki_machine::Options;
-use kontiki_membership::{NODE_PORT_RANGE_DEFAULT, NodeDirs};
+use kontiki_membership::{MembershipRecord, NODE_PORT_RANGE_DEFAULT, NodeDirs};
 use kontiki_pki::BootstrapToken;
 use kontiki_snapshot::SnapshotConfig;
 
@@ -109,6 +110,7 @@ pub(crate) struct KontikiConfig {
     pub(crate) node_networks: Vec<IpNet>,
     pub(crate) node_labels: Vec<(String, String)>,
     pub(crate) node_taints: Vec<Taint>,
+    pub(crate) cloud: cloud::CloudOptions,
     pub(crate) kubelet_port: u16,
     pub(crate) max_pods: u32,
     pub(crate) resources: NodeResources,
@@ -152,10 +154,23 @@ const DEFAULT_DATA_DIR: &str = "/var/lib/kontiki";
 const SIGNING_DURATION_MIN: Duration = Duration::from_secs(10);
 /// Where add-ons expect the standard CNI plugins, and install theirs.
 pub(crate) const STANDARD_CNI_BIN_DIR: &str = "/opt/cni/bin";
-/// Where Debian installs the standard CNI plugins.
-pub(crate) const PACKAGED_CNI_BIN_DIR: &str = "/usr/lib/cni";
 /// `IFNAMSIZ` without the terminating zero.
 const LINK_NAME_BYTES_MAX: usize = 15;
+
+/// A file of the container runtime that the archive of a release has installed with this program.
+pub(crate) fn bundled_runtime_file(name: &str) -> Option<PathBuf> {
+    let program = std::env::current_exe().ok()?;
+    let prefix = program.parent()?.parent()?;
+    let file = prefix
+        .join(kontiki_machine::release::RUNTIME_DIR)
+        .join(name);
+    file.exists().then_some(file)
+}
+
+/// Where the archive of a release, or else Debian, has installed the standard CNI plugins.
+pub(crate) fn packaged_cni_bin_dir() -> PathBuf {
+    bundled_runtime_file("cni").unwrap_or_else(|| "/usr/lib/cni".into())
+}
 
 /// The configuration file. `file` is the value of `--config`.
 pub(crate) fn config_file_path(flags: &Options, file: Option<&Path>) -> PathBuf {
@@ -189,6 +204,12 @@ pub(crate) fn data_dir(options: &Options) -> PathBuf {
         .unwrap_or_else(|| DEFAULT_DATA_DIR.into())
 }
 
+/// The name under which this machine has joined. Its hostname may be another one.
+pub(crate) fn registered_name(record: &MembershipRecord, options: &Options) -> Option<String> {
+    let name = record.worker_name().map(str::to_owned);
+    name.or_else(|| kontiki_membership::master_name(&data_dir(options)))
+}
+
 impl KontikiConfig {
     /// Whether the node may use the paths that add-ons expect of a machine's only node, such as
     /// `/var/lib/kubelet`. Only one node at a time can lock the default run directory.
@@ -203,6 +224,7 @@ impl KontikiConfig {
     /// An option is invalid, or two conflict; the message names them.
     pub(crate) fn resolve(options: Options, host: &HostFacts) -> Result<KontikiConfig> {
         let store = store::StoreOptions::resolve(&options)?;
+        let cloud = cloud::CloudOptions::resolve(&options)?;
         let data_dir = data_dir(&options);
         let snapshots = snapshots::resolve(&options, &data_dir)?;
         let has_cis_profile = profile::is_cis(&options)?;
@@ -348,11 +370,14 @@ impl KontikiConfig {
                 taint,
                 "KEY=VALUE:NoSchedule",
             )?,
+            cloud,
             kubelet_port: options.kubelet_port.unwrap_or(10250),
             max_pods,
             resources,
             runtime_endpoint: options.container_runtime_endpoint,
-            containerd: options.containerd,
+            containerd: options
+                .containerd
+                .or_else(|| bundled_runtime_file("containerd")),
             cni_bin_dir: match (options.cni_bin_dir, &pod_network) {
                 (Some(dir), _) => dir,
                 (None, Some(_)) if !is_default_run_dir => host.cni_bin_dir.clone(),

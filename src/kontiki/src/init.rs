@@ -9,7 +9,6 @@ mod serving_identity;
 
 use std::convert::Infallible;
 use std::io;
-use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,8 +26,8 @@ use kontiki_os::network::{LinkStatuses, NetworkManager};
 use kontiki_os::pid1::{self, PowerAction};
 use kontiki_os::supervisor::{self, LOG_FILE, ProgramLog};
 use kontiki_os::{
-    bootloader, clock, config_files, config_store, config_volumes, identity, installer,
-    kernel_modules, power_button, state_disk, watchdog,
+    bootloader, clock, config_files, config_store, config_volumes, daemons, encryption, identity,
+    installer, kernel_modules, power_button, state_disk, tpm, watchdog,
 };
 use tokio::process::Command;
 
@@ -42,8 +41,6 @@ const RETRY_INITIAL: Duration = Duration::from_secs(2);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 /// How often the machine API checks for a new certificate of the node.
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// Connect and read timeout for the metadata service of a cloud.
-const METADATA_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs as process 1, or as its worker process.
 ///
@@ -81,8 +78,11 @@ async fn run_worker() -> Result<()> {
         );
     }
     watchdog::feed(&tasks);
+    daemons::start_udev(&tasks);
     let (api, mut actions) = MachineApi::new(console.clone());
     let action = tokio::select! {
+        // The trial is looked up before the config is read: the ESP cannot be mounted for both.
+        biased;
         () = power_button::wait_for_press() => MachineAction::Shutdown,
         action = actions.recv() => action.unwrap_or(MachineAction::Reboot),
         // Returns only if the node is not ready in time after an upgrade. The reboot then starts
@@ -105,6 +105,10 @@ async fn run_worker() -> Result<()> {
             .await;
         if !reset.as_ref().is_ok_and(std::process::ExitStatus::success) {
             tracing::error!(?reset, "the node was not removed completely");
+        } else if encryption::is_active()
+            && let Err(error) = config_store::ConfigStore::default().accept_source()
+        {
+            tracing::error!(%error, "the machine keeps its config");
         }
     }
     power_action.exit()
@@ -125,7 +129,7 @@ async fn run_node(api: &Arc<MachineApi>, console: &Console, tasks: &Tasks) -> In
         }
         attempt.stop().await;
         if failed.is_some() {
-            tokio::time::sleep(retry.next_delay()).await;
+            let _elapsed = tokio::time::timeout(retry.next_delay(), api.config_changed()).await;
         } else {
             retry.reset();
         }
@@ -148,13 +152,26 @@ async fn start(
         s.role = role_text(&config).into();
         s.health = "preparing the disk".into();
     });
-    let disk = config.disks.state.as_ref().map(|p| p.to_string_lossy());
-    state_disk::prepare(disk.as_deref()).await?;
-    identity::set_machine_id().context("cannot set the machine ID")?;
+    // The config that has named the clients of the API is not protected like the disk.
+    if tpm::is_open() {
+        api.stop_server().await;
+    }
+    let prepared = state_disk::prepare(Some(&config.disks)).await;
+    if prepared.is_err() {
+        api.ensure_server_is_current(machine_tasks).await;
+        // The administrator needs the machine API, to see the error or to unlock the disk.
+        let name = config.node.name.as_deref();
+        let network = NetworkManager::start(&config.network, name, &links, tasks).await?;
+        let links = tokio::time::timeout(RETRY_MAX, network.wait_for_address()).await;
+        console.update(|s| s.addresses = addresses(&links.unwrap_or_default()));
+    }
+    prepared?;
     // A config that an administrator has applied stays in use until the config from the source
     // changes.
-    let config = config_store::ConfigStore::default().choose_and_store(config)?;
+    let store = config_store::ConfigStore::default();
+    let config = store.choose_and_store(config, encryption::is_active())?;
     api.set_config(&config, machine_tasks).await;
+    identity::set_machine_id().context("cannot set the machine ID")?;
     for (name, value) in &config.kernel.sysctls {
         ProcSys::default().set(&name.replace('.', "/"), value)?;
     }
@@ -175,11 +192,17 @@ async fn start(
     let link_statuses = network.wait_for_address().await;
     let name = hostname(&config, &link_statuses, network.first_mac());
     identity::set_hostname(&name).with_context(|| format!("cannot set the hostname to {name}"))?;
+    // A missing disk must not keep the machine API from the network.
+    let disks = state_disk::mount_further_disks(&config.disks).await;
+    if let Some(iscsi) = &config.disks.iscsi {
+        daemons::start_iscsid(iscsi, &name, tasks).context("cannot start the iSCSI initiator")?;
+    }
     console.update(|s| {
         s.addresses = addresses(&link_statuses);
         s.name = name;
         s.health = "setting the clock".into();
     });
+    disks?;
     let servers = time_servers(&config, &link_statuses);
     if !servers.is_empty() {
         clock::sync(&servers).await;
@@ -230,6 +253,10 @@ async fn wait_for_config(
             cached => return cached,
         },
     };
+    if encryption::is_active() {
+        // The console must not give access to an open disk.
+        return Err(why);
+    }
     tokio::select! {
         failed = maintenance.clone().wait(&why, links, tasks) => match failed? {},
         () = maintenance.wait_for_volume() => console.update(|s| s.setup_code = None),
@@ -250,6 +277,8 @@ async fn cached_config(error: anyhow::Error) -> Result<MachineConfig> {
     }
     match state_disk::prepare(None).await {
         Err(state_disk::StateDiskError::Missing(_)) => return Err(error),
+        // Only a config can name the clients that may unlock it.
+        Err(e @ state_disk::StateDiskError::Encryption(_)) => bail!("{e}, and {error}"),
         prepared => prepared?,
     }
     let config = config_store::ConfigStore::default()
@@ -272,8 +301,7 @@ async fn find_config(links: &Arc<dyn Links>, tasks: &Tasks) -> Result<ResolvedCo
     let temporary = tasks.child();
     let network = NetworkManager::start(&NetworkConfig::default(), None, links, &temporary).await?;
     network.wait_for_address().await;
-    let candidate =
-        tokio::task::spawn_blocking(|| service.fetch_config(connect_metadata_service)).await?;
+    let candidate = tokio::task::spawn_blocking(|| service.fetch_config(metadata::connect)).await?;
     temporary.stop().await;
     let candidate: Option<ConfigCandidate> = candidate
         .with_context(|| format!("{} does not provide the machine config", service.cloud))?;
@@ -289,12 +317,6 @@ fn detect_cloud() -> Option<&'static metadata::MetadataService> {
         text.unwrap_or_default().trim().to_owned()
     };
     metadata::detect(&firmware("sys_vendor"), &firmware("product_name"))
-}
-
-fn connect_metadata_service() -> io::Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&metadata::ADDRESS, METADATA_TIMEOUT)?;
-    stream.set_read_timeout(Some(METADATA_TIMEOUT))?;
-    Ok(stream)
 }
 
 /// Runs the Kontiki node as a child process, and restarts it when it exits, until the task group

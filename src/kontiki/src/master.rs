@@ -25,8 +25,10 @@ use kontiki_apiserver::{
     RunningApiServer, SizeLimit,
 };
 use kontiki_base::{Metrics, SystemClock, Tasks};
+use kontiki_cloud::CloudWorkers;
 use kontiki_controllers::apps::statefulset;
 use kontiki_controllers::certificates::csrapproving::FindMasters;
+use kontiki_controllers::core::cloud_node_lifecycle::IsInstanceDeleted;
 use kontiki_controllers::core::serviceaccount_token::TokenSigner;
 use kontiki_controllers::discovery::silent_nodes::FindSilentNodes;
 use kontiki_endpoints::{KontikiHttpEndpoints, PushedImages};
@@ -252,6 +254,10 @@ async fn start_components(
         images: images.clone(),
     };
     let ca = certificates.pki.ca();
+    let ca_pin = ca.public_key_pin()?;
+    let instances = config.cloud.worker_identity.as_ref();
+    let instances =
+        instances.map(|i| Arc::new(CloudWorkers::new(i, &ca_pin, Arc::new(SystemClock), tasks)));
     let apiserver_config = kontiki_apiserver::ApiServerConfig {
         listen: vec![SocketAddr::new(config.bind_address, config.secure_port)],
         advertise_address: config.advertise_address,
@@ -266,6 +272,7 @@ async fn start_components(
             AnonymousAccess::Allowed
         },
         authentication_config: config.authentication_config.clone(),
+        instance_authenticator: instances.clone().map(|instances| instances as _),
         kubelet_credentials: Some(KubeletAccess {
             certificate: certificates.kubelet_client.clone(),
             // Kubelets that have joined an earlier version have certificates of the cluster CA.
@@ -319,7 +326,7 @@ async fn start_components(
         apiserver: apiserver.clone(),
         informers: SharedInformerFactory::new(api.clone(), tasks.clone()),
         members: Arc::new(RaftMembers(store.clone())),
-        loops: control_loops(config, &certificates, &apiserver, &store)?,
+        loops: control_loops(config, &certificates, &apiserver, &store, instances)?,
         metrics: metrics.clone(),
     };
     {
@@ -376,6 +383,16 @@ fn silent_nodes_of(apiserver: &Arc<RunningApiServer>) -> FindSilentNodes {
     Arc::new(move || apiserver.silent_nodes())
 }
 
+fn deleted_instances_of(instances: Arc<CloudWorkers>) -> IsInstanceDeleted {
+    Arc::new(move |node, provider_id| {
+        let instances = instances.clone();
+        Box::pin(async move {
+            let is_deleted = instances.is_deleted(&node, &provider_id).await;
+            is_deleted.map_err(|e| kontiki_base::error_chain(&e))
+        })
+    })
+}
+
 fn masters_of(store: &Arc<RaftStore>) -> FindMasters {
     let store = store.clone();
     Arc::new(move || {
@@ -418,6 +435,7 @@ fn control_loops(
     certificates: &MasterCertificates,
     apiserver: &Arc<RunningApiServer>,
     store: &Arc<RaftStore>,
+    instances: Option<Arc<CloudWorkers>>,
 ) -> Result<Option<ControlLoops>> {
     if config.controllers.iter().all(String::is_empty) {
         return Ok(None);
@@ -435,6 +453,7 @@ fn control_loops(
             signing_ca: Some(Arc::new(Ca::from_pem(ca.cert_pem(), ca.key_pem())?)),
             cluster_signing_duration: config.signing_duration,
             token_signer: Some(token_signer),
+            is_instance_deleted: instances.map(deleted_instances_of),
             apiserver_alt_names: apiserver_names(config),
             controllers: config.controllers.clone(),
             load_balancers: kontiki_controllers::core::service_lb::LoadBalancerConfig {

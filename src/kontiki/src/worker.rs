@@ -3,6 +3,7 @@
 
 pub(crate) mod agent;
 mod attached_pods;
+mod cloud;
 pub(crate) mod dns;
 pub(crate) mod gateway;
 pub(crate) mod kubelet_dir;
@@ -34,7 +35,7 @@ use kontiki_tunnel::AddressFilter;
 
 use crate::certificate_metrics::KubeletCertificateMetrics;
 use crate::certificates::MasterCertificates;
-use crate::config::{KontikiConfig, PACKAGED_CNI_BIN_DIR, STANDARD_CNI_BIN_DIR};
+use crate::config::{KontikiConfig, STANDARD_CNI_BIN_DIR, packaged_cni_bin_dir};
 use crate::version::VERSION;
 
 /// The `oom_score_adj` of the kubelet, as upstream has it.
@@ -202,8 +203,7 @@ async fn provide_cni_plugins(network: &NetworkConfig) -> Result<()> {
     if network.cni_bin_dir != Path::new(STANDARD_CNI_BIN_DIR) {
         return Ok(());
     }
-    let copy =
-        || cni::provide_plugins(PACKAGED_CNI_BIN_DIR.as_ref(), STANDARD_CNI_BIN_DIR.as_ref());
+    let copy = || cni::provide_plugins(&packaged_cni_bin_dir(), STANDARD_CNI_BIN_DIR.as_ref());
     let copied = tokio::task::spawn_blocking(copy).await?;
     copied.context("pods may lack a standard CNI plugin")
 }
@@ -288,7 +288,7 @@ pub(crate) async fn start(
         Some(mount) => (mount.target, Some(mount.source)),
         None => (kubelet_dir::in_data_dir(&config.data_dir), None),
     };
-    let kubelet = kontiki_kubelet::KubeletConfig {
+    let mut kubelet = kontiki_kubelet::KubeletConfig {
         root_dir,
         root_dir_source,
         pod_logs_dir: config.pod_logs_dir.clone(),
@@ -334,6 +334,7 @@ pub(crate) async fn start(
         network_admission: network_policies,
         ..kontiki_kubelet::KubeletConfig::new(&config.node_name, config.node_ip, Arc::new(server))
     };
+    cloud::configure(&mut kubelet, config).await?;
     let kubelet = Kubelet::start(
         kubelet,
         api.clone(),

@@ -48,6 +48,7 @@ async fn start_master(store: &Arc<MemoryStore>, pki: &Pki) -> Master {
         rotated_service_account_keys: None,
         service_account_issuer: TokenIssuer::new("https://kubernetes.default.svc.cluster.local"),
         anonymous_access: kontiki_apiserver::AnonymousAccess::Allowed,
+        instance_authenticator: None,
         authentication_config: None,
         kubelet_credentials: None,
         front_proxy_ca_pem: String::new(),

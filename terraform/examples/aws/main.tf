@@ -10,8 +10,8 @@ variable "secrets" {
   sensitive   = true
 }
 
-variable "image" {
-  description = "The id of the AMI"
+variable "release" {
+  description = "The directory of a release"
   type        = string
 }
 
@@ -23,7 +23,7 @@ variable "admins" {
 module "cluster" {
   source          = "../../modules/aws"
   secrets         = var.secrets
-  image           = var.image
+  release         = var.release
   api_clients     = var.admins
   zones           = ["eu-central-1a", "eu-central-1b", "eu-central-1c"]
   masters         = 3
@@ -31,8 +31,8 @@ module "cluster" {
   service_clients = ["0.0.0.0/0"]
 }
 
-output "kubeconfig_command" {
-  value = module.cluster.kubeconfig_command
+output "kubeconfig" {
+  value = module.cluster.kubeconfig
 }
 
 output "master_addresses" {

@@ -15,8 +15,8 @@ variable "secrets" {
   sensitive   = true
 }
 
-variable "image" {
-  description = "The name of the image"
+variable "release" {
+  description = "The directory of a release"
   type        = string
 }
 
@@ -28,7 +28,7 @@ variable "admins" {
 module "cluster" {
   source      = "../../modules/google"
   secrets     = var.secrets
-  image       = var.image
+  release     = var.release
   api_clients = var.admins
   region      = "europe-west3"
   zones       = ["europe-west3-a", "europe-west3-b", "europe-west3-c"]
@@ -36,8 +36,8 @@ module "cluster" {
   workers     = 3
 }
 
-output "kubeconfig_command" {
-  value = module.cluster.kubeconfig_command
+output "kubeconfig" {
+  value = module.cluster.kubeconfig
 }
 
 output "master_addresses" {

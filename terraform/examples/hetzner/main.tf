@@ -38,8 +38,8 @@ module "cluster" {
   }
 }
 
-output "kubeconfig_command" {
-  value = module.cluster.kubeconfig_command
+output "kubeconfig" {
+  value = module.cluster.kubeconfig
 }
 
 output "master_addresses" {

@@ -31,8 +31,8 @@ module "cluster" {
   workers = 2
 }
 
-output "kubeconfig_command" {
-  value = module.cluster.kubeconfig_command
+output "kubeconfig" {
+  value = module.cluster.kubeconfig
 }
 
 output "master_addresses" {

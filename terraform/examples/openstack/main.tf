@@ -14,8 +14,8 @@ variable "secrets" {
   sensitive   = true
 }
 
-variable "image" {
-  description = "The id of the image"
+variable "release" {
+  description = "The directory of a release"
   type        = string
 }
 
@@ -27,7 +27,7 @@ variable "admins" {
 module "cluster" {
   source           = "../../modules/openstack"
   secrets          = var.secrets
-  image            = var.image
+  release          = var.release
   api_clients      = var.admins
   external_network = "public"
   masters          = 3
@@ -37,8 +37,8 @@ module "cluster" {
   }
 }
 
-output "kubeconfig_command" {
-  value = module.cluster.kubeconfig_command
+output "kubeconfig" {
+  value = module.cluster.kubeconfig
 }
 
 output "master_addresses" {

@@ -1,7 +1,7 @@
 # A cluster on AWS: a network, a network load balancer for the API, masters across zones, workers as an auto scaling group.
 
 terraform {
-  required_version = ">= 1.3"
+  required_version = ">= 1.4"
   required_providers {
     aws = {
       source  = "hashicorp/aws"
@@ -17,6 +17,12 @@ locals {
   # Machines connect to the masters directly: a load balancer does not forward to the machine that connects.
   endpoints = concat([for address in local.addresses : "${address}:6443"], ["${aws_lb.api.dns_name}:6443"])
   master    = var.workers == 0 ? "master-worker" : "master"
+  master_options = {
+    cloud               = "aws"
+    cloudWorkerIdentity = aws_iam_role.machines["workers"].arn
+    snapshotDestination = var.backup_bucket == "" ? "" : "s3://${var.backup_bucket}/${var.name}"
+    snapshotS3Region    = var.backup_bucket == "" ? "" : regex("^[a-z-]+[0-9]+", var.zones[0])
+  }
   groups = {
     masters  = aws_security_group.masters.id
     machines = aws_security_group.machines.id
@@ -40,11 +46,14 @@ module "master" {
   endpoints = local.endpoints
   secrets   = var.secrets
   config    = var.config
+  options   = { for name, value in local.master_options : name => value if value != "" }
 }
 
 module "worker" {
   source    = "../machine"
   role      = "worker"
+  has_token = false
+  options   = { cloud = "aws" }
   endpoints = local.endpoints
   secrets   = var.secrets
   config    = var.config
@@ -54,6 +63,13 @@ resource "aws_vpc" "cluster" {
   cidr_block           = var.network
   enable_dns_hostnames = true
   tags                 = { Name = var.name }
+
+  lifecycle {
+    precondition {
+      condition     = (var.release == null) != (var.image == null)
+      error_message = "Set either `release` or `image`."
+    }
+  }
 }
 
 resource "aws_internet_gateway" "cluster" {
@@ -163,7 +179,8 @@ resource "aws_lb_target_group_attachment" "api" {
 
 resource "aws_instance" "master" {
   count                  = var.masters
-  ami                    = var.image
+  ami                    = local.image
+  iam_instance_profile   = aws_iam_instance_profile.machines["masters"].name
   instance_type          = var.master_type
   subnet_id              = aws_subnet.cluster[count.index % length(var.zones)].id
   private_ip             = local.addresses[count.index]
@@ -189,10 +206,14 @@ resource "aws_instance" "master" {
 
 resource "aws_launch_template" "worker" {
   name_prefix            = "${var.name}-worker-"
-  image_id               = var.image
+  image_id               = local.image
   instance_type          = var.worker_type
   user_data              = base64encode(module.worker.user_data)
   vpc_security_group_ids = [aws_security_group.machines.id]
+
+  iam_instance_profile {
+    name = aws_iam_instance_profile.machines["workers"].name
+  }
 
   block_device_mappings {
     device_name = "/dev/xvda"
@@ -221,11 +242,24 @@ resource "aws_autoscaling_group" "workers" {
   max_size            = max(var.workers, var.workers_max)
   vpc_zone_identifier = aws_subnet.cluster[*].id
 
-  # Applies to new machines only. With a fixed version each new token would replace running machines.
+  # Applies to new machines only. Running machines keep their image.
   launch_template {
     id      = aws_launch_template.worker.id
     version = "$Latest"
   }
+}
+
+module "bootstrap" {
+  source   = "../bootstrap"
+  endpoint = "${aws_lb.api.dns_name}:6443"
+  masters  = var.masters
+  workers  = var.workers
+  config   = var.config
+  settings = var.bootstrap
+  depends_on = [
+    aws_lb_listener.api, aws_lb_target_group_attachment.api, aws_autoscaling_group.workers, aws_route_table_association.cluster, aws_iam_role_policy.masters,
+    aws_vpc_security_group_egress_rule.all, aws_vpc_security_group_ingress_rule.inside, aws_vpc_security_group_ingress_rule.clients,
+  ]
 }
 
 output "endpoint" {
@@ -233,9 +267,9 @@ output "endpoint" {
   value       = "${aws_lb.api.dns_name}:6443"
 }
 
-output "kubeconfig_command" {
-  description = "The command that sets the server of the administrator's kubeconfig"
-  value       = "kubectl --kubeconfig admin.kubeconfig config set-cluster kontiki --server https://${aws_lb.api.dns_name}:6443"
+output "kubeconfig" {
+  description = "The path of the administrator's kubeconfig"
+  value       = module.bootstrap.kubeconfig
 }
 
 output "master_addresses" {

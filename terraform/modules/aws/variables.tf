@@ -10,9 +10,22 @@ variable "secrets" {
   sensitive   = true
 }
 
-variable "image" {
-  description = "The node image: the id of an AMI"
+variable "release" {
+  description = "The directory of a release, whose node image the module uploads"
   type        = string
+  default     = null
+}
+
+variable "image" {
+  description = "In place of `release`, a node image that exists: the id of an AMI"
+  type        = string
+  default     = null
+}
+
+variable "bootstrap" {
+  description = "The `directory` in which `kontiki machine init --terraform` has run, and the path of the `program` kontiki"
+  type        = any
+  default     = {}
 }
 
 variable "masters" {
@@ -42,6 +55,12 @@ variable "config" {
   description = "Further fields of all machine configs, as in docs/reference/machine-config.md"
   type        = any
   default     = {}
+}
+
+variable "backup_bucket" {
+  description = "An S3 bucket of the cluster's region for its snapshots. It has to exist, so that it outlives the cluster"
+  type        = string
+  default     = ""
 }
 
 variable "network" {

@@ -1,7 +1,7 @@
 # A cluster on Google Cloud: a network, a proxy load balancer for the API, masters across zones, workers as a managed instance group.
 
 terraform {
-  required_version = ">= 1.3"
+  required_version = ">= 1.4"
   required_providers {
     google = {
       source  = "hashicorp/google"
@@ -34,11 +34,14 @@ module "master" {
   endpoints = local.endpoints
   secrets   = var.secrets
   config    = var.config
+  options   = { cloud = "google", cloudWorkerIdentity = google_service_account.machines["workers"].email }
 }
 
 module "worker" {
   source    = "../machine"
   role      = "worker"
+  has_token = false
+  options   = { cloud = "google" }
   endpoints = local.endpoints
   secrets   = var.secrets
   config    = var.config
@@ -47,6 +50,13 @@ module "worker" {
 resource "google_compute_network" "cluster" {
   name                    = var.name
   auto_create_subnetworks = false
+
+  lifecycle {
+    precondition {
+      condition     = (var.release == null) != (var.image == null)
+      error_message = "Set either `release` or `image`."
+    }
+  }
 }
 
 resource "google_compute_subnetwork" "cluster" {
@@ -186,9 +196,14 @@ resource "google_compute_instance" "master" {
   tags         = ["${var.name}-machines", "${var.name}-masters"]
   metadata     = { user-data = module.master[count.index].user_data }
 
+  service_account {
+    email  = google_service_account.machines["masters"].email
+    scopes = ["cloud-platform"]
+  }
+
   boot_disk {
     initialize_params {
-      image = var.image
+      image = local.image
       size  = var.disk_gib
     }
   }
@@ -212,8 +227,13 @@ resource "google_compute_instance_template" "worker" {
   tags         = ["${var.name}-machines"]
   metadata     = { user-data = module.worker.user_data }
 
+  service_account {
+    email  = google_service_account.machines["workers"].email
+    scopes = ["cloud-platform"]
+  }
+
   disk {
-    source_image = var.image
+    source_image = local.image
     disk_size_gb = var.disk_gib
     boot         = true
     auto_delete  = true
@@ -241,7 +261,7 @@ resource "google_compute_region_instance_group_manager" "workers" {
     instance_template = google_compute_instance_template.worker.id
   }
 
-  # The template applies to new machines only. With automatic updates each new token would replace running machines.
+  # The template applies to new machines only. Running machines keep their image.
   update_policy {
     type                  = "OPPORTUNISTIC"
     minimal_action        = "REPLACE"
@@ -250,14 +270,26 @@ resource "google_compute_region_instance_group_manager" "workers" {
   }
 }
 
+module "bootstrap" {
+  source   = "../bootstrap"
+  endpoint = "${google_compute_global_address.api.address}:6443"
+  masters  = var.masters
+  workers  = var.workers
+  config   = var.config
+  settings = var.bootstrap
+  depends_on = [
+    google_compute_global_forwarding_rule.api, google_compute_region_instance_group_manager.workers, google_compute_firewall.inside, google_compute_firewall.clients,
+  ]
+}
+
 output "endpoint" {
   description = "The address of the API"
   value       = "${google_compute_global_address.api.address}:6443"
 }
 
-output "kubeconfig_command" {
-  description = "The command that sets the server of the administrator's kubeconfig"
-  value       = "kubectl --kubeconfig admin.kubeconfig config set-cluster kontiki --server https://${google_compute_global_address.api.address}:6443"
+output "kubeconfig" {
+  description = "The path of the administrator's kubeconfig"
+  value       = module.bootstrap.kubeconfig
 }
 
 output "master_addresses" {

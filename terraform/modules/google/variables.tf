@@ -10,9 +10,22 @@ variable "secrets" {
   sensitive   = true
 }
 
-variable "image" {
-  description = "The node image: the name or self link of an image"
+variable "release" {
+  description = "The directory of a release, whose node image the module uploads"
   type        = string
+  default     = null
+}
+
+variable "image" {
+  description = "In place of `release`, a node image that exists: the name or self link of an image"
+  type        = string
+  default     = null
+}
+
+variable "bootstrap" {
+  description = "The `directory` in which `kontiki machine init --terraform` has run, and the path of the `program` kontiki"
+  type        = any
+  default     = {}
 }
 
 variable "masters" {

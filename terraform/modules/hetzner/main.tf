@@ -1,7 +1,7 @@
 # A cluster on Hetzner Cloud: a private network, a load balancer for the API, masters and workers across locations.
 
 terraform {
-  required_version = ">= 1.3"
+  required_version = ">= 1.4"
   required_providers {
     hcloud = {
       source  = "hetznercloud/hcloud"
@@ -33,6 +33,7 @@ module "master" {
   role      = local.master
   endpoints = local.endpoints
   secrets   = var.secrets
+  options   = { cloud = "hetzner" }
   node      = { address = local.masters[count.index] }
   config    = var.config
 }
@@ -43,6 +44,7 @@ module "worker" {
   role      = "worker"
   endpoints = local.endpoints
   secrets   = var.secrets
+  options   = { cloud = "hetzner" }
   node      = { address = local.workers[count.index] }
   config    = var.config
 }
@@ -150,14 +152,26 @@ resource "hcloud_server" "worker" {
   }
 }
 
+module "bootstrap" {
+  source   = "../bootstrap"
+  endpoint = "${hcloud_load_balancer.api.ipv4}:6443"
+  masters  = var.masters
+  workers  = var.workers
+  config   = var.config
+  settings = var.bootstrap
+  depends_on = [
+    hcloud_load_balancer_service.api, hcloud_load_balancer_target.api, hcloud_server.worker,
+  ]
+}
+
 output "endpoint" {
   description = "The address of the API"
   value       = "${hcloud_load_balancer.api.ipv4}:6443"
 }
 
-output "kubeconfig_command" {
-  description = "The command that sets the server of the administrator's kubeconfig"
-  value       = "kubectl --kubeconfig admin.kubeconfig config set-cluster kontiki --server https://${hcloud_load_balancer.api.ipv4}:6443"
+output "kubeconfig" {
+  description = "The path of the administrator's kubeconfig"
+  value       = module.bootstrap.kubeconfig
 }
 
 output "master_addresses" {

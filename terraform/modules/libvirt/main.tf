@@ -1,7 +1,7 @@
 # A cluster of virtual machines on one host with libvirt and QEMU.
 
 terraform {
-  required_version = ">= 1.3"
+  required_version = ">= 1.4"
   required_providers {
     libvirt = {
       source  = "dmacvicar/libvirt"
@@ -181,14 +181,26 @@ resource "libvirt_domain" "worker" {
   }
 }
 
+module "bootstrap" {
+  source   = "../bootstrap"
+  endpoint = local.endpoints[0]
+  masters  = var.masters
+  workers  = var.workers
+  config   = var.config
+  settings = var.bootstrap
+  depends_on = [
+    libvirt_domain.master, libvirt_domain.worker,
+  ]
+}
+
 output "endpoint" {
   description = "The address of the API"
   value       = local.endpoints[0]
 }
 
-output "kubeconfig_command" {
-  description = "The command that sets the server of the administrator's kubeconfig"
-  value       = "kubectl --kubeconfig admin.kubeconfig config set-cluster kontiki --server https://${local.endpoints[0]}"
+output "kubeconfig" {
+  description = "The path of the administrator's kubeconfig"
+  value       = module.bootstrap.kubeconfig
 }
 
 output "master_addresses" {

@@ -15,6 +15,12 @@ variable "image" {
   type        = string
 }
 
+variable "bootstrap" {
+  description = "The `directory` in which `kontiki machine init --terraform` has run, and the path of the `program` kontiki"
+  type        = any
+  default     = {}
+}
+
 variable "masters" {
   description = "The number of masters: 1, 3 or 5"
   type        = number

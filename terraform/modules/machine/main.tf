@@ -32,6 +32,18 @@ variable "node" {
   default     = {}
 }
 
+variable "options" {
+  description = "Options of the machine config; those of `config` take precedence"
+  type        = any
+  default     = {}
+}
+
+variable "has_token" {
+  description = "Without a token, a worker joins with the identity of its instance"
+  type        = bool
+  default     = true
+}
+
 variable "config" {
   description = "Further fields of the machine config"
   type        = any
@@ -39,15 +51,17 @@ variable "config" {
 }
 
 locals {
+  cluster = {
+    endpoints = var.endpoints
+    caPin     = var.secrets.ca_pin
+    token     = var.role == "worker" ? var.secrets.worker_token : var.secrets.master_token
+  }
   document = merge(var.config, {
     apiVersion = "kontiki.dev/v1"
     kind       = "MachineConfig"
     role       = var.role
-    cluster = {
-      endpoints = var.endpoints
-      caPin     = var.secrets.ca_pin
-      token     = var.role == "worker" ? var.secrets.worker_token : var.secrets.master_token
-    }
+    cluster    = { for name, value in local.cluster : name => value if var.has_token || name != "token" }
+    options    = merge(var.options, lookup(var.config, "options", {}))
     api = {
       ca          = var.secrets.ca_certificate
       certificate = var.role == "worker" ? var.secrets.api_certificate : var.secrets.master_api_certificate

@@ -1,7 +1,7 @@
 # A cluster on OpenStack: a network with a router, an Octavia load balancer for the API, masters and workers across zones.
 
 terraform {
-  required_version = ">= 1.3"
+  required_version = ">= 1.4"
   required_providers {
     openstack = {
       source  = "terraform-provider-openstack/openstack"
@@ -15,6 +15,7 @@ locals {
   api       = openstack_networking_floatingip_v2.api.address
   endpoints = concat([for address in local.addresses : "${address}:6443"], ["${local.api}:6443"])
   master    = var.workers == 0 ? "master-worker" : "master"
+  image     = var.release == null ? var.image : one(openstack_images_image_v2.release[*].id)
   groups = {
     masters  = openstack_networking_secgroup_v2.masters.id
     machines = openstack_networking_secgroup_v2.machines.id
@@ -37,6 +38,7 @@ module "master" {
   role      = local.master
   endpoints = local.endpoints
   secrets   = var.secrets
+  options   = { cloud = "openstack" }
   config    = var.config
 }
 
@@ -45,6 +47,7 @@ module "worker" {
   role      = "worker"
   endpoints = local.endpoints
   secrets   = var.secrets
+  options   = { cloud = "openstack" }
   config    = var.config
 }
 
@@ -52,8 +55,23 @@ data "openstack_networking_network_v2" "external" {
   name = var.external_network
 }
 
+resource "openstack_images_image_v2" "release" {
+  count            = var.release == null ? 0 : 1
+  name             = "${var.name}-${substr(filesha256("${var.release}/release.json"), 0, 12)}"
+  local_file_path  = "${var.release}/kontiki.qcow2"
+  container_format = "bare"
+  disk_format      = "qcow2"
+}
+
 resource "openstack_networking_network_v2" "cluster" {
   name = var.name
+
+  lifecycle {
+    precondition {
+      condition     = (var.release == null) != (var.image == null)
+      error_message = "Set either `release` or `image`."
+    }
+  }
 }
 
 resource "openstack_networking_subnet_v2" "cluster" {
@@ -177,7 +195,7 @@ resource "openstack_networking_port_v2" "master" {
 resource "openstack_compute_instance_v2" "master" {
   count             = var.masters
   name              = "${var.name}-master-${count.index + 1}"
-  image_id          = var.image
+  image_id          = local.image
   flavor_name       = var.master_type
   availability_zone = var.zones[count.index % length(var.zones)]
   config_drive      = true
@@ -199,7 +217,7 @@ resource "openstack_compute_instance_v2" "master" {
 resource "openstack_compute_instance_v2" "worker" {
   count             = var.workers
   name              = "${var.name}-worker-${count.index + 1}"
-  image_id          = var.image
+  image_id          = local.image
   flavor_name       = var.worker_type
   availability_zone = var.zones[count.index % length(var.zones)]
   config_drive      = true
@@ -219,14 +237,27 @@ resource "openstack_compute_instance_v2" "worker" {
   }
 }
 
+module "bootstrap" {
+  source   = "../bootstrap"
+  endpoint = "${local.api}:6443"
+  masters  = var.masters
+  workers  = var.workers
+  config   = var.config
+  settings = var.bootstrap
+  depends_on = [
+    openstack_networking_floatingip_associate_v2.api, openstack_lb_member_v2.api, openstack_compute_instance_v2.master, openstack_compute_instance_v2.worker,
+    openstack_networking_secgroup_rule_v2.inside, openstack_networking_secgroup_rule_v2.clients,
+  ]
+}
+
 output "endpoint" {
   description = "The address of the API"
   value       = "${local.api}:6443"
 }
 
-output "kubeconfig_command" {
-  description = "The command that sets the server of the administrator's kubeconfig"
-  value       = "kubectl --kubeconfig admin.kubeconfig config set-cluster kontiki --server https://${local.api}:6443"
+output "kubeconfig" {
+  description = "The path of the administrator's kubeconfig"
+  value       = module.bootstrap.kubeconfig
 }
 
 output "master_addresses" {

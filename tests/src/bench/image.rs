@@ -1,12 +1,12 @@
 //! Benchmark of the node image in virtual machines: its size, a worker's time from power-on to
-//! Ready, and its idle memory.
+//! Ready, and its idle memory. Also the time from the Debian package to a Ready node.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use kontiki_vm::ClusterConfigs;
 use kontiki_vm::node_vm::{self, Lan, MEMORY_MIB};
+use kontiki_vm::{ClusterConfigs, DebianVm};
 
 use crate::process::cpu_time;
 
@@ -81,6 +81,24 @@ pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
     print(&format!(
         "  idle worker: {used} MiB in use, {} of them by the kernel for itself (goal 150)",
         MEMORY_MIB - total
+    ));
+    drop((master, worker));
+    measure_package(kontiki, &lan, print)
+}
+
+/// The size of the program, and the time from its package to a Ready node on Debian.
+fn measure_package(kontiki: &Path, lan: &Lan, print: &mut dyn FnMut(&str)) -> Result<()> {
+    let files = tempfile::tempdir()?;
+    node_vm::write_test_release(kontiki, &files.path().join("release"))?;
+    let size = files.path().join("release/kontiki").metadata()?.len();
+    let machine = DebianVm::start(lan, 21, files.path())?;
+    machine.wait_for_boot()?;
+    let started = Instant::now();
+    machine.run("dpkg -i /mnt/release/kontiki.deb && kontiki up")?;
+    print(&format!(
+        "The program: {} MB. Package to Ready node: {:.1} s (goal 10 s with hardware virtualisation)",
+        size / 1_000_000,
+        started.elapsed().as_secs_f64()
     ));
     Ok(())
 }

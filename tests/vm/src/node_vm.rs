@@ -26,11 +26,39 @@ const DISK_BYTES: u64 = 8 << 30;
 const READY: &str = "health   ready";
 /// The first status line after each boot.
 const BOOTED: &str = "health   starting";
-/// The UEFI firmware of Debian's package `ovmf`: code and variables.
-const FIRMWARE: [&str; 2] = [
-    "/usr/share/OVMF/OVMF_CODE_4M.fd",
-    "/usr/share/OVMF/OVMF_VARS_4M.fd",
-];
+/// The key that the firmware of [`Firmware::SecureBoot`] trusts. Debian publishes it for tests.
+const SECURE_BOOT_TEST_KEY: &str = "/usr/share/ovmf/PkKek-1-snakeoil";
+
+/// What boots a virtual machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Firmware {
+    /// OVMF.
+    Uefi,
+    /// OVMF with Secure Boot, for [`build_signed_test_image`].
+    SecureBoot,
+    /// SeaBIOS.
+    Bios,
+}
+
+/// As [`build_test_image`], signed for [`Firmware::SecureBoot`].
+///
+/// # Errors
+/// The image cannot be built.
+pub fn build_signed_test_image(program: &Path) -> Result<NodeImageFiles> {
+    let key = tempfile::NamedTempFile::new()?;
+    command::run(
+        Command::new("openssl")
+            .args(["pkey", "-passin", "pass:snakeoil", "-in"])
+            .args([&format!("{SECURE_BOOT_TEST_KEY}.key"), "-out"])
+            .arg(key.path()),
+    )?;
+    let mut inputs = inputs(program, ZSTD_LEVEL_FAST, "vm/signed-image")?;
+    inputs.secure_boot_key = Some(kontiki_image::SecureBootKey {
+        key: key.path().into(),
+        certificate: format!("{SECURE_BOOT_TEST_KEY}.pem").into(),
+    });
+    kontiki_image::build_boot_files(&inputs, print_step)
+}
 
 /// Builds the boot files of an image with this program, unless they are up to date. They are less
 /// compressed than in a release.
@@ -53,6 +81,21 @@ pub fn build_release_image(program: &Path) -> Result<NodeImageFiles> {
     )
 }
 
+/// Writes a release with this program, without the node image.
+///
+/// # Errors
+/// It cannot be built.
+pub fn write_test_release(program: &Path, out: &Path) -> Result<()> {
+    let (lock, key) = (PackageLock::read(Path::new(lock::FILE))?, release_key()?);
+    let inputs = kontiki_image::ReleaseInputs {
+        program,
+        runtime: &kontiki_image::container_runtime(&lock, &cache_dir()?.join("packages"))?,
+        image: None,
+        trusted_keys: key.public_key(),
+    };
+    kontiki_image::write_release(out, &inputs, &key)
+}
+
 /// The key that the images of tests trust.
 ///
 /// # Errors
@@ -69,6 +112,7 @@ fn inputs(program: &Path, compression_level: u32, out: &str) -> Result<BuildInpu
         program: program.into(),
         initramfs_init: target.join("kontiki-stage1"),
         trusted_keys: release_key()?.public_key().to_owned(),
+        secure_boot_key: None,
         compression_level,
         cache: cache.join("packages"),
         out: cache.join(out),
@@ -101,6 +145,27 @@ pub fn retry_until(
             last => Err(format!("{last:?}")),
         })?,
     )
+}
+
+/// A process that is killed when this is dropped, or when its thread ends.
+#[derive(Debug)]
+pub struct Server(std::process::Child);
+
+impl Server {
+    /// Runs a shell command.
+    ///
+    /// # Errors
+    /// There is no shell.
+    pub fn spawn(command: &str) -> Result<Server> {
+        let command = format!("exec setpriv --pdeathsig KILL {command}");
+        Ok(Server(Command::new("sh").args(["-c", &command]).spawn()?))
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ended = self.0.kill().and_then(|()| self.0.wait());
+    }
 }
 
 /// An isolated network for virtual machines and their test: 192.0.2.0/24.
@@ -183,7 +248,7 @@ impl Lan {
     }
 
     /// Adds the link of a machine. Returns the value of QEMU's `-netdev`, with the id `n`.
-    pub(crate) fn add_tap(&self, number: u8) -> String {
+    pub fn add_tap(&self, number: u8) -> String {
         let link = format!("tap{number}");
         if !self.0.ip("link").contains(&format!(": {link}:")) {
             self.0.ip(&format!("tuntap add {link} mode tap"));
@@ -192,11 +257,47 @@ impl Lan {
         format!("tap,id=n,ifname={link},script=no,downscript=no")
     }
 
-    pub(crate) fn mac(number: u8) -> String {
+    /// The MAC address of a machine.
+    pub fn mac(number: u8) -> String {
         format!("52:54:00:00:00:{number:02x}")
     }
 
-    pub(crate) fn namespace(&self) -> &NetworkNamespace {
+    /// Runs a shell command as a server in the network, until the result is dropped.
+    ///
+    /// # Errors
+    /// It cannot be started.
+    pub fn spawn(&self, command: &str) -> Result<Server> {
+        Server::spawn(&format!("nsenter --net={} {command}", self.0.path()))
+    }
+
+    /// Starts a DHCP server at `PREFIX.254`, which gives the machines their numbers as addresses.
+    /// `more` are lines of the configuration of udhcpd.
+    ///
+    /// # Errors
+    /// It cannot be started.
+    pub fn serve_dhcp(
+        &self,
+        dir: &Path,
+        prefix: &str,
+        numbers: &[u8],
+        more: &str,
+    ) -> Result<Server> {
+        let (file, leases) = (dir.join("dhcp.conf"), dir.join("leases"));
+        let mut text = format!(
+            "interface lan\nstart {prefix}.1\nend {prefix}.100\nlease_file {}\npidfile /dev/null\n\
+             opt subnet 255.255.255.0\nopt router {prefix}.254\n{more}\n",
+            leases.display()
+        );
+        for number in numbers {
+            text += &format!("static_lease {} {prefix}.{number}\n", Lan::mac(*number));
+        }
+        std::fs::write(&leases, "")?;
+        std::fs::write(&file, text)?;
+        self.spawn(&format!("busybox udhcpd -f {}", file.display()))
+    }
+
+    /// The network namespace.
+    pub fn namespace(&self) -> &NetworkNamespace {
         &self.0
     }
 }
@@ -214,6 +315,10 @@ pub struct NodeVm {
     network: Option<String>,
     netdev: String,
     mac: String,
+    /// By default UEFI.
+    pub firmware: Firmware,
+    /// Further arguments of QEMU.
+    pub arguments: Vec<String>,
 }
 
 impl NodeVm {
@@ -236,17 +341,53 @@ impl NodeVm {
     fn new(config: &str, netdev: String) -> Result<NodeVm> {
         let dir = tempfile::tempdir()?;
         File::create(dir.path().join("state"))?.set_len(DISK_BYTES)?;
-        let seed = match config {
-            "" => vec![0; 1 << 20],
-            _ => kontiki_image::nocloud_volume(config)?,
-        };
-        std::fs::write(dir.path().join("seed"), seed)?;
-        Ok(NodeVm {
+        let vm = NodeVm {
             dir,
             network: None,
             netdev,
             mac: "52:54:00:00:00:01".to_owned(),
-        })
+            firmware: Firmware::Uefi,
+            arguments: Vec::new(),
+        };
+        vm.set_config(config)?;
+        Ok(vm)
+    }
+
+    /// Replaces the machine config on its volume. With an empty `config` there is none.
+    ///
+    /// # Errors
+    /// The volume cannot be written.
+    pub fn set_config(&self, config: &str) -> Result<()> {
+        let seed = match config {
+            "" => vec![0; 1 << 20],
+            _ => kontiki_image::nocloud_volume(config)?,
+        };
+        Ok(std::fs::write(self.file("seed"), seed)?)
+    }
+
+    /// A path in the machine's temporary directory, where `disk` is its boot disk.
+    pub fn file(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    /// Adds arguments of QEMU, which are separated by spaces.
+    pub fn add_arguments(&mut self, arguments: &str) {
+        self.arguments
+            .extend(arguments.split(' ').map(str::to_owned));
+    }
+
+    /// Adds an empty disk of 2 GiB, which is `/dev/disk/by-id/virtio-NAME`.
+    ///
+    /// # Errors
+    /// It cannot be created.
+    pub fn add_disk(&mut self, name: &str) -> Result<()> {
+        let file = self.file(name);
+        File::create(&file)?.set_len(2 << 30)?;
+        self.add_arguments(&format!(
+            "-drive if=none,id={name},format=raw,cache=unsafe,file={} -device virtio-blk-pci,drive={name},serial={name}",
+            file.display()
+        ));
+        Ok(())
     }
 
     /// Formats the state disk with copies of files of the host. Target paths are relative to
@@ -285,13 +426,19 @@ impl NodeVm {
         )
         .with_kernel_arguments("root=/dev/vda")
         .with_arguments(&["-drive", &drives[0], "-drive", &drives[1]])
-        .with_arguments(&self.devices().each_ref().map(String::as_str))
+        .with_arguments(
+            &self
+                .devices()
+                .iter()
+                .map(String::as_str)
+                .collect::<Vec<_>>(),
+        )
         .with_memory_mib(MEMORY_MIB)
         .with_network(self.network.as_deref())
         .start(timeout)
     }
 
-    /// Boots the disk image with UEFI firmware. Changes to the disk persist until the next start.
+    /// Boots the disk image with the firmware. Changes to the disk persist until the next start.
     ///
     /// # Errors
     /// QEMU or its firmware is not installed.
@@ -321,10 +468,26 @@ impl NodeVm {
     ) -> Result<QemuProcess> {
         std::fs::write(self.dir.path().join("disk"), old_data)?;
         let iso = format!("if=none,id=cd,media=cdrom,file={}", image.iso.display());
-        let drive = ["-device", "virtio-scsi", "-drive", &iso, "-device"];
+        let drive = ["-device", "ahci,id=sata", "-drive", &iso, "-device"];
         let config = self.with_firmware(image)?.with_arguments(&drive);
-        let config = config.with_arguments(&["scsi-cd,drive=cd,bootindex=2"]);
+        let config = config.with_arguments(&["ide-cd,bus=sata.0,drive=cd,bootindex=2"]);
         config.start(timeout)
+    }
+
+    /// Boots with an empty disk, and so from the network.
+    ///
+    /// # Errors
+    /// QEMU or its firmware is not installed.
+    pub fn start_from_network(
+        &self,
+        image: &NodeImageFiles,
+        timeout: Duration,
+    ) -> Result<QemuProcess> {
+        File::create(self.file("disk"))?;
+        let order = ["-global", "virtio-net-pci.bootindex=2"];
+        self.with_firmware(image)?
+            .with_arguments(&order)
+            .start(timeout)
     }
 
     fn with_firmware(&self, image: &NodeImageFiles) -> Result<QemuConfig> {
@@ -333,43 +496,51 @@ impl NodeVm {
             .write(true)
             .open(&disk)?
             .set_len(DISK_BYTES)?;
+        let variant = if self.firmware == Firmware::SecureBoot {
+            ".snakeoil"
+        } else {
+            ""
+        };
+        let [code, variables] =
+            ["CODE", "VARS"].map(|part| format!("/usr/share/OVMF/OVMF_{part}_4M{variant}.fd"));
         if !settings.exists() {
-            std::fs::copy(FIRMWARE[1], &settings)
+            std::fs::copy(variables, &settings)
                 .context("there is no firmware; `tests/scripts/setup test` installs it")?;
         }
-        let flash =
-            |file: &Path, more: &str| format!("if=pflash,format=raw,file={}{more}", file.display());
-        let drives = [
-            flash(Path::new(FIRMWARE[0]), ",readonly=on"),
-            flash(&settings, ""),
-            format!(
-                "if=none,id=disk,format=raw,cache=unsafe,file={}",
-                disk.display()
-            ),
-        ];
-        let drives = drives.iter().flat_map(|d| ["-drive", d]);
+        let mut arguments = format!(
+            "-drive if=none,id=disk,format=raw,cache=unsafe,file={}",
+            disk.display()
+        );
+        if self.firmware != Firmware::Bios {
+            let flash = "-drive if=pflash,format=raw,file";
+            arguments += &format!(" {flash}={code},readonly=on {flash}={}", settings.display());
+        }
+        if self.firmware == Firmware::SecureBoot {
+            arguments +=
+                " -machine q35,smm=on -global driver=cfi.pflash01,property=secure,value=on";
+        }
         Ok(
             QemuConfig::with_firmware(detect_accelerator(&image.kernel)?)
-                .with_arguments(&drives.collect::<Vec<_>>())
+                .with_arguments(&arguments.split(' ').collect::<Vec<_>>())
                 .with_arguments(&["-device", "virtio-blk-pci,drive=disk,bootindex=1"])
-                .with_arguments(&self.devices().each_ref().map(String::as_str))
+                .with_arguments(
+                    &self
+                        .devices()
+                        .iter()
+                        .map(String::as_str)
+                        .collect::<Vec<_>>(),
+                )
                 .with_memory_mib(MEMORY_MIB)
                 .with_network(self.network.as_deref()),
         )
     }
 
-    /// The volume with the machine config, and the network card.
-    fn devices(&self) -> [String; 6] {
-        let seed = drive(&self.dir.path().join("seed"), ",readonly=on");
+    /// The volume with the machine config, the network card, and what was added.
+    fn devices(&self) -> Vec<String> {
+        let seed = drive(&self.file("seed"), ",readonly=on");
         let nic = format!("virtio-net-pci,netdev=n,mac={}", self.mac);
-        [
-            "-drive".into(),
-            seed,
-            "-netdev".into(),
-            self.netdev.clone(),
-            "-device".into(),
-            nic,
-        ]
+        let own = ["-drive", &seed, "-netdev", &self.netdev, "-device", &nic];
+        [&own.map(str::to_owned)[..], &self.arguments].concat()
     }
 }
 

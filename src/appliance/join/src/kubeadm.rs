@@ -26,8 +26,6 @@ const POD_NETWORK_KEY: &str = "PodNetwork";
 /// The ConfigMap with the address of the cluster's DNS.
 pub const KUBELET_CONFIG: &str = "kubelet-config";
 const KUBELET_KEY: &str = "kubelet";
-/// The group of bootstrap tokens for workers.
-const WORKER_TOKEN_GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";
 /// The flag of the API server with the range of node ports.
 const NODE_PORTS_FLAG: &str = "service-node-port-range";
 
@@ -123,7 +121,7 @@ fn kubelet_configuration(config: &ClusterConfiguration) -> Value {
 /// The permissions for joining, under kubeadm's names.
 fn roles() -> Vec<BootstrapObject> {
     let (tokens, nodes) = (
-        subject("Group", WORKER_TOKEN_GROUP),
+        subject("Group", kontiki_pki::bootstrap::WORKER_JOIN_GROUP),
         subject("Group", "system:nodes"),
     );
     let anonymous = subject("User", "system:anonymous");

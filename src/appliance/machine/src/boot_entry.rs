@@ -5,8 +5,12 @@
 //! |---|---|
 //! | [`DEFAULT_ENTRY`] | the committed version |
 //! | [`TRIAL_ENTRY`] | a new version, once: systemd-boot counts the attempts in the file name, and sorts entries without attempts left last |
+//!
+//! On machines with a BIOS, GRUB boots the same kernel files. Each entry has a copy for it, as an
+//! environment block, which is the only kind of file that GRUB can write.
 
 use crate::launch::KERNEL_ARGUMENTS;
+use crate::pe::PeHeaders;
 
 /// The directory of entries on the EFI system partition (ESP).
 pub const ENTRIES_DIR: &str = "loader/entries";
@@ -22,6 +26,13 @@ pub const DEFAULT_ENTRY: &str = "kontiki.conf";
 pub const TRIAL_ENTRY: &str = "next+1.conf";
 /// The prefix of the trial entry's file name, which does not depend on its boot counters.
 pub const TRIAL_PREFIX: &str = "next+";
+
+/// GRUB's copy of the default entry on the ESP.
+pub const GRUB_DEFAULT_FILE: &str = "grub/default.env";
+/// GRUB's copy of the trial entry.
+pub const GRUB_TRIAL_FILE: &str = "grub/trial.env";
+const GRUB_BLOCK_BYTES: usize = 1024;
+const SECTOR_BYTES: u64 = 512;
 
 /// The file with the unified kernel image in an image directory.
 pub const KERNEL_FILE: &str = "kontiki.efi";
@@ -39,7 +50,8 @@ pub enum Slot {
 }
 
 impl Slot {
-    const ALL: [Slot; 2] = [Slot::A, Slot::B];
+    /// Both slots.
+    pub const ALL: [Slot; 2] = [Slot::A, Slot::B];
 
     /// The slot whose root file system is in the partition with this name.
     pub fn from_partition_name(name: &str) -> Option<Slot> {
@@ -102,6 +114,27 @@ impl BootEntry {
             slot: Slot::from_partition_name(root.strip_prefix("root=PARTLABEL=")?)?,
             arguments: arguments.to_owned(),
         })
+    }
+
+    /// GRUB's copy of the entry. `kernel` is the start of the slot's unified kernel image, whose
+    /// sections GRUB reads as lists of sectors. `None` if it is not one.
+    pub fn render_for_grub(&self, kernel: &[u8]) -> Option<String> {
+        let sections = PeHeaders::parse(kernel)?.sections;
+        let sectors = |name: &str| {
+            let section = sections.iter().find(|section| section.name == name)?;
+            let count = section.bytes.div_ceil(SECTOR_BYTES);
+            Some(format!("{}+{count}", section.offset / SECTOR_BYTES))
+        };
+        let text = format!(
+            "# GRUB Environment Block\nattempts=1\nkernel=/{}\nlinux={}\ninitrd={}\nslot={}\noptions={}\n",
+            self.slot.kernel_path(),
+            sectors(".linux")?,
+            sectors(".initrd")?,
+            self.slot.partition_name(),
+            self.arguments.replace('\\', "\\\\"),
+        );
+        let bytes = (text.len() + 1).next_multiple_of(GRUB_BLOCK_BYTES);
+        Some(text.clone() + &"#".repeat(bytes - text.len()))
     }
 
     /// The text of the entry for the file with this name.

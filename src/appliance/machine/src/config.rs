@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Options;
 use crate::file_mode;
+use crate::options::Cloud;
 use crate::secret::SecretString;
 
 /// The time server of machines whose config names none.
@@ -60,6 +61,12 @@ pub struct MachineConfig {
 }
 
 impl MachineConfig {
+    /// Whether the machine joins with the identity of its cloud instance, in place of a token.
+    pub fn joins_as_instance(&self) -> bool {
+        let has_identity = self.options.cloud.is_some_and(Cloud::has_identities);
+        has_identity && self.role == MachineRole::Worker && self.cluster.token.is_none()
+    }
+
     /// A config with this role, without a cluster, and with defaults for everything else.
     pub fn new(role: MachineRole) -> MachineConfig {
         MachineConfig {
@@ -113,7 +120,8 @@ pub struct ClusterConfig {
     #[serde(default, skip_serializing_if = "is_default")]
     pub endpoints: Vec<String>,
     /// The token with which the machine joins, from `kontiki token create` (for a master with
-    /// `--role server`). It is only needed until the machine has joined.
+    /// `--role server`). It is only needed until the machine has joined. A worker without one joins
+    /// with the identity of its instance in `options.cloud`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub token: Option<SecretString>,
     /// The pin of the cluster's certificate authority: `sha256:` and 64 hex digits, as in kubeadm's
@@ -231,9 +239,31 @@ pub struct NetworkConfig {
     /// Search domains.
     #[serde(default, skip_serializing_if = "is_default")]
     pub search_domains: Vec<String>,
+    /// The HTTP proxy through which images are pulled.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub proxy: Option<ProxyConfig>,
 }
 
-/// A network link, selected by its name or its MAC address.
+/// An HTTP proxy. Backups, OpenID Connect, the APIs of clouds and pods do not use it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct ProxyConfig {
+    /// The proxy, as in `http://proxy.example.com:3128`.
+    pub url: String,
+    /// The user name, if the proxy requires authentication.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub username: Option<String>,
+    /// The password.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub password: Option<SecretString>,
+    /// Names, domains and address ranges that are reached directly, as in `.example.com` or
+    /// `10.0.0.0/8`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub no_proxy: Vec<String>,
+}
+
+/// A network link: a card, selected by its name or its MAC address, or a new bond or VLAN.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -257,6 +287,46 @@ pub struct LinkConfig {
     /// The MTU in bytes. It takes precedence over the MTU from DHCP.
     #[serde(default, skip_serializing_if = "is_default")]
     pub mtu: Option<u32>,
+    /// Creates the link as a bond.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub bond: Option<BondConfig>,
+    /// Creates the link as a VLAN.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub vlan: Option<VlanConfig>,
+}
+
+/// Several cards that act as one link. It has the MAC address of the first.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct BondConfig {
+    /// The cards, by name or MAC address. The machine starts if one of them is present.
+    pub members: Vec<String>,
+    /// `active-backup`, or `802.3ad` for switches with LACP.
+    pub mode: BondMode,
+}
+
+/// How a bond uses its cards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub enum BondMode {
+    /// One at a time.
+    #[serde(rename = "active-backup")]
+    ActiveBackup,
+    /// All, with LACP.
+    #[serde(rename = "802.3ad")]
+    Lacp,
+}
+
+/// A VLAN of IEEE 802.1Q.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct VlanConfig {
+    /// The link that carries it: the name or MAC address of a card, or a bond earlier in the list.
+    pub link: String,
+    /// The ID, from 1 to 4094.
+    pub id: u16,
 }
 
 impl LinkConfig {
@@ -293,6 +363,40 @@ pub struct DisksConfig {
     /// last partition of the boot disk.
     #[serde(default, skip_serializing_if = "is_default")]
     pub state: Option<PathBuf>,
+    /// `tpm` encrypts the state and the further disks, with a key that the machine's TPM seals.
+    /// Only empty disks are encrypted.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub encryption: Option<DiskEncryption>,
+    /// A further disk for the volumes of the StorageClass `local`. An empty disk is formatted.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub local_volumes: Option<PathBuf>,
+    /// Further disks by name, each mounted on `/var/mnt/NAME`, for `local` and `hostPath` volumes.
+    /// An empty disk is formatted.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub mounts: BTreeMap<String, PathBuf>,
+    /// Runs the iSCSI initiator, for `iscsi` volumes and drivers such as Longhorn. `{}` is enough.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub iscsi: Option<IscsiConfig>,
+}
+
+/// Where the key of encrypted disks comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum DiskEncryption {
+    /// The TPM 2.0 of the machine.
+    Tpm,
+}
+
+/// The iSCSI initiator.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct IscsiConfig {
+    /// The name by which targets know the machine. By default `iqn.2026-01.dev.kontiki:` and the
+    /// host name.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub initiator_name: Option<String>,
 }
 
 /// How images of a registry are pulled.
@@ -347,7 +451,7 @@ fn default_time_servers() -> Vec<String> {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct KernelConfig {
     /// Further kernel arguments. The machine reboots once when they change. With Secure Boot the
-    /// firmware ignores them.
+    /// firmware ignores them, and the kernel's log says so.
     #[serde(default, skip_serializing_if = "is_default")]
     pub arguments: Vec<String>,
     /// Kernel settings (sysctls), as in `vm.max_map_count: 262144`.

@@ -43,7 +43,7 @@ impl fmt::Display for RequiredAction {
 }
 
 /// The required action by path. The first entry that is the field or one of its parents applies.
-const REQUIRED_ACTIONS: [(&str, RequiredAction); 20] = [
+const REQUIRED_ACTIONS: [(&str, RequiredAction); 22] = [
     ("role", RequiredAction::Reset),
     ("cluster.endpoints", RequiredAction::Restart),
     ("cluster.token", RequiredAction::None),
@@ -53,6 +53,8 @@ const REQUIRED_ACTIONS: [(&str, RequiredAction); 20] = [
     ("node.taints", RequiredAction::None),
     ("node", RequiredAction::Restart),
     ("network", RequiredAction::Reboot),
+    ("disks.mounts", RequiredAction::Reboot),
+    ("disks.iscsi", RequiredAction::Reboot),
     ("disks", RequiredAction::Reset),
     ("registries", RequiredAction::Restart),
     ("time", RequiredAction::Reboot),

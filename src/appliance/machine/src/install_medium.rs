@@ -5,8 +5,8 @@
 
 /// The volume label.
 pub const LABEL: &str = "KONTIKI_INSTALL";
-/// The value of `root=` on the kernel's command line for a boot from the ISO.
-pub const ROOT_SPEC: &str = "ISO";
+/// The name of the ISO in a release, and in the initramfs after a network boot.
+pub const ISO_FILE: &str = "kontiki.iso";
 /// The directory of the parts. The name of each is its offset on the disk, in bytes.
 pub const PARTS_DIR: &str = "disk";
 /// The offset of the first root file system.

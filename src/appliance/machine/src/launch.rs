@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use kontiki_schema::yaml;
 use serde_json::json;
 
-use crate::config::{InitConfig, MachineConfig, MachineRole, RegistryConfig};
+use crate::config::{InitConfig, MachineConfig, MachineRole, ProxyConfig, RegistryConfig};
 use crate::options::Options;
 use crate::secret::SecretString;
 use crate::validation;
@@ -107,9 +107,11 @@ impl MachineConfig {
                 .map(|f| FileSpec::new(&f.path, f.mode, f.content.as_str())),
         );
         let (arguments, token) = self.command();
+        let token = token.map(|t| ("KONTIKI_TOKEN", t));
+        let proxy = self.network.proxy.iter().flat_map(proxy_variables);
         LaunchSpec {
             arguments,
-            environment: token.map(|t| ("KONTIKI_TOKEN", t)).into_iter().collect(),
+            environment: token.into_iter().chain(proxy).collect(),
             dir_to_clear,
             files,
         }
@@ -124,8 +126,8 @@ impl MachineConfig {
             None => cluster.token.clone(),
         };
         let strings = |words: &[&str]| words.iter().map(|w| (*w).to_owned()).collect::<Vec<_>>();
-        let (Some(token), Some(pin), false) =
-            (token, &cluster.ca_pin, cluster.endpoints.is_empty())
+        let can_join = token.is_some() || self.joins_as_instance();
+        let (true, Some(pin), false) = (can_join, &cluster.ca_pin, cluster.endpoints.is_empty())
         else {
             let command = if self.role.runs_pods() {
                 "up"
@@ -143,7 +145,7 @@ impl MachineConfig {
         if self.role == MachineRole::MasterWorker {
             arguments.push("--worker".to_owned());
         }
-        (arguments, Some(token))
+        (arguments, token)
     }
 
     /// Returns the program's options: the config's `options`, plus the options that other fields
@@ -179,6 +181,21 @@ impl MachineConfig {
             ..self.options.clone()
         }
     }
+}
+
+/// The variables of Go's HTTP client, which containerd inherits.
+fn proxy_variables(proxy: &ProxyConfig) -> [(&'static str, SecretString); 3] {
+    let encode = |text: &str| -> String { text.bytes().map(|b| format!("%{b:02X}")).collect() };
+    let mut url = proxy.url.clone();
+    if let (Some(user), Some(password)) = (&proxy.username, &proxy.password) {
+        let login = format!("://{}:{}@", encode(user), encode(password.expose()));
+        url = url.replacen("://", &login, 1);
+    }
+    [
+        ("HTTP_PROXY", url.clone().into()),
+        ("HTTPS_PROXY", url.into()),
+        ("NO_PROXY", proxy.no_proxy.join(",").into()),
+    ]
 }
 
 /// The registry configuration of containerd and the credentials of the kubelet.

@@ -5,7 +5,7 @@
 //! machine), [`MachineConfig::launch_spec`] (the command line, environment and files of the
 //! `kontiki` process), [`diff::changes`].
 //!
-//! Invariants: this crate does not access the machine; files are read through
+//! Invariants: apart from [`metadata::connect`] this crate does not access the machine; files are read through
 //! [`sources::VolumeFiles`]. A document is accepted as a whole or refused with all of its errors at
 //! once. Messages and logs never contain secrets.
 
@@ -18,9 +18,9 @@ pub mod field_error;
 mod file_mode;
 pub mod install_medium;
 pub mod launch;
-// Fetches the user data and the host name from a cloud's metadata service.
 pub mod metadata;
 pub mod options;
+pub mod pe;
 #[cfg(test)]
 mod reference_docs_test;
 pub mod release;

@@ -22,6 +22,25 @@ pub const DEFAULT_SERVICE_RANGES: [&str; 2] = ["10.96.0.0/12", "fd00:10:96::/112
 /// The default ranges of pods in IPv4 and IPv6.
 pub const DEFAULT_POD_RANGES: [&str; 2] = ["10.244.0.0/16", "fd00:10:244::/56"];
 
+/// A cloud whose metadata service is known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "lowercase")]
+#[allow(missing_docs, reason = "they are names")]
+pub enum Cloud {
+    Aws,
+    Google,
+    Hetzner,
+    Openstack,
+}
+
+impl Cloud {
+    /// Whether its instances can prove who they are.
+    pub fn has_identities(self) -> bool {
+        matches!(self, Cloud::Aws | Cloud::Google)
+    }
+}
+
 /// Declares [`Options`], whose fields are all optional: those that are not set are not serialized,
 /// and [`Options::with_fallback`] fills them.
 macro_rules! options {
@@ -198,6 +217,32 @@ pub struct Options {
     #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "TAINTS", value_delimiter = ',')]
     pub register_with_taints: Option<Vec<String>>,
+    /// Cloud of this machine (aws, google, hetzner, openstack), which gives its Node a provider ID,
+    /// a zone and an instance type [default: none]
+    #[arg(long, value_name = "NAME", hide_possible_values = true)]
+    pub cloud: Option<Cloud>,
+    /// IAM role on AWS, or service account on Google Cloud, whose instances join as workers without
+    /// a token and lose their Nodes when they are deleted, the same on every master [default: none]
+    #[arg(long, value_name = "ARN|EMAIL")]
+    pub cloud_worker_identity: Option<String>,
+    /// URL that receives a master's requests to the APIs of its cloud, for an emulator [default:
+    /// none]
+    #[arg(long, value_name = "URL")]
+    pub cloud_api_url: Option<String>,
+    /// With external, a cloud controller manager initialises this Node and sets its addresses
+    /// [default: none]
+    #[arg(long, value_name = "NAME")]
+    pub cloud_provider: Option<String>,
+    /// ID of this machine in its cloud, for the Node's spec.providerID [default: from --cloud]
+    #[arg(long, value_name = "ID")]
+    pub provider_id: Option<String>,
+    /// CredentialProviderConfig with the programs that provide credentials for registries
+    /// [default: none]
+    #[arg(long, value_name = "FILE")]
+    pub image_credential_provider_config: Option<PathBuf>,
+    /// Directory of these programs
+    #[arg(long, value_name = "DIR")]
+    pub image_credential_provider_bin_dir: Option<PathBuf>,
     /// Port of the kubelet [default: 10250]
     #[arg(long, value_name = "PORT")]
     pub kubelet_port: Option<u16>,

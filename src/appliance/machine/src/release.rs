@@ -17,6 +17,9 @@ pub const MANIFEST_FILE: &str = "release.json";
 pub const SIGNATURE_FILE: &str = "release.json.minisig";
 /// The file of the node image with the keys that may sign its upgrades.
 pub const TRUSTED_KEYS_PATH: &str = "/usr/share/kontiki/release-keys.pub";
+/// The directory of the container runtime in the archive of a release, beside `bin`. The CNI
+/// plugins are in its subdirectory `cni`.
+pub const RUNTIME_DIR: &str = "lib/kontiki";
 /// The oldest version that can be upgraded to this one without a step in between.
 const UPGRADES_FROM: Version = Version::new(0, 1, 0);
 

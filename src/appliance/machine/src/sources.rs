@@ -42,7 +42,6 @@ pub const FIELD_ARGUMENTS: [(&str, &[&str]); 4] = [
 const ENDPOINTS_ARGUMENT: &str = "kontiki.endpoints";
 const CONFIG_ARGUMENT: &str = "kontiki.config";
 pub(crate) const KONTIKI_KERNEL_ARGUMENT_PREFIX: &str = "kontiki.";
-/// The file on the EFI system partition (ESP).
 /// The file with the machine config on the ESP.
 pub const ESP_FILE: &str = "kontiki.yaml";
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -285,7 +284,7 @@ pub fn resolve(
         set_field(&mut document, path, value);
     }
     let mut config = crate::decode_and_validate(document).map_err(invalid(source))?;
-    if config.node.name.is_none() {
+    if config.node.name.is_none() && !config.joins_as_instance() {
         config.node.name = candidates.into_iter().find_map(|c| c.host_name);
     }
     Ok(ResolvedConfig { source, config })

@@ -7,8 +7,8 @@ use std::path::{Component, Path};
 use kontiki_api::{names, node_labels};
 
 use crate::config::{
-    ClusterConfig, FileConfig, InitConfig, KeyPair, LinkConfig, MachineConfig, MachineRole,
-    NodeConfig, RegistryConfig,
+    ClusterConfig, DisksConfig, FileConfig, InitConfig, KeyPair, LinkConfig, MachineConfig,
+    MachineRole, NodeConfig, ProxyConfig, RegistryConfig,
 };
 use crate::field_error::{FieldError, field_path};
 use crate::options::Options;
@@ -23,6 +23,7 @@ const PIN_DIGITS: usize = 64;
 const LINK_NAME_BYTES_MAX: usize = 15;
 /// Valid MTUs; IPv4 needs at least 576.
 const MTU_BYTES: std::ops::RangeInclusive<u32> = 576..=65_535;
+const VLAN_IDS: std::ops::RangeInclusive<u16> = 1..=4094;
 /// Writable directories; the rest of the file system is read-only.
 const WRITABLE_DIRS: [&str; 4] = ["/etc/cni/net.d", "/opt/cni/bin", "/run", "/var"];
 /// Directories that Kontiki manages itself.
@@ -95,17 +96,10 @@ impl ErrorList {
 /// All errors of a document whose types are valid.
 pub(crate) fn validate(config: &MachineConfig) -> Vec<FieldError> {
     let mut errors = ErrorList::default();
-    validate_cluster(config.role, &config.cluster, &mut errors);
+    validate_cluster(config, &mut errors);
     validate_node(&config.node, &mut errors);
     validate_network(config, &mut errors);
-    if let Some(disk) = &config.disks.state
-        && !disk.starts_with("/dev")
-    {
-        errors.add(
-            "disks.state",
-            format!("{disk:?} is not a disk; write it as /dev/vdb"),
-        );
-    }
+    validate_disks(&config.disks, &mut errors);
     for (name, r) in &config.registries {
         validate_registry(name, r, &mut errors);
     }
@@ -148,7 +142,43 @@ pub(crate) fn validate(config: &MachineConfig) -> Vec<FieldError> {
     errors.0
 }
 
-fn validate_cluster(role: MachineRole, cluster: &ClusterConfig, errors: &mut ErrorList) {
+fn validate_disks(disks: &DisksConfig, errors: &mut ErrorList) {
+    let mut all = vec![
+        ("disks.state".to_owned(), disks.state.as_ref()),
+        (
+            "disks.localVolumes".to_owned(),
+            disks.local_volumes.as_ref(),
+        ),
+    ];
+    for (name, disk) in &disks.mounts {
+        let path = field_path("disks.mounts", name);
+        errors.add_first_message(&path, name, &names::dns1123_label_errors(name));
+        all.push((path, Some(disk)));
+    }
+    let mut seen = BTreeSet::new();
+    for (path, disk) in all {
+        let Some(disk) = disk else { continue };
+        if !disk.starts_with("/dev") {
+            errors.add(
+                path,
+                format!("{disk:?} is not a disk; write it as /dev/vdb"),
+            );
+        } else if !seen.insert(disk) {
+            errors.add(path, format!("{disk:?} has another use already"));
+        }
+    }
+    let initiator = disks.iscsi.as_ref().and_then(|i| i.initiator_name.as_ref());
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || ".-:".contains(c);
+    if initiator.is_some_and(|name| !name.contains('.') || !name.chars().all(is_plain)) {
+        errors.add(
+            "disks.iscsi.initiatorName",
+            "not an iSCSI name; write it as iqn.2026-01.com.example:worker-1",
+        );
+    }
+}
+
+fn validate_cluster(config: &MachineConfig, errors: &mut ErrorList) {
+    let (role, cluster) = (config.role, &config.cluster);
     for (i, endpoint) in cluster.endpoints.iter().enumerate() {
         if host_of(endpoint).is_none() {
             errors.add(
@@ -170,7 +200,7 @@ fn validate_cluster(role: MachineRole, cluster: &ClusterConfig, errors: &mut Err
         validate_token("cluster.token", t, errors);
     }
     let Some(init) = &cluster.init else {
-        validate_join(role, cluster, errors);
+        validate_join(config, errors);
         return;
     };
     if role == MachineRole::Worker {
@@ -189,7 +219,14 @@ fn validate_cluster(role: MachineRole, cluster: &ClusterConfig, errors: &mut Err
 }
 
 /// Checks the fields that a machine needs to join a cluster.
-fn validate_join(role: MachineRole, cluster: &ClusterConfig, errors: &mut ErrorList) {
+fn validate_join(config: &MachineConfig, errors: &mut ErrorList) {
+    let (role, cluster) = (config.role, &config.cluster);
+    if config.joins_as_instance() && config.node.name.is_some() {
+        errors.add(
+            "node.name",
+            "a worker without `cluster.token` has the name of its instance; remove this field",
+        );
+    }
     let command = if role.is_master() {
         "`kontiki token create --role server --print-join-command` on a master"
     } else {
@@ -208,7 +245,7 @@ fn validate_join(role: MachineRole, cluster: &ClusterConfig, errors: &mut ErrorL
         ),
         (
             "token",
-            cluster.token.is_none(),
+            cluster.token.is_none() && !config.joins_as_instance(),
             "the token with which the machine joins",
         ),
         (
@@ -305,6 +342,7 @@ fn validate_network(config: &MachineConfig, errors: &mut ErrorList) {
     for (i, l) in config.network.links.iter().enumerate() {
         let path = format!("network.links[{i}]");
         validate_link(&path, l, errors);
+        validate_virtual_link(&path, l, &config.network.links, errors);
         let name = l.name.as_ref().or(l.mac.as_ref());
         if let Some(name) = name
             && !seen.insert(name.to_lowercase())
@@ -312,9 +350,79 @@ fn validate_network(config: &MachineConfig, errors: &mut ErrorList) {
             errors.add(path, format!("duplicate link {name}; merge the list items"));
         }
     }
+    if let Some(proxy) = &config.network.proxy {
+        validate_proxy(proxy, errors);
+    }
     for (i, domain) in config.network.search_domains.iter().enumerate() {
         let path = format!("network.searchDomains[{i}]");
         errors.add_first_message(&path, domain, &names::dns1123_subdomain_errors(domain));
+    }
+}
+
+fn validate_proxy(proxy: &ProxyConfig, errors: &mut ErrorList) {
+    let url = proxy.url.trim_end_matches('/').split_once("://");
+    let is_valid = url.is_some_and(|(scheme, rest)| {
+        ["http", "https"].contains(&scheme) && (host_of(rest).is_some() || is_host(rest))
+    });
+    if !is_valid {
+        errors.add(
+            "network.proxy.url",
+            "not the URL of a proxy; write it as http://proxy.example.com:3128, with the login in `username` and `password`",
+        );
+    }
+    if proxy.username.is_some() != proxy.password.is_some() {
+        errors.add(
+            "network.proxy",
+            "user name and password must be set together",
+        );
+    }
+}
+
+/// Checks a bond or a VLAN, and the use that these make of a link.
+fn validate_virtual_link(
+    path: &str,
+    link: &LinkConfig,
+    all: &[LinkConfig],
+    errors: &mut ErrorList,
+) {
+    let is_this = |selector: &String| {
+        let mut own = link.name.iter().chain(&link.mac);
+        own.any(|own| own.eq_ignore_ascii_case(selector))
+    };
+    let carries_vlan = all.iter().flat_map(|l| &l.vlan).any(|v| is_this(&v.link));
+    if link.dhcp == Some(false) && link.addresses.is_empty() && !carries_vlan {
+        errors.add(
+            format!("{path}.addresses"),
+            "required without `dhcp`: an address such as 192.0.2.10/24",
+        );
+    }
+    let mut members = all.iter().flat_map(|l| &l.bond).flat_map(|b| &b.members);
+    if members.any(is_this) {
+        errors.add(
+            path,
+            "a member of a bond has no settings; move them to the bond",
+        );
+    }
+    if link.bond.is_some() && link.vlan.is_some() {
+        errors.add(
+            path,
+            "a link is a `bond` or a `vlan`; use one list item for each",
+        );
+    } else if (link.bond.is_some() || link.vlan.is_some()) && link.mac.is_some() {
+        errors.add(format!("{path}.mac"), "a new link has a `name` instead");
+    }
+    if link.bond.as_ref().is_some_and(|b| b.members.is_empty()) {
+        errors.add(
+            format!("{path}.bond.members"),
+            "required: at least one card",
+        );
+    }
+    if link
+        .vlan
+        .as_ref()
+        .is_some_and(|v| !VLAN_IDS.contains(&v.id))
+    {
+        errors.add(format!("{path}.vlan.id"), "not between 1 and 4094");
     }
 }
 
@@ -340,12 +448,6 @@ fn validate_link(path: &str, link: &LinkConfig, errors: &mut ErrorList) {
             format!("{mac:?} is not a MAC address; write it as 52:54:00:12:34:56"),
         ),
         _ => {}
-    }
-    if link.dhcp == Some(false) && link.addresses.is_empty() {
-        errors.add(
-            format!("{path}.addresses"),
-            "required without `dhcp`: an address such as 192.0.2.10/24",
-        );
     }
     if let Some(mtu) = link.mtu
         && !MTU_BYTES.contains(&mtu)

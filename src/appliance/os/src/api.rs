@@ -23,12 +23,14 @@ use kontiki_pki::CertificateSubject;
 use kontiki_pki::Identity;
 use kontiki_pki::rotation::Validity;
 use tokio::net::TcpListener;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, mpsc};
 use tokio::time::timeout;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::CertificateDer;
 use tonic::{Request, Response, Status, Streaming};
 
 mod client;
+mod debug;
 mod logs;
 mod status;
 
@@ -49,15 +51,17 @@ pub use proto::logs_request::Source as LogSource;
 use proto::machine_server::{Machine, MachineServer};
 use proto::upgrade_request::Part as UpgradePart;
 use proto::{
-    ApplyConfigRequest, ApplyConfigResponse, BootstrapRequest, BootstrapResponse, GetConfigRequest,
-    GetConfigResponse, InstallResponse, LogsRequest, LogsResponse, RebootRequest, RebootResponse,
-    ResetRequest, ResetResponse, ShutdownRequest, ShutdownResponse, StatusRequest, UpgradeRequest,
-    UpgradeResponse,
+    ApplyConfigRequest, ApplyConfigResponse, BootstrapRequest, BootstrapResponse, DebugRequest,
+    DebugResponse, GetConfigRequest, GetConfigResponse, GetRecoveryKeyRequest, InstallResponse,
+    LogsRequest, LogsResponse, RebootRequest, RebootResponse, RecoveryKey, ResetRequest,
+    ResetResponse, ShutdownRequest, ShutdownResponse, StatusRequest, UnlockResponse,
+    UpgradeRequest, UpgradeResponse,
 };
 pub use proto::{InstallRequest, StatusResponse};
 
 use crate::bootloader::{OsUpgrade, UpgradeError};
 use crate::console::MachineStatus;
+use crate::encryption;
 
 /// The port of the machine API.
 pub const PORT: u16 = 10240;
@@ -114,6 +118,9 @@ pub trait MachineControl: Send + Sync + 'static {
         Err("this machine has a config; `kontiki machine apply` changes it".to_owned())
     }
 
+    /// Tries the failed step of the boot again, without the usual delay.
+    fn resume_boot(&self) {}
+
     /// Starts the action and returns at once.
     fn start_action(&self, action: MachineAction);
 }
@@ -146,6 +153,7 @@ pub async fn serve(
     let service = MachineService {
         machine,
         upgrade_lock: Mutex::default(),
+        tasks: tasks.clone(),
     };
     let service = MachineServer::with_interceptor(service, authorize);
     let served = server.serve(listener, tasks.token().clone(), move |peer| {
@@ -204,6 +212,7 @@ struct MachineService {
     machine: Arc<dyn MachineControl>,
     /// Held during an upgrade, so that only one runs at a time.
     upgrade_lock: Mutex<()>,
+    tasks: Tasks,
 }
 
 impl MachineService {
@@ -323,6 +332,48 @@ impl Machine for MachineService {
         self.receive_upgrade(request.into_inner()).await?;
         self.machine.start_action(MachineAction::Reboot);
         Ok(Response::new(UpgradeResponse {}))
+    }
+
+    async fn get_recovery_key(
+        &self,
+        _: Request<GetRecoveryKeyRequest>,
+    ) -> Result<Response<RecoveryKey>, Status> {
+        let key = encryption::recovery_key();
+        let key = key.map_err(|e| Status::failed_precondition(error_chain(&e)))?;
+        Ok(Response::new(RecoveryKey { key }))
+    }
+
+    async fn unlock(
+        &self,
+        request: Request<RecoveryKey>,
+    ) -> Result<Response<UnlockResponse>, Status> {
+        let unlocked = encryption::unlock(&request.get_ref().key).await;
+        unlocked.map_err(|e| Status::failed_precondition(error_chain(&e)))?;
+        self.machine.resume_boot();
+        Ok(Response::new(UnlockResponse {}))
+    }
+
+    type DebugStream = ReceiverStream<Result<DebugResponse, Status>>;
+
+    async fn debug(
+        &self,
+        request: Request<Streaming<DebugRequest>>,
+    ) -> Result<Response<Self::DebugStream>, Status> {
+        static RUNNING: Mutex<()> = Mutex::const_new(());
+        let busy = |_| Status::failed_precondition("another debug container is running");
+        let guard = RUNNING.try_lock().map_err(busy)?;
+        let (responses, stream) = mpsc::channel(1);
+        self.tasks.spawn_transient("debug container", async move {
+            let exit_code = debug::run(request.into_inner(), &responses).await;
+            drop(guard);
+            let last = exit_code.map(|code| DebugResponse {
+                exit_code: Some(code),
+                ..DebugResponse::default()
+            });
+            let last = last.map_err(|e| Status::failed_precondition(error_chain(&e)));
+            let _disconnected = responses.send(last).await;
+        });
+        Ok(Response::new(ReceiverStream::new(stream)))
     }
 
     async fn reboot(&self, _: Request<RebootRequest>) -> Result<Response<RebootResponse>, Status> {

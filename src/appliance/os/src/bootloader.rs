@@ -7,15 +7,16 @@
 //! displays.
 
 use std::fs;
-use std::io;
+use std::io::{self, Read};
 use std::os::linux::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kontiki_machine::boot_entry::{
-    BootEntry, DEFAULT_ENTRY, ENTRIES_DIR, LOADER_CONFIG, LOADER_CONFIG_FILE, Slot, TRIAL_ENTRY,
-    TRIAL_PREFIX,
+    BootEntry, DEFAULT_ENTRY, ENTRIES_DIR, GRUB_DEFAULT_FILE, GRUB_TRIAL_FILE, LOADER_CONFIG,
+    LOADER_CONFIG_FILE, Slot, TRIAL_ENTRY, TRIAL_PREFIX,
 };
+use kontiki_machine::pe;
 use kontiki_pki::files::ReadableBy;
 use rustix::fs::{major, minor};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
@@ -39,21 +40,34 @@ const TRIAL_TIMEOUT: Duration = Duration::from_mins(10);
 /// # Errors
 /// The ESP cannot be written.
 pub fn set_kernel_arguments(arguments: &[String]) -> io::Result<bool> {
-    match BootEntries::open()? {
-        Some(entries) => entries.set_kernel_arguments(arguments),
-        None => {
-            let command_line = fs::read_to_string("/proc/cmdline")?;
-            let is_passed =
-                |argument: &String| command_line.split_whitespace().any(|a| a == argument);
-            if !arguments.iter().all(is_passed) {
-                tracing::warn!(
-                    arguments = arguments.join(" "),
-                    "this machine does not boot from its own disk: pass these kernel arguments in its boot configuration"
-                );
-            }
-            Ok(false)
-        }
+    let entries = BootEntries::open()?;
+    if entries.map_or(Ok(false), |entries| entries.set_kernel_arguments(arguments))? {
+        return Ok(true);
     }
+    let command_line = fs::read_to_string("/proc/cmdline")?;
+    let is_passed = |argument: &String| command_line.split_whitespace().any(|a| a == argument);
+    if !arguments.iter().all(is_passed) {
+        tracing::warn!(
+            arguments = arguments.join(" "),
+            "these kernel arguments are not in effect: the machine has Secure Boot, or does not boot from its own disk"
+        );
+    }
+    Ok(false)
+}
+
+/// Whether the firmware boots only signed programs.
+fn has_secure_boot() -> bool {
+    const VARIABLE: &str =
+        "/sys/firmware/efi/efivars/SecureBoot-8be4df61-93ca-11d2-aa0d-00e098032b8c";
+    fs::read(VARIABLE).is_ok_and(|value| value.last() == Some(&1))
+}
+
+/// The headers of a unified kernel image.
+fn read_headers(kernel: &Path) -> io::Result<Vec<u8>> {
+    let mut headers = Vec::new();
+    let mut start = fs::File::open(kernel)?.take(pe::HEADER_BYTES_MAX);
+    start.read_to_end(&mut headers)?;
+    Ok(headers)
 }
 
 /// Commits a trial version once its node is ready. Returns only if that times out, in which case
@@ -88,11 +102,16 @@ pub async fn supervise_trial_boot(console: &Console) {
 
 /// The slot of the running root file system; `None` if it is not on a disk of the node image.
 pub(crate) fn running_slot() -> Option<Slot> {
+    Slot::from_partition_name(&partitions::name_of(&root_device()?)?)
+}
+
+/// The directory in sysfs of the device that has the root file system.
+pub(crate) fn root_device() -> Option<PathBuf> {
     let device = fs::metadata("/").ok()?.st_dev();
     let (major, minor) = (major(device), minor(device));
-    // The root is a device of dm-verity, on top of the partition.
+    // The root is a device of dm-verity, on top of it.
     let mut below = fs::read_dir(format!("/sys/dev/block/{major}:{minor}/slaves")).ok()?;
-    Slot::from_partition_name(&partitions::name_of(&below.next()?.ok()?.path())?)
+    Some(below.next()?.ok()?.path())
 }
 
 /// The boot loader entries on the ESP, which stays mounted for the lifetime of this value.
@@ -150,12 +169,13 @@ impl BootEntries {
         if read_entry(&self.entry_path(DEFAULT_ENTRY)).is_ok_and(|old| old == entry) {
             return Ok(false);
         }
-        self.write(DEFAULT_ENTRY, &entry)?;
+        self.set_default(&entry)?;
         Ok(true)
     }
 
     /// Removes the entry on trial. Returns whether there was one.
     fn discard_trial(&self) -> io::Result<bool> {
+        kontiki_base::files::ignore_not_found(fs::remove_file(self.esp.join(GRUB_TRIAL_FILE)))?;
         let trial = self.trial_file();
         trial.map_or(Ok(false), |path| fs::remove_file(path).map(|()| true))
     }
@@ -169,8 +189,27 @@ impl BootEntries {
         let settings = self.esp.join(LOADER_CONFIG_FILE);
         kontiki_pki::files::write(&settings, LOADER_CONFIG, ReadableBy::Everyone)
             .map_err(io::Error::other)?;
-        self.write(DEFAULT_ENTRY, &entry)?;
-        fs::remove_file(path)
+        self.set_default(&entry)?;
+        self.discard_trial().map(drop)
+    }
+
+    /// GRUB's copy comes first, as only the entry is compared at the next boot.
+    fn set_default(&self, entry: &BootEntry) -> io::Result<()> {
+        self.write_for_grub(GRUB_DEFAULT_FILE, entry)?;
+        self.write(DEFAULT_ENTRY, entry)
+    }
+
+    fn write_for_grub(&self, file: &str, entry: &BootEntry) -> io::Result<()> {
+        // Disks of earlier versions have no GRUB.
+        if !self.esp.join(GRUB_DEFAULT_FILE).exists() {
+            return Ok(());
+        }
+        let kernel = read_headers(&self.esp.join(entry.slot.kernel_path()))?;
+        let text = entry.render_for_grub(&kernel);
+        let text =
+            text.ok_or_else(|| io::Error::other("the kernel is not a unified kernel image"))?;
+        let written = kontiki_pki::files::write(&self.esp.join(file), &text, ReadableBy::Everyone);
+        written.map_err(io::Error::other)
     }
 
     /// Boots the other slot on trial at the next boot, with the same kernel arguments.
@@ -179,7 +218,9 @@ impl BootEntries {
             slot: self.running_slot.other(),
             ..read_entry(&self.entry_path(DEFAULT_ENTRY))?
         };
-        self.write(TRIAL_ENTRY, &entry)
+        // Without the entry, a version that GRUB boots would not know that it is on trial.
+        self.write(TRIAL_ENTRY, &entry)?;
+        self.write_for_grub(GRUB_TRIAL_FILE, &entry)
     }
 
     /// Writes an entry atomically, for the case of a power failure.

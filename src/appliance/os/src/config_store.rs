@@ -5,13 +5,22 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use kontiki_base::files::ignore_not_found;
 use kontiki_base::private_dir;
 use kontiki_machine::MachineConfig;
 use kontiki_pki::files as secrets;
 use kontiki_pki::files::ReadableBy;
 
-/// The directory of the stored configs. It holds nothing else.
-const DIRECTORY: &str = "/var/lib/machine-config";
+/// The directory of the stored configs and of the recovery key. A reset keeps it.
+pub(crate) const DIRECTORY: &str = "/var/lib/machine-config";
+
+/// Exists on an encrypted disk that is new, or was reset.
+const ACCEPTS_SOURCE_FILE: &str = "accepts-source";
+
+fn write_error(path: &Path, source: io::Error) -> kontiki_pki::Error {
+    let path = path.display().to_string();
+    kontiki_pki::Error::Write { path, source }
+}
 
 /// The configs on the state disk. They contain keys and tokens, and are written atomically: a
 /// machine that has lost its config cannot start its node.
@@ -41,10 +50,7 @@ impl ConfigStore {
     }
 
     fn write(&self, path: &Path, text: &str) -> Result<(), kontiki_pki::Error> {
-        private_dir::create_dir(&self.dir).map_err(|source| kontiki_pki::Error::Write {
-            path: self.dir.display().to_string(),
-            source,
-        })?;
+        private_dir::create_dir(&self.dir).map_err(|e| write_error(&self.dir, e))?;
         secrets::write(path, text, ReadableBy::Owner)
     }
 
@@ -52,29 +58,43 @@ impl ConfigStore {
     /// applied config stays in use until the source's config changes. The result is stored for
     /// boots at which no source is available.
     ///
+    /// On an encrypted disk the stored config always stays: a source is not encrypted, and a
+    /// changed one could give a thief of the machine access to it.
+    ///
     /// # Errors
     /// The state disk cannot be written.
     pub fn choose_and_store(
         &self,
         source_config: MachineConfig,
+        is_encrypted: bool,
     ) -> Result<MachineConfig, kontiki_pki::Error> {
+        let marker = self.dir.join(ACCEPTS_SOURCE_FILE);
+        if is_encrypted && !marker.exists() {
+            let stored = self.current().ok_or_else(|| {
+                let why =
+                    "the encrypted disk has no valid machine config; install the machine again";
+                write_error(&self.current, io::Error::other(why))
+            })?;
+            if stored != source_config {
+                tracing::warn!(
+                    "the state disk is encrypted, so its machine config is used, and not that of the source; `kontiki machine apply` changes it"
+                );
+            }
+            return Ok(stored);
+        }
         let text = source_config.to_yaml();
-        if fs::read_to_string(&self.overridden_path).is_ok_and(|t| t == text)
+        if !is_encrypted
+            && fs::read_to_string(&self.overridden_path).is_ok_and(|t| t == text)
             && let Some(applied) = self.current()
         {
             tracing::info!("using the machine config that an administrator has applied");
             return Ok(applied);
         }
         self.write(&self.current, &text)?;
-        match fs::remove_file(&self.overridden_path) {
-            Err(source) if source.kind() != io::ErrorKind::NotFound => {
-                Err(kontiki_pki::Error::Write {
-                    path: self.overridden_path.display().to_string(),
-                    source,
-                })
-            }
-            _ => Ok(source_config),
+        for path in [&self.overridden_path, &marker] {
+            ignore_not_found(fs::remove_file(path)).map_err(|e| write_error(path, e))?;
         }
+        Ok(source_config)
     }
 
     /// Replaces the config in use.
@@ -90,6 +110,14 @@ impl ConfigStore {
             self.write(&self.overridden_path, &old.to_yaml())?;
         }
         self.write(&self.current, &new.to_yaml())
+    }
+
+    /// Lets an encrypted disk take the config of the source once.
+    ///
+    /// # Errors
+    /// The state disk cannot be written.
+    pub fn accept_source(&self) -> Result<(), kontiki_pki::Error> {
+        self.write(&self.dir.join(ACCEPTS_SOURCE_FILE), "")
     }
 
     /// The config of the last boot, if the state disk is mounted and has one.
@@ -118,7 +146,8 @@ mod tests {
             config.node.labels.insert("rack".into(), value.into());
             config
         };
-        let resolve = |c: &MachineConfig| store.choose_and_store(c.clone()).expect("written");
+        let resolve =
+            |c: &MachineConfig| store.choose_and_store(c.clone(), false).expect("written");
         assert_eq!(store.current(), None);
         assert_eq!(resolve(&source_config), source_config);
         let (first, second) = (with_label("1"), with_label("2"));
@@ -134,7 +163,20 @@ mod tests {
         }
         // The source has changed since, so its config is used.
         let other = with_label("3");
+        let pinned = store.choose_and_store(other.clone(), true);
+        assert_eq!(
+            pinned.expect("read"),
+            second,
+            "unless the disk is encrypted"
+        );
         assert_eq!(resolve(&other), other);
         assert_eq!(resolve(&source_config), source_config);
+        store.accept_source().expect("written");
+        for source in [&first, &other] {
+            let chosen = store.choose_and_store(source.clone(), true);
+            assert_eq!(chosen.expect("read"), first);
+        }
+        fs::remove_file(&store.current).expect("there");
+        assert!(store.choose_and_store(other, true).is_err());
     }
 }

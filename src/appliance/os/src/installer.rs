@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use kontiki_machine::boot_entry::Slot;
-use kontiki_machine::install_medium::{self, PARTS_DIR, ROOT_SPEC};
+use kontiki_machine::install_medium::{self, PARTS_DIR};
 use kontiki_machine::sources::ESP_FILE;
 use kontiki_pki::files::ReadableBy;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
@@ -66,9 +66,8 @@ impl fmt::Display for Disk {
 
 /// Whether this system has booted from the ISO.
 pub fn runs_from_iso() -> bool {
-    let command_line = fs::read_to_string("/proc/cmdline").unwrap_or_default();
-    let mut arguments = command_line.split_whitespace();
-    arguments.any(|argument| argument.strip_prefix("root=") == Some(ROOT_SPEC))
+    let device = crate::bootloader::root_device();
+    device.is_some_and(|device| device.join("loop").exists())
 }
 
 /// Whether there is a place for [`save_config`].

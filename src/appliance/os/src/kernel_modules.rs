@@ -10,8 +10,8 @@ const MODPROBE: HostProgram = HostProgram {
     name: "modprobe",
     package: "kmod",
 };
-/// Loaded on every machine. The state disk needs `quota_v2`.
-const MODULES: [&str; 3] = ["evdev", "br_netfilter", "quota_v2"];
+/// Loaded on every machine.
+const MODULES: [&str; 2] = ["evdev", "br_netfilter"];
 
 /// Loads the modules of all devices.
 ///

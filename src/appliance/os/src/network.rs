@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use kontiki_base::HasIpFamily;
 use kontiki_base::{Tasks, error_chain};
 use kontiki_host::{KernelRoute, LinkError, Links, Mac};
-use kontiki_machine::config::{LinkConfig, NetworkConfig};
+use kontiki_machine::config::{BondMode, LinkConfig, NetworkConfig};
 use tokio::sync::watch;
 
 use crate::dhcp::{DhcpClient, DhcpLease};
@@ -77,7 +77,15 @@ impl NetworkManager {
         links.ensure_up("lo", None).await?;
         let status = Arc::new(watch::Sender::new(LinkStatuses::new()));
         let present = ethernet_links(links).await?;
-        for (i, (link, link_config)) in match_links(config, &present)?.into_iter().enumerate() {
+        let mut link_configs = config.links.clone();
+        if link_configs.is_empty() {
+            link_configs.extend(present.iter().map(|(name, _)| LinkConfig {
+                name: Some(name.clone()),
+                ..LinkConfig::default()
+            }));
+        }
+        for (i, link_config) in link_configs.into_iter().enumerate() {
+            let link = find_or_create(&link_config, &present, links.as_ref()).await?;
             links.ensure_up(&link.0, link_config.mtu).await?;
             let manager = LinkManager {
                 link: link.0.clone(),
@@ -154,44 +162,68 @@ async fn ethernet_links(links: &Arc<dyn Links>) -> Result<Vec<PresentLink>, Link
     names.sort();
     for name in names {
         if let Some(link) = links.link(&name).await? {
-            found.push((name, link.mac));
+            // A member of a bond has the address of the bond.
+            let own =
+                fs::read_to_string(format!("/sys/class/net/{name}/bonding_slave/perm_hwaddr"));
+            let own = own.ok().and_then(|text| {
+                let bytes = text
+                    .trim()
+                    .split(':')
+                    .map(|b| u8::from_str_radix(b, 16).ok());
+                bytes.collect::<Option<Vec<u8>>>()?.try_into().ok()
+            });
+            found.push((name, own.map_or(link.mac, Mac)));
         }
     }
     Ok(found)
 }
 
-/// Matches the links of the config with those of the machine. Without links in the config all are
-/// configured with DHCP.
-fn match_links(
-    config: &NetworkConfig,
-    present: &[PresentLink],
-) -> Result<Vec<(PresentLink, LinkConfig)>, NetworkError> {
-    if config.links.is_empty() {
-        let all = present.iter().cloned();
-        return Ok(all.map(|l| (l, LinkConfig::default())).collect());
-    }
-    let find = |link_config: &LinkConfig| {
-        let mac = link_config.mac.as_deref().map(str::to_lowercase);
-        let found = present.iter().find(|(name, address)| {
-            link_config.name.as_ref().is_none_or(|n| n == name)
-                && mac.as_ref().is_none_or(|m| *m == address.to_string())
-        });
-        found.cloned().ok_or_else(|| NetworkError::NoLink {
-            wanted: [&link_config.name, &link_config.mac]
-                .into_iter()
-                .flatten()
-                .cloned()
-                .collect::<Vec<_>>()
-                .join(" with "),
-            present: present
-                .iter()
-                .map(|(name, mac)| format!("{name} ({mac})"))
-                .collect::<Vec<_>>()
-                .join(", "),
-        })
+/// Finds the card of a link, or creates its bond or VLAN.
+async fn find_or_create(
+    config: &LinkConfig,
+    cards: &[PresentLink],
+    links: &dyn Links,
+) -> Result<PresentLink, NetworkError> {
+    let missing = |wanted: &str| {
+        let cards = cards.iter().map(|(name, mac)| format!("{name} ({mac})"));
+        NetworkError::NoLink {
+            wanted: wanted.to_owned(),
+            present: cards.collect::<Vec<_>>().join(", "),
+        }
     };
-    let links = config.links.iter();
-    links.map(|l| Ok((find(l)?, l.clone()))).collect()
+    let find = |selector: &str| {
+        let is_selected = |(name, mac): &&PresentLink| {
+            name == selector || mac.to_string().eq_ignore_ascii_case(selector)
+        };
+        cards.iter().find(is_selected).cloned()
+    };
+    let name = config.name.as_ref().or(config.mac.as_ref());
+    let name = name.map_or("", String::as_str);
+    if let Some(bond) = &config.bond {
+        let mut members = Vec::new();
+        for selector in &bond.members {
+            match find(selector) {
+                Some((member, _)) => members.push(member),
+                None => tracing::error!(bond = name, "{}", missing(selector)),
+            }
+        }
+        if members.is_empty() {
+            return Err(missing(&bond.members.join(" or ")));
+        }
+        let uses_lacp = bond.mode == BondMode::Lacp;
+        links.ensure_bond(name, uses_lacp, &members).await?;
+    } else if let Some(vlan) = &config.vlan {
+        let parent = find(&vlan.link).map_or_else(|| vlan.link.clone(), |(card, _)| card);
+        if links.link(&parent).await?.is_none() {
+            return Err(missing(&parent));
+        }
+        links.ensure_up(&parent, None).await?;
+        links.ensure_vlan(name, &parent, vlan.id).await?;
+    } else {
+        return find(name).ok_or_else(|| missing(name));
+    }
+    let created = links.link(name).await?.ok_or_else(|| missing(name))?;
+    Ok((created.name, created.mac))
 }
 
 /// Configures one link.

@@ -181,6 +181,8 @@ fn spawn(worker_args: &[&str]) -> io::Result<Pid> {
         .env_clear()
         .env("PATH", PATH)
         .env("HOME", "/run")
+        // udev has no rules for the device mapper, whose programs would wait for them.
+        .env("DM_DISABLE_UDEV", "1")
         .stderr(log)
         .spawn()?;
     // `reap_until_exit` waits for all children, including this one.

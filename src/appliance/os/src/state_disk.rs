@@ -1,27 +1,29 @@
-//! Prepares the state disk: the only writable disk of the machine, mounted on `/var`.
+//! Prepares the state disk, which is mounted on `/var`, and the further disks for volumes.
 //!
-//! It is a partition or a whole disk. An empty disk is formatted, and a disk with unknown contents
-//! is refused. The file system is checked at every boot, and grows with its disk.
+//! Each is a partition or a whole disk. An empty disk is formatted, and a disk with unknown
+//! contents is refused. The file system grows with its disk.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kontiki_base::files::ignore_not_found;
-use kontiki_base::{error_chain, private_dir};
-use kontiki_host::command::{CommandError, HostProgram};
+use kontiki_base::private_dir;
 use kontiki_host::mounts::{KernelMounts, MountError, Mounts};
-use rustix::mount::{MountFlags, mount};
+use kontiki_machine::config::DisksConfig;
 
+use crate::encryption::{self, EncryptionError};
+use crate::file_system::{self, DiskContent};
 use crate::partitions::{self, GrowError};
+use crate::tpm;
 
 /// The mount point of the state disk.
 pub const MOUNT_POINT: &str = "/var";
 /// The name of the state partition on disks of the node image.
 pub const PARTITION: &str = "state";
-const LABEL: &str = "kontiki-state";
+const LOCAL_VOLUMES_DIR: &str = "/var/lib/kontiki/kubelet/local-volumes";
+const MOUNTS_DIR: &str = "/var/mnt";
 /// Directories below the mount point that programs expect.
 const DIRECTORIES: [&str; 6] = [
     "etc/cni/net.d",
@@ -39,30 +41,15 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(30);
 const DISK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The minimum size: the store, images and logs of a small node.
 const SIZE_BYTES_MIN: u64 = 1 << 30;
-/// The number of zero bytes at the start of a disk that counts as empty.
-const BLANK_BYTES: usize = 64 << 10;
 
-const MKFS: HostProgram = e2fsprogs("mkfs.ext4");
-const FSCK: HostProgram = e2fsprogs("e2fsck");
-const RESIZE: HostProgram = e2fsprogs("resize2fs");
-
-const fn e2fsprogs(name: &'static str) -> HostProgram {
-    HostProgram {
-        name,
-        package: "e2fsprogs",
-    }
-}
-
-/// The state disk cannot be used.
+/// A disk cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum StateDiskError {
     /// The disk does not exist.
-    #[error(
-        "there is no state disk {0}; add a disk, or name another with `disks.state` in the machine config"
-    )]
+    #[error("there is no disk {0}; add it, or name another in `disks` of the machine config")]
     Missing(String),
     /// The disk is too small.
-    #[error("the state disk {} has {} MiB, and {} MiB are needed: enlarge it and reboot", device.display(), size_bytes >> 20, SIZE_BYTES_MIN >> 20)]
+    #[error("the disk {} has {} MiB, and {} MiB are needed: enlarge it and reboot", device.display(), size_bytes >> 20, SIZE_BYTES_MIN >> 20)]
     TooSmall {
         /// The disk.
         device: PathBuf,
@@ -72,30 +59,18 @@ pub enum StateDiskError {
     /// The partition could not be enlarged.
     #[error(transparent)]
     Partition(#[from] GrowError),
-    /// The disk is neither empty nor an ext4 file system.
-    #[error("the disk {} has foreign contents; to use it as the state disk, overwrite its first MiB with zeros and reboot", .0.display())]
+    /// The disk is not empty, and has no known file system.
+    #[error("the disk {} has foreign contents; to use it, overwrite its first MiB with zeros and reboot", .0.display())]
     UnknownContent(PathBuf),
-    /// The disk cannot be read.
-    #[error("cannot read the state disk {}", device.display())]
-    Read {
-        /// The disk.
-        device: PathBuf,
-        /// The cause.
-        #[source]
-        source: io::Error,
-    },
-    /// The file system could not be created or repaired.
-    #[error("the state disk {} cannot be used", device.display())]
-    Program {
-        /// The disk.
-        device: PathBuf,
-        /// The cause.
-        #[source]
-        source: CommandError,
-    },
-    /// The file system could not be mounted.
-    #[error("cannot mount the state disk {}", device.display())]
-    Mount {
+    /// The config asks for encryption, and the disk has a plain file system.
+    #[error("the disk {} has data that is not encrypted; erase it, or remove `disks.encryption`", .0.display())]
+    NotEncrypted(PathBuf),
+    /// The disk cannot be encrypted or decrypted.
+    #[error(transparent)]
+    Encryption(#[from] EncryptionError),
+    /// The disk cannot be read, formatted or mounted.
+    #[error("the disk {} cannot be used", device.display())]
+    Unusable {
         /// The disk.
         device: PathBuf,
         /// The cause.
@@ -116,31 +91,48 @@ pub enum StateDiskError {
     Bind(#[from] MountError),
 }
 
-/// The contents of a disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum DiskContent {
-    Empty,
-    /// A file system that this module or an administrator has created.
-    Ext4 {
-        size_bytes: u64,
-    },
-    Unknown,
-}
-
-/// Mounts the state disk and prepares its directories. `configured_device` is the path of its
-/// device, by default the partition `state`. Existing mounts are kept.
+/// Mounts the state disk and prepares its directories. Existing mounts are kept. Without a config
+/// it is the partition `state`, which is not formatted.
 ///
 /// # Errors
 /// There is no such disk, or it cannot be used.
-pub async fn prepare(configured_device: Option<&str>) -> Result<(), StateDiskError> {
+pub async fn prepare(config: Option<&DisksConfig>) -> Result<(), StateDiskError> {
     let (root, keys) = (Path::new(MOUNT_POINT), Path::new(KEYS_BIND_MOUNT.1));
-    complete_mounts(
-        root,
-        keys,
-        &KernelMounts,
-        mount_disk(configured_device, root),
-    )
-    .await
+    let mount_root = async {
+        let device = wait_for_device(config.and_then(|c| c.state.as_deref())).await?;
+        mount_disk(&device, encryption::STATE, root, config).await
+    };
+    let mounted = complete_mounts(root, keys, &KernelMounts, mount_root).await;
+    // Without a config and a disk nothing will run, and a config may still arrive.
+    if config.is_some() || mounted.is_ok() {
+        tpm::close().map_err(EncryptionError::from)?;
+    }
+    mounted
+}
+
+/// Mounts the further disks of a config, after the state disk.
+///
+/// # Errors
+/// One is missing, or cannot be used.
+pub async fn mount_further_disks(config: &DisksConfig) -> Result<(), StateDiskError> {
+    let local = config.local_volumes.iter();
+    let local = local.map(|device| (device, "local-volumes".to_owned(), LOCAL_VOLUMES_DIR.into()));
+    let named = config.mounts.iter();
+    let named = named.map(|(name, device)| {
+        (
+            device,
+            format!("mnt-{name}"),
+            Path::new(MOUNTS_DIR).join(name),
+        )
+    });
+    let all: Vec<(_, _, PathBuf)> = local.chain(named).collect();
+    for (device, name, mount_point) in all {
+        if !KernelMounts.is_mounted(&mount_point)? {
+            let device = wait_for_device(Some(device)).await?;
+            mount_disk(&device, &name, &mount_point, Some(config)).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Performs the steps that are still missing: a previous attempt may have failed after any of them.
@@ -180,131 +172,86 @@ fn link_run_dir(root: &Path) -> io::Result<()> {
     std::os::unix::fs::symlink("../run", &link)
 }
 
-async fn mount_disk(configured_device: Option<&str>, root: &Path) -> Result<(), StateDiskError> {
-    let device = wait_for_device(configured_device).await?;
-    if partitions::grow(&device)? {
+/// `name` is that of the decrypted device.
+async fn mount_disk(
+    device: &Path,
+    name: &str,
+    mount_point: &Path,
+    config: Option<&DisksConfig>,
+) -> Result<(), StateDiskError> {
+    let unusable = |source| StateDiskError::Unusable {
+        device: device.to_owned(),
+        source,
+    };
+    let is_state = name == encryption::STATE;
+    if is_state && partitions::grow(device)? {
         tracing::info!(partition = %device.display(), "extended the state partition to the end of its disk");
     }
-    let read_error = |source| StateDiskError::Read {
-        device: device.clone(),
-        source,
-    };
-    let failed = |source| StateDiskError::Program {
-        device: device.clone(),
-        source,
-    };
-    let (content, size_bytes) = inspect(&device).map_err(read_error)?;
-    let path = device.to_string_lossy();
-    match content {
+    let (content, size_bytes) = file_system::inspect(device).map_err(unusable)?;
+    let wants_encryption = config.is_some_and(|c| c.encryption.is_some());
+    let (path, mapped) = (device.to_string_lossy(), encryption::mapped_device(name));
+    let mut new_key = None;
+    let plain = match content {
+        DiskContent::Empty if config.is_none() => return Err(StateDiskError::Missing(path.into())),
         DiskContent::Empty if size_bytes < SIZE_BYTES_MIN => {
+            let device = device.to_owned();
             return Err(StateDiskError::TooSmall { device, size_bytes });
         }
-        DiskContent::Empty => {
-            tracing::info!(disk = %path, "the state disk is empty: creating a file system");
-            // The kernel initialises the inode tables in the background.
-            let extended = "lazy_itable_init=1,lazy_journal_init=1,nodiscard,quotatype=prjquota";
-            let features = ["-O", "quota,project", "-E", extended];
-            let args = [&features[..], &["-q", "-F", "-L", LABEL, "-m", "1", &path]].concat();
-            MKFS.run(&args, b"").await.map_err(failed)?;
+        DiskContent::Empty if wants_encryption => {
+            let key = if is_state {
+                encryption::new_recovery_key()
+            } else {
+                encryption::recovery_key()?
+            };
+            encryption::format(&path, name, &key).await?;
+            new_key = Some(key);
+            mapped.to_string_lossy()
         }
-        DiskContent::Ext4 { .. } => check_file_system(&path).await.map_err(failed)?,
-        DiskContent::Unknown => return Err(StateDiskError::UnknownContent(device)),
+        DiskContent::Encrypted => {
+            let key = (!is_state).then(encryption::recovery_key).transpose()?;
+            encryption::open(&path, name, key.as_deref()).await?;
+            mapped.to_string_lossy()
+        }
+        DiskContent::Unknown => return Err(StateDiskError::UnknownContent(device.to_owned())),
+        _ if wants_encryption => return Err(StateDiskError::NotEncrypted(device.to_owned())),
+        _ => path.clone(),
+    };
+    if content == DiskContent::Empty {
+        tracing::info!(disk = %path, "the disk is empty: creating a file system");
+        let created = file_system::create(&plain).await;
+        created.map_err(|e| unusable(io::Error::other(e)))?;
     }
-    let flags = MountFlags::NOATIME | MountFlags::NOSUID | MountFlags::NODEV;
-    // Project quotas limit the sizes of local PersistentVolumes. A disk that an earlier version has
-    // formatted has no quotas.
-    let mounted = mount(&device, root, "ext4", flags, c"prjquota").or_else(|error| {
-        tracing::warn!(disk = %path, %error, "no project quotas: the sizes of local volumes are not enforced");
-        mount(&device, root, "ext4", flags, None)
-    });
-    mounted.map_err(|e| StateDiskError::Mount {
-        device: device.clone(),
-        source: e.into(),
-    })?;
-    if let DiskContent::Ext4 {
-        size_bytes: file_system_bytes,
-    } = content
-        && file_system_bytes + (SIZE_BYTES_MIN >> 4) < size_bytes
+    fs::create_dir_all(mount_point).map_err(unusable)?;
+    let mounted = file_system::mount_and_grow(&plain, mount_point).await;
+    mounted.map_err(unusable)?;
+    if let Some(key) = new_key
+        && let Err(e) = encryption::complete(&path, name, &key).await
     {
-        tracing::info!(disk = %path, "the state disk has grown: extending its file system");
-        // The node also works with the old size.
-        if let Err(e) = RESIZE.run(&[&path], b"").await {
-            tracing::error!(
-                error = error_chain(&e),
-                "cannot extend the file system; the next boot tries again"
-            );
-        }
+        // The next boot would format the disk again, so it must get no data.
+        KernelMounts.unmount(mount_point)?;
+        return Err(e.into());
     }
     Ok(())
 }
 
-/// Checks the file system and repairs what it can. Lost data is tolerable: the store verifies what
-/// it reads.
-async fn check_file_system(path: &str) -> Result<(), CommandError> {
-    if let Err(CommandError::Failed { stderr, .. }) = FSCK.run(&["-p", path], b"").await {
-        tracing::warn!(
-            disk = path,
-            stderr,
-            "the state disk is damaged: repairing it"
-        );
-        // e2fsck also exits with an error after a complete repair; the mount shows whether the file
-        // system is usable.
-        match FSCK.run(&["-f", "-y", path], b"").await {
-            Err(CommandError::Failed { .. }) | Ok(_) => {}
-            Err(e) => return Err(e),
-        }
-    }
-    Ok(())
-}
-
-async fn wait_for_device(configured_device: Option<&str>) -> Result<PathBuf, StateDiskError> {
+async fn wait_for_device(configured_device: Option<&Path>) -> Result<PathBuf, StateDiskError> {
     let deadline = tokio::time::Instant::now() + DISK_TIMEOUT;
     loop {
         let device = match configured_device {
-            Some(path) => Some(PathBuf::from(path)).filter(|p| p.exists()),
+            Some(path) => path.canonicalize().ok(),
             None => partitions::find_by_name(PARTITION),
         };
         if let Some(device) = device {
             return Ok(device);
         }
         if tokio::time::Instant::now() > deadline {
-            let name =
-                configured_device.map_or_else(|| format!("partition {PARTITION}"), str::to_owned);
+            let name = configured_device.map_or_else(
+                || format!("with a partition {PARTITION}"),
+                |p| p.display().to_string(),
+            );
             return Err(StateDiskError::Missing(name));
         }
         tokio::time::sleep(DISK_POLL_INTERVAL).await;
-    }
-}
-
-/// The contents and the size of a disk.
-fn inspect(device: &Path) -> io::Result<(DiskContent, u64)> {
-    let mut file = File::open(device)?;
-    let size_bytes = io::Seek::seek(&mut file, io::SeekFrom::End(0))?;
-    let mut start = vec![0; BLANK_BYTES.min(usize::try_from(size_bytes).unwrap_or(BLANK_BYTES))];
-    file.read_exact_at(&mut start, 0)?;
-    Ok((classify(&start), size_bytes))
-}
-
-fn classify(start: &[u8]) -> DiskContent {
-    /// The offsets of the ext4 superblock and its fields.
-    const SUPERBLOCK: usize = 1024;
-    const BLOCKS: usize = SUPERBLOCK + 4;
-    const BLOCK_SIZE: usize = SUPERBLOCK + 24;
-    const MAGIC: usize = SUPERBLOCK + 56;
-    let number = |offset: usize| {
-        let bytes = start.get(offset..offset + 4)?;
-        Some(u32::from_le_bytes(bytes.try_into().ok()?))
-    };
-    if start.iter().all(|b| *b == 0) {
-        return DiskContent::Empty;
-    }
-    match (number(MAGIC), number(BLOCKS), number(BLOCK_SIZE)) {
-        (Some(magic), Some(blocks), Some(log_block_size @ 0..=6)) if magic & 0xffff == 0xef53 => {
-            DiskContent::Ext4 {
-                size_bytes: u64::from(blocks) << (10 + log_block_size),
-            }
-        }
-        _ => DiskContent::Unknown,
     }
 }
 
@@ -344,21 +291,5 @@ mod tests {
             fs::read_link(root.join("run")).expect("a link"),
             Path::new("../run")
         );
-    }
-
-    #[tokio::test]
-    async fn disk_contents_are_classified() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("disk");
-        let file = File::create(&path).expect("made");
-        file.set_len(64 << 20).expect("sized");
-        let content = || inspect(&path).expect("readable");
-        assert_eq!(content(), (DiskContent::Empty, 64 << 20));
-        let args = ["-q", "-F", &path.to_string_lossy(), "32M"];
-        MKFS.run(&args, b"").await.expect("a file system");
-        let size_bytes = 32 << 20;
-        assert_eq!(content(), (DiskContent::Ext4 { size_bytes }, 64 << 20));
-        fs::write(&path, "a text file").expect("written");
-        assert_eq!(content().0, DiskContent::Unknown);
     }
 }

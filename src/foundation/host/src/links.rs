@@ -160,6 +160,17 @@ pub trait Links: Send + Sync + 'static {
     /// Creates a bridge and brings it up.
     async fn ensure_bridge(&self, name: &str) -> Result<(), LinkError>;
 
+    /// Creates a bond with LACP, or else one that uses one member at a time, and adds the members.
+    async fn ensure_bond(
+        &self,
+        name: &str,
+        uses_lacp: bool,
+        members: &[String],
+    ) -> Result<(), LinkError>;
+
+    /// Creates a VLAN on another link.
+    async fn ensure_vlan(&self, name: &str, parent: &str, id: u16) -> Result<(), LinkError>;
+
     /// Makes a link a port of a bridge, in hairpin mode, unless it is missing or has a bridge.
     /// Returns whether it has become one.
     async fn attach_port(&self, bridge: &str, port: &str) -> Result<bool, LinkError>;

@@ -20,6 +20,10 @@ pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
 pub const SECRET_PREFIX: &str = "bootstrap-token-";
 /// The prefix of the user names of tokens; the token's id follows.
 pub const USER_PREFIX: &str = "system:bootstrap:";
+/// The prefix of the user of a cloud instance that joins; the name of its node follows.
+pub const INSTANCE_USER_PREFIX: &str = "system:bootstrap:instance:";
+/// The group that may request the certificates of workers.
+pub const WORKER_JOIN_GROUP: &str = "system:bootstrappers:kubeadm:default-node-token";
 /// The group of all tokens. Additional groups begin with it and a colon.
 pub const BOOTSTRAPPERS_GROUP: &str = "system:bootstrappers";
 /// The group of tokens that add a master to the cluster.

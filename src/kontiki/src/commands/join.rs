@@ -11,6 +11,7 @@ use std::net::{IpAddr, SocketAddr};
 use anyhow::{Context, Result, bail};
 use kontiki_client::Kubeconfig;
 use kontiki_client::discovery::{self, DiscoveryError, Trust};
+use kontiki_machine::options::Cloud;
 use kontiki_membership::ClusterSettings;
 use kontiki_pki::{BootstrapToken, Identity};
 
@@ -29,6 +30,8 @@ pub(crate) struct JoinTarget {
     token: Option<BootstrapToken>,
     /// The client certificate of a discovery file, which can replace the token.
     identity: Option<Identity>,
+    /// The cloud whose identity of this instance replaces the token.
+    cloud: Option<Cloud>,
     trust: Trust,
     /// Whether to wait until a master answers.
     waits_for_master: bool,
@@ -39,7 +42,7 @@ impl JoinTarget {
     ///
     /// # Errors
     /// An option is missing or invalid; the message has the remedy.
-    pub(crate) fn read(args: &args::JoinArgs) -> Result<JoinTarget> {
+    pub(crate) fn read(args: &args::JoinArgs, cloud: Option<Cloud>) -> Result<JoinTarget> {
         let file = args.discovery_file.as_deref().map(Kubeconfig::read);
         let file = file.transpose()?;
         let role = if args.server { " --role server" } else { "" };
@@ -54,7 +57,8 @@ impl JoinTarget {
             None => None,
         };
         let identity = file.as_ref().and_then(|f| f.identity.clone());
-        if token.is_none() && (identity.is_none() || args.server) {
+        let cloud = cloud.filter(|c| c.has_identities() && token.is_none() && identity.is_none());
+        if token.is_none() && (identity.is_none() && cloud.is_none() || args.server) {
             bail!("there is no --token; {hint}");
         }
         let mut masters = master_urls(args)?;
@@ -73,6 +77,7 @@ impl JoinTarget {
             masters,
             token,
             identity,
+            cloud,
             trust,
             waits_for_master: args.wait,
         })
@@ -186,7 +191,7 @@ mod tests {
         let args::KontikiCommand::Join(join) = args::Args::parse_from(args).command else {
             panic!("not a join command")
         };
-        JoinTarget::read(&join).map_err(|e| e.to_string())
+        JoinTarget::read(&join, None).map_err(|e| e.to_string())
     }
 
     #[test]

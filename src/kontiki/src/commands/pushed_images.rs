@@ -61,7 +61,7 @@ pub(super) async fn push(args: PushArgs) -> Result<()> {
 }
 
 /// Reads an archive, and gives its images their full names.
-fn read(file: &Path, name: Option<&str>) -> Result<(ImageArchive, Vec<Image>)> {
+pub(super) fn read(file: &Path, name: Option<&str>) -> Result<(ImageArchive, Vec<Image>)> {
     let archive = ImageArchive::read(file)?;
     let mut images = archive.images().to_vec();
     if let Some(name) = name {

@@ -81,7 +81,7 @@ impl NodeStart {
             join::worker::change_masters(&join::master_urls(args)?, &config).await?;
             return Ok(config);
         }
-        let target = join::JoinTarget::read(args)?;
+        let target = join::JoinTarget::read(args, config.cloud.name)?;
         if args.server {
             Box::pin(join::master::join(&target, self.options.clone(), config)).await
         } else {

@@ -8,8 +8,6 @@ use ipnet::IpNet;
 use kontiki_base::{HasIpFamily, IpFamily, Tasks};
 use kontiki_host::HostNetwork;
 
-const CNI_BIN_DIRS: [&str; 2] = [super::PACKAGED_CNI_BIN_DIR, super::STANDARD_CNI_BIN_DIR];
-
 /// Properties of a host.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HostFacts {
@@ -57,9 +55,11 @@ impl HostFacts {
             default_route_address.or_else(|| candidates.next())
         };
         let addresses = IpFamily::ALL.into_iter().filter_map(address).collect();
-        let cni_bin_dir = CNI_BIN_DIRS
-            .iter()
-            .find(|dir| PathBuf::from(dir).join("bridge").is_file());
+        let cni_bin_dirs = [
+            super::packaged_cni_bin_dir(),
+            super::STANDARD_CNI_BIN_DIR.into(),
+        ];
+        let cni_bin_dir = cni_bin_dirs.iter().find(|dir| dir.join("bridge").is_file());
         HostFacts {
             name: rustix::system::uname()
                 .nodename()
@@ -68,7 +68,7 @@ impl HostFacts {
                 .map(str::to_owned),
             addresses,
             networks,
-            cni_bin_dir: cni_bin_dir.unwrap_or(&CNI_BIN_DIRS[0]).into(),
+            cni_bin_dir: cni_bin_dir.unwrap_or(&cni_bin_dirs[0]).clone(),
         }
     }
 

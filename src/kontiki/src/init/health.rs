@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use kontiki_client::{Kubeconfig, RestClient, RestClientConfig};
 use kontiki_machine::MachineRole;
+use kontiki_membership::MembershipRecord;
 use kontiki_os::console::{self, Console};
 use kontiki_reconcile::COMPONENT_FAILED;
 use serde::Deserialize;
@@ -79,7 +80,10 @@ async fn check(role: MachineRole, remote: &mut Option<(RestClient, String)>) -> 
         Some(connected) => connected,
         none => {
             // There are no flags, and `None` selects the configuration file at its default path.
-            let options = config::merge_config_file(config::Options::default(), None)?;
+            let mut options = config::merge_config_file(config::Options::default(), None)?;
+            let record = MembershipRecord::read(&config::data_dir(&options))?;
+            let name = record.and_then(|record| config::registered_name(&record, &options));
+            options.node_name = options.node_name.or(name);
             // The addresses of the pod bridge do not count as addresses of the host.
             let host = HostFacts::read(options.pod_bridge.as_deref()).await;
             let config = KontikiConfig::resolve(options, &host)?;

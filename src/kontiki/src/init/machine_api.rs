@@ -82,23 +82,30 @@ impl MachineApi {
         self.ensure_server_is_current(tasks).await;
     }
 
+    /// Stops the server, and ends its calls.
+    pub(super) async fn stop_server(&self) {
+        let server = self.server.lock().take();
+        if let Some((_, tasks)) = server {
+            tasks.stop().await;
+        }
+    }
+
     /// Starts the server, or restarts it if its certificate or the CA has changed.
     pub(super) async fn ensure_server_is_current(self: &Arc<Self>, tasks: &Tasks) {
-        let api = self.config.lock().as_ref().and_then(|c| c.api.clone());
+        // Only the config on an encrypted disk may name the clients that get access to it.
+        let api = if kontiki_os::encryption::is_active() {
+            ConfigStore::default().current().and_then(|c| c.api)
+        } else {
+            self.config.lock().as_ref().and_then(|c| c.api.clone())
+        };
         let new = api.map(|api| ServerTls {
             identity: serving_identity::load(serving_identity::PKI_DIR.as_ref(), &api),
             ca_pem: api.ca,
         });
-        let old = {
-            let mut server = self.server.lock();
-            if server.as_ref().map(|(tls, _)| tls) == new.as_ref() {
-                return;
-            }
-            server.take()
-        };
-        if let Some((_, old)) = old {
-            old.stop().await;
+        if self.server.lock().as_ref().map(|(tls, _)| tls) == new.as_ref() {
+            return;
         }
+        self.stop_server().await;
         let Some(tls) = new else { return };
         let group = tasks.child();
         match api::serve(&tls.identity, &tls.ca_pem, self.clone(), &group).await {
@@ -197,6 +204,10 @@ impl api::MachineControl for MachineApi {
         *self.bootstrap.lock() = Some(init);
         self.config_changed.notify_one();
         Ok(())
+    }
+
+    fn resume_boot(&self) {
+        self.config_changed.notify_one();
     }
 
     fn start_action(&self, action: MachineAction) {

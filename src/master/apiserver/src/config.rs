@@ -40,6 +40,8 @@ pub struct ApiServerConfig {
     /// The file with token issuers and rules for anonymous requests
     /// (`AuthenticationConfiguration`).
     pub authentication_config: Option<PathBuf>,
+    /// Authenticates the cloud instances that join as workers.
+    pub instance_authenticator: Option<Arc<dyn kontiki_auth::authenticator::TokenAuthenticator>>,
     /// The credentials for kubelets. Without them logs and exec are refused.
     pub kubelet_credentials: Option<KubeletAccess>,
     /// The client certificate for extension servers, with the name

@@ -10,6 +10,7 @@ use std::time::Duration;
 use kontiki_auth::authenticator::jwt::JwtAuthenticator;
 use kontiki_auth::authenticator::{
     BootstrapTokenAuthenticator, ClientCertificateVerifier, RequestAuthenticator,
+    TokenAuthenticator,
 };
 use kontiki_auth::serviceaccount::{ServiceAccountAuthenticator, ServiceAccountTokens};
 use kontiki_base::{Backoff, Clock, Metrics, SystemClock, Tasks};
@@ -241,15 +242,18 @@ impl ApiServer {
             tasks: tasks.clone(),
         });
         let jwt = Arc::new(JwtAuthenticator::new(documents, clock.clone(), tasks));
-        let authenticator = RequestAuthenticator::new(vec![
+        let mut token_authenticators: Vec<Box<dyn TokenAuthenticator>> = vec![
             Box::new(BootstrapTokenAuthenticator::new(
                 engine.clone(),
                 clock.clone(),
             )),
             Box::new(ServiceAccountAuthenticator(tokens.clone())),
             Box::new(jwt.clone()),
-        ]);
-        let authenticator = Arc::new(authenticator);
+        ];
+        if let Some(instances) = &config.instance_authenticator {
+            token_authenticators.insert(0, Box::new(instances.clone()));
+        }
+        let authenticator = Arc::new(RequestAuthenticator::new(token_authenticators));
         authenticator.set_anonymous_access(config.anonymous_access.clone());
         if let Some(path) = config.authentication_config.clone() {
             let file = AuthenticationFile {

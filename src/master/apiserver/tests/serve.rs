@@ -165,6 +165,7 @@ async fn start_configured(
         rotated_service_account_keys: None,
         service_account_issuer: TokenIssuer::new("https://kubernetes.default.svc.cluster.local"),
         anonymous_access: kontiki_apiserver::AnonymousAccess::Allowed,
+        instance_authenticator: None,
         authentication_config: None,
         kubelet_credentials: Some(KubeletAccess {
             certificate: ReloadableCertificate::new(&kubelet_client).expect("it is usable"),

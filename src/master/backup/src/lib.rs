@@ -29,6 +29,7 @@ pub use bucket::BucketOptions;
 pub use destination::{BackupDestination, Upload};
 pub use name::{SnapshotEntry, SnapshotName};
 pub use pipe::{ChunkStream, PipeReader, PipeWriter, blocking_reader, pipe};
+pub use transport::HyperConnector;
 
 /// Why an operation on a destination failed.
 #[derive(Debug, thiserror::Error)]

@@ -19,9 +19,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the response may take to begin. The request may contain a part of an upload.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Creates [`HyperClient`]s.
+/// Creates HTTP clients for the APIs of clouds.
 #[derive(Debug)]
-pub(crate) struct HyperConnector;
+pub struct HyperConnector;
 
 /// Sends requests. It trusts the machine's certificate authorities, or those of `SSL_CERT_FILE`.
 #[derive(Debug)]

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use crate::{Controllers, ControllersConfig, controller_names};
 
 /// The resources that each controller writes, apart from events, by controller name.
-const WRITES: [(&str, &str); 47] = [
+const WRITES: [(&str, &str); 48] = [
     ("device-taint-eviction-controller", "pods, pods/status"),
     (
         "resourceclaim-controller",
@@ -39,6 +39,7 @@ const WRITES: [(&str, &str); 47] = [
         "certificatesigningrequest-signing-controller",
         "certificatesigningrequests/status",
     ),
+    ("cloud-node-lifecycle-controller", "nodes"),
     ("clusterrole-aggregation-controller", "clusterroles"),
     ("cronjob-controller", "jobs, cronjobs/status"),
     (

@@ -59,6 +59,7 @@ pub mod certificates {
 /// The controllers of the core API group, and the garbage collector.
 pub mod core {
     pub mod bootstrap_signer;
+    pub mod cloud_node_lifecycle;
     pub mod endpoints;
     pub mod garbage_collector;
     pub mod left_nodes;
@@ -141,9 +142,10 @@ use crate::autoscaling::horizontalpodautoscaler;
 use crate::batch::{cronjob, job, ttl_after_finished};
 use crate::certificates::{csrapproving, csrcleaner, csrsigning};
 use crate::core::{
-    bootstrap_signer, endpoints, garbage_collector, left_nodes, legacy_token_cleaner, namespace,
-    node_ipam, node_lifecycle, pod_garbage_collector, replicationcontroller, resourcequota,
-    root_ca, service_lb, serviceaccount, serviceaccount_token, taint_eviction, token_cleaner, ttl,
+    bootstrap_signer, cloud_node_lifecycle, endpoints, garbage_collector, left_nodes,
+    legacy_token_cleaner, namespace, node_ipam, node_lifecycle, pod_garbage_collector,
+    replicationcontroller, resourcequota, root_ca, service_lb, serviceaccount,
+    serviceaccount_token, taint_eviction, token_cleaner, ttl,
 };
 use crate::discovery::{endpointslice, endpointslicemirroring};
 use crate::networking::{ipaddresses, servicecidrs};
@@ -185,6 +187,8 @@ pub struct ControllersConfig {
     pub load_balancers: service_lb::LoadBalancerConfig,
     /// Finds the nodes whose pods are taken out of Services before the nodes count as not ready.
     pub find_silent_nodes: Option<discovery::silent_nodes::FindSilentNodes>,
+    /// Asks the cloud about the instance of a Node. Without it no Node is deleted.
+    pub is_instance_deleted: Option<cloud_node_lifecycle::IsInstanceDeleted>,
     /// The source of the current time.
     pub clock: Arc<dyn Clock>,
 }
@@ -202,6 +206,7 @@ impl Default for ControllersConfig {
             apiserver_alt_names: SubjectAltNames::default(),
             load_balancers: service_lb::LoadBalancerConfig::default(),
             find_masters: None,
+            is_instance_deleted: None,
             find_silent_nodes: None,
             clock: Arc::new(SystemClock),
         }
@@ -257,6 +262,7 @@ const CONTROLLERS: &[(&str, StartController)] = &[
             csrsigning::start(c, ca.clone(), config.cluster_signing_duration);
         }
     })),
+    ("cloud-node-lifecycle-controller", Configured(|c, config, _| cloud_node_lifecycle::start(c, config.is_instance_deleted.clone()))),
     ("clusterrole-aggregation-controller", Plain(clusterrole_aggregation::start)),
     ("cronjob-controller", Plain(cronjob::start)),
     ("daemonset-controller", Plain(daemonset::start)),

@@ -54,6 +54,10 @@ pub struct KubeletConfig {
     pub node_annotations: Vec<(String, String)>,
     /// Taints with which the node is registered.
     pub node_taints: Vec<Taint>,
+    /// The Node's `spec.providerID`; empty outside of clouds.
+    pub provider_id: String,
+    /// Whether a cloud controller manager owns the Node's addresses.
+    pub has_external_cloud_provider: bool,
     /// The directory of the pods' volumes and other files.
     pub root_dir: PathBuf,
     /// The directory that is bind-mounted on `root_dir`, if one is, without symlinks.
@@ -78,6 +82,8 @@ pub struct KubeletConfig {
     /// The file with registry credentials for all pods, as `docker login` writes it. It need not
     /// exist.
     pub registry_credentials: Option<PathBuf>,
+    /// The programs that provide further credentials for all pods.
+    pub credential_providers: Arc<crate::images::credential_providers::CredentialProviders>,
     /// Is asked for an image before its registry.
     pub image_source: Option<Arc<dyn crate::ImageSource>>,
     /// Delays the start of a pod's containers until its NetworkPolicies are enforced; `None` starts
@@ -155,6 +161,8 @@ impl KubeletConfig {
             node_labels: Vec::new(),
             node_annotations: Vec::new(),
             node_taints: Vec::new(),
+            provider_id: String::new(),
+            has_external_cloud_provider: false,
             root_dir: PathBuf::from("/var/lib/kontiki/kubelet"),
             root_dir_source: None,
             static_pods_path: None,
@@ -166,6 +174,7 @@ impl KubeletConfig {
             image_pulls_max: IMAGE_PULLS_MAX_DEFAULT,
             cluster_dns: vec![IpAddr::from([10, 96, 0, 10])],
             registry_credentials: None,
+            credential_providers: Arc::default(),
             image_source: None,
             network_admission: None,
             cluster_domain: "cluster.local".to_owned(),

@@ -46,7 +46,7 @@ pub struct TokenSpec {
 fn extra_group(role: JoinRole) -> &'static str {
     match role {
         JoinRole::Server => MASTER_JOIN_GROUP,
-        JoinRole::Worker => "system:bootstrappers:kubeadm:default-node-token",
+        JoinRole::Worker => kontiki_pki::bootstrap::WORKER_JOIN_GROUP,
     }
 }
 

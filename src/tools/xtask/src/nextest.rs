@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::Result;
-use xtask::process::Run;
+use xtask::process::{Run, find_program};
 
 use crate::tools::tool;
 
@@ -39,7 +39,13 @@ pub(crate) fn run(profile: &str, selection: &[&str]) -> Result<()> {
     fs::remove_file(&report).ok();
     // One more than there are processors, as many tests wait for a disk or a time-out.
     let threads = std::thread::available_parallelism()?.get() + 1;
-    let result = tool("cargo-nextest", "nextest run --locked --no-fail-fast")?
+    let mut nextest = tool("cargo-nextest", "nextest run --locked --no-fail-fast")?;
+    // Debian has no terraform. A second filter would add tests to those of the first.
+    if find_program("micromamba").is_none() && !selection.contains(&"-E") {
+        println!("LEFT OUT, as micromamba is not installed: the tests that run terraform");
+        nextest.args(["-E", "not binary_id(kontiki-vm::terraform)"]);
+    }
+    let result = nextest
         .args(["--profile", profile, "--test-threads", &threads.to_string()])
         .args(selection)
         .run();

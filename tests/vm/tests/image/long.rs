@@ -12,6 +12,9 @@ use kontiki_vm::{ClusterConfigs, QemuProcess, print_line};
 use super::services::{Services, VmWorker};
 use super::{SingleNode, VM_LIFETIME_MAX};
 
+// Tests of what physical machines have: a BIOS, a TPM, several cards and disks.
+mod metal;
+
 /// The timeout of operations in a running cluster.
 pub(super) const CLUSTER_TIMEOUT: Duration = Duration::from_secs(400);
 const MASTERS: [&str; 3] = ["raft-1", "raft-2", "raft-3"];
@@ -108,7 +111,7 @@ fn the_iso_waits_for_a_config_and_keeps_foreign_data_until_it_is_told() -> Resul
     std::fs::write(&file, super::machine_config(&configs, "")?)?;
     let (disks, [machine_api_port, api_port]) = NodeVm::standalone("", [10_240, 6443])?;
     let mut node = SingleNode {
-        machine: disks.start_from_iso(&image, &vec![0xa5; 700 << 20], VM_LIFETIME_MAX)?,
+        machine: disks.start_from_iso(&image, &vec![0xa5; 950 << 20], VM_LIFETIME_MAX)?,
         kubeconfig: configs.kubeconfig_for(&format!("127.0.0.1:{api_port}"))?,
         configs,
         image,
@@ -138,7 +141,7 @@ fn the_iso_waits_for_a_config_and_keeps_foreign_data_until_it_is_told() -> Resul
     node.shut_down()
 }
 
-/// The worker has a volume with its config and an empty disk, so it needs no command.
+/// The worker has a BIOS. With a volume for its config and an empty disk it needs no command.
 #[test]
 fn a_worker_installs_itself_from_the_iso_and_joins() -> Result<()> {
     let kontiki = kontiki_vm::find_workspace_program("kontiki")?;
@@ -150,7 +153,8 @@ fn a_worker_installs_itself_from_the_iso_and_joins() -> Result<()> {
             format!("network: {{links: [{{addresses: [192.0.2.{number}/24], name: eth0}}]}}");
         lan.create_vm(number, &configs.machine_config(config, &fields)?)
     };
-    let (master, worker) = (machine(1, "master.yaml")?, machine(11, "worker.yaml")?);
+    let (master, mut worker) = (machine(1, "master.yaml")?, machine(11, "worker.yaml")?);
+    worker.firmware = node_vm::Firmware::Bios;
     let _master = master.start_from_disk(&image, VM_LIFETIME_MAX)?;
     let mut worker = worker.start_from_iso(&image, &[], VM_LIFETIME_MAX)?;
     let (bootstrap, kubeconfig) = (configs.bootstrap_args("192.0.2.1"), configs.kubeconfig());

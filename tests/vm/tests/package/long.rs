@@ -56,9 +56,7 @@ fn refusal(machine: &DebianVm<'_>, script: &str) -> String {
 fn install<const N: usize>(lan: &Lan) -> Result<[DebianVm<'_>; N]> {
     let files = tempfile::tempdir()?;
     let program = kontiki_vm::find_workspace_program("kontiki")?;
-    let key = node_vm::release_key()?;
-    let release = files.path().join("release");
-    kontiki_image::write_release(&release, &program, None, &key, key.public_key())?;
+    node_vm::write_test_release(&program, &files.path().join("release"))?;
     std::fs::copy(xtask::artefacts::web_image()?, files.path().join("web.tar"))?;
     let start = |number| DebianVm::start(lan, number, files.path());
     let mut machines: Vec<_> = (1..).take(N).map(start).collect::<Result<_>>()?;

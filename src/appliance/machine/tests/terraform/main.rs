@@ -1,4 +1,4 @@
-//! Tests of the terraform modules without terraform: all references resolve, and the rendered
+//! Tests of the terraform modules without terraform, as not all providers can be installed: all references resolve, and the rendered
 //! machine configs are valid.
 
 // Evaluates terraform modules far enough to render their machine configs.
@@ -41,6 +41,7 @@ fn variables() -> Map<String, Value> {
             worker_token = "true00.0123456789abcdef"
         }
         image = "image"
+        release = "release"
         project = "project"
         admins = ["198.51.100.7/32"]
     });
@@ -152,9 +153,9 @@ fn a_new_image_or_token_replaces_no_machine() {
                 .split("replace_triggered_by")
                 .next()
                 .expect("a part");
-            let uses = arguments
-                .lines()
-                .filter(|l| l.contains("var.image") || l.contains(".user_data"));
+            let uses = arguments.lines().filter(|l| {
+                l.contains("var.image") || l.contains("= local.image") || l.contains(".user_data")
+            });
             for line in uses.filter(|_| !block.labels[0].as_str().ends_with("_template")) {
                 let name = line.split_whitespace().next().expect("a name");
                 let is_ignored = ignored.contains(name)

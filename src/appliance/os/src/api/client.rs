@@ -1,16 +1,16 @@
 //! The gRPC client of the machine API, with which administrators manage a machine that runs the
 //! node image (Kontiki's bootable OS).
 
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use futures::{Stream, TryStreamExt};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
 use kontiki_machine::config::InitConfig;
 use kontiki_machine::release::{self, FileDigest, ReleaseError, ReleaseManifest};
 use kontiki_machine::{SecretString, boot_entry};
 use kontiki_pki::{Identity, MACHINE_API_DNS_NAME, MASTER_API_DNS_NAME};
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
@@ -18,8 +18,9 @@ use tonic::{Code, Status};
 
 use super::proto::machine_client::MachineClient as GrpcClient;
 use super::proto::{
-    ApplyConfigRequest, BootstrapRequest, GetConfigRequest, LogsRequest, RebootRequest, Release,
-    ResetRequest, ShutdownRequest, StatusRequest, UpgradeRequest,
+    ApplyConfigRequest, BootstrapRequest, DebugRequest, GetConfigRequest, GetRecoveryKeyRequest,
+    LogsRequest, RebootRequest, RecoveryKey, Release, ResetRequest, ShutdownRequest, StatusRequest,
+    UpgradeRequest,
 };
 use super::{LogSource, MachineAction, PORT, StatusResponse, UpgradePart};
 
@@ -277,6 +278,58 @@ impl MachineClient {
         read.and(response.map(drop).map_err(ClientError::from))
     }
 
+    /// The key that opens the machine's encrypted disks.
+    ///
+    /// # Errors
+    /// See [`MachineClient::status`].
+    pub async fn recovery_key(&mut self) -> Result<String, ClientError> {
+        let request = with_timeout(GetRecoveryKeyRequest {});
+        Ok(self.0.get_recovery_key(request).await?.into_inner().key)
+    }
+
+    /// Opens the state disk of a machine whose TPM does not.
+    ///
+    /// # Errors
+    /// See [`MachineClient::status`].
+    pub async fn unlock(&mut self, key: String) -> Result<(), ClientError> {
+        self.0.unlock(RecoveryKey { key }).await?;
+        Ok(())
+    }
+
+    /// Runs a container from an image archive, and returns its exit code. `output` receives its
+    /// standard output and its standard error.
+    ///
+    /// # Errors
+    /// See [`MachineClient::status`].
+    pub async fn debug(
+        &mut self,
+        archive: tokio::fs::File,
+        command: Vec<String>,
+        input: impl AsyncRead + Send + Unpin + 'static,
+        mut output: [&mut dyn Write; 2],
+    ) -> Result<i32, ClientError> {
+        let start = DebugRequest {
+            start: true,
+            command,
+            data: Vec::new(),
+        };
+        let requests = debug_chunks(archive).chain(stream::iter([start]));
+        let call = self.0.debug(requests.chain(debug_chunks(input)));
+        let mut responses = call.await?.into_inner();
+        while let Some(response) = responses.message().await? {
+            for (to, data) in output.iter_mut().zip([&response.stdout, &response.stderr]) {
+                let written = to.write_all(data).and_then(|()| to.flush());
+                written.map_err(|e| ClientError::Refused(e.to_string()))?;
+            }
+            if let Some(code) = response.exit_code {
+                return Ok(code);
+            }
+        }
+        Err(ClientError::Refused(
+            "the machine has ended the call".into(),
+        ))
+    }
+
     /// Starts an action on the machine. The call returns before the action takes effect.
     ///
     /// # Errors
@@ -336,6 +389,16 @@ async fn send_file(
             return Ok(());
         }
     }
+}
+
+/// An error of the reader counts as its end.
+fn debug_chunks(reader: impl AsyncRead + Send + Unpin) -> impl Stream<Item = DebugRequest> + Send {
+    stream::unfold(reader, |mut reader| async move {
+        let mut request = DebugRequest::default();
+        request.data.reserve(CHUNK_BYTES);
+        let bytes = reader.read_buf(&mut request.data).await.ok()?;
+        (bytes > 0).then_some((request, reader))
+    })
 }
 
 fn with_timeout<T>(message: T) -> tonic::Request<T> {

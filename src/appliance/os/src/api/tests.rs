@@ -123,6 +123,7 @@ async fn only_administrators_have_access() {
 #[tokio::test(start_paused = true)]
 async fn a_stalled_upgrade_times_out_and_frees_the_lock() {
     let service = MachineService {
+        tasks: Tasks::default(),
         machine: Arc::new(FakeMachine::default()),
         upgrade_lock: tokio::sync::Mutex::default(),
     };

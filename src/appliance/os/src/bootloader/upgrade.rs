@@ -5,6 +5,7 @@
 use std::io;
 
 use kontiki_machine::boot_entry::{KERNEL_FILE, ROOT_FILE};
+use kontiki_machine::pe::PeHeaders;
 use kontiki_machine::release::{
     FileDigest, FileHasher, ReleaseError, ReleaseManifest, TRUSTED_KEYS_PATH,
 };
@@ -25,6 +26,9 @@ pub enum UpgradeError {
     /// The running version is on trial, so the inactive slot holds its fallback.
     #[error("the running version is still on trial; wait until the node is ready")]
     TrialRunning,
+    /// The firmware would refuse the new kernel.
+    #[error("this machine has Secure Boot, and the release is not signed for it")]
+    NotSigned,
     /// A part cannot be written.
     #[error("cannot write {what} of the new version")]
     Write {
@@ -106,6 +110,12 @@ impl OsUpgrade {
     pub async fn finish(self) -> Result<(), UpgradeError> {
         self.kernel.finish().await?;
         self.root.finish().await?;
+        let slot = self.entries.running_slot.other();
+        let headers = super::read_headers(&self.entries.esp.join(slot.kernel_path()));
+        let headers = PeHeaders::parse(&headers.map_err(write_error(KERNEL_FILE))?);
+        if super::has_secure_boot() && !headers.is_some_and(|headers| headers.is_signed) {
+            return Err(UpgradeError::NotSigned);
+        }
         self.entries.schedule_trial().map_err(write_error(ENTRY))
     }
 }

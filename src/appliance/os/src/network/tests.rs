@@ -13,28 +13,30 @@ fn present_links() -> Vec<PresentLink> {
     ]
 }
 
-#[test]
-fn links_are_matched_by_name_and_mac_address() {
-    let mut config = NetworkConfig::default();
-    let match_links = |c: &NetworkConfig| match_links(c, &present_links());
-    let names = |c: &NetworkConfig| -> Vec<String> {
-        let links = match_links(c).expect("all links exist");
-        links.into_iter().map(|((name, _), _)| name).collect()
-    };
-    assert_eq!(names(&config), ["eth0", "eth1"]);
-    config.links.push(LinkConfig {
-        mac: Some("02:00:00:00:00:AB".into()),
-        ..LinkConfig::default()
-    });
-    assert_eq!(names(&config), ["eth1"]);
-    config.links[0].name = Some("eth0".into());
-    let e = match_links(&config)
-        .expect_err("the MAC address differs")
-        .to_string();
-    assert!(
-        e.contains("eth0 with 02:00:00:00:00:AB") && e.contains("eth1 (02:"),
-        "{e}"
-    );
+#[tokio::test]
+async fn links_are_found_by_name_or_mac_address_or_are_created() {
+    let (host, fake) = HostNetwork::fake();
+    for (card, _) in present_links() {
+        fake.links.ensure_bridge(&card).await.expect("made");
+    }
+    let missing = "link eth7 not found; available links: eth0 (02:";
+    for (link, want) in [
+        ("name: eth0", "eth0"),
+        ("mac: '02:00:00:00:00:AB'", "eth1"),
+        ("name: eth7", missing),
+        ("name: b, bond: {mode: 802.3ad, members: [eth7]}", missing),
+        ("name: v, vlan: {id: 5, link: eth7}", missing),
+        ("name: b, bond: {mode: 802.3ad, members: [eth7, eth1]}", "b"),
+        ("name: v, vlan: {id: 5, link: b}", "v"),
+    ] {
+        let text = format!(
+            "{{apiVersion: kontiki.dev/v1, kind: MachineConfig, role: master, cluster: {{init: {{}}}}, network: {{links: [{{{link}}}]}}}}"
+        );
+        let config = kontiki_machine::parse(&text).expect(link).network;
+        let found = find_or_create(&config.links[0], &present_links(), &*host.links).await;
+        let found = found.map_or_else(|e| e.to_string(), |(name, _)| name);
+        assert!(found.starts_with(want), "{link}: {found}");
+    }
 }
 
 #[tokio::test]

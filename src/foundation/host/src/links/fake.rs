@@ -68,6 +68,16 @@ impl Links for FakeLinks {
         Ok(())
     }
 
+    async fn ensure_bond(&self, name: &str, _: bool, members: &[String]) -> Result<(), LinkError> {
+        members.iter().try_for_each(|m| self.check_exists(m))?;
+        self.ensure_bridge(name).await
+    }
+
+    async fn ensure_vlan(&self, name: &str, parent: &str, _: u16) -> Result<(), LinkError> {
+        self.check_exists(parent)?;
+        self.ensure_bridge(name).await
+    }
+
     async fn attach_port(&self, bridge: &str, _port: &str) -> Result<bool, LinkError> {
         self.check_exists(bridge).map(|()| false)
     }

@@ -11,10 +11,15 @@ use ipnet::IpNet;
 use kontiki_base::{HasIpFamily, IpFamily, Tasks};
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressHeaderFlags, AddressMessage};
-use rtnetlink::packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
+use rtnetlink::packet_route::link::{
+    BondMode, BondXmitHashPolicy, InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
+};
 use rtnetlink::packet_route::route::RouteMessage;
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
-use rtnetlink::{Error, Handle, IpVersion, LinkBridge, LinkBridgePort, LinkUnspec, RuleAddRequest};
+use rtnetlink::{
+    Error, Handle, IpVersion, LinkBond, LinkBridge, LinkBridgePort, LinkUnspec, LinkVlan,
+    RuleAddRequest,
+};
 
 use super::{KernelRoute, Link, LinkError, Links, Mac, RoutingRule};
 
@@ -34,6 +39,8 @@ const EADDRNOTAVAIL: i32 = 99;
 /// The delay before a dump is retried while another one is in progress. A dump takes less than
 /// that.
 const BUSY_RETRY_DELAY: Duration = Duration::from_millis(1);
+/// How often a bond checks its members.
+const CARRIER_CHECK_INTERVAL_MS: u32 = 100;
 
 /// A netlink socket in the network namespace in which it was opened.
 #[derive(Clone, Debug)]
@@ -242,6 +249,45 @@ impl Links for NetlinkLinks {
             return Err(LinkError::NotABridge(name.to_owned()));
         }
         self.bring_up(&link).await
+    }
+
+    async fn ensure_bond(
+        &self,
+        name: &str,
+        uses_lacp: bool,
+        members: &[String],
+    ) -> Result<(), LinkError> {
+        let bond = LinkBond::new(name).miimon(CARRIER_CHECK_INTERVAL_MS);
+        let bond = if uses_lacp {
+            // VXLAN between two nodes differs only in its ports.
+            let bond = bond.mode(BondMode::Ieee8023Ad);
+            bond.xmit_hash_policy(BondXmitHashPolicy::Layer34)
+        } else {
+            bond.mode(BondMode::ActiveBackup)
+        };
+        let created = self.handle.link().add(bond.build()).execute().await;
+        ignore_errors(created, &[EEXIST]).map_err(kernel_error("create bond", name))?;
+        let bond = self.link_index(name).await?;
+        for member in members {
+            let link = self.link_message(member).await?;
+            let link = link.ok_or_else(|| LinkError::NoLink(member.clone()))?;
+            if link.attributes.contains(&LinkAttribute::Controller(bond)) {
+                continue;
+            }
+            // The kernel adds only links that are down, and brings them up.
+            let change = || LinkUnspec::new_with_index(link.header.index);
+            for change in [change().down(), change().controller(bond)] {
+                let result = self.handle.link().set(change.build()).execute().await;
+                result.map_err(kernel_error("bond link", member))?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn ensure_vlan(&self, name: &str, parent: &str, id: u16) -> Result<(), LinkError> {
+        let vlan = LinkVlan::new(name, self.link_index(parent).await?, id);
+        let created = self.handle.link().add(vlan.build()).execute().await;
+        ignore_errors(created, &[EEXIST]).map_err(kernel_error("create VLAN", name))
     }
 
     async fn attach_port(&self, bridge: &str, port: &str) -> Result<bool, LinkError> {

@@ -13,6 +13,7 @@ use kontiki_client::discovery::{self, Trust};
 use kontiki_client::{RestClient, RestClientConfig};
 use kontiki_join::certificate::{self, Purpose};
 use kontiki_join::preflight::{self, PreflightError};
+use kontiki_machine::options::Cloud;
 use kontiki_membership::{ClusterSettings, DiskState, MembershipRecord, MembershipStage};
 use kontiki_pki::files::ReadableBy;
 use kontiki_pki::{BootstrapToken, Identity, files};
@@ -37,7 +38,7 @@ const APPROVAL_TIMEOUT: Duration = Duration::from_secs(300);
 pub(crate) async fn join(
     target: &JoinTarget,
     options: Options,
-    config: KontikiConfig,
+    mut config: KontikiConfig,
 ) -> Result<KontikiConfig> {
     if let Some(joined) = JoinedWorker::read(&config)? {
         check_cluster(target, &joined.ca_pem, &config)?;
@@ -52,11 +53,18 @@ pub(crate) async fn join(
     }
     check_port_is_free(config.bind_address, config.kubelet_port, "a kubelet")?;
     let ca_pem = target.discover_ca().await?;
+    let mut token = target.token.as_ref().map(BootstrapToken::text);
+    if let Some(cloud) = target.cloud {
+        let pin = kontiki_pki::ca::public_key_pin(&ca_pem)?;
+        let identity = kontiki_cloud::identity_token(cloud, &pin).await;
+        token = Some(identity.context("there is no --token, and this instance has no identity")?);
+        config.node_name = kontiki_cloud::instance(cloud).await?.name;
+    }
     let remote = RestClient::new(&RestClientConfig {
         masters: target.masters.clone(),
         ca_pem: ca_pem.clone(),
         identity: target.identity.clone(),
-        token: target.token.as_ref().map(BootstrapToken::text),
+        token,
         ..RestClientConfig::default()
     })?;
     let client = Client::new(Arc::new(remote.clone()), "kontiki");
@@ -65,6 +73,9 @@ pub(crate) async fn join(
         Err(PreflightError::Call(CallError::Refused(e)))
             if e.reason() == Reason::Unauthorized && e.to_string() == "Unauthorized" =>
         {
+            if target.cloud.is_some() {
+                bail!("there is no --token, and the masters have no --cloud-worker-identity");
+            }
             // The suggested `kontiki token create` needs no `--role` option for a worker.
             bail!(target.unknown_token_message(""))
         }
@@ -92,7 +103,9 @@ pub(crate) async fn join(
 
 /// Whether `kontiki join` only names new addresses for the cluster that this worker has joined.
 pub(crate) fn is_change_of_masters(args: &args::JoinArgs, config: &KontikiConfig) -> Result<bool> {
-    let has_credentials = args.token.is_some() || args.discovery_file.is_some();
+    let has_pin = !args.discovery_token_ca_cert_hash.is_empty();
+    let is_instance = has_pin && config.cloud.name.is_some_and(Cloud::has_identities);
+    let has_credentials = args.token.is_some() || args.discovery_file.is_some() || is_instance;
     Ok(!args.server && !has_credentials && JoinedWorker::read(config)?.is_some())
 }
 

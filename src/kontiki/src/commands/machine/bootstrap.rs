@@ -3,13 +3,18 @@
 
 use std::io::Write;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
+use kontiki_api::catalogue::known;
+use kontiki_api::object::{list, text};
 use kontiki_client::{Kubeconfig, RestClient};
-use kontiki_os::api::MachineClient;
-use kontiki_reconcile::CallError;
+use kontiki_os::api::{ClientError, MachineClient};
+use kontiki_pki::files::{self, ReadableBy};
+use kontiki_reconcile::{CallError, Client, ListParams};
+use serde_json::Value;
 use tokio::time::Instant;
 
 use super::init::BOOTSTRAP_FILE;
@@ -17,6 +22,8 @@ use crate::commands::cluster_access::ClusterAccess;
 
 /// How long the first master may take until its API server answers.
 const START_TIMEOUT: Duration = Duration::from_mins(5);
+/// How long machines may take to boot, and again to join. A load balancer takes minutes.
+const MACHINES_TIMEOUT: Duration = Duration::from_mins(15);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Options of `machine bootstrap`.
@@ -29,6 +36,21 @@ pub(crate) struct BootstrapArgs {
     /// The CA and tokens of the cluster, from `kontiki machine init`
     #[arg(long, short, value_name = "FILE", default_value = BOOTSTRAP_FILE)]
     filename: PathBuf,
+    /// Writes this address into the kubeconfig of `kontiki machine init` first
+    #[arg(long, value_name = "HOST:PORT", requires = "kubeconfig")]
+    server: Option<String>,
+    /// Waits until a master has booted, and then until so many serve the API. The cluster may
+    /// exist already
+    #[arg(long, value_name = "N")]
+    wait_for_masters: Option<usize>,
+    /// Also waits until so many nodes are Ready
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 0,
+        requires = "wait_for_masters"
+    )]
+    wait_for_nodes: usize,
     #[command(flatten)]
     access: ClusterAccess,
 }
@@ -42,24 +64,53 @@ pub(super) async fn run(args: &BootstrapArgs, out: &mut impl Write) -> Result<()
         )
     })?;
     let path = args.access.kubeconfig_path();
-    let kubeconfig = Kubeconfig::read(&path)?;
-    let remote = RestClient::new(&kubeconfig.clone().into())?;
-    if api_server_responds(&remote).await {
-        bail!(
-            "a cluster answers at {}: it is already bootstrapped",
-            kubeconfig.server
-        );
+    let mut kubeconfig = Kubeconfig::read(&path)?;
+    let identity = super::remote::client_identity(&kubeconfig, &path)?;
+    if let Some(server) = &args.server {
+        let old = std::mem::replace(&mut kubeconfig.server, format!("https://{server}"));
+        let text = files::read(&path)?.unwrap_or_default();
+        files::write(
+            &path,
+            &text.replacen(&old, &kubeconfig.server, 1),
+            ReadableBy::Owner,
+        )?;
     }
+    let remote = RestClient::new(&kubeconfig.clone().into())?;
     // While a master waits for its cluster, it forwards the API server's port to its machine API.
     let server = kubeconfig.server.trim_start_matches("https://");
     let node = args.node.as_deref().unwrap_or(server.trim_end_matches('/'));
-    let identity = super::remote::client_identity(&kubeconfig, &path)?;
-    let mut machine = MachineClient::connect_to_master(node, &kubeconfig.ca_pem, &identity).await?;
-    machine.bootstrap(&init).await?;
-    let started_at = Instant::now();
+    let mut deadline = Instant::now() + MACHINES_TIMEOUT;
+    let waits = args.wait_for_masters.is_some();
+    loop {
+        if api_server_responds(&remote).await {
+            ensure!(
+                waits,
+                "a cluster answers at {}: it is already bootstrapped",
+                kubeconfig.server
+            );
+            break;
+        }
+        match MachineClient::connect_to_master(node, &kubeconfig.ca_pem, &identity).await {
+            Err(e @ (ClientError::Unreachable { .. } | ClientError::NotMaster(_))) if waits => {
+                let why = kontiki_base::error_chain(&e);
+                ensure!(
+                    !why.contains("expired"),
+                    "the machines' certificates are older than a week: run `kontiki machine init` in an empty directory, and create the machines again"
+                );
+                ensure!(
+                    Instant::now() < deadline,
+                    "no master has answered at {node}: {why}"
+                );
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            // A second attempt could reach another master, and create a second cluster.
+            machine => break machine?.bootstrap(&init).await?,
+        }
+    }
+    deadline = Instant::now() + START_TIMEOUT;
     while !api_server_responds(&remote).await {
         ensure!(
-            started_at.elapsed() < START_TIMEOUT,
+            Instant::now() < deadline,
             "the machine is bootstrapped, but no API server answers at {} yet: `kontiki machine status` or its console say why",
             kubeconfig.server
         );
@@ -69,7 +120,52 @@ pub(super) async fn run(args: &BootstrapArgs, out: &mut impl Write) -> Result<()
         out,
         "the cluster is bootstrapped; its other machines join automatically"
     )?;
-    Ok(())
+    match args.wait_for_masters {
+        Some(masters) => wait_for_machines(remote, (masters, args.wait_for_nodes), out).await,
+        None => Ok(()),
+    }
+}
+
+/// `wanted` are the numbers of masters and of Ready nodes.
+async fn wait_for_machines(
+    remote: RestClient,
+    wanted: (usize, usize),
+    out: &mut impl Write,
+) -> Result<()> {
+    let client = Client::new(Arc::new(remote), "kontiki");
+    let deadline = Instant::now() + MACHINES_TIMEOUT;
+    let mut last = String::new();
+    while Instant::now() < deadline {
+        if let Ok((masters, nodes)) = count_machines(&client).await {
+            let progress = format!(
+                "{masters} of {} masters and {nodes} of {} nodes are ready",
+                wanted.0, wanted.1
+            );
+            if progress != last {
+                writeln!(out, "{progress}")?;
+                last = progress;
+            }
+            if masters >= wanted.0 && nodes >= wanted.1 {
+                return Ok(());
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    bail!(
+        "not all machines have joined in time: `kontiki machine status` or their consoles say why"
+    )
+}
+
+async fn count_machines(client: &Client) -> Result<(usize, usize), CallError> {
+    let masters: Value = client
+        .get(known::endpointslices(), "default", "kubernetes")
+        .await?;
+    let nodes: Vec<Value> = client.list(known::nodes(), ListParams::default()).await?;
+    let is_ready = |c: &Value| text(c, &["type"]) == "Ready" && text(c, &["status"]) == "True";
+    let ready = nodes
+        .iter()
+        .filter(|node| list(node, &["status", "conditions"]).iter().any(is_ready));
+    Ok((list(&masters, &["endpoints"]).len(), ready.count()))
 }
 
 /// Whether a master responds, ready or not. The request has no body, so its content type is empty.

@@ -152,8 +152,7 @@ pub(super) fn run(args: &MachineInit) -> Result<String> {
     let (server, mut outputs) = if args.terraform {
         let text = format!("{:#}\n", secrets.terraform_variables()?);
         let purpose = "the machines' secrets, which terraform reads from here";
-        // The address is only known after `terraform apply`, whose output has the command to set
-        // it.
+        // `terraform apply` sets the address.
         (
             "https://127.0.0.1:6443".to_owned(),
             vec![(TERRAFORM_VARIABLES_FILE, purpose, text)],

@@ -1,5 +1,4 @@
-//! The subcommands of `kontiki machine` that call the machine API of remote machines: status, logs,
-//! config, apply, upgrade, reboot, shutdown and reset.
+//! The subcommands of `kontiki machine` that call the machine API of remote machines.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -61,12 +60,42 @@ pub(crate) enum RemoteCommand {
     /// Upgrades machines to another version of the image, one at a time; each waits until the
     /// previous machine is ready
     Upgrade(UpgradeArgs),
+    /// Runs a privileged container on a machine, with or without a cluster; the machine's files are
+    /// in /host
+    Debug(DebugArgs),
+    /// Prints the key that opens the encrypted disks of a machine without its TPM
+    RecoveryKey(MachineTargets),
+    /// Opens the state disk of a machine with its recovery key, and seals a new key in its TPM
+    Unlock(UnlockArgs),
     /// Reboots machines
     Reboot(MachineTargets),
     /// Shuts machines down
     Shutdown(MachineTargets),
     /// Stops the node of machines, removes its state, images and keys, and reboots them
     Reset(ResetArgs),
+}
+
+/// Options of `machine debug`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct DebugArgs {
+    #[command(flatten)]
+    machines: MachineTargets,
+    /// The archive of the image (docker save or OCI layout)
+    #[arg(long, value_name = "FILE")]
+    image: PathBuf,
+    /// The program and its arguments. It gets the standard input, but no terminal
+    #[arg(last = true)]
+    command: Vec<String>,
+}
+
+/// Options of `machine unlock`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct UnlockArgs {
+    #[command(flatten)]
+    machines: MachineTargets,
+    /// The file with the output of `kontiki machine recovery-key`
+    #[arg(long, short, value_name = "FILE")]
+    filename: PathBuf,
 }
 
 /// Options of `machine reset`.
@@ -156,14 +185,21 @@ pub(crate) async fn run(command: &RemoteCommand, out: &mut impl Write) -> Result
     let machines = match command {
         RemoteCommand::Status(m)
         | RemoteCommand::Config(m)
+        | RemoteCommand::RecoveryKey(m)
         | RemoteCommand::Reboot(m)
         | RemoteCommand::Shutdown(m) => m,
         RemoteCommand::Reset(r) => &r.machines,
         RemoteCommand::Logs(l) => &l.machines,
+        RemoteCommand::Debug(d) => &d.machines,
+        RemoteCommand::Unlock(u) => &u.machines,
         RemoteCommand::Install(i) => &i.machines,
         RemoteCommand::Apply(a) => &a.machines,
         RemoteCommand::Upgrade(u) => &u.machines,
     };
+    let is_for_one = matches!(command, RemoteCommand::Debug(_) | RemoteCommand::Unlock(_));
+    if is_for_one && machines.nodes.len() > 1 {
+        bail!("this command takes one machine in --nodes");
+    }
     let (ca_pem, identity) = if let Some(code) = &machines.code {
         code.credentials(ADMIN_GROUP)?
     } else {
@@ -259,6 +295,27 @@ async fn run_on(
             let poll_status = async || connect().await?.status().await;
             let after = wait_for_upgrade(&before, poll_status).await?;
             writeln!(out, "ready with {}", after.version)?;
+        }
+        RemoteCommand::Debug(d) => {
+            let archive = tokio::fs::File::open(&d.image).await;
+            let archive = archive.with_context(|| format!("cannot read {}", d.image.display()))?;
+            let output: [&mut dyn Write; 2] = [out, &mut std::io::stderr()];
+            let code = machine.debug(archive, d.command.clone(), tokio::io::stdin(), output);
+            // The async runtime would wait for the standard input when it ends.
+            std::process::exit(code.await.unwrap_or_else(|e| {
+                let _closed = writeln!(std::io::stderr(), "error: {node}: {e}");
+                1
+            }));
+        }
+        RemoteCommand::RecoveryKey(_) => writeln!(out, "{}", machine.recovery_key().await?)?,
+        RemoteCommand::Unlock(u) => {
+            let key = std::fs::read_to_string(&u.filename)
+                .with_context(|| format!("cannot read {}", u.filename.display()))?;
+            machine.unlock(key).await?;
+            writeln!(
+                out,
+                "the state disk is open, and the TPM opens it again from now on"
+            )?;
         }
         RemoteCommand::Reboot(_) => machine.start_action(MachineAction::Reboot).await?,
         RemoteCommand::Shutdown(_) => machine.start_action(MachineAction::Shutdown).await?,

@@ -6,7 +6,7 @@ use anyhow::{Result, bail, ensure};
 use kontiki_containerd::config::find_program;
 
 use crate::commands::join::check_port_is_free;
-use crate::config::{KontikiConfig, PACKAGED_CNI_BIN_DIR, STANDARD_CNI_BIN_DIR};
+use crate::config::{KontikiConfig, STANDARD_CNI_BIN_DIR, packaged_cni_bin_dir};
 use crate::service::{self, NodeRole};
 use crate::worker;
 
@@ -55,7 +55,7 @@ fn missing_packages(config: &KontikiConfig) -> Vec<&'static str> {
     let is_standard = config.cni_bin_dir == Path::new(STANDARD_CNI_BIN_DIR);
     let has_plugins = config.pod_network.is_none()
         || config.cni_bin_dir.join("bridge").is_file()
-        || is_standard && Path::new(PACKAGED_CNI_BIN_DIR).join("bridge").is_file();
+        || is_standard && packaged_cni_bin_dir().join("bridge").is_file();
     let packages = [
         (
             "containerd",

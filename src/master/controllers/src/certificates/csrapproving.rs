@@ -140,6 +140,14 @@ fn sufficient_permissions(
         .collect()
 }
 
+/// A cloud instance gets the certificate of one node only.
+fn refusal_of_instance(user: &str, node: &str) -> Option<String> {
+    let instance = user.strip_prefix(kontiki_pki::bootstrap::INSTANCE_USER_PREFIX)?;
+    (instance != node).then(|| {
+        format!("instance {instance} can join only under its own name: remove --node-name")
+    })
+}
+
 impl CsrApprovingController {
     async fn approve_client_certificate(
         &self,
@@ -153,6 +161,11 @@ impl CsrApprovingController {
                 continue;
             }
             let name = node_name(&request.common_name);
+            if let Some(why) = refusal_of_instance(&csr.spec.username, name) {
+                return self
+                    .write_condition(csr, "Denied", "OtherInstance", &why)
+                    .await;
+            }
             let is_taken =
                 self.nodes.get("", name).is_some() || masters.dns_names.iter().any(|n| n == name);
             if is_taken && csr.spec.username != request.common_name {
@@ -346,5 +359,15 @@ mod tests {
             permissions_for_request(signer, "system:node:n1", "system:nodes"),
             []
         );
+    }
+
+    #[test]
+    fn an_instance_gets_no_certificate_of_another_node() {
+        assert_eq!(
+            refusal_of_instance("system:bootstrap:instance:i-1", "i-1"),
+            None
+        );
+        assert!(refusal_of_instance("system:bootstrap:instance:i-1", "i-2").is_some());
+        assert_eq!(refusal_of_instance("system:bootstrap:abcdef", "i-2"), None);
     }
 }

@@ -28,6 +28,8 @@ pub struct NodeSpec {
     pub pod_cidr: String,
     #[serde(rename = "podCIDRs", deserialize_with = "null_is_default")]
     pub pod_cidrs: Vec<String>,
+    #[serde(rename = "providerID")]
+    pub provider_id: String,
     pub unschedulable: bool,
     #[serde(deserialize_with = "null_is_default")]
     pub taints: Vec<Taint>,

@@ -67,7 +67,7 @@ pub fn for_image<'a>(
 
 /// Whether credentials for `REGISTRY[/PATH]` are meant for the image. Each part of the registry's
 /// name can have `*`.
-fn matches(prefix: &str, image: &ImageReference<'_>) -> bool {
+pub(super) fn matches(prefix: &str, image: &ImageReference<'_>) -> bool {
     let (registry, path) = prefix.split_once('/').unwrap_or((prefix, ""));
     let rest = image.repository.strip_prefix(path);
     let has_path = rest.is_some_and(|r| path.is_empty() || r.is_empty() || r.starts_with('/'));
@@ -98,7 +98,7 @@ fn glob(pattern: &str, text: &str) -> bool {
 }
 
 /// Normalizes the server name of credentials to the prefix of image references.
-fn image_prefix(server: &str) -> String {
+pub(super) fn image_prefix(server: &str) -> String {
     let s = server
         .trim_start_matches("https://")
         .trim_start_matches("http://")

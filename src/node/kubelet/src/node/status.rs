@@ -68,6 +68,7 @@ pub(crate) struct NodeContext {
 #[serde(default)]
 struct NodeView {
     metadata: ObjectMeta,
+    spec: Value,
     status: NodeStatusView,
 }
 
@@ -78,6 +79,7 @@ struct NodeStatusView {
     conditions: Vec<Condition>,
     capacity: BTreeMap<String, Value>,
     allocatable: BTreeMap<String, Value>,
+    addresses: Value,
 }
 
 /// The state of the container runtime.
@@ -419,6 +421,9 @@ async fn report(
                 "metadata": {"name": config.node_name, "labels": labels(config, &context.machine), "annotations": annotations},
                 "spec": {},
             });
+            if !config.provider_id.is_empty() {
+                object["spec"]["providerID"] = config.provider_id.as_str().into();
+            }
             if !taints.is_empty() {
                 object["spec"]["taints"] = taints.into();
             }
@@ -439,8 +444,13 @@ async fn report(
         .filter(|(k, v)| node.metadata.labels.get(k) != Some(v))
         .collect();
     let mut resource_version = node.metadata.resource_version.clone();
-    if !missing.is_empty() {
-        let patch = json!({"metadata": {"labels": missing}});
+    // A provider ID cannot be changed.
+    let lacks_provider_id = !config.provider_id.is_empty() && node.spec["providerID"].is_null();
+    if !missing.is_empty() || lacks_provider_id {
+        let mut patch = json!({"metadata": {"labels": missing}});
+        if lacks_provider_id {
+            patch["spec"] = json!({"providerID": config.provider_id});
+        }
         let response = context
             .client
             .patch(nodes, ("", &config.node_name), "", PatchKind::Merge, &patch)
@@ -452,6 +462,9 @@ async fn report(
     if let Some((handlers, features)) = runtime.features.clone() {
         status["runtimeHandlers"] = handlers;
         status["features"] = features;
+    }
+    if config.has_external_cloud_provider && node.status.addresses.is_array() {
+        status["addresses"] = node.status.addresses.clone();
     }
     allocate_extended_resources(&mut status, &node.status);
     for (resource, count) in devices {

@@ -125,9 +125,7 @@ impl IscsiDisk {
             let output = match e {
                 CommandError::Failed { stderr, .. } => stderr,
                 CommandError::Missing { .. } => {
-                    return VolumeError::Invalid(format!(
-                        "iscsi: {e}. The node image has no iSCSI initiator: use a CSI driver there that brings its own"
-                    ));
+                    return VolumeError::Invalid(format!("iscsi: {e}"));
                 }
                 _ => "",
             };

@@ -332,6 +332,17 @@ impl PodExecutor {
         let pod_credentials = registry_credentials::for_image(image, pod_credentials);
         let node_credentials =
             registry_credentials::node_credentials(context.config.registry_credentials.as_deref());
+        let mut node_credentials = Vec::from_iter(node_credentials);
+        for answer in context.config.credential_providers.for_image(image).await {
+            match answer {
+                Ok(data) => node_credentials.push(data),
+                Err(why) => context.recorder.warning(
+                    events::pod_ref(pod),
+                    "FailedToRetrieveImageCredentials",
+                    why,
+                ),
+            }
+        }
         let node_credentials = registry_credentials::for_image(image, node_credentials.iter());
         let pod_credentials = pod_credentials.into_iter().map(PullCredentials::Pod);
         let node_credentials = node_credentials.into_iter().map(PullCredentials::Node);

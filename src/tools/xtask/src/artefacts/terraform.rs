@@ -1,0 +1,34 @@
+//! Terraform, its providers and an emulator of AWS, from conda-forge.
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+
+use crate::cache_dir;
+use crate::process::{Run, command};
+
+/// A directory with `bin/terraform`, and with the providers of AWS and Google Cloud in `plugins`.
+pub fn terraform() -> Result<PathBuf> {
+    install("terraform=1.15.5 terraform-provider-aws=6.46.0 terraform-provider-google=7.33.0")
+}
+
+/// A directory with `bin/moto_server` and its `bin/python`.
+pub fn moto() -> Result<PathBuf> {
+    install("moto=5.1.22 flask flask-cors")
+}
+
+fn install(packages: &str) -> Result<PathBuf> {
+    let name = packages.split(' ').next().unwrap_or_default();
+    let prefix = cache_dir("tools")?.join(name.replace('=', "-"));
+    let installed = prefix.join("installed");
+    if !std::fs::read_to_string(&installed).is_ok_and(|list| list == packages) {
+        let mut conda = command("micromamba", "create -y --override-channels -c conda-forge");
+        conda
+            .args(packages.split(' '))
+            .arg("--prefix")
+            .arg(&prefix)
+            .read()?;
+        std::fs::write(installed, packages)?;
+    }
+    Ok(prefix)
+}

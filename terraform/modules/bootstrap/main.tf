@@ -1,0 +1,54 @@
+# Bootstraps the cluster once, from the machine that runs terraform, and waits until it is ready. The key of the cluster's CA stays in a file, and is not in
+# terraform's state.
+
+terraform {
+  required_version = ">= 1.4"
+}
+
+variable "endpoint" {
+  description = "The address of the API as HOST:6443"
+  type        = string
+}
+
+variable "masters" {
+  description = "The number of masters"
+  type        = number
+}
+
+variable "workers" {
+  description = "The number of workers; without any, the masters are the nodes"
+  type        = number
+}
+
+variable "config" {
+  description = "The further fields of the machine configs"
+  type        = any
+}
+
+variable "settings" {
+  description = "The variable `bootstrap` of the cluster's module"
+  type = object({
+    directory = optional(string, ".")
+    program   = optional(string, "kontiki")
+  })
+}
+
+locals {
+  # Without a pod network no node becomes Ready.
+  has_network = lookup(lookup(var.config, "options", {}), "cni", "kontiki") != "none"
+  nodes       = local.has_network ? (var.workers == 0 ? var.masters : var.workers) : 0
+}
+
+resource "terraform_data" "cluster" {
+  input = "${var.settings.directory}/admin.kubeconfig"
+
+  provisioner "local-exec" {
+    working_dir = var.settings.directory
+    command     = "${var.settings.program} machine bootstrap --kubeconfig admin.kubeconfig --server ${var.endpoint} --wait-for-masters ${var.masters} --wait-for-nodes ${local.nodes}"
+  }
+}
+
+output "kubeconfig" {
+  description = "The path of the administrator's kubeconfig, once the cluster is ready"
+  value       = abspath(terraform_data.cluster.output)
+}

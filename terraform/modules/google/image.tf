@@ -1,0 +1,44 @@
+# Uploads the node image of `release` to a bucket, and imports it.
+
+locals {
+  uploads  = var.release == null ? 0 : 1
+  image    = var.release == null ? var.image : one(google_compute_image.release[*].self_link)
+  image_id = var.release == null ? "" : substr(filesha256("${var.release}/release.json"), 0, 12)
+}
+
+resource "google_storage_bucket" "release" {
+  count                       = local.uploads
+  name                        = "${google_compute_network.cluster.project}-${var.name}-image"
+  location                    = var.region
+  uniform_bucket_level_access = true
+  force_destroy               = true
+}
+
+resource "google_storage_bucket_object" "release" {
+  count  = local.uploads
+  bucket = google_storage_bucket.release[0].name
+  name   = "kontiki-${local.image_id}.tar.gz"
+  source = "${var.release}/kontiki-google.tar.gz"
+}
+
+resource "google_compute_image" "release" {
+  count = local.uploads
+  name  = "${var.name}-${local.image_id}"
+
+  raw_disk {
+    source = "https://storage.googleapis.com/${google_storage_bucket_object.release[0].bucket}/${google_storage_bucket_object.release[0].output_name}"
+  }
+
+  dynamic "guest_os_features" {
+    for_each = ["UEFI_COMPATIBLE", "GVNIC"]
+
+    content {
+      type = guest_os_features.value
+    }
+  }
+
+  # The group may start a machine at any time.
+  lifecycle {
+    create_before_destroy = true
+  }
+}

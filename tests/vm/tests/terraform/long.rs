@@ -1,0 +1,124 @@
+//! Applies the module for AWS to moto, an emulator of its API, and boots virtual machines with the
+//! user data of its instances.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Result;
+use kontiki_vm::node_vm::{self, Lan};
+use kontiki_vm::print_line;
+use serde_json::Value;
+use xtask::process::Run;
+
+use super::Modules;
+
+const TIMEOUT: Duration = Duration::from_mins(15);
+const ROOT: &str = "cluster";
+/// The load balancer of moto does not exist, so the master's address replaces it.
+const BOOTSTRAP: &str = r#"touch waiting; exec "$KONTIKI" $(echo "$@" | sed 's/--server [^ ]*/--server 10.0.0.10:6443/')"#;
+
+#[test]
+fn one_apply_ends_in_a_ready_cluster_whose_workers_have_no_token() -> Result<()> {
+    let kontiki = kontiki_vm::find_workspace_program("kontiki")?;
+    let image = node_vm::build_test_image(&kontiki)?;
+    let (modules, moto, lan) = (Modules::copy()?, xtask::artefacts::moto()?, Lan::new());
+    let dir = modules.path(ROOT);
+    std::fs::create_dir(&dir)?;
+    for (name, text) in [
+        ("main.tf", include_str!("main.tf")),
+        ("metadata.py", include_str!("metadata.py")),
+        ("bootstrap.sh", BOOTSTRAP),
+    ] {
+        std::fs::write(dir.join(name), text)?;
+    }
+    let run_until = |script: &str| {
+        let script = format!(
+            "set -e; cd {}; export KUBECONFIG=admin.kubeconfig; {script}",
+            dir.display()
+        );
+        lan.run_until(TIMEOUT, Path::new("sh"), &["-c", &script], |_| true)
+    };
+    let terraform = |arguments: &str| {
+        let mut command = modules.terraform(&lan.namespace().path(), ROOT, arguments);
+        command
+            .env("AWS_ENDPOINT_URL", "http://127.0.0.1:5000")
+            .env("KONTIKI", &kontiki);
+        command
+    };
+    lan.namespace().ip_batch(
+        "addr flush dev lan\naddr add 10.0.0.254/24 dev lan\naddr add 169.254.169.254/32 dev lo",
+    );
+    let _dhcp = lan.serve_dhcp(&dir, "10.0.0", &[10, 20], "")?;
+    let bin = moto.join("bin").display().to_string();
+    let _moto = lan.spawn(&format!("{bin}/moto_server -H 0.0.0.0 2>/dev/null"))?;
+    run_until("curl -sf --noproxy '*' http://127.0.0.1:5000/moto-api/")?;
+    run_until(&format!("{} machine init --terraform", kontiki.display()))?;
+    terraform("init").run()?;
+
+    let mut apply = terraform("apply -auto-approve -var image=ami-12c6146b").spawn()?;
+    run_until(&format!(
+        "test -e waiting || grep -qs 'State:.Z' /proc/{}/status",
+        apply.id()
+    ))?;
+    anyhow::ensure!(apply.try_wait()?.is_none(), "terraform has failed");
+    let _metadata = lan.spawn(&format!("{bin}/python {}/metadata.py", dir.display()))?;
+    let mut vms = [lan.create_vm(10, "")?, lan.create_vm(20, "")?];
+    let mut machines = Vec::new();
+    for vm in &mut vms {
+        vm.arguments
+            .extend(["-smbios", "type=1,manufacturer=Amazon EC2"].map(str::to_owned));
+        machines.push(vm.start_from_disk(&image, TIMEOUT)?);
+    }
+    node_vm::wait_until_ready(&mut machines[1], print_line)?;
+    assert!(apply.wait()?.success());
+    let kubeconfig = terraform("output -raw kubeconfig").read()?;
+    let nodes = run_until(&format!(
+        "kubectl --kubeconfig {kubeconfig} get nodes -o json"
+    ))?;
+    let node = &serde_json::from_str::<Value>(&nodes)?["items"][0];
+    let (name, labels) = (
+        node["metadata"]["name"].as_str().unwrap_or_default(),
+        &node["metadata"]["labels"],
+    );
+    assert_eq!(
+        node["spec"]["providerID"],
+        format!("aws:///eu-west-1a/{name}")
+    );
+    assert_eq!(labels["topology.kubernetes.io/zone"], "eu-west-1a");
+    assert_eq!(labels["node.kubernetes.io/instance-type"], "t3.medium");
+
+    let control = |method: &str| {
+        run_until(&format!(
+            "curl -sf --noproxy '*' -X {method} http://169.254.169.254/"
+        ))
+    };
+    control("DELETE")?;
+    drop(machines.pop());
+    run_until("nodes=$(kubectl get nodes -o name); test -z \"$nodes\"")?;
+    control("POST")?;
+
+    let changes = |variables: &str| -> Result<Vec<String>> {
+        let plan = terraform(&format!("plan -json {variables}")).read()?;
+        let messages = plan
+            .lines()
+            .filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let changes = messages.filter(|message| message["type"] == "planned_change");
+        Ok(changes
+            .map(|message| message["@message"].to_string())
+            .collect())
+    };
+    assert_eq!(changes("-var image=ami-12c6146b")?, [""; 0]);
+    run_until(&format!("{} machine renew", kontiki.display()))?;
+    let changes = changes("-var image=ami-03cf127a -var workers=3")?;
+    assert_eq!(
+        changes.len(),
+        2,
+        "only the group and its template change: {changes:#?}"
+    );
+    assert!(
+        changes
+            .iter()
+            .all(|change| change.contains("worker") && change.contains("update"))
+    );
+    Ok(())
+}
