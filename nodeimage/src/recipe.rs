@@ -192,7 +192,7 @@ pub const ISO_MODULES: &str = "loop isofs";
 /// The modules that it loads if the machine has a device for them.
 pub const DISK_MODULES: &str = "virtio_mmio virtio_blk virtio_scsi xen-blkfront hv_vmbus hv_storvsc vmw_pvscsi \
     ata_piix ata_generic ahci nvme vmd megaraid_sas mpt3sas mpi3mr mptsas mptspi hpsa smartpqi aacraid sdhci-pci \
-    sdhci-acpi mmc_block xhci-pci ehci-pci usb-storage uas sd_mod sr_mod sha256-ssse3";
+    isci arcmsr mvsas pm80xx lpfc qla2xxx fnic sdhci-acpi mmc_block xhci-pci ehci-pci usb-storage uas sd_mod sr_mod sha256-ssse3";
 
 #[cfg(test)]
 mod tests {

@@ -155,9 +155,10 @@ impl<'a> Modules<'a> {
         let devices = list("/sys/bus".into()).flat_map(|bus| list(bus.path().join("devices")));
         for device in devices.map(|device| device.path()) {
             if self.seen.insert(device.display().to_string())
-                && let Ok(alias) = fs::read_to_string(device.join("modalias"))
+                && let Ok(text) = fs::read_to_string(device.join("uevent"))
+                && let Some(alias) = text.lines().find_map(|l| l.strip_prefix("MODALIAS="))
             {
-                self.load_for(alias.trim());
+                self.load_for(alias);
             }
         }
     }

@@ -54,9 +54,11 @@ pub(crate) fn pack(stub: &[u8], image: &NodeImageFiles, key: Option<&SecureBootK
         "ID=kontiki\nPRETTY_NAME=Kontiki\nVERSION_ID={}\n",
         env!("CARGO_PKG_VERSION")
     );
+    // The stub appends arguments from SMBIOS, even with Secure Boot. The kernel ignores them here.
+    let command_line = format!("{KERNEL_ARGUMENTS} --");
     let sections = [
         (".osrel", file("osrel", release.as_bytes())?),
-        (".cmdline", file("cmdline", KERNEL_ARGUMENTS.as_bytes())?),
+        (".cmdline", file("cmdline", command_line.as_bytes())?),
         (".initrd", image.initrd.clone()),
         (".linux", image.kernel.clone()),
     ];

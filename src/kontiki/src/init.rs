@@ -9,11 +9,12 @@ mod serving_identity;
 
 use std::convert::Infallible;
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
-use kontiki_base::{Backoff, Tasks, logging};
+use anyhow::{Context, Result, bail, ensure};
+use kontiki_base::{Backoff, DualStack, Tasks, logging};
 use kontiki_host::links::NetlinkLinks;
 use kontiki_host::sysctl::{ProcSys, Sysctls};
 use kontiki_host::{Links, Mac};
@@ -172,9 +173,11 @@ async fn start(
     let config = store.choose_and_store(config, encryption::is_active())?;
     api.set_config(&config, machine_tasks).await;
     identity::set_machine_id().context("cannot set the machine ID")?;
-    for (name, value) in &config.kernel.sysctls {
-        ProcSys::default().set(&name.replace('.', "/"), value)?;
-    }
+    // Errors of these steps are returned later, so that they do not keep the machine API from the
+    // network.
+    let mut sysctls = config.kernel.sysctls.iter();
+    let sysctls = sysctls
+        .try_for_each(|(name, value)| ProcSys::default().set(&name.replace('.', "/"), value));
     // The result is true if the arguments take effect only after a reboot.
     if bootloader::set_kernel_arguments(&config.kernel.arguments)
         .context("the kernel's arguments cannot be set")?
@@ -184,15 +187,24 @@ async fn start(
         return std::future::pending().await;
     }
     let launch = api.launch_spec(&config);
-    config_files::write(&launch, "/".as_ref())?;
+    let files = config_files::write(&launch, "/".as_ref());
 
     console.update(|s| s.health = "waiting for an address".into());
     let name = config.node.name.as_deref();
     let network = NetworkManager::start(&config.network, name, &links, tasks).await?;
+    // A cloud can add the card of a private network after the boot. The next attempt finds it.
+    if let Some(IpAddr::V4(own)) = config.node.address.map(DualStack::primary) {
+        let mut links = network.watch();
+        let has_it = links.wait_for(|links| addresses(links).contains(&own.into()));
+        let in_time = tokio::time::timeout(RETRY_MAX, has_it).await.is_ok();
+        ensure!(
+            in_time,
+            "no link has {own}, the `node.address` of the machine config"
+        );
+    }
     let link_statuses = network.wait_for_address().await;
     let name = hostname(&config, &link_statuses, network.first_mac());
     identity::set_hostname(&name).with_context(|| format!("cannot set the hostname to {name}"))?;
-    // A missing disk must not keep the machine API from the network.
     let disks = state_disk::mount_further_disks(&config.disks).await;
     if let Some(iscsi) = &config.disks.iscsi {
         daemons::start_iscsid(iscsi, &name, tasks).context("cannot start the iSCSI initiator")?;
@@ -202,6 +214,8 @@ async fn start(
         s.name = name;
         s.health = "setting the clock".into();
     });
+    sysctls?;
+    files?;
     disks?;
     let servers = time_servers(&config, &link_statuses);
     if !servers.is_empty() {
@@ -362,7 +376,7 @@ fn hostname(config: &MachineConfig, link_statuses: &LinkStatuses, mac: Mac) -> S
     name.split('.').next().unwrap_or_default().to_lowercase()
 }
 
-fn addresses(link_statuses: &LinkStatuses) -> Vec<std::net::IpAddr> {
+fn addresses(link_statuses: &LinkStatuses) -> Vec<IpAddr> {
     let all = link_statuses.values().flat_map(|link| &link.addresses);
     all.map(ipnet::IpNet::addr).collect()
 }

@@ -58,11 +58,16 @@ resource "aws_ebs_snapshot_import" "release" {
       s3_key    = aws_s3_object.release[0].key
     }
   }
+
+  # An account can encrypt all snapshots by default.
+  lifecycle {
+    ignore_changes = [encrypted, kms_key_id]
+  }
 }
 
 resource "aws_ami" "release" {
   count               = local.uploads
-  name                = "${var.name}-${local.image_id}"
+  name                = "${var.name}-${local.image_id}-${aws_ebs_snapshot_import.release[0].id}"
   virtualization_type = "hvm"
   boot_mode           = "uefi-preferred"
   ena_support         = true

@@ -84,6 +84,10 @@ resource "aws_subnet" "cluster" {
   cidr_block              = local.subnets[count.index]
   map_public_ip_on_launch = true
   tags                    = { Name = "${var.name}-${var.zones[count.index]}" }
+
+  lifecycle {
+    ignore_changes = [availability_zone]
+  }
 }
 
 resource "aws_route_table" "cluster" {
@@ -199,8 +203,9 @@ resource "aws_instance" "master" {
     http_put_response_hop_limit = 1
   }
 
+  # Each of these would replace or stop all masters at once.
   lifecycle {
-    ignore_changes = [ami, user_data]
+    ignore_changes = [ami, user_data, instance_type, subnet_id, private_ip]
   }
 }
 

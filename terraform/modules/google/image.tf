@@ -19,6 +19,15 @@ resource "google_storage_bucket_object" "release" {
   bucket = google_storage_bucket.release[0].name
   name   = "kontiki-${local.image_id}.tar.gz"
   source = "${var.release}/kontiki-google.tar.gz"
+
+  timeouts {
+    create = "60m"
+  }
+
+  # The name follows the contents. An upload that replaces the object reads the new path.
+  lifecycle {
+    ignore_changes = [source, detect_md5hash]
+  }
 }
 
 resource "google_compute_image" "release" {
@@ -26,7 +35,7 @@ resource "google_compute_image" "release" {
   name  = "${var.name}-${local.image_id}"
 
   raw_disk {
-    source = "https://storage.googleapis.com/${google_storage_bucket_object.release[0].bucket}/${google_storage_bucket_object.release[0].output_name}"
+    source = "https://storage.googleapis.com/${google_storage_bucket_object.release[0].bucket}/${google_storage_bucket_object.release[0].name}"
   }
 
   dynamic "guest_os_features" {

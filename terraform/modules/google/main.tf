@@ -110,7 +110,7 @@ resource "google_compute_instance_group" "masters" {
   name      = "${var.name}-masters-${var.zones[count.index]}"
   zone      = var.zones[count.index]
   network   = google_compute_network.cluster.id
-  instances = [for i, master in google_compute_instance.master : master.self_link if i % length(var.zones) == count.index]
+  instances = [for master in google_compute_instance.master : master.self_link if master.zone == var.zones[count.index]]
 
   named_port {
     name = "api"
@@ -216,8 +216,9 @@ resource "google_compute_instance" "master" {
     access_config {}
   }
 
+  # Each of these would replace or stop all masters at once.
   lifecycle {
-    ignore_changes = [boot_disk[0].initialize_params, metadata]
+    ignore_changes = [boot_disk[0].initialize_params, metadata, machine_type, zone]
   }
 }
 

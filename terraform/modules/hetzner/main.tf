@@ -126,8 +126,9 @@ resource "hcloud_server" "master" {
     alias_ips = []
   }
 
+  # Each of these would replace or stop all masters at once.
   lifecycle {
-    ignore_changes = [image, user_data]
+    ignore_changes = [image, user_data, server_type, location]
   }
 }
 

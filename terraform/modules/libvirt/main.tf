@@ -112,6 +112,11 @@ resource "libvirt_domain" "master" {
     target_port = "0"
     target_type = "serial"
   }
+
+  # The provider would leave the machine running on its deleted disk.
+  lifecycle {
+    replace_triggered_by = [libvirt_volume.master[count.index].id]
+  }
 }
 
 resource "libvirt_volume" "worker_image" {
@@ -178,6 +183,11 @@ resource "libvirt_domain" "worker" {
     type        = "pty"
     target_port = "0"
     target_type = "serial"
+  }
+
+  # The provider would leave the machine running on its deleted disk.
+  lifecycle {
+    replace_triggered_by = [libvirt_volume.worker[count.index].id]
   }
 }
 

@@ -55,12 +55,24 @@ data "openstack_networking_network_v2" "external" {
   name = var.external_network
 }
 
+resource "terraform_data" "release" {
+  count = var.release == null ? 0 : 1
+  input = substr(filesha256("${var.release}/release.json"), 0, 12)
+}
+
 resource "openstack_images_image_v2" "release" {
   count            = var.release == null ? 0 : 1
-  name             = "${var.name}-${substr(filesha256("${var.release}/release.json"), 0, 12)}"
+  name             = "${var.name}-${terraform_data.release[0].input}"
   local_file_path  = "${var.release}/kontiki.qcow2"
   container_format = "bare"
   disk_format      = "qcow2"
+
+  # The contents of a release count, and not its path.
+  lifecycle {
+    ignore_changes        = [local_file_path]
+    replace_triggered_by  = [terraform_data.release[count.index].input]
+    create_before_destroy = true
+  }
 }
 
 resource "openstack_networking_network_v2" "cluster" {
@@ -209,8 +221,9 @@ resource "openstack_compute_instance_v2" "master" {
     group = openstack_compute_servergroup_v2.masters.id
   }
 
+  # Each of these would replace or stop all masters at once.
   lifecycle {
-    ignore_changes = [image_id, user_data]
+    ignore_changes = [image_id, user_data, flavor_name, availability_zone]
   }
 }
 

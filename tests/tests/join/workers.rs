@@ -230,3 +230,64 @@ fn a_worker_uses_the_other_masters_after_its_first_master_is_lost() -> Result<()
     worker.start(&["agent"], &others[0])?;
     Ok(())
 }
+
+#[test]
+fn a_worker_leaves_its_addresses_to_a_cloud_controller_and_asks_credential_providers() -> Result<()>
+{
+    let _host = TestHost::enter_new_network_namespace()?;
+    let server = start_master(1, &[])?;
+    let mut worker = TestWorker::new(&process::kontiki_path()?, 1)?;
+    let providers = tempfile::NamedTempFile::new()?;
+    std::fs::write(
+        &providers,
+        "{apiVersion: kubelet.config.k8s.io/v1, kind: CredentialProviderConfig, providers: [{name: 'false',
+          matchImages: [registry.invalid], defaultCacheDuration: 1h, apiVersion: credentialprovider.kubelet.k8s.io/v1}]}",
+    )?;
+    let mut line = join_args(&server, "worker")?;
+    let options = format!(
+        "--cloud-provider=external --provider-id=test://1 --image-credential-provider-bin-dir=/bin --image-credential-provider-config={}",
+        providers.path().display()
+    );
+    line.extend(options.split(' ').map(str::to_owned));
+    worker.start(&as_strs(&line), &server)?;
+    let node = || server.kubectl(&["get", "node", "w1", "-o", "json"]);
+    for want in [
+        "test://1",
+        "cloudprovider.kubernetes.io/uninitialized",
+        "provided-node-ip",
+    ] {
+        ensure!(node()?.contains(want), "{want}");
+    }
+
+    // What a cloud controller manager does. A restarted kubelet writes its whole status.
+    worker.stop()?;
+    let mut status: serde_json::Value = serde_json::from_str(&node()?)?;
+    status["status"]["addresses"][1] =
+        serde_json::json!({"type": "ExternalIP", "address": "203.0.113.9"});
+    status["status"]["nodeInfo"]["osImage"] = "outdated".into();
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, status.to_string())?;
+    server.kubectl(&[
+        "replace",
+        "--raw",
+        "/api/v1/nodes/w1/status",
+        "-f",
+        &file.path().to_string_lossy(),
+    ])?;
+    worker.start(&as_strs(&line), &server)?;
+    let overrides = r#"--overrides={"spec": {"nodeName": "w1"}}"#;
+    server.kubectl(&["run", "private", "--image=registry.invalid/app", overrides])?;
+    wait::until("the status and the provider's failure", DEADLINE, || {
+        let events = server.kubectl(&["get", "events"])?;
+        ensure!(
+            events.contains("credential provider false: exit status: 1"),
+            "{events}"
+        );
+        ensure!(!node()?.contains("outdated"));
+        Ok(())
+    })?;
+    ensure!(node()?.contains("203.0.113.9"));
+    worker.run(&["leave", "--force"])?;
+    worker.wait_for_exit()?;
+    Ok(())
+}

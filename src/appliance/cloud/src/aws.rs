@@ -147,8 +147,13 @@ impl Verifier {
 pub(crate) async fn is_deleted(
     transport: &dyn Transport,
     own: &Instance,
+    role: &str,
     id: &str,
 ) -> Result<bool, CloudError> {
+    // A master sees only the instances of its own account.
+    if role.split(':').nth(4) != Some(&own.account) {
+        return Ok(false);
+    }
     let query = format!(
         "Action=DescribeInstances&Filter.1.Name=instance-id&Filter.1.Value.1={id}&Version=2016-11-15"
     );

@@ -106,7 +106,7 @@ pub(crate) async fn is_deleted(
     let token: Value = serde_json::from_str(&token).map_err(std::io::Error::from)?;
     let authorization = format!("Bearer {}", text(&token, &["access_token"]));
     let headers = [("authorization", authorization.as_str())];
-    let project = own.provider_id.split('/').nth(2).unwrap_or_default();
+    let project = &own.account;
     let url = format!("{PROJECTS_URL}/{project}/regions/{}", own.region);
     let region = get_json(transport, &url, &headers)
         .await?

@@ -114,8 +114,8 @@ enum Verifier {
     Google(google::Verifier),
 }
 
-/// A master's view of the instances that are workers. It authenticates [`identity_token`]s, as users
-/// who may request the certificate of one node.
+/// A master's view of the instances that are workers. It authenticates [`identity_token`]s, as
+/// users who may request the certificate of one node.
 pub struct CloudWorkers {
     transport: Arc<dyn Transport>,
     verifier: Verifier,
@@ -178,8 +178,8 @@ impl CloudWorkers {
         if !is_ours || !provider_id.ends_with(&format!("/{node}")) {
             return Ok(false);
         }
-        match self.verifier {
-            Verifier::Aws(_) => aws::is_deleted(&*self.transport, &own, node).await,
+        match &self.verifier {
+            Verifier::Aws(aws) => aws::is_deleted(&*self.transport, &own, &aws.role, node).await,
             Verifier::Google(_) => google::is_deleted(&*self.transport, &own, node).await,
         }
     }

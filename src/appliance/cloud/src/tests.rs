@@ -51,6 +51,12 @@ impl FakeCloud {
     fn new(provider_id: &str, region: &str, zone: &str) -> Arc<FakeCloud> {
         let instance = Instance {
             provider_id: provider_id.into(),
+            account: if region == "us-east1" {
+                "shop"
+            } else {
+                "123456789012"
+            }
+            .into(),
             region: region.into(),
             zone: zone.into(),
             ..Instance::default()
@@ -210,6 +216,10 @@ async fn an_instance_is_deleted_only_if_its_cloud_says_so() {
     ] {
         assert_eq!(workers.is_deleted("i-7", other).await.ok(), Some(false));
     }
+
+    let foreign = cloud.workers(Cloud::Aws, &ROLE.replace('1', "9"), &tasks);
+    let is_deleted = foreign.is_deleted("i-7", "aws:///eu-west-1b/i-7").await;
+    assert_eq!(is_deleted.ok(), Some(false), "it is of another account");
 
     let cloud = google_cloud();
     let workers = cloud.workers(Cloud::Google, ACCOUNT, &tasks);

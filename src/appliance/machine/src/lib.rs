@@ -5,9 +5,9 @@
 //! machine), [`MachineConfig::launch_spec`] (the command line, environment and files of the
 //! `kontiki` process), [`diff::changes`].
 //!
-//! Invariants: apart from [`metadata::connect`] this crate does not access the machine; files are read through
-//! [`sources::VolumeFiles`]. A document is accepted as a whole or refused with all of its errors at
-//! once. Messages and logs never contain secrets.
+//! Invariants: apart from [`metadata::connect`] this crate does not access the machine; files are
+//! read through [`sources::VolumeFiles`]. A document is accepted as a whole or refused with all of
+//! its errors at once. Messages and logs never contain secrets.
 
 // The boot loader's entries on a machine's disk.
 pub mod boot_entry;

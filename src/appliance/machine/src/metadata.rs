@@ -27,6 +27,8 @@ pub struct Instance {
     pub name: String,
     /// The `providerID` of its Node, in the format of the cloud's controller manager.
     pub provider_id: String,
+    /// The account on AWS, the project on Google Cloud.
+    pub account: String,
     /// The region.
     pub region: String,
     /// The zone.
@@ -160,6 +162,7 @@ impl MetadataService {
             Cloud::Aws => {
                 let document = json("/latest/dynamic/instance-identity/document")?;
                 instance.name = field(&document, "instanceId");
+                instance.account = field(&document, "accountId");
                 instance.region = field(&document, "region");
                 instance.zone = field(&document, "availabilityZone");
                 instance.kind = field(&document, "instanceType");
@@ -178,6 +181,7 @@ impl MetadataService {
                 instance.region = region.to_owned();
                 instance.provider_id =
                     format!("gce://{project}/{}/{}", instance.zone, instance.name);
+                instance.account = project;
             }
             Cloud::Hetzner => {
                 instance.name = get("/hetzner/v1/metadata/instance-id")?;

@@ -325,3 +325,68 @@ fn the_required_action_is_the_same_for_adding_changing_and_removing_a_field() {
         }
     }
 }
+
+#[test]
+fn links_disks_and_proxies_that_cannot_work_are_refused() {
+    let bond = "{name: b, bond: {mode: 802.3ad, members: [eth0]}}";
+    for (fields, want) in [
+        (
+            format!("network: {{links: [{bond}, {{name: eth0}}]}}"),
+            "a member of a bond",
+        ),
+        (
+            format!("network: {{links: [{}]}}", bond.replace("eth0", "")),
+            "at least one card",
+        ),
+        (
+            "network: {links: [{name: v, vlan: {link: eth0, id: 0}}]}".into(),
+            "between 1 and 4094",
+        ),
+        (
+            "network: {links: [{name: eth0, dhcp: false}]}".into(),
+            "required without `dhcp`",
+        ),
+        (
+            "network: {proxy: {url: 'http://user:secret@proxy:1'}}".into(),
+            "not the URL of a proxy",
+        ),
+        (
+            "disks: {state: /dev/vdb, mounts: {a: /dev/vdb}}".into(),
+            "another use",
+        ),
+        ("disks: {mounts: {../etc: /dev/vdb}}".into(), "is not valid"),
+    ] {
+        let errors = errors(&worker_document(&fields)).join("\n");
+        assert!(
+            errors.contains(want) && !errors.contains("secret"),
+            "{errors}"
+        );
+    }
+    let trunk =
+        "network: {links: [{name: eth0, dhcp: false}, {name: v, vlan: {link: eth0, id: 7}}]}";
+    parse(&worker_document(trunk)).expect("it carries a VLAN");
+}
+
+#[test]
+fn only_a_worker_in_a_cloud_with_identities_needs_no_token() {
+    let document = |fields| worker_document(fields).replace("token: abcdef.0123456789abcdef", "");
+    let on_aws = document("options: {cloud: aws}");
+    let launch = parse(&on_aws).expect("valid").launch_spec();
+    assert_eq!(
+        (&*launch.arguments[0], launch.environment.len()),
+        ("join", 0)
+    );
+    for (text, want) in [
+        (document("options: {cloud: hetzner}"), "cluster.token"),
+        (
+            on_aws.replace("role: worker", "role: master"),
+            "cluster.token",
+        ),
+        (
+            document("options: {cloud: aws}\nnode: {name: a}"),
+            "node.name",
+        ),
+    ] {
+        assert!(errors(&text)[0].starts_with(want), "{text}");
+    }
+}

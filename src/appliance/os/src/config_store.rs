@@ -41,7 +41,7 @@ impl Default for ConfigStore {
 }
 
 impl ConfigStore {
-    fn in_dir(dir: &Path) -> ConfigStore {
+    pub(crate) fn in_dir(dir: &Path) -> ConfigStore {
         ConfigStore {
             dir: dir.to_owned(),
             current: dir.join("current.yaml"),
@@ -59,7 +59,8 @@ impl ConfigStore {
     /// boots at which no source is available.
     ///
     /// On an encrypted disk the stored config always stays: a source is not encrypted, and a
-    /// changed one could give a thief of the machine access to it.
+    /// changed one could give a thief of the machine access to it. Only a changed `network`
+    /// is taken, so that a machine which an applied config has cut off can be repaired.
     ///
     /// # Errors
     /// The state disk cannot be written.
@@ -70,11 +71,18 @@ impl ConfigStore {
     ) -> Result<MachineConfig, kontiki_pki::Error> {
         let marker = self.dir.join(ACCEPTS_SOURCE_FILE);
         if is_encrypted && !marker.exists() {
-            let stored = self.current().ok_or_else(|| {
+            let mut stored = self.current().ok_or_else(|| {
                 let why =
                     "the encrypted disk has no valid machine config; install the machine again";
                 write_error(&self.current, io::Error::other(why))
             })?;
+            let overridden = secrets::read(&self.overridden_path)?;
+            let overridden = overridden.and_then(|text| kontiki_machine::parse(&text).ok());
+            if overridden.as_ref().unwrap_or(&stored).network != source_config.network {
+                stored.network = source_config.network.clone();
+                self.write(&self.current, &stored.to_yaml())?;
+                self.write(&self.overridden_path, &source_config.to_yaml())?;
+            }
             if stored != source_config {
                 tracing::warn!(
                     "the state disk is encrypted, so its machine config is used, and not that of the source; `kontiki machine apply` changes it"
@@ -168,6 +176,15 @@ mod tests {
             pinned.expect("read"),
             second,
             "unless the disk is encrypted"
+        );
+        let mut repaired = other.clone();
+        repaired.network.search_domains.push("example.com".into());
+        let pinned = store
+            .choose_and_store(repaired.clone(), true)
+            .expect("read");
+        assert_eq!(
+            (pinned.network, pinned.node),
+            (repaired.network, second.node.clone())
         );
         assert_eq!(resolve(&other), other);
         assert_eq!(resolve(&source_config), source_config);

@@ -9,14 +9,18 @@ use std::path::{Path, PathBuf};
 use kontiki_host::command::{CommandError, HostProgram};
 use kontiki_pki::files::{self, ReadableBy};
 use parking_lot::Mutex;
+use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
-use crate::{config_store, tpm};
+use crate::config_store::{self, ConfigStore};
+use crate::{config_volumes, tpm};
 
 /// The label of a disk whose set-up has not been completed. It counts as empty, as its key may have
 /// been lost in a power failure.
 pub(crate) const INCOMPLETE_LABEL: &str = "kontiki-incomplete";
 /// The name of the state disk in the device mapper.
 pub(crate) const STATE: &str = "state";
+/// The file with the recovery key, beside the stored config.
+const KEY_FILE: &str = "recovery-key";
 const CRYPTSETUP: HostProgram = HostProgram {
     name: "cryptsetup",
     package: "cryptsetup-bin",
@@ -40,6 +44,11 @@ pub enum EncryptionError {
         "the state disk is locked, as the TPM or the settings of Secure Boot have changed; run `kontiki machine unlock` with its recovery key"
     )]
     Locked,
+    /// A further disk has another key.
+    #[error(
+        "{0} is encrypted with the recovery key of another installation; add this machine's with `cryptsetup luksAddKey`, or erase the disk"
+    )]
+    ForeignKey(String),
     /// There is nothing to unlock.
     #[error("the state disk is not locked")]
     NotLocked,
@@ -52,9 +61,9 @@ pub enum EncryptionError {
     /// A key cannot be passed on or stored.
     #[error("cannot store the key")]
     File(#[from] kontiki_pki::Error),
-    /// The TPM cannot be used.
-    #[error("cannot use the TPM")]
-    Tpm(#[from] io::Error),
+    /// The TPM or a new disk cannot be used.
+    #[error("cannot set up the encryption")]
+    Io(#[from] io::Error),
 }
 
 /// The decrypted device of this name.
@@ -67,16 +76,13 @@ pub fn is_active() -> bool {
     mapped_device(STATE).exists()
 }
 
-fn key_file() -> PathBuf {
-    Path::new(config_store::DIRECTORY).join("recovery-key")
-}
-
 /// The recovery key of this machine.
 ///
 /// # Errors
 /// It has none.
 pub fn recovery_key() -> Result<String, EncryptionError> {
-    files::read(&key_file())?.ok_or(EncryptionError::NoRecoveryKey)
+    files::read(&Path::new(config_store::DIRECTORY).join(KEY_FILE))?
+        .ok_or(EncryptionError::NoRecoveryKey)
 }
 
 /// 160 random bits, in groups of hexadecimal digits.
@@ -89,11 +95,6 @@ pub(crate) fn new_recovery_key() -> String {
 pub(crate) async fn format(device: &str, name: &str, key: &str) -> Result<(), EncryptionError> {
     if name == STATE && !Path::new(tpm::DEVICE).exists() {
         return Err(EncryptionError::NoTpm);
-    }
-    if mapped_device(name).exists() {
-        CRYPTSETUP
-            .run(&["close", &format!("kontiki-{name}")], b"")
-            .await?;
     }
     // The key is random, so a slow derivation adds nothing.
     let arguments = "luksFormat --batch-mode --type=luks2 --pbkdf=pbkdf2 --pbkdf-force-iterations=1000 --luks2-keyslots-size=2m --key-file=- --label";
@@ -108,13 +109,36 @@ pub(crate) async fn format(device: &str, name: &str, key: &str) -> Result<(), En
     open(device, name, Some(key)).await
 }
 
-/// Ends the set-up of a disk that is mounted.
-pub(crate) async fn complete(device: &str, name: &str, key: &str) -> Result<(), EncryptionError> {
-    if name == STATE {
-        config_store::ConfigStore::default().accept_source()?;
-        files::write(&key_file(), key, ReadableBy::Owner)?;
+/// Closes a disk, if it is open.
+pub(crate) async fn close(name: &str) -> Result<(), EncryptionError> {
+    if mapped_device(name).exists() {
+        CRYPTSETUP
+            .run(&["close", &format!("kontiki-{name}")], b"")
+            .await?;
     }
-    rustix::fs::sync();
+    Ok(())
+}
+
+/// Ends the set-up of a disk that has a file system. It must get no data before.
+pub(crate) async fn complete(device: &str, name: &str, key: &str) -> Result<(), EncryptionError> {
+    const MOUNT_POINT: &str = "/run/volumes/new-state";
+    if name == STATE {
+        config_volumes::create_private_dir(MOUNT_POINT)?;
+        let mounted = mount(
+            mapped_device(name),
+            MOUNT_POINT,
+            "xfs",
+            MountFlags::empty(),
+            None,
+        );
+        mounted.map_err(io::Error::from)?;
+        let dir = config_store::DIRECTORY.replacen("/var", MOUNT_POINT, 1);
+        let written = ConfigStore::in_dir(dir.as_ref()).accept_source();
+        let written = written
+            .and_then(|()| files::write(&Path::new(&dir).join(KEY_FILE), key, ReadableBy::Owner));
+        unmount(MOUNT_POINT, UnmountFlags::empty()).map_err(io::Error::from)?;
+        written?;
+    }
     CRYPTSETUP
         .run(&["config", "--label=kontiki", device], b"")
         .await?;
@@ -145,6 +169,9 @@ pub(crate) async fn open(
             *LOCKED_DISK.lock() = Some(device.into());
             Err(EncryptionError::Locked)
         }
+        Err(e) if e.to_string().contains("No key available") => {
+            Err(EncryptionError::ForeignKey(device.into()))
+        }
         other => Ok(other.map(drop)?),
     }
 }
@@ -169,15 +196,15 @@ pub async fn unlock(key: &str) -> Result<(), EncryptionError> {
 
 async fn seal(device: &str, key: &str) -> Result<(), EncryptionError> {
     // systemd reads no keys from pipes.
-    const KEY_FILE: &str = "/run/recovery-key";
-    files::write(KEY_FILE.as_ref(), key, ReadableBy::Owner)?;
-    let unlock = format!("--unlock-key-file={KEY_FILE}");
+    const KEY_COPY: &str = "/run/recovery-key";
+    files::write(KEY_COPY.as_ref(), key, ReadableBy::Owner)?;
+    let unlock = format!("--unlock-key-file={KEY_COPY}");
     let tpm = format!("--tpm2-device={}", tpm::DEVICE);
     // With an unchanged policy, systemd would keep the key of a TPM that was replaced.
     let wiped = ENROLL.run(&["--wipe-slot=tpm2", device], b"").await;
     let sealed = ENROLL
         .run(&[&unlock, &tpm, &tpm::policy_argument(), device], b"")
         .await;
-    std::fs::remove_file(KEY_FILE)?;
+    std::fs::remove_file(KEY_COPY)?;
     Ok(wiped.and(sealed).map(drop)?)
 }

@@ -1,7 +1,7 @@
 //! Recognises, creates, repairs and mounts the file system of a disk.
 //!
-//! New ones are XFS, which has project quotas for the sizes of local volumes, and reflinks for their
-//! snapshots. Earlier versions have created ext4.
+//! New ones are XFS, which has project quotas for the sizes of local volumes, and reflinks for
+//! their snapshots. Earlier versions have created ext4.
 
 use std::fs::File;
 use std::io;
@@ -12,6 +12,7 @@ use kontiki_base::error_chain;
 use kontiki_host::command::{CommandError, HostProgram};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, mount};
+use tokio::process::Command;
 
 use crate::encryption::INCOMPLETE_LABEL;
 
@@ -39,13 +40,20 @@ pub(crate) enum DiskContent {
     Unknown,
 }
 
-/// The contents and the size of a disk.
-pub(crate) fn inspect(device: &Path) -> io::Result<(DiskContent, u64)> {
+/// The contents and the size of a disk. With `checks_end`, one that has data only at its end, as a
+/// member of a RAID may, is not empty.
+pub(crate) fn inspect(device: &Path, checks_end: bool) -> io::Result<(DiskContent, u64)> {
     let mut file = File::open(device)?;
     let size_bytes = io::Seek::seek(&mut file, io::SeekFrom::End(0))?;
     let mut start = vec![0; BLANK_BYTES.min(usize::try_from(size_bytes).unwrap_or(BLANK_BYTES))];
     file.read_exact_at(&mut start, 0)?;
-    Ok((classify(&start).unwrap_or(DiskContent::Unknown), size_bytes))
+    let content = if start.iter().any(|b| *b != 0) {
+        classify(&start)
+    } else {
+        let is_empty = !checks_end || crate::partitions::has_empty_edges(device, size_bytes)?;
+        is_empty.then_some(DiskContent::Empty)
+    };
+    Ok((content.unwrap_or(DiskContent::Unknown), size_bytes))
 }
 
 fn classify(start: &[u8]) -> Option<DiskContent> {
@@ -53,9 +61,6 @@ fn classify(start: &[u8]) -> Option<DiskContent> {
     const XFS_IS_IN_PROGRESS: usize = 126;
     const EXT4_SUPERBLOCK: usize = 1024;
     let bytes = |offset: usize| start.get(offset..offset + 4)?.try_into().ok();
-    if start.iter().all(|b| *b == 0) {
-        return Some(DiskContent::Empty);
-    }
     if start.starts_with(b"LUKS\xba\xbe") {
         let label = start.get(LUKS_LABEL..)?;
         let is_incomplete = label.starts_with(INCOMPLETE_LABEL.as_bytes());
@@ -89,11 +94,16 @@ pub(crate) async fn create(device: &str) -> Result<(), CommandError> {
     mkfs.run(&["-q", "-f", "-K", device], b"").await.map(drop)
 }
 
-/// Mounts a file system, after a repair if it needs one, and extends it to the end of its disk. Lost
-/// data is tolerable: the store verifies what it reads.
-pub(crate) async fn mount_and_grow(device: &str, mount_point: &Path) -> io::Result<()> {
+/// Mounts a file system, and extends it to the end of its disk. `may_lose_data` permits repairs
+/// that discard what is damaged: the node cannot start without its state disk, and the store
+/// verifies what it reads.
+pub(crate) async fn mount_and_grow(
+    device: &str,
+    mount_point: &Path,
+    may_lose_data: bool,
+) -> io::Result<()> {
     let flags = MountFlags::NOATIME | MountFlags::NOSUID | MountFlags::NODEV;
-    let (content, disk_bytes) = inspect(device.as_ref())?;
+    let (content, disk_bytes) = inspect(device.as_ref(), false)?;
     let target = mount_point.to_string_lossy();
     let (size_bytes, grow, argument) = match content {
         DiskContent::Xfs { size_bytes } => {
@@ -103,17 +113,17 @@ pub(crate) async fn mount_and_grow(device: &str, mount_point: &Path) -> io::Resu
                 if ![Errno::UCLEAN, Errno::BADMSG].contains(&error) {
                     return Err(error.into());
                 }
-                tracing::warn!(disk = device, %error, "the disk is damaged: repairing it");
-                let repaired = program("xfs_repair", "xfsprogs")
-                    .run(&["-L", device], b"")
-                    .await;
-                repaired.map_err(io::Error::other)?;
+                repair(&["xfs_repair", "-L", device], may_lose_data).await?;
                 attempt()?;
             }
             (size_bytes, program("xfs_growfs", "xfsprogs"), &*target)
         }
         DiskContent::Ext4 { size_bytes } => {
-            check_ext4(device).await.map_err(io::Error::other)?;
+            // The exit code 1 follows a harmless repair.
+            let checked = Command::new("e2fsck").args(["-p", device]).output().await?;
+            if !matches!(checked.status.code(), Some(0 | 1)) {
+                repair(&["e2fsck", "-f", "-y", device], may_lose_data).await?;
+            }
             mount(device, mount_point, "ext4", flags, c"prjquota").or_else(|error| {
                 tracing::warn!(disk = device, %error, "no project quotas: the sizes of local volumes are not enforced");
                 mount(device, mount_point, "ext4", flags, None)
@@ -138,18 +148,19 @@ pub(crate) async fn mount_and_grow(device: &str, mount_point: &Path) -> io::Resu
     Ok(())
 }
 
-async fn check_ext4(device: &str) -> Result<(), CommandError> {
-    let fsck = program("e2fsck", "e2fsprogs");
-    if let Err(CommandError::Failed { stderr, .. }) = fsck.run(&["-p", device], b"").await {
-        tracing::warn!(disk = device, stderr, "the disk is damaged: repairing it");
-        // e2fsck also exits with an error after a complete repair; the mount shows whether the file
-        // system is usable.
-        match fsck.run(&["-f", "-y", device], b"").await {
-            Err(CommandError::Failed { .. }) | Ok(_) => {}
-            Err(e) => return Err(e),
-        }
+/// A repair has no timeout, as a large disk takes long. The mount shows whether it has succeeded.
+async fn repair(command: &[&str], is_permitted: bool) -> io::Result<()> {
+    let (program, arguments) = (command[0], &command[1..]);
+    if !is_permitted {
+        let remedy = format!("it is damaged; run {program} with `kontiki machine debug`");
+        return Err(io::Error::other(remedy));
     }
-    Ok(())
+    tracing::warn!(?command, "the disk is damaged: repairing it");
+    Command::new(program)
+        .args(arguments)
+        .output()
+        .await
+        .map(drop)
 }
 
 #[cfg(test)]
@@ -161,9 +172,12 @@ mod tests {
         let disk = tempfile::NamedTempFile::new().expect("a file");
         let (file, path) = (disk.as_file(), disk.path().to_string_lossy());
         file.set_len(320 << 20).expect("sized");
-        let content = || inspect(disk.path()).expect("readable").0;
+        let content = || inspect(disk.path(), true).expect("readable").0;
         let write = |bytes: &[u8], offset| file.write_all_at(bytes, offset).expect("written");
         assert_eq!(content(), DiskContent::Empty);
+        write(b"RAID", 319 << 20);
+        assert_eq!(content(), DiskContent::Unknown);
+        write(&[0; 4], 319 << 20);
         // Btrfs begins here.
         write(b"_BHRfS_M", 0x1_0040);
         assert_eq!(content(), DiskContent::Unknown);

@@ -16,13 +16,11 @@ use kontiki_pki::files::ReadableBy;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use crate::config_volumes;
-use crate::partitions::{self, ESP_PARTITION_NAME};
+use crate::partitions::{self, EDGE_BYTES, ESP_PARTITION_NAME, has_empty_edges};
 
 const MOUNT_POINT: &str = "/run/volumes/install";
 /// The image, and the smallest state partition.
 const DISK_BYTES_MIN: u64 = 2 << 30;
-/// Partition tables, file systems and RAID members have their signatures this near to an end.
-const EDGE_BYTES: u64 = 1 << 20;
 /// The unit of sizes in sysfs, and the sector size of the image's partition table.
 const SECTOR_BYTES: u64 = 512;
 
@@ -125,17 +123,6 @@ fn inspect(dir: &Path) -> Option<Disk> {
         model: text("device/model").map_or_else(String::new, |model| model + ", "),
         content,
     })
-}
-
-fn has_empty_edges(device: &Path, bytes: u64) -> io::Result<bool> {
-    let (file, mut edge) = (File::open(device)?, vec![0; EDGE_BYTES as usize]);
-    for offset in [0, bytes - EDGE_BYTES] {
-        file.read_exact_at(&mut edge, offset)?;
-        if edge.iter().any(|byte| *byte != 0) {
-            return Ok(false);
-        }
-    }
-    Ok(true)
 }
 
 /// Selects the `named` disk, or else the only empty one. One with data needs a name and `erase`.

@@ -13,38 +13,39 @@ const MODPROBE: HostProgram = HostProgram {
 /// Loaded on every machine.
 const MODULES: [&str; 2] = ["evdev", "br_netfilter"];
 
-/// Loads the modules of all devices.
+/// Loads the modules of all devices, also of those that a driver creates.
 ///
 /// # Errors
 /// `modprobe` cannot be run.
 pub async fn load() -> Result<(), CommandError> {
-    let mut aliases = BTreeSet::new();
-    collect_aliases(Path::new("/sys/devices"), &mut aliases);
-    let mut arguments = vec!["--all", "--quiet"];
-    arguments.extend(aliases.iter().map(String::as_str));
-    arguments.extend(MODULES);
-    // The standard input is empty.
-    match MODPROBE.run(&arguments, b"").await {
-        // modprobe fails if one alias has no module, which is common.
-        Ok(_) | Err(CommandError::Failed { .. }) => Ok(()),
-        Err(e) => Err(e),
+    let (mut seen, mut names) = (BTreeSet::new(), MODULES.map(str::to_owned).to_vec());
+    loop {
+        let mut found = aliases(Path::new("/sys/bus"));
+        found.retain(|alias| seen.insert(alias.clone()));
+        names.append(&mut found);
+        if names.is_empty() {
+            return Ok(());
+        }
+        let mut arguments = vec!["--all", "--quiet"];
+        arguments.extend(names.iter().map(String::as_str));
+        match MODPROBE.run(&arguments, b"").await {
+            // modprobe fails if one alias has no module, which is common.
+            Ok(_) | Err(CommandError::Failed { .. }) => names.clear(),
+            Err(e) => return Err(e),
+        }
     }
 }
 
-/// Collects the module aliases of all devices below a directory.
-fn collect_aliases(dir: &Path, aliases: &mut BTreeSet<String>) {
-    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        // Symbolic links are skipped because they form cycles.
-        if entry.file_type().is_ok_and(|t| t.is_dir()) {
-            collect_aliases(&entry.path(), aliases);
-        } else if entry.file_name() == "modalias" {
-            let text = fs::read_to_string(entry.path()).unwrap_or_default();
-            let alias = text.trim();
-            if !alias.is_empty() {
-                aliases.insert(alias.to_owned());
-            }
-        }
-    }
+/// The module aliases of the devices on all buses. Not every device has a file `modalias`.
+fn aliases(buses: &Path) -> Vec<String> {
+    let list = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten();
+    let devices = list(buses).flat_map(|bus| list(&bus.path().join("devices")));
+    let aliases = devices.filter_map(|device| {
+        let text = fs::read_to_string(device.path().join("uevent")).ok()?;
+        let alias = text.lines().find_map(|l| l.strip_prefix("MODALIAS="))?;
+        Some(alias.to_owned())
+    });
+    aliases.collect()
 }
 
 #[cfg(test)]
@@ -54,13 +55,14 @@ mod tests {
     #[test]
     fn aliases_are_collected_from_all_devices() {
         let dir = tempfile::tempdir().expect("a directory");
-        let device = dir.path().join("pci0/usb1");
-        fs::create_dir_all(&device).expect("made");
-        fs::write(device.join("modalias"), "usb:v1\n").expect("written");
-        fs::write(dir.path().join("pci0/modalias"), "\n").expect("written");
-        std::os::unix::fs::symlink("..", device.join("up")).expect("linked");
-        let mut found = BTreeSet::new();
-        collect_aliases(dir.path(), &mut found);
-        assert_eq!(found, BTreeSet::from(["usb:v1".to_owned()]));
+        for (device, text) in [
+            ("mmc/devices/0", "A=b\nMODALIAS=mmc:block\n"),
+            ("pci/devices/0", ""),
+        ] {
+            let device = dir.path().join(device);
+            fs::create_dir_all(&device).expect("made");
+            fs::write(device.join("uevent"), text).expect("written");
+        }
+        assert_eq!(aliases(dir.path()), ["mmc:block"]);
     }
 }

@@ -3,6 +3,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use gpt::{GptConfig, GptError};
@@ -10,6 +11,8 @@ use kontiki_host::partitions as kernel;
 
 /// The name of the EFI system partition.
 pub(crate) const ESP_PARTITION_NAME: &str = "esp";
+/// Partition tables, file systems and RAID members have their signatures this near to an end.
+pub(crate) const EDGE_BYTES: u64 = 1 << 20;
 /// Smaller growth is skipped.
 const GROWTH_BYTES_MIN: u64 = 16 << 20;
 
@@ -94,6 +97,18 @@ fn extend_last_partition(disk: &Path, number: u32) -> Result<Option<(u64, u64)>,
     table.write()?;
     let bytes = |sectors: u64| sectors * sector_bytes;
     Ok(Some((bytes(first), bytes(last + 1 - first))))
+}
+
+/// Whether a disk of this size has only zeros near both ends.
+pub(crate) fn has_empty_edges(device: &Path, bytes: u64) -> io::Result<bool> {
+    let (file, mut edge) = (File::open(device)?, vec![0; EDGE_BYTES as usize]);
+    for offset in [0, bytes.saturating_sub(EDGE_BYTES)] {
+        file.read_exact_at(&mut edge, offset)?;
+        if edge.iter().any(|byte| *byte != 0) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Finds the device of a partition by its name in the partition table.

@@ -60,7 +60,7 @@ pub enum StateDiskError {
     #[error(transparent)]
     Partition(#[from] GrowError),
     /// The disk is not empty, and has no known file system.
-    #[error("the disk {} has foreign contents; to use it, overwrite its first MiB with zeros and reboot", .0.display())]
+    #[error("the disk {} has foreign contents; to use it, overwrite its first and its last MiB with zeros and reboot", .0.display())]
     UnknownContent(PathBuf),
     /// The config asks for encryption, and the disk has a plain file system.
     #[error("the disk {} has data that is not encrypted; erase it, or remove `disks.encryption`", .0.display())]
@@ -187,7 +187,11 @@ async fn mount_disk(
     if is_state && partitions::grow(device)? {
         tracing::info!(partition = %device.display(), "extended the state partition to the end of its disk");
     }
-    let (content, size_bytes) = file_system::inspect(device).map_err(unusable)?;
+    let (content, size_bytes) = file_system::inspect(device, !is_state).map_err(unusable)?;
+    if content != DiskContent::Encrypted {
+        // An open disk must not stay beside another one, whose config could name other clients.
+        encryption::close(name).await?;
+    }
     let wants_encryption = config.is_some_and(|c| c.encryption.is_some());
     let (path, mapped) = (device.to_string_lossy(), encryption::mapped_device(name));
     let mut new_key = None;
@@ -221,17 +225,12 @@ async fn mount_disk(
         let created = file_system::create(&plain).await;
         created.map_err(|e| unusable(io::Error::other(e)))?;
     }
-    fs::create_dir_all(mount_point).map_err(unusable)?;
-    let mounted = file_system::mount_and_grow(&plain, mount_point).await;
-    mounted.map_err(unusable)?;
-    if let Some(key) = new_key
-        && let Err(e) = encryption::complete(&path, name, &key).await
-    {
-        // The next boot would format the disk again, so it must get no data.
-        KernelMounts.unmount(mount_point)?;
-        return Err(e.into());
+    if let Some(key) = new_key {
+        encryption::complete(&path, name, &key).await?;
     }
-    Ok(())
+    fs::create_dir_all(mount_point).map_err(unusable)?;
+    let mounted = file_system::mount_and_grow(&plain, mount_point, is_state).await;
+    mounted.map_err(unusable)
 }
 
 async fn wait_for_device(configured_device: Option<&Path>) -> Result<PathBuf, StateDiskError> {

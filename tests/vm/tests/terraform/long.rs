@@ -13,6 +13,8 @@ use xtask::process::Run;
 use super::Modules;
 
 const TIMEOUT: Duration = Duration::from_mins(15);
+/// moto returns neither the descriptions of rules between groups, nor the groups of an instance.
+const UNREPORTED_FIELDS: [&str; 2] = ["description", "vpc_security_group_ids"];
 const ROOT: &str = "cluster";
 /// The load balancer of moto does not exist, so the master's address replaces it.
 const BOOTSTRAP: &str = r#"touch waiting; exec "$KONTIKI" $(echo "$@" | sed 's/--server [^ ]*/--server 10.0.0.10:6443/')"#;
@@ -98,27 +100,39 @@ fn one_apply_ends_in_a_ready_cluster_whose_workers_have_no_token() -> Result<()>
     control("POST")?;
 
     let changes = |variables: &str| -> Result<Vec<String>> {
-        let plan = terraform(&format!("plan -json {variables}")).read()?;
-        let messages = plan
-            .lines()
-            .filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        let changes = messages.filter(|message| message["type"] == "planned_change");
-        Ok(changes
-            .map(|message| message["@message"].to_string())
-            .collect())
+        terraform(&format!("plan -out=plan {variables}")).read()?;
+        let plan = terraform("show -json plan").read()?;
+        Ok(changed_resources(&serde_json::from_str(&plan)?))
     };
     assert_eq!(changes("-var image=ami-12c6146b")?, [""; 0]);
     run_until(&format!("{} machine renew", kontiki.display()))?;
     let changes = changes("-var image=ami-03cf127a -var workers=3")?;
-    assert_eq!(
-        changes.len(),
-        2,
-        "only the group and its template change: {changes:#?}"
-    );
-    assert!(
-        changes
-            .iter()
-            .all(|change| change.contains("worker") && change.contains("update"))
-    );
+    let group = [
+        "aws_autoscaling_group: update",
+        "aws_launch_template: update",
+    ];
+    assert_eq!(changes, group);
     Ok(())
+}
+
+/// The type and the actions of each resource that a plan changes, apart from updates of
+/// [`UNREPORTED_FIELDS`].
+fn changed_resources(plan: &Value) -> Vec<String> {
+    let resources = plan["resource_changes"].as_array().into_iter().flatten();
+    let changed = resources.filter_map(|resource| {
+        let (kind, change) = (resource["type"].as_str()?, &resource["change"]);
+        let actions = change["actions"]
+            .as_array()?
+            .iter()
+            .filter_map(Value::as_str);
+        let actions = actions.collect::<Vec<_>>().join(",");
+        let fields = change["after"].as_object().into_iter().flatten();
+        let fields = fields.filter(|(name, value)| change["before"][name] != **value);
+        let mut fields = fields
+            .map(|(name, _)| name.as_str())
+            .inspect(|name| print_line(name));
+        let is_noise = actions == "update" && fields.all(|name| UNREPORTED_FIELDS.contains(&name));
+        (actions != "no-op" && !is_noise).then(|| format!("{kind}: {actions}"))
+    });
+    changed.collect()
 }

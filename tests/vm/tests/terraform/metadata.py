@@ -38,7 +38,7 @@ def describe(instance):
         "meta-data/iam/security-credentials/": "role",
         "meta-data/iam/security-credentials/role": json.dumps({**keys, "Token": keys["SessionToken"]}, default=str),
         "dynamic/instance-identity/document": json.dumps(
-            {"instanceId": name, "region": zone[:-1], "availabilityZone": zone, "instanceType": instance["InstanceType"]}
+            {"instanceId": name, "accountId": role.split(":")[4], "region": zone[:-1], "availabilityZone": zone, "instanceType": instance["InstanceType"]}
         ),
     }
 

@@ -1,5 +1,5 @@
-//! Tests of the terraform modules without terraform, as not all providers can be installed: all references resolve, and the rendered
-//! machine configs are valid.
+//! Tests of the terraform modules without terraform, as not all providers can be installed: all
+//! references resolve, and the rendered machine configs are valid.
 
 // Evaluates terraform modules far enough to render their machine configs.
 mod evaluate;

@@ -34,7 +34,7 @@ const CTR: HostProgram = HostProgram {
     package: "containerd",
 };
 const CTR_OPTIONS: [&str; 6] = ["-a", SOCKET, "-n", NAME, "--connect-timeout", "60s"];
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// The responses of a call.
@@ -52,6 +52,10 @@ pub(super) async fn run(
     // Its own limit, so that a large image cannot fill `/run`.
     let mounted = KernelMounts.tmpfs(DIR.as_ref(), None, None);
     mounted.map_err(io::Error::other)?;
+    // ctr mounts them, and a machine without a config has not written them.
+    for file in ["/run/hosts", "/run/resolv.conf"] {
+        fs::File::options().append(true).create(true).open(file)?;
+    }
     let config = format!("{DIR}/config.toml");
     fs::write(&config, CONFIG)?;
     let mut containerd = Command::new("containerd");
@@ -130,6 +134,11 @@ async fn run_container(
         while let Some(Ok(request)) = requests.next().await
             && stdin.write_all(&request.data).await.is_ok()
         {}
+        // ctr does not pass on an end of input that comes before the container runs.
+        let is_starting = |tasks: String| !tasks.contains("RUNNING");
+        while ctr(&["tasks", "list"]).await.is_ok_and(is_starting) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
         drop(stdin);
         std::future::pending::<()>().await;
     };

@@ -81,6 +81,8 @@ pub(super) async fn run(args: &BootstrapArgs, out: &mut impl Write) -> Result<()
     let node = args.node.as_deref().unwrap_or(server.trim_end_matches('/'));
     let mut deadline = Instant::now() + MACHINES_TIMEOUT;
     let waits = args.wait_for_masters.is_some();
+    // A second request could reach another master, and create a second cluster.
+    let marker = args.filename.with_extension("sent");
     loop {
         if api_server_responds(&remote).await {
             ensure!(
@@ -88,6 +90,9 @@ pub(super) async fn run(args: &BootstrapArgs, out: &mut impl Write) -> Result<()
                 "a cluster answers at {}: it is already bootstrapped",
                 kubeconfig.server
             );
+            break;
+        }
+        if waits && marker.exists() {
             break;
         }
         match MachineClient::connect_to_master(node, &kubeconfig.ca_pem, &identity).await {
@@ -103,16 +108,22 @@ pub(super) async fn run(args: &BootstrapArgs, out: &mut impl Write) -> Result<()
                 );
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            // A second attempt could reach another master, and create a second cluster.
-            machine => break machine?.bootstrap(&init).await?,
+            machine => {
+                let mut machine = machine?;
+                if waits {
+                    files::write(&marker, node, ReadableBy::Owner)?;
+                }
+                break machine.bootstrap(&init).await?;
+            }
         }
     }
     deadline = Instant::now() + START_TIMEOUT;
     while !api_server_responds(&remote).await {
         ensure!(
             Instant::now() < deadline,
-            "the machine is bootstrapped, but no API server answers at {} yet: `kontiki machine status` or its console say why",
-            kubeconfig.server
+            "the machine is bootstrapped, but no API server answers at {} yet: `kontiki machine status` or its console say why. If no master has the cluster, delete {} and try again",
+            kubeconfig.server,
+            marker.display()
         );
         tokio::time::sleep(POLL_INTERVAL).await;
     }

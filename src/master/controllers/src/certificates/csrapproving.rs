@@ -148,6 +148,16 @@ fn refusal_of_instance(user: &str, node: &str) -> Option<String> {
     })
 }
 
+/// An instance group repairs an instance by creating it again, with the same name and an empty
+/// disk.
+fn is_recreated(user: &str, node: &NodeView) -> bool {
+    let instance = user.strip_prefix(kontiki_pki::bootstrap::INSTANCE_USER_PREFIX);
+    let is_silent = node
+        .condition("Ready")
+        .is_some_and(|c| c.status == "Unknown");
+    is_silent && instance.is_some_and(|name| node.spec.provider_id.ends_with(&format!("/{name}")))
+}
+
 impl CsrApprovingController {
     async fn approve_client_certificate(
         &self,
@@ -166,8 +176,9 @@ impl CsrApprovingController {
                     .write_condition(csr, "Denied", "OtherInstance", &why)
                     .await;
             }
-            let is_taken =
-                self.nodes.get("", name).is_some() || masters.dns_names.iter().any(|n| n == name);
+            let existing = self.nodes.get("", name);
+            let is_taken = existing.is_some_and(|node| !is_recreated(&csr.spec.username, &node))
+                || masters.dns_names.iter().any(|n| n == name);
             if is_taken && csr.spec.username != request.common_name {
                 let why = format!(
                     "node {name} already exists: choose another --node-name. If this machine replaces it, an administrator runs `kubectl delete node {name}` first"
@@ -369,5 +380,23 @@ mod tests {
         );
         assert!(refusal_of_instance("system:bootstrap:instance:i-1", "i-2").is_some());
         assert_eq!(refusal_of_instance("system:bootstrap:abcdef", "i-2"), None);
+    }
+
+    #[test]
+    fn only_its_own_instance_takes_over_a_silent_node() {
+        for (user, status, want) in [
+            ("instance:w", "Unknown", true),
+            ("instance:w", "True", false),
+            ("instance:v", "Unknown", false),
+            ("w", "Unknown", false),
+        ] {
+            let node = json!({"spec": {"providerID": "gce://p/z/w"}, "status": {"conditions": [{"type": "Ready", "status": status}]}});
+            let node = serde_json::from_value(node).expect("a Node");
+            assert_eq!(
+                is_recreated(&format!("system:bootstrap:{user}"), &node),
+                want,
+                "{user} {status}"
+            );
+        }
     }
 }

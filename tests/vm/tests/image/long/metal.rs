@@ -53,7 +53,7 @@ impl Site {
     fn run_until(&self, script: &str) -> Result<String> {
         let last = node_vm::retry_until(CLUSTER_TIMEOUT, || self.run(script), |_| true);
         last.inspect_err(|_| {
-            drop(self.run("machine logs; machine logs --of kernel; kubectl get events"))
+            drop(self.run("machine logs; machine logs --of kernel; kubectl get events"));
         })
     }
 
@@ -133,8 +133,10 @@ network:
   - {name: bond0, addresses: [192.0.2.1/24], bond: {mode: active-backup, members: [eth0, '52:54:00:00:00:02']}}
   - {name: storage, addresses: [198.51.100.1/24], vlan: {link: bond0, id: 7}}";
 const WORKLOADS: &str = r#"
-claim() { echo "{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: $1}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 10Mi}}, $2}}" | kubectl apply --validate=false -f -; }
-pod() { echo "{apiVersion: v1, kind: Pod, metadata: {name: $1}, spec: {restartPolicy: Never, $2, volumes: [{name: v, $3}],
+claim() { echo " # Not JSON.
+{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: $1}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 10Mi}}, $2}}" | kubectl apply --validate=false -f -; }
+pod() { echo " # Not JSON.
+{apiVersion: v1, kind: Pod, metadata: {name: $1}, spec: {restartPolicy: Never, $2, volumes: [{name: v, $3}],
   containers: [{name: c, image: '${5:-nginx:stable}', command: [sh, -ec, '$4'], volumeMounts: [{name: v, mountPath: /v}]}]}}" | kubectl apply --validate=false -f -; }
 "#;
 
@@ -247,6 +249,9 @@ fn only_a_signed_image_boots_and_only_its_tpm_or_recovery_key_opens_its_disks() 
     )?;
     std::fs::remove_file(vm.file("disk"))?;
     vm.add_disk("data")?;
+    vm.add_arguments(
+        "-smbios type=11,value=io.systemd.stub.kernel-cmdline-extra=rdinit=/usr/sbin/dmsetup",
+    );
     vm.add_arguments(&format!(
         "-chardev socket,id=tpm,path={} -tpmdev emulator,id=tpm,chardev=tpm -device tpm-tis,tpmdev=tpm",
         vm.file("tpm").display()
