@@ -390,8 +390,8 @@ impl NodeVm {
         Ok(())
     }
 
-    /// Formats the state disk with copies of files of the host. Target paths are relative to
-    /// `/var`.
+    /// Formats the state disk as earlier versions did, with copies of files of the host. Target
+    /// paths are relative to `/var`.
     ///
     /// # Errors
     /// A file cannot be copied, or `mkfs.ext4` fails.
@@ -403,6 +403,7 @@ impl NodeVm {
             std::fs::copy(from, &to).with_context(|| format!("cannot copy {}", from.display()))?;
         }
         let mut mkfs = Command::new("/sbin/mkfs.ext4");
+        mkfs.args(["-O", "quota,project", "-E", "quotatype=prjquota"]);
         mkfs.args(["-q", "-F", "-d"]).arg(tree.path());
         command::run(mkfs.arg(self.dir.path().join("state")))?;
         Ok(())

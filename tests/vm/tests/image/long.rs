@@ -141,6 +141,21 @@ fn the_iso_waits_for_a_config_and_keeps_foreign_data_until_it_is_told() -> Resul
     node.shut_down()
 }
 
+#[test]
+fn the_ext4_disk_of_an_earlier_version_is_used() -> Result<()> {
+    let image = node_vm::build_test_image(&kontiki_vm::find_workspace_program("kontiki")?)?;
+    let config = "apiVersion: kontiki.dev/v1\nkind: MachineConfig\nrole: master\ncluster: {init: {}}\n\
+        disks: {state: /dev/vdb}\ntime: {servers: []}";
+    let (vm, []) = NodeVm::standalone(config, [])?;
+    vm.preload_state_disk(&[(Path::new("/etc/passwd"), "kept")])?;
+    node_vm::wait_until_ready(&mut vm.start(&image, VM_LIFETIME_MAX)?, print_line)?;
+    let mut debugfs = std::process::Command::new("/sbin/debugfs");
+    let kept =
+        kontiki_image::command::run(debugfs.args(["-c", "-R", "cat kept"]).arg(vm.file("state")))?;
+    assert!(kept.starts_with("root:"));
+    Ok(())
+}
+
 /// The worker has a BIOS. With a volume for its config and an empty disk it needs no command.
 #[test]
 fn a_worker_installs_itself_from_the_iso_and_joins() -> Result<()> {

@@ -178,7 +178,7 @@ fn context(scope: &BTreeMap<String, Value>) -> Context<'static> {
     for (name, value) in scope {
         context.declare_var(name.as_str(), value.clone());
     }
-    let functions: [(&str, Function); 12] = [
+    let functions: [(&str, Function); 14] = [
         ("cidrhost", cidr_host),
         ("cidrsubnet", cidr_subnet),
         ("range", |a| Ok((0..number(&a[0])?).collect())),
@@ -199,6 +199,8 @@ fn context(scope: &BTreeMap<String, Value>) -> Context<'static> {
             Ok(kontiki_schema::yaml::encode(&a[0]).into())
         }),
         ("base64encode", |a| Ok(a[0].clone())),
+        ("abspath", |a| Ok(a[0].clone())),
+        ("one", |a| Ok(a[0].clone())),
     ];
     for (name, function) in functions {
         let function = FuncDef::builder()

@@ -42,7 +42,6 @@ fn variables() -> Map<String, Value> {
         }
         image = "image"
         release = "release"
-        project = "project"
         admins = ["198.51.100.7/32"]
     });
     variables.as_object().expect("an object").clone()
@@ -64,8 +63,10 @@ fn all_references_resolve_and_all_declarations_are_used() {
 }
 
 #[test]
-fn the_machine_configs_of_all_examples_are_valid() {
-    for dir in terraform_subdirectories("examples") {
+fn the_machine_configs_of_the_examples_are_valid() {
+    // Terraform itself evaluates the others, in `tests/vm`.
+    for example in ["hetzner", "libvirt", "one-node", "openstack"] {
+        let dir = terraform_directory(&format!("examples/{example}"));
         let rendered = evaluate::render_machine_configs(&dir, &variables());
         let configs: Vec<_> = rendered
             .iter()
@@ -154,7 +155,9 @@ fn a_new_image_or_token_replaces_no_machine() {
                 .next()
                 .expect("a part");
             let uses = arguments.lines().filter(|l| {
-                l.contains("var.image") || l.contains("= local.image") || l.contains(".user_data")
+                l.ends_with("= var.image")
+                    || l.contains("= local.image")
+                    || l.contains(".user_data")
             });
             for line in uses.filter(|_| !block.labels[0].as_str().ends_with("_template")) {
                 let name = line.split_whitespace().next().expect("a name");
