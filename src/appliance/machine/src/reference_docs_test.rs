@@ -11,9 +11,9 @@ use serde::de::{Deserializer, Error as _, Visitor};
 use serde_json::Value;
 
 use crate::config::{
-    ApiConfig, ClusterConfig, DisksConfig, FileConfig, InitConfig, KernelConfig, KeyPair,
-    LinkConfig, MachineConfig, NetworkConfig, NodeConfig, RegistryConfig, RouteConfig, Taint,
-    TimeConfig,
+    ApiConfig, BondConfig, ClusterConfig, DisksConfig, FileConfig, InitConfig, IscsiConfig,
+    KernelConfig, KeyPair, LinkConfig, MachineConfig, NetworkConfig, NodeConfig, ProxyConfig,
+    RegistryConfig, RouteConfig, Taint, TimeConfig, VlanConfig,
 };
 use crate::options::Options;
 use crate::validation::RESERVED_OPTIONS;
@@ -120,9 +120,13 @@ fn reference() -> String {
         section::<NodeConfig>("NodeConfig", &[]),
         section::<Taint>("Taint", &[]),
         section::<NetworkConfig>("NetworkConfig", &[]),
+        section::<ProxyConfig>("ProxyConfig", &[]),
         section::<LinkConfig>("LinkConfig", &[]),
+        section::<BondConfig>("BondConfig", &[]),
+        section::<VlanConfig>("VlanConfig", &[]),
         section::<RouteConfig>("RouteConfig", &[]),
         section::<DisksConfig>("DisksConfig", &[]),
+        section::<IscsiConfig>("IscsiConfig", &[]),
         section::<RegistryConfig>("RegistryConfig", &[]),
         section::<TimeConfig>("TimeConfig", &[]),
         section::<KernelConfig>("KernelConfig", &[]),
