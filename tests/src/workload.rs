@@ -16,7 +16,7 @@ use http::Method;
 use kontiki_api::Reason;
 use kontiki_api::catalogue::known;
 use kontiki_base::testing::Wait;
-use kontiki_client::{Kubeconfig, RestClient, RestClientConfig};
+use kontiki_client::{ConnectionTimeouts, Kubeconfig, RestClient, RestClientConfig};
 use kontiki_reconcile::{Api, CallError, ListParams, WatchEvent, WatchParams};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -138,6 +138,7 @@ impl Workload {
         let remote = |m: &MasterAddress| {
             let config = RestClientConfig {
                 masters: vec![m.server.clone()],
+                timeouts: ConnectionTimeouts::FAILOVER,
                 ..RestClientConfig::from(access.clone())
             };
             Ok((m.name.clone(), RestClient::new(&config)?))

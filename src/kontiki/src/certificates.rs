@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use kontiki_base::clock::JumpDetector;
 use kontiki_base::{SystemClock, Tasks};
-use kontiki_client::{RestClient, RestClientConfig};
+use kontiki_client::{ConnectionTimeouts, RestClient, RestClientConfig};
 use kontiki_join::NodeIdentity;
 use kontiki_pki::ca::{FRONT_PROXY_COMMON_NAME, SubjectAltNames};
 use kontiki_pki::files::ReadableBy;
@@ -103,6 +103,7 @@ impl MasterCertificates {
         let client = RestClientConfig {
             masters: vec![local_url(config)],
             ca_pem: pki.ca().cert_pem().to_owned(),
+            timeouts: ConnectionTimeouts::FAILOVER,
             ..RestClientConfig::default()
         };
         let certificates = MasterCertificates {

@@ -13,8 +13,37 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tower_service::Service;
 
-/// How long connecting may take, including the TLS handshake.
-pub(crate) const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
+/// How long a client waits for a master that is silent.
+#[derive(Clone, Copy, Debug)]
+pub struct ConnectionTimeouts {
+    /// How long connecting may take, including the TLS handshake.
+    pub(crate) connect: Duration,
+    /// The silence after which the client sends an HTTP/2 ping.
+    pub(crate) ping_interval: Duration,
+    /// A connection is closed, and its requests fail, if a ping is not answered within this time.
+    pub(crate) ping_timeout: Duration,
+}
+
+impl ConnectionTimeouts {
+    /// For components that repeat their requests: they leave a dead master within seconds, and
+    /// sometimes one that is only slow.
+    pub const FAILOVER: ConnectionTimeouts = ConnectionTimeouts {
+        connect: Duration::from_secs(2),
+        ping_interval: Duration::from_secs(5),
+        ping_timeout: Duration::from_secs(3),
+    };
+}
+
+/// The times of client-go, for commands: they outlast a busy master or a slow link.
+impl Default for ConnectionTimeouts {
+    fn default() -> ConnectionTimeouts {
+        ConnectionTimeouts {
+            connect: Duration::from_secs(10),
+            ping_interval: Duration::from_secs(30),
+            ping_timeout: Duration::from_secs(15),
+        }
+    }
+}
 
 type BoxError = Box<dyn Error + Send + Sync>;
 type Connecting =
@@ -22,11 +51,14 @@ type Connecting =
 
 /// A connector for HTTPS with a time limit.
 #[derive(Clone)]
-pub(crate) struct TimeoutConnector(HttpsConnector<HttpConnector>);
+pub(crate) struct TimeoutConnector {
+    inner: HttpsConnector<HttpConnector>,
+    timeout: Duration,
+}
 
 impl TimeoutConnector {
-    pub(crate) fn new(inner: HttpsConnector<HttpConnector>) -> TimeoutConnector {
-        TimeoutConnector(inner)
+    pub(crate) fn new(inner: HttpsConnector<HttpConnector>, timeout: Duration) -> TimeoutConnector {
+        TimeoutConnector { inner, timeout }
     }
 }
 
@@ -36,11 +68,11 @@ impl Service<http::Uri> for TimeoutConnector {
     type Future = Pin<Box<Connecting>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
-        self.0.poll_ready(cx)
+        self.inner.poll_ready(cx)
     }
 
     fn call(&mut self, to: http::Uri) -> Self::Future {
-        let connecting = tokio::time::timeout(CONNECT_TIME_MAX, self.0.call(to));
+        let connecting = tokio::time::timeout(self.timeout, self.inner.call(to));
         Box::pin(async move { connecting.await? })
     }
 }

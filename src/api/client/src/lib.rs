@@ -20,6 +20,7 @@ mod rest_client;
 // node.
 mod tunnels;
 
+pub use connect::ConnectionTimeouts;
 pub use kubeconfig::Kubeconfig;
 pub use metrics::{observe_in_process_request, register_metrics};
 pub use request::percent_encode;

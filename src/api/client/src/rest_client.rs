@@ -26,7 +26,7 @@ use kontiki_reconcile::{
 };
 use parking_lot::RwLock;
 
-use crate::connect::{self, TimeoutConnector};
+use crate::connect::{ConnectionTimeouts, TimeoutConnector};
 use crate::masters::MasterList;
 use crate::response::{self, WatchDecoder};
 use crate::{Kubeconfig, SetupError, metrics, request};
@@ -48,10 +48,6 @@ const RETRY_ROUNDS_MAX: u32 = 5;
 const RETRY_TIME_MAX: Duration = Duration::from_secs(10);
 /// The longest `Retry-After` that is respected.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(5);
-/// HTTP/2 pings are sent at this interval.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// A connection is closed if a ping is not answered within this time.
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest response in bytes.
 const CALL_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The HTTP/2 flow-control window of one response.
@@ -80,6 +76,8 @@ pub struct RestClientConfig {
     /// The id of the cluster ([`RestClient::cluster_id`]); masters of other clusters are not used.
     /// Without it, the cluster of the first master that responds is used.
     pub cluster_id: Option<String>,
+    /// How long a silent master is waited for.
+    pub timeouts: ConnectionTimeouts,
 }
 
 impl From<Kubeconfig> for RestClientConfig {
@@ -91,6 +89,7 @@ impl From<Kubeconfig> for RestClientConfig {
             identity: k.identity,
             token: k.token,
             cluster_id: None,
+            timeouts: ConnectionTimeouts::default(),
         }
     }
 }
@@ -119,6 +118,7 @@ pub struct RestClient {
 struct ClientState {
     masters: MasterList,
     http: RwLock<HttpClient>,
+    timeouts: ConnectionTimeouts,
     /// The TLS configuration for the tunnels to masters, which start as HTTP upgrades and so need
     /// HTTP/1.1.
     http1_tls: RwLock<Arc<rustls::ClientConfig>>,
@@ -145,7 +145,7 @@ impl RestClient {
         let masters = MasterList::new(parse_addresses(&config.masters)?);
         masters.move_to_front(parse_addresses(&config.known_masters)?);
         let tls = RestClient::tls(&config.ca_pem, config.identity.as_ref())?;
-        let client = RestClient::with_tls(masters, tls, config.token.as_deref())?;
+        let client = RestClient::with_tls(masters, tls, config.token.as_deref(), config.timeouts)?;
         if let Some(id) = &config.cluster_id {
             let id = header(id, "cluster id")?;
             client.state.cluster_id.get_or_init(|| id);
@@ -178,7 +178,7 @@ impl RestClient {
     pub fn replace_identity(&self, ca_pem: &str, identity: &Identity) -> Result<(), SetupError> {
         let tls = RestClient::tls(ca_pem, Some(identity))?;
         *self.state.http1_tls.write() = http1_tls(&tls);
-        *self.state.http.write() = http_client(tls);
+        *self.state.http.write() = http_client(tls, self.state.timeouts);
         Ok(())
     }
 
@@ -199,13 +199,15 @@ impl RestClient {
     ) -> Result<RestClient, SetupError> {
         let tls =
             kontiki_pki::tls::client_without_verification(&[]).map_err(SetupError::Credentials)?;
-        RestClient::with_tls(MasterList::new(parse_addresses(masters)?), tls, None)
+        let masters = MasterList::new(parse_addresses(masters)?);
+        RestClient::with_tls(masters, tls, None, ConnectionTimeouts::default())
     }
 
     fn with_tls(
         masters: MasterList,
         tls: rustls::ClientConfig,
         token: Option<&str>,
+        timeouts: ConnectionTimeouts,
     ) -> Result<RestClient, SetupError> {
         if masters.ordered().is_empty() {
             return Err(SetupError::NoMasters);
@@ -221,7 +223,8 @@ impl RestClient {
         let state = Arc::new(ClientState {
             masters,
             http1_tls: RwLock::new(http1_tls(&tls)),
-            http: RwLock::new(http_client(tls)),
+            http: RwLock::new(http_client(tls, timeouts)),
+            timeouts,
             authorization,
             cluster_id: OnceLock::new(),
         });
@@ -558,11 +561,11 @@ fn http1_tls(tls: &rustls::ClientConfig) -> Arc<rustls::ClientConfig> {
     Arc::new(tls)
 }
 
-fn http_client(tls: rustls::ClientConfig) -> HttpClient {
+fn http_client(tls: rustls::ClientConfig, timeouts: ConnectionTimeouts) -> HttpClient {
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
-    tcp.set_connect_timeout(Some(connect::CONNECT_TIME_MAX));
+    tcp.set_connect_timeout(Some(timeouts.connect));
     let https = hyper_rustls::HttpsConnectorBuilder::new()
         .with_tls_config(tls)
         .https_only()
@@ -574,10 +577,10 @@ fn http_client(tls: rustls::ClientConfig) -> HttpClient {
         .http2_only(true)
         .http2_initial_stream_window_size(STREAM_WINDOW_BYTES)
         .http2_initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-        .http2_keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+        .http2_keep_alive_interval(timeouts.ping_interval)
+        .http2_keep_alive_timeout(timeouts.ping_timeout)
         .http2_keep_alive_while_idle(true)
-        .build(TimeoutConnector::new(https))
+        .build(TimeoutConnector::new(https, timeouts.connect))
 }
 
 /// The address of a master in the form that configuration files use.

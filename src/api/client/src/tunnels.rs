@@ -34,7 +34,7 @@ enum TunnelError {
     InvalidName(#[from] InvalidDnsNameError),
     #[error("cannot connect")]
     Connect(#[from] std::io::Error),
-    #[error("no connection within {} s", connect::CONNECT_TIME_MAX.as_secs())]
+    #[error("no connection within {} s", connect::ConnectionTimeouts::FAILOVER.connect.as_secs())]
     Timeout(#[from] tokio::time::error::Elapsed),
     #[error("the connection failed")]
     Http(#[from] hyper::Error),
@@ -125,8 +125,10 @@ impl RestClient {
         filter: &AddressFilter,
         tasks: &Tasks,
     ) -> Result<(), TunnelError> {
-        let opening =
-            tokio::time::timeout(connect::CONNECT_TIME_MAX, self.open_tunnel(master, tasks));
+        let opening = tokio::time::timeout(
+            connect::ConnectionTimeouts::FAILOVER.connect,
+            self.open_tunnel(master, tasks),
+        );
         let stream = opening.await??;
         tracing::debug!(%master, "the tunnel to a master is open");
         Ok(kontiki_tunnel::serve(stream, filter.clone(), tasks).await?)

@@ -16,12 +16,13 @@ use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use kontiki_api::catalogue::known;
-use kontiki_client::{RestClient, RestClientConfig};
+use kontiki_client::{ConnectionTimeouts, RestClient, RestClientConfig};
 use kontiki_listener::{HttpListener, HttpRequest, HttpTransport};
 use kontiki_pki::{Ca, CertificateProfile, tls};
 use kontiki_reconcile::{Api, CallError, Client, ListParams, WatchEvent, WatchParams};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
+use tokio::sync::Notify;
 use tokio_rustls::TlsAcceptor;
 
 type Body = http_body_util::combinators::BoxBody<Bytes, std::convert::Infallible>;
@@ -225,6 +226,52 @@ async fn interrupted_writes_may_have_had_an_effect() {
         ),
         "{e:?}"
     );
+}
+
+/// Forwards one connection to a server, and stalls for a time before the handshake and again after
+/// `stall` is notified.
+async fn stalling_link(server: SocketAddr, times: [Duration; 2], stall: Arc<Notify>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("an address");
+    tokio::spawn(async move {
+        let (mut client, _) = listener.accept().await?;
+        let mut server = tokio::net::TcpStream::connect(server).await?;
+        tokio::time::sleep(times[0]).await;
+        let mut copy = std::pin::pin!(tokio::io::copy_bidirectional(&mut client, &mut server));
+        tokio::select! {
+            biased;
+            () = stall.notified() => tokio::time::sleep(times[1]).await,
+            copied = &mut copy => return copied,
+        }
+        copy.await
+    });
+    format!("https://{address}")
+}
+
+#[tokio::test]
+async fn commands_outlast_a_stalled_master_and_components_leave_it() {
+    let ca = Ca::create("test").expect("a CA");
+    let server = serve(&ca).await;
+    let reaches = async |timeouts, seconds: [u64; 2]| {
+        let stall = Arc::new(Notify::new());
+        let link = stalling_link(server, seconds.map(Duration::from_secs), stall.clone()).await;
+        let config = RestClientConfig {
+            timeouts,
+            ..config(&ca, vec![link])
+        };
+        let client = RestClient::new(&config).expect("a client");
+        let get = || client.request_raw(http::Method::GET, "/api/v1/pods", "", Bytes::new());
+        let connects = get().await.is_ok();
+        stall.notify_one();
+        connects && get().await.is_ok()
+    };
+    let results = tokio::join!(
+        reaches(ConnectionTimeouts::default(), [3, 0]),
+        reaches(ConnectionTimeouts::default(), [0, 10]),
+        reaches(ConnectionTimeouts::FAILOVER, [20, 0]),
+        reaches(ConnectionTimeouts::FAILOVER, [0, 20]),
+    );
+    assert_eq!(results, (true, true, false, false));
 }
 
 /// Returns a request counter and a handler that answers the first `calls` requests with `status`

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use kontiki_base::{CancellationToken, Metrics, Tasks, logging};
-use kontiki_client::{Kubeconfig, RestClient, RestClientConfig};
+use kontiki_client::{ConnectionTimeouts, Kubeconfig, RestClient, RestClientConfig};
 use kontiki_host::mounts::{KernelMounts, Mounts};
 use kontiki_kubelet::runtime::fake::FakeRuntime;
 use kontiki_kubelet::{Host, Kubelet};
@@ -54,6 +54,7 @@ pub(crate) async fn run(args: &FakeNodesArgs) -> Result<()> {
     let credentials = Kubeconfig::read(&args.kubeconfig)?;
     let config = RestClientConfig {
         masters: args.masters.clone(),
+        timeouts: ConnectionTimeouts::FAILOVER,
         ..RestClientConfig::from(credentials)
     };
     let data_dir = args.data_dir.join("data");

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
-use kontiki_client::{Kubeconfig, RestClient, RestClientConfig};
+use kontiki_client::{ConnectionTimeouts, Kubeconfig, RestClient, RestClientConfig};
 use kontiki_machine::MachineRole;
 use kontiki_membership::MembershipRecord;
 use kontiki_os::console::{self, Console};
@@ -120,6 +120,7 @@ fn connect(role: MachineRole, config: &KontikiConfig) -> Result<RestClient> {
         }
         let remote = RestClientConfig {
             masters: vec![local_url(config)],
+            timeouts: ConnectionTimeouts::FAILOVER,
             ..Kubeconfig::read(&path)?.into()
         };
         return Ok(RestClient::new(&remote)?);

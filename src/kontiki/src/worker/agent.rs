@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use jiff::Timestamp;
 use kontiki_base::{Metrics, SystemClock, Tasks};
-use kontiki_client::{RestClient, RestClientConfig};
+use kontiki_client::{ConnectionTimeouts, RestClient, RestClientConfig};
 use kontiki_join::certificate::Purpose;
 use kontiki_join::rotation::{self, InstallCertificate, RotatedCertificate};
 use kontiki_kubelet::Kubelet;
@@ -125,6 +125,7 @@ impl JoinedWorker {
             ca_pem: self.ca_pem.clone(),
             identity: self.identity.clone(),
             token: None,
+            timeouts: ConnectionTimeouts::FAILOVER,
             cluster_id: self.cluster_id.clone(),
         })?)
     }

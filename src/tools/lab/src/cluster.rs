@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Method;
 use jiff::Timestamp;
-use kontiki_client::{Kubeconfig, RestClient, RestClientConfig};
+use kontiki_client::{ConnectionTimeouts, Kubeconfig, RestClient, RestClientConfig};
 use serde::Deserialize;
 
 use crate::Error;
@@ -41,6 +41,7 @@ impl ClusterCredentials {
     pub(crate) fn client(&self, node: &NodeConfig) -> Result<RestClient, Error> {
         let config = RestClientConfig {
             masters: vec![format!("https://{}", node.api_address())],
+            timeouts: ConnectionTimeouts::FAILOVER,
             ..RestClientConfig::from(self.admin.clone())
         };
         RestClient::new(&config).map_err(|e| pki_error("prepare calls", e))
