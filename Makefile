@@ -18,7 +18,7 @@ BIN := $(DEBUG_DIR)/kontiki
 RELEASE_BIN := $(RELEASE_DIR)/kontiki
 
 # What is measured or released links an optimised RocksDB.
-release install image dist build-bench bench bench-ha faults sim apicheck: ROCKSDB_OPT := 2
+release install image dist build-bench bench bench-ha sim apicheck: ROCKSDB_OPT := 2
 
 # $(call option,--name,VALUE) is empty without a value.
 option = $(if $(2),$(1) '$(2)')
@@ -90,9 +90,11 @@ bench: build-bench setup-test ## Measures speed, memory and start-up: make bench
 bench-ha: build-bench ## Measures three masters beside etcd: writes, reads, catching up, restart, joining, failover (DIR=, ONLY=store,catch-up,restart,join,failover)
 	$(RELEASE_DIR)/bench --kontiki $(RELEASE_BIN) $(or $(call option,--only,$(ONLY)),--ha) $(call option,--dir,$(DIR))
 
-faults: release setup-test ## Clients on a lab under fault: make faults MINUTES=30 [SEED=N] [MASTERS=3] [ONLY=KillLeader,PowerCut]
-	cargo build --release --locked -p kontiki-tests --bin faults
-	KONTIKI_BIN=$(RELEASE_BIN) $(RELEASE_DIR)/faults --minutes $(or $(MINUTES),5) --masters $(or $(MASTERS),3) \
+# The clients are a debug build: optimised, they would compile most crates again with other features.
+faults: setup-test ## Clients on a lab under fault: make faults MINUTES=30 [SEED=N] [MASTERS=3] [ONLY=KillLeader,PowerCut]
+	$(MAKE) release
+	cargo build --locked --workspace --bin faults
+	KONTIKI_BIN=$(RELEASE_BIN) $(DEBUG_DIR)/faults --minutes $(or $(MINUTES),5) --masters $(or $(MASTERS),3) \
 	  $(call option,--seed,$(SEED)) $(call option,--only,$(ONLY))
 
 conformance: build setup-test ## Upstream's specs on a lab: make conformance E2E=PATH/TO/e2e.test [SET=extended] [IMAGES=ARCHIVE] [MANIFESTS=DIR] [MASTERS=3] [JOBS=8] [ONLY=REGEX] [SKIP=REGEX] [RESUME=DIR]
