@@ -22,8 +22,8 @@ use crate::{
     FileTree, NodeImageFiles, SecureBootKey, compose, cpio, disk, grub, iso, sbom, uki, verity,
 };
 
-/// The zstd level for released images. Compression takes over a minute.
-pub const ZSTD_LEVEL_RELEASE: u32 = 17;
+/// The zstd level for released images. Compression takes a few minutes.
+pub const ZSTD_LEVEL_RELEASE: u32 = 19;
 /// The level of zstd for tests: the root file system gets a tenth larger, and takes three seconds.
 pub const ZSTD_LEVEL_FAST: u32 = 1;
 /// The file with the fingerprint of the inputs of an image directory.
@@ -201,7 +201,8 @@ fn write_squashfs(tree: &FileTree, to: &Path, compression_level: u32) -> Result<
         .args(["-tar", "-quiet", "-no-progress"])
         // Sets the time of directories without an entry in the archive, such as the root.
         .args(["-mkfs-time", "0", "-all-time", "0"])
-        .args(["-comp", "zstd", "-Xcompression-level"])
+        // The largest blocks make programs a twentieth smaller than those of the default size.
+        .args(["-b", "1M", "-comp", "zstd", "-Xcompression-level"])
         .arg(compression_level.to_string())
         .env_remove("SOURCE_DATE_EPOCH")
         .stdin(Stdio::piped())

@@ -177,13 +177,21 @@ pub const LOADED_LIBRARIES: [&str; 5] = [
 ];
 
 /// The directories of kernel modules that a node has no use for. They are half of the size.
-pub const OMITTED_MODULES: &str = "sound drivers/accel drivers/accessibility drivers/atm drivers/bluetooth \
-    drivers/comedi drivers/firewire drivers/gpu drivers/iio drivers/infiniband drivers/input/joystick \
-    drivers/input/mouse drivers/input/tablet drivers/input/touchscreen drivers/isdn drivers/media drivers/memstick \
-    drivers/net/can drivers/net/hamradio drivers/net/ieee802154 drivers/net/wireless drivers/net/wwan drivers/nfc \
-    drivers/platform drivers/soundwire drivers/staging drivers/usb/gadget drivers/video drivers/w1 fs/afs \
-    fs/bcachefs fs/f2fs fs/gfs2 fs/jfs fs/ocfs2 fs/reiserfs fs/ubifs net/bluetooth net/can net/mac80211 net/nfc \
-    net/wireless";
+pub const OMITTED_MODULES: &str = "drivers/accel drivers/accessibility drivers/android drivers/atm drivers/bluetooth \
+    drivers/comedi drivers/firewire drivers/gpu drivers/hid/amd-sfh-hid drivers/hid/i2c-hid \
+    drivers/hid/intel-ish-hid drivers/hid/surface-hid drivers/hwtracing drivers/iio drivers/infiniband \
+    drivers/input/gameport drivers/input/joystick drivers/input/keyboard drivers/input/misc drivers/input/mouse \
+    drivers/input/tablet drivers/input/touchscreen drivers/isdn drivers/media drivers/memstick drivers/mtd/chips \
+    drivers/mtd/devices drivers/mtd/lpddr drivers/mtd/maps drivers/mtd/nand drivers/mtd/spi-nor drivers/mtd/ubi \
+    drivers/net/arcnet drivers/net/can drivers/net/fddi drivers/net/hamradio drivers/net/hippi \
+    drivers/net/ieee802154 drivers/net/plip drivers/net/wan drivers/net/wireless drivers/net/wwan drivers/nfc \
+    drivers/platform drivers/power drivers/slimbus drivers/soundwire drivers/staging drivers/usb/atm \
+    drivers/usb/dwc3 drivers/usb/gadget drivers/usb/image drivers/video drivers/w1 fs/adfs fs/affs fs/afs \
+    fs/bcachefs fs/befs fs/bfs fs/coda fs/ecryptfs fs/efs fs/f2fs fs/freevxfs fs/gfs2 fs/hfs fs/hfsplus fs/hpfs \
+    fs/jffs2 fs/jfs fs/minix fs/nilfs2 fs/ocfs2 fs/omfs fs/orangefs fs/qnx4 fs/qnx6 fs/reiserfs fs/romfs fs/sysv \
+    fs/ubifs fs/ufs net/6lowpan net/appletalk net/atm net/ax25 net/batman-adv net/bluetooth net/can net/dccp \
+    net/ieee802154 net/lapb net/mac80211 net/mac802154 net/netrom net/nfc net/phonet net/rds net/rose net/rxrpc \
+    net/smc net/tipc net/wireless sound";
 
 /// The kernel modules that the initramfs always loads. Those that are built in are skipped.
 pub const INITRAMFS_MODULES: &str = "dm-verity squashfs overlay efivarfs";

@@ -20,7 +20,21 @@ fn git(arguments: &[&str]) -> Option<String> {
     output.status.success().then(|| text.trim().to_owned())
 }
 
+/// Each crate has its own copies of generic functions, and LLD keeps one of those that are equal.
+/// It is the linker on this target if the toolchain has it.
+fn fold_identical_code() -> Option<()> {
+    const TARGET: &str = "x86_64-unknown-linux-gnu";
+    let is = |name, value| std::env::var(name).is_ok_and(|found| found == value);
+    let mut rustc = Command::new(std::env::var_os("RUSTC")?);
+    let libraries = rustc.args(["--print", "target-libdir"]).output().ok()?;
+    let libraries = String::from_utf8(libraries.stdout).ok()?;
+    let has_lld = Path::new(libraries.trim()).join("../bin/gcc-ld").exists();
+    (is("PROFILE", "release") && is("TARGET", TARGET) && has_lld)
+        .then(|| println!("cargo::rustc-link-arg-bins=-Wl,--icf=all"))
+}
+
 fn main() {
+    fold_identical_code();
     // The reflog grows with every commit and checkout.
     let heads = ["HEAD", "logs/HEAD"].map(|file| git(&["rev-parse", "--git-path", file]));
     for file in heads.iter().flatten().map(String::as_str).chain(SOURCES) {
