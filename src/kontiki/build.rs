@@ -25,12 +25,14 @@ fn git(arguments: &[&str]) -> Option<String> {
 fn fold_identical_code() -> Option<()> {
     const TARGET: &str = "x86_64-unknown-linux-gnu";
     let is = |name, value| std::env::var(name).is_ok_and(|found| found == value);
+    if !is("PROFILE", "release") || !is("TARGET", TARGET) {
+        return None;
+    }
     let mut rustc = Command::new(std::env::var_os("RUSTC")?);
     let libraries = rustc.args(["--print", "target-libdir"]).output().ok()?;
     let libraries = String::from_utf8(libraries.stdout).ok()?;
     let has_lld = Path::new(libraries.trim()).join("../bin/gcc-ld").exists();
-    (is("PROFILE", "release") && is("TARGET", TARGET) && has_lld)
-        .then(|| println!("cargo::rustc-link-arg-bins=-Wl,--icf=all"))
+    has_lld.then(|| println!("cargo::rustc-link-arg-bins=-Wl,--icf=all"))
 }
 
 fn main() {

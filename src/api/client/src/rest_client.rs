@@ -187,6 +187,11 @@ impl RestClient {
         self.state.masters.configured().to_vec()
     }
 
+    /// How long connecting may take, including the TLS handshake.
+    pub(crate) fn connect_timeout(&self) -> Duration {
+        self.state.timeouts.connect
+    }
+
     /// The TLS configuration for upgraded connections.
     pub(crate) fn http1_tls(&self) -> Arc<rustls::ClientConfig> {
         self.state.http1_tls.read().clone()

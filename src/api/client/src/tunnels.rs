@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
 
-use crate::{RestClient, connect, masters};
+use crate::{RestClient, masters};
 
 const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
@@ -34,7 +34,7 @@ enum TunnelError {
     InvalidName(#[from] InvalidDnsNameError),
     #[error("cannot connect")]
     Connect(#[from] std::io::Error),
-    #[error("no connection within {} s", connect::ConnectionTimeouts::FAILOVER.connect.as_secs())]
+    #[error("connecting has timed out")]
     Timeout(#[from] tokio::time::error::Elapsed),
     #[error("the connection failed")]
     Http(#[from] hyper::Error),
@@ -125,10 +125,7 @@ impl RestClient {
         filter: &AddressFilter,
         tasks: &Tasks,
     ) -> Result<(), TunnelError> {
-        let opening = tokio::time::timeout(
-            connect::ConnectionTimeouts::FAILOVER.connect,
-            self.open_tunnel(master, tasks),
-        );
+        let opening = tokio::time::timeout(self.connect_timeout(), self.open_tunnel(master, tasks));
         let stream = opening.await??;
         tracing::debug!(%master, "the tunnel to a master is open");
         Ok(kontiki_tunnel::serve(stream, filter.clone(), tasks).await?)

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kontiki_base::error_chain;
+use kontiki_client::ConnectionTimeouts;
 use kontiki_join::drain::{self, DrainOptions};
 use kontiki_membership::DiskState;
 use kontiki_reconcile::Client;
@@ -38,7 +39,8 @@ pub(crate) async fn leave(args: &args::LeaveArgs, config: &KontikiConfig) -> Res
         );
     };
     // `kontiki` is the field manager of the client's writes.
-    let client = Client::new(Arc::new(joined.rest_client()?), "kontiki");
+    let remote = joined.rest_client(ConnectionTimeouts::default())?;
+    let client = Client::new(Arc::new(remote), "kontiki");
     let options = DrainOptions {
         timeout,
         force: args.force,

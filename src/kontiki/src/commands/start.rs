@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use kontiki_cli::status::{self, StatusChecks};
+use kontiki_client::ConnectionTimeouts;
 use kontiki_membership::MembershipRecord;
 use kontiki_reconcile::Client;
 use tokio::signal::unix::{SignalKind, signal};
@@ -283,7 +284,7 @@ async fn check_ready(role: NodeRole, config: &KontikiConfig) -> Result<()> {
         "it is still starting, which can wait for the masters"
     );
     let client = match JoinedWorker::read(config)? {
-        Some(worker) => worker.rest_client()?,
+        Some(worker) => worker.rest_client(ConnectionTimeouts::default())?,
         None => cluster_access::client(&config.config_dir.join(ADMIN_KUBECONFIG))?,
     };
     if role.is_master() {

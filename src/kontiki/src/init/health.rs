@@ -126,5 +126,5 @@ fn connect(role: MachineRole, config: &KontikiConfig) -> Result<RestClient> {
         return Ok(RestClient::new(&remote)?);
     }
     let joined = JoinedWorker::read(config)?.context("the node has not joined yet")?;
-    joined.rest_client()
+    joined.rest_client(ConnectionTimeouts::FAILOVER)
 }

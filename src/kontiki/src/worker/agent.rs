@@ -112,7 +112,7 @@ impl JoinedWorker {
     ///
     /// # Errors
     /// The client certificate is missing. An expired one is still good for asking for a new one.
-    pub(crate) fn rest_client(&self) -> Result<RestClient> {
+    pub(crate) fn rest_client(&self, timeouts: ConnectionTimeouts) -> Result<RestClient> {
         if self.identity.is_none() {
             bail!(
                 "the certificate of this worker is missing: join again with the command that `kontiki token create \
@@ -125,7 +125,7 @@ impl JoinedWorker {
             ca_pem: self.ca_pem.clone(),
             identity: self.identity.clone(),
             token: None,
-            timeouts: ConnectionTimeouts::FAILOVER,
+            timeouts,
             cluster_id: self.cluster_id.clone(),
         })?)
     }
@@ -144,7 +144,7 @@ pub(crate) async fn start(
     let joined = JoinedWorker::read(config)?.context(
         "this machine is not a worker yet: join it with the command that `kontiki token create --print-join-command` on a master prints",
     )?;
-    let remote = joined.rest_client()?;
+    let remote = joined.rest_client(ConnectionTimeouts::FAILOVER)?;
     if !joined.has_valid_certificate() {
         tracing::warn!(
             "the certificate of this worker has expired, or its clock is wrong. It gets a new one if its Node still exists; otherwise join again with the command that `kontiki token create --print-join-command` on a master prints"
