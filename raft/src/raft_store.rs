@@ -377,8 +377,8 @@ fn start_error(error: &dyn std::fmt::Display) -> OpenError {
     }
 }
 
-/// Classifies a failure of RocksDB to open, by its message.
-fn database_error(path: &Path, reason: String) -> OpenError {
+/// Classifies a failure to open the database, by its message.
+pub(crate) fn database_error(path: &Path, reason: String) -> OpenError {
     let path = path.to_owned();
     for (text, kind) in [
         ("No space left", io::ErrorKind::StorageFull),

@@ -20,6 +20,7 @@ use crate::datadir::peers::Peers;
 use crate::datadir::set_aside::set_aside;
 use crate::datadir::sync_count::SyncCountFile;
 use crate::datadir::{DataDir, MemberIdentity};
+use crate::raft_store::database_error;
 use crate::storage::{Db, keys};
 use crate::{Member, OpenError, Repair, StoreConfig, directory_owner, platform};
 
@@ -43,7 +44,11 @@ pub(crate) fn check_synced_writes(data_dir: &DataDir, db: &Db) -> Result<(), Ope
         return Ok(());
     }
     let unknown = || corrupt("the file SYNCED is damaged, so writes may be lost".to_owned());
-    let synced = SyncCountFile::read(data_dir.path()).ok_or_else(unknown)?;
+    let synced = SyncCountFile::read(data_dir.path()).map_err(|error| {
+        let reason = format!("cannot read the file SYNCED: {error}");
+        database_error(&data_dir.database_path(), reason)
+    })?;
+    let synced = synced.ok_or_else(unknown)?;
     match synced.saturating_sub(stored.unwrap_or(0)) {
         0 => Ok(()),
         lost => Err(corrupt(format!(

@@ -94,6 +94,8 @@ fn remove_oldest(data_dir: &Path, newest: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::{Duration, SystemTime};
+
     use super::*;
     use crate::Bootstrap;
     use crate::datadir::DataDir;
@@ -103,7 +105,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path();
         let open = || DataDir::open(path, Some("c"), &Bootstrap::NewCluster).unwrap();
-        for round in 0..5 {
+        let mut all = Vec::new();
+        for round in 0..5_u64 {
             let old = open().member_identity().clone();
             fs::create_dir(path.join("db")).unwrap();
             fs::write(path.join("db/CURRENT"), round.to_string()).unwrap();
@@ -114,9 +117,12 @@ mod tests {
             let new = open();
             assert!(new.is_rejoining() && !new.database_path().exists());
             assert_ne!(new.member_identity().node_id, old.node_id);
+            // Rounds can be shorter than the resolution of file times.
+            let time = SystemTime::UNIX_EPOCH + Duration::from_secs(round);
+            File::open(&aside).unwrap().set_modified(time).unwrap();
+            all.push(aside);
         }
-        let names = fs::read_dir(path).unwrap().map(|e| e.unwrap().file_name());
-        let kept = names.filter(|name| name.to_string_lossy().starts_with(PREFIX));
-        assert_eq!(kept.count(), DIRECTORIES_KEPT);
+        let kept: Vec<bool> = all.iter().map(|aside| aside.exists()).collect();
+        assert_eq!(kept, [false, false, true, true, true]);
     }
 }

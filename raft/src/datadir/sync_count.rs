@@ -10,6 +10,8 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
+use kontiki_base::files;
+
 use super::{read_with_checksum, with_checksum};
 
 pub(super) const FILE: &str = "SYNCED";
@@ -20,16 +22,13 @@ pub(crate) struct SyncCountFile(File);
 impl SyncCountFile {
     /// The number of synced writes; `None` if the file is damaged. Earlier versions have no file,
     /// and a power failure can leave a new one blank.
-    pub(crate) fn read(data_dir: &Path) -> Option<u64> {
+    pub(crate) fn read(data_dir: &Path) -> io::Result<Option<u64>> {
         let path = data_dir.join(FILE);
-        let is_blank = || {
-            std::fs::read(&path)
-                .unwrap_or_default()
-                .iter()
-                .all(|byte| *byte == 0)
-        };
-        let count = read_with_checksum(&path).map(u64::from_be_bytes);
-        count.or_else(|| is_blank().then_some(0))
+        let bytes = files::if_exists(std::fs::read(&path))?.unwrap_or_default();
+        if bytes.iter().all(|byte| *byte == 0) {
+            return Ok(Some(0));
+        }
+        Ok(read_with_checksum(&path).map(u64::from_be_bytes))
     }
 
     /// Opens or creates the file, and sets its number.
@@ -56,4 +55,29 @@ impl SyncCountFile {
 /// Every number has the same length.
 fn contents(count: u64) -> Vec<u8> {
     with_checksum(&count.to_be_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_or_blank_file_counts_as_zero_and_an_unreadable_one_does_not() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(FILE);
+        let read = || SyncCountFile::read(directory.path());
+        assert_eq!(read().unwrap(), Some(0));
+        for (bytes, want) in [
+            (Vec::new(), Some(0)),
+            (vec![0; 12], Some(0)),
+            (vec![1; 12], None),
+            (contents(7), Some(7)),
+        ] {
+            std::fs::write(&path, bytes).unwrap();
+            assert_eq!(read().unwrap(), want);
+        }
+        std::fs::remove_file(&path).unwrap();
+        std::fs::create_dir(&path).unwrap();
+        assert!(read().is_err());
+    }
 }

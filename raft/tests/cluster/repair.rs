@@ -123,6 +123,29 @@ async fn a_follower_with_a_damaged_file_repairs_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_scrub_finds_damage_that_nothing_else_reads() {
+    let mut cluster = TestCluster::with_voters(3).await;
+    let follower = (cluster.wait_for_leader().await + 1) % 3;
+    let id = cluster.store(follower).node_id();
+    cluster.put(follower, "key", "value").await;
+    // A restart moves the WAL into table files.
+    cluster.stop(follower).await;
+    cluster.restart(follower).await;
+    cluster.stop(follower).await;
+    // A table file has the name of its column family. Only the history reads `changes`.
+    change_files(&cluster.data_dir(follower), ".sst", |bytes| {
+        if String::from_utf8_lossy(bytes).contains("changes") {
+            flip_first_byte(bytes);
+        }
+    });
+    cluster.config_mut(follower).scrub_interval = Duration::from_millis(100);
+    cluster.restart(follower).await;
+    let started_as = cluster.store(follower).node_id();
+    assert_eq!(started_as, id, "the start does not read the damaged block");
+    wait_for_repair(&mut cluster, follower, id).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_follower_with_an_older_disk_repairs_itself_or_catches_up() {
     let mut cluster = TestCluster::with_voters(3).await;
     let leader = cluster.wait_for_leader().await;
@@ -163,6 +186,7 @@ async fn a_member_with_writes_that_the_majority_has_lost_stops_and_keeps_them_as
     cluster.restart(b).await;
     cluster.stop(c).await;
     write(&cluster, a, "lost", 20).await;
+    let lost_revision = cluster.store(a).applied_revision();
     cluster.stop(a).await;
     cluster.stop(b).await;
     cluster.remove_data_dir(b);
@@ -178,6 +202,10 @@ async fn a_member_with_writes_that_the_majority_has_lost_stops_and_keeps_them_as
     wait_for_repair(&mut cluster, a, id).await;
     assert_eq!(cluster.read(a, "lost0").await, None);
     assert!(cluster.read(a, "kept0").await.is_some());
+    let set_aside = cluster.store(a).repair().unwrap().set_aside.join("store");
+    let old = Recovery::open_accepting_data_loss(&set_aside).unwrap();
+    assert_eq!(old.node_id(), id);
+    assert!(old.revision() >= lost_revision);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -28,6 +28,9 @@ use crate::watchers::Watcher;
 #[cfg(test)]
 // Tests how long writes fail after a network fault of the leader.
 mod failover;
+#[cfg(test)]
+// Tests when masters repair their stores, with scripted faults.
+mod repair;
 
 /// How long forming the cluster may take, without faults.
 const FORMATION_TIMEOUT: Duration = Duration::from_secs(60);

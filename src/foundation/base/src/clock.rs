@@ -94,5 +94,11 @@ mod tests {
         clock.advance(hour);
         detector.sleep(&clock, hour).await;
         assert_eq!(started.elapsed(), hour);
+        let jump_during_sleep = async {
+            tokio::time::sleep(JUMP_CHECK_INTERVAL / 2).await;
+            clock.advance(hour);
+        };
+        tokio::join!(detector.sleep(&clock, hour), jump_during_sleep);
+        assert_eq!(started.elapsed(), hour + JUMP_CHECK_INTERVAL);
     }
 }

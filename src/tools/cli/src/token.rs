@@ -280,19 +280,26 @@ mod tests {
 
     #[tokio::test]
     async fn a_token_is_created_although_the_outcome_of_a_write_was_unknown() {
-        let api = kontiki_reconcile::fake::FakeApi::default();
-        let is_first = std::sync::atomic::AtomicBool::new(true);
-        api.fail_when(move |_| {
-            let unknown = kontiki_api::ApiError::new(Reason::Timeout, "the outcome is unknown");
-            let is_first = is_first.swap(false, std::sync::atomic::Ordering::Relaxed);
-            is_first.then_some(CallError::Refused(unknown))
-        });
-        let secret = json!({"metadata": {"name": "token", "namespace": NAMESPACE}});
-        let client = Client::new(api.api(), "test");
-        create_secret(&client, &secret)
-            .await
-            .expect("it is created");
-        assert_eq!(api.objects(known::secrets()).len(), 1);
+        for is_first_write_stored in [false, true] {
+            let api = kontiki_reconcile::fake::FakeApi::default();
+            let secret = json!({"metadata": {"name": "token", "namespace": NAMESPACE}});
+            if is_first_write_stored {
+                api.put(known::secrets(), secret.clone());
+            }
+            let is_first = std::sync::atomic::AtomicBool::new(true);
+            api.fail_when(move |_| {
+                let unknown = kontiki_api::ApiError::new(Reason::Timeout, "the outcome is unknown");
+                let is_first = is_first.swap(false, std::sync::atomic::Ordering::Relaxed);
+                is_first.then_some(CallError::Refused(unknown))
+            });
+            let client = Client::new(api.api(), "test");
+            create_secret(&client, &secret)
+                .await
+                .expect("it is created");
+            assert_eq!(api.objects(known::secrets()).len(), 1);
+            let again = create_secret(&client, &secret).await;
+            assert!(again.is_err(), "a first attempt has found another Secret");
+        }
     }
 
     fn now() -> Timestamp {

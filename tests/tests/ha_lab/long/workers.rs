@@ -95,10 +95,10 @@ fn idle_connections_to_a_paused_master_are_reset() -> Result<()> {
     run_pod(&lab, "one", "worker-1")?;
     lab.run_subcommand("pause", &["master-3"])?;
     // The kernel of the paused master accepts a third of them; the other masters close theirs.
-    let idle = "for i in $(seq 30); do (exec 3<>/dev/tcp/10.96.0.1/443; timeout 40 cat <&3; echo $?) 2>/dev/null & done; wait";
+    let idle = "for i in $(seq 30); do (exec 3<>/dev/tcp/10.96.0.1/443 || { echo unconnected; exit; }; timeout 40 cat <&3; echo $?) 2>/dev/null & done; wait";
     let in_pod = format!("nsenter --net --target $(pgrep -nx pause) bash -c '{idle}'");
     let exit_codes = lab.run_subcommand("exec", &["worker-1", "--", "sh", "-c", &in_pod])?;
-    // 1 is a reset, and 124 the time-out.
+    // 1 is the reset of an established connection, and 124 the time-out.
     let has = |code| exit_codes.lines().any(|line| line == code);
     ensure!(has("1") && !has("124"), "{exit_codes}");
     Ok(())
