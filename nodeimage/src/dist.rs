@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use kontiki_machine::release::{MANIFEST_FILE, RUNTIME_DIR, ReleaseManifest};
+use kontiki_machine::release::{KEYS_FILE, MANIFEST_FILE, RUNTIME_DIR, ReleaseManifest};
 
 use crate::command::run;
 use crate::lock::PackageLock;
@@ -96,7 +96,7 @@ pub fn write_release(out: &Path, inputs: &ReleaseInputs<'_>, key: &ReleaseKey) -
     run(Command::new("gzip").arg("-n").arg(dir.join("kontiki.tar")))?;
     let script = INSTALL_SCRIPT.replace("@KEYS@", trusted_keys.trim());
     write_file(&dir.join("install.sh"), script.as_bytes(), 0o755)?;
-    fs::write(dir.join("release-keys.pub"), trusted_keys)?;
+    fs::write(dir.join(KEYS_FILE), trusted_keys)?;
     fs::write(dir.join("release-notes.md"), release_notes(CHANGELOG))?;
     if let Some(image) = inputs.image {
         copy_image(image, &dir)?;

@@ -49,7 +49,9 @@ fn pods_run_from_a_pushed_image_after_masters_have_lost_it() -> Result<()> {
     let digest = pushed.split(['(', ')']).nth(1).unwrap_or_default();
     let on_all_masters = || {
         let list = image(&lab, &["list-pushed"])?;
-        ensure!(list.contains(" master-1,master-2,master-3 "), "{list}");
+        // The columns MASTERS and MISSING ON.
+        let cells = list.split_whitespace().collect::<Vec<_>>().join(" ");
+        ensure!(cells.contains(" master-1,master-2,master-3 - "), "{list}");
         Ok(())
     };
     on_all_masters()?;

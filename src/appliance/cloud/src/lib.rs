@@ -174,7 +174,10 @@ impl CloudWorkers {
         let own = self.transport.instance().await?;
         // A node sets its provider ID itself, so only its name selects the instance.
         let (scope, _) = own.provider_id.split_once(&own.zone).unwrap_or_default();
-        let is_ours = provider_id.starts_with(&format!("{scope}{}", own.region));
+        // A zone has the name of its region and a suffix. `europe-west10` is another region than
+        // `europe-west1`.
+        let suffix = provider_id.strip_prefix(&format!("{scope}{}", own.region));
+        let is_ours = suffix.is_some_and(|s| !s.starts_with(|c: char| c.is_ascii_digit()));
         if !is_ours || !provider_id.ends_with(&format!("/{node}")) {
             return Ok(false);
         }

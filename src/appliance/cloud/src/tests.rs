@@ -236,6 +236,8 @@ async fn an_instance_is_deleted_only_if_its_cloud_says_so() {
         &json!({"zones": ["z/us-east1-b", "z/us-east1-c"]}),
     );
     assert_eq!(is_deleted().await, Some(true));
+    let elsewhere = workers.is_deleted("w", "gce://shop/us-east10-b/w").await;
+    assert_eq!(elsewhere.ok(), Some(false), "it is in another region");
     for (status, want) in [(200, Some(false)), (503, None)] {
         cloud.answer("us-east1-c/instances/w", status, &"{}");
         assert_eq!(is_deleted().await, want);

@@ -330,7 +330,7 @@ mod tests {
 
     #[test]
     fn provider_ids_have_the_formats_of_the_controller_managers() {
-        let aws = r#"{"instanceId": "i-1", "region": "eu-west-1", "availabilityZone": "eu-west-1a", "instanceType": "t3.small"}"#;
+        let aws = r#"{"instanceId": "i-1", "accountId": "123", "region": "eu-west-1", "availabilityZone": "eu-west-1a", "instanceType": "t3.small"}"#;
         let google = [
             "shop",
             "w-1",
@@ -342,22 +342,22 @@ mod tests {
             (
                 Cloud::Aws,
                 &["session", aws][..],
-                "aws:///eu-west-1a/i-1 eu-west-1 eu-west-1a t3.small",
+                "aws:///eu-west-1a/i-1 eu-west-1 eu-west-1a t3.small 123",
             ),
             (
                 Cloud::Google,
                 &google,
-                "gce://shop/us-east1-b/w-1 us-east1 us-east1-b e2-small",
+                "gce://shop/us-east1-b/w-1 us-east1 us-east1-b e2-small shop",
             ),
             (
                 Cloud::Hetzner,
                 &["42", "fsn1-dc14"],
-                "hcloud://42 fsn1 fsn1-dc14 ",
+                "hcloud://42 fsn1 fsn1-dc14  ",
             ),
             (
                 Cloud::Openstack,
                 &[openstack, "m1"],
-                "openstack:///d8e0  nova m1",
+                "openstack:///d8e0  nova m1 ",
             ),
         ] {
             let responses = values.iter().map(|v| format!("HTTP/1.0 200 OK\r\n\r\n{v}"));
@@ -370,7 +370,8 @@ mod tests {
             let i = MetadataService::of(cloud)
                 .fetch_instance(connect)
                 .expect("answered");
-            assert_eq!([i.provider_id, i.region, i.zone, i.kind].join(" "), want);
+            let facts = [i.provider_id, i.region, i.zone, i.kind, i.account];
+            assert_eq!(facts.join(" "), want);
         }
     }
 

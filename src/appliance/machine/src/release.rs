@@ -15,6 +15,8 @@ use sha2::{Digest, Sha256};
 pub const MANIFEST_FILE: &str = "release.json";
 /// The signature of the manifest.
 pub const SIGNATURE_FILE: &str = "release.json.minisig";
+/// The file of a release with the keys that it trusts, among them the one that has signed it.
+pub const KEYS_FILE: &str = "release-keys.pub";
 /// The file of the node image with the keys that may sign its upgrades.
 pub const TRUSTED_KEYS_PATH: &str = "/usr/share/kontiki/release-keys.pub";
 /// The directory of the container runtime in the archive of a release, beside `bin`. The CNI
@@ -185,6 +187,15 @@ impl ReleaseManifest {
         let entry = self.files.get(name);
         entry.ok_or_else(|| ReleaseError::NotListed(name.to_owned()))
     }
+}
+
+/// Checks that a text has the form of a signature, for callers that have no key.
+///
+/// # Errors
+/// It has not.
+pub fn check_signature_format(signature: &str) -> Result<(), ReleaseError> {
+    let decoded = Signature::decode(signature);
+    decoded.map(drop).map_err(|_| ReleaseError::NoSignature)
 }
 
 /// The keys in the text of one or more public key files, without comments.

@@ -7,8 +7,10 @@ use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use kontiki_base::files::if_exists;
 use kontiki_machine::release::{
-    FileDigest, MANIFEST_FILE, ReleaseError, ReleaseManifest, SIGNATURE_FILE,
+    FileDigest, KEYS_FILE, MANIFEST_FILE, ReleaseError, ReleaseManifest, SIGNATURE_FILE,
+    check_signature_format,
 };
 
 use super::{output, pushed_images};
@@ -44,7 +46,6 @@ pub(super) fn run(BundleCommand::Create(args): &BundleCommand) -> Result<()> {
 
 /// Returns the text for the user. A mistake would show only at the site, so everything is read.
 fn create(args: &CreateArgs) -> Result<String> {
-    let unreadable = |path: &Path| format!("cannot read {}", path.display());
     let manifest = args.release.join(MANIFEST_FILE);
     let manifest = fs::read(&manifest).with_context(|| unreadable(&manifest))?;
     let (mut names, mut left_out) = (vec![MANIFEST_FILE, SIGNATURE_FILE], Vec::new());
@@ -71,6 +72,7 @@ fn create(args: &CreateArgs) -> Result<String> {
         "{} has no file of the release",
         args.release.display()
     );
+    check_signature(&args.release, &manifest)?;
     let mut files: Vec<_> = names
         .iter()
         .map(|name| (args.release.join(name), PathBuf::from(name)))
@@ -104,16 +106,72 @@ fn create(args: &CreateArgs) -> Result<String> {
     }
     archive.into_inner()?.flush().with_context(unwritable)?;
     file.persist(&output).with_context(unwritable)?;
+    let install = if names.contains(&"install.sh") {
+        "  sudo sh install.sh .    # on each host\n"
+    } else {
+        ""
+    };
     Ok(format!(
-        "{}\n\nAt the site:\n  tar -xf {} && cd {TOP_DIR}\n  sudo sh install.sh .    # on each host\n  for f in images/*; do kontiki image push \"$f\"; done    # once the cluster runs\n",
+        "{}\n\nAt the site:\n  tar -xf {} && cd {TOP_DIR}\n{install}  for f in images/*; do kontiki image push \"$f\"; done    # once the cluster runs\n",
         lines.join("\n"),
         output.file_name().unwrap_or_default().display(),
     ))
 }
 
+/// Finds damage, not forgery: the keys come with the release. Without them, it checks the form.
+fn check_signature(dir: &Path, manifest: &[u8]) -> Result<()> {
+    let (signature, keys) = (dir.join(SIGNATURE_FILE), dir.join(KEYS_FILE));
+    let signature = fs::read_to_string(&signature).with_context(|| unreadable(&signature))?;
+    check_signature_format(&signature)?;
+    if let Some(keys) = if_exists(fs::read_to_string(&keys)).with_context(|| unreadable(&keys))? {
+        ReleaseManifest::verify(manifest, &signature, &keys)
+            .with_context(|| format!("cannot verify the release with its {KEYS_FILE}"))?;
+    }
+    Ok(())
+}
+
+fn unreadable(path: &Path) -> String {
+    format!("cannot read {}", path.display())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Both files have the text `whole`.
+    const MANIFEST: &str = r#"{"version": "0.1.0", "architecture": "amd64", "upgradesFrom": "0.1.0", "files": {"install.sh": {"bytes": 5, "sha256": "5d5766cf2d78701614200418ee1450690d9af12c84d52545e4802f001ad53099"}, "kontiki.deb": {"bytes": 5, "sha256": "5d5766cf2d78701614200418ee1450690d9af12c84d52545e4802f001ad53099"}}}"#;
+    /// That of `minisign -S` for [`MANIFEST`], with a discarded key.
+    const SIGNATURE: &str = "untrusted comment: test
+RUR/z/oJscepCgtIXwYxovQgwFQEt3TDMhOkhanjRul8rARYtRa3/5/Kksk8zYNXAXhWfUa4UshrMhed5ON7lx3rJSj7njZH6wU=
+trusted comment: test
+Fkhj5qHliVPef9Hr62E3mmx50V94nVBGidQJPMTByT5C4oE1PFnLwj5jbabVhSGQBFSSu0H8yKY9yWy2zLNyAw==";
+    const KEY: &str = "RWR/z/oJscepCnj+ls24/PBdorL1JUtLUc4luUa0M7wPBxF37s7BmkE0";
+
+    #[test]
+    fn the_signature_is_checked_and_only_a_packed_script_is_named() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let write = |name: &str, text: &str| {
+            fs::write(dir.path().join(name), text).expect("written");
+        };
+        let args = CreateArgs {
+            release: dir.path().into(),
+            output: dir.path().join("bundle.tar"),
+            images: Vec::new(),
+        };
+        let refusal = || format!("{:#}", create(&args).expect_err("refused"));
+        let names_script = || create(&args).expect("packed").contains("sh install.sh");
+        write(MANIFEST_FILE, &MANIFEST.replace("amd64", "arm64"));
+        write("kontiki.deb", "whole");
+        write(SIGNATURE_FILE, "");
+        assert!(refusal().contains("is not a signature"));
+        write(SIGNATURE_FILE, SIGNATURE);
+        write(KEYS_FILE, KEY);
+        assert!(refusal().contains("the signature does not match"));
+        write(MANIFEST_FILE, MANIFEST);
+        assert!(!names_script());
+        write("install.sh", "whole");
+        assert!(names_script());
+    }
 
     #[test]
     fn only_whole_files_are_packed() {
@@ -140,10 +198,11 @@ mod tests {
         write("kontiki.deb", "who");
         assert!(refusal(&args).contains("kontiki.deb does not match"));
         write("kontiki.deb", "whole");
+        assert!(refusal(&args).contains(SIGNATURE_FILE));
+        write(SIGNATURE_FILE, SIGNATURE);
         assert!(refusal(&args).starts_with("cannot read"), "it is no image");
+        assert!(!args.output.exists());
         args.images.clear();
-        assert!(refusal(&args).contains(SIGNATURE_FILE) && !args.output.exists());
-        write(SIGNATURE_FILE, "");
         assert!(
             create(&args)
                 .expect("packed")

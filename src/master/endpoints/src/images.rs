@@ -395,15 +395,30 @@ pub(crate) mod tests {
         PushedImages::new(Arc::new(kontiki_raft::memory()), 1, blobs)
     }
 
-    #[test]
-    fn a_node_that_does_not_read_takes_few_downloads() {
-        let images = without_blobs();
-        let begin = |user: &str| images.begin_download(user).ok();
-        let mut stalled: Vec<_> = (0..1000).filter_map(|_| begin("a")).collect();
-        assert_eq!(stalled.len(), DOWNLOADS_PER_USER_MAX);
-        stalled.extend((0..1000).filter_map(|n| begin(&n.to_string())));
-        assert_eq!(stalled.len(), DOWNLOADS_MAX);
-        stalled.clear();
-        assert!(begin("a").is_some());
+    #[tokio::test]
+    async fn a_node_that_does_not_read_takes_few_downloads() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let blobs = BlobDir {
+            path: dir.path().into(),
+            eviction_bytes: 0,
+        };
+        let blob = Blob {
+            digest: Digest::of(b"a"),
+            size: 1,
+        };
+        blobs.write(&blob, 0, b"a").expect("written");
+        let images = PushedImages::new(Arc::new(kontiki_raft::memory()), 1, blobs);
+        let serve = || images.serve_blob(blob.digest.clone(), "a");
+        let mut unread = Vec::new();
+        for _ in 0..=DOWNLOADS_PER_USER_MAX {
+            unread.extend(serve().await.ok());
+        }
+        assert_eq!(unread.len(), DOWNLOADS_PER_USER_MAX);
+        let begin = |user: usize| images.begin_download(&user.to_string()).ok();
+        let mut others: Vec<_> = (0..1000).filter_map(begin).collect();
+        assert_eq!(unread.len() + others.len(), DOWNLOADS_MAX);
+        unread.clear();
+        others.clear();
+        assert!(serve().await.is_ok());
     }
 }

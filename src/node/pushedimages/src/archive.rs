@@ -339,6 +339,16 @@ mod tests {
         let (names, contents) = read(&tar).expect("valid");
         assert_eq!(names, ["web:1", "web:2", ""]);
         assert_eq!((contents.len(), &*contents[2]), (3, "layer"));
+        let describe = |media_type: &str, text: &str| {
+            let digest = Digest::of(text.as_bytes());
+            json!({"mediaType": media_type, "digest": digest, "size": text.len()})
+        };
+        let (config, layer) = (describe(CONFIG_TYPE, "{}"), describe(LAYER_TYPE, "layer"));
+        // The configuration lists a repeated layer twice, and so must the manifest.
+        let generated = json!({"schemaVersion": 2, "mediaType": MANIFEST_TYPE, "config": config, "layers": [layer, layer]});
+        let parse = |text: &String| serde_json::from_str::<Value>(text).ok();
+        let documents: Vec<Value> = contents.iter().filter_map(parse).collect();
+        assert!(documents.contains(&generated), "{contents:?}");
         assert!(refusal(&tar_of(&files[..4])).contains("lacks the file other"));
         assert!(refusal(&tar[..tar.len() - 1530]).contains("truncated"));
         assert!(refusal(&tar_of(&files[1..])).contains("no images"));
@@ -349,16 +359,24 @@ mod tests {
     fn an_oci_index_needs_one_whole_platform() {
         let describe = |text: &str| json!(Blob::read(text.as_bytes()).expect("in memory"));
         let manifest = json!({"config": describe("{}"), "layers": [describe("layer")]}).to_string();
-        let platforms = json!({"manifests": [describe("absent"), describe(&manifest)]}).to_string();
-        let mut root = describe(&platforms);
-        root["annotations"] = json!({REFERENCE_ANNOTATION: "example.com/web:1"});
         let blob = |text: &str| {
             let path = format!("blobs/sha256/{}", Digest::of(text.as_bytes()).hex());
             (path, text.to_owned())
         };
-        let index = json!({"manifests": [root]}).to_string();
-        let mut files = vec![("index.json".to_owned(), index)];
-        files.extend([&*platforms, &manifest, "{}", "layer"].map(blob));
+        let files_for = |os: &str| {
+            let mut present = describe(&manifest);
+            present["platform"] = json!({"os": os});
+            let platforms = json!({"manifests": [describe("absent"), present]}).to_string();
+            let mut root = describe(&platforms);
+            root["annotations"] = json!({REFERENCE_ANNOTATION: "example.com/web:1"});
+            let index = json!({"manifests": [root]}).to_string();
+            let mut files = vec![("index.json".to_owned(), index)];
+            files.extend([platforms.as_str(), manifest.as_str(), "{}", "layer"].map(blob));
+            files
+        };
+        let only_attestation = tar_of(&files_for("unknown"));
+        assert!(refusal(&only_attestation).contains("missing or damaged"));
+        let mut files = files_for("linux");
         let (names, contents) = read(&tar_of(&files)).expect("valid");
         assert_eq!((&*names[0], contents.len()), ("example.com/web:1", 4));
         files[4].1 = "lazer".to_owned();

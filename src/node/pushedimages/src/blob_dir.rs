@@ -172,8 +172,10 @@ mod tests {
         let dir = tempfile::tempdir()?;
         let (blobs, abc) = (blob_dir(dir.path().join("blobs")), blob("abc"));
         blobs.write(&abc, 0, b"a")?;
-        assert!(blobs.write(&abc, 2, b"c").is_err(), "a gap");
-        assert!(blobs.write(&abc, 1, b"bx").is_err(), "other content");
+        for (offset, part, want) in [(2, "c", "earlier parts"), (1, "bx", "the digest")] {
+            let refused = blobs.write(&abc, offset, part.as_bytes());
+            assert!(refused.expect_err(want).to_string().contains(want));
+        }
         assert!(!blobs.has(&abc));
         for (offset, part) in [(0, "ab"), (0, "a"), (2, "c"), (1, "bc")] {
             blobs.write(&abc, offset, part.as_bytes())?;
@@ -193,6 +195,19 @@ mod tests {
         let refused = blobs.write(&huge, 0, b"a").expect_err("no room");
         assert_eq!(refused.kind(), io::ErrorKind::StorageFull);
         Ok(())
+    }
+
+    #[test]
+    fn blobs_leave_the_space_below_which_pods_are_evicted() -> io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let disk = rustix::fs::statvfs(dir.path())?;
+        let blobs = BlobDir {
+            path: dir.path().into(),
+            eviction_bytes: disk.f_blocks * disk.f_frsize,
+        };
+        let refused = blobs.write(&blob("a"), 0, b"a").expect_err("no room");
+        assert_eq!(refused.kind(), io::ErrorKind::StorageFull);
+        blob_dir(blobs.path).write(&blob("a"), 0, b"a")
     }
 
     #[test]

@@ -35,6 +35,12 @@ pub(crate) fn outputs(path: &Path, variables: &Map<String, Value>) -> Map<String
     evaluate_module(path, variables, &mut Vec::new())
 }
 
+/// The value of an expression that refers only to variables.
+pub(crate) fn with_variables(expression: &Expression, variables: Value) -> Value {
+    let scope = BTreeMap::from([("var".to_owned(), variables)]);
+    expression.evaluate(&context(&scope)).expect("a value")
+}
+
 /// A value that can be evaluated once everything that it refers to has a value.
 enum Pending<'a> {
     Local(&'a Expression),

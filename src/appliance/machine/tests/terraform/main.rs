@@ -133,12 +133,34 @@ fn the_firewalls_open_the_ports_that_the_documentation_names() {
 
 #[test]
 fn the_machine_api_is_open_to_administrators_only() {
-    let clients = value!({clients = {api = ["a"], admins = ["b"], services = ["c"]}});
-    let clients = clients.as_object().expect("an object");
-    let outputs = evaluate::outputs(&terraform_directory("modules/ports"), clients);
-    let rules = outputs["outside_by_range"].as_object().expect("rules");
-    let machine_api: Vec<_> = rules.keys().filter(|k| k.starts_with("machine ")).collect();
-    assert_eq!(machine_api, ["machine b"]);
+    let ports = terraform_directory("modules/ports");
+    let open_to = |module: &Module, admins: Value| -> Vec<String> {
+        let variables = value!({
+            api_clients = ["api"]
+            admin_clients = (admins)
+            service_clients = ["services"]
+            network = "network"
+        });
+        let clients = &module.calls["ports"].arguments["clients"];
+        let mut arguments = Map::new();
+        arguments.insert(
+            "clients".to_owned(),
+            evaluate::with_variables(clients, variables),
+        );
+        let outputs = evaluate::outputs(&ports, &arguments);
+        let rules = outputs["outside_by_range"].as_object().expect("rules");
+        let ranges = rules.keys().filter_map(|k| k.strip_prefix("machine "));
+        ranges.map(str::to_owned).collect()
+    };
+    for cloud in ["aws", "google", "hetzner", "openstack"] {
+        let module = Module::read(&terraform_directory(&format!("modules/{cloud}")));
+        let admins = Value::from(vec!["admins"]);
+        assert_eq!(open_to(&module, admins), ["admins"], "{cloud}");
+        let is_optional = module.variables["admin_clients"].is_some();
+        if is_optional {
+            assert_eq!(open_to(&module, Value::Null), ["api"], "{cloud}");
+        }
+    }
 }
 
 /// Templates of instance groups are exempt: they apply to new machines only.

@@ -170,6 +170,11 @@ mod tests {
         );
         let unchanged = "{snapshotDestination: 's3://b/p', auditLogPath: '-'}";
         assert_eq!(resolve(unchanged), options(unchanged));
+        let dir = tempfile::tempdir().expect("a directory");
+        let change = ConfigFileChange::new(dir.path().join("config.yaml"), &options("dataDir: d"));
+        let data_dir = std::path::absolute("d").expect("a working directory");
+        let want = format!("dataDir: {}\n", serde_json::json!(data_dir));
+        assert_eq!(change.expect("read").after, want);
     }
 
     #[test]

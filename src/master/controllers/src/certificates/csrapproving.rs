@@ -326,7 +326,15 @@ fn node_name(user: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use kontiki_api::Resource;
+    use kontiki_base::{SystemClock, Tasks};
     use kontiki_pki::CertificateProfile;
+    use kontiki_reconcile::fake::FakeApi;
+    use kontiki_reconcile::{
+        Api, ListPage, ListParams, Request, SharedInformerFactory, WatchParams, WatchStream,
+    };
+    use serde_json::Value;
 
     use super::*;
     use crate::views::csr::tests::csr;
@@ -398,5 +406,73 @@ mod tests {
                 "{user} {status}"
             );
         }
+    }
+
+    /// An API in which everyone has every permission.
+    struct PermissiveApi(FakeApi);
+
+    #[async_trait]
+    impl Api for PermissiveApi {
+        async fn call(&self, request: Request) -> Result<Bytes, CallError> {
+            if request.resource.plural == "subjectaccessreviews" {
+                return Ok(Bytes::from_static(br#"{"status": {"allowed": true}}"#));
+            }
+            self.0.call(request).await
+        }
+
+        async fn list(
+            &self,
+            resource: &'static Resource,
+            params: ListParams,
+        ) -> Result<ListPage, CallError> {
+            self.0.list(resource, params).await
+        }
+
+        async fn watch(
+            &self,
+            resource: &'static Resource,
+            params: WatchParams,
+        ) -> Result<WatchStream, CallError> {
+            self.0.watch(resource, params).await
+        }
+    }
+
+    #[tokio::test]
+    async fn the_controller_approves_an_instance_only_for_its_own_node() {
+        let (api, tasks) = (FakeApi::default(), Tasks::default());
+        let silent = json!({
+            "metadata": {"name": "w"}, "spec": {"providerID": "gce://p/z/w"},
+            "status": {"conditions": [{"type": "Ready", "status": "Unknown"}]},
+        });
+        api.put(known::nodes(), silent);
+        let informers = SharedInformerFactory::new(api.api(), tasks.clone());
+        let permissive = Arc::new(PermissiveApi(api.clone()));
+        let context =
+            ControllerContext::new(&informers, permissive, tasks.clone(), Arc::new(SystemClock));
+        start(&context, SubjectAltNames::default(), None);
+        let r = known::certificatesigningrequests();
+        for (user, node, want) in [
+            ("instance:v", "x", ["Denied", "OtherInstance"]),
+            ("instance:w", "w", ["Approved", "AutoApproved"]),
+            ("abcdef", "w", ["Denied", "NodeExists"]),
+        ] {
+            let (name, user) = (user.replace(':', "-"), format!("system:bootstrap:{user}"));
+            let node_user = format!("{NODE_USER_PREFIX}{node}");
+            let profile = CertificateProfile::client(node_user.as_str(), "system:nodes");
+            let usages = ["digital signature", "client auth"];
+            let spec = csr("kube-apiserver-client-kubelet", &user, &profile, &usages).spec;
+            let request = json!({
+                "metadata": {"name": name},
+                "spec": {"request": spec.request, "signerName": spec.signer_name, "usages": usages, "username": user},
+            });
+            api.put(r, request);
+            let are_decided = |all: &[Value]| all.iter().all(|csr| csr["status"].is_object());
+            api.wait_for(r, "are decided", are_decided).await;
+            let decided = api.object(r, "", &name).expect("it exists");
+            let condition = &decided["status"]["conditions"][0];
+            assert_eq!(condition["type"], want[0], "{user}");
+            assert_eq!(condition["reason"], want[1], "{user}");
+        }
+        tasks.stop().await;
     }
 }
