@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use kontiki_tests::bench::dns::a_record_query;
@@ -25,20 +25,22 @@ const ATTEMPTS: usize = 2;
 const INTERVAL: Duration = Duration::from_millis(20);
 
 /// Resolves a name as the C library does: with two attempts, where a refused connection uses up
-/// one.
-fn look_up(name: &str) -> Result<()> {
+/// one. Returns the number of queries that got no answer.
+fn look_up(name: &str, timeout: Duration) -> Result<usize> {
     let mut last = String::new();
+    let mut lost = 0;
     for _ in 0..ATTEMPTS {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
         socket.connect(SocketAddr::from((DNS, 53)))?;
-        socket.set_read_timeout(Some(TIMEOUT))?;
+        socket.set_read_timeout(Some(timeout))?;
         let mut answer = [0; 512];
         let received = socket
             .send(&a_record_query(name))
             .and_then(|_| socket.recv(&mut answer));
+        lost += usize::from(received.is_err());
         last = match received {
             // Response code NOERROR, and at least one record.
-            Ok(_) if answer[3] & 0xf == 0 && answer[7] > 0 => return Ok(()),
+            Ok(_) if answer[3] & 0xf == 0 && answer[7] > 0 => return Ok(lost),
             Ok(_) => format!("code {} and {} answers", answer[3] & 0xf, answer[7]),
             Err(e) if e.kind() == ErrorKind::WouldBlock => "no answer".to_owned(),
             Err(e) => e.to_string(),
@@ -50,27 +52,24 @@ fn look_up(name: &str) -> Result<()> {
 /// Clients that look a name up at a fixed interval.
 struct Clients {
     should_stop: Arc<AtomicBool>,
-    thread: JoinHandle<Result<Duration>>,
+    thread: JoinHandle<Result<usize>>,
 }
 
 impl Clients {
-    fn start() -> Clients {
+    fn start(timeout: Duration) -> Clients {
         let ended = Arc::new(AtomicBool::new(false));
         let thread_should_stop = ended.clone();
         let thread = std::thread::spawn(move || {
             let mut all = Vec::new();
             while !thread_should_stop.load(Ordering::Relaxed) {
-                all.push(std::thread::spawn(|| {
-                    let begun = Instant::now();
-                    look_up(NAME).map(|()| begun.elapsed())
-                }));
+                all.push(std::thread::spawn(move || look_up(NAME, timeout)));
                 std::thread::park_timeout(INTERVAL);
             }
-            let mut longest = Duration::ZERO;
+            let mut lost = 0;
             for client in all {
-                longest = longest.max(client.join().ok().context("a client panicked")??);
+                lost += client.join().ok().context("a client panicked")??;
             }
-            Ok(longest)
+            Ok(lost)
         });
         Clients {
             should_stop: ended,
@@ -78,9 +77,8 @@ impl Clients {
         }
     }
 
-    /// Stops the clients and returns the duration of the longest lookup. Fails if any lookup
-    /// failed.
-    fn finish(self) -> Result<Duration> {
+    /// Stops the clients and returns the number of lost queries. Fails if any lookup failed.
+    fn finish(self) -> Result<usize> {
         self.should_stop.store(true, Ordering::Relaxed);
         self.thread.join().ok().context("the clients panicked")?
     }
@@ -102,14 +100,17 @@ fn no_look_up_fails_while_the_agent_restarts_and_without_masters() -> Result<()>
     let mut worker = TestWorker::new(&program, 1)?;
     let line: Vec<&str> = line.split_whitespace().skip(1).collect();
     worker.start(&line, &master)?;
-    wait::until("the node's DNS answers", DEADLINE, || look_up(NAME))?;
+    wait::until("the node's DNS answers", DEADLINE, || {
+        look_up(NAME, TIMEOUT)
+    })?;
 
-    let clients = Clients::start();
-    worker.kill()?;
+    // With this timeout, a slow answer is not mistaken for a lost one. SIGKILL would lose the query
+    // that the agent has just read.
+    let clients = Clients::start(DEADLINE);
+    worker.stop()?;
     worker.start(&["agent"], &master)?;
-    let longest = clients.finish()?;
-    // The limit allows one lost attempt, and one that waits until the node has synced the Services.
-    ensure!(longest < TIMEOUT + Duration::from_secs(3), "{longest:?}");
+    let lost = clients.finish()?;
+    ensure!(lost == 0, "{lost} queries were lost");
 
     // A request that is sent while no agent runs is answered without a second attempt.
     worker.kill()?;
@@ -124,13 +125,13 @@ fn no_look_up_fails_while_the_agent_restarts_and_without_masters() -> Result<()>
     wait::until("the node has saved its DNS state", DEADLINE, || {
         Ok(std::fs::metadata(&state)?)
     })?;
-    let clients = Clients::start();
+    let clients = Clients::start(TIMEOUT);
     master.kill()?;
     worker.kill()?;
     // Unlike `start`, `spawn` does not wait until the node is Ready, which needs a master.
     worker.spawn(&["agent"])?;
     wait::until("the node's DNS answers without a master", DEADLINE, || {
-        look_up(NAME)
+        look_up(NAME, TIMEOUT)
     })?;
     clients.finish()?;
     Ok(())

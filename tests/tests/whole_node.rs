@@ -431,7 +431,7 @@ fn containers_survive_sigkill_of_kontiki_and_reset_removes_everything() -> Resul
             .join(node.cgroup_root().trim_start_matches('/'));
         ensure!(!group.exists(), "{} is left", group.display());
     }
-    for name in ["data", "config", "run", "pods"] {
+    for name in ["data", "config", "run", "pods", "containers"] {
         ensure!(!node.path(name).exists(), "{name} is left");
     }
     drop(node);

@@ -369,6 +369,19 @@ mod tests {
     }
 
     #[test]
+    fn a_tmpfs_has_the_sticky_bit() {
+        let dir = tempfile::tempdir().expect("a directory");
+        for (group, expected) in [(None, 0o1777), (Some(0), 0o3777)] {
+            KernelMounts
+                .tmpfs(dir.path(), None, group)
+                .expect("mounted");
+            let stat = rustix::fs::stat(dir.path());
+            KernelMounts.unmount(dir.path()).expect("unmounted");
+            assert_eq!(stat.expect("there").st_mode & 0o7777, expected);
+        }
+    }
+
+    #[test]
     fn noswap_is_tried_until_the_kernel_is_known_to_refuse_it() {
         let is_refused = AtomicBool::new(false);
         let tried = |is_size_valid: bool| {

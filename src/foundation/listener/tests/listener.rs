@@ -3,9 +3,11 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use http_body_util::Full;
-use hyper::Response;
+use http_body_util::{BodyExt, Empty, Full};
 use hyper::body::Bytes;
+use hyper::client::conn::http2;
+use hyper::{Method, Request, Response};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use kontiki_base::CancellationToken;
 use kontiki_listener::{ConnectionLimits, HttpListener, HttpRequest, HttpTransport};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -14,21 +16,27 @@ use tokio::time::timeout;
 
 const DEADLINE: Duration = Duration::from_secs(25);
 
-/// Starts a server on which `/login` authenticates a client and `/panic` panics.
 async fn start(limits: ConnectionLimits) -> SocketAddr {
+    start_with(HttpTransport::Http1, limits).await
+}
+
+/// Starts a server on which `/login` authenticates a client, `/panic` panics and `/text` has a body.
+async fn start_with(transport: HttpTransport, limits: ConnectionLimits) -> SocketAddr {
     let socket = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = socket.local_addr().expect("bound");
     let listener = HttpListener {
         limits,
-        ..HttpListener::new(HttpTransport::Http1)
+        ..HttpListener::new(transport)
     };
     tokio::spawn(listener.serve(socket, CancellationToken::new(), |peer| {
         move |request: HttpRequest| {
+            let mut body = Bytes::new();
             match request.uri().path() {
+                "/text" => body = Bytes::from_static(b"text"),
                 "/login" => peer.set_authenticated(),
                 path => assert_ne!(path, "/panic"),
             }
-            std::future::ready(Ok(Response::new(Full::<Bytes>::default())))
+            std::future::ready(Ok(Response::new(Full::new(body))))
         }
     }));
     address
@@ -95,4 +103,20 @@ async fn a_panic_of_a_handler_costs_only_its_connection() {
         assert!(!is_answered(&mut connect(2, server).await, "/panic").await);
     }
     assert!(is_answered(&mut connect(3, server).await, "/").await);
+}
+
+#[tokio::test]
+async fn the_response_to_head_has_no_body_in_http2() {
+    let server = start_with(HttpTransport::Http2, ConnectionLimits::default()).await;
+    let io = TokioIo::new(connect(2, server).await);
+    let handshake = http2::handshake::<_, _, Empty<Bytes>>(TokioExecutor::new(), io);
+    let (mut client, connection) = handshake.await.expect("HTTP/2");
+    tokio::spawn(connection);
+    for (method, expected) in [(Method::GET, "text"), (Method::HEAD, "")] {
+        let request = Request::builder().method(method).uri("http://test/text");
+        let request = request.body(Empty::new()).expect("a request");
+        let response = client.send_request(request).await.expect("a response");
+        let body = response.into_body().collect().await.expect("a valid body");
+        assert_eq!(body.to_bytes(), expected);
+    }
 }

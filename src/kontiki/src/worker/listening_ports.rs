@@ -77,7 +77,7 @@ fn parse_socket(line: &str) -> Option<(IpAddr, u16, String)> {
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
+    use std::net::{TcpListener, TcpStream};
 
     use super::*;
 
@@ -88,5 +88,8 @@ mod tests {
         let port = server.local_addr().expect("it is bound").port();
         assert!(read(&[node_ip]).contains(&port));
         assert!(!read(&[[127, 83, 0, 8].into()]).contains(&port));
+        let client = TcpStream::connect((node_ip, port)).expect("connected");
+        let source = client.local_addr().expect("it is bound");
+        assert!(!read(&[source.ip()]).contains(&source.port()));
     }
 }

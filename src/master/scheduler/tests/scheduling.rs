@@ -15,19 +15,29 @@ mod devices;
 mod races;
 
 fn start_scheduler(fake: &FakeApi) -> Tasks {
+    start_scheduler_with_metrics(fake, &Metrics::default())
+}
+
+fn start_scheduler_with_metrics(fake: &FakeApi, metrics: &Metrics) -> Tasks {
     let tasks = Tasks::default();
-    let (informers, metrics) = (
-        SharedInformerFactory::new(fake.api(), tasks.clone()),
-        Metrics::default(),
-    );
+    let informers = SharedInformerFactory::new(fake.api(), tasks.clone());
     Scheduler::start(
         SchedulerConfig::default(),
         &informers,
         &fake.api(),
-        &metrics,
+        metrics,
         &tasks,
     );
     tasks
+}
+
+/// The sum of the counts that begin with this text.
+fn sum_of_counts(metrics: &Metrics, start: &str) -> u64 {
+    let text = metrics.encode();
+    let series = text.lines().filter(|line| line.starts_with(start));
+    series
+        .filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok())
+        .sum()
 }
 
 fn node_with_cpu(name: &str, cpu: &str) -> Value {
@@ -49,7 +59,8 @@ fn assigned_nodes(pods: &[Value]) -> Vec<&str> {
 #[tokio::test]
 async fn pods_are_bound_without_exceeding_the_resources_of_nodes() {
     let fake = FakeApi::default();
-    let tasks = start_scheduler(&fake);
+    let metrics = Metrics::default();
+    let tasks = start_scheduler_with_metrics(&fake, &metrics);
     fake.put(known::nodes(), node_with_cpu("a", "2"));
     fake.put(known::nodes(), node_with_cpu("b", "2"));
     for i in 0..5 {
@@ -75,6 +86,14 @@ async fn pods_are_bound_without_exceeding_the_resources_of_nodes() {
             && e.iter().filter(|e| e["reason"] == "Scheduled").count() == 4
     })
     .await;
+    let count = |start: &str| sum_of_counts(&metrics, start);
+    let attempts = "scheduler_scheduling_attempt_duration_seconds_count";
+    assert_eq!(count(&format!("{attempts}{{result=\"scheduled\"")), 4);
+    assert_eq!(
+        count("scheduler_pod_scheduling_sli_duration_seconds_count"),
+        4
+    );
+    assert!(count("scheduler_scheduling_algorithm_duration_seconds_count") >= 5);
     // A deleted pod frees resources for the unschedulable one.
     let deleted = pods
         .iter()

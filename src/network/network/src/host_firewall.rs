@@ -7,6 +7,7 @@
 
 mod host_ports;
 mod iptables;
+mod nftables;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -131,7 +132,8 @@ async fn blocking_table(
             {
                 continue;
             }
-            if !mentions_pods(&list_rules(&["table", family, table]).await?, pods, bridge) {
+            let rules = list_rules(&["table", family, table]).await?;
+            if !nftables::accepts_pods(&rules, chain, pods, bridge) {
                 return Ok(Some((format!("{family} {table}"), hook)));
             }
         }
@@ -158,13 +160,6 @@ fn ends_with_drop(listing: &str) -> bool {
     matches!(words.next(), Some("drop" | "reject"))
 }
 
-/// Whether rules name the bridge, or a range that has all pods.
-fn mentions_pods(rules: &str, pods: IpNet, bridge: &str) -> bool {
-    let words = rules.split([' ', ',', '\n']);
-    let mut ranges = words.filter_map(|word| word.parse::<IpNet>().ok());
-    rules.contains(bridge) || ranges.any(|range| range.prefix_len() > 0 && range.contains(&pods))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -187,14 +182,5 @@ mod tests {
             let listing = format!("table inet t {{\n\tchain c {{\n\t\t{rule}\n\t}}\n}}\n");
             assert_eq!(ends_with_drop(&listing), closes, "{rule}");
         }
-    }
-
-    #[test]
-    fn a_range_around_the_pods_is_a_rule_for_them() {
-        let pods = "10.244.0.0/16".parse().expect("valid");
-        let mentions = |rules| mentions_pods(rules, pods, "kontiki0");
-        assert!(mentions("ip saddr { 10.0.0.0/8, 192.168.0.0/16 } accept"));
-        assert!(mentions("iifname \"kontiki0\" accept"));
-        assert!(!mentions("ip saddr 10.244.1.0/24 accept"));
     }
 }

@@ -457,3 +457,71 @@ impl Proxier {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use ipvs_rs::IpvsCommand;
+    use ipvs_rs::fake::Kernel;
+    use kontiki_base::testing::Wait;
+    use kontiki_base::{Clock, IpFamily, Metrics, SystemClock, Tasks};
+    use kontiki_reconcile::Client;
+    use kontiki_reconcile::fake::FakeApi;
+    use serde_json::json;
+
+    use super::*;
+    use crate::config::ProxyFamily;
+    use crate::selected_backend::SelectedBackend;
+
+    /// A sync loop on a fake host. [`crate::Proxy::start`] would use the IPVS of the real kernel.
+    async fn proxier_with(selected: &SelectedBackend, api: &FakeApi, tasks: &Tasks) -> Proxier {
+        let (host, _) = HostNetwork::fake();
+        let family = ProxyFamily::ipv4([192, 0, 2, 1].into());
+        let config = ProxyConfig::new("n1", family.into());
+        let mut family_state = FamilyState::new(&config, family, selected, &host);
+        let prepared = family_state.program_rejects_and_local_vips().await;
+        prepared.expect("works");
+        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+        let health = ProxyHealth::new(config.families.families(), clock.clone());
+        let metrics = ProxyMetrics::new(&Metrics::default(), IpFamily::V4);
+        let client = Client::new(api.api(), "test");
+        Proxier {
+            families: vec![family_state],
+            state: ClusterState::watch(&config, &api.api(), tasks, &health, &metrics),
+            budgets: NamespaceBudgets::new(plan::BUDGET),
+            service_health: ServiceHealthServer::new(family.node_ip, tasks.clone(), health.clone()),
+            conntrack_cleaner: ConntrackCleaner::start(tasks, host.conntrack.clone()),
+            recorder: EventRecorder::start(tasks, client, "test", "n1", clock),
+            synced: Arc::new(watch::Sender::new(false)),
+            announced_ips: watch::Sender::default(),
+            written_tables: Vec::new(),
+            config,
+            host,
+            health,
+            metrics,
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn cleared_virtual_services_are_restored_before_the_periodic_check() {
+        let (api, tasks) = (FakeApi::default(), Tasks::default());
+        let service = json!({"metadata": {"name": "s", "namespace": "default"},
+            "spec": {"type": "ClusterIP", "clusterIP": "10.96.0.20", "ports": [{"port": 80}]}});
+        api.put(known::services(), service);
+        let slice = json!({"metadata": {"name": "s", "namespace": "default", "labels": {"kubernetes.io/service-name": "s"}},
+            "addressType": "IPv4", "ports": [{"name": "", "protocol": "TCP", "port": 80}],
+            "endpoints": [{"addresses": ["10.244.1.1"], "conditions": {"ready": true}}]});
+        api.put(known::endpointslices(), slice);
+        let kernel = Kernel::default();
+        let ipvs = kernel.connect().await.expect("it has IPVS");
+        let selected = SelectedBackend::Ipvs(ipvs.clone());
+        let proxier = proxier_with(&selected, &api, &tasks).await;
+        tasks.spawn_until_cancelled("proxy", proxier.run());
+        let wait = Wait::at_most(CHECK_INTERVAL / 3);
+        let has_service = async || !ipvs.services().await.expect("works").is_empty();
+        wait.until("the Service is programmed", has_service).await;
+        ipvs.run(&IpvsCommand::Flush).await.expect("works");
+        let has_service = async || !ipvs.services().await.expect("works").is_empty();
+        wait.until("the Service is restored", has_service).await;
+        tasks.stop().await;
+    }
+}

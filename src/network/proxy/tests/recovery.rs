@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use kontiki_api::catalogue::known;
 use kontiki_base::testing::Wait;
-use kontiki_base::{Metrics, Tasks};
-use kontiki_host::{HostNetwork, Nft};
-use kontiki_proxy::{Proxy, ProxyConfig, ProxyFamily, ProxyMode};
+use kontiki_base::{IpFamily, Metrics, Tasks};
+use kontiki_host::{HostNetwork, Nft, Sysctls, UdpFlow};
+use kontiki_proxy::{LocalVip, Protocol, Proxy, ProxyConfig, ProxyFamily, ProxyMode};
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::json;
 
@@ -144,5 +144,39 @@ async fn a_node_that_registers_again_does_not_keep_its_zone() {
     api.put(known::nodes(), json!({"metadata": {"name": "n1"}}));
     WAIT.until("the proxy has recovered", async || is_used("10.244.2.1"))
         .await;
+    tasks.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_start_tunes_conntrack_and_keeps_the_flows_of_waiting_dns_requests() {
+    let (host, fakes) = HostNetwork::fake();
+    let (api, tasks) = (FakeApi::default(), Tasks::default());
+    let timeout = "net/netfilter/nf_conntrack_tcp_timeout_close_wait";
+    Sysctls::set(&*fakes.sysctls, timeout, "60").expect("it is a fake");
+    let flow_to = |ip: [u8; 4]| UdpFlow {
+        family: IpFamily::V4,
+        address: Some(ip.into()),
+        port: 53,
+        endpoint: Some(ip.into()),
+    };
+    // Flows are deleted in the order of their addresses, so the stale one comes last.
+    let (dns_ip, stale_ip) = ([10, 96, 0, 10], [10, 96, 0, 99]);
+    fakes.conntrack.add(flow_to(dns_ip));
+    fakes.conntrack.add(flow_to(stale_ip));
+    let mut config = config();
+    config.local_vips.push(LocalVip {
+        ip: dns_ip.into(),
+        protocol: Protocol::Udp,
+        port: 53,
+        target_port: 10053,
+    });
+    Proxy::start(config, &api.api(), &host, &tasks, &Metrics::default())
+        .await
+        .expect("it starts");
+    let value = Sysctls::get(&*fakes.sysctls, timeout).expect("it is a fake");
+    assert_eq!(value, "3600");
+    let has_deleted = async || !fakes.conntrack.deleted().is_empty();
+    WAIT.until("a flow is deleted", has_deleted).await;
+    assert_eq!(fakes.conntrack.deleted(), [flow_to(stale_ip)]);
     tasks.stop().await;
 }

@@ -1,11 +1,12 @@
-//! Tests that a bookmark never overtakes the queued events of a watch, against an API server with
-//! an in-memory store.
+//! Tests the bookmarks of watches, against an API server with an in-memory store.
 
 use futures::StreamExt;
+use http_body_util::{BodyExt, Full};
 use kontiki_api::catalogue::known;
 use kontiki_reconcile::{Client, ListParams, WatchEvent, WatchParams, WatchStream};
+use serde_json::Value;
 
-use super::{DEADLINE, TestApiServer, configmap, start_apiserver};
+use super::{CONFIGMAPS, DEADLINE, TestApiServer, configmap, start_apiserver};
 
 /// More than the cooperative budget of a tokio task.
 const EVENTS: usize = 400;
@@ -74,5 +75,33 @@ async fn a_watch_that_has_fallen_behind_ends_without_a_bookmark() {
     assert!(events.len() < OVERFLOWING_EVENTS);
     let other = events.iter().find(|e| !matches!(e, WatchEvent::Added(_)));
     assert!(other.is_none(), "{other:?} skips the dropped events");
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn the_end_of_the_initial_events_is_in_a_row_of_a_table() {
+    let c = start_apiserver().await;
+    let path = format!(
+        "{CONFIGMAPS}?watch=1&labelSelector=none&allowWatchBookmarks=true\
+         &sendInitialEvents=true&resourceVersionMatch=NotOlderThan&timeoutSeconds=10"
+    );
+    let request = http::Request::get(path)
+        .header("host", "localhost")
+        .header("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")
+        .body(Full::default())
+        .expect("a request");
+    let mut connection = c.connect(Some(&c.admin_identity())).await;
+    let response = connection.send_request(request).await.expect("an answer");
+    let mut body = response.into_body();
+    let mut line: Vec<u8> = Vec::new();
+    while !line.contains(&b'\n') {
+        let frame = body.frame().await.expect("an event").expect("read");
+        line.extend_from_slice(&frame.into_data().expect("data"));
+    }
+    let event: Value = serde_json::from_slice(&line).expect("one event");
+    assert_eq!(event["type"], "BOOKMARK");
+    let annotations = &event["object"]["rows"][0]["object"]["metadata"]["annotations"];
+    assert_eq!(annotations["k8s.io/initial-events-end"], "true", "{event}");
+    drop((body, connection));
     c.tasks.stop().await;
 }

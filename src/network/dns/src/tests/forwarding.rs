@@ -2,6 +2,7 @@
 //! looping. `TestServer`, from `tests.rs`, runs the cluster DNS on loopback; its sample Service
 //! `away` is an ExternalName for `example.test`.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use hickory_proto::op::Edns;
@@ -313,5 +314,24 @@ async fn unknown_record_types_are_forwarded() {
         assert_eq!(m.answers.len(), 1, "{m:?}");
     }
     assert_eq!(peer.queries().len(), 1);
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn a_server_that_stops_still_answers_a_forwarded_query() {
+    let stop = Arc::new(OnceLock::<kontiki_base::CancellationToken>::new());
+    let stop_of_peer = stop.clone();
+    let peer = FakeUpstream::start(move |m| {
+        if !m.queries[0].name().to_ascii().contains("check") {
+            stop_of_peer.get().expect("the server runs").cancel();
+        }
+        Some(address_response(m, [192, 0, 2, 7]))
+    })
+    .await;
+    let server = TestServer::start(vec![peer.address]).await;
+    stop.get_or_init(|| server.tasks.token().clone());
+    let records = server.lookup_a_records("example.test.").await;
+    assert_eq!(records, ["example.test. 192.0.2.7"]);
+    assert!(server.tasks.token().is_cancelled());
     server.stop().await;
 }

@@ -350,6 +350,8 @@ fn size_text(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::host_stats::FakeStats;
+    use crate::testing::kubelet::TestKubelet;
 
     fn image(id: &str, tag: &str) -> cri::Image {
         cri::Image {
@@ -412,23 +414,27 @@ mod tests {
         assert_eq!(size_text(1536 << 20), "1.5 GiB");
     }
 
-    #[test]
-    fn an_image_that_a_file_pins_by_its_digest_is_kept() -> std::io::Result<()> {
-        let dir = tempfile::tempdir()?;
-        std::fs::write(dir.path().join("record"), "web:1@sha256:a")?;
-        let pinned = read_pinned_names(dir.path());
-        let names = pinned.iter().map(String::as_str).collect();
-        let images = [image("a", "example.com/a:1"), image("b", "example.com/b:1")];
-        let (mut records, ids) = (ImageRecords::default(), HashSet::new());
-        let unused = unused_images(
-            &mut records,
-            &images,
-            &ids,
-            &names,
-            Duration::ZERO,
-            Instant::now(),
+    #[tokio::test]
+    async fn an_image_that_a_file_pins_by_its_digest_is_kept() {
+        let dir = tempfile::tempdir().expect("a directory");
+        std::fs::write(dir.path().join("record"), "web:1@sha256:a").expect("written");
+        let kubelet = TestKubelet::start_with(|config| {
+            config.pinned_images_dir = Some(dir.path().into());
+            config.image_gc.min_age = Duration::ZERO;
+        });
+        let images = vec![image("a", "example.com/a:1"), image("b", "example.com/b:1")];
+        kubelet.runtime.set_images(images);
+        let context = &kubelet.workers.context;
+        context.pods.assigned_in_api.wait_for_sync().await;
+        let gc = ImageGc::new(
+            &context.config,
+            context.runtime.clone(),
+            Arc::new(FakeStats::default()),
+            Arc::new(context.pods.clone()),
+            context.recorder.clone(),
+            context.metrics.clone(),
         );
+        let unused = gc.list_unused_images().await.expect("listed");
         assert_eq!(unused.iter().map(|i| &*i.id).collect::<Vec<_>>(), ["b"]);
-        Ok(())
     }
 }

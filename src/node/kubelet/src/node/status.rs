@@ -512,8 +512,12 @@ fn addresses(config: &KubeletConfig) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::Metrics;
+    use kontiki_reconcile::fake::FakeApi;
+
     use super::*;
-    use crate::testing;
+    use crate::runtime::fake::FakeRuntime;
+    use crate::{Host, Kubelet, testing};
 
     #[test]
     fn transition_times_and_foreign_conditions_are_kept() {
@@ -570,6 +574,33 @@ mod tests {
         );
         let expected = json!({"cpu": "1", "example.com/new": "4", "example.com/gone": null});
         assert_eq!(patch["allocatable"], expected);
+    }
+
+    #[tokio::test]
+    async fn a_change_of_the_capacity_is_reported_as_allocatable() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut config = testing::config();
+        config.cri_socket = dir.path().join("cri.sock");
+        config.root_dir = dir.path().join("kubelet");
+        config.pod_logs_dir = dir.path().join("logs");
+        FakeRuntime::serve(&config.cri_socket, [10, 244, 0, 0].into()).expect("a free socket");
+        let (api, metrics, tasks) = (FakeApi::default(), Metrics::default(), Tasks::default());
+        let start = Kubelet::start(config, api.api(), Host::fake(), &metrics, &tasks);
+        Box::pin(start).await.expect("the kubelet starts");
+        let allocatable = |nodes: &[Value], name: &str| {
+            let node = nodes.first()?;
+            node["status"]["allocatable"].get(name).cloned()
+        };
+        let is_reported = |nodes: &[Value]| allocatable(nodes, "pods").is_some();
+        api.wait_for(known::nodes(), "had a status", is_reported)
+            .await;
+        let mut node = api.object(known::nodes(), "", "node1").expect("there");
+        node["status"]["capacity"]["example.com/new"] = "4".into();
+        api.put(known::nodes(), node);
+        let has_resource =
+            |nodes: &[Value]| allocatable(nodes, "example.com/new") == Some(json!("4"));
+        api.wait_for(known::nodes(), "had the resource", has_resource)
+            .await;
     }
 
     #[test]

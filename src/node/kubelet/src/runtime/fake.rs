@@ -67,6 +67,8 @@ struct RuntimeState {
     /// Sandboxes with their address.
     sandboxes: BTreeMap<String, (v1::PodSandbox, Ipv4Addr)>,
     containers: BTreeMap<String, Container>,
+    /// The response to `ListImages`.
+    images: Vec<v1::Image>,
 }
 
 /// The fake runtime. Clones share its state.
@@ -165,6 +167,12 @@ impl FakeRuntime {
         status.features = Some(v1::RuntimeFeatures {
             supplemental_groups_policy: true,
         });
+    }
+
+    /// Lists these images from now on.
+    #[cfg(test)]
+    pub(crate) fn set_images(&self, images: Vec<v1::Image>) {
+        self.state.lock().images = images;
     }
 
     /// The handlers of all created sandboxes.
@@ -540,7 +548,8 @@ impl ImageService for FakeRuntime {
         &self,
         _: Request<v1::ListImagesRequest>,
     ) -> Result<Response<v1::ListImagesResponse>, Status> {
-        Ok(Response::new(v1::ListImagesResponse::default()))
+        let images = self.state.lock().images.clone();
+        Ok(Response::new(v1::ListImagesResponse { images }))
     }
 
     async fn image_fs_info(

@@ -101,7 +101,13 @@ pub(super) async fn listening_process(socket: &Path) -> Option<u32> {
 
 #[cfg(test)]
 mod tests {
+    use std::process::Stdio;
+
     use super::*;
+    use crate::testing::plugin::WAIT;
+
+    /// Makes a second process of the test listen on this socket until its input ends.
+    const SOCKET_VARIABLE: &str = "KONTIKI_TEST_LISTEN_SOCKET";
 
     #[test]
     fn the_usage_of_the_node_is_read_from_proc() {
@@ -124,17 +130,32 @@ mod tests {
 
     #[tokio::test]
     async fn the_process_behind_a_socket_is_measured() {
+        if let Some(socket) = std::env::var_os(SOCKET_VARIABLE) {
+            let _listener = tokio::net::UnixListener::bind(socket).expect("bound");
+            std::io::read_to_string(std::io::stdin()).expect("read");
+            return;
+        }
         let dir = tempfile::tempdir().expect("a directory");
         let socket = dir.path().join("cri.sock");
         assert_eq!(listening_process(&socket).await, None);
-        let _listener = tokio::net::UnixListener::bind(&socket).expect("bound");
-        let pid = listening_process(&socket).await.expect("it listens");
-        assert_eq!(pid, std::process::id());
+        let child = tokio::process::Command::new(std::env::current_exe().expect("a path"))
+            .arg("the_process_behind_a_socket_is_measured")
+            .env(SOCKET_VARIABLE, &socket)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .kill_on_drop(true)
+            .spawn()
+            .expect("started");
+        let listens = async || listening_process(&socket).await;
+        let pid: u32 = WAIT.until("the child listens", listens).await;
+        assert_eq!(Some(pid), child.id());
         let node = SystemUsage::of_node();
-        let own = node.of_process(pid).expect("it runs");
-        let age_seconds = (node.measured_at_nanos - own.started_nanos) / 1_000_000_000;
+        let process = node.of_process(pid).expect("it runs");
+        assert!(process.started_nanos > node.started_nanos);
+        let age_seconds = (node.measured_at_nanos - process.started_nanos) / 1_000_000_000;
         assert!((-1..3600).contains(&age_seconds), "{age_seconds}");
-        assert!(own.usage.rss_bytes > 0 && own.usage.rss_bytes < own.usage.memory_bytes);
-        assert!(own.usage.page_faults > 0 && own.usage.cpu_nanos < node.usage.cpu_nanos);
+        let usage = &process.usage;
+        assert!(usage.rss_bytes > 0 && usage.rss_bytes < usage.memory_bytes);
+        assert!(usage.page_faults > 0 && usage.cpu_nanos < node.usage.cpu_nanos);
     }
 }

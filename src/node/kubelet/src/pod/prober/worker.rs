@@ -234,7 +234,14 @@ impl ProbeWorker {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_api::catalogue::known;
+    use serde_json::{Value, json};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
     use super::*;
+    use crate::pod::prober::ProbedContainer;
+    use crate::testing::kubelet::TestKubelet;
 
     #[test]
     fn thresholds_count_consecutive_results() {
@@ -252,7 +259,7 @@ mod tests {
 
     #[test]
     fn exec_probes_expand_the_literal_variables_of_the_container() {
-        let container: Container = serde_json::from_value(serde_json::json!({
+        let container: Container = serde_json::from_value(json!({
             "env": [
                 {"name": "PORT", "value": "1"},
                 {"name": "PORT", "value": "80"},
@@ -264,5 +271,54 @@ mod tests {
         let probe = container.liveness_probe.as_ref().expect("a probe");
         let exec = expanded_exec(probe, &container).expect("an exec probe");
         assert_eq!(exec.command, ["check", ":80", "$(PORT)", "$(date)"]);
+    }
+
+    async fn redirect_to_another_host(listener: TcpListener) {
+        let response =
+            b"HTTP/1.1 302 Found\r\nLocation: http://example.test/\r\nContent-Length: 0\r\n\r\n";
+        loop {
+            let (mut stream, _) = listener.accept().await.expect("a connection");
+            assert_ne!(stream.read(&mut [0; 4096]).await.expect("a request"), 0);
+            stream.write_all(response).await.expect("sent");
+        }
+    }
+
+    #[tokio::test]
+    async fn readiness_is_probed_right_after_a_long_startup_and_warnings_are_events() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let port = listener.local_addr().expect("bound").port();
+        // The period is years, and the container is older: no test outlasts a share of it.
+        let probe =
+            json!({"httpGet": {"port": port}, "periodSeconds": 100_000_000, "timeoutSeconds": 60});
+        let container = json!({"name": "c", "startupProbe": probe, "readinessProbe": probe});
+        let pod = json!({"metadata": {"namespace": "default", "name": "p", "uid": "u"}});
+        let kubelet = TestKubelet::start();
+        let prober = &kubelet.workers.prober;
+        let probed = ProbedContainer {
+            pod_uid: "u".into(),
+            results: ProbeResults::default(),
+            token: CancellationToken::new(),
+        };
+        prober.containers.lock().insert("id".into(), probed);
+        let worker = ProbeWorker {
+            prober: prober.clone(),
+            pod: Arc::new(serde_json::from_value(pod).expect("a pod")),
+            container: serde_json::from_value(container).expect("a container"),
+            id: "id".into(),
+            ip: "127.0.0.1".into(),
+            started_at: Timestamp::UNIX_EPOCH,
+            terminating: CancellationToken::new(),
+        };
+        let is_warning = |event: &Value| {
+            let message = event["message"].as_str().unwrap_or_default();
+            event["reason"] == "ProbeWarning" && message.starts_with("Readiness probe warning")
+        };
+        let has_warning = |events: &[Value]| events.iter().any(is_warning);
+        tokio::select! {
+            () = Box::pin(worker.run()) => panic!("the worker has ended"),
+            () = Box::pin(redirect_to_another_host(listener)) => {}
+            () = kubelet.api.wait_for(known::events(), "had the warning", has_warning) => {}
+        }
+        assert!(prober.container_results("id").ready);
     }
 }

@@ -275,6 +275,7 @@ pub fn start_rotation(
 mod tests {
     use super::plan::parse_file_name;
     use super::*;
+    use crate::pod::view::NodePods;
 
     #[test]
     fn names_of_rotated_files_sort_by_time() {
@@ -317,5 +318,23 @@ mod tests {
             (1, "n_p_u", 5)
         );
         assert!(dirs[0].age >= Duration::from_secs(80));
+    }
+
+    #[tokio::test]
+    async fn a_pass_removes_the_links_of_removed_logs() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let root = dir.path().join("pods");
+        links::create(&root.join("n_p_u"), "c", 0, "id");
+        let link = links::dir(&root).join("p_n_c-id.log");
+        assert!(link.is_symlink());
+        let limits = LogLimits {
+            bytes_max: 1,
+            files_max: 2,
+        };
+        let runtime = Runtime::new(Path::new("/nonexistent.sock"));
+        rotate_all(&root, limits, &runtime, &NodePods::default())
+            .await
+            .expect("without logs the runtime is not needed");
+        assert!(!link.is_symlink());
     }
 }

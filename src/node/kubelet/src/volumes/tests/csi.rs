@@ -5,6 +5,7 @@ use tonic::Status;
 
 use super::*;
 use crate::testing::csi_driver::{DRIVER_NAME, FakeDriver, Fault};
+use crate::testing::kubelet::TestKubelet;
 use crate::testing::plugin::WAIT;
 
 // Tests of the expansion of a volume that several nodes have mounted.
@@ -392,6 +393,22 @@ async fn a_published_volume_stays_staged_when_the_driver_fails_after_a_kubelet_r
     fixture.tasks.stop().await;
 }
 
+/// Fails the attachment of the volume `h` for lack of slots, and lets the wait for it time out.
+async fn refuse_attachment(api: &FakeApi) {
+    let name = "csi-".to_owned() + &sha2_hex(&format!("h{DRIVER_NAME}node1"));
+    let status = json!({"attachError": {"message": "no slot", "errorCode": 8}});
+    let attachment = json!({"metadata": {"name": name}, "status": status});
+    api.put(storage_resource("volumeattachments"), attachment);
+    let is_read = |r: &kontiki_reconcile::Request| format!("{r:?}").contains(&name);
+    WAIT.until("the attachment is read", async || {
+        api.requests().iter().any(is_read)
+    })
+    .await;
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(61)).await;
+    tokio::time::resume();
+}
+
 #[tokio::test]
 async fn a_changing_attach_limit_is_published_and_rejects_pods_that_exceed_it() {
     let fixture = Fixture::start().await;
@@ -408,28 +425,47 @@ async fn a_changing_attach_limit_is_published_and_rejects_pods_that_exceed_it() 
         .await;
 
     fixture.driver.lose_slot();
-    let name = "csi-".to_owned() + &sha2_hex(&format!("h{DRIVER_NAME}node1"));
-    let status = json!({"attachError": {"message": "no slot", "errorCode": 8}});
-    let attachment = json!({"metadata": {"name": name}, "status": status});
-    fixture
-        .api
-        .put(storage_resource("volumeattachments"), attachment);
     let pod = fixture.pod_with_bound_claim("u1");
-    let pass_the_deadline = async {
-        let is_read = |r: &kontiki_reconcile::Request| format!("{r:?}").contains(&name);
-        WAIT.until("the attachment is read", async || {
-            fixture.api.requests().iter().any(is_read)
-        })
-        .await;
-        tokio::time::pause();
-        tokio::time::advance(Duration::from_secs(61)).await;
-        tokio::time::resume();
-    };
-    let (set_up, ()) = tokio::join!(fixture.set_up(&pod), pass_the_deadline);
+    let (set_up, ()) = tokio::join!(fixture.set_up(&pod), refuse_attachment(&fixture.api));
     assert_eq!(
         set_up.expect_err("there is no slot"),
         "Node has reached its volume attachment limit, rejecting pod: no slot"
     );
     assert_eq!(limit(&fixture.api.objects(csi_nodes)), 1);
     fixture.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn a_pod_that_exceeds_the_attach_limit_fails() {
+    let api = FakeApi::default();
+    api.put(known::nodes(), json!({"metadata": {"name": "node1"}}));
+    let spec = json!({"attachRequired": true, "volumeLifecycleModes": ["Persistent"], "nodeAllocatableUpdatePeriodSeconds": 3600});
+    let driver = json!({"metadata": {"name": DRIVER_NAME}, "spec": spec});
+    api.put(storage_resource("csidrivers"), driver);
+    let claim = json!({"metadata": {"namespace": "default", "name": "data"}, "spec": {"volumeName": "pv"}, "status": {"phase": "Bound"}});
+    let claim = api.put(known::persistentvolumeclaims(), claim);
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "csi": {"driver": DRIVER_NAME, "volumeHandle": "h"}, "claimRef": {"uid": claim["metadata"]["uid"]}});
+    let volume = json!({"metadata": {"name": "pv"}, "spec": spec});
+    api.put(known::persistentvolumes(), volume);
+    let kubelet = TestKubelet::start_with_api(api, |_| {});
+    let (context, tasks) = (&kubelet.workers.context, Tasks::default());
+    let driver = FakeDriver::serve(&context.config.root_dir);
+    context.volumes.start(&Metrics::default(), &tasks);
+    let handlers = vec![context.volumes.csi_handler()];
+    crate::plugin_watcher::start(&context.config.root_dir, handlers, &tasks);
+    WAIT.until("the driver is registered", async || {
+        driver.registration_status().is_some()
+    })
+    .await;
+
+    let volumes = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
+    let mounts = json!({"volumeMounts": [{"name": "data", "mountPath": "/data"}]});
+    kubelet.put_pod("p", json!({"volumes": volumes}), &mounts);
+    refuse_attachment(&kubelet.api).await;
+    kubelet
+        .wait_for_status("p", "was rejected", |s| {
+            s["phase"] == "Failed" && s["reason"] == "VolumeAttachmentLimitExceeded"
+        })
+        .await;
+    tasks.stop().await;
 }
