@@ -2,6 +2,7 @@
 //! handles tasks that exit early or panic.
 
 use std::future::Future;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -17,6 +18,10 @@ use crate::Backoff;
 const STOP_GRACE: Duration = Duration::from_secs(10);
 const RESTART_DELAY_INITIAL: Duration = Duration::from_millis(100);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(30);
+
+/// One type for all tasks: tokio's code for a task is otherwise compiled once for each, a thousand
+/// times in the program.
+type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A group of supervised tasks. Clones refer to the same group.
 ///
@@ -74,9 +79,12 @@ impl Tasks {
         name: impl Into<String>,
         future: F,
     ) {
-        let (name, inner, token) = (name.into(), self.inner.clone(), self.token.clone());
-        let task_name = name.clone();
-        self.spawn_in_group(name, async move {
+        self.spawn_essential(name.into(), Box::pin(future));
+    }
+
+    fn spawn_essential(&self, name: String, future: Task) {
+        let (task_name, inner, token) = (name.clone(), self.inner.clone(), self.token.clone());
+        let guarded = async move {
             let guard = EssentialTaskGuard {
                 name: task_name,
                 inner,
@@ -84,7 +92,8 @@ impl Tasks {
             };
             future.await;
             guard.ended();
-        });
+        };
+        self.spawn_in_group(name, Box::pin(guarded));
     }
 
     /// Runs a task that may end at any time, such as the handler of one connection. A panic is only
@@ -94,7 +103,7 @@ impl Tasks {
         name: impl Into<String>,
         future: F,
     ) {
-        self.spawn_in_group(name.into(), future);
+        self.spawn_in_group(name.into(), Box::pin(future));
     }
 
     /// Runs an essential task that needs no clean-up: its future is dropped when the group is
@@ -104,7 +113,7 @@ impl Tasks {
         name: impl Into<String>,
         future: impl Future<Output = ()> + Send + 'static,
     ) {
-        self.spawn(name, self.until_cancelled(future));
+        self.spawn_essential(name.into(), self.until_cancelled(Box::pin(future)));
     }
 
     /// Runs a transient task that needs no clean-up: its future is dropped when the group is
@@ -114,18 +123,14 @@ impl Tasks {
         name: impl Into<String>,
         future: impl Future<Output = ()> + Send + 'static,
     ) {
-        self.spawn_transient(name, self.until_cancelled(future));
+        self.spawn_in_group(name.into(), self.until_cancelled(Box::pin(future)));
     }
 
-    fn until_cancelled<F: Future<Output = ()>>(
-        &self,
-        future: F,
-    ) -> impl Future<Output = ()> + use<F> {
-        // Boxed, as each wrapper would otherwise hold the space of the future once more.
-        let (token, future) = (self.token.clone(), Box::pin(future));
-        async move {
+    fn until_cancelled(&self, future: Task) -> Task {
+        let token = self.token.clone();
+        Box::pin(async move {
             token.run_until_cancelled(future).await;
-        }
+        })
     }
 
     /// Runs a task that is restarted, after a backoff, when it ends or panics before the group is
@@ -135,9 +140,12 @@ impl Tasks {
         F: FnMut() -> Fut + Send + 'static,
         Fut: Future<Output = ()> + Send + 'static,
     {
-        let (name, token) = (name.into(), self.token.clone());
-        let task_name = name.clone();
-        self.spawn_in_group(name, async move {
+        self.restart_until_cancelled(name.into(), Box::new(move || Box::pin(make())));
+    }
+
+    fn restart_until_cancelled(&self, name: String, mut make: Box<dyn FnMut() -> Task + Send>) {
+        let (task_name, token) = (name.clone(), self.token.clone());
+        let restarting = async move {
             let mut backoff = Backoff::new(RESTART_DELAY_INITIAL, RESTART_DELAY_MAX);
             while !token.is_cancelled() {
                 let started = tokio::time::Instant::now();
@@ -146,7 +154,9 @@ impl Tasks {
                     Ok(()) if token.is_cancelled() => return,
                     Ok(()) => tracing::warn!(task = task_name, "task ended, restarting it"),
                     Err(e) if e.is_cancelled() => return,
-                    Err(e) => tracing::error!(task = task_name, panic = %panic_text(e), "task panicked, restarting it"),
+                    Err(e) => {
+                        tracing::error!(task = task_name, panic = %panic_text(e), "task panicked, restarting it");
+                    }
                 }
                 if started.elapsed() > RESTART_DELAY_MAX {
                     backoff.reset();
@@ -156,10 +166,11 @@ impl Tasks {
                     () = tokio::time::sleep(backoff.next_delay()) => {}
                 }
             }
-        });
+        };
+        self.spawn_in_group(name, Box::pin(restarting));
     }
 
-    fn spawn_in_group<F: Future<Output = ()> + Send + 'static>(&self, name: String, future: F) {
+    fn spawn_in_group(&self, name: String, future: Task) {
         let mut running = self.inner.running.lock();
         // Ended tasks are removed here, so that the group does not grow with every connection.
         while let Some((key, result)) = running.try_join_next() {
