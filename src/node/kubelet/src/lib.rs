@@ -236,7 +236,7 @@ impl Kubelet {
             clock: context.clock.clone(),
             health: context.node_health.clone(),
             devices: context.resource_manager.device_manager.clone(),
-            capacity_changed: workers.capacity_changes(),
+            status_outdated: workers.outdated_status(),
         };
         node::status::start(node.clone(), address.port(), tasks);
         let (root, disk) = (

@@ -59,8 +59,8 @@ pub(crate) struct NodeContext {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) health: SharedNodeHealth,
     pub(crate) devices: Arc<DeviceManager>,
-    /// Notified when the extended resources in the Node's capacity change.
-    pub(crate) capacity_changed: Arc<Notify>,
+    /// Notified when another client's change of the Node needs a new status.
+    pub(crate) status_outdated: Arc<Notify>,
 }
 
 /// The parts of the Node object that a new status is based on.
@@ -383,7 +383,7 @@ async fn report_periodically(node: &NodeContext, kubelet_port: u16) {
         tokio::select! {
             () = tokio::time::sleep(interval) => {}
             Ok(()) = changes.changed() => {}
-            () = node.capacity_changed.notified() => must_report = true,
+            () = node.status_outdated.notified() => must_report = true,
             Ok(()) = device_changes.changed() => tokio::time::sleep(DEVICES_DELAY).await,
         }
     }
@@ -577,7 +577,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_change_of_the_capacity_is_reported_as_allocatable() {
+    async fn the_status_is_written_again_after_others_have_changed_the_node() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut config = testing::config();
         config.cri_socket = dir.path().join("cri.sock");
@@ -601,6 +601,20 @@ mod tests {
             |nodes: &[Value]| allocatable(nodes, "example.com/new") == Some(json!("4"));
         api.wait_for(known::nodes(), "had the resource", has_resource)
             .await;
+
+        // The node controller has given the node up, and then an administrator replaces the Node.
+        let mut unknown = api.object(known::nodes(), "", "node1").expect("there");
+        unknown["status"]["conditions"] = json!([{"type": "Ready", "status": "Unknown"}]);
+        let replaced = json!({"metadata": {"name": "node1", "uid": "another"}});
+        for node in [unknown, replaced] {
+            api.put(known::nodes(), node);
+            let is_ready = |c: &Value| c["type"] == "Ready" && c["status"] == "True";
+            api.wait_for(known::nodes(), "were ready again", |nodes: &[Value]| {
+                let conditions = nodes[0]["status"]["conditions"].as_array();
+                conditions.is_some_and(|all| all.iter().any(is_ready))
+            })
+            .await;
+        }
     }
 
     #[test]

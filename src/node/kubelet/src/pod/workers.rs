@@ -395,9 +395,9 @@ impl PodWorkers {
         next_sync(&locked_state, &pod, plan.wake_at, now)
     }
 
-    /// Returns a signal for changes of the extended resources in the Node's capacity.
-    pub(crate) fn capacity_changes(&self) -> Arc<tokio::sync::Notify> {
-        self.admission.capacity_changes()
+    /// Returns a signal for changes of the Node that need a new status.
+    pub(crate) fn outdated_status(&self) -> Arc<tokio::sync::Notify> {
+        self.admission.outdated_status()
     }
 
     /// Plans the next steps and reports the status. Returns the pod with its allocated resources.

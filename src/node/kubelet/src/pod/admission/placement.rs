@@ -16,10 +16,10 @@ use crate::config::KubeletConfig;
 use crate::node::machine_info::MachineInfo;
 use crate::node::status as node_status;
 use crate::pod::state::StatusReason;
-use crate::pod::view::Pod;
+use crate::pod::view::{Condition, Pod};
 use crate::resources::device_manager::is_extended_resource;
 
-/// The labels, taints, pod ranges and capacity of a Node.
+/// The labels, taints, pod ranges, capacity and conditions of a Node.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct NodePlacement {
@@ -32,6 +32,8 @@ pub(crate) struct NodePlacement {
 #[serde(default)]
 struct NodeStatus {
     capacity: BTreeMap<String, Value>,
+    #[serde(deserialize_with = "null_is_default")]
+    conditions: Vec<Condition>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -75,6 +77,12 @@ impl NodePlacement {
         capacity
             .filter(|(name, _)| is_extended_resource(name))
             .collect()
+    }
+
+    /// Whether the node controller has replaced the status, because the node was silent.
+    pub(crate) fn is_status_unknown(&self) -> bool {
+        let mut conditions = self.status.conditions.iter();
+        conditions.any(|c| c.kind == "Ready" && c.status == "Unknown")
     }
 
     pub(crate) fn pod_ranges(&self) -> &[IpNet] {

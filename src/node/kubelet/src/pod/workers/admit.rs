@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kontiki_api::catalogue::known;
 use kontiki_base::error_chain;
-use kontiki_reconcile::{Api, Informer, Selection};
+use kontiki_reconcile::{Api, Informer, InformerEvent, Selection, View};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -51,12 +51,25 @@ impl PodAdmission {
         }
     }
 
-    /// Returns a signal for changes of the extended resources in the Node's capacity.
-    pub(super) fn capacity_changes(&self) -> Arc<Notify> {
+    /// Returns a signal for changes of the Node that outdate the kubelet's last status: its extended
+    /// resources change, it is marked as unknown, or another Node replaces it.
+    pub(super) fn outdated_status(&self) -> Arc<Notify> {
         let changed = Arc::new(Notify::new());
-        let sender = changed.clone();
+        let (sender, last_uid) = (changed.clone(), Mutex::new(None));
         self.node.add_event_handler(move |event| {
-            if event.changes(NodePlacement::extended_resources) {
+            let (InformerEvent::Added(node) | InformerEvent::Updated { new: node, .. }) = event
+            else {
+                return;
+            };
+            let uid = &node.metadata().uid;
+            let is_replaced = last_uid
+                .lock()
+                .replace(uid.clone())
+                .is_some_and(|last| last != *uid);
+            if is_replaced
+                || node.is_status_unknown()
+                || event.changes(NodePlacement::extended_resources)
+            {
                 sender.notify_one();
             }
         });

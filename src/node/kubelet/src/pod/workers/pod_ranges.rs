@@ -20,7 +20,14 @@ const NETWORK_SET_UP_TIME: Duration = Duration::from_secs(5);
 
 /// The pod ranges of the Node, once the pod network has them.
 #[derive(Clone, Default)]
-pub(super) struct PodRanges(Arc<Mutex<Option<Arc<NodePlacement>>>>);
+pub(super) struct PodRanges(Arc<Mutex<PodRangesState>>);
+
+#[derive(Default)]
+struct PodRangesState {
+    /// The number of changes. After a pause, several arrive at once, and only the last one counts.
+    changes: u64,
+    node: Option<Arc<NodePlacement>>,
+}
 
 impl PodRanges {
     /// Follows the Node, and syncs all pods when its ranges have changed.
@@ -33,7 +40,12 @@ impl PodRanges {
             else {
                 return;
             };
-            *ranges.0.lock() = None;
+            let change = {
+                let mut state = ranges.0.lock();
+                state.node = None;
+                state.changes += 1;
+                state.changes
+            };
             let (ranges, node, tasks) = (
                 ranges.clone(),
                 event.object().clone(),
@@ -41,7 +53,13 @@ impl PodRanges {
             );
             tasks.spawn_transient_until_cancelled("pod ranges", async move {
                 tokio::time::sleep(NETWORK_SET_UP_TIME).await;
-                *ranges.0.lock() = Some(node);
+                {
+                    let mut state = ranges.0.lock();
+                    if state.changes != change {
+                        return;
+                    }
+                    state.node = Some(node);
+                }
                 let pods = &context.pods;
                 for pod in pods
                     .assigned_in_api
@@ -57,7 +75,7 @@ impl PodRanges {
 
     /// Marks the sandboxes at dead addresses as not ready, so that they are replaced.
     pub(super) fn mark_dead_sandboxes(&self, sandboxes: &mut [SandboxStatus], now: Timestamp) {
-        let Some(node) = self.0.lock().clone() else {
+        let Some(node) = self.0.lock().node.clone() else {
             return;
         };
         let Some(registered_at) = node.created_at().filter(|at| *at <= now) else {
