@@ -144,8 +144,8 @@ pub(crate) fn reports_corruption(error: &str) -> bool {
 }
 
 /// What an operator can do about a damaged store that no other master replaces.
-const DAMAGE_REMEDY: &str = "No quorum of other masters can replace it. Stop this master's service. \
-     Then move its whole directory `store` away and run `kontiki snapshot restore`";
+const DAMAGE_REMEDY: &str = "No quorum of other masters can replace it. Restore a snapshot \
+     with --replace-store";
 
 /// Why a running store has stopped.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -261,8 +261,8 @@ pub enum OpenError {
     },
     /// A damaged database has no state that a recovery could keep.
     #[error(
-        "the database in {} has no state that can be read ({reason}). Move the whole directory \
-         `store` away and run `kontiki snapshot restore`",
+        "the database in {} has no state that can be read ({reason}). Restore a snapshot with \
+         --replace-store",
         path.display()
     )]
     Unreadable {

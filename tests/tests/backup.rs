@@ -2,10 +2,11 @@
 //! real master processes.
 
 use anyhow::{Context, Result, ensure};
+use kontiki_raft::backup::{BackupOptions, StoppedStore};
 use kontiki_tests::host::TestHost;
 use kontiki_tests::master::TestMaster;
 use kontiki_tests::process;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// Runs an administrative command with a master's directories and address.
 fn run_admin_command(master: &TestMaster, address: &str, args: &[&str]) -> Result<String> {
@@ -160,6 +161,10 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
         old.start(&["server"])?;
     }
     let token = create_test_objects(&old)?;
+    // The recovery file is older than the key of the Secrets.
+    let key = old.path("saved.key").display().to_string();
+    std::fs::copy(old.path("config/pki/recovery.key"), &key)?;
+    old.run_kontiki(&["secrets", "rotate-key"])?;
     let list = get_json(&old, "/api/v1/configmaps")?;
     let file = old.path("saved.snapshot").display().to_string();
 
@@ -175,13 +180,9 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
         name.starts_with("kontiki-") && name.ends_with(".snapshot"),
         "{listed}"
     );
-    let key = old.path("saved.key").display().to_string();
-    std::fs::copy(old.path("config/pki/encryption.key"), &key)?;
     let verified = run_admin_command(&old, &address(1), &["snapshot", "verify", name])?;
     ensure!(
-        verified.contains("is whole")
-            && verified.contains("CA and keys: yes")
-            && verified.contains("authenticated: yes"),
+        verified.contains("is whole") && verified.contains("authenticated: yes"),
         "{verified}"
     );
 
@@ -208,11 +209,12 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
 
     let mut new = TestMaster::new(&program, 2)?;
     let damaged = old.path("damaged.snapshot");
-    let mut bytes = std::fs::read(&file)?;
+    let snapshot = std::fs::read(&file)?;
+    let mut bytes = snapshot.clone();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     std::fs::write(&damaged, bytes)?;
-    let restore = ["snapshot", "restore", "--encryption-key", &key];
+    let restore = ["snapshot", "restore", "--recovery-file", &key];
     let refused_restore =
         |more: &[&str]| expect_refusal(&new, &address(2), &[&restore, more].concat());
     let e = expect_refusal(&new, &address(2), &["snapshot", "restore", &file])?;
@@ -234,6 +236,8 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
     check_endpoints(&new, &address(2))?;
     let e = expect_refusal(&new, &address(2), &["snapshot", "restore", &file])?;
     ensure!(e.contains("a node is already running"), "{e}");
+    let recovery_file = new.run_kontiki(&["snapshot", "recovery-file"])?;
+    ensure!(recovery_file == std::fs::read_to_string(&key)?);
     // The restored cluster accepts writes and can be restarted.
     new.kubectl(&[
         "-n",
@@ -247,6 +251,106 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
     new.start(&["server"])?;
     check_test_objects(&new, &token)?;
     new.kubectl(&["-n", "shop", "get", "configmap", "after"])?;
+
+    // A new key locks the old file out of later snapshots. A directory stands for the newest one
+    // that the file opens, so this rolls the cluster back.
+    new.run_kontiki(&["snapshot", "recovery-file", "--replace"])?;
+    run_admin_command(&new, &address(2), &["snapshot", "save"])?;
+    let dir = new.path("data/snapshots");
+    let earlier = "kontiki-0000000000000000-20260101T000000Z-r1.snapshot";
+    new.stop()?;
+    let replace = [
+        &restore[..],
+        &["--replace-store", dir.to_str().context("UTF-8")?],
+    ]
+    .concat();
+    let e = expect_refusal(&new, &address(2), &replace)?;
+    ensure!(
+        e.contains("is skipped") && e.contains("has no whole snapshot"),
+        "{e}"
+    );
+    std::fs::write(dir.join(earlier), snapshot)?;
+    let output = run_admin_command(&new, &address(2), &replace)?;
+    ensure!(output.contains("store.before-restore-"), "{output}");
+    // A drill has left a snapshot with a higher revision, under its own id.
+    let drill = "kontiki-ffffffffffffffff-20250101T000000Z-r9000000000.snapshot";
+    std::fs::copy(dir.join(earlier), dir.join(drill))?;
+    let verify = ["snapshot", "verify", replace[5], "--recovery-file", &key];
+    let output = run_admin_command(&new, &address(2), &verify)?;
+    ensure!(output.contains(&format!("{earlier} is whole")), "{output}");
+    new.start(&["server"])?;
+    ensure!(
+        new.kubectl(&["-n", "shop", "get", "configmap", "after"])
+            .is_err()
+    );
+    check_test_objects(&new, &token)
+}
+
+#[test]
+fn a_deleted_namespace_is_exported_from_a_snapshot_and_applied_again() -> Result<()> {
+    let program = process::kontiki_path()?;
+    let _host = TestHost::enter_new_network_namespace()?;
+    let mut master = TestMaster::new(&program, 1)?;
+    master.start(&["server", "--controllers", "*"])?;
+    create_test_objects(&master)?;
+    let kubectl = |line: &str| {
+        let words: Vec<&str> = line.split(' ').collect();
+        master.kubectl(&[&["-n", "shop"], &words[..]].concat())
+    };
+    for object in [
+        "deployment web --image=web",
+        "job once --image=web",
+        "service clusterip web --tcp=80",
+        "service clusterip headless --clusterip=None",
+    ] {
+        kubectl(&format!("create {object}"))?;
+    }
+    // The owner of the Secret gets another UID.
+    let owner = kubectl("get configmap prices -o jsonpath={.metadata.uid}")?;
+    kubectl(&format!(
+        r#"patch secret till -p {{"metadata":{{"ownerReferences":[{{"apiVersion":"v1","kind":"ConfigMap","name":"prices","controller":true,"uid":"{owner}"}}]}}}}"#
+    ))?;
+    let wait_for_pods = || {
+        kontiki_tests::wait::until("two pods", std::time::Duration::from_secs(60), || {
+            ensure!(kubectl("get pods -o name")?.lines().count() == 2);
+            Ok(())
+        })
+    };
+    wait_for_pods()?;
+    run_admin_command(&master, &address(1), &["snapshot", "save"])?;
+    kubectl("delete namespace shop")?;
+
+    let dir = master.path("data/snapshots").display().to_string();
+    let export = |more: &[&str]| {
+        let arguments = [&["snapshot", "export", &dir, "-n"], more].concat();
+        run_admin_command(&master, &address(1), &arguments)
+    };
+    let manifests = export(&["shop"])?;
+    for text in ["kind: Pod\n", "kind: ReplicaSet", "uid:", "status:"] {
+        ensure!(!manifests.contains(text), "{text}\n{manifests}");
+    }
+    let file = master.path("shop.yaml");
+    std::fs::write(&file, manifests)?;
+    kubectl(&format!("apply --server-side -f {}", file.display()))?;
+    wait_for_pods()?;
+    ensure!(kubectl("get secret till -o jsonpath={.data.pin}")? == "MTIzNA==");
+    ensure!(kubectl("get service headless -o jsonpath={.spec.clusterIP}")? == "None");
+
+    let chosen = export(&["shop", "secrets/till,replicasets.apps", "--raw"])?;
+    ensure!(
+        chosen.matches("---\n").count() == 2 && chosen.contains(&owner),
+        "{chosen}"
+    );
+    for (arguments, want) in [
+        (
+            &["shop", "secret/till"][..],
+            "has no secret/till. Its resources are configmaps,",
+        ),
+        (&["shoop"], "has no objects"),
+    ] {
+        let e = format!("{:#}", export(arguments).expect_err(want));
+        ensure!(e.contains(want), "{e}");
+    }
     Ok(())
 }
 
@@ -289,11 +393,11 @@ fn snapshots_are_taken_on_schedule_and_old_ones_are_deleted() -> Result<()> {
         metrics.contains("kontiki_snapshot_failures_total 0"),
         "no failures"
     );
-    let at = metrics
-        .lines()
-        .find_map(|l| l.strip_prefix("kontiki_snapshot_last_success_timestamp_seconds "))
-        .context("the metric")?;
-    ensure!(at.parse::<f64>()? > 1.7e9, "{at}");
+    for event in ["success", "restore"] {
+        let name = format!("kontiki_snapshot_last_{event}_timestamp_seconds ");
+        let at = metrics.lines().find_map(|l| l.strip_prefix(&name));
+        ensure!(at.context("the metric")?.parse::<f64>()? > 1.7e9, "{name}");
+    }
     Ok(())
 }
 
@@ -328,6 +432,22 @@ fn the_last_master_is_recovered_and_others_join_it() -> Result<()> {
     let e = expect_refusal(&third, &address(3), &["recover", "--others-are-lost"])?;
     ensure!(
         e.contains("the cluster works") && e.contains("answers with a quorum"),
+        "{e}"
+    );
+    let file = first.path("saved.snapshot").display().to_string();
+    run_admin_command(
+        &first,
+        &address(1),
+        &["snapshot", "save", "--output", &file],
+    )?;
+    let restore = ["snapshot", "restore", "--replace-store", &file];
+    let e = expect_refusal(&third, &address(3), &restore)?;
+    ensure!(e.contains("with a quorum, and a restore"), "{e}");
+    let key = first.path("config/pki/recovery.key").display().to_string();
+    let restore = ["snapshot", "restore", &file, "--recovery-file", &key];
+    let e = expect_refusal(&TestMaster::new(&program, 4)?, &address(4), &restore)?;
+    ensure!(
+        e.contains("the cluster of the snapshot, at 192.0.2.10"),
         "{e}"
     );
     first.kill()?;
@@ -377,14 +497,17 @@ fn a_snapshot_that_is_not_encrypted_is_reported_and_restored() -> Result<()> {
     old.start(&["server"])?;
     let token = create_test_objects(&old)?;
     old.stop()?;
-    // Without the key, the snapshot has the format of earlier versions.
-    std::fs::remove_file(old.path("config/pki/encryption.key"))?;
+    // The format of earlier versions.
+    let keys = kontiki_pki::ClusterKeys::load(&old.path("config/pki"))?;
+    let record: Value = serde_json::from_slice(&std::fs::read(old.path("data/cluster.json"))?)?;
+    let section = json!({"version": 1, "keys": keys, "settings": record["settings"]});
+    let options = BackupOptions {
+        program: "earlier".into(),
+        section: Some(section.to_string().into()),
+    };
     let file = old.path("plain.snapshot").display().to_string();
-    run_admin_command(
-        &old,
-        &address(1),
-        &["snapshot", "save", "--offline", "--output", &file],
-    )?;
+    let out = std::fs::File::create(&file)?;
+    StoppedStore::open(&old.path("data/store"))?.back_up(&options, |_| out)?;
 
     let mut new = TestMaster::new(&program, 2)?;
     run_admin_command(&new, &address(2), &["snapshot", "restore", &file])?;

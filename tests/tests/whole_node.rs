@@ -390,7 +390,7 @@ fn containers_survive_sigkill_of_kontiki_and_reset_removes_everything() -> Resul
     ensure!(format!("{refusal:#}").contains("--yes"), "{refusal:#}");
     let kept = node.kontiki(&["reset", "--yes"])?;
     ensure!(
-        kept.contains("snapshots;") && kept.contains("encryption.key;"),
+        kept.contains("snapshots;") && kept.contains("recovery.key;"),
         "{kept}"
     );
     ensure!(node.kontiki(&["snapshot", "list"])?.contains("REVISION"));

@@ -105,10 +105,26 @@ impl<R: Read> BackupReader<R> {
     ///
     /// # Errors
     /// Fails if the backup is damaged; the error names the part and its byte offset.
-    pub fn verify(mut self) -> Result<BackupSummary, BackupError> {
+    pub fn verify(self) -> Result<BackupSummary, BackupError> {
+        self.for_each(|_, _| ())
+    }
+
+    /// As [`BackupReader::verify`], and passes each key and value to `visit`, in the order of keys.
+    ///
+    /// # Errors
+    /// The backup is damaged; `visit` may have been called before that is known.
+    pub fn for_each(
+        mut self,
+        mut visit: impl FnMut(&[u8], &[u8]),
+    ) -> Result<BackupSummary, BackupError> {
         loop {
-            if let BackupPart::End(summary) = self.next()? {
-                return Ok(summary);
+            match self.next()? {
+                BackupPart::End(summary) => return Ok(summary),
+                BackupPart::Records(rows) => {
+                    for row in rows {
+                        visit(&row.key, &row.record.value);
+                    }
+                }
             }
         }
     }

@@ -40,8 +40,8 @@ pub enum RestoreError {
     Backup(#[from] BackupError),
     /// The data directory is in use.
     #[error(
-        "{} holds member {node_id:016x} of cluster {cluster}: a snapshot is restored into an empty \
-         directory only. Name another one, or move this one away if the cluster is really lost",
+        "{} holds member {node_id:016x} of cluster {cluster}: if that cluster is really lost, \
+         --replace-store moves it aside",
         path.display()
     )]
     Occupied {

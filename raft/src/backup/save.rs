@@ -69,20 +69,28 @@ fn back_up<W: Write>(
     };
     let out = open_writer(&header);
     let mut writer = BackupWriter::begin(out, header, options.section.as_deref())?;
-    let mut rows = view.rows_for_bulk_read(ColumnFamily::Current, None);
+    let rows = view.rows_for_bulk_read(ColumnFamily::Current, None);
+    for_each_record(rows, |key, record| {
+        let key = Bytes::copy_from_slice(key);
+        writer.put(BackupRecord { key, record })
+    })?;
+    writer.finish()
+}
+
+fn for_each_record(
+    mut rows: impl RowIterator,
+    mut visit: impl FnMut(&[u8], Record) -> Result<(), BackupError>,
+) -> Result<(), BackupError> {
     rows.seek_to_first();
     while let Some((key, value)) = rows.item() {
         let record: Record = codec::decode(value)
             .map_err(|error| StoreError::storage("decoding a record", error))?;
-        writer.put(BackupRecord {
-            key: Bytes::copy_from_slice(key),
-            record,
-        })?;
+        visit(key, record)?;
         rows.next();
     }
-    rows.status()
-        .map_err(|error| StoreError::storage("iterating", error))?;
-    writer.finish()
+    Ok(rows
+        .status()
+        .map_err(|error| StoreError::storage("iterating", error))?)
 }
 
 /// The data directory of a stopped member.
@@ -123,6 +131,20 @@ impl StoppedStore {
             options,
             open_writer,
         )
+    }
+
+    /// Passes each key and value to `visit`, in the order of keys.
+    ///
+    /// # Errors
+    /// The state cannot be read.
+    pub fn for_each(&self, mut visit: impl FnMut(&[u8], &[u8])) -> Result<(), BackupError> {
+        let db = self.db.pin_current_database();
+        let view = db.view();
+        let rows = view.rows_for_bulk_read(ColumnFamily::Current, None);
+        for_each_record(rows, |key, record| {
+            visit(key, &record.value);
+            Ok(())
+        })
     }
 
     /// Returns the number of log entries that are not applied, because of a crash or because they

@@ -251,8 +251,12 @@ pub(crate) enum SnapshotCommand {
     List(NodeArgs),
     /// Reads a snapshot, and verifies with its key that it is whole and unchanged
     Verify(SnapshotReadArgs),
-    /// Creates the first master of a new cluster from a snapshot, in empty directories
+    /// Creates the first master of a new cluster from a snapshot
     Restore(SnapshotRestoreArgs),
+    /// Prints objects of a snapshot as YAML, for `kubectl apply`
+    Export(SnapshotExportArgs),
+    /// Prints the recovery file of the running cluster, without which no snapshot can be read
+    RecoveryFile(RecoveryFileArgs),
 }
 
 /// Options of `snapshot save`.
@@ -272,18 +276,29 @@ pub(crate) struct SnapshotSaveArgs {
     pub(crate) offline: bool,
 }
 
-/// The snapshot of `snapshot verify` and `snapshot restore`.
+/// The snapshot that a command reads.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SnapshotReadArgs {
     #[command(flatten)]
     pub(crate) node: NodeArgs,
-    /// A file, or a name in the snapshot destination
-    #[arg(value_name = "FILE|NAME")]
+    /// A file, a name in the snapshot destination, or s3://BUCKET/PREFIX/NAME. A directory or
+    /// s3://BUCKET/PREFIX stands for its newest whole snapshot
+    #[arg(value_name = "SNAPSHOT")]
     pub(crate) snapshot: String,
-    /// The file with the key of the snapshot [default: pki/encryption.key in the configuration
-    /// directory]
-    #[arg(long, value_name = "FILE")]
-    pub(crate) encryption_key: Option<PathBuf>,
+    /// The cluster's recovery file [default: pki/recovery.key in the configuration directory]
+    #[arg(long, value_name = "FILE", alias = "encryption-key")]
+    pub(crate) recovery_file: Option<PathBuf>,
+}
+
+impl SnapshotReadArgs {
+    /// The options of the node. A URL is their destination, to which those of a bucket apply.
+    pub(crate) fn take_node(&mut self) -> NodeArgs {
+        let mut node = std::mem::take(&mut self.node);
+        if self.snapshot.contains("://") {
+            node.options.snapshot_destination = Some(self.snapshot.clone());
+        }
+        node
+    }
 }
 
 /// Options of `snapshot restore`.
@@ -291,6 +306,35 @@ pub(crate) struct SnapshotReadArgs {
 pub(crate) struct SnapshotRestoreArgs {
     #[command(flatten)]
     pub(crate) source: SnapshotReadArgs,
+    /// Moves this master's store aside, after the snapshot was verified
+    #[arg(long)]
+    pub(crate) replace_store: bool,
+}
+
+/// Options of `snapshot export`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct SnapshotExportArgs {
+    #[command(flatten)]
+    pub(crate) source: SnapshotReadArgs,
+    /// The objects, as in secrets, deployments.apps or configmaps/prices [default: all]
+    #[arg(value_name = "RESOURCE[/NAME]", value_delimiter = ',')]
+    pub(crate) selectors: Vec<String>,
+    /// Only the objects in this namespace, and the Namespace itself
+    #[arg(long, short, value_name = "NAME")]
+    pub(crate) namespace: Option<String>,
+    /// Prints the objects as they are stored, also those that controllers create
+    #[arg(long)]
+    pub(crate) raw: bool,
+}
+
+/// Options of `snapshot recovery-file`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RecoveryFileArgs {
+    #[command(flatten)]
+    pub(crate) access: ClusterAccess,
+    /// Gives later snapshots a new key, which no existing copy of the file has
+    #[arg(long)]
+    pub(crate) replace: bool,
 }
 
 /// The subcommands of `secrets`.

@@ -283,12 +283,21 @@ async fn snapshots(command: args::SnapshotCommand) -> Result<()> {
         }
         args::SnapshotCommand::List(node) => snapshot::list(&node_config(node).await?).await,
         args::SnapshotCommand::Verify(mut read) => {
-            let config = node_config(std::mem::take(&mut read.node)).await?;
+            let config = node_config(read.take_node()).await?;
             snapshot::verify(&read, &config).await
+        }
+        args::SnapshotCommand::Export(mut export) => {
+            let config = node_config(export.source.take_node()).await?;
+            snapshot::export(export, &config).await
+        }
+        args::SnapshotCommand::RecoveryFile(r) => {
+            let client = r.access.connect()?;
+            kontiki_cli::secrets::print_recovery_file(&client, r.replace, &mut output::stdout())
+                .await
         }
         args::SnapshotCommand::Restore(mut restore) => {
             let (options, config) =
-                config_with_cluster_defaults(std::mem::take(&mut restore.source.node)).await?;
+                config_with_cluster_defaults(restore.source.take_node()).await?;
             let _lock = RunDirLock::acquire(&config)?;
             snapshot::restore::restore(&restore, &options, &config).await
         }

@@ -547,6 +547,14 @@ fn signing_duration(text: Option<&str>) -> Result<Duration> {
         })
 }
 
+/// The variable that the node image sets for the programs that it runs.
+pub(crate) const NODE_IMAGE_VARIABLE: &str = "KONTIKI_SERVES_MACHINE_API";
+
+/// Whether this program runs on the node image, which has a machine API and no shell.
+pub(crate) fn is_node_image() -> bool {
+    std::env::var_os(NODE_IMAGE_VARIABLE).is_some()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,6 +4,7 @@
 mod health;
 mod machine_api;
 mod maintenance;
+mod node_process;
 // Selects the serving certificate of the machine API.
 mod serving_identity;
 
@@ -20,12 +21,11 @@ use kontiki_host::sysctl::{ProcSys, Sysctls};
 use kontiki_host::{Links, Mac};
 use kontiki_machine::config::{NetworkConfig, TimeConfig};
 use kontiki_machine::sources::{self, ConfigCandidate, ResolvedConfig, SourceError};
-use kontiki_machine::{LaunchSpec, MachineConfig, MachineRole, metadata};
+use kontiki_machine::{MachineConfig, MachineRole, metadata};
 use kontiki_os::api::{MachineAction, MachineControl as _};
 use kontiki_os::console::{Console, MachineStatus};
 use kontiki_os::network::{LinkStatuses, NetworkManager};
 use kontiki_os::pid1::{self, PowerAction};
-use kontiki_os::supervisor::{self, LOG_FILE, ProgramLog};
 use kontiki_os::{
     bootloader, clock, config_files, config_store, config_volumes, daemons, encryption, identity,
     installer, kernel_modules, power_button, state_disk, tpm, watchdog,
@@ -37,6 +37,7 @@ use crate::worker::machine_stop;
 use crate::{args, config};
 use machine_api::MachineApi;
 use maintenance::Maintenance;
+use node_process::NodeProcess;
 
 const RETRY_INITIAL: Duration = Duration::from_secs(2);
 const RETRY_MAX: Duration = Duration::from_secs(60);
@@ -226,7 +227,7 @@ async fn start(
         s.health = "starting the node".into();
         s.error = None;
     });
-    spawn_node_process(launch, console, tasks);
+    api.set_node(NodeProcess::spawn(launch, console, tasks));
     let mut changes = network.watch();
     let health = health::poll_readiness(config.role, console);
     tokio::pin!(health);
@@ -331,29 +332,6 @@ fn detect_cloud() -> Option<&'static metadata::MetadataService> {
         text.unwrap_or_default().trim().to_owned()
     };
     metadata::detect(&firmware("sys_vendor"), &firmware("product_name"))
-}
-
-/// Runs the Kontiki node as a child process, and restarts it when it exits, until the task group
-/// stops.
-fn spawn_node_process(launch: LaunchSpec, console: &Console, tasks: &Tasks) {
-    let (console, token) = (console.clone(), tasks.token().clone());
-    tasks.spawn("program", async move {
-        let command = || {
-            let mut program = Command::new("/proc/self/exe");
-            // A `hostPath` volume can create the directory by which systemd is recognized.
-            program.args(&launch.arguments).arg("--foreground");
-            program.env(crate::worker::agent::MACHINE_API_VARIABLE, "1");
-            for (name, value) in &launch.environment {
-                program.env(name, value.expose());
-            }
-            program
-        };
-        let on_exit = |why: String| {
-            tracing::error!(why, "the node's program exited, restarting it");
-            console.update(|s| s.error = Some(why));
-        };
-        supervisor::supervise(command, &ProgramLog::new(LOG_FILE), &token, on_exit).await;
-    });
 }
 
 fn role_text(config: &MachineConfig) -> &'static str {

@@ -34,7 +34,7 @@ use kontiki_controllers::discovery::silent_nodes::FindSilentNodes;
 use kontiki_endpoints::{KontikiHttpEndpoints, PushedImages};
 use kontiki_kubelet::config::threshold::Signal;
 use kontiki_monitoring::Monitor;
-use kontiki_pki::Ca;
+use kontiki_pki::{Ca, EncryptionKey};
 use kontiki_pushedimages::{BlobDir, ImageClient};
 use kontiki_raft::MemberProblem;
 use kontiki_raft::{RaftStore, Store, StoreFailure};
@@ -210,7 +210,8 @@ async fn start_components(
     // encryption keys is derived from it.
     let encryption = EncryptionConfig {
         peer_ca_key_pem: certificates.pki.peer_ca().key_pem().to_owned(),
-        key_file: config.dirs().encryption_key_file(),
+        first_recovery_key: EncryptionKey::first_recovery_key(certificates.pki.ca().key_pem())?,
+        recovery_file: config.dirs().recovery_file(),
         member_id: store.node_id(),
         masters: Arc::new(RaftMembers(store.clone())),
     };
@@ -230,11 +231,8 @@ async fn start_components(
     let key_source = encrypted.clone();
     // The section of a snapshot that holds the cluster's keys and settings.
     let encode_cluster_section = move || {
-        let key = key_source.newest_key();
-        Ok((
-            KeysAndSettingsSection::encode(&keys, &settings, key.as_ref())?,
-            key,
-        ))
+        let key = key_source.recovery_key();
+        Ok((KeysAndSettingsSection::encode(&keys, &settings, &key)?, key))
     };
     let snapshots = Arc::new(SnapshotSource::new(
         store.clone(),

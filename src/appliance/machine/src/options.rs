@@ -446,6 +446,10 @@ pub struct Options {
     /// Region of the S3-compatible service [default: us-east-1]
     #[arg(long, value_name = "NAME")]
     pub snapshot_s3_region: Option<String>,
+    /// File with the credentials of the bucket, in the format of ~/.aws/credentials [default: those
+    /// of the environment]
+    #[arg(long, value_name = "FILE")]
+    pub snapshot_s3_credentials_file: Option<PathBuf>,
     /// Log level: error, warn, info, debug, trace, or per target as in info,kontiki_raft=debug
     /// [default: info,openraft=error]
     #[arg(long, value_name = "LEVEL")]

@@ -23,7 +23,7 @@ use kontiki_pki::CertificateSubject;
 use kontiki_pki::Identity;
 use kontiki_pki::rotation::Validity;
 use tokio::net::TcpListener;
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::CertificateDer;
@@ -32,6 +32,7 @@ use tonic::{Request, Response, Status, Streaming};
 mod client;
 mod debug;
 mod logs;
+mod restore;
 mod status;
 
 #[allow(
@@ -51,13 +52,13 @@ pub use proto::logs_request::Source as LogSource;
 use proto::machine_server::{Machine, MachineServer};
 use proto::upgrade_request::Part as UpgradePart;
 use proto::{
-    ApplyConfigRequest, ApplyConfigResponse, BootstrapRequest, BootstrapResponse, DebugRequest,
-    DebugResponse, GetConfigRequest, GetConfigResponse, GetRecoveryKeyRequest, InstallResponse,
-    LogsRequest, LogsResponse, RebootRequest, RebootResponse, RecoveryKey, ResetRequest,
-    ResetResponse, ShutdownRequest, ShutdownResponse, StatusRequest, UnlockResponse,
+    ApplyConfigRequest, ApplyConfigResponse, BootstrapRequest, BootstrapResponse, CommandResponse,
+    DebugRequest, DebugResponse, GetConfigRequest, GetConfigResponse, GetRecoveryKeyRequest,
+    InstallResponse, LogsRequest, LogsResponse, RebootRequest, RebootResponse, RecoveryKey,
+    ResetRequest, ResetResponse, ShutdownRequest, ShutdownResponse, StatusRequest, UnlockResponse,
     UpgradeRequest, UpgradeResponse,
 };
-pub use proto::{InstallRequest, StatusResponse};
+pub use proto::{InstallRequest, RecoverRequest, RestoreRequest, StatusResponse};
 
 use crate::bootloader::{OsUpgrade, UpgradeError};
 use crate::console::MachineStatus;
@@ -74,8 +75,10 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else
 const CONNECTIONS_MAX: usize = 256;
 /// How much of an upgrade can be in transit.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// How long an upgrade may wait for its next chunk.
+/// How long an upgrade or a restore may wait for its next chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
+
+const NO_NODE: &str = "this machine runs no node";
 
 /// An action on the whole machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,6 +119,23 @@ pub trait MachineControl: Send + Sync + 'static {
     /// The reason why the machine refuses, as text for the client.
     fn install(&self, _: &InstallRequest) -> Result<String, String> {
         Err("this machine has a config; `kontiki machine apply` changes it".to_owned())
+    }
+
+    /// Checks that this is a master whose cluster does not work.
+    ///
+    /// # Errors
+    /// The reason why the machine refuses, as text for the client.
+    fn check_is_failed_master(&self) -> Result<(), String> {
+        Err(NO_NODE.to_owned())
+    }
+
+    /// Runs `kontiki` with these arguments on such a master, while its node is stopped. Returns
+    /// the output.
+    ///
+    /// # Errors
+    /// The reason why the machine refuses or the command has failed, as text for the client.
+    async fn run_offline(&self, _: Vec<String>) -> Result<String, String> {
+        Err(NO_NODE.to_owned())
     }
 
     /// Tries the failed step of the boot again, without the usual delay.
@@ -249,11 +269,11 @@ impl MachineService {
     }
 }
 
-/// The next message of an upgrade; `None` at its end.
-async fn next_message(
-    messages: &mut (impl Stream<Item = Result<UpgradeRequest, Status>> + Unpin),
-) -> Result<Option<UpgradeRequest>, Status> {
-    let late = |_| Status::deadline_exceeded("the rest of the new version did not arrive in time");
+/// The next message of an upload; `None` at its end.
+async fn next_message<T>(
+    messages: &mut (impl Stream<Item = Result<T, Status>> + Unpin),
+) -> Result<Option<T>, Status> {
+    let late = |_| Status::deadline_exceeded("the rest of the upload did not arrive in time");
     let message = timeout(CHUNK_TIMEOUT, messages.next()).await;
     message.map_err(late)?.transpose()
 }
@@ -323,6 +343,39 @@ impl Machine for MachineService {
         let result = self.machine.bootstrap(init);
         result.map_err(Status::failed_precondition)?;
         Ok(Response::new(BootstrapResponse {}))
+    }
+
+    async fn restore(
+        &self,
+        request: Request<Streaming<RestoreRequest>>,
+    ) -> Result<Response<CommandResponse>, Status> {
+        let upload = restore::receive(&*self.machine, request.into_inner()).await?;
+        let (machine, (reply, output)) = (self.machine.clone(), oneshot::channel());
+        // The files have to outlast the connection, which may pass through the node's program.
+        self.tasks.spawn_transient("restore", async move {
+            let output = machine.run_offline(upload.arguments.clone()).await;
+            drop(upload);
+            let _disconnected = reply.send(output);
+        });
+        let output = output.await.or(Err(Status::aborted("the machine stops")))?;
+        let output = output.map_err(Status::failed_precondition)?;
+        Ok(Response::new(CommandResponse { output }))
+    }
+
+    async fn recover(
+        &self,
+        request: Request<RecoverRequest>,
+    ) -> Result<Response<CommandResponse>, Status> {
+        let request = request.into_inner();
+        let arguments = [
+            Some("recover"),
+            request.others_are_lost.then_some("--others-are-lost"),
+            request.accept_data_loss.then_some("--accept-data-loss"),
+        ];
+        let arguments = arguments.into_iter().flatten().map(str::to_owned);
+        let output = self.machine.run_offline(arguments.collect()).await;
+        let output = output.map_err(Status::failed_precondition)?;
+        Ok(Response::new(CommandResponse { output }))
     }
 
     async fn upgrade(

@@ -1,8 +1,8 @@
-//! [`EncryptionKey`]: the key for a cluster's encryption at rest. Also reads and writes the file
-//! with a master's copies of such keys.
+//! [`EncryptionKey`]: the key for a cluster's encryption at rest. Also reads and writes the
+//! recovery file, which has the keys of snapshots.
 //!
-//! Keys encrypt with AES-256-GCM and a random nonce. They encrypt only other keys and small
-//! documents, never individual objects, so that one key uses far too few nonces for a collision.
+//! Keys encrypt with AES-256-GCM and a random nonce. They encrypt only other keys and large
+//! chunks of snapshots, never individual objects, so that one key uses far too few nonces for a collision.
 
 use std::fmt;
 use std::path::Path;
@@ -18,8 +18,8 @@ use sha2::{Digest, Sha256};
 use crate::files::ReadableBy;
 use crate::{Error, files, tls};
 
-/// The name of the key file, which is in the same directory as the CA.
-pub const KEY_FILE_NAME: &str = "encryption.key";
+/// The name of the recovery file.
+pub const RECOVERY_FILE: &str = "recovery.key";
 /// The length of a key, in bytes.
 pub const KEY_BYTES: usize = 32;
 /// The size that encryption adds, in bytes: nonce and tag.
@@ -27,9 +27,8 @@ pub const NONCE_AND_TAG_BYTES: usize = NONCE_LEN + 16;
 /// The maximum number of keys in a file.
 const FILE_KEYS_MAX: usize = 1000;
 const FILE_HEADER: &str = "\
-# Keys that encrypt the Secrets of this cluster, and the cluster's own keys in its snapshots. The newest is first.
-# Without its key a snapshot cannot be restored: keep a copy of this file, and not beside the snapshots.
-# Each line is: format, id, key. Delete a line when no snapshot needs its key any more.
+# The recovery file of a Kontiki cluster. No snapshot can be restored without it, and with a snapshot it gives full access to the cluster.
+# Keep it safe, and not beside the snapshots. Each line is: format, id, key. The newest key is first.
 ";
 const FORMAT: &str = "kontiki-v1";
 
@@ -150,6 +149,15 @@ impl EncryptionKey {
         Ok(EncryptionKey::from(bytes))
     }
 
+    /// The key of a cluster's snapshots until it is replaced. It follows from the key of the CA, so
+    /// that the recovery file can be written before any master runs.
+    ///
+    /// # Errors
+    /// The text is not a private key.
+    pub fn first_recovery_key(ca_key_pem: &str) -> Result<EncryptionKey, Error> {
+        EncryptionKey::derive(ca_key_pem, "recovery")
+    }
+
     /// The id.
     pub fn id(&self) -> KeyId {
         self.id
@@ -246,12 +254,17 @@ pub fn add_to_file(path: &Path, keys: &[EncryptionKey]) -> Result<bool, Error> {
     if all == before {
         return Ok(false);
     }
+    files::write(path, &file_text(&all), ReadableBy::Owner)?;
+    Ok(true)
+}
+
+/// The content of a recovery file with these keys.
+pub fn file_text(keys: &[EncryptionKey]) -> String {
     let mut text = FILE_HEADER.to_owned();
-    for key in &all {
+    for key in keys {
         text += &format!("{FORMAT} {} {}\n", key.id, BASE64.encode(key.bytes));
     }
-    files::write(path, &text, ReadableBy::Owner)?;
-    Ok(true)
+    text
 }
 
 #[cfg(test)]
@@ -292,7 +305,7 @@ mod tests {
     #[test]
     fn the_file_keeps_earlier_keys() {
         let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join(KEY_FILE_NAME);
+        let path = dir.path().join(RECOVERY_FILE);
         assert_eq!(read_file(&path).expect("none"), []);
         let [a, b] = [0, 1].map(|_| EncryptionKey::generate().expect("a key"));
         assert!(add_to_file(&path, std::slice::from_ref(&a)).expect("written"));
@@ -312,7 +325,7 @@ mod tests {
         std::fs::write(&path, damaged).expect("written");
         let e = add_to_file(&path, &[a]).expect_err("damaged").to_string();
         assert!(
-            e.contains("line 5: the key does not belong to id 0123456789abcdef"),
+            e.contains("line 4: the key does not belong to id 0123456789abcdef"),
             "{e}"
         );
     }

@@ -58,7 +58,7 @@ pub(crate) async fn reset(args: &ResetArgs, config: &KontikiConfig) -> Result<()
     Ok(())
 }
 
-/// The directories with snapshots, and the key file, as far as they exist.
+/// The directories with snapshots, and the recovery file, as far as they exist.
 fn snapshot_files(config: &KontikiConfig) -> Vec<PathBuf> {
     let mut files = vec![
         config.data_dir.join("snapshots"),
@@ -66,7 +66,7 @@ fn snapshot_files(config: &KontikiConfig) -> Vec<PathBuf> {
     ];
     files.dedup();
     files.retain(|dir| std::fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some()));
-    files.extend(Some(config.dirs().encryption_key_file()).filter(|key| key.exists()));
+    files.extend(Some(config.dirs().recovery_file()).filter(|key| key.exists()));
     files
 }
 

@@ -8,6 +8,7 @@ mod bootstrap;
 mod init;
 mod remote;
 mod renew;
+mod restore;
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -15,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use clap::Subcommand;
+use kontiki_base::logging;
 use kontiki_machine::config::{ApiConfig, KeyPair};
 use kontiki_machine::{MachineConfig, diff};
 use kontiki_pki::tls::ReloadableCertificate;
@@ -31,6 +33,8 @@ pub(crate) enum MachineCommand {
     Init(init::MachineInit),
     /// Creates the cluster on one of its masters; the other machines wait for it
     Bootstrap(bootstrap::BootstrapArgs),
+    /// Restores a snapshot on one of the masters; those without a store join it
+    Restore(bootstrap::RestoreArgs),
     /// Creates new tokens for the machines that terraform adds or replaces
     Renew(renew::RenewArgs),
     /// Validates machine configs, and prints all errors
@@ -65,10 +69,13 @@ pub(crate) struct MachineDiff {
 /// # Errors
 /// A file cannot be read or written, a machine config is invalid, or a machine refuses.
 pub(crate) async fn run(command: &MachineCommand) -> Result<()> {
+    // Snapshots that are skipped are logged.
+    logging::init("error,kontiki_snapshot=warn", logging::LogFormat::Text)?;
     let mut out = crate::commands::output::stdout();
     let text = match command {
-        MachineCommand::Init(i) => init::run(i)?,
+        MachineCommand::Init(i) => init::run(i).await?,
         MachineCommand::Bootstrap(b) => return bootstrap::run(b, &mut out).await,
+        MachineCommand::Restore(r) => return bootstrap::restore(r, &mut out).await,
         MachineCommand::Renew(r) => return renew::run(r, &mut out).await,
         MachineCommand::Validate(v) => validate(&v.files)?,
         MachineCommand::Diff(d) => {

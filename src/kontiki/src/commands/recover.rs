@@ -9,7 +9,7 @@ use kontiki_raft::recover::{PeerQuorumStatus, Recovery};
 use kontiki_raft::{Member, MemberRole};
 
 use crate::args;
-use crate::config::KontikiConfig;
+use crate::config::{self, KontikiConfig};
 
 /// Recovers the cluster. The caller holds the lock of the run directory.
 ///
@@ -77,6 +77,12 @@ pub(crate) async fn recover(args: &args::RecoverArgs, config: &KontikiConfig) ->
          committed are kept.",
         recovered.cluster, recovered.previous_cluster, recovered.unapplied_entries_kept
     )?;
+    if config::is_node_image() {
+        return Ok(writeln!(
+            out,
+            "reset the other masters (`kontiki machine reset`), and give them a token of `kontiki token create --role server` in their machine configs"
+        )?);
+    }
     writeln!(
         out,
         "start it as before, with `kontiki server` or `kontiki up`; empty the disks of the other masters (`kontiki reset`) and join them with \

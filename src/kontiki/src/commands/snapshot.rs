@@ -1,23 +1,25 @@
-//! `kontiki snapshot`: takes, lists, verifies and restores snapshots of the cluster's state.
+//! `kontiki snapshot`: takes, lists, verifies, restores and exports snapshots of the cluster's state.
 
 pub(crate) mod restore;
 
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use kontiki_backup::{BackupDestination, BucketOptions, Upload};
+use kontiki_backup::Upload;
 use kontiki_client::RestClient;
 use kontiki_membership::DiskState;
-use kontiki_pki::encryption;
+use kontiki_pki::{EncryptionKey, encryption};
 use kontiki_raft::backup::{BackupHeader, StoppedStore};
 use kontiki_snapshot::envelope::read_header;
-use kontiki_snapshot::transfer::{self, KeySource, VerifiedSnapshot, format_size, snapshot_name};
-use kontiki_snapshot::{KeysAndSettingsSection, source};
+use kontiki_snapshot::export::{self, ExportOptions};
+use kontiki_snapshot::location::SnapshotLocation;
+use kontiki_snapshot::transfer::{self, format_size, snapshot_name};
+use kontiki_snapshot::{KeysAndSettingsSection, RecoveryKeys, source};
 
 use crate::args;
 use crate::config::KontikiConfig;
@@ -59,7 +61,7 @@ pub(crate) async fn save(
     progress.end();
     // The snapshot is read back and verified before success is reported.
     let chunks = match &args.output {
-        Some(file) => read_file(file).await?,
+        Some(file) => SnapshotLocation::of_file(file)?.read().await?,
         None => destination.read(&name.to_string()).await?,
     };
     let verified = transfer::verify_checksum(chunks).await;
@@ -75,26 +77,43 @@ pub(crate) async fn save(
     if let Some(key) = key {
         writeln!(
             out,
-            "a restore requires encryption key {key}: keep a copy of {} from a master, separately from the snapshots",
-            config.dirs().encryption_key_file().display()
+            "a restore requires the recovery file with key {key}: `kontiki snapshot recovery-file` prints it. Keep it apart from the snapshots"
         )?;
     }
     Ok(())
 }
 
-/// The file with the key of the snapshot.
-fn key_file(args: &args::SnapshotReadArgs, config: &KontikiConfig) -> PathBuf {
-    args.encryption_key
-        .clone()
-        .unwrap_or_else(|| config.dirs().encryption_key_file())
+/// Reads a recovery file that the user has named.
+///
+/// # Errors
+/// It does not exist, or is no recovery file.
+pub(crate) fn read_recovery_file(file: &Path) -> Result<RecoveryKeys> {
+    ensure!(
+        file.exists(),
+        "there is no {}: name the cluster's recovery file with --recovery-file",
+        file.display()
+    );
+    Ok(RecoveryKeys::read(file)?)
 }
 
-fn warn_unless_authenticated(snapshot: &VerifiedSnapshot, location: &str) {
-    if snapshot.authenticated_by.is_none() {
-        tracing::warn!(
-            "{location} is not encrypted as a whole, so changes to its objects cannot be detected. Restore it only if you trust the place where it was kept"
-        );
-    }
+/// The snapshot of a command, and the keys for it.
+async fn find_snapshot(
+    args: &args::SnapshotReadArgs,
+    config: &KontikiConfig,
+) -> Result<(SnapshotLocation, RecoveryKeys)> {
+    let keys = match &args.recovery_file {
+        Some(file) => read_recovery_file(file)?,
+        None => RecoveryKeys::read(&config.dirs().recovery_file())?,
+    };
+    let location = if SnapshotLocation::is_name(&args.snapshot) {
+        SnapshotLocation {
+            destination: config.snapshots.open_destination()?,
+            name: args.snapshot.clone(),
+        }
+    } else {
+        SnapshotLocation::find(&args.snapshot, &config.snapshots.bucket, &keys).await?
+    };
+    Ok((location, keys))
 }
 
 /// A snapshot of the running cluster through its API.
@@ -123,15 +142,12 @@ async fn snapshot_from_disk(config: &KontikiConfig) -> Result<(BackupHeader, Chu
             config.data_dir.display()
         );
     };
-    let key_file = config.dirs().encryption_key_file();
-    let keys = encryption::read_file(&key_file)?;
-    if keys.is_empty() {
-        tracing::warn!(
-            "{} has no key: this snapshot is not encrypted",
-            key_file.display()
-        );
-    }
-    let section = KeysAndSettingsSection::encode(pki.keys(), &record.settings, keys.first())?;
+    let keys = encryption::read_file(&config.dirs().recovery_file())?;
+    let key = match keys.into_iter().next() {
+        Some(newest) => newest,
+        None => EncryptionKey::first_recovery_key(pki.ca().key_pem())?,
+    };
+    let section = KeysAndSettingsSection::encode(pki.keys(), &record.settings, &key)?;
     let store = StoppedStore::open(&config.dirs().store())
         .context("a snapshot is taken from the disk only while the master does not run")?;
     let unapplied = store.unapplied_entries()?;
@@ -143,7 +159,7 @@ async fn snapshot_from_disk(config: &KontikiConfig) -> Result<(BackupHeader, Chu
     }
     let snapshot = source::spawn(
         version::program(),
-        (section, keys.first().cloned()),
+        (section, key),
         move |options, on_header| store.back_up(options, on_header),
     )?;
     let header = snapshot.header.await;
@@ -195,14 +211,9 @@ pub(crate) async fn list(config: &KontikiConfig) -> Result<()> {
 /// # Errors
 /// The snapshot is damaged; the message says where.
 pub(crate) async fn verify(args: &args::SnapshotReadArgs, config: &KontikiConfig) -> Result<()> {
-    let (location, chunks) = open_snapshot(&args.snapshot, config).await?;
-    let verified = transfer::verify(chunks, KeySource::File(key_file(args, config))).await;
-    let verified = verified.with_context(|| location.clone())?;
-    warn_unless_authenticated(&verified, &location);
-    let (summary, section) = (&verified.summary, verified.section.as_deref());
-    let key = verified
-        .authenticated_by
-        .or_else(|| KeysAndSettingsSection::key_id(section?));
+    let (location, keys) = find_snapshot(args, config).await?;
+    let verified = location.verify(&keys).await?;
+    let summary = &verified.summary;
     let header = &summary.header;
     let taken = snapshot_name(header).time;
     let mut out = crate::commands::output::stdout();
@@ -221,21 +232,10 @@ pub(crate) async fn verify(args: &args::SnapshotReadArgs, config: &KontikiConfig
             ),
         ),
         (
-            "cluster's CA and keys",
-            if summary.has_section { "yes" } else { "no" }.to_owned(),
-        ),
-        (
-            "encryption key",
-            key.map_or_else(|| "none".to_owned(), |key| key.to_string()),
-        ),
-        (
             "authenticated",
-            if verified.authenticated_by.is_some() {
-                "yes"
-            } else {
-                "no"
-            }
-            .to_owned(),
+            verified
+                .authenticated_by
+                .map_or_else(|| "no".to_owned(), |key| format!("yes, by key {key}")),
         ),
     ] {
         writeln!(out, "  {label}: {value}")?;
@@ -243,26 +243,59 @@ pub(crate) async fn verify(args: &args::SnapshotReadArgs, config: &KontikiConfig
     Ok(())
 }
 
-/// Opens a snapshot by its path, or by its name in the destination. Also returns its full name for
-/// messages.
-async fn open_snapshot(snapshot: &str, config: &KontikiConfig) -> Result<(String, Chunks)> {
-    if snapshot.contains('/') || Path::new(snapshot).is_file() {
-        let chunks = read_file(Path::new(snapshot)).await?;
-        return Ok((snapshot.to_owned(), chunks));
-    }
-    let destination = config.snapshots.open_destination()?;
-    let chunks = destination.read(snapshot).await?;
-    Ok((format!("{destination}/{snapshot}"), chunks))
-}
-
-async fn read_file(file: &Path) -> Result<Chunks> {
-    let absolute = std::path::absolute(file)?;
-    let (Some(directory), Some(name)) = (absolute.parent(), absolute.file_name()) else {
-        bail!("{} is not a file", file.display());
+/// `kontiki snapshot export`.
+///
+/// # Errors
+/// The snapshot is damaged or lacks a selected object, and nothing is printed. Or some objects
+/// cannot be read, and the others are printed.
+pub(crate) async fn export(args: args::SnapshotExportArgs, config: &KontikiConfig) -> Result<()> {
+    let (location, keys) = find_snapshot(&args.source, config).await?;
+    let scope = args.namespace.as_ref().map_or_else(
+        || location.to_string(),
+        |namespace| format!("the namespace {namespace} in {location}"),
+    );
+    let options = ExportOptions {
+        selectors: args.selectors,
+        namespace: args.namespace,
+        is_raw: args.raw,
     };
-    let directory =
-        BackupDestination::open(&directory.to_string_lossy(), &BucketOptions::default())?;
-    Ok(directory.read(&name.to_string_lossy()).await?)
+    let exported = export::export(location.read().await?, keys, options).await;
+    let exported = exported.with_context(|| location.to_string())?;
+    if !exported.is_authenticated {
+        location.warn_unauthenticated();
+    }
+    ensure!(
+        !exported.resources.is_empty(),
+        "{scope} has no objects; try an older snapshot"
+    );
+    ensure!(
+        exported.unmatched.is_empty(),
+        "{scope} has no {}. Its resources are {}",
+        exported.unmatched.join(" and no "),
+        Vec::from_iter(exported.resources).join(", ")
+    );
+    let mut out = crate::commands::output::stdout();
+    for object in &exported.objects {
+        write!(out, "---\n{}", kontiki_schema::yaml::encode(object))?;
+    }
+    write!(
+        io::stderr(),
+        "{} objects of {scope}",
+        exported.objects.len()
+    )?;
+    match exported.left_out {
+        0 => writeln!(io::stderr())?,
+        count => writeln!(
+            io::stderr(),
+            "; {count} that controllers create are left out (--raw prints them)"
+        )?,
+    }
+    ensure!(
+        exported.unreadable.is_empty(),
+        "these objects cannot be read: {}",
+        exported.unreadable.join(", ")
+    );
+    Ok(())
 }
 
 /// Formats an age as kubectl does.

@@ -86,7 +86,7 @@ impl NodeStart {
         if args.server {
             Box::pin(join::master::join(&target, self.options.clone(), config)).await
         } else {
-            join::worker::join(&target, self.options.clone(), config).await
+            Box::pin(join::worker::join(&target, self.options.clone(), config)).await
         }
     }
 
@@ -194,10 +194,10 @@ impl NodeStart {
         let also_worker = if self.role.runs_pods() { ",worker" } else { "" };
         writeln!(out, "To add a master:  {create} --role server{also_worker}")?;
         writeln!(out, "To add a worker:  {create}")?;
-        let key = config.dirs().encryption_key_file();
+        let key = config.dirs().recovery_file();
         Ok(writeln!(
             out,
-            "Keep a copy of {}: no snapshot can be restored without it.",
+            "Keep a copy of the recovery file {}: no snapshot can be restored without it.",
             key.display()
         )?)
     }

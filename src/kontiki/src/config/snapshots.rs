@@ -24,6 +24,7 @@ pub(super) fn resolve(options: &Options, data_dir: &Path) -> Result<SnapshotConf
     let bucket = BucketOptions {
         endpoint: options.snapshot_s3_endpoint.clone(),
         region: options.snapshot_s3_region.clone(),
+        credentials_file: options.snapshot_s3_credentials_file.clone(),
     };
     if bucket.endpoint.is_some() && !destination.starts_with("s3://") {
         bail!(
@@ -44,6 +45,7 @@ pub(super) fn resolve(options: &Options, data_dir: &Path) -> Result<SnapshotConf
         retention,
         destination,
         bucket,
+        trial_dir: data_dir.join("snapshot-trial"),
     })
 }
 

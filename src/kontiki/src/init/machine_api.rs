@@ -15,6 +15,7 @@ use kontiki_pki::Identity;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 
+use super::node_process::NodeProcess;
 use super::serving_identity;
 use crate::commands::machine;
 
@@ -30,6 +31,8 @@ pub(super) struct MachineApi {
     /// machine. They are kept only in memory, because the node process stores them when it creates
     /// the cluster.
     bootstrap: Mutex<Option<InitConfig>>,
+    /// The node, once the boot has come so far.
+    node: Mutex<Option<NodeProcess>>,
     /// The TLS configuration of the running server, and its tasks.
     server: Mutex<Option<(ServerTls, Tasks)>>,
 }
@@ -56,6 +59,7 @@ impl MachineApi {
             actions,
             config_changed: Notify::new(),
             bootstrap: Mutex::default(),
+            node: Mutex::default(),
             server: Mutex::default(),
         };
         (Arc::new(api), received)
@@ -80,6 +84,29 @@ impl MachineApi {
     pub(super) async fn set_config(self: &Arc<Self>, config: &MachineConfig, tasks: &Tasks) {
         *self.config.lock() = Some(config.clone());
         self.ensure_server_is_current(tasks).await;
+    }
+
+    /// Sets the running node.
+    pub(super) fn set_node(&self, node: NodeProcess) {
+        *self.node.lock() = Some(node);
+    }
+
+    /// The node of a master whose cluster may be restored or recovered.
+    fn failed_master(&self) -> Result<NodeProcess, String> {
+        let status = self.console.status();
+        if self
+            .config
+            .lock()
+            .as_ref()
+            .is_some_and(|c| !c.role.is_master())
+        {
+            return Err("this machine is a worker, which has no store".to_owned());
+        }
+        if status.health == console::READY {
+            return Err("this master is ready, so its cluster works. To roll a cluster back, reset all of its masters first".to_owned());
+        }
+        let node = self.node.lock().clone();
+        node.ok_or_else(|| format!("this machine is still booting: {}", status.health))
     }
 
     /// Stops the server, and ends its calls.
@@ -206,6 +233,14 @@ impl api::MachineControl for MachineApi {
         Ok(())
     }
 
+    fn check_is_failed_master(&self) -> Result<(), String> {
+        self.failed_master().map(drop)
+    }
+
+    async fn run_offline(&self, arguments: Vec<String>) -> Result<String, String> {
+        self.failed_master()?.run_offline(arguments).await
+    }
+
     fn resume_boot(&self) {
         self.config_changed.notify_one();
     }
@@ -251,6 +286,8 @@ mod tests {
         api.set_config(&machine_config(MachineRole::Worker), &tasks)
             .await;
         assert!(refused(&ca).contains("this machine is a worker"));
+        let no_restore = || api.check_is_failed_master().expect_err("refused");
+        assert!(no_restore().contains("is a worker"));
         let master = machine_config(MachineRole::Master);
         api.set_config(&master, &tasks).await;
         assert!(refused(&other).contains("is not the pin"));
@@ -262,6 +299,7 @@ mod tests {
         assert_eq!(api.launch_spec(&master).arguments, ["server"]);
         api.console.update(|s| s.health = console::READY.into());
         assert!(refused(&ca).contains("already belongs to a cluster"));
+        assert!(no_restore().contains("its cluster works"));
         tasks.stop().await;
     }
 

@@ -24,7 +24,7 @@ use crate::version::VERSION;
 const NAMESPACE: &str = "kube-system";
 /// The lifetime of the initial tokens. It is limited because they are stored in machine configs and
 /// cloud user data.
-const INITIAL_TOKEN_TTL: Duration = Duration::from_hours(24);
+pub(crate) const INITIAL_TOKEN_TTL: Duration = Duration::from_hours(24);
 
 /// The objects of a cluster with this configuration.
 ///

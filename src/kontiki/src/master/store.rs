@@ -9,11 +9,12 @@ use kontiki_base::{CancellationToken, error_chain};
 use kontiki_membership::{ClusterSettings, DiskState, MembershipRecord, MembershipStage, OpenMode};
 use kontiki_pki::{ClusterKeys, Pki};
 use kontiki_raft::{Bootstrap, Member, OpenError, RaftStore, StoreConfig};
-use kontiki_snapshot::transfer::KeySource;
-use kontiki_snapshot::{KeysAndSettingsSection, transfer};
+use kontiki_snapshot::RecoveryKeys;
+use kontiki_snapshot::location::SnapshotLocation;
+use kontiki_snapshot::transfer::VerifiedSnapshot;
 
 use crate::certificates::{MasterCertificates, peer_config};
-use crate::config::KontikiConfig;
+use crate::config::{self, KontikiConfig};
 
 /// How long the search for a snapshot may delay the report of a damaged store.
 const SNAPSHOT_SEARCH_TIME_MAX: Duration = Duration::from_secs(60);
@@ -47,8 +48,12 @@ async fn with_snapshot_advice(error: anyhow::Error, config: &KontikiConfig) -> a
     let search = tokio::time::timeout(SNAPSHOT_SEARCH_TIME_MAX, newest_whole_snapshot(config));
     match search.await.map_err(Into::into).flatten() {
         Ok(Some(name)) => anyhow!(
-            "{error:#}. The newest whole snapshot is restored by `mv {0} {0}.damaged && kontiki snapshot restore {name}`",
-            config.dirs().store().display()
+            "{error:#}. The newest whole snapshot is restored by {}",
+            if config::is_node_image() {
+                format!("`kontiki machine restore {name} --replace-store --node ADDRESS`")
+            } else {
+                format!("`systemctl stop kontiki; kontiki snapshot restore {name} --replace-store`")
+            }
         ),
         Ok(None) => anyhow!(
             "{error:#}. There is no whole snapshot of this cluster in {}",
@@ -64,24 +69,10 @@ async fn with_snapshot_advice(error: anyhow::Error, config: &KontikiConfig) -> a
 async fn newest_whole_snapshot(config: &KontikiConfig) -> Result<Option<String>> {
     let keys = ClusterKeys::load(&config.dirs().pki())?;
     let destination = config.snapshots.open_destination()?;
-    let mut entries = destination.list().await?;
-    // A time can come from a clock that was wrong.
-    entries.sort_by_key(|entry| (entry.name.revision, entry.name.time));
-    for name in entries.iter().rev().map(|entry| entry.name.to_string()) {
-        let key_file = config.dirs().encryption_key_file();
-        let verified = transfer::verify(
-            destination.read(&name).await?,
-            KeySource::File(key_file.clone()),
-        )
-        .await;
-        let section = verified.ok().and_then(|verified| verified.section);
-        let section =
-            section.and_then(|bytes| KeysAndSettingsSection::decode(&bytes, &key_file).ok());
-        if section.is_some_and(|section| Some(section.keys) == keys) {
-            return Ok(Some(name));
-        }
-    }
-    Ok(None)
+    let recovery_keys = RecoveryKeys::read(&config.dirs().recovery_file())?;
+    let is_own = |snapshot: &VerifiedSnapshot| Some(&snapshot.section.keys) == keys.as_ref();
+    let newest = SnapshotLocation::newest_whole(destination, &recovery_keys, is_own).await?;
+    Ok(newest.map(|location| location.name))
 }
 
 async fn open_undiagnosed(config: &KontikiConfig, stop: &CancellationToken) -> Result<OpenedStore> {

@@ -22,9 +22,6 @@ use crate::certificates::node_identity;
 use crate::config::KontikiConfig;
 use crate::worker::{self, network_check};
 
-/// `kontiki init` sets this environment variable, as it needs a certificate for the machine API.
-pub(crate) const MACHINE_API_VARIABLE: &str = "KONTIKI_SERVES_MACHINE_API";
-
 /// The membership of a worker.
 pub(crate) struct JoinedWorker {
     /// The masters that the worker joined through.
@@ -236,7 +233,7 @@ fn start_rotation(
             tls.metrics.server.clone(),
         ),
     ];
-    if std::env::var_os(MACHINE_API_VARIABLE).is_some() {
+    if crate::config::is_node_image() {
         let path = config.dirs().pki().join("machine-api.pem");
         certificates.push((
             Purpose::Serving,

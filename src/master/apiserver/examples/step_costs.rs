@@ -117,7 +117,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let config = EncryptionConfig {
         // The key that encrypts the cluster's keys is derived from this one.
         peer_ca_key_pem: kontiki_pki::Ca::create("peers")?.key_pem().to_owned(),
-        key_file: dir.path().join("encryption.key"),
+        first_recovery_key: [1; 32].into(),
+        recovery_file: dir.path().join("recovery.key"),
         member_id: 1,
         masters: Arc::new(OneMember),
     };

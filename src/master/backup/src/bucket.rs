@@ -1,6 +1,7 @@
 //! Uploads, lists, reads and deletes snapshots in an S3-compatible bucket.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +30,8 @@ pub struct BucketOptions {
     pub endpoint: Option<String>,
     /// The region.
     pub region: Option<String>,
+    /// A file in the format of `~/.aws/credentials`, which replaces those of the environment.
+    pub credentials_file: Option<PathBuf>,
 }
 
 /// A bucket with a prefix for all object names.
@@ -57,7 +60,12 @@ impl Bucket {
                 "it names no bucket; write s3://BUCKET/PREFIX".into(),
             ));
         }
-        let credentials = credentials::find(&|name| std::env::var(name).ok()).map_err(&invalid)?;
+        let variable = |name: &str| match (&options.credentials_file, name) {
+            (Some(file), "AWS_SHARED_CREDENTIALS_FILE") => Some(file.display().to_string()),
+            (Some(_), "AWS_PROFILE") | (None, _) => std::env::var(name).ok(),
+            (Some(_), _) => None,
+        };
+        let credentials = credentials::find(&variable).map_err(&invalid)?;
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name(bucket)
             .with_region(options.region.as_deref().unwrap_or(DEFAULT_REGION))
@@ -90,7 +98,7 @@ impl Bucket {
             None if options.endpoint.is_some() => {
                 return Err(invalid(
                     "there are no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name a file that holds \
-                     them in AWS_SHARED_CREDENTIALS_FILE"
+                     them with --snapshot-s3-credentials-file"
                         .into(),
                 ));
             }

@@ -281,7 +281,7 @@ async fn a_bucket_holds_snapshots() {
     let endpoint = serve(s3.clone()).await;
     let options = BucketOptions {
         endpoint: Some(endpoint),
-        region: None,
+        ..BucketOptions::default()
     };
     let directory = tempfile::tempdir().expect("a directory");
     let credentials = directory.path().join("credentials");
@@ -399,7 +399,7 @@ fn an_invalid_destination_is_refused_with_the_reason() {
     }
     let options = BucketOptions {
         endpoint: Some("minio:9000".into()),
-        region: None,
+        ..BucketOptions::default()
     };
     let error = BackupDestination::open("s3://bucket", &options)
         .expect_err("no address")

@@ -1,5 +1,5 @@
 //! Serves Kontiki's own HTTP endpoints below `/kontiki/v1/`: `servers` (a machine joins as a
-//! master), `members`, `snapshot`, `secrets`, `service-accounts` and `images`.
+//! master), `members`, `snapshot`, `recovery-file`, `secrets`, `service-accounts` and `images`.
 //!
 //! Entry point: [`KontikiHttpEndpoints`], which the API server calls.
 //!
@@ -148,7 +148,7 @@ impl CustomEndpoints for KontikiHttpEndpoints {
                     "snapshots are not available on this master",
                 )),
             },
-            (_, ["secrets"] | ["secrets", _]) => match &self.encryption {
+            (_, ["secrets" | "recovery-file"] | ["secrets", _]) => match &self.encryption {
                 Some(encryption) => {
                     let members = self.members().await?;
                     secrets::answer(&call, encryption, &members).await

@@ -1,5 +1,5 @@
 //! The HTTP endpoints for the encryption of Secrets: report its status, rotate the key, and delete
-//! a Secret that cannot be decrypted.
+//! a Secret that cannot be decrypted. Also those of the recovery file.
 
 use kontiki_api::{ApiError, Reason};
 use kontiki_apiserver::server::custom_endpoints::{EndpointRequest, EndpointResponse};
@@ -8,7 +8,8 @@ use kontiki_membership::join_request::format_member_id;
 use kontiki_raft::MemberStatus;
 use serde_json::{Value, json};
 
-/// Answers `GET secrets`, `POST secrets/rotate-key` and `DELETE secrets/NAMESPACE/NAME`.
+/// Answers `GET secrets`, `POST secrets/rotate-key`, `DELETE secrets/NAMESPACE/NAME`,
+/// `GET recovery-file`, and `POST recovery-file`, which replaces its key.
 ///
 /// # Errors
 /// The request is refused, or the store is unavailable.
@@ -50,10 +51,21 @@ pub(crate) async fn answer(
                 &json!({"discarded": format!("{namespace}/{name}")}),
             ))
         }
-        (_, ["secrets"] | ["secrets", "rotate-key"] | ["secrets", _, _]) => Err(ApiError::new(
-            Reason::MethodNotAllowed,
-            "the server does not allow this method on the requested resource",
-        )),
+        (method @ ("GET" | "POST"), ["recovery-file"]) => {
+            let is_new = method == "POST";
+            if is_new {
+                encryption.replace_recovery_key().await?;
+            }
+            let content = encryption.recovery_file().await?;
+            tracing::info!(is_new, by = call.user, "sending the recovery file");
+            Ok(EndpointResponse::json(&json!({"content": content})))
+        }
+        (_, ["secrets" | "recovery-file"] | ["secrets", "rotate-key"] | ["secrets", _, _]) => {
+            Err(ApiError::new(
+                Reason::MethodNotAllowed,
+                "the server does not allow this method on the requested resource",
+            ))
+        }
         _ => Err(ApiError::new(
             Reason::NotFound,
             format!("there is no endpoint {:?}", call.path),

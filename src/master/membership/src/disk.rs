@@ -38,9 +38,11 @@ impl NodeDirs {
         [self.data.join("peer.key"), self.pki().join("peer.key")]
     }
 
-    /// The file with this master's copies of the keys that encrypt Secrets and snapshots.
-    pub fn encryption_key_file(&self) -> PathBuf {
-        self.pki().join(kontiki_pki::encryption::KEY_FILE_NAME)
+    /// The recovery file, with the keys of snapshots. A master of an earlier version keeps the
+    /// file in which it has those of its earlier snapshots.
+    pub fn recovery_file(&self) -> PathBuf {
+        let earlier = Some(self.pki().join("encryption.key")).filter(|file| file.exists());
+        earlier.unwrap_or_else(|| self.pki().join(kontiki_pki::encryption::RECOVERY_FILE))
     }
 }
 

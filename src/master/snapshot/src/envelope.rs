@@ -47,8 +47,7 @@ fn length_field(bytes: &[u8]) -> [u8; 4] {
 /// Encrypts what is written to it.
 pub struct EnvelopeWriter<W> {
     out: W,
-    /// Without a key, the snapshot is written as it is.
-    key: Option<EncryptionKey>,
+    key: EncryptionKey,
     preamble: Vec<u8>,
     hash: Sha256,
     chunk: Vec<u8>,
@@ -56,7 +55,7 @@ pub struct EnvelopeWriter<W> {
 }
 
 impl<W: Write> EnvelopeWriter<W> {
-    pub(crate) fn new(out: W, key: Option<EncryptionKey>) -> Self {
+    pub(crate) fn new(out: W, key: EncryptionKey) -> Self {
         EnvelopeWriter {
             out,
             key,
@@ -69,18 +68,14 @@ impl<W: Write> EnvelopeWriter<W> {
 
     /// Sets the header, before the first write.
     pub(crate) fn set_header(&mut self, header: BackupHeader) {
-        let key = self
-            .key
-            .as_ref()
-            .map(|key| key.id().to_string())
-            .unwrap_or_default();
+        let key = self.key.id().to_string();
         self.preamble = serde_json::to_vec(&Preamble { key, header }).expect("plain data");
     }
 
     fn write_chunk(&mut self, is_last: bool) -> io::Result<()> {
-        let Some(key) = &self.key else { return Ok(()) };
         let purpose = purpose(&self.preamble, self.chunks_written, is_last);
-        let sealed = key
+        let sealed = self
+            .key
             .encrypt(&purpose, &self.chunk)
             .map_err(io::Error::other)?;
         let mut head = Vec::new();
@@ -106,19 +101,14 @@ impl<W: Write> EnvelopeWriter<W> {
 
     /// Writes the end, and returns the output.
     pub(crate) fn finish(mut self) -> io::Result<W> {
-        if self.key.is_some() {
-            self.write_chunk(true)?;
-            self.out.write_all(&self.hash.finalize())?;
-        }
+        self.write_chunk(true)?;
+        self.out.write_all(&self.hash.finalize())?;
         Ok(self.out)
     }
 }
 
 impl<W: Write> Write for EnvelopeWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.key.is_none() {
-            return self.out.write(bytes);
-        }
         if self.chunk.len() == CHUNK_BYTES {
             self.write_chunk(false)?;
         }
@@ -134,7 +124,7 @@ impl<W: Write> Write for EnvelopeWriter<W> {
 
 /// A snapshot whose first bytes have been read.
 pub(crate) enum OpenedSnapshot<R> {
-    /// A snapshot of an earlier version, or of a cluster without an encryption key.
+    /// A snapshot of an earlier version.
     Plain(io::Chain<Cursor<Vec<u8>>, R>),
     Encrypted(Box<EnvelopeReader<R>>),
 }
@@ -307,7 +297,7 @@ mod tests {
     use super::*;
 
     fn seal(content: &[u8], key: &EncryptionKey) -> Vec<u8> {
-        let mut writer = EnvelopeWriter::new(Vec::new(), Some(key.clone()));
+        let mut writer = EnvelopeWriter::new(Vec::new(), key.clone());
         writer.set_header(BackupHeader {
             cluster: "c".into(),
             revision: Revision(7),

@@ -5,7 +5,6 @@ use std::io;
 use std::path::PathBuf;
 
 use kontiki_backup::SnapshotName;
-use kontiki_pki::encryption::KEY_FILE_NAME;
 
 pub(crate) type Result<T, E = SnapshotError> = std::result::Result<T, E>;
 
@@ -30,10 +29,13 @@ pub enum SnapshotError {
     )]
     KeysVersion { version: u32, supported: u32 },
     #[error(
-        "the snapshot is encrypted with key {id}, which {file} does not have: name a copy of the file pki/{KEY_FILE_NAME} of a master from the \
-         time of the snapshot with --encryption-key"
+        "the snapshot is encrypted with key {id}, which {file} does not have: name the recovery file of its cluster with --recovery-file"
     )]
     MissingKey { id: String, file: PathBuf },
+    #[error("it does not hold the cluster's keys: it was not taken by `kontiki snapshot`")]
+    NoKeys,
+    #[error(transparent)]
+    UnreadableKeys(#[from] kontiki_apiserver::storage::encryption::UnreadableKeys),
     #[error("the snapshot's keys are damaged")]
     DamagedKeys,
     #[error("the snapshot's keys cannot be decrypted")]
@@ -48,6 +50,18 @@ pub enum SnapshotError {
     Interrupted(#[source] io::Error),
     #[error("the snapshot {0} was written, but failed verification")]
     Unverified(SnapshotName, #[source] Box<SnapshotError>),
+    #[error("the restored store cannot be opened")]
+    Open(#[from] kontiki_raft::OpenError),
+    #[error("the restored store has {found} of its {expected} keys")]
+    KeysLost { found: u64, expected: u64 },
+    #[error("cannot use the directory {0}")]
+    Scratch(PathBuf, #[source] io::Error),
+    #[error("{0}")]
+    At(String, #[source] Box<SnapshotError>),
+    #[error("{0} is not a file")]
+    NotAFile(PathBuf),
+    #[error("{0} has no whole snapshot that the recovery file opens")]
+    NoneWhole(String),
     #[error("an old snapshot cannot be removed")]
     Retention(#[source] kontiki_backup::Error),
     #[error(transparent)]

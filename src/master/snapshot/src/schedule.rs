@@ -11,6 +11,7 @@ use std::time::Duration;
 use kontiki_backup::{BackupDestination, BucketOptions, SnapshotName, retention, schedule};
 use kontiki_base::{Metrics, Tasks, error_chain};
 use kontiki_raft::Leadership;
+use kontiki_raft::backup::BackupSummary;
 use kontiki_reconcile::NodeEvents;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
@@ -18,8 +19,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::error::{Result, SnapshotError};
+use crate::keys::RecoveryKeys;
 use crate::source::SnapshotSource;
-use crate::transfer::{self, KeySource, format_size, snapshot_name};
+use crate::transfer::{self, format_size, snapshot_name};
+use crate::trial;
 
 /// The source component of the Events.
 pub const COMPONENT: &str = "kontiki-snapshots";
@@ -27,6 +30,9 @@ pub const COMPONENT: &str = "kontiki-snapshots";
 const START_DELAY: Duration = Duration::from_secs(5 * 60);
 /// The delay after a failure, unless the interval is shorter.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10 * 60);
+/// So many times more snapshots are kept while trial restores show damage, as an old one may be the
+/// last without it.
+const DAMAGE_RETENTION_FACTOR: usize = 10;
 
 /// Where and how often snapshots are taken.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +45,8 @@ pub struct SnapshotConfig {
     pub destination: String,
     /// Endpoint and region of the bucket.
     pub bucket: BucketOptions,
+    /// The directory in which each snapshot is restored on trial. It exists only meanwhile.
+    pub trial_dir: PathBuf,
 }
 
 impl SnapshotConfig {
@@ -54,6 +62,7 @@ impl SnapshotConfig {
 #[derive(Clone)]
 struct SnapshotMetrics {
     last_success: Gauge<u64, AtomicU64>,
+    last_restore: Gauge<u64, AtomicU64>,
     last_bytes: Gauge<u64, AtomicU64>,
     failures: Counter,
 }
@@ -64,6 +73,11 @@ impl SnapshotMetrics {
             last_success: metrics.register(
                 "kontiki_snapshot_last_success_timestamp_seconds",
                 "When this master has taken its last scheduled snapshot, in seconds since 1970; 0 if it has not yet",
+                Gauge::default(),
+            ),
+            last_restore: metrics.register(
+                "kontiki_snapshot_last_restore_timestamp_seconds",
+                "When the last snapshot was taken that this master has restored on trial with all objects readable, in seconds since 1970; 0 if there is none",
                 Gauge::default(),
             ),
             last_bytes: metrics.register(
@@ -122,6 +136,9 @@ pub fn start(
 
 impl SnapshotSchedule {
     async fn run(mut self) {
+        if let Err(error) = trial::clean_up(&self.config.trial_dir) {
+            self.report_failure(&error);
+        }
         let mut not_before = Instant::now() + START_DELAY.min(self.interval);
         loop {
             if !self.wait_until_responsible().await {
@@ -170,7 +187,7 @@ impl SnapshotSchedule {
         ))
     }
 
-    /// Takes and verifies a snapshot, and only then removes old ones.
+    /// Takes, verifies and restores a snapshot, and only then removes old ones.
     async fn take_snapshot(&self) -> Result<()> {
         let stream = self.source.start_snapshot()?;
         let header = stream
@@ -180,28 +197,78 @@ impl SnapshotSchedule {
         let name = snapshot_name(&header);
         let upload = self.destination.begin_upload(&name).await?;
         transfer::copy(stream.chunks, upload, drop).await?;
-        let written = self.destination.read(&name.to_string()).await?;
-        let keys = stream.key.map_or(KeySource::File(PathBuf::new()), |key| {
-            KeySource::Known(Box::new(key))
-        });
-        let verified = transfer::verify(written, keys).await;
-        let summary = verified
-            .map_err(|error| SnapshotError::Unverified(name.clone(), Box::new(error)))?
-            .summary;
+        let keys = RecoveryKeys::from(stream.key);
+        let verify = async {
+            let written = self.destination.read(&name.to_string()).await?;
+            transfer::verify(written, keys.clone()).await
+        };
+        let summary = match verify.await {
+            Ok(verified) => verified.summary,
+            Err(error) => {
+                // It would postpone the next attempt, and count as one of those that are kept.
+                if let Err(error) = self.destination.delete(&name).await {
+                    tracing::warn!(%name, %error, "a damaged snapshot cannot be removed");
+                }
+                return Err(SnapshotError::Unverified(name, Box::new(error)));
+            }
+        };
+        let retention = self.restore_on_trial(&name, &summary, keys).await;
         tracing::info!(
             %name, destination = %self.destination, size = format_size(summary.file_bytes), keys = summary.records,
             "a snapshot was taken"
         );
         self.metrics.last_bytes.set(summary.file_bytes);
         self.metrics.last_success.set(header.created_ms / 1000);
-        self.remove_old(&name).await
+        self.remove_old(&name, retention).await
+    }
+
+    /// Reports the result of a trial restore, and returns how many snapshots are kept.
+    async fn restore_on_trial(
+        &self,
+        name: &SnapshotName,
+        summary: &BackupSummary,
+        keys: RecoveryKeys,
+    ) -> usize {
+        let (dir, retention) = (&self.config.trial_dir, self.config.retention);
+        let report = |problem: String| {
+            let message = format!("the snapshot {name} is whole, but {problem}");
+            tracing::warn!("{message}");
+            self.events.warning("SnapshotNotProven", message);
+        };
+        if !trial::has_room(dir, summary) {
+            report(format!(
+                "the disk of {} has no room for a trial restore",
+                dir.display()
+            ));
+            return retention;
+        }
+        let restore = async {
+            let written = self.destination.read(&name.to_string()).await?;
+            trial::restore(written, keys, dir.clone()).await
+        };
+        match restore.await {
+            Ok(trial) if trial.unreadable == 0 => {
+                tracing::info!(%name, objects = trial.objects, "a snapshot was restored on trial");
+                let created = summary.header.created_ms / 1000;
+                self.metrics.last_restore.set(created);
+                return retention;
+            }
+            Ok(trial) => report(format!(
+                "{} of its {} objects cannot be read: {}",
+                trial.unreadable,
+                trial.objects,
+                trial.first_unreadable.join(", ")
+            )),
+            Err(error) => report(format!("its trial restore failed: {}", error_chain(&error))),
+        }
+        retention.saturating_mul(DAMAGE_RETENTION_FACTOR)
     }
 
     /// Removes the snapshots beyond the retention count, but never `verified`.
-    async fn remove_old(&self, verified: &SnapshotName) -> Result<()> {
+    async fn remove_old(&self, verified: &SnapshotName, retention: usize) -> Result<()> {
         let names = self.names().await?;
         let cluster = self.source.cluster_id();
-        for old in retention::names_to_delete(&names, cluster, self.config.retention, verified) {
+        for old in retention::names_to_delete(&names, cluster, retention, verified) {
             let old: SnapshotName = old.parse().expect("a name of the list");
             self.destination
                 .delete(&old)

@@ -1,18 +1,16 @@
 //! Encodes and decodes the section of a snapshot that holds the cluster's keys and settings. It is
-//! encrypted with the same key as the Secrets.
-
-use std::path::Path;
+//! encrypted with the same key as the snapshot.
 
 use bytes::Bytes;
 use kontiki_membership::ClusterSettings;
-use kontiki_pki::encryption::{self, KeyId};
+use kontiki_pki::encryption::KeyId;
 use kontiki_pki::{ClusterKeys, EncryptionKey};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Result, SnapshotError};
+use crate::keys::RecoveryKeys;
 
-/// The format version of a section that is not encrypted. Clusters whose masters do not all support
-/// encryption write it.
+/// The format version of a section that is not encrypted.
 const VERSION: u32 = 1;
 /// The format version of an encrypted section.
 const VERSION_ENCRYPTED: u32 = 2;
@@ -49,7 +47,7 @@ impl KeysAndSettingsSection {
     pub fn encode(
         keys: &ClusterKeys,
         settings: &ClusterSettings,
-        key: Option<&EncryptionKey>,
+        key: &EncryptionKey,
     ) -> Result<Bytes> {
         let section = serde_json::to_vec(&KeysAndSettingsSection {
             version: VERSION,
@@ -57,9 +55,6 @@ impl KeysAndSettingsSection {
             settings: settings.clone(),
         })
         .expect("plain data");
-        let Some(key) = key else {
-            return Ok(section.into());
-        };
         let content = key.encrypt(PURPOSE, &section)?;
         let encrypted = EncryptedSection {
             version: VERSION_ENCRYPTED,
@@ -70,17 +65,17 @@ impl KeysAndSettingsSection {
     }
 
     /// The id of the key that decrypts a section, if it is encrypted.
-    pub fn key_id(bytes: &[u8]) -> Option<KeyId> {
+    pub(crate) fn key_id(bytes: &[u8]) -> Option<KeyId> {
         let encrypted: EncryptedSection = serde_json::from_slice(bytes).ok()?;
         encrypted.encryption_key.parse().ok()
     }
 
-    /// Decrypts a section with a key from this file, and validates its keys.
+    /// Decrypts a section with one of these keys, and validates its keys.
     ///
     /// # Errors
-    /// The file does not have the key, the section has another format version, or its keys are not
+    /// Its key is missing, the section has another format version, or its keys are not
     /// usable.
-    pub fn decode(bytes: &[u8], key_file: &Path) -> Result<KeysAndSettingsSection> {
+    pub(crate) fn decode(bytes: &[u8], keys: &RecoveryKeys) -> Result<KeysAndSettingsSection> {
         #[derive(Deserialize)]
         struct Versioned {
             version: u32,
@@ -90,7 +85,7 @@ impl KeysAndSettingsSection {
             VERSION => serde_json::from_slice(bytes).map_err(unusable)?,
             VERSION_ENCRYPTED => {
                 let section: EncryptedSection = serde_json::from_slice(bytes).map_err(unusable)?;
-                let content = section.decrypt(key_file)?;
+                let content = section.decrypt(keys)?;
                 serde_json::from_slice(&content).map_err(unusable)?
             }
             _ => {
@@ -109,20 +104,9 @@ fn unusable(cause: impl std::error::Error + Send + Sync + 'static) -> SnapshotEr
     SnapshotError::UnusableKeys(Box::new(cause))
 }
 
-/// The key with this id from a key file.
-pub(crate) fn read_key(file: &Path, id: &str) -> Result<EncryptionKey> {
-    let mut keys = encryption::read_file(file)?.into_iter();
-    let missing = || SnapshotError::MissingKey {
-        id: id.to_owned(),
-        file: file.to_owned(),
-    };
-    keys.find(|key| key.id().to_string() == id)
-        .ok_or_else(missing)
-}
-
 impl EncryptedSection {
-    fn decrypt(&self, key_file: &Path) -> Result<Vec<u8>> {
-        let key = read_key(key_file, &self.encryption_key)?;
+    fn decrypt(&self, keys: &RecoveryKeys) -> Result<Vec<u8>> {
+        let key = keys.find(&self.encryption_key)?;
         let digits = self.content.as_bytes().chunks(2);
         let bytes = digits.map(|d| u8::from_str_radix(std::str::from_utf8(d).ok()?, 16).ok());
         let content: Option<Vec<u8>> = bytes.collect();
@@ -134,23 +118,28 @@ impl EncryptedSection {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_pki::encryption;
+
     use super::*;
 
     #[test]
     fn decoding_needs_the_key_that_encrypted_the_section() {
         let settings = ClusterSettings::fake();
         let dir = tempfile::tempdir().expect("a directory");
-        let file = dir.path().join(encryption::KEY_FILE_NAME);
+        let file = dir.path().join(encryption::RECOVERY_FILE);
         let keys = ClusterKeys::create().expect("keys");
-        let plain = KeysAndSettingsSection::encode(&keys, &settings, None).expect("written");
+        let plain = serde_json::json!({"version": 1, "keys": keys, "settings": settings});
+        let plain = Bytes::from(plain.to_string());
+        let decode = |section: &[u8]| {
+            KeysAndSettingsSection::decode(section, &RecoveryKeys::read(&file).expect("read"))
+        };
         let key = EncryptionKey::generate().expect("a key");
-        let encrypted =
-            KeysAndSettingsSection::encode(&keys, &settings, Some(&key)).expect("written");
+        let encrypted = KeysAndSettingsSection::encode(&keys, &settings, &key).expect("written");
         assert!(!String::from_utf8_lossy(&encrypted).contains("PRIVATE"));
         assert_eq!(KeysAndSettingsSection::key_id(&encrypted), Some(key.id()));
         assert_eq!(KeysAndSettingsSection::key_id(&plain), None);
 
-        let e = KeysAndSettingsSection::decode(&encrypted, &file).expect_err("no key");
+        let e = decode(&encrypted).expect_err("no key");
         let want = format!(
             "encrypted with key {}, which {} does not have",
             key.id(),
@@ -159,11 +148,11 @@ mod tests {
         assert!(e.to_string().contains(&want), "{e}");
         encryption::add_to_file(&file, &[key]).expect("written");
         for section in [&plain, &encrypted] {
-            let section = KeysAndSettingsSection::decode(section, &file).expect("read");
+            let section = decode(section).expect("read");
             assert_eq!((&section.keys, &section.settings), (&keys, &settings));
         }
         let newer = String::from_utf8_lossy(&plain).replacen("\"version\":1", "\"version\":3", 1);
-        let e = KeysAndSettingsSection::decode(newer.as_bytes(), &file).expect_err("newer");
+        let e = decode(newer.as_bytes()).expect_err("newer");
         assert!(
             e.to_string().contains("use the version that created it"),
             "{e}"

@@ -18,7 +18,7 @@ const CONCURRENT_MAX: usize = 2;
 const NICE: i32 = 10;
 
 /// An encoded [`crate::KeysAndSettingsSection`], and the key that encrypts the snapshot.
-pub type SectionAndKey = (Bytes, Option<EncryptionKey>);
+pub type SectionAndKey = (Bytes, EncryptionKey);
 
 /// Takes snapshots of a store.
 pub struct SnapshotSource {
@@ -35,7 +35,7 @@ pub struct SnapshotStream {
     /// The data. It ends with an error if the snapshot fails.
     pub chunks: ChunkStream,
     /// The key that encrypts it.
-    pub key: Option<EncryptionKey>,
+    pub key: EncryptionKey,
 }
 
 impl SnapshotSource {

@@ -6,13 +6,14 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use kontiki_backup::{SnapshotName, Upload, blocking_reader};
-use kontiki_pki::encryption::{EncryptionKey, KeyId};
+use kontiki_pki::encryption::KeyId;
 use kontiki_raft::Member;
 use kontiki_raft::backup::{self, BackupHeader, BackupReader, BackupSummary, Restored};
 
 use crate::envelope::{self, OpenedSnapshot};
 use crate::error::{Result, SnapshotError};
-use crate::section::{KeysAndSettingsSection, read_key};
+use crate::keys::RecoveryKeys;
+use crate::section::KeysAndSettingsSection;
 
 /// Copies a snapshot to its destination, and completes the upload. `on_chunk` gets the bytes of
 /// each chunk.
@@ -39,44 +40,40 @@ pub async fn copy(
     Ok(upload.finish().await?)
 }
 
-/// Where the key of a snapshot comes from.
-#[derive(Clone, Debug)]
-pub enum KeySource {
-    /// A copy of a master's key file.
-    File(PathBuf),
-    /// The key that has just encrypted the snapshot.
-    Known(Box<EncryptionKey>),
-}
-
 /// A snapshot that has been read to its end.
 #[derive(Debug)]
 pub struct VerifiedSnapshot {
     /// Its contents in numbers.
     pub summary: BackupSummary,
-    /// The part with the cluster's keys and settings, as [`crate::KeysAndSettingsSection`] decodes
-    /// it.
-    pub section: Option<Vec<u8>>,
+    /// The cluster's keys and settings.
+    pub section: KeysAndSettingsSection,
     /// The key that has authenticated it; `None` if its content is not authenticated.
     pub authenticated_by: Option<KeyId>,
 }
 
-/// The backup in a snapshot, and the id of the key that authenticates it.
-fn open_backup(
-    input: Box<dyn Read>,
-    keys: KeySource,
-) -> Result<(BackupReader<impl Read>, Option<KeyId>)> {
-    let (content, id): (Box<dyn Read>, _) = match envelope::open(input)? {
+/// A snapshot that has been read up to its first record.
+pub(crate) struct OpenedBackup {
+    pub(crate) reader: BackupReader<Box<dyn Read>>,
+    pub(crate) section: KeysAndSettingsSection,
+    pub(crate) authenticated_by: Option<KeyId>,
+}
+
+pub(crate) fn open_backup(input: Box<dyn Read>, keys: &RecoveryKeys) -> Result<OpenedBackup> {
+    let (content, authenticated_by): (Box<dyn Read>, _) = match envelope::open(input)? {
         OpenedSnapshot::Plain(input) => (Box::new(input), None),
         OpenedSnapshot::Encrypted(reader) => {
             let (id, _) = reader.key_and_header()?;
-            let key = match keys {
-                KeySource::File(file) => read_key(&file, &id.to_string())?,
-                KeySource::Known(key) => *key,
-            };
+            let key = keys.find(&id.to_string())?;
             (Box::new(reader.decrypt(key)), Some(id))
         }
     };
-    Ok((BackupReader::open(content)?, id))
+    let reader = BackupReader::open(content)?;
+    let section = reader.section().ok_or(SnapshotError::NoKeys)?;
+    Ok(OpenedBackup {
+        section: KeysAndSettingsSection::decode(section, keys)?,
+        reader,
+        authenticated_by,
+    })
 }
 
 /// Verifies a whole snapshot.
@@ -85,15 +82,14 @@ fn open_backup(
 /// The snapshot is damaged or forged, or its key is missing.
 pub async fn verify(
     chunks: impl Stream<Item = io::Result<Bytes>> + Send + Unpin,
-    keys: KeySource,
+    keys: RecoveryKeys,
 ) -> Result<VerifiedSnapshot> {
     read_blocking(chunks, move |input| {
-        let (backup, authenticated_by) = open_backup(input, keys)?;
-        let section = backup.section().map(<[u8]>::to_vec);
+        let backup = open_backup(input, &keys)?;
         Ok(VerifiedSnapshot {
-            summary: backup.verify()?,
-            section,
-            authenticated_by,
+            summary: backup.reader.verify()?,
+            section: backup.section,
+            authenticated_by: backup.authenticated_by,
         })
     })
     .await
@@ -131,24 +127,24 @@ pub async fn verify_checksum(
 /// The snapshot is damaged, or the directory is not empty. No store is created then.
 pub async fn restore(
     chunks: impl Stream<Item = io::Result<Bytes>> + Send + Unpin,
-    (keys, authenticated_by): (KeySource, Option<KeyId>),
+    (keys, authenticated_by): (RecoveryKeys, Option<KeyId>),
     store: PathBuf,
     member: Member,
 ) -> Result<Restored> {
     read_blocking(chunks, move |input| {
-        let (backup, key) = open_backup(input, keys)?;
-        if key != authenticated_by {
+        let backup = open_backup(input, &keys)?;
+        if backup.authenticated_by != authenticated_by {
             return Err(SnapshotError::Envelope(io::Error::other(
                 "it was replaced after it had been verified",
             )));
         }
-        Ok(backup::restore(backup, &store, member)?)
+        Ok(backup::restore(backup.reader, &store, member)?)
     })
     .await
 }
 
 /// Reads a stream synchronously, outside of the async runtime.
-async fn read_blocking<S, T>(
+pub(crate) async fn read_blocking<S, T>(
     chunks: S,
     read: impl FnOnce(Box<dyn Read>) -> Result<T> + Send + 'static,
 ) -> Result<T>

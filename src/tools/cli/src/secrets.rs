@@ -71,18 +71,8 @@ pub async fn rotate_key(client: &RestClient, out: &mut dyn Write) -> Result<()> 
     )?;
     loop {
         let status: EncryptionStatus = endpoint::parse_response(&fetch_status(client).await?)?;
-        let lacks_key = status.masters.iter().any(|m| !m.has_all_keys);
         if !status.is_rewriting {
             write!(out, "{}", describe(&status))?;
-            writeln!(
-                out,
-                "copy pki/encryption.key of a master to where you keep it for restores{}; earlier snapshots require the previous key",
-                if lacks_key {
-                    ", as soon as the masters have the key"
-                } else {
-                    ""
-                }
-            )?;
             return Ok(());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -111,6 +101,29 @@ pub async fn discard_undecryptable(
     endpoint::request(client, http::Method::DELETE, &path, failure).await?;
     writeln!(out, "{secret} was deleted")?;
     Ok(())
+}
+
+/// Prints the recovery file, with a new key for later snapshots if `replace`.
+///
+/// # Errors
+/// No master answers, or the cluster has no leader.
+pub async fn print_recovery_file(
+    client: &RestClient,
+    replace: bool,
+    out: &mut dyn Write,
+) -> Result<()> {
+    #[derive(Deserialize)]
+    struct RecoveryFile {
+        content: String,
+    }
+    let method = if replace {
+        http::Method::POST
+    } else {
+        http::Method::GET
+    };
+    let failure = "cannot get the recovery file";
+    let body = endpoint::request(client, method, "/kontiki/v1/recovery-file", failure).await?;
+    endpoint::print_response(&body, false, |f: &RecoveryFile| f.content.clone(), out)
 }
 
 async fn fetch_status(client: &RestClient) -> Result<Bytes> {

@@ -124,6 +124,29 @@ pub async fn create_token(rest_client: &RestClient, spec: &TokenSpec) -> Result<
     Ok(token)
 }
 
+/// Makes a known token valid from now on, whether or not the cluster has it.
+///
+/// # Errors
+/// The server refuses.
+pub async fn replace_token(
+    rest_client: &RestClient,
+    token: &BootstrapToken,
+    spec: &TokenSpec,
+) -> Result<(), CallError> {
+    let (client, name) = (
+        client(rest_client),
+        format!("{SECRET_PREFIX}{}", token.id()),
+    );
+    let options = DeleteOptions::default();
+    match client
+        .delete(known::secrets(), NAMESPACE, &name, &options)
+        .await
+    {
+        Err(e) if !e.is_not_found() => Err(e),
+        _ => create_secret(&client, &token_secret(token, spec, Timestamp::now())).await,
+    }
+}
+
 /// A token is often needed right after the leader was lost, when the outcome of a write can be
 /// unknown. The name is random, so a repeated request that finds it has found its own Secret.
 async fn create_secret(client: &Client, secret: &Value) -> Result<(), CallError> {

@@ -5,17 +5,17 @@
 //! It fails if the packages cannot be downloaded, so call it before entering a network namespace.
 
 mod archive;
+mod conda;
 mod database_image;
 mod debian;
 mod debian_disk;
 mod storage_tools;
-mod terraform;
 mod vm_kernel;
 mod web_image;
 
+pub use conda::{moto, seaweedfs, terraform};
 pub use database_image::{postgresql_image, zookeeper_image};
 pub use debian_disk::{SHELL_PORT, debian_disk};
 pub use storage_tools::storage_tools;
-pub use terraform::{moto, terraform};
 pub use vm_kernel::vm_kernel;
 pub use web_image::web_image;

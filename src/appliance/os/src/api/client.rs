@@ -22,7 +22,9 @@ use super::proto::{
     LogsRequest, RebootRequest, RecoveryKey, Release, ResetRequest, ShutdownRequest, StatusRequest,
     UpgradeRequest,
 };
-use super::{LogSource, MachineAction, PORT, StatusResponse, UpgradePart};
+use super::{
+    LogSource, MachineAction, PORT, RecoverRequest, RestoreRequest, StatusResponse, UpgradePart,
+};
 
 /// The timeout for connecting.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,7 +35,7 @@ const UPGRADE_PARTS: [(UpgradePart, &str); 2] = [
     (UpgradePart::Kernel, boot_entry::KERNEL_FILE),
     (UpgradePart::Root, boot_entry::ROOT_FILE),
 ];
-/// The timeout of all calls except logs, installations and upgrades.
+/// The timeout of all calls except logs, installations, restores and upgrades.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A call of the machine API failed.
@@ -73,12 +75,18 @@ pub enum ClientError {
     /// The machine refused the call.
     #[error("{0}")]
     Refused(String),
+    /// The call has ended without an answer of the machine, and may have taken effect.
+    #[error("the connection has ended: {0}")]
+    Interrupted(String),
 }
 
 impl From<Status> for ClientError {
     fn from(status: Status) -> ClientError {
         let text = status.message().to_owned();
         ClientError::Refused(match status.code() {
+            Code::Unknown | Code::Unavailable | Code::Cancelled => {
+                return ClientError::Interrupted(text);
+            }
             Code::FailedPrecondition | Code::NotFound | Code::PermissionDenied => text,
             code => format!("{code}: {text}"),
         })
@@ -242,6 +250,34 @@ impl MachineClient {
         };
         self.0.bootstrap(with_timeout(request)).await?;
         Ok(())
+    }
+
+    /// Restores a snapshot, and returns what was done. `chunks` is empty if `options` names one.
+    ///
+    /// # Errors
+    /// See [`MachineClient::status`]. A snapshot that ends early is refused.
+    pub async fn restore(
+        &mut self,
+        options: RestoreRequest,
+        chunks: impl Stream<Item = Vec<u8>> + Send + 'static,
+    ) -> Result<String, ClientError> {
+        let requests = chunks.flat_map(|chunk| {
+            let parts = chunk.chunks(CHUNK_BYTES).map(|data| RestoreRequest {
+                data: data.to_vec(),
+                ..RestoreRequest::default()
+            });
+            stream::iter(parts.collect::<Vec<_>>())
+        });
+        let call = self.0.restore(stream::iter([options]).chain(requests));
+        Ok(call.await?.into_inner().output)
+    }
+
+    /// Recovers from a lost quorum, and returns what was done.
+    ///
+    /// # Errors
+    /// See [`MachineClient::status`].
+    pub async fn recover(&mut self, request: RecoverRequest) -> Result<String, ClientError> {
+        Ok(self.0.recover(request).await?.into_inner().output)
     }
 
     /// Upgrades the machine to the version in an image directory. The machine reboots, and returns

@@ -153,7 +153,7 @@ async fn the_connection_of_a_vanished_client_is_closed() {
     // A proxy that can stop forwarding without closing its connections, as a vanished host does.
     let proxy = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = proxy.local_addr().expect("bound").to_string();
-    let (vanish, mut vanished) = tokio::sync::oneshot::channel::<()>();
+    let (vanish, mut vanished) = oneshot::channel::<()>();
     let closed = tokio::spawn(async move {
         let (mut client, _) = proxy.accept().await.expect("the client");
         let server = TcpStream::connect(("127.0.0.1", port)).await;

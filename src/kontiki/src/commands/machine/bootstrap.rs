@@ -1,8 +1,8 @@
-//! `kontiki machine bootstrap`: creates a cluster on one of its masters, through the machine API.
-//! All other machines wait until that master responds, and then join.
+//! `kontiki machine bootstrap` and `restore`: create a cluster on one of its masters, empty or from
+//! a snapshot, through the machine API. All other machines wait until that master responds, and then join.
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ use kontiki_reconcile::{CallError, Client, ListParams};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::init::BOOTSTRAP_FILE;
+use super::init::{BOOTSTRAP_FILE, snapshot_beside};
+use super::restore::{PreparedRestore, SnapshotAccess, renew_tokens};
 use crate::commands::cluster_access::ClusterAccess;
 
 /// How long the first master may take until its API server answers.
@@ -55,7 +56,42 @@ pub(crate) struct BootstrapArgs {
     access: ClusterAccess,
 }
 
+/// Options of `machine restore`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RestoreArgs {
+    /// A file, s3://BUCKET/PREFIX/NAME, or a name in the master's own snapshot destination. A
+    /// directory or s3://BUCKET/PREFIX stands for its newest whole snapshot
+    #[arg(value_name = "SNAPSHOT")]
+    snapshot: String,
+    #[command(flatten)]
+    access: SnapshotAccess,
+    /// Moves the master's store aside, after the snapshot was verified
+    #[arg(long)]
+    replace_store: bool,
+    #[command(flatten)]
+    bootstrap: BootstrapArgs,
+}
+
+/// With the configs of `machine init --from-snapshot` this restores their snapshot: the workers of
+/// that cluster would follow an empty one with its CA, and stop their pods.
 pub(super) async fn run(args: &BootstrapArgs, out: &mut impl Write) -> Result<()> {
+    let (file, access) = (snapshot_beside(&args.filename), SnapshotAccess::default());
+    let name = file.to_string_lossy();
+    let snapshot = file.exists().then_some((&*name, &access));
+    create_cluster(args, snapshot, false, out).await
+}
+
+pub(super) async fn restore(args: &RestoreArgs, out: &mut impl Write) -> Result<()> {
+    let snapshot = Some((&*args.snapshot, &args.access));
+    create_cluster(&args.bootstrap, snapshot, args.replace_store, out).await
+}
+
+async fn create_cluster(
+    args: &BootstrapArgs,
+    snapshot: Option<(&str, &SnapshotAccess)>,
+    replace_store: bool,
+    out: &mut impl Write,
+) -> Result<()> {
     let machine_config = super::read_machine_config(&args.filename)?;
     let init = machine_config.cluster.init.with_context(|| {
         format!(
@@ -76,19 +112,39 @@ pub(super) async fn run(args: &BootstrapArgs, out: &mut impl Write) -> Result<()
         )?;
     }
     let remote = RestClient::new(&kubeconfig.clone().into())?;
+    let dir = args.filename.parent().unwrap_or(Path::new("."));
+    let restore = match snapshot {
+        Some(s) => Some(PreparedRestore::new(s, replace_store, dir, &kubeconfig.ca_pem).await?),
+        None => None,
+    };
     // While a master waits for its cluster, it forwards the API server's port to its machine API.
     let server = kubeconfig.server.trim_start_matches("https://");
     let node = args.node.as_deref().unwrap_or(server.trim_end_matches('/'));
-    let mut deadline = Instant::now() + MACHINES_TIMEOUT;
-    let waits = args.wait_for_masters.is_some();
     // A second request could reach another master, and create a second cluster.
-    let marker = args.filename.with_extension("sent");
+    let extension = if restore.is_some() {
+        "restoring"
+    } else {
+        "sent"
+    };
+    let marker = args.filename.with_extension(extension);
+    let waits = args.wait_for_masters.is_some();
+    let mut deadline = Instant::now() + MACHINES_TIMEOUT;
     loop {
-        if api_server_responds(&remote).await {
+        // A master without a quorum responds too, and its store may be replaced.
+        let exists = match readyz(&remote).await {
+            Err(CallError::Unavailable { .. }) => false,
+            answer => answer.is_ok() || !replace_store,
+        };
+        if exists {
             ensure!(
-                waits,
-                "a cluster answers at {}: it is already bootstrapped",
-                kubeconfig.server
+                waits && (restore.is_none() || marker.exists()),
+                "a cluster answers at {}: {}",
+                kubeconfig.server,
+                if restore.is_some() {
+                    "nothing is restored. If it has lost its quorum for good, run `kontiki machine recover`, or add --replace-store"
+                } else {
+                    "it is already bootstrapped"
+                }
             );
             break;
         }
@@ -113,28 +169,41 @@ pub(super) async fn run(args: &BootstrapArgs, out: &mut impl Write) -> Result<()
                 if waits {
                     files::write(&marker, node, ReadableBy::Owner)?;
                 }
-                break machine.bootstrap(&init).await?;
+                break match &restore {
+                    Some(restore) => {
+                        let sent = restore.send(&mut machine, out).await;
+                        sent.inspect_err(|_| drop(std::fs::remove_file(&marker)))?;
+                    }
+                    None => machine.bootstrap(&init).await?,
+                };
             }
         }
     }
     deadline = Instant::now() + START_TIMEOUT;
-    while !api_server_responds(&remote).await {
+    while let Err(CallError::Unavailable { .. }) = readyz(&remote).await {
         ensure!(
             Instant::now() < deadline,
-            "the machine is bootstrapped, but no API server answers at {} yet: `kontiki machine status` or its console say why. If no master has the cluster, delete {} and try again",
+            "the machine has the request, but no API server answers at {} yet: `kontiki machine status` or its console say why. If no master has the cluster, delete {} and try again",
             kubeconfig.server,
             marker.display()
         );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    writeln!(
-        out,
+    let done = if restore.is_some() {
+        renew_tokens(&remote, &init).await?;
+        "the cluster is restored. For a day, machines without a store join it automatically; reset masters that have one"
+    } else {
         "the cluster is bootstrapped; its other machines join automatically"
-    )?;
-    match args.wait_for_masters {
-        Some(masters) => wait_for_machines(remote, (masters, args.wait_for_nodes), out).await,
-        None => Ok(()),
+    };
+    writeln!(out, "{done}")?;
+    if let Some(masters) = args.wait_for_masters {
+        wait_for_machines(remote, (masters, args.wait_for_nodes), out).await?;
     }
+    if restore.is_some() {
+        // A cluster is bootstrapped once, but may be restored again.
+        kontiki_base::files::ignore_not_found(std::fs::remove_file(&marker))?;
+    }
+    Ok(())
 }
 
 /// `wanted` are the numbers of masters and of Ready nodes.
@@ -179,10 +248,8 @@ async fn count_machines(client: &Client) -> Result<(usize, usize), CallError> {
     Ok((list(&masters, &["endpoints"]).len(), ready.count()))
 }
 
-/// Whether a master responds, ready or not. The request has no body, so its content type is empty.
-async fn api_server_responds(remote: &RestClient) -> bool {
-    let answer = remote
-        .request_raw(http::Method::GET, "/readyz", "", Bytes::new())
-        .await;
-    !matches!(answer, Err(CallError::Unavailable { .. }))
+/// The request has no body, so its content type is empty.
+async fn readyz(remote: &RestClient) -> Result<(), CallError> {
+    let answer = remote.request_raw(http::Method::GET, "/readyz", "", Bytes::new());
+    answer.await.map(drop)
 }

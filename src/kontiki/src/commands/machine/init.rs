@@ -5,14 +5,19 @@
 //! administrator: the key is never in machine configs or cloud user data.
 
 use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
+use kontiki_backup::Upload;
 use kontiki_machine::config::{ApiConfig, ClusterConfig, InitConfig, KeyPair};
 use kontiki_machine::{MachineConfig, MachineRole};
+use kontiki_pki::encryption::{self, EncryptionKey, RECOVERY_FILE};
 use kontiki_pki::files::ReadableBy;
 use kontiki_pki::{BootstrapToken, Ca, CertificateProfile, Identity, Lifetime, files, kubeconfig};
+use kontiki_snapshot::transfer;
 use serde_json::{Value, json};
+
+use super::restore::{FoundSnapshot, SnapshotAccess};
 
 /// The file for `machine bootstrap`.
 pub(super) const BOOTSTRAP_FILE: &str = "bootstrap.yaml";
@@ -35,6 +40,17 @@ pub(crate) struct MachineInit {
     /// The directory to write to; existing files are not overwritten
     #[arg(long, short, value_name = "DIR", default_value = ".")]
     output: PathBuf,
+    /// Writes the configs for new machines of this snapshot's cluster, on which `kontiki machine
+    /// bootstrap` restores it. A directory or s3://BUCKET/PREFIX stands for its newest whole snapshot
+    #[arg(long, value_name = "SNAPSHOT")]
+    from_snapshot: Option<String>,
+    #[command(flatten)]
+    access: SnapshotAccess,
+}
+
+/// The snapshot that belongs to a file for `machine bootstrap`.
+pub(super) fn snapshot_beside(bootstrap_file: &Path) -> PathBuf {
+    bootstrap_file.with_extension("snapshot")
 }
 
 /// The secrets of a new cluster.
@@ -51,9 +67,7 @@ struct Secrets {
 impl Secrets {
     /// `api_lifetime` is the lifetime of the certificate in the machine configs. Machines that have
     /// joined get certificates from the cluster.
-    fn create(api_lifetime: Lifetime) -> Result<Secrets> {
-        // The argument is the common name of the CA.
-        let ca = Ca::create("kubernetes")?;
+    fn create(ca: Ca, api_lifetime: Lifetime) -> Result<Secrets> {
         Ok(Secrets {
             api_identity: ca.issue(&CertificateProfile::machine_api(api_lifetime))?,
             master_api_identity: ca
@@ -142,13 +156,59 @@ impl Secrets {
     }
 }
 
-pub(super) fn run(args: &MachineInit) -> Result<String> {
+pub(super) async fn run(args: &MachineInit) -> Result<String> {
+    let Some(snapshot) = &args.from_snapshot else {
+        args.access.ensure_is_unused()?;
+        return write_files(args, None);
+    };
+    let found = args.access.find(snapshot, Path::new(".")).await?;
+    // The snapshot comes first, so that no crash leaves configs that bootstrap an empty cluster.
+    let file = snapshot_beside(&args.output.join(BOOTSTRAP_FILE));
+    refuse_existing(&args.output.join(BOOTSTRAP_FILE))?;
+    std::fs::create_dir_all(&args.output)?;
+    let upload = Upload::to_file(&file).await?;
+    transfer::copy(found.location.read().await?, upload, drop).await?;
+    let mut out = write_files(args, Some(&found))?;
+    writeln!(
+        out,
+        "{}: the cluster as it was at {}, which `kontiki machine bootstrap` restores",
+        file.display(),
+        transfer::snapshot_name(&found.verified.summary.header).time
+    )?;
+    Ok(out)
+}
+
+fn refuse_existing(file: &Path) -> Result<()> {
+    if file.exists() {
+        bail!(
+            "{} already exists; a cluster may depend on it, so choose another directory with --output",
+            file.display()
+        );
+    }
+    Ok(())
+}
+
+fn write_files(args: &MachineInit, snapshot: Option<&FoundSnapshot>) -> Result<String> {
+    let (ca, recovery_file) = if let Some(found) = snapshot {
+        let keys = &found.verified.section.keys;
+        let ca = Ca::from_pem(&keys.ca_cert_pem, &keys.ca_key_pem)?;
+        // The snapshot of an earlier version has another key than later ones.
+        let first = EncryptionKey::first_recovery_key(ca.key_pem())?;
+        (ca, found.keys.clone().with_key(first).file_text())
+    } else {
+        refuse_existing(&snapshot_beside(&args.output.join(BOOTSTRAP_FILE)))?;
+        // The argument is the common name of the CA.
+        let ca = Ca::create("kubernetes")?;
+        let key = EncryptionKey::first_recovery_key(ca.key_pem())?;
+        (ca, encryption::file_text(&[key]))
+    };
     // On clouds, every process on a machine can read its user data.
-    let secrets = Secrets::create(if args.terraform {
+    let api_lifetime = if args.terraform {
         Lifetime::Week
     } else {
         Lifetime::SameAsCa
-    })?;
+    };
+    let secrets = Secrets::create(ca, api_lifetime)?;
     let (server, mut outputs) = if args.terraform {
         let text = format!("{:#}\n", secrets.terraform_variables()?);
         let purpose = "the machines' secrets, which terraform reads from here";
@@ -179,15 +239,18 @@ pub(super) fn run(args: &MachineInit) -> Result<String> {
             bootstrap,
         ),
         ("admin.kubeconfig", "the administrator's access", admin),
+        (
+            RECOVERY_FILE,
+            "opens the cluster's snapshots; keep it in a safe place",
+            recovery_file,
+        ),
     ]);
-    if let Some((name, ..)) = outputs
-        .iter()
-        .find(|(name, ..)| args.output.join(name).exists())
-    {
-        bail!(
-            "{} already exists; a cluster may depend on it, so choose another directory with --output",
-            args.output.join(name).display()
-        );
+    for (name, _, text) in &outputs {
+        let path = args.output.join(name);
+        // The recovery file may be the one that has opened the snapshot.
+        if files::read(&path)?.as_ref() != Some(text) {
+            refuse_existing(&path)?;
+        }
     }
     let mut out = String::new();
     for (name, purpose, text) in outputs {
@@ -200,8 +263,6 @@ pub(super) fn run(args: &MachineInit) -> Result<String> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use std::path::Path;
-
     use super::*;
 
     pub(crate) fn run_machine_init(dir: &Path, terraform: bool) -> Result<String> {
@@ -210,19 +271,22 @@ pub(super) mod tests {
         } else {
             vec!["192.0.2.1:6443".to_owned()]
         };
-        run(&MachineInit {
+        let args = MachineInit {
             endpoint,
             pods_on_masters: true,
             terraform,
             output: dir.to_owned(),
-        })
+            from_snapshot: None,
+            access: SnapshotAccess::default(),
+        };
+        write_files(&args, None)
     }
 
     #[test]
     fn the_machine_configs_are_valid_and_have_common_secrets() {
         let dir = tempfile::tempdir().expect("a directory");
         let out = run_machine_init(dir.path(), false).expect("written");
-        assert_eq!(out.lines().count(), 4, "{out}");
+        assert_eq!(out.lines().count(), 5, "{out}");
         let machine_config = |name: &str| {
             crate::commands::machine::read_machine_config(&dir.path().join(name)).expect(name)
         };

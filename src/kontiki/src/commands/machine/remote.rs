@@ -10,7 +10,7 @@ use futures::TryStreamExt;
 use kontiki_client::Kubeconfig;
 use kontiki_os::api::{
     ADMIN_GROUP, ClientError, InstallRequest, LogSource, MachineAction, MachineClient,
-    StatusResponse,
+    RecoverRequest, StatusResponse,
 };
 use kontiki_os::console;
 use kontiki_pki::{Identity, SetupCode};
@@ -67,6 +67,8 @@ pub(crate) enum RemoteCommand {
     RecoveryKey(MachineTargets),
     /// Opens the state disk of a machine with its recovery key, and seals a new key in its TPM
     Unlock(UnlockArgs),
+    /// Makes a master the only one of its cluster, when more than half are permanently lost
+    Recover(RecoverArgs),
     /// Reboots machines
     Reboot(MachineTargets),
     /// Shuts machines down
@@ -96,6 +98,19 @@ pub(crate) struct UnlockArgs {
     /// The file with the output of `kontiki machine recovery-key`
     #[arg(long, short, value_name = "FILE")]
     filename: PathBuf,
+}
+
+/// Options of `machine recover`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RecoverArgs {
+    #[command(flatten)]
+    machines: MachineTargets,
+    /// Confirms that too many masters are permanently lost to restore a quorum
+    #[arg(long)]
+    others_are_lost: bool,
+    /// Goes on with what remains of a database that has lost acknowledged writes
+    #[arg(long)]
+    accept_data_loss: bool,
 }
 
 /// Options of `machine reset`.
@@ -189,6 +204,7 @@ pub(crate) async fn run(command: &RemoteCommand, out: &mut impl Write) -> Result
         | RemoteCommand::Reboot(m)
         | RemoteCommand::Shutdown(m) => m,
         RemoteCommand::Reset(r) => &r.machines,
+        RemoteCommand::Recover(r) => &r.machines,
         RemoteCommand::Logs(l) => &l.machines,
         RemoteCommand::Debug(d) => &d.machines,
         RemoteCommand::Unlock(u) => &u.machines,
@@ -196,7 +212,10 @@ pub(crate) async fn run(command: &RemoteCommand, out: &mut impl Write) -> Result
         RemoteCommand::Apply(a) => &a.machines,
         RemoteCommand::Upgrade(u) => &u.machines,
     };
-    let is_for_one = matches!(command, RemoteCommand::Debug(_) | RemoteCommand::Unlock(_));
+    let is_for_one = matches!(
+        command,
+        RemoteCommand::Debug(_) | RemoteCommand::Unlock(_) | RemoteCommand::Recover(_)
+    );
     if is_for_one && machines.nodes.len() > 1 {
         bail!("this command takes one machine in --nodes");
     }
@@ -316,6 +335,13 @@ async fn run_on(
                 out,
                 "the state disk is open, and the TPM opens it again from now on"
             )?;
+        }
+        RemoteCommand::Recover(r) => {
+            let request = RecoverRequest {
+                others_are_lost: r.others_are_lost,
+                accept_data_loss: r.accept_data_loss,
+            };
+            write!(out, "{}", machine.recover(request).await?)?;
         }
         RemoteCommand::Reboot(_) => machine.start_action(MachineAction::Reboot).await?,
         RemoteCommand::Shutdown(_) => machine.start_action(MachineAction::Shutdown).await?,

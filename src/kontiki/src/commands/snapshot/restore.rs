@@ -1,21 +1,25 @@
 //! `kontiki snapshot restore`: creates the first master of a new cluster from a snapshot.
 
 use std::io::Write;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
-use kontiki_client::RestClient;
-use kontiki_membership::{MembershipRecord, MembershipStage};
-use kontiki_pki::ClusterKeys;
+use kontiki_api::object::list;
+use kontiki_client::{RestClient, RestClientConfig};
+use kontiki_membership::{DiskState, MembershipRecord, MembershipStage};
+use kontiki_pki::{ClusterKeys, encryption};
 use kontiki_raft::Member;
 use kontiki_raft::backup::check_data_dir_is_empty;
-use kontiki_snapshot::transfer::KeySource;
-use kontiki_snapshot::{KeysAndSettingsSection, transfer};
+use kontiki_raft::recover::{PeerQuorumStatus, Recovery};
+use kontiki_snapshot::export::{self, ExportOptions};
+use kontiki_snapshot::location::SnapshotLocation;
+use kontiki_snapshot::{RecoveryKeys, transfer};
 
-use super::{key_file, open_snapshot, warn_unless_authenticated};
+use super::find_snapshot;
 use crate::args;
-use crate::config::{KontikiConfig, Options};
+use crate::config::{self, KontikiConfig, Options};
 
 /// How long `/readyz` may take to answer.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,24 +36,13 @@ pub(crate) async fn restore(
 ) -> Result<()> {
     let store = config.dirs().store();
     ensure_cluster_is_down(config).await?;
-    check_data_dir_is_empty(&store)?;
+    if !args.replace_store {
+        check_data_dir_is_empty(&store)?;
+    }
     // The whole snapshot is verified before anything is written.
-    let (location, chunks) = open_snapshot(&args.source.snapshot, config).await?;
-    let key_file = key_file(&args.source, config);
-    let keys = KeySource::File(key_file.clone());
-    let verified = transfer::verify(chunks, keys.clone())
-        .await
-        .with_context(|| location.clone())?;
-    warn_unless_authenticated(&verified, &location);
-    let section = verified
-        .section
-        .map(|bytes| KeysAndSettingsSection::decode(&bytes, &key_file));
-    let section = section.transpose().with_context(|| location.clone())?;
-    let Some(section) = section else {
-        bail!(
-            "{location} does not hold the cluster's keys: it was not taken by `kontiki snapshot`"
-        );
-    };
+    let (location, keys) = find_snapshot(&args.source, config).await?;
+    let verified = location.verify(&keys).await?;
+    let section = verified.section;
     let requested = config.cluster_settings().explicitly_set(options);
     let conflicts = section.settings.conflicts(&requested);
     if !conflicts.is_empty() {
@@ -64,8 +57,15 @@ pub(crate) async fn restore(
             "{} holds the keys of another cluster; move it away, or name another --config-dir",
             dir.display()
         ),
-        _ => section.keys.install(&dir)?,
+        _ => {}
     }
+    let replaces_store = args.replace_store && store.exists();
+    if replaces_store {
+        ensure_peers_have_no_quorum(config).await?;
+    }
+    ensure_former_masters_are_down(&location, &keys, &section.keys.ca_cert_pem).await?;
+    section.keys.install(&dir)?;
+    encryption::add_to_file(&config.dirs().recovery_file(), keys.keys())?;
     // The membership record is written before the store, so that the next start after an
     // interrupted restore reports a lost store.
     MembershipRecord::new(MembershipStage::Member, section.settings).write(&config.data_dir)?;
@@ -73,26 +73,116 @@ pub(crate) async fn restore(
         config.node_name.clone(),
         config.peer_socket_address().to_string(),
     );
-    let (_, chunks) = open_snapshot(&args.source.snapshot, config).await?;
-    let restored = transfer::restore(chunks, (keys, verified.authenticated_by), store, member)
-        .await
-        .with_context(|| location.clone())?;
-    let summary = &restored.summary;
+    let chunks = location.read().await?;
+    let time = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ");
+    let kept = store.with_extension(format!("before-restore-{time}"));
+    if replaces_store {
+        std::fs::rename(&store, &kept)
+            .with_context(|| format!("cannot move {} aside", store.display()))?;
+    }
+    let newest_key = keys.keys().first().map(kontiki_pki::EncryptionKey::id);
+    let keys = (keys, verified.authenticated_by);
+    let restored = transfer::restore(chunks, keys, store.clone(), member).await;
+    if replaces_store && restored.is_err() {
+        std::fs::rename(&kept, &store).with_context(|| {
+            format!(
+                "the restore has failed, and the former store is in {}",
+                kept.display()
+            )
+        })?;
+    }
+    let restored = restored.with_context(|| location.to_string())?;
     let mut out = crate::commands::output::stdout();
+    if replaces_store {
+        writeln!(out, "the former store is kept in {}", kept.display())?;
+    }
+    if verified
+        .authenticated_by
+        .is_some_and(|key| Some(key) != newest_key)
+    {
+        writeln!(
+            out,
+            "the snapshot is older than the newest key of the recovery file, which the cluster no longer uses: run `kontiki snapshot recovery-file --replace` again"
+        )?;
+    }
+    let summary = &restored.summary;
     writeln!(
         out,
-        "restored {} keys of cluster {} at revision {} as the new cluster {}, which begins at revision {}",
+        "restored {} keys of cluster {} at revision {} of {} as the new cluster {}, which begins at revision {}",
         summary.records,
         summary.header.cluster,
         summary.header.revision,
+        transfer::snapshot_name(&summary.header).time,
         restored.cluster,
         restored.revision
     )?;
+    if config::is_node_image() {
+        return Ok(());
+    }
     writeln!(
         out,
         "start it with `kontiki server` or `kontiki up` and the same directories; other masters join it with empty disks and \
          `kontiki token create --role server --print-join-command`. Do not start masters of the old cluster again."
     )?;
+    Ok(())
+}
+
+/// Refuses if the other members of this master's store have a quorum. A damaged store names none.
+async fn ensure_peers_have_no_quorum(config: &KontikiConfig) -> Result<()> {
+    let store = config.dirs().store();
+    let opened = tokio::task::spawn_blocking(move || Recovery::open(&store)).await?;
+    let pki = DiskState::read(&config.dirs())
+        .ok()
+        .and_then(|disk| disk.pki);
+    let (Ok(store), Some(pki)) = (opened, pki) else {
+        return Ok(());
+    };
+    let peers = crate::certificates::peer_config(config, &pki)?;
+    for (member, answer) in store.query_peer_quorum(&peers).await {
+        if matches!(
+            answer,
+            PeerQuorumStatus::HasQuorum | PeerQuorumStatus::Removed
+        ) {
+            bail!(
+                "the cluster works: {} at {} answers with a quorum, and a restore would make a second one beside it. To roll it back, \
+                 stop all of its masters first",
+                member.name,
+                member.address
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Refuses if one of the snapshot's masters is ready, which an empty disk knows nothing of.
+async fn ensure_former_masters_are_down(
+    location: &SnapshotLocation,
+    keys: &RecoveryKeys,
+    ca_pem: &str,
+) -> Result<()> {
+    let options = ExportOptions {
+        selectors: vec!["endpointslices/kubernetes".to_owned()],
+        namespace: Some("default".to_owned()),
+        is_raw: true,
+    };
+    let slices = export::export(location.read().await?, keys.clone(), options).await?;
+    let masters = slices.objects.iter().flat_map(|slice| {
+        let port = slice["ports"][0]["port"].as_u64().unwrap_or_default();
+        list(slice, &["endpoints"])
+            .iter()
+            .filter_map(move |endpoint| {
+                let ip = endpoint["addresses"][0].as_str()?.parse().ok()?;
+                Some(SocketAddr::new(ip, port.try_into().ok()?))
+            })
+    });
+    for master in masters.collect::<Vec<_>>() {
+        let remote = RestClient::new(&RestClientConfig {
+            masters: vec![format!("https://{master}")],
+            ca_pem: ca_pem.to_owned(),
+            ..RestClientConfig::default()
+        })?;
+        ensure_is_down(&remote, &format!("the snapshot, at {master},")).await?;
+    }
     Ok(())
 }
 
@@ -103,15 +193,18 @@ async fn ensure_cluster_is_down(config: &KontikiConfig) -> Result<()> {
         return Ok(());
     }
     let remote = RestClient::from_kubeconfig(&path)?;
+    ensure_is_down(&remote, &path.display().to_string()).await
+}
+
+async fn ensure_is_down(remote: &RestClient, cluster: &str) -> Result<()> {
     // The request has no content type and no body.
     let request = remote.request_raw(http::Method::GET, "/readyz", "", Bytes::new());
     if let Ok(Ok(answer)) = tokio::time::timeout(HEALTH_TIMEOUT, request).await
         && answer.status.is_success()
     {
         bail!(
-            "the cluster of {} runs and is ready: a restore would make a second one beside it with the same keys. \
-             To replace a lost master, join it with `kontiki join`; if the cluster really must be rolled back, stop all of its masters first",
-            path.display()
+            "the cluster of {cluster} runs and is ready: a restore would make a second one beside it with the same keys. \
+             To replace a lost master, join it; if the cluster really must be rolled back, stop all of its masters first"
         );
     }
     Ok(())

@@ -11,6 +11,8 @@ mod keyring;
 // Creates and rotates the keys, and re-encrypts Secrets.
 mod maintenance;
 mod observer;
+// Reads the objects of a snapshot or of a stopped store.
+mod offline;
 // Reports how many Secrets each key encrypts, and deletes undecryptable ones on request.
 mod status;
 // The stored format of an encrypted object.
@@ -35,6 +37,7 @@ use crate::storage::keys;
 use crate::storage::masters::Members;
 use keyring::{CurrentKeys, Keyring};
 use observer::{DecryptingObserver, NotifyingObserver};
+pub use offline::{ObjectDecoder, StoredObjectName, UnreadableKeys};
 pub use status::{EncryptionStatus, KeyStatus};
 
 /// The prefixes of the keys of encrypted objects. Objects of a resource that is added here are
@@ -53,8 +56,10 @@ pub struct EncryptionConfig {
     /// The private key of the masters' peer CA, which only masters have. The key that encrypts the
     /// cluster's keys is derived from it.
     pub peer_ca_key_pem: String,
-    /// The file that gets a copy of the cluster's keys, for restoring snapshots.
-    pub key_file: PathBuf,
+    /// The key of snapshots, unless the store has a newer one.
+    pub first_recovery_key: EncryptionKey,
+    /// The recovery file, which gets each key of snapshots.
+    pub recovery_file: PathBuf,
     /// The member id of this master.
     pub member_id: u64,
     /// The members of the cluster.
@@ -67,7 +72,7 @@ pub struct EncryptedStore {
     keyring: Arc<Keyring>,
     config: EncryptionConfig,
     /// Notified when the store's record of the cluster's keys changes, or a master's entry that
-    /// lists the keys in its key file.
+    /// lists the keys that it has.
     keys_changed: Arc<Notify>,
     /// Set if some master does not support encryption; the check is not repeated before this time.
     next_support_check: Mutex<Option<Instant>>,
@@ -103,8 +108,7 @@ impl EncryptedStore {
         config: EncryptionConfig,
         tasks: &Tasks,
     ) -> Result<Arc<EncryptedStore>, EncryptionOpenError> {
-        // The text is the purpose label of the key derivation: another label gives another key.
-        let key_encryption_key = EncryptionKey::derive(&config.peer_ca_key_pem, "data at rest")?;
+        let key_encryption_key = keyring::key_encryption_key(&config.peer_ca_key_pem)?;
         let keyring = Arc::new(Keyring::new(store.clone(), key_encryption_key));
         keyring.reload()?;
         let encrypted = Arc::new(EncryptedStore {
@@ -123,6 +127,12 @@ impl EncryptedStore {
     /// encryption.
     pub fn newest_key(&self) -> Option<EncryptionKey> {
         self.keyring.key(self.keyring.current().newest_key_id()?)
+    }
+
+    /// The key that encrypts snapshots. A rotation of the key of Secrets does not change it.
+    pub fn recovery_key(&self) -> EncryptionKey {
+        let replaced = self.keyring.current().recovery_key.clone();
+        replaced.unwrap_or_else(|| self.config.first_recovery_key.clone())
     }
 
     /// The keys for a write.

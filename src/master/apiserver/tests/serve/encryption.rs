@@ -38,7 +38,8 @@ async fn clients_get_secrets_and_errors_for_damaged_ones() {
     let open = || {
         let config = EncryptionConfig {
             peer_ca_key_pem: ca.key_pem().to_owned(),
-            key_file: dir.path().join("encryption.key"),
+            first_recovery_key: [1; 32].into(),
+            recovery_file: dir.path().join("recovery.key"),
             member_id: 1,
             masters: Arc::new(OneMember),
         };

@@ -40,6 +40,9 @@ pub(super) struct KeysRecord {
     /// The revision at which all objects were encrypted with the newest key; `None` while they are
     /// being rewritten.
     pub(super) rewritten_at: Option<u64>,
+    /// The key of snapshots, if it was replaced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) recovery_key: Option<StoredKey>,
 }
 
 /// A key of the cluster, as it is stored.
@@ -51,6 +54,28 @@ pub(super) struct StoredKey {
     encrypted: String,
 }
 
+impl StoredKey {
+    pub(super) fn decrypt(
+        &self,
+        key_encryption_key: &EncryptionKey,
+    ) -> Result<EncryptionKey, String> {
+        let decrypt = || {
+            let encrypted = BASE64.decode(&self.encrypted).ok()?;
+            let bytes = key_encryption_key.decrypt(PURPOSE, &encrypted).ok()?;
+            let bytes: [u8; KEY_BYTES] = bytes.try_into().ok()?;
+            Some(EncryptionKey::from(bytes)).filter(|key| key.id().to_string() == self.id)
+        };
+        let id = &self.id;
+        decrypt()
+            .ok_or_else(|| format!("key {id} was encrypted by masters with another peer-ca.key"))
+    }
+}
+
+/// The key that encrypts the cluster's keys in the store.
+pub(super) fn key_encryption_key(peer_ca_key_pem: &str) -> Result<EncryptionKey, Error> {
+    EncryptionKey::derive(peer_ca_key_pem, "data at rest")
+}
+
 /// The keys in the store at a revision.
 pub(super) struct CurrentKeys {
     /// The revision of the record; zero if there is none.
@@ -58,6 +83,8 @@ pub(super) struct CurrentKeys {
     pub(super) record: KeysRecord,
     /// Encrypts the objects that this master writes. Without a record, objects are not encrypted.
     pub(super) data_key: Option<Arc<DataKey>>,
+    /// The record's key of snapshots.
+    pub(super) recovery_key: Option<EncryptionKey>,
 }
 
 /// The keys that a master has in memory.
@@ -78,6 +105,7 @@ impl Keyring {
             version: VERSION,
             keys: Vec::new(),
             rewritten_at: None,
+            recovery_key: None,
         };
         Keyring {
             store,
@@ -88,6 +116,7 @@ impl Keyring {
                 revision: Revision::ZERO,
                 record,
                 data_key: None,
+                recovery_key: None,
             })),
         }
     }
@@ -110,19 +139,17 @@ impl Keyring {
             return Ok(current);
         };
         let record = parse(&stored.value).map_err(unusable_keys_error)?;
+        let decrypt = |key: &StoredKey| {
+            let key = key.decrypt(&self.key_encryption_key);
+            key.map_err(unusable_keys_error)
+        };
         for key in &record.keys {
-            let id: KeyId = key.id.parse().map_err(unusable_keys_error)?;
-            if !self.keys.read().contains_key(&id) {
-                let key = self.decrypt_key(key).ok_or_else(|| {
-                    unusable_keys_error(format!(
-                        "key {id} was encrypted by masters with another peer-ca.key"
-                    ))
-                })?;
-                self.keys.write().insert(id, key);
-            }
+            let key = decrypt(key)?;
+            self.keys.write().insert(key.id(), key);
         }
         let mut new = CurrentKeys {
             revision: stored.mod_revision,
+            recovery_key: record.recovery_key.as_ref().map(decrypt).transpose()?,
             record,
             data_key: current.data_key.clone(),
         };
@@ -152,6 +179,7 @@ impl Keyring {
             *current = Arc::new(CurrentKeys {
                 revision: exhausted.revision,
                 record: exhausted.record.clone(),
+                recovery_key: exhausted.recovery_key.clone(),
                 data_key: Some(self.new_data_key(newest)?),
             });
         }
@@ -183,14 +211,6 @@ impl Keyring {
             created,
             encrypted: BASE64.encode(self.key_encryption_key.encrypt(PURPOSE, key.expose())?),
         })
-    }
-
-    fn decrypt_key(&self, key: &StoredKey) -> Option<EncryptionKey> {
-        let encrypted = BASE64.decode(&key.encrypted).ok()?;
-        let bytes = self.key_encryption_key.decrypt(PURPOSE, &encrypted).ok()?;
-        let bytes: [u8; KEY_BYTES] = bytes.try_into().ok()?;
-        let decrypted = EncryptionKey::from(bytes);
-        (decrypted.id().to_string() == key.id).then_some(decrypted)
     }
 
     /// Decrypts the value that is stored under `storage_key`.
@@ -236,7 +256,7 @@ impl KeysRecord {
     }
 }
 
-fn parse(value: &[u8]) -> Result<KeysRecord, String> {
+pub(super) fn parse(value: &[u8]) -> Result<KeysRecord, String> {
     #[derive(Deserialize)]
     struct Versioned {
         version: u32,

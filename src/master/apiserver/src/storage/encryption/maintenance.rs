@@ -1,7 +1,7 @@
 //! Creates and rotates the cluster's encryption keys, and re-encrypts Secrets with the newest key.
-//! Writes to the store and to this master's key file.
+//! Writes to the store and to this master's recovery file.
 //!
-//! Every master keeps its key file up to date. The leader re-encrypts objects; the key record shows
+//! Every master keeps its recovery file up to date. The leader re-encrypts objects; the key record shows
 //! a new leader whether that work is unfinished: its `rewritten_at` is the revision at which all
 //! objects had the newest key, and `None` until then. The `None` in reads of the store selects the
 //! newest applied state.
@@ -32,13 +32,15 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const REWRITE_OBJECTS_MAX: usize = 64;
 /// The maximum number of keys of a cluster: the newest, and those that the history still needs.
 const KEYS_MAX: usize = 8;
+const NO_KEY_YET: &str =
+    "there is no key yet: a master runs a version that does not support encryption";
 
 /// A failure of key maintenance, which is retried.
 #[derive(Debug, thiserror::Error)]
 enum MaintenanceError {
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("the file with this master's copy of the keys is not up to date")]
+    #[error("the recovery file is not up to date")]
     File(#[from] Error),
 }
 
@@ -84,7 +86,7 @@ impl EncryptedStore {
         }
     }
 
-    /// Creates the first key of a new cluster, and writes this master's key file. Failures are
+    /// Creates the first key of a new cluster, and writes this master's recovery file. Failures are
     /// retried later.
     pub async fn initialize_keys(&self) {
         if let Err(e) = self.update_keys().await {
@@ -175,22 +177,20 @@ impl EncryptedStore {
         Ok(true)
     }
 
-    /// Writes the keys to the file of this master, and registers that it has them.
+    /// Writes the recovery file of this master, and registers that it has the keys.
     async fn save_and_register_keys(&self, current: &CurrentKeys) -> Result<(), MaintenanceError> {
-        let ids = current.record.keys.iter().filter_map(|k| k.id.parse().ok());
-        let keys: Vec<EncryptionKey> = ids.filter_map(|id: KeyId| self.keyring.key(id)).collect();
         let lock = self.file_lock.lock().await;
-        let file = &self.config.key_file;
+        let (file, keys) = (&self.config.recovery_file, [self.recovery_key()]);
         run_cpu_bound(|| match encryption::add_to_file(file, &keys) {
             Err(error) if error.is_damage() => {
-                tracing::error!(%error, "the key file is damaged: it is kept as NAME.damaged, and written again");
+                tracing::error!(%error, "the recovery file is damaged: it is kept as NAME.damaged, and written again");
                 kontiki_pki::files::set_aside(file)?;
                 encryption::add_to_file(file, &keys)
             }
             other => other,
         })?;
         drop(lock);
-        let ids: Vec<String> = keys.iter().map(|k| k.id().to_string()).collect();
+        let ids: Vec<&str> = current.record.keys.iter().map(|k| k.id.as_str()).collect();
         let (key, value) = (
             registration_storage_key(self.config.member_id),
             Bytes::from(ids.join(" ")),
@@ -224,13 +224,46 @@ impl EncryptedStore {
             return Ok(key.id());
         }
         let why = if current.revision == Revision::ZERO {
-            "there is no key yet: a master runs a version that does not support encryption"
+            NO_KEY_YET
         } else if current.record.rewritten_at.is_none() {
             "the Secrets are still being encrypted with the newest key"
         } else {
             "there are too many keys: the earlier ones are removed with the history that needs them, which takes some minutes"
         };
         Err(ApiError::new(Reason::Conflict, why))
+    }
+
+    /// The content of this master's recovery file, with the cluster's newest key of snapshots.
+    ///
+    /// # Errors
+    /// The store is unavailable, or the file cannot be written.
+    pub async fn recovery_file(&self) -> Result<String, ApiError> {
+        self.update_keys().await.map_err(|error| match error {
+            MaintenanceError::Store(error) => store_api_error(&error),
+            MaintenanceError::File(error) => ApiError::internal(error),
+        })?;
+        let keys = run_cpu_bound(|| encryption::read_file(&self.config.recovery_file));
+        Ok(encryption::file_text(&keys.map_err(ApiError::internal)?))
+    }
+
+    /// Replaces the key of snapshots, so that no copy of the recovery file opens later ones.
+    ///
+    /// # Errors
+    /// A master does not support encryption, or the store is unavailable.
+    pub async fn replace_recovery_key(&self) -> Result<(), ApiError> {
+        let key = EncryptionKey::generate().map_err(ApiError::internal)?;
+        let stored = self.keyring.wrap_key_for_record(&key, Timestamp::now());
+        let stored = stored.map_err(ApiError::internal)?;
+        let replaced = self.update_key_record(|record| {
+            let mut record = record.clone();
+            record.recovery_key = Some(stored.clone());
+            (!record.keys.is_empty()).then_some(record)
+        });
+        let current = replaced.await.map_err(|e| store_api_error(&e))?;
+        if current.revision == Revision::ZERO {
+            return Err(ApiError::new(Reason::Conflict, NO_KEY_YET));
+        }
+        Ok(())
     }
 
     /// Replaces the key record with the result of `update`, unless that is `None`. Retries if

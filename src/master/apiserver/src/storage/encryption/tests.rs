@@ -47,7 +47,8 @@ impl Cluster {
     fn config(&self, member: u64, members: &[u64]) -> EncryptionConfig {
         EncryptionConfig {
             peer_ca_key_pem: self.peer_ca_key_pem.clone(),
-            key_file: self.dir.path().join(format!("{member}.key")),
+            first_recovery_key: [1; 32].into(),
+            recovery_file: self.dir.path().join(format!("{member}.key")),
             member_id: member,
             masters: Arc::new(FakeMembers(members.to_vec())),
         }
@@ -219,11 +220,32 @@ async fn keys_are_replaced_while_masters_write() {
     for (n, last) in written.iter().enumerate() {
         assert_eq!(read(&*third, &format!("{SECRET}{n}")), last);
     }
-    // The file keeps earlier keys, for earlier snapshots.
+    // The recovery file does not depend on these keys.
     for file in ["1.key", "2.key"] {
         let keys = kontiki_pki::encryption::read_file(&cluster.dir.path().join(file));
-        assert_eq!(keys.expect("a file").len(), 4, "{file}");
+        assert_eq!(keys.expect("a file"), [[1; 32].into()], "{file}");
     }
+}
+
+#[tokio::test]
+async fn a_new_recovery_key_reaches_all_masters_and_outlasts_a_rotation() {
+    let cluster = Cluster::new();
+    let first = cluster.start_master(1, &[1]);
+    first.initialize_keys().await;
+    let second = cluster.start_master(2, &[1, 2]);
+    second.initialize_keys().await;
+    let old = first.recovery_key();
+    first.replace_recovery_key().await.expect("replaced");
+    let new = first.recovery_key();
+    assert_ne!(new, old);
+    let wait = Wait::at_most(Duration::from_secs(30));
+    wait.until("a rotation", async || first.rotate_key().await.is_ok())
+        .await;
+    assert_eq!(
+        second.recovery_file().await.expect("a file"),
+        kontiki_pki::encryption::file_text(&[new.clone(), old])
+    );
+    assert_eq!(cluster.start_master(3, &[1, 2, 3]).recovery_key(), new);
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Terraform, its providers and an emulator of AWS, from conda-forge.
+//! Terraform, its providers, an emulator of AWS and a server of S3, from conda-forge.
 
 use std::path::PathBuf;
 
@@ -15,6 +15,11 @@ pub fn terraform() -> Result<PathBuf> {
 /// A directory with `bin/moto_server` and its `bin/python`.
 pub fn moto() -> Result<PathBuf> {
     install("moto=5.1.22 flask flask-cors")
+}
+
+/// A directory with `bin/weed`, which serves S3.
+pub fn seaweedfs() -> Result<PathBuf> {
+    install("seaweedfs=4.18")
 }
 
 fn install(packages: &str) -> Result<PathBuf> {

@@ -1,0 +1,104 @@
+//! [`ObjectDecoder`]: reads the objects of a snapshot or of a stopped store, without an API server.
+
+use std::fmt;
+
+use kontiki_pki::EncryptionKey;
+use serde_json::Value;
+
+use super::keyring;
+use super::value::{self, DecryptError, EncryptedValue};
+use crate::storage::{keys, stored};
+
+/// The resource, namespace and name of a stored object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoredObjectName<'a> {
+    /// The API group; `core` for the core group.
+    pub group: &'a str,
+    /// The plural name of the resource.
+    pub resource: &'a str,
+    /// Empty for a cluster-scoped object.
+    pub namespace: &'a str,
+    /// The name.
+    pub name: &'a str,
+}
+
+impl<'a> StoredObjectName<'a> {
+    fn parse(key: &'a [u8]) -> Option<StoredObjectName<'a>> {
+        let (prefix, rest) = keys::split(key)?;
+        let prefix = prefix.strip_prefix(keys::OBJECTS_PREFIX)?;
+        let (group, resource) = prefix.trim_end_matches('/').split_once('/')?;
+        let (namespace, name) = keys::split_namespaced_name(rest);
+        Some(StoredObjectName {
+            group,
+            resource,
+            namespace,
+            name,
+        })
+    }
+}
+
+impl fmt::Display for StoredObjectName<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = keys::namespaced_name(self.namespace, self.name);
+        write!(f, "{} {name}", self.resource)
+    }
+}
+
+/// No Secret of the state can be decrypted.
+#[derive(Debug, thiserror::Error)]
+#[error("the cluster's encryption keys are not usable: {0}")]
+pub struct UnreadableKeys(String);
+
+/// Decodes the values of a store, which it gets in the order of their keys. In that order the
+/// cluster's encryption keys precede all objects.
+#[derive(Debug)]
+pub struct ObjectDecoder {
+    key_encryption_key: EncryptionKey,
+    keys: Result<Vec<EncryptionKey>, UnreadableKeys>,
+}
+
+impl ObjectDecoder {
+    /// A decoder for the state of the cluster with this peer CA.
+    ///
+    /// # Errors
+    /// The text is not a private key.
+    pub fn new(peer_ca_key_pem: &str) -> Result<ObjectDecoder, kontiki_pki::Error> {
+        Ok(ObjectDecoder {
+            key_encryption_key: keyring::key_encryption_key(peer_ca_key_pem)?,
+            keys: Ok(Vec::new()),
+        })
+    }
+
+    /// Takes the next key and value. Returns the name if it is an object.
+    pub fn observe<'a>(&mut self, key: &'a [u8], value: &[u8]) -> Option<StoredObjectName<'a>> {
+        if key == keys::ENCRYPTION_KEYS_RECORD {
+            let decrypt = |key: &keyring::StoredKey| key.decrypt(&self.key_encryption_key);
+            let keys = keyring::parse(value).and_then(|r| r.keys.iter().map(decrypt).collect());
+            self.keys = keys.map_err(UnreadableKeys);
+        }
+        StoredObjectName::parse(key)
+    }
+
+    /// The object, without a resourceVersion; `None` if it is damaged or cannot be decrypted.
+    pub fn decode(&self, key: &[u8], value: &[u8]) -> Option<Value> {
+        let decrypted = value::is_encrypted(value).then(|| self.decrypt(key, value));
+        let decrypted = decrypted.transpose().ok()?;
+        stored::try_parse(stored::json(decrypted.as_deref().unwrap_or(value)).ok()?).ok()
+    }
+
+    fn decrypt(&self, storage_key: &[u8], value: &[u8]) -> Result<bytes::Bytes, DecryptError> {
+        let value = EncryptedValue::parse(value)?;
+        let id = value.cluster_key_id();
+        let key = self.keys.iter().flatten().find(|key| key.id() == id);
+        let cipher = value.decrypt_data_key(key.ok_or(DecryptError::UnknownKey(id))?)?;
+        value.decrypt(&cipher, storage_key)
+    }
+
+    /// Ends the reading.
+    ///
+    /// # Errors
+    /// The state has encryption keys that could not be read.
+    pub fn finish(self) -> Result<(), UnreadableKeys> {
+        self.keys.map(drop)
+    }
+}

@@ -1,0 +1,64 @@
+//! [`RecoveryKeys`]: the keys that open snapshots.
+
+use std::path::{Path, PathBuf};
+
+use kontiki_pki::{EncryptionKey, encryption};
+
+use crate::error::{Result, SnapshotError};
+
+/// The keys of a recovery file.
+#[derive(Clone, Debug)]
+pub struct RecoveryKeys {
+    keys: Vec<EncryptionKey>,
+    file: PathBuf,
+}
+
+impl RecoveryKeys {
+    /// Reads a recovery file. One that does not exist has no keys, and opens only the snapshots of
+    /// earlier versions that are not encrypted.
+    ///
+    /// # Errors
+    /// The file cannot be read, or is no recovery file.
+    pub fn read(file: &Path) -> Result<RecoveryKeys> {
+        Ok(RecoveryKeys {
+            keys: encryption::read_file(file)?,
+            file: file.to_owned(),
+        })
+    }
+
+    /// The keys, the newest first.
+    pub fn keys(&self) -> &[EncryptionKey] {
+        &self.keys
+    }
+
+    /// Adds a key at the end, unless it is there.
+    #[must_use]
+    pub fn with_key(mut self, key: EncryptionKey) -> RecoveryKeys {
+        if !self.keys.contains(&key) {
+            self.keys.push(key);
+        }
+        self
+    }
+
+    /// The content of a recovery file with these keys.
+    pub fn file_text(&self) -> String {
+        encryption::file_text(&self.keys)
+    }
+
+    pub(crate) fn find(&self, id: &str) -> Result<EncryptionKey> {
+        let found = self.keys.iter().find(|key| key.id().to_string() == id);
+        found.cloned().ok_or_else(|| SnapshotError::MissingKey {
+            id: id.to_owned(),
+            file: self.file.clone(),
+        })
+    }
+}
+
+impl From<EncryptionKey> for RecoveryKeys {
+    fn from(key: EncryptionKey) -> RecoveryKeys {
+        RecoveryKeys {
+            keys: vec![key],
+            file: encryption::RECOVERY_FILE.into(),
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! [`SnapshotLocation`]: finds a snapshot by its path or URL, or the newest whole one of a
+//! directory or bucket.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io;
+use std::path::Path;
+
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use kontiki_backup::{BackupDestination, BucketOptions};
+use kontiki_base::error_chain;
+
+use crate::error::{Result, SnapshotError};
+use crate::keys::RecoveryKeys;
+use crate::transfer::{self, VerifiedSnapshot};
+
+/// Where a snapshot is. It is displayed as a path or URL.
+#[derive(Debug)]
+pub struct SnapshotLocation {
+    /// Its directory or bucket.
+    pub destination: BackupDestination,
+    /// Its name there.
+    pub name: String,
+}
+
+impl fmt::Display for SnapshotLocation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.destination, self.name)
+    }
+}
+
+impl SnapshotLocation {
+    /// The location of a file.
+    ///
+    /// # Errors
+    /// The path has no file name.
+    pub fn of_file(file: &Path) -> Result<SnapshotLocation> {
+        let absolute = std::path::absolute(file).unwrap_or_default();
+        let (Some(directory), Some(name)) = (absolute.parent(), absolute.file_name()) else {
+            return Err(SnapshotError::NotAFile(file.to_owned()));
+        };
+        let directory = directory.to_string_lossy();
+        Ok(SnapshotLocation {
+            destination: BackupDestination::open(&directory, &BucketOptions::default())?,
+            name: name.to_string_lossy().into_owned(),
+        })
+    }
+
+    /// Whether the text is neither a path nor a URL, and so a name in a master's destination.
+    pub fn is_name(text: &str) -> bool {
+        !text.contains('/') && !Path::new(text).exists()
+    }
+
+    /// Finds a file, or `s3://BUCKET/PREFIX/NAME.snapshot`. A directory or a prefix stands for its
+    /// newest whole snapshot that these keys open.
+    ///
+    /// # Errors
+    /// The destination cannot be read, or has no such snapshot.
+    pub async fn find(
+        text: &str,
+        bucket: &BucketOptions,
+        keys: &RecoveryKeys,
+    ) -> Result<SnapshotLocation> {
+        let open = |destination: &str| BackupDestination::open(destination, bucket);
+        let destination = match text.rsplit_once('/').filter(|_| text.contains("://")) {
+            Some((prefix, name)) if name.ends_with(".snapshot") => {
+                return Ok(SnapshotLocation {
+                    destination: open(prefix)?,
+                    name: name.to_owned(),
+                });
+            }
+            Some(_) => open(text)?,
+            None if Path::new(text).is_dir() => {
+                open(&SnapshotLocation::of_file(text.as_ref())?.to_string())?
+            }
+            None => return SnapshotLocation::of_file(text.as_ref()),
+        };
+        let newest = SnapshotLocation::newest_whole(destination, keys, |_| true).await?;
+        newest.ok_or_else(|| SnapshotError::NoneWhole(text.to_owned()))
+    }
+
+    /// The newest snapshot that is whole and wanted. Newer ones that cannot be read are logged.
+    ///
+    /// # Errors
+    /// The destination cannot be read.
+    pub async fn newest_whole(
+        destination: BackupDestination,
+        keys: &RecoveryKeys,
+        is_wanted: impl Fn(&VerifiedSnapshot) -> bool,
+    ) -> Result<Option<SnapshotLocation>> {
+        let mut entries = destination.list().await?;
+        // A restore gives a cluster a new id, and revisions compare only within one id.
+        let last_written: BTreeMap<String, _> = entries
+            .iter()
+            .map(|entry| (entry.name.cluster.clone(), entry.name.time))
+            .collect();
+        if last_written.len() > 1 {
+            tracing::warn!(
+                ?last_written,
+                "{destination} has snapshots of several clusters; the one that has written last is preferred"
+            );
+        }
+        // A time can come from a clock that was wrong.
+        entries.sort_by_key(|e| (last_written[&e.name.cluster], e.name.revision, e.name.time));
+        for name in entries.iter().rev().map(|entry| entry.name.to_string()) {
+            match transfer::verify(destination.read(&name).await?, keys.clone()).await {
+                // Anyone who can write to the destination can make one that is not authenticated.
+                Ok(snapshot) if snapshot.authenticated_by.is_none() => {
+                    tracing::warn!("{name} is skipped: it is not authenticated");
+                }
+                Ok(snapshot) if is_wanted(&snapshot) => {
+                    return Ok(Some(SnapshotLocation { destination, name }));
+                }
+                Ok(_) => {}
+                Err(error) => tracing::warn!("{name} is skipped: {}", error_chain(&error)),
+            }
+        }
+        Ok(None)
+    }
+
+    /// The data of the snapshot.
+    ///
+    /// # Errors
+    /// It does not exist, or cannot be read.
+    pub async fn read(&self) -> Result<BoxStream<'static, io::Result<Bytes>>> {
+        Ok(self.destination.read(&self.name).await?)
+    }
+
+    /// Verifies the whole snapshot, with a warning if changes to it cannot be detected.
+    ///
+    /// # Errors
+    /// It cannot be read, is damaged or forged, or its key is missing.
+    pub async fn verify(&self, keys: &RecoveryKeys) -> Result<VerifiedSnapshot> {
+        let verified = transfer::verify(self.read().await?, keys.clone()).await;
+        let verified = verified.map_err(|e| SnapshotError::At(self.to_string(), Box::new(e)))?;
+        if verified.authenticated_by.is_none() {
+            self.warn_unauthenticated();
+        }
+        Ok(verified)
+    }
+
+    /// Logs that the snapshot has the format of earlier versions.
+    pub fn warn_unauthenticated(&self) {
+        tracing::warn!(
+            "{self} is not encrypted as a whole, so changes to its objects cannot be detected. Use it only if you trust the place where it was kept"
+        );
+    }
+}
