@@ -95,14 +95,20 @@ struct RaftMembers(Arc<RaftStore>);
 impl Members for RaftMembers {
     async fn last_contacts(&self) -> Option<BTreeMap<u64, Option<Duration>>> {
         let members = self.0.members().await.ok()?;
-        let contacts = members.into_iter().map(|m| match m.problem {
-            // It refuses clients, so it leaves the Service as a silent master does.
-            Some(
-                MemberProblem::ClockSkew | MemberProblem::StateDiffers | MemberProblem::Stalled,
-            ) => (m.id, Some(Duration::MAX)),
-            _ => (m.id, m.last_contact),
-        });
+        let contacts = members
+            .iter()
+            .map(|m| (m.id, silence(m.problem.as_ref(), m.last_contact)));
         Some(contacts.collect())
+    }
+}
+
+/// For how long a master counts as silent. One that refuses clients leaves the Service at once.
+fn silence(problem: Option<&MemberProblem>, last_contact: Option<Duration>) -> Option<Duration> {
+    match problem {
+        Some(MemberProblem::ClockSkew | MemberProblem::StateDiffers | MemberProblem::Stalled) => {
+            Some(Duration::MAX)
+        }
+        _ => last_contact,
     }
 }
 
@@ -466,4 +472,21 @@ fn control_loops(
         bootstrap_objects: bootstrap_objects::objects(config, ca)?,
         gateway: config.gateway,
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_master_that_answers_but_refuses_clients_counts_as_silent() {
+        let now = Some(Duration::ZERO);
+        for (problem, want) in [
+            (MemberProblem::ClockSkew, Some(Duration::MAX)),
+            (MemberProblem::StateDiffers, Some(Duration::MAX)),
+            (MemberProblem::DiskFull, now),
+        ] {
+            assert_eq!(silence(Some(&problem), now), want);
+        }
+    }
 }

@@ -84,8 +84,14 @@ fn a_sole_master_survives_a_full_disk_and_refuses_to_start_after_losing_writes()
         ])
     };
 
+    let has_reserve = || {
+        let test = "test $(stat -c %b /var/lib/kontiki/store/RESERVE) -gt 0";
+        lab.run_subcommand("exec", &["master-1", "--", "sh", "-c", test])
+    };
+    wait::until("the store has a reserve", DEADLINE, has_reserve)?;
     lab.run_subcommand("fill-disk", &["master-1"])?;
     wait_for_error("there is no room for more data", create)?;
+    ensure!(has_reserve().is_err(), "the reserve is not released");
     lab.kubectl(&["get", "secret", "a"])?;
     lab.kubectl(&["delete", "configmap", "doomed"])?;
     wait_for_error("disks of the masters are full", || {

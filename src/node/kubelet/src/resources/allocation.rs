@@ -448,6 +448,23 @@ mod tests {
     }
 
     #[test]
+    fn a_container_that_has_the_new_limits_of_its_pod_is_not_resized_again() {
+        let limited = |cpu: &str| {
+            let mut pod = Pod::clone(&pod("u", &json!({})));
+            let limits = serde_json::from_value(json!({"limits": {"cpu": cpu}}));
+            pod.spec.resources = Some(limits.expect("resources"));
+            Arc::new(pod)
+        };
+        let (all, new) = (Allocations::default(), limited("2"));
+        all.admit(&limited("1"), &[], |_| None::<()>);
+        let container = &new.spec.containers[0];
+        let resize = || container_resize(&new, container, &all.applied_resources("u"));
+        assert_eq!(resize(), ContainerResize::InPlace);
+        all.record_applied_resources(&new, container);
+        assert_eq!(resize(), ContainerResize::None);
+    }
+
+    #[test]
     fn free_capacity_goes_to_the_pending_resize_with_precedence() {
         let sized = |uid: &str, cpu: &str| {
             let mut pod = Pod::clone(&pod(uid, &requests(cpu)));
