@@ -1,7 +1,8 @@
 //! The errors of the replicated store: of requests ([`StoreError`]) and of opening a data directory
 //! ([`OpenError`]). No I/O. A *master* is a control plane node; each runs one Raft member.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use thiserror::Error;
@@ -141,6 +142,31 @@ pub(crate) fn corruption_error(what: &str, error: &dyn std::fmt::Display) -> Sto
 /// Whether the text of an error reports damaged data, which a restart does not repair.
 pub(crate) fn reports_corruption(error: &str) -> bool {
     error.contains(CORRUPTION)
+}
+
+/// Classifies a failure to open the database, by its message.
+pub(crate) fn database_error(path: &Path, reason: String) -> OpenError {
+    let path = path.to_owned();
+    for (text, kind) in [
+        ("No space left", io::ErrorKind::StorageFull),
+        ("Disk quota exceeded", io::ErrorKind::QuotaExceeded),
+        ("Cannot allocate memory", io::ErrorKind::OutOfMemory),
+        ("Permission denied", io::ErrorKind::PermissionDenied),
+        ("Read-only file system", io::ErrorKind::ReadOnlyFilesystem),
+        ("Too many open files", io::ErrorKind::Other),
+    ] {
+        if reason.contains(text) {
+            return OpenError::Io {
+                operation: "open the database in",
+                path,
+                source: io::Error::new(kind, reason),
+            };
+        }
+    }
+    if reason.contains("lock") && reason.contains("LOCK") {
+        return OpenError::InUse { path };
+    }
+    OpenError::CorruptDatabase { path, reason }
 }
 
 /// What an operator can do about a damaged store that no other master replaces.
@@ -285,7 +311,7 @@ pub enum OpenError {
         /// The path.
         path: PathBuf,
         /// The error of the system.
-        source: std::io::Error,
+        source: io::Error,
     },
     /// The peer port cannot be used.
     #[error(
@@ -295,7 +321,7 @@ pub enum OpenError {
         /// The address.
         address: std::net::SocketAddr,
         /// The error of the system.
-        source: std::io::Error,
+        source: io::Error,
     },
     /// The cluster does not admit this master.
     #[error("the cluster does not admit this master: {reason}")]

@@ -29,6 +29,7 @@ use crate::datadir::DataDir;
 use crate::datadir::peers::Peers;
 use crate::datadir::set_aside::recorded_damage;
 use crate::datadir::space::DiskSpace;
+use crate::error::database_error;
 use crate::error::reports_corruption;
 use crate::limits::{HISTORY_PAGE_ROWS_MAX, INVITATION_TTL, LEADER_RETRY_INTERVAL};
 use crate::observers::{History, Observer, ObserverRegistration};
@@ -375,31 +376,6 @@ fn start_error(error: &dyn std::fmt::Display) -> OpenError {
     OpenError::Start {
         reason: error.to_string(),
     }
-}
-
-/// Classifies a failure to open the database, by its message.
-pub(crate) fn database_error(path: &Path, reason: String) -> OpenError {
-    let path = path.to_owned();
-    for (text, kind) in [
-        ("No space left", io::ErrorKind::StorageFull),
-        ("Disk quota exceeded", io::ErrorKind::QuotaExceeded),
-        ("Cannot allocate memory", io::ErrorKind::OutOfMemory),
-        ("Permission denied", io::ErrorKind::PermissionDenied),
-        ("Read-only file system", io::ErrorKind::ReadOnlyFilesystem),
-        ("Too many open files", io::ErrorKind::Other),
-    ] {
-        if reason.contains(text) {
-            return OpenError::Io {
-                operation: "open the database in",
-                path,
-                source: io::Error::new(kind, reason),
-            };
-        }
-    }
-    if reason.contains("lock") && reason.contains("LOCK") {
-        return OpenError::InUse { path };
-    }
-    OpenError::CorruptDatabase { path, reason }
 }
 
 #[async_trait]

@@ -208,6 +208,17 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
     ensure!(e.contains("holds member"), "{e}");
 
     let mut new = TestMaster::new(&program, 2)?;
+    let nowhere = new.path("none").display().to_string();
+    let list_elsewhere = [
+        "snapshot",
+        "list",
+        "--node-ip",
+        "192.0.2.102",
+        "--data-dir",
+        &nowhere,
+    ];
+    let e = new.kontiki_failing(&list_elsewhere)?;
+    ensure!(e.contains("this machine is no master"), "{e}");
     let damaged = old.path("damaged.snapshot");
     let snapshot = std::fs::read(&file)?;
     let mut bytes = snapshot.clone();

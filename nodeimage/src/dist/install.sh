@@ -105,7 +105,8 @@ main() {
     fail "the program does not run on this system, whose libraries may be too old; nothing was installed"
   if [ -e "$new/lib/kontiki/runc" ] && ! "$new/lib/kontiki/runc" --version >/dev/null 2>&1; then
     rm -f "$new/lib/kontiki/runc" "$prefix/lib/kontiki/runc"
-    echo "The runc of this release needs glibc 2.38 and libseccomp. Install the runc of your distribution instead."
+    command -v runc >/dev/null ||
+      echo "The runc of this release needs glibc 2.38 and libseccomp. Install the runc of your distribution instead."
   fi
   for part in $(cd "$new" && find . -type f | sort -r); do
     mv -f "$new/$part" "$prefix/$part"
@@ -114,6 +115,8 @@ main() {
   ! command -v restorecon >/dev/null || restorecon -R "$program" "$prefix/lib/kontiki"
   if grep -qs "^ExecStart=\"$program\"" /etc/systemd/system/kontiki.service; then
     systemctl try-restart --no-block kontiki.service
+    echo "Kontiki $version is installed. A node that runs restarts now, and keeps its pods."
+    return
   fi
   echo "Kontiki $version is installed. \`kontiki up\` starts a cluster on this machine; \`kontiki join\` joins one."
 }

@@ -20,7 +20,7 @@ use crate::datadir::peers::Peers;
 use crate::datadir::set_aside::set_aside;
 use crate::datadir::sync_count::SyncCountFile;
 use crate::datadir::{DataDir, MemberIdentity};
-use crate::raft_store::database_error;
+use crate::error::database_error;
 use crate::storage::{Db, keys};
 use crate::{Member, OpenError, Repair, StoreConfig, directory_owner, platform};
 

@@ -292,6 +292,7 @@ async fn snapshots(command: args::SnapshotCommand) -> Result<()> {
         }
         args::SnapshotCommand::RecoveryFile(r) => {
             let client = r.access.connect()?;
+            output::make_private()?;
             kontiki_cli::secrets::print_recovery_file(&client, r.replace, &mut output::stdout())
                 .await
         }

@@ -20,7 +20,8 @@ async fn start(limits: ConnectionLimits) -> SocketAddr {
     start_with(HttpTransport::Http1, limits).await
 }
 
-/// Starts a server on which `/login` authenticates a client, `/panic` panics and `/text` has a body.
+/// Starts a server on which `/login` authenticates a client, `/panic` panics and `/text` has a
+/// body.
 async fn start_with(transport: HttpTransport, limits: ConnectionLimits) -> SocketAddr {
     let socket = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = socket.local_addr().expect("bound");

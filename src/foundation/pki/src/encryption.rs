@@ -2,7 +2,8 @@
 //! recovery file, which has the keys of snapshots.
 //!
 //! Keys encrypt with AES-256-GCM and a random nonce. They encrypt only other keys and large
-//! chunks of snapshots, never individual objects, so that one key uses far too few nonces for a collision.
+//! chunks of snapshots, never individual objects, so that one key uses far too few nonces for a
+//! collision.
 
 use std::fmt;
 use std::path::Path;

@@ -2,7 +2,10 @@
 //! command exits without an error message.
 
 use std::fmt;
+use std::fs::{File, Permissions};
 use std::io::{self, ErrorKind, IsTerminal, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::PermissionsExt;
 
 use anyhow::{Result, bail};
 
@@ -23,6 +26,18 @@ impl std::error::Error for Closed {}
 
 pub(crate) fn stdout() -> Output {
     Output(io::stdout())
+}
+
+/// Lets only its owner read the file to which the standard output is redirected, if there is one.
+///
+/// # Errors
+/// The file's mode cannot be changed.
+pub(crate) fn make_private() -> io::Result<()> {
+    let file = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    if file.metadata()?.is_file() {
+        file.set_permissions(Permissions::from_mode(0o600))?;
+    }
+    Ok(())
 }
 
 /// Prints a warning, and asks whether to go on.

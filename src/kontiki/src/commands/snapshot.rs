@@ -1,4 +1,5 @@
-//! `kontiki snapshot`: takes, lists, verifies, restores and exports snapshots of the cluster's state.
+//! `kontiki snapshot`: takes, lists, verifies, restores and exports snapshots of the cluster's
+//! state.
 
 pub(crate) mod restore;
 
@@ -10,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use kontiki_backup::Upload;
+use kontiki_backup::{BackupDestination, Upload};
 use kontiki_client::RestClient;
 use kontiki_membership::DiskState;
 use kontiki_pki::{EncryptionKey, encryption};
@@ -40,7 +41,10 @@ pub(crate) async fn save(
     kubeconfig: &Path,
     config: &KontikiConfig,
 ) -> Result<()> {
-    let destination = config.snapshots.open_destination()?;
+    let destination = match args.output {
+        Some(_) => config.snapshots.open_destination()?,
+        None => open_destination(config, "name a file with --output")?,
+    };
     let started_at = Instant::now();
     let (header, chunks) = if args.offline {
         snapshot_from_disk(config).await?
@@ -83,17 +87,15 @@ pub(crate) async fn save(
     Ok(())
 }
 
-/// Reads a recovery file that the user has named.
-///
-/// # Errors
-/// It does not exist, or is no recovery file.
-pub(crate) fn read_recovery_file(file: &Path) -> Result<RecoveryKeys> {
+/// The destination of this master. On another machine, the default directory would be mistaken for
+/// that of a master.
+fn open_destination(config: &KontikiConfig, remedy: &str) -> Result<BackupDestination> {
+    let destination = Path::new(&config.snapshots.destination);
     ensure!(
-        file.exists(),
-        "there is no {}: name the cluster's recovery file with --recovery-file",
-        file.display()
+        !destination.starts_with(&config.data_dir) || config.data_dir.exists(),
+        "this machine is no master, and has no snapshot destination: {remedy}"
     );
-    Ok(RecoveryKeys::read(file)?)
+    Ok(config.snapshots.open_destination()?)
 }
 
 /// The snapshot of a command, and the keys for it.
@@ -102,7 +104,7 @@ async fn find_snapshot(
     config: &KontikiConfig,
 ) -> Result<(SnapshotLocation, RecoveryKeys)> {
     let keys = match &args.recovery_file {
-        Some(file) => read_recovery_file(file)?,
+        Some(file) => RecoveryKeys::read_existing(file)?,
         None => RecoveryKeys::read(&config.dirs().recovery_file())?,
     };
     let location = if SnapshotLocation::is_name(&args.snapshot) {
@@ -174,7 +176,8 @@ async fn snapshot_from_disk(config: &KontikiConfig) -> Result<(BackupHeader, Chu
 /// # Errors
 /// The destination cannot be read.
 pub(crate) async fn list(config: &KontikiConfig) -> Result<()> {
-    let destination = config.snapshots.open_destination()?;
+    let remedy = "name a directory or bucket with --snapshot-destination";
+    let destination = open_destination(config, remedy)?;
     let entries = destination.list().await?;
     let mut out = crate::commands::output::stdout();
     if entries.is_empty() {

@@ -116,7 +116,9 @@ fn connect(role: MachineRole, config: &KontikiConfig) -> Result<RestClient> {
     if role.is_master() {
         let path = config.config_dir.join("admin.kubeconfig");
         if !path.exists() {
-            bail!("the master is starting");
+            bail!(
+                "the master is starting. A new cluster needs `kontiki machine bootstrap` on one of its masters"
+            );
         }
         let remote = RestClientConfig {
             masters: vec![local_url(config)],

@@ -53,6 +53,9 @@ impl Maintenance {
         let disks = spawn_blocking(installer::disks).await?;
         let why = match (found, installer::choose(&disks, None, false)) {
             (_, Err(why)) => anyhow!(why),
+            (Err(why), Ok(disk)) if super::is_not_found(&why) => {
+                anyhow!("there is no machine config yet. An installation would use {disk}")
+            }
             (Err(why), Ok(_)) => why,
             // The next boot finds the config in the same source.
             (Ok(_), Ok(_)) => {
@@ -122,7 +125,7 @@ impl Maintenance {
             tracing::info!(%disk, "installing");
             installer::install(disk).with_context(|| format!("cannot install on {disk}"))?;
             done = format!(
-                "is installed on {}, and reboots. Remove the ISO, unless the machine prefers the disk",
+                "is installed on {}, and reboots. If it boots the ISO again, remove that and reset the machine",
                 disk.path().display()
             );
         } else {

@@ -58,6 +58,10 @@ pub enum SnapshotError {
     Scratch(PathBuf, #[source] io::Error),
     #[error("{0}")]
     At(String, #[source] Box<SnapshotError>),
+    #[error(
+        "{0} does not exist, or has no key: name the cluster's recovery file with --recovery-file"
+    )]
+    NoRecoveryFile(PathBuf),
     #[error("{0} is not a file")]
     NotAFile(PathBuf),
     #[error("{0} has no whole snapshot that the recovery file opens")]

@@ -26,6 +26,15 @@ impl RecoveryKeys {
         })
     }
 
+    /// As [`RecoveryKeys::read`], for a file that the user has named.
+    ///
+    /// # Errors
+    /// The file has no keys, or does not exist.
+    pub fn read_existing(file: &Path) -> Result<RecoveryKeys> {
+        let keys = Some(RecoveryKeys::read(file)?).filter(|read| !read.keys.is_empty());
+        keys.ok_or_else(|| SnapshotError::NoRecoveryFile(file.to_owned()))
+    }
+
     /// The keys, the newest first.
     pub fn keys(&self) -> &[EncryptionKey] {
         &self.keys

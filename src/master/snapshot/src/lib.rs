@@ -6,7 +6,8 @@
 //! `kontiki_backup` stores them.
 //!
 //! Invariants: a scheduled snapshot counts as taken only after it was read back and verified, and
-//! only after its trial restore are older ones removed. The store is read on a thread of low priority.
+//! only after its trial restore are older ones removed. The store is read on a thread of low
+//! priority.
 
 pub mod envelope;
 mod error;

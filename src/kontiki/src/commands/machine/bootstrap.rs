@@ -1,5 +1,6 @@
 //! `kontiki machine bootstrap` and `restore`: create a cluster on one of its masters, empty or from
-//! a snapshot, through the machine API. All other machines wait until that master responds, and then join.
+//! a snapshot, through the machine API. All other machines wait until that master responds, and
+//! then join.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -32,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct BootstrapArgs {
     /// The master, by address or name [default: the server of the kubeconfig, which may be a load
     /// balancer in front of the masters]
-    #[arg(long, value_name = "HOST")]
+    #[arg(long, value_name = "HOST", alias = "nodes")]
     node: Option<String>,
     /// The CA and tokens of the cluster, from `kontiki machine init`
     #[arg(long, short, value_name = "FILE", default_value = BOOTSTRAP_FILE)]

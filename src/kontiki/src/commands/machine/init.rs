@@ -41,7 +41,8 @@ pub(crate) struct MachineInit {
     #[arg(long, short, value_name = "DIR", default_value = ".")]
     output: PathBuf,
     /// Writes the configs for new machines of this snapshot's cluster, on which `kontiki machine
-    /// bootstrap` restores it. A directory or s3://BUCKET/PREFIX stands for its newest whole snapshot
+    /// bootstrap` restores it. A directory or s3://BUCKET/PREFIX stands for its newest whole
+    /// snapshot
     #[arg(long, value_name = "SNAPSHOT")]
     from_snapshot: Option<String>,
     #[command(flatten)]
@@ -175,6 +176,9 @@ pub(super) async fn run(args: &MachineInit) -> Result<String> {
         file.display(),
         transfer::snapshot_name(&found.verified.summary.header).time
     )?;
+    if !args.pods_on_masters && !args.terraform {
+        out += "These masters run no pods. If the former ones did, repeat this with --pods-on-masters.\n";
+    }
     Ok(out)
 }
 

@@ -326,7 +326,10 @@ async fn run_on(
                 1
             }));
         }
-        RemoteCommand::RecoveryKey(_) => writeln!(out, "{}", machine.recovery_key().await?)?,
+        RemoteCommand::RecoveryKey(_) => {
+            output::make_private()?;
+            writeln!(out, "{}", machine.recovery_key().await?)?;
+        }
         RemoteCommand::Unlock(u) => {
             let key = std::fs::read_to_string(&u.filename)
                 .with_context(|| format!("cannot read {}", u.filename.display()))?;

@@ -17,7 +17,6 @@ use kontiki_snapshot::RecoveryKeys;
 use kontiki_snapshot::location::SnapshotLocation;
 use kontiki_snapshot::transfer::VerifiedSnapshot;
 
-use crate::commands::snapshot::read_recovery_file;
 use crate::master::bootstrap_objects::INITIAL_TOKEN_TTL;
 
 const TOKEN_ATTEMPTS_MAX: usize = 60;
@@ -61,7 +60,7 @@ impl SnapshotAccess {
     /// Finds and verifies a snapshot. `dir` has the default recovery file.
     pub(super) async fn find(&self, snapshot: &str, dir: &Path) -> Result<FoundSnapshot> {
         let default = dir.join(kontiki_pki::encryption::RECOVERY_FILE);
-        let keys = read_recovery_file(self.recovery_file.as_ref().unwrap_or(&default))?;
+        let keys = RecoveryKeys::read_existing(self.recovery_file.as_ref().unwrap_or(&default))?;
         let bucket = BucketOptions {
             endpoint: self.snapshot_s3_endpoint.clone(),
             region: self.snapshot_s3_region.clone(),
@@ -101,7 +100,7 @@ impl PreparedRestore {
         if SnapshotLocation::is_name(snapshot) {
             snapshot.clone_into(&mut restore.options.name);
             let file = access.recovery_file.as_deref();
-            let keys = file.map(read_recovery_file).transpose()?;
+            let keys = file.map(RecoveryKeys::read_existing).transpose()?;
             restore.options.recovery_file = keys.map(|k| k.file_text()).unwrap_or_default();
             return Ok(restore);
         }

@@ -76,7 +76,7 @@ fn a_destroyed_cluster_is_restored_from_s3_and_the_recovery_file_alone() -> Resu
     print_line(&shell(&format!(
         "kontiki machine init --endpoint 192.0.2.2:6443 -o cluster --from-snapshot s3://backups/prod {S3}"
     ))?);
-    let (second, third) = (boot(2, "master.yaml", "")?, boot(3, "master.yaml", "")?);
+    let (second, mut third) = (boot(2, "master.yaml", "")?, boot(3, "master.yaml", "")?);
     print_line(&shell(&format!("{bootstrap} 2"))?);
     let has_secret = "test $(kubectl get secret till -o jsonpath={.data.pin}) = MTIzNA==";
     until(has_secret)?;
@@ -98,6 +98,9 @@ fn a_destroyed_cluster_is_restored_from_s3_and_the_recovery_file_alone() -> Resu
     // A reset master is rolled back to the snapshot, after it has refused one that it lacks.
     until("kubectl delete secret till --ignore-not-found")?;
     shell("kontiki machine reset --yes --nodes 192.0.2.3")?;
+    // Without firmware, a reboot ends the virtual machine.
+    while third.0.next_line()?.is_some() {}
+    third.0 = third.1.start(&image, VM_LIFETIME_MAX)?;
     let restore = format!("{restore} --node 192.0.2.3");
     until(&format!(
         "{restore} missing 2>&1 | grep 'snapshots.*missing\\|missing.*snapshots'"

@@ -1,10 +1,10 @@
 //! Creates and rotates the cluster's encryption keys, and re-encrypts Secrets with the newest key.
 //! Writes to the store and to this master's recovery file.
 //!
-//! Every master keeps its recovery file up to date. The leader re-encrypts objects; the key record shows
-//! a new leader whether that work is unfinished: its `rewritten_at` is the revision at which all
-//! objects had the newest key, and `None` until then. The `None` in reads of the store selects the
-//! newest applied state.
+//! Every master keeps its recovery file up to date. The leader re-encrypts objects; the key record
+//! shows a new leader whether that work is unfinished: its `rewritten_at` is the revision at which
+//! all objects had the newest key, and `None` until then. The `None` in reads of the store selects
+//! the newest applied state.
 
 use std::sync::Arc;
 use std::time::Duration;

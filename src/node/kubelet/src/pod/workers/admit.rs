@@ -51,8 +51,8 @@ impl PodAdmission {
         }
     }
 
-    /// Returns a signal for changes of the Node that outdate the kubelet's last status: its extended
-    /// resources change, it is marked as unknown, or another Node replaces it.
+    /// Returns a signal for changes of the Node that outdate the kubelet's last status: its
+    /// extended resources change, it is marked as unknown, or another Node replaces it.
     pub(super) fn outdated_status(&self) -> Arc<Notify> {
         let changed = Arc::new(Notify::new());
         let (sender, last_uid) = (changed.clone(), Mutex::new(None));
