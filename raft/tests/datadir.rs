@@ -108,7 +108,7 @@ async fn a_damaged_marker_is_refused() {
             matches!(error, OpenError::CorruptMarkerFile { .. }),
             "{bad:?}: {error}"
         );
-        assert!(error.to_string().contains("restore"), "{error}");
+        assert!(error.to_string().contains("Restore a snapshot"), "{error}");
     }
     fs::write(&marker, &good).unwrap();
     RaftStore::open(config(directory.path())).await.unwrap();

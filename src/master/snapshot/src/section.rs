@@ -151,7 +151,7 @@ mod tests {
             let section = decode(section).expect("read");
             assert_eq!((&section.keys, &section.settings), (&keys, &settings));
         }
-        let newer = String::from_utf8_lossy(&plain).replacen("\"version\":1", "\"version\":3", 1);
+        let newer = String::from_utf8_lossy(&plain).replace("\"version\":1", "\"version\":3");
         let e = decode(newer.as_bytes()).expect_err("newer");
         assert!(
             e.to_string().contains("use the version that created it"),
