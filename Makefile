@@ -91,10 +91,10 @@ bench-ha: build-bench ## Measures three masters beside etcd: writes, reads, catc
 	$(RELEASE_DIR)/bench --kontiki $(RELEASE_BIN) $(or $(call option,--only,$(ONLY)),--ha) $(call option,--dir,$(DIR))
 
 # The clients are a debug build: optimised, they would compile most crates again with other features.
-faults: setup-test ## Clients on a lab under fault: make faults MINUTES=30 [SEED=N] [MASTERS=3] [ONLY=KillLeader,PowerCut]
+faults: setup-test ## Clients on a lab under fault: make faults MINUTES=30 [SEED=N] [MASTERS=3] [ONLY=KillLeader,PowerCut]; with LIFECYCLE=1, kills during upgrades and a CA rotation
 	$(MAKE) release
 	cargo build --locked --workspace --bin faults
-	KONTIKI_BIN=$(RELEASE_BIN) $(DEBUG_DIR)/faults --minutes $(or $(MINUTES),5) --masters $(or $(MASTERS),3) \
+	KONTIKI_BIN=$(RELEASE_BIN) $(DEBUG_DIR)/faults $(if $(LIFECYCLE),--lifecycle) --minutes $(or $(MINUTES),5) --masters $(or $(MASTERS),3) \
 	  $(call option,--seed,$(SEED)) $(call option,--only,$(ONLY))
 
 conformance: build setup-test ## Upstream's specs on a lab: make conformance E2E=PATH/TO/e2e.test [SET=extended] [IMAGES=ARCHIVE] [MANIFESTS=DIR] [MASTERS=3] [JOBS=8] [ONLY=REGEX] [SKIP=REGEX] [RESUME=DIR]

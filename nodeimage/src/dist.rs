@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use kontiki_machine::release::{KEYS_FILE, MANIFEST_FILE, RUNTIME_DIR, ReleaseManifest};
+use kontiki_machine::release::{
+    KEYS_FILE, MANIFEST_FILE, PROGRAM_FILE, RUNTIME_DIR, ReleaseManifest, TRUSTED_KEYS_PATH,
+};
 
 use crate::command::run;
 use crate::lock::PackageLock;
@@ -88,10 +90,11 @@ pub fn write_release(out: &Path, inputs: &ReleaseInputs<'_>, key: &ReleaseKey) -
     let dir = staging.path().join("release");
     fs::create_dir(&dir)?;
     let program = strip_debug_info(inputs.program)?;
-    write_file(&dir.join("kontiki"), &program, 0o755)?;
-    write_debian_package(&program, &dir.join(DEBIAN_PACKAGE_FILE))?;
+    write_file(&dir.join(PROGRAM_FILE), &program, 0o755)?;
+    write_debian_package(&program, trusted_keys, &dir.join(DEBIAN_PACKAGE_FILE))?;
     let mut archive = inputs.runtime.clone();
     archive.add_file("/bin/kontiki", program, 0o755);
+    archive.add_file(format!("/{RUNTIME_DIR}/{KEYS_FILE}"), trusted_keys, 0o644);
     archive.write_tar(BufWriter::new(fs::File::create(dir.join("kontiki.tar"))?))?;
     run(Command::new("gzip").arg("-n").arg(dir.join("kontiki.tar")))?;
     let script = INSTALL_SCRIPT.replace("@KEYS@", trusted_keys.trim());
@@ -171,7 +174,7 @@ fn release_notes(changelog: &str) -> String {
     format!("# Kontiki: {}\n", newest.trim_end())
 }
 
-fn write_debian_package(program: &[u8], to: &Path) -> Result<()> {
+fn write_debian_package(program: &[u8], trusted_keys: &str, to: &Path) -> Result<()> {
     let release = ReleaseManifest::current();
     // In Debian's order of versions, `~` marks a pre-release.
     let version = release.version.to_string().replacen('-', "~", 1);
@@ -187,6 +190,7 @@ fn write_debian_package(program: &[u8], to: &Path) -> Result<()> {
     );
     let mut tree = FileTree::default();
     tree.add_file("/DEBIAN/control", control, 0o644);
+    tree.add_file(TRUSTED_KEYS_PATH, trusted_keys, 0o644);
     for (name, script) in MAINTAINER_SCRIPTS {
         tree.add_file(format!("/DEBIAN/{name}"), script, 0o755);
     }

@@ -61,7 +61,19 @@ impl ReleaseKey {
     /// # Errors
     /// A file cannot be read, or the password is wrong.
     pub fn sign_files(&self, dir: &Path, files: &[impl AsRef<Path>]) -> Result<()> {
-        let mut manifest = ReleaseManifest::current();
+        self.sign_files_as(ReleaseManifest::current(), dir, files)
+    }
+
+    /// As [`ReleaseKey::sign_files`], for another release than that of this program.
+    ///
+    /// # Errors
+    /// As [`ReleaseKey::sign_files`].
+    pub fn sign_files_as(
+        &self,
+        mut manifest: ReleaseManifest,
+        dir: &Path,
+        files: &[impl AsRef<Path>],
+    ) -> Result<()> {
         for file in files.iter().map(AsRef::as_ref) {
             let digest = fs::File::open(file).and_then(FileDigest::read);
             let digest = digest.with_context(|| format!("cannot read {}", file.display()))?;

@@ -15,6 +15,7 @@ pub mod failover;
 pub mod http;
 pub mod image;
 pub mod kubelet;
+pub mod lifecycle;
 // Helper: the load generator of the store benchmarks.
 pub mod load;
 pub mod master_join;

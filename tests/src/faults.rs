@@ -7,13 +7,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use kontiki_base::testing::Wait;
+use kontiki_client::Kubeconfig;
+use kontiki_lab::NodeRole;
 use kontiki_lab::{DiskDamage, PowerState, TrafficDirection};
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 
 use crate::history::{Call, History, Outcome, Violation};
 use crate::lab::{READY_DEADLINE, TestLab};
+use crate::lifecycle::{Administrator, LATER_VERSION, Step};
 use crate::wait;
 use crate::workload::Workload;
 
@@ -26,6 +30,10 @@ const FULL_DISK_DURATION_FACTOR: u32 = 3;
 const PAUSE_MS_MIN: u64 = 500;
 /// How soon after the end of a fault a write has to be acknowledged, also on a busy machine.
 const WRITE_DEADLINE: Duration = Duration::from_secs(30);
+/// The longest further pause in a run with steps, in which the masters go on with a step.
+const STEP_PAUSE_MS_MAX: u64 = 8000;
+/// The number of workers in such a run.
+const WORKERS: usize = 2;
 const CLOCK_JUMP_SECONDS: i64 = 400 * 24 * 3600;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -80,10 +88,20 @@ pub enum Fault {
     ClockOfLeader,
     /// The clocks of all masters are wrong by 400 days.
     ClockOfAll,
+    /// A worker loses power. Only a run with [`FaultPlan::steps`] has workers.
+    KillWorker,
 }
 
 impl Fault {
-    /// Every fault.
+    /// The faults of a run with [`FaultPlan::steps`].
+    pub const KILLS: [Fault; 4] = [
+        Fault::KillLeader,
+        Fault::KillFollower,
+        Fault::KillWorker,
+        Fault::PowerCut,
+    ];
+
+    /// Every fault of masters.
     pub const ALL: [Fault; 24] = [
         Fault::KillLeader,
         Fault::KillFollower,
@@ -116,7 +134,7 @@ impl Fault {
     /// # Errors
     /// No fault has this name.
     pub fn from_name(name: &str) -> Result<Fault> {
-        let mut all = Fault::ALL.into_iter();
+        let mut all = Fault::ALL.into_iter().chain(Fault::KILLS);
         all.find(|f| format!("{f:?}").eq_ignore_ascii_case(name))
             .with_context(|| format!("there is no fault {name:?}; there are {:?}", Fault::ALL))
     }
@@ -146,10 +164,11 @@ impl Fault {
             Fault::CutAll | Fault::PowerCut | Fault::FillAll | Fault::ClockOfAll => {
                 names.join(", ")
             }
+            Fault::KillWorker => format!("worker-{}", random.random_range(1..=WORKERS)),
             _ => leader.clone(),
         };
         match self {
-            Fault::KillLeader | Fault::KillFollower => {
+            Fault::KillLeader | Fault::KillFollower | Fault::KillWorker => {
                 cluster.kill(std::slice::from_ref(&target))?;
             }
             Fault::RestartLeader => cluster.restart(&target)?,
@@ -238,6 +257,8 @@ pub struct FaultPlan {
     pub seed: u64,
     /// The faults to inject.
     pub faults: Vec<Fault>,
+    /// Changes of the cluster that are made meanwhile. With any, the run ends after the last.
+    pub steps: Vec<Step>,
 }
 
 /// The result of a fault run.
@@ -261,32 +282,80 @@ pub struct FaultReport {
 /// # Errors
 /// The lab cannot be used, or the cluster did not come back after a fault.
 pub fn run(plan: &FaultPlan, progress: &mut dyn FnMut(&str)) -> Result<FaultReport> {
-    // The lab gets no extra command-line arguments.
-    let lab = TestLab::start_with_masters(plan.masters, &[])?;
+    let workers = if plan.steps.is_empty() { 0 } else { WORKERS };
+    let lab = TestLab::start_with_masters(plan.masters, &["--workers", &workers.to_string()])?;
     progress(&format!(
         "{} masters are ready after {:?}; seed {}",
         plan.masters, lab.ready_after, plan.seed
     ));
-    let result = run_in(&lab, plan, progress);
+    let result = run_with_steps(&lab, plan, progress);
     if result.is_err() {
         progress(&lab.logs());
     }
     result
 }
 
-fn run_in(lab: &TestLab, plan: &FaultPlan, progress: &mut dyn FnMut(&str)) -> Result<FaultReport> {
+fn run_with_steps(
+    lab: &TestLab,
+    plan: &FaultPlan,
+    progress: &mut dyn FnMut(&str),
+) -> Result<FaultReport> {
     wait_healthy(lab)?;
+    if plan.steps.is_empty() {
+        let access = Kubeconfig::read(&lab.lab().kubeconfig())?;
+        return run_in(
+            lab,
+            plan,
+            &access,
+            &|elapsed| (elapsed < plan.duration).then(String::new),
+            progress,
+        );
+    }
+    let admin = Administrator::new(lab)?;
+    admin.push_release(LATER_VERSION)?;
+    let (access, current) = (admin.pod_credentials()?, Mutex::new(plan.steps[0]));
+    std::thread::scope(|scope| {
+        let steps = scope.spawn(|| {
+            plan.steps.iter().try_for_each(|step| {
+                *current.lock() = *step;
+                admin.take(*step).with_context(|| format!("{step:?}"))
+            })
+        });
+        let step = |_| (!steps.is_finished()).then(|| format!("; during {:?}", *current.lock()));
+        let mut report = run_in(lab, plan, &access, &step, progress)?;
+        if let Err(error) = steps.join().expect("no step panics") {
+            progress(&lab.logs());
+            report.violations.push(Violation(format!("{error:#}")));
+        }
+        Ok(report)
+    })
+}
+
+/// Injects faults as long as `goes_on` returns a remark for the time since the start.
+fn run_in(
+    lab: &TestLab,
+    plan: &FaultPlan,
+    access: &Kubeconfig,
+    goes_on: &dyn Fn(Duration) -> Option<String>,
+    progress: &mut dyn FnMut(&str),
+) -> Result<FaultReport> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()?;
-    let (kubeconfig, masters) = (lab.lab().kubeconfig(), lab.masters()?);
-    let workload = Workload::start(&kubeconfig, &masters, plan.seed);
-    let workload = runtime.block_on(workload)?;
+    let workload = runtime.block_on(Workload::start(access, &lab.masters()?, plan.seed))?;
     let mut schedule = Schedule::new(&plan.faults, plan.seed);
     let mut gaps: BTreeMap<Fault, Vec<Duration>> = BTreeMap::new();
     let started = Instant::now();
     let mut failure = None;
-    while started.elapsed() < plan.duration && failure.is_none() {
+    loop {
+        if !plan.steps.is_empty() {
+            std::thread::park_timeout(Duration::from_millis(
+                schedule.random.random_range(0..STEP_PAUSE_MS_MAX),
+            ));
+        }
+        let Some(remark) = goes_on(started.elapsed()) else {
+            break;
+        };
         let (fault, fault_duration) = schedule.next_fault();
         let from_ns = workload.now_ns();
         let target = fault
@@ -313,17 +382,13 @@ fn run_in(lab: &TestLab, plan: &FaultPlan, progress: &mut dyn FnMut(&str)) -> Re
             let text = format!("after {fault:?} of {target}, with all faults healed: {e:#}");
             progress(&format!("{text}\n{}", lab.logs()));
             failure = Some(Violation(text));
-            continue;
+            break;
         }
         std::thread::park_timeout(Duration::from_millis(PAUSE_MS_MIN));
-        let gap = longest_gap(
-            from_ns,
-            &workload.write_times_since(from_ns),
-            workload.now_ns(),
-        );
+        let gap = workload.longest_gap_since(from_ns);
         gaps.entry(fault).or_default().push(gap);
         progress(&format!(
-            "{:>7.1} s  {:<16} {:<32} lasted {:.1} s, healthy {:.1} s later; longest time without a write {:.3} s",
+            "{:>7.1} s  {:<16} {:<32} lasted {:.1} s, healthy {:.1} s later; longest time without a write {:.3} s{remark}",
             started.elapsed().as_secs_f64(),
             format!("{fault:?}"),
             target,
@@ -351,12 +416,12 @@ fn wait_healthy(lab: &TestLab) -> Result<()> {
     wait::until("all masters are healthy", READY_DEADLINE, || {
         let nodes = lab.lab().status()?.nodes;
         // The number of voters is kept odd, so one of an even number of masters stays a learner.
-        let odd = nodes.len() % 2 == 1;
+        let odd = nodes.iter().filter(|n| n.role == NodeRole::Master).count() % 2 == 1;
         let are_all_healthy = nodes.iter().all(|n| {
             n.ready
                 && n.power == PowerState::On
                 && n.faults.is_empty()
-                && (n.vote == "voter" || !odd)
+                && (n.vote == "voter" || !odd || n.role != NodeRole::Master)
         });
         if are_all_healthy && nodes.iter().any(|n| n.leader) {
             Ok(())
@@ -374,7 +439,7 @@ fn wait_for_write(workload: &Workload, from_ns: u64) -> Result<()> {
 }
 
 /// The longest time without a write, including the times before the first and after the last one.
-fn longest_gap(from_ns: u64, writes: &[u64], to_ns: u64) -> Duration {
+pub(crate) fn longest_gap(from_ns: u64, writes: &[u64], to_ns: u64) -> Duration {
     let ends = writes.iter().copied().chain([to_ns]);
     let (longest, _) = ends.fold((0, from_ns), |(longest, last), at| {
         (longest.max(at.saturating_sub(last)), at)

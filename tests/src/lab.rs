@@ -74,6 +74,11 @@ impl TestLab {
         &self.lab
     }
 
+    /// The program that its nodes have installed.
+    pub fn program(&self) -> &Path {
+        &self.program
+    }
+
     /// The lab's directory.
     pub fn path(&self) -> PathBuf {
         self.dir.path().join("lab")

@@ -16,6 +16,8 @@ pub mod faults;
 pub mod history;
 pub mod host;
 pub mod lab;
+// Upgrades, a rollback and a CA rotation in a lab, and requests of pods meanwhile.
+pub mod lifecycle;
 pub mod linearizability;
 // One `kontiki` process with its own address and directories; `master` and `worker` run it in these
 // roles.

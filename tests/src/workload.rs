@@ -4,7 +4,7 @@
 //! (`make faults`), faults are injected into a cluster while these clients use it.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -130,11 +130,10 @@ impl Workload {
     /// # Errors
     /// The cluster does not answer.
     pub async fn start(
-        kubeconfig: &Path,
+        access: &Kubeconfig,
         masters: &[MasterAddress],
         seed: u64,
     ) -> Result<Workload> {
-        let access = Kubeconfig::read(kubeconfig)?;
         let remote = |m: &MasterAddress| {
             let config = RestClientConfig {
                 masters: vec![m.server.clone()],
@@ -220,6 +219,11 @@ impl Workload {
             .collect();
         ends.sort_unstable();
         ends
+    }
+
+    /// The longest time without an acknowledged write from `from_ns` until now.
+    pub fn longest_gap_since(&self, from_ns: u64) -> Duration {
+        crate::faults::longest_gap(from_ns, &self.write_times_since(from_ns), self.now_ns())
     }
 
     /// Responses other than successes and failed preconditions, with their counts.

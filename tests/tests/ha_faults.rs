@@ -34,6 +34,7 @@ fn acknowledged_writes_survive_faults_and_watchers_receive_every_event_once() ->
         duration: Duration::from_secs(25),
         seed: u64::from(std::process::id()),
         faults: SHORT_RUN_FAULTS.to_vec(),
+        steps: Vec::new(),
     };
     let report = run(&plan, &mut progress)?;
     progress(&report.summary());

@@ -7,14 +7,17 @@ use clap::{Parser, Subcommand};
 use kontiki_machine::Options;
 
 use crate::commands::bundle::BundleCommand;
+use crate::commands::certs::CertsCommand;
 use crate::commands::cluster_access::ClusterAccess;
+use crate::commands::kubeconfig::KubeconfigCommand;
 use crate::commands::lab::LabCommand;
 use crate::commands::machine::MachineCommand;
+use crate::commands::upgrade::UpgradeCommand;
 use crate::version::VERSION;
 
 /// Kubernetes on a raft: a whole cluster in one program.
 #[derive(Debug, Parser)]
-#[command(name = "kontiki", bin_name = "kontiki", version = VERSION, disable_help_subcommand = true)]
+#[command(name = "kontiki", bin_name = "kontiki", version = *VERSION, disable_help_subcommand = true)]
 pub(crate) struct Args {
     #[command(subcommand)]
     pub(crate) command: KontikiCommand,
@@ -31,6 +34,15 @@ pub(crate) enum KontikiCommand {
     Join(JoinArgs),
     /// Lists the masters of the cluster, or removes one
     Members(MembersArgs),
+    /// Upgrades the cluster, or rolls it back
+    #[command(subcommand)]
+    Upgrade(UpgradeCommand),
+    /// Lists and revokes certificates, and replaces the cluster's CAs
+    #[command(subcommand)]
+    Certs(CertsCommand),
+    /// Gives a user a kubeconfig, or renews one
+    #[command(subcommand)]
+    Kubeconfig(KubeconfigCommand),
     /// Manages the bootstrap tokens that machines join with
     #[command(subcommand)]
     Token(TokenCommand),

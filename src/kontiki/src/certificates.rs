@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use kontiki_api::user::{CLUSTER_ADMINS, MASTERS};
 use kontiki_base::clock::JumpDetector;
 use kontiki_base::{SystemClock, Tasks};
 use kontiki_client::{ConnectionTimeouts, RestClient, RestClientConfig};
@@ -13,7 +14,7 @@ use kontiki_join::NodeIdentity;
 use kontiki_pki::ca::{FRONT_PROXY_COMMON_NAME, SubjectAltNames};
 use kontiki_pki::files::ReadableBy;
 use kontiki_pki::tls::ReloadableCertificate;
-use kontiki_pki::{CertificateProfile, Lifetime, PeerKey, Pki, files, kubeconfig};
+use kontiki_pki::{CertificateProfile, Lifetime, PeerKey, Pki, RevocationList, files, kubeconfig};
 use kontiki_raft::PeerConfig;
 
 use crate::certificate_metrics::KubeletCertificateMetrics;
@@ -24,7 +25,8 @@ pub(crate) const ADMIN_KUBECONFIG: &str = "admin.kubeconfig";
 /// The kubeconfig with the address of this master. It exists only if the admin kubeconfig uses the
 /// virtual IP, the address that moves between the masters.
 pub(crate) const LOCAL_KUBECONFIG: &str = "local.kubeconfig";
-const MASTERS_GROUP: &str = "system:masters";
+/// The kubeconfig for emergencies, to which RBAC and flow control do not apply.
+pub(crate) const SUPER_ADMIN_KUBECONFIG: &str = "super-admin.kubeconfig";
 /// Certificates are valid for a year and due for renewal months before.
 const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
@@ -68,7 +70,7 @@ pub(crate) fn peer_config(config: &KontikiConfig, pki: &Pki) -> Result<PeerConfi
     let identity = key.certify(pki.peer_ca(), &profile)?;
     Ok(PeerConfig {
         listen: SocketAddr::new(config.bind_address, config.peer_port),
-        ca_pem: pki.peer_ca().cert_pem().to_owned(),
+        ca_pem: pki.keys().peer_cas_pem(),
         cert_pem: identity.cert_pem,
         key_pem: identity.key_pem,
     })
@@ -102,7 +104,7 @@ impl MasterCertificates {
     pub(crate) fn load_or_issue(config: &KontikiConfig, pki: Pki) -> Result<MasterCertificates> {
         let client = RestClientConfig {
             masters: vec![local_url(config)],
-            ca_pem: pki.ca().cert_pem().to_owned(),
+            ca_pem: pki.keys().trust().ca_pem,
             timeouts: ConnectionTimeouts::FAILOVER,
             ..RestClientConfig::default()
         };
@@ -123,7 +125,7 @@ impl MasterCertificates {
     /// Reissues the certificates that are due for renewal, and loads all certificates into the
     /// running servers and clients.
     fn renew(&self, config: &KontikiConfig) -> Result<()> {
-        let (pki, ca_pem) = (&self.pki, self.pki.ca().cert_pem());
+        let (pki, ca_pem) = (&self.pki, &self.pki.keys().trust().ca_pem);
         let names = apiserver_names(config);
         let profile =
             CertificateProfile::server("kube-apiserver", &names.dns_names, &names.addresses);
@@ -164,16 +166,21 @@ impl MasterCertificates {
         self.all_masters_client.replace_identity(ca_pem, &node)?;
         self.kubelet_metrics.client.set_current(&node);
 
-        let user = "kubernetes-admin";
-        let admin =
-            pki.load_or_issue_identity("admin", &CertificateProfile::client(user, MASTERS_GROUP))?;
-        let write = |file: &str, url: &str| {
-            let text = kubeconfig::with_identity("kontiki", url, ca_pem, user, &admin);
+        let write_for = |(name, user, group), file: &str, url: &str| {
+            let identity =
+                pki.load_or_issue_identity(name, &CertificateProfile::client(user, group))?;
+            let text = kubeconfig::with_identity("kontiki", url, ca_pem, user, &identity);
             let path = config.config_dir.join(file);
             files::write(&path, &text, ReadableBy::Owner)
                 .with_context(|| format!("cannot write {file}"))
         };
+        let write = |file, url| write_for(("admin", "kubernetes-admin", CLUSTER_ADMINS), file, url);
         let (local, virtual_url) = (local_url(config), virtual_ip_url(config));
+        write_for(
+            ("super-admin", "kubernetes-super-admin", MASTERS),
+            SUPER_ADMIN_KUBECONFIG,
+            &local,
+        )?;
         if virtual_url.is_some() {
             write(LOCAL_KUBECONFIG, &local)?;
         } else {
@@ -182,13 +189,24 @@ impl MasterCertificates {
         write(ADMIN_KUBECONFIG, virtual_url.as_ref().unwrap_or(&local))
     }
 
-    /// Renews the certificates periodically, and when the clock is set, until the task group stops.
-    pub(crate) fn start_renewal(self: &Arc<Self>, config: &KontikiConfig, tasks: &Tasks) {
+    /// Renews the certificates periodically, when the clock is set, and when one is revoked, until the
+    /// task group stops.
+    pub(crate) fn start_renewal(
+        self: &Arc<Self>,
+        config: &KontikiConfig,
+        revocations: &RevocationList,
+        tasks: &Tasks,
+    ) {
+        let mut revoked = revocations.changes();
         let (certificates, config) = (self.clone(), config.clone());
         let mut jumps = JumpDetector::default();
         tasks.spawn_until_cancelled("certificates", async move {
             loop {
-                jumps.sleep(&SystemClock, RENEWAL_CHECK_INTERVAL).await;
+                tokio::select! {
+                    () = jumps.sleep(&SystemClock, RENEWAL_CHECK_INTERVAL) => {}
+                    // A revocation covers the whole second of its creation.
+                    Ok(()) = revoked.changed() => tokio::time::sleep(Duration::from_secs(1)).await,
+                }
                 if let Err(e) = certificates.renew(&config) {
                     certificates.kubelet_metrics.client.count_failed_renewal();
                     certificates.kubelet_metrics.server.count_failed_renewal();

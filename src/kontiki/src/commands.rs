@@ -2,10 +2,12 @@
 //! and calls the implementation.
 
 pub(crate) mod bundle;
+pub(crate) mod certs;
 pub(crate) mod cluster_access;
 pub(crate) mod down;
 pub(crate) mod fake_nodes;
 pub(crate) mod join;
+pub(crate) mod kubeconfig;
 pub(crate) mod lab;
 pub(crate) mod leave;
 pub(crate) mod machine;
@@ -14,6 +16,7 @@ pub(crate) mod pushed_images;
 pub(crate) mod recover;
 pub(crate) mod snapshot;
 mod start;
+pub(crate) mod upgrade;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -26,6 +29,7 @@ use kontiki_client::Kubeconfig;
 use kontiki_gateway::proxy::TrustedProxies;
 use kontiki_gateway::proxy::process::ProcessOptions;
 use kontiki_membership::MembershipRecord;
+use kontiki_updater::{Applied, launcher};
 
 use crate::args::{self, Args, KontikiCommand};
 use crate::config::host_facts::HostFacts;
@@ -33,12 +37,10 @@ use crate::config::{self, KontikiConfig, Options};
 use crate::run_dir_lock::RunDirLock;
 use crate::service::NodeRole;
 use crate::version::{BUILD, VERSION};
-use crate::{lifecycle, worker};
+use crate::{declared_node, lifecycle, worker};
 use down::KeptFiles;
 use lab::LabCommand;
 
-/// openraft logs its whole startup at level info.
-const LOG_LEVEL_DEFAULT: &str = "info,openraft=error";
 /// Every thread of the async runtime holds memory, and most masters have two cores.
 const WORKER_THREADS_MAX: usize = 8;
 
@@ -54,7 +56,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
     if let KontikiCommand::GatewayProxy(proxy) = &args.command {
         // The proxy drops its privileges while it has one thread, so it starts the async runtime
         // itself.
-        logging::init(LOG_LEVEL_DEFAULT, logging::LogFormat::Text)?;
+        logging::init(config::LOG_LEVEL_DEFAULT, logging::LogFormat::Text)?;
         let options = ProcessOptions {
             chroot_dir: proxy.root.clone(),
             access_log: proxy.access_log,
@@ -90,7 +92,7 @@ pub(crate) fn run(args: Args) -> Result<()> {
         .build()?;
     runtime
         .block_on(dispatch(args.command))
-        .inspect_err(lifecycle::restart_to_repair)
+        .inspect_err(lifecycle::restart_if_it_helps)
 }
 
 async fn dispatch(command: KontikiCommand) -> Result<()> {
@@ -114,12 +116,15 @@ async fn dispatch(command: KontikiCommand) -> Result<()> {
             start_node(role, std::mem::take(&mut join.start), Some(join)).await
         }
         KontikiCommand::Members(m) => members(&m).await,
+        KontikiCommand::Upgrade(u) => upgrade::run(&u).await,
+        KontikiCommand::Certs(c) => certs::run(&c).await,
+        KontikiCommand::Kubeconfig(k) => kubeconfig::run(&k).await,
         KontikiCommand::Snapshot(s) => Box::pin(snapshots(s)).await,
         KontikiCommand::Secrets(s) => secrets(&s).await,
         KontikiCommand::ServiceAccounts(s) => service_accounts(&s).await,
         KontikiCommand::Recover(mut r) => {
             let (_, config) = config_with_cluster_defaults(std::mem::take(&mut r.node)).await?;
-            let _lock = RunDirLock::acquire(&config)?;
+            let _lock = RunDirLock::acquire(&config.run_dir)?;
             recover::recover(&r, &config).await
         }
         KontikiCommand::Token(t) => token(&t).await,
@@ -166,7 +171,14 @@ async fn start_node(
 ) -> Result<()> {
     let flags = start.node.options.clone();
     let config_file = start.node.config.clone();
-    let (options, config) = config_with_cluster_defaults(start.node).await?;
+    let options = config::merge_config_file(start.node.options, config_file.as_deref())?;
+    let dirs = config::updater_dirs(&options);
+    let assigned = Applied::read(&dirs)
+        .and_then(|a| declared_node::assigned_options(&options, &a, &dirs).ok());
+    // The launcher has to run even if the assignment has an invalid level.
+    if assigned.is_none_or(|assigned| start_logging(&assigned).is_err()) {
+        start_logging(&options)?;
+    }
     let start = start::NodeStart {
         role,
         join,
@@ -175,7 +187,7 @@ async fn start_node(
         config_file,
         options,
     };
-    Box::pin(start.run(config)).await
+    Box::pin(start.run()).await
 }
 
 /// Starts logging, and resolves the configuration. `HostFacts` takes the name of the pod bridge to
@@ -206,38 +218,36 @@ async fn teardown_config(node: args::NodeArgs) -> Result<KontikiConfig> {
 async fn config_with_cluster_defaults(node: args::NodeArgs) -> Result<(Options, KontikiConfig)> {
     let options = read_options(node)?;
     let host = HostFacts::read(options.pod_bridge.as_deref()).await;
-    let Some(record) = MembershipRecord::read(&config::data_dir(&options))? else {
-        let config = KontikiConfig::resolve(options.clone(), &host)?;
-        return Ok((options, config));
-    };
-    let mut with_cluster = match record.immutable_settings() {
-        Some(settings) => settings.apply_as_defaults(options.clone()),
-        None => options.clone(),
-    };
-    let name = config::registered_name(&record, &options);
-    with_cluster.node_name = with_cluster.node_name.or(name);
-    let config = KontikiConfig::resolve(with_cluster, &host)?;
-    record.check_options_match_cluster_settings(
-        &options,
-        &config.cluster_settings(),
-        &config.data_dir,
-    )?;
+    let config = declared_node::resolve(&options, None, &host)?;
     Ok((options, config))
 }
 
-/// Reads the configuration file, and starts logging.
+/// The options of a command for a node: its flags, else what the cluster has assigned to the node,
+/// else the configuration file. It starts logging, and goes on in the program that the node runs.
 fn read_options(node: args::NodeArgs) -> Result<Options> {
-    let options = config::merge_config_file(node.options, node.config.as_deref())?;
-    let format = match options.log_format.as_deref() {
-        None | Some("text") => logging::LogFormat::Text,
-        Some("json") => logging::LogFormat::Json,
-        Some(other) => bail!("--log-format {other:?} is not known; use text or json"),
-    };
-    logging::init(
-        options.log_level.as_deref().unwrap_or(LOG_LEVEL_DEFAULT),
-        format,
-    )?;
+    let mut options = config::merge_config_file(node.options.clone(), node.config.as_deref())?;
+    start_logging(&options)?;
+    let dirs = config::updater_dirs(&options);
+    launcher::run_active_program(&dirs);
+    if let Some(applied) = Applied::read(&dirs) {
+        let mut assigned = declared_node::assigned_options(&options, &applied, &dirs)?;
+        // The service of the cluster's bucket does not go with a directory.
+        if node
+            .options
+            .snapshot_destination
+            .as_ref()
+            .is_some_and(|d| !d.starts_with("s3://"))
+        {
+            assigned.snapshot_s3_endpoint = None;
+        }
+        options = node.options.with_fallback(assigned);
+    }
     Ok(options)
+}
+
+fn start_logging(options: &Options) -> Result<()> {
+    let (level, format) = config::log_options(options)?;
+    Ok(logging::init(level, format)?)
 }
 
 fn absolute(path: &Path) -> Result<PathBuf> {
@@ -299,7 +309,7 @@ async fn snapshots(command: args::SnapshotCommand) -> Result<()> {
         args::SnapshotCommand::Restore(mut restore) => {
             let (options, config) =
                 config_with_cluster_defaults(restore.source.take_node()).await?;
-            let _lock = RunDirLock::acquire(&config)?;
+            let _lock = RunDirLock::acquire(&config.run_dir)?;
             snapshot::restore::restore(&restore, &options, &config).await
         }
     }
@@ -445,12 +455,12 @@ fn version(output: Option<&str>) -> Result<()> {
     let mut out = output::stdout();
     if output.is_some() {
         let v = serde_json::json!({
-            "version": VERSION, "platform": format!("linux/{}", std::env::consts::ARCH),
+            "version": *VERSION, "platform": format!("linux/{}", std::env::consts::ARCH),
             "gitCommit": BUILD.commit, "gitTreeState": BUILD.tree_state, "buildDate": BUILD.date,
         });
         writeln!(out, "{v:#}")?;
     } else {
-        writeln!(out, "kontiki {VERSION}")?;
+        writeln!(out, "kontiki {}", *VERSION)?;
         let (commit, state, date) = (BUILD.commit, BUILD.tree_state, BUILD.date);
         writeln!(out, "commit {commit} ({state}) of {date}")?;
     }

@@ -5,6 +5,7 @@ mod addresses;
 mod audit;
 mod cloud;
 mod cluster_settings;
+pub(crate) mod documents;
 mod node_resources;
 mod parse;
 pub(crate) mod profile;
@@ -25,17 +26,20 @@ use ipnet::IpNet;
 use kontiki_api::names;
 use kontiki_api::taints::Taint;
 use kontiki_apiserver::TokenIssuer;
+use kontiki_base::logging::LogFormat;
 use kontiki_base::{DualStack, IpFamily, ip};
 use kontiki_cli::duration;
 use kontiki_cli::token::JoinRole;
+use kontiki_kubelet::config::threshold::Signal;
 pub(crate) use kontiki_machine::Options;
 use kontiki_membership::{MembershipRecord, NODE_PORT_RANGE_DEFAULT, NodeDirs};
 use kontiki_pki::BootstrapToken;
 use kontiki_snapshot::SnapshotConfig;
+use kontiki_updater::UpdaterDirs;
 
 use crate::config::host_facts::HostFacts;
 use addresses::Addresses;
-pub(crate) use audit::AuditOptions;
+use audit::AuditOptions;
 pub(crate) use node_resources::NodeResources;
 use parse::{label, load_balancer_pool, parse_list, port_range, taint};
 
@@ -143,6 +147,8 @@ pub(crate) struct KontikiConfig {
     pub(crate) audit: Option<AuditOptions>,
 }
 
+/// openraft logs its whole startup at level info.
+pub(crate) const LOG_LEVEL_DEFAULT: &str = "info,openraft=error";
 /// The configuration file in the configuration directory. It is optional.
 const DEFAULT_FILE: &str = "config.yaml";
 pub(crate) const DEFAULT_CONFIG_DIR: &str = "/etc/kontiki";
@@ -159,7 +165,7 @@ const LINK_NAME_BYTES_MAX: usize = 15;
 
 /// A file of the container runtime that the archive of a release has installed with this program.
 pub(crate) fn bundled_runtime_file(name: &str) -> Option<PathBuf> {
-    let program = std::env::current_exe().ok()?;
+    let program = kontiki_updater::launcher::installed_program().ok()?;
     let prefix = program.parent()?.parent()?;
     let file = prefix
         .join(kontiki_machine::release::RUNTIME_DIR)
@@ -202,6 +208,34 @@ pub(crate) fn data_dir(options: &Options) -> PathBuf {
         .data_dir
         .clone()
         .unwrap_or_else(|| DEFAULT_DATA_DIR.into())
+}
+
+/// The directories of a node's assignments, which are needed before its options are known.
+pub(crate) fn updater_dirs(options: &Options) -> UpdaterDirs {
+    let or_default =
+        |dir: &Option<PathBuf>, default: &str| dir.clone().unwrap_or_else(|| default.into());
+    UpdaterDirs {
+        config: or_default(&options.config_dir, DEFAULT_CONFIG_DIR),
+        data: data_dir(options),
+        run: or_default(&options.run_dir, DEFAULT_RUN_DIR),
+        is_image: is_node_image(),
+    }
+}
+
+/// The level and the format of the log.
+///
+/// # Errors
+/// The format is not known.
+pub(crate) fn log_options(options: &Options) -> Result<(&str, LogFormat)> {
+    let format = match options.log_format.as_deref() {
+        None | Some("text") => LogFormat::Text,
+        Some("json") => LogFormat::Json,
+        Some(other) => bail!("--log-format {other:?} is not known; use text or json"),
+    };
+    Ok((
+        options.log_level.as_deref().unwrap_or(LOG_LEVEL_DEFAULT),
+        format,
+    ))
 }
 
 /// The name under which this machine has joined. Its hostname may be another one.
@@ -459,6 +493,34 @@ impl KontikiConfig {
             data: self.data_dir.clone(),
             config: self.config_dir.clone(),
         }
+    }
+
+    /// The directories of this node's assignments.
+    pub(crate) fn updater_dirs(&self) -> UpdaterDirs {
+        UpdaterDirs {
+            config: self.config_dir.clone(),
+            data: self.data_dir.clone(),
+            run: self.run_dir.clone(),
+            is_image: is_node_image(),
+        }
+    }
+
+    /// Whether this master runs the controllers of the ClusterConfig, and follows its Machine.
+    pub(crate) fn follows_cluster_config(&self) -> bool {
+        self.controllers.iter().any(|name| name == "*")
+    }
+
+    /// With fewer free bytes on the disk of the data directory, the node evicts pods.
+    ///
+    /// # Errors
+    /// The directory does not exist.
+    pub(crate) fn eviction_bytes(&self) -> Result<u64> {
+        let disk = rustix::fs::statvfs(&self.data_dir)?;
+        let capacity = i64::try_from(disk.f_blocks * disk.f_frsize)?;
+        let threshold = |signal| self.resources.eviction.hard_threshold(signal, capacity);
+        Ok(threshold(Signal::NodeFsAvailable)
+            .max(threshold(Signal::ImageFsAvailable))
+            .try_into()?)
     }
 
     /// The address of this master for its Raft peers.

@@ -31,6 +31,7 @@ use kontiki_os::{
     installer, kernel_modules, power_button, state_disk, tpm, watchdog,
 };
 use tokio::process::Command;
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::version::VERSION;
 use crate::worker::machine_stop;
@@ -41,8 +42,8 @@ use node_process::NodeProcess;
 
 const RETRY_INITIAL: Duration = Duration::from_secs(2);
 const RETRY_MAX: Duration = Duration::from_secs(60);
-/// How often the machine API checks for a new certificate of the node.
-const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// How often the machine API checks for new certificates, CAs and revocations of the node.
+const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs as process 1, or as its worker process.
 ///
@@ -68,7 +69,7 @@ async fn run_worker() -> Result<()> {
     logging::init("info", logging::LogFormat::Text)?;
     let tasks = Tasks::default();
     let status = MachineStatus {
-        version: VERSION.into(),
+        version: (*VERSION).into(),
         health: "starting".into(),
         ..MachineStatus::default()
     };
@@ -82,10 +83,13 @@ async fn run_worker() -> Result<()> {
     watchdog::feed(&tasks);
     daemons::start_udev(&tasks);
     let (api, mut actions) = MachineApi::new(console.clone());
+    // The node's updater sends it when the other slot has a new release.
+    let mut reboot_requests = signal(SignalKind::user_defined1())?;
     let action = tokio::select! {
         // The trial is looked up before the config is read: the ESP cannot be mounted for both.
         biased;
         () = power_button::wait_for_press() => MachineAction::Shutdown,
+        _ = reboot_requests.recv() => MachineAction::Reboot,
         action = actions.recv() => action.unwrap_or(MachineAction::Reboot),
         // Returns only if the node is not ready in time after an upgrade. The reboot then starts
         // the previous version.

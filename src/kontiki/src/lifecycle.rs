@@ -1,24 +1,24 @@
 //! Runs a master (`kontiki server`), a worker (`kontiki agent`) or both (`kontiki up`) until a
 //! signal or a failed task stops the process.
 
-use std::os::unix::process::CommandExt;
-use std::process::Command;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use futures::FutureExt;
 use kontiki_base::{CancellationToken, Tasks};
 use kontiki_kubelet::Kubelet;
 use kontiki_raft::Store;
+use kontiki_updater::launcher;
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::KontikiConfig;
+use crate::declared_node::{DeclaredNode, NodeParts, RestartRequested};
 use crate::file_limit::raise_file_limit;
 use crate::master;
 use crate::master::{GracefulShutdown, Master, StoreFailed};
 use crate::metrics::new_registry;
-use crate::run_dir_lock::RunDirLock;
 use crate::service::notify;
 use crate::worker::{self, agent, machine_stop};
 
@@ -32,44 +32,75 @@ struct RunningComponents {
     kubelet: Arc<OnceLock<Kubelet>>,
 }
 
-/// Runs master and worker. `_lock` is held until the process exits.
-pub(crate) async fn run_up(config: &KontikiConfig, _lock: RunDirLock) -> Result<()> {
+/// Runs a node until it stops. The caller holds the lock of the run directory.
+///
+/// # Errors
+/// A component has failed, or the node has to start again: [`RestartRequested`].
+pub(crate) async fn run(node: &Arc<DeclaredNode>) -> Result<()> {
     raise_file_limit();
-    let (tasks, running) = tasks_until_signal(config);
-    let master = cancel_on_error(&tasks, master::start(config, &new_registry(), &tasks).await)?;
-    running.master.set(master.shutdown.clone()).ok();
-    let tls = worker::KubeletTls::for_master(&master.certificates);
-    let masters = &master.certificates.all_masters_client;
-    let worker = cancel_on_error(
-        &tasks,
-        worker::start(config, &master.api, masters, tls, &new_registry(), &tasks).await,
-    )?;
-    running.kubelet.set(worker.kubelet).ok();
-    // Other masters may not have a route to this node and its pods, so the node opens reverse
-    // tunnels to them. `node_client` is an API client with the node's identity; the destinations
-    // are the addresses that masters may reach through a tunnel.
-    let node_client = &master.certificates.node_client;
-    node_client.maintain_tunnels(&master.api, worker.tunnel_destinations, &tasks);
-    wait_and_shut_down(&tasks, Some(master)).await
+    let mut terminated = signal(SignalKind::terminate())?;
+    let (tasks, running) = tasks_until_signal(&node.config, &node.state.restart);
+    let state = node.state.clone();
+    tasks.spawn_transient_until_cancelled("trial", async move { state.supervise_trial().await });
+    let started = cancel_on_error(&tasks, Box::pin(start(node, &tasks, &running)).await);
+    let stopped = match started {
+        Ok(master) => wait_and_shut_down(&tasks, master).await,
+        Err(e) => Err(e),
+    };
+    match (
+        node.state.restart.is_cancelled(),
+        terminated.recv().now_or_never(),
+    ) {
+        (true, None) => Err(RestartRequested.into()),
+        _ => stopped,
+    }
 }
 
-/// Runs a master. `_lock` is held until the process exits.
-pub(crate) async fn run_server(config: &KontikiConfig, _lock: RunDirLock) -> Result<()> {
-    raise_file_limit();
-    let (tasks, running) = tasks_until_signal(config);
-    let master = cancel_on_error(&tasks, master::start(config, &new_registry(), &tasks).await)?;
+async fn start(
+    node: &Arc<DeclaredNode>,
+    tasks: &Tasks,
+    running: &RunningComponents,
+) -> Result<Option<Master>> {
+    if !node.role.is_master() {
+        node.config.persist_added_ip_family()?;
+        running
+            .kubelet
+            .set(agent::start(node, &new_registry(), tasks).await?)
+            .ok();
+        return Ok(None);
+    }
+    let master = master::start(node, &new_registry(), tasks).await?;
     running.master.set(master.shutdown.clone()).ok();
-    wait_and_shut_down(&tasks, Some(master)).await
-}
-
-/// Runs a worker. `_lock` is held until the process exits.
-pub(crate) async fn run_agent(config: &KontikiConfig, _lock: RunDirLock) -> Result<()> {
-    config.persist_added_ip_family()?;
-    raise_file_limit();
-    let (tasks, running) = tasks_until_signal(config);
-    let kubelet = cancel_on_error(&tasks, agent::start(config, &new_registry(), &tasks).await)?;
-    running.kubelet.set(kubelet).ok();
-    wait_and_shut_down(&tasks, None).await
+    let certificates = &master.certificates;
+    if node.role.runs_pods() {
+        let (tls, masters) = (
+            worker::KubeletTls::for_master(certificates, &node.revocations),
+            &certificates.all_masters_client,
+        );
+        let worker = worker::start(
+            &node.config,
+            &master.api,
+            masters,
+            tls,
+            &new_registry(),
+            tasks,
+        )
+        .await?;
+        running.kubelet.set(worker.kubelet).ok();
+        // Other masters may not have a route to this node and its pods, so the node opens reverse
+        // tunnels to them. The destinations are the addresses that masters may reach through one.
+        certificates
+            .node_client
+            .maintain_tunnels(&master.api, worker.tunnel_destinations, tasks);
+    }
+    let parts = NodeParts {
+        api: master.api.clone(),
+        own_client: certificates.node_client.clone(),
+        masters: certificates.all_masters_client.clone(),
+        master: Some(master.parts.clone()),
+    };
+    node.start_updater(parts, tasks);
+    Ok(Some(master))
 }
 
 /// Cancels the tasks if a component has not started. Otherwise the exit of the process would count
@@ -78,28 +109,33 @@ fn cancel_on_error<T>(tasks: &Tasks, started: Result<T>) -> Result<T> {
     started.inspect_err(|_| tasks.token().cancel())
 }
 
-/// Replaces this process by a new one with the same arguments, if it has stopped for a damaged or
-/// outdated store. The next start repairs the store, and needs no service manager for that.
-pub(crate) fn restart_to_repair(error: &anyhow::Error) {
-    let failure = error.downcast_ref::<StoreFailed>();
-    if !failure.is_some_and(|failure| failure.0.is_repaired_by_restart) {
+/// Replaces this process by a new one with the same arguments, if it has stopped for a new
+/// assignment, or for a damaged or outdated store that the next start repairs. It needs no service
+/// manager for that.
+pub(crate) fn restart_if_it_helps(error: &anyhow::Error) {
+    if error
+        .downcast_ref::<StoreFailed>()
+        .is_some_and(|failure| failure.0.is_repaired_by_restart)
+    {
+        tracing::warn!(%error, "restarting to repair the store from the other masters");
+    } else if !error.is::<RestartRequested>() {
         return;
     }
-    tracing::warn!(%error, "restarting to repair the store from the other masters");
-    let arguments = std::env::args_os().skip(1);
-    let (Ok(error) | Err(error)) =
-        std::env::current_exe().map(|program| Command::new(program).args(arguments).exec());
-    tracing::error!(%error, "this master cannot restart itself");
+    tracing::error!(error = %launcher::restart(), "this node cannot restart itself");
 }
 
-/// A task group that SIGTERM and SIGINT cancel: after the graceful shutdown of the components, or
+/// A task group that SIGTERM, SIGINT and a restart cancel: after the graceful shutdown of the components, or
 /// at once on a second signal. SIGPWR, which the node image sends before the machine shuts down,
 /// only terminates the node's pods.
-fn tasks_until_signal(config: &KontikiConfig) -> (Tasks, RunningComponents) {
+fn tasks_until_signal(
+    config: &KontikiConfig,
+    restart: &CancellationToken,
+) -> (Tasks, RunningComponents) {
     let tasks = Tasks::new(CancellationToken::new());
     let (token, running) = (tasks.token().clone(), RunningComponents::default());
     notify::feed_watchdog(&tasks);
     let (components, run_dir) = (running.clone(), config.run_dir.clone());
+    let restart = restart.clone();
     tasks.spawn_transient("signals", async move {
         let (Ok(mut term), Ok(mut int), Ok(mut power)) = (
             signal(SignalKind::terminate()),
@@ -113,6 +149,7 @@ fn tasks_until_signal(config: &KontikiConfig) -> (Tasks, RunningComponents) {
             tokio::select! {
                 _ = term.recv() => break,
                 _ = int.recv() => break,
+                () = restart.cancelled() => break,
                 _ = power.recv() => {
                     machine_stop::terminate_pods(&run_dir, components.kubelet.get(), &token).await;
                 }

@@ -9,6 +9,8 @@ mod certificate_metrics;
 mod certificates;
 mod commands;
 mod config;
+// Connects a node to its Machine: what it starts with, and what it reports.
+mod declared_node;
 // Raises `RLIMIT_NOFILE`.
 mod file_limit;
 // `kontiki init`: process 1 of the node image (Kontiki's bootable OS).

@@ -8,7 +8,7 @@ pub(crate) mod store;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::Path;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,8 +21,7 @@ use kontiki_apiserver::storage::service_account_keys::{
     ServiceAccountKeys, ServiceAccountKeysConfig,
 };
 use kontiki_apiserver::{
-    AdmissionConfiguration, AnonymousAccess, ApiServer, AuditConfig, KubeletAccess,
-    RunningApiServer, SizeLimit,
+    AdmissionConfiguration, AnonymousAccess, ApiServer, KubeletAccess, RunningApiServer, SizeLimit,
 };
 use kontiki_base::{Metrics, SystemClock, Tasks};
 use kontiki_cloud::CloudWorkers;
@@ -32,23 +31,30 @@ use kontiki_controllers::core::cloud_node_lifecycle::IsInstanceDeleted;
 use kontiki_controllers::core::serviceaccount_token::TokenSigner;
 use kontiki_controllers::discovery::silent_nodes::FindSilentNodes;
 use kontiki_endpoints::{KontikiHttpEndpoints, PushedImages};
-use kontiki_kubelet::config::threshold::Signal;
+use kontiki_membership::cluster_version;
 use kontiki_monitoring::Monitor;
-use kontiki_pki::{Ca, EncryptionKey};
+use kontiki_operator::{Operator, OperatorParts, RecordStore};
+use kontiki_pki::{Ca, ClusterKeys, EncryptionKey};
 use kontiki_pushedimages::{BlobDir, ImageClient};
 use kontiki_raft::MemberProblem;
 use kontiki_raft::{RaftStore, Store, StoreFailure};
 use kontiki_reconcile::{Api, NodeEvents, SharedInformerFactory};
 use kontiki_snapshot::source::SnapshotSource;
 use kontiki_snapshot::{KeysAndSettingsSection, schedule};
+use tokio::time::Instant;
 
 use crate::certificates::{MasterCertificates, apiserver_names};
-use crate::config::{AuditOptions, KontikiConfig, profile};
+use crate::config::documents::{Documents, read_file};
+use crate::config::{KontikiConfig, profile};
+use crate::declared_node::{self, DeclaredNode, MasterParts};
 use crate::version;
 use control_plane::{ControlLoops, ControlPlane};
 
 /// How long a transfer of the leadership may delay the shutdown.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long a master that has just joined waits for the cluster's settings.
+const FIRST_PROFILE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The failure of the store, as the error with which a master stops.
 #[derive(Debug, thiserror::Error)]
@@ -62,6 +68,8 @@ pub(crate) struct Master {
     pub(crate) store: Arc<RaftStore>,
     /// The in-process API.
     pub(crate) api: Arc<dyn Api>,
+    /// What the updater needs.
+    pub(crate) parts: MasterParts,
     /// The graceful shutdown, which must run before the tasks are stopped.
     pub(crate) shutdown: Arc<GracefulShutdown>,
 }
@@ -113,12 +121,10 @@ fn silence(problem: Option<&MemberProblem>, last_contact: Option<Duration>) -> O
 }
 
 /// The configuration of admission, with the limits of the built-in components.
-fn admission_configuration(config: &KontikiConfig) -> Result<AdmissionConfiguration> {
-    let mut admission = match &config.admission_config_file {
-        Some(file) => read_admission_file(file)?,
-        None if config.has_cis_profile => AdmissionConfiguration::parse(profile::CIS_ADMISSION)?,
-        None => AdmissionConfiguration::default(),
-    };
+fn admission_configuration(
+    config: &KontikiConfig,
+    mut admission: AdmissionConfiguration,
+) -> AdmissionConfiguration {
     let limit = |resource, budget, size| SizeLimit {
         resource,
         budget,
@@ -151,49 +157,51 @@ fn admission_configuration(config: &KontikiConfig) -> Result<AdmissionConfigurat
     ];
     admission.node_ports = config.node_port_range;
     admission.are_pod_ranges_binding = config.pod_network.is_some();
-    Ok(admission)
+    admission.check_own_kind = Some(declared_node::check_own_kind);
+    admission
 }
 
-/// The layers of pushed images, which must not make a master evict its pods.
-fn blob_dir(config: &KontikiConfig) -> Result<BlobDir> {
-    let disk = rustix::fs::statvfs(&config.data_dir)?;
-    let capacity = i64::try_from(disk.f_blocks * disk.f_frsize)?;
-    let threshold = |signal| config.resources.eviction.hard_threshold(signal, capacity);
-    let bytes = threshold(Signal::NodeFsAvailable).max(threshold(Signal::ImageFsAvailable));
-    Ok(BlobDir {
-        path: config.data_dir.join("pushed-images"),
-        eviction_bytes: bytes.try_into()?,
-    })
-}
-
-/// Reads the file of `--admission-control-config-file`.
-fn read_admission_file(file: &Path) -> Result<AdmissionConfiguration> {
-    let text = std::fs::read_to_string(file);
-    let text = text.with_context(|| format!("cannot read {}", file.display()))?;
-    let invalid = || {
-        format!(
-            "{} is not a valid configuration of admission",
-            file.display()
-        )
-    };
-    AdmissionConfiguration::parse(&text).with_context(invalid)
+/// Refuses a store of a later release, and gives a master that has just joined the cluster's settings
+/// before it serves a request.
+async fn check_cluster(
+    node: &DeclaredNode,
+    opened: &store::OpenedStore,
+    records: &RecordStore,
+) -> Result<()> {
+    if node.needs_first_profile() && node.config.follows_cluster_config() && !opened.is_new {
+        let (own, deadline) = (
+            node.state.running().profile.settings,
+            Instant::now() + FIRST_PROFILE_TIMEOUT,
+        );
+        let mut found = records.first_profile(Some(&own)).await;
+        while found.is_err() && Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            found = records.first_profile(Some(&own)).await;
+        }
+        // Without a quorum, the profile comes with the first assignment.
+        found
+            .ok()
+            .flatten()
+            .map_or(Ok(()), |profile| node.adopt_first_profile(profile))?;
+    }
+    cluster_version::check(
+        cluster_version::read(&*opened.store).as_ref(),
+        *version::VERSION,
+    )
+    .map_err(anyhow::Error::msg)
 }
 
 /// Starts a master. When this returns, the API server is ready.
 ///
 /// # Errors
 /// A component does not start; the message has its name and the reason.
-pub(crate) async fn start(
-    config: &KontikiConfig,
-    metrics: &Metrics,
-    tasks: &Tasks,
-) -> Result<Master> {
-    let audit = config.audit.as_ref().map(AuditOptions::read).transpose()?;
-    let opened = store::open(config, tasks.token()).await?;
+pub(crate) async fn start(node: &DeclaredNode, metrics: &Metrics, tasks: &Tasks) -> Result<Master> {
+    let documents = Documents::read(&node.config, &read_file)?;
+    let opened = store::open(&node.config, &node.revocations, tasks.token()).await?;
     let store = opened.store.clone();
     // When the store fails, whatever else fails is a consequence.
     let started = tokio::select! {
-        started = start_components(config, opened, audit, metrics, tasks) => started,
+        started = start_components(node, opened, documents, metrics, tasks) => started,
         failure = store.wait_for_failure() => Err(StoreFailed(failure).into()),
     };
     started.map_err(|e| {
@@ -204,18 +212,24 @@ pub(crate) async fn start(
 }
 
 async fn start_components(
-    config: &KontikiConfig,
+    node: &DeclaredNode,
     opened: store::OpenedStore,
-    audit: Option<AuditConfig>,
+    documents: Documents,
     metrics: &Metrics,
     tasks: &Tasks,
 ) -> Result<Master> {
+    let (config, cluster_keys) = (&node.config, opened.certificates.pki.keys().clone());
+    let records = RecordStore::new(opened.store.clone(), &cluster_keys)?;
+    if let Err(error) = check_cluster(node, &opened, &records).await {
+        opened.store.shutdown().await;
+        return Err(error);
+    }
     let (store, certificates) = (opened.store, Arc::new(opened.certificates));
-    certificates.start_renewal(config, tasks);
+    certificates.start_renewal(config, &node.revocations, tasks);
     // The peer CA's key is a secret that only masters have. The key that encrypts the cluster's
     // encryption keys is derived from it.
     let encryption = EncryptionConfig {
-        peer_ca_key_pem: certificates.pki.peer_ca().key_pem().to_owned(),
+        peer_ca_keys_pem: cluster_keys.peer_ca_keys_pem(),
         first_recovery_key: EncryptionKey::first_recovery_key(certificates.pki.ca().key_pem())?,
         recovery_file: config.dirs().recovery_file(),
         member_id: store.node_id(),
@@ -224,14 +238,14 @@ async fn start_components(
     let encrypted = EncryptedStore::open(store.clone(), encryption, tasks)
         .context("the Secrets cannot be decrypted")?;
     let service_account_keys = ServiceAccountKeysConfig {
-        peer_ca_key_pem: certificates.pki.peer_ca().key_pem().to_owned(),
+        peer_ca_keys_pem: cluster_keys.peer_ca_keys_pem(),
         member_id: store.node_id(),
         masters: Arc::new(RaftMembers(store.clone())),
         clock: Arc::new(SystemClock),
     };
     let service_account_keys = ServiceAccountKeys::new(encrypted.clone(), service_account_keys)?;
     let (keys, settings) = (
-        certificates.pki.keys().clone(),
+        cluster_keys.clone(),
         config.cluster_settings().for_snapshot(),
     );
     let key_source = encrypted.clone();
@@ -245,17 +259,36 @@ async fn start_components(
         version::program(),
         encode_cluster_section,
     ));
-    let images = PushedImages::new(store.clone(), store.node_id(), blob_dir(config)?);
+    // Pushed images must not make a master evict its pods.
+    let blobs = BlobDir {
+        path: config.data_dir.join("pushed-images"),
+        eviction_bytes: config.eviction_bytes()?,
+    };
+    let images = PushedImages::new(store.clone(), store.node_id(), blobs);
+    let dirs = config.updater_dirs();
+    let operator = Operator::new(OperatorParts {
+        node_name: config.node_name.clone(),
+        records: records.clone(),
+        keys: cluster_keys.clone(),
+        encryption: encrypted.clone(),
+        service_account_keys: service_account_keys.clone(),
+        revocations: node.revocations.clone(),
+        images: images.clone(),
+        masters: ImageClient(certificates.all_masters_client.clone()),
+        download_dir: config.data_dir.join("release-download"),
+        release_keys: Box::new(move || dirs.release_keys()),
+    });
     let endpoints = KontikiHttpEndpoints {
-        version: version::VERSION,
+        version: *version::VERSION,
         membership: store.clone(),
-        keys: certificates.pki.keys().clone(),
+        keys: cluster_keys.clone(),
         settings: config.cluster_settings(),
         accepts_peers: config.peer_port != 0,
         snapshots: Some(snapshots.clone()),
         encryption: Some(encrypted.clone()),
         service_account_keys: Some(service_account_keys.clone()),
         images: images.clone(),
+        others: Some(operator.clone()),
     };
     let ca = certificates.pki.ca();
     let ca_pin = ca.public_key_pin()?;
@@ -266,7 +299,10 @@ async fn start_components(
         listen: vec![SocketAddr::new(config.bind_address, config.secure_port)],
         advertise_address: config.advertise_address,
         serving_certificate: certificates.apiserver.clone(),
-        client_ca_pem: ca.cert_pem().to_owned(),
+        client_ca_pem: cluster_keys.trust().ca_pem,
+        retired_cas_pem: cluster_keys.retired_cas_pem(),
+        revocations: node.revocations.clone(),
+        recent_clients: node.recent_clients.clone(),
         service_account_key_pem: certificates.pki.service_account_key_pem().to_owned(),
         rotated_service_account_keys: Some(service_account_keys),
         service_account_issuer: config.token_issuer.clone(),
@@ -275,21 +311,22 @@ async fn start_components(
         } else {
             AnonymousAccess::Allowed
         },
-        authentication_config: config.authentication_config.clone(),
+        authentication_config: documents.authentication,
         instance_authenticator: instances.clone().map(|instances| instances as _),
         kubelet_credentials: Some(KubeletAccess {
             certificate: certificates.kubelet_client.clone(),
             // Kubelets that have joined an earlier version have certificates of the cluster CA.
-            ca_pem: [ca.kubelet_serving_ca()?.cert_pem(), ca.cert_pem()].concat(),
+            ca_pem: cluster_keys.derived_cas_pem(Ca::kubelet_serving_ca)?
+                + &cluster_keys.trust().ca_pem,
         }),
-        front_proxy_ca_pem: ca.front_proxy_ca()?.cert_pem().to_owned(),
+        front_proxy_ca_pem: cluster_keys.derived_cas_pem(Ca::front_proxy_ca)?,
         front_proxy_certificate: certificates.front_proxy.clone(),
         never_dials_tunnelled_nodes: config.tunnels_only,
         service_cidr: config.service_cidr,
         node_ports: config.node_port_range,
-        admission: admission_configuration(config)?,
+        admission: admission_configuration(config, documents.admission),
         custom_endpoints: Some(Arc::new(endpoints)),
-        audit,
+        audit: documents.audit,
         build: version::BUILD,
     };
     stop_on_failure(&store, tasks);
@@ -302,7 +339,7 @@ async fn start_components(
     encrypted.initialize_keys().await;
     let events = NodeEvents::start(schedule::COMPONENT, &config.node_name, &api, tasks);
     let leadership = store.leadership();
-    schedule::start(
+    let snapshots = schedule::start(
         &config.snapshots,
         snapshots,
         leadership,
@@ -310,6 +347,7 @@ async fn start_components(
         metrics,
         tasks,
     )?;
+    operator.connect(&api, snapshots.clone());
     let monitor = Monitor {
         store: store.clone(),
         events: NodeEvents::start(
@@ -330,7 +368,17 @@ async fn start_components(
         apiserver: apiserver.clone(),
         informers: SharedInformerFactory::new(api.clone(), tasks.clone()),
         members: Arc::new(RaftMembers(store.clone())),
-        loops: control_loops(config, &certificates, &apiserver, &store, instances)?,
+        loops: control_loops(
+            config,
+            documents.scheduler,
+            &cluster_keys,
+            &apiserver,
+            &store,
+            instances,
+        )?,
+        operator: config
+            .follows_cluster_config()
+            .then(|| (operator, node.state.clone())),
         metrics: metrics.clone(),
     };
     {
@@ -368,6 +416,7 @@ async fn start_components(
         certificates,
         store,
         api,
+        parts: MasterParts { records, snapshots },
         shutdown,
     })
 }
@@ -414,29 +463,14 @@ fn masters_of(store: &Arc<RaftStore>) -> FindMasters {
     })
 }
 
-/// The profiles of the scheduler.
-///
-/// # Errors
-/// The file cannot be read, or is not valid.
-fn scheduler_config(config: &KontikiConfig) -> Result<kontiki_scheduler::SchedulerConfig> {
-    let mut scheduler = kontiki_scheduler::SchedulerConfig::default();
-    if let Some(path) = &config.scheduler_config {
-        let file = path.display();
-        let text = std::fs::read_to_string(path)
-            .with_context(|| format!("cannot read the scheduler's configuration {file}"))?;
-        scheduler.profiles = kontiki_scheduler::configuration::parse(&text)
-            .with_context(|| format!("the scheduler's configuration {file} is not valid"))?;
-    }
-    Ok(scheduler)
-}
-
 /// The configuration of scheduler and controllers; `None` with `--controllers=''`.
 ///
 /// # Errors
-/// The cluster's CA is not usable, or the configuration of the scheduler is not valid.
+/// The cluster's CA is not usable.
 fn control_loops(
     config: &KontikiConfig,
-    certificates: &MasterCertificates,
+    scheduler: kontiki_scheduler::SchedulerConfig,
+    keys: &ClusterKeys,
     apiserver: &Arc<RunningApiServer>,
     store: &Arc<RaftStore>,
     instances: Option<Arc<CloudWorkers>>,
@@ -444,17 +478,16 @@ fn control_loops(
     if config.controllers.iter().all(String::is_empty) {
         return Ok(None);
     }
-    let ca = certificates.pki.ca();
     let signer = apiserver.clone();
     let token_signer: TokenSigner = Arc::new(move |t| {
         signer.token_for_secret((t.namespace, t.secret), t.account, t.account_uid)
     });
     Ok(Some(ControlLoops {
-        scheduler: scheduler_config(config)?,
+        scheduler,
         controllers: kontiki_controllers::ControllersConfig {
             cluster_cidr: config.cluster_cidr.to_string(),
-            root_ca_pem: ca.cert_pem().to_owned(),
-            signing_ca: Some(Arc::new(Ca::from_pem(ca.cert_pem(), ca.key_pem())?)),
+            root_ca_pem: keys.trust().ca_pem,
+            signing_ca: Some(Arc::new(keys.ca()?)),
             cluster_signing_duration: config.signing_duration,
             token_signer: Some(token_signer),
             is_instance_deleted: instances.map(deleted_instances_of),
@@ -469,7 +502,7 @@ fn control_loops(
             find_silent_nodes: Some(silent_nodes_of(apiserver)),
             ..kontiki_controllers::ControllersConfig::default()
         },
-        bootstrap_objects: bootstrap_objects::objects(config, ca)?,
+        bootstrap_objects: bootstrap_objects::objects(config, keys)?,
         gateway: config.gateway,
     }))
 }

@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -27,20 +27,16 @@ pub(crate) struct RunDirLock {
 /// The PID file, in the run directory.
 pub(crate) const PID_FILE: &str = "kontiki.pid";
 
-fn pid_file(config: &KontikiConfig) -> PathBuf {
-    config.run_dir.join(PID_FILE)
-}
-
 impl RunDirLock {
     /// Locks the run directory.
     ///
     /// # Errors
     /// Another process has locked it, or it cannot be created.
-    pub(crate) fn acquire(config: &KontikiConfig) -> Result<RunDirLock> {
-        RunDirLock::try_acquire(config)?.with_context(|| {
+    pub(crate) fn acquire(run_dir: &Path) -> Result<RunDirLock> {
+        RunDirLock::try_acquire(run_dir)?.with_context(|| {
             format!(
                 "a node is already running in {}; stop it with `systemctl stop kontiki` or SIGTERM, which keeps its pods running, or give this one directories of its own",
-                config.run_dir.display()
+                run_dir.display()
             )
         })
     }
@@ -53,10 +49,10 @@ impl RunDirLock {
     /// The process does not stop.
     pub(crate) async fn stop_holder_and_acquire(config: &KontikiConfig) -> Result<RunDirLock> {
         crate::service::remove(config).await?;
-        if let Some(lock) = RunDirLock::try_acquire(config)? {
+        if let Some(lock) = RunDirLock::try_acquire(&config.run_dir)? {
             return Ok(lock);
         }
-        let path = pid_file(config);
+        let path = config.run_dir.join(PID_FILE);
         let text = std::fs::read_to_string(&path)?;
         let Some(pid) = text.trim().parse().ok().and_then(Pid::from_raw) else {
             bail!("{} does not hold a process id", path.display())
@@ -66,7 +62,7 @@ impl RunDirLock {
             let _ = rustix::process::kill_process(pid, signal);
             let deadline = tokio::time::Instant::now() + STOP_DEADLINE;
             while tokio::time::Instant::now() < deadline {
-                if let Some(lock) = RunDirLock::try_acquire(config)? {
+                if let Some(lock) = RunDirLock::try_acquire(&config.run_dir)? {
                     return Ok(lock);
                 }
                 tokio::time::sleep(STOP_POLL_INTERVAL).await;
@@ -76,10 +72,10 @@ impl RunDirLock {
     }
 
     /// Locks the run directory; `None` if another process has locked it.
-    fn try_acquire(config: &KontikiConfig) -> Result<Option<RunDirLock>> {
-        let path = pid_file(config);
-        std::fs::create_dir_all(&config.run_dir)
-            .with_context(|| format!("cannot make {}", config.run_dir.display()))?;
+    fn try_acquire(run_dir: &Path) -> Result<Option<RunDirLock>> {
+        let path = run_dir.join(PID_FILE);
+        std::fs::create_dir_all(run_dir)
+            .with_context(|| format!("cannot make {}", run_dir.display()))?;
         loop {
             let file = File::options()
                 .create(true)
@@ -135,21 +131,21 @@ mod tests {
             ..Options::default()
         };
         let config = KontikiConfig::resolve(options, &HostFacts::fake()).expect("valid");
-        let lock = RunDirLock::acquire(&config).expect("it is free");
-        let text = std::fs::read_to_string(pid_file(&config)).expect("there");
+        let lock = RunDirLock::acquire(&config.run_dir).expect("it is free");
+        let text = std::fs::read_to_string(config.run_dir.join(PID_FILE)).expect("there");
         assert_eq!(text.trim(), std::process::id().to_string());
-        let e = RunDirLock::acquire(&config).expect_err("it is locked");
+        let e = RunDirLock::acquire(&config.run_dir).expect_err("it is locked");
         assert!(e.to_string().contains("a node is already running"), "{e}");
         drop(lock);
-        assert!(!pid_file(&config).exists());
+        assert!(!config.run_dir.join(PID_FILE).exists());
         // The PID file of a killed process is not locked.
-        std::fs::write(pid_file(&config), "1").expect("written");
-        let lock = RunDirLock::acquire(&config).expect("it is free");
+        std::fs::write(config.run_dir.join(PID_FILE), "1").expect("written");
+        let lock = RunDirLock::acquire(&config.run_dir).expect("it is free");
         // The file of the next holder is not removed.
         std::fs::remove_dir_all(&run_dir).expect("removed");
-        let next = RunDirLock::acquire(&config).expect("it is free");
+        let next = RunDirLock::acquire(&config.run_dir).expect("it is free");
         drop(lock);
-        assert!(pid_file(&config).exists());
+        assert!(config.run_dir.join(PID_FILE).exists());
         drop(next);
     }
 }

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use kontiki_base::files;
 use tokio::process::Command;
 
-use crate::config::KontikiConfig;
+use crate::config::{DEFAULT_RUN_DIR, KontikiConfig};
 
 const UNIT: &str = "kontiki.service";
 const UNIT_FILE: &str = "/etc/systemd/system/kontiki.service";
@@ -69,9 +69,9 @@ pub(crate) enum ServiceState {
 
 /// Whether a service can run this node: systemd manages the machine, and the node is the machine's
 /// own one. A service would leave the network namespace of this process.
-pub(crate) fn is_available(config: &KontikiConfig) -> bool {
+pub(crate) fn is_available(run_dir: &Path) -> bool {
     let network = |pid| std::fs::read_link(format!("/proc/{pid}/ns/net")).ok();
-    config.owns_host_paths()
+    run_dir == Path::new(DEFAULT_RUN_DIR)
         && sd_notify::booted().unwrap_or(false)
         && network("1") == network("self")
 }
@@ -258,7 +258,7 @@ pub(crate) async fn stop() -> Result<()> {
 /// # Errors
 /// systemd does not answer, or the unit file cannot be removed.
 pub(crate) async fn remove(config: &KontikiConfig) -> Result<()> {
-    if !is_available(config) || !matches!(installed_unit(), Ok(Some(_))) {
+    if !is_available(&config.run_dir) || !matches!(installed_unit(), Ok(Some(_))) {
         return Ok(());
     }
     systemctl(&["disable", "--now", UNIT]).await?;

@@ -1,9 +1,13 @@
 //! The version of the program.
 
+use std::sync::LazyLock;
+
 use kontiki_apiserver::BuildInfo;
+use kontiki_machine::release::program_version;
 
 /// The version of Kubernetes whose API is served, with Kontiki's own version as build metadata.
-pub(crate) const VERSION: &str = concat!("v1.36.2+kontiki", env!("CARGO_PKG_VERSION"));
+pub(crate) static VERSION: LazyLock<&str> =
+    LazyLock::new(|| format!("v1.36.2+kontiki{}", program_version()).leak());
 
 /// The sources of this program, as `build.rs` has found them.
 pub(crate) const BUILD: BuildInfo = BuildInfo {
@@ -14,5 +18,5 @@ pub(crate) const BUILD: BuildInfo = BuildInfo {
 
 /// The name and version of this program, as snapshots record them.
 pub(crate) fn program() -> String {
-    format!("kontiki {VERSION}")
+    format!("kontiki {}", *VERSION)
 }

@@ -9,7 +9,7 @@ pub(crate) mod gateway;
 pub(crate) mod kubelet_dir;
 mod listening_ports;
 pub(crate) mod machine_stop;
-pub(crate) mod network_check;
+
 pub(crate) mod network_policies;
 mod pushed_images;
 
@@ -18,6 +18,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use kontiki_pki::RevocationList;
 
 use kontiki_base::{Metrics, Tasks};
 use kontiki_client::RestClient;
@@ -47,18 +48,23 @@ const STANDARD_CNI_CONF_DIR: &str = "/etc/cni/net.d";
 pub(crate) struct KubeletTls {
     /// The serving certificate, which may be installed later.
     pub(crate) certificate: ReloadableCertificate,
-    /// The CA for client certificates.
+    /// The CAs for client certificates.
     pub(crate) client_ca_pem: String,
+    pub(crate) revocations: RevocationList,
     /// The metrics of the serving certificate and of the node's client certificate.
     pub(crate) metrics: KubeletCertificateMetrics,
 }
 
 impl KubeletTls {
     /// The TLS configuration for the kubelet of a master.
-    pub(crate) fn for_master(certificates: &MasterCertificates) -> KubeletTls {
+    pub(crate) fn for_master(
+        certificates: &MasterCertificates,
+        revocations: &RevocationList,
+    ) -> KubeletTls {
         KubeletTls {
             certificate: certificates.kubelet_server.clone(),
-            client_ca_pem: certificates.pki.ca().cert_pem().to_owned(),
+            client_ca_pem: certificates.pki.keys().trust().ca_pem,
+            revocations: revocations.clone(),
             metrics: certificates.kubelet_metrics.clone(),
         }
     }
@@ -323,13 +329,15 @@ pub(crate) async fn start(
         pinned_images: vec![runtime.sandbox_image],
         node_labels: config.node_labels.clone(),
         node_taints: config.node_taints.clone(),
-        registry_credentials: Some(
+        registry_credentials: vec![
             config
                 .registries_dir()
                 .join(launch::REGISTRY_CREDENTIALS_FILE),
-        ),
+            config.updater_dirs().registry_credentials(),
+        ],
+        revocations: tls.revocations,
         listen: SocketAddr::new(config.bind_address, config.kubelet_port),
-        version: VERSION.to_owned(),
+        version: (*VERSION).to_owned(),
         // Delays the start of a pod's containers until its NetworkPolicies are enforced.
         network_admission: network_policies,
         ..kontiki_kubelet::KubeletConfig::new(&config.node_name, config.node_ip, Arc::new(server))

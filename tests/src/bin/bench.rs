@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use kontiki_tests::bench::child::{self, CHILD_FLAG};
 use kontiki_tests::bench::{
-    catch_up, dns, dns_server, etcd_client, failover, image, kubelet, master_join,
+    catch_up, dns, dns_server, etcd_client, failover, image, kubelet, lifecycle, master_join,
     network_policies, node, pod_network, restart, scale, server, service_proxy, services, store,
     store_child, worker_join,
 };
@@ -38,6 +38,7 @@ const PARTS: &[&str] = &[
     "scheduler",
     "scale",
     "gateway",
+    "lifecycle",
 ];
 /// The parts of `make bench-ha`.
 const HA_PARTS: &[&str] = &["store", "catch-up", "restart", "join", "failover"];
@@ -146,6 +147,7 @@ fn measure(part: &str, o: &Options) -> Result<()> {
         "scheduler" => run_example("scheduling_throughput"),
         "scale" => scale::run(&o.kontiki, &o.steps, o.nodes, o.measurement_duration, print),
         "gateway" => run_example("gateway_bench"),
+        "lifecycle" => lifecycle::run(&o.kontiki, print),
         "node" => node::run(&o.kontiki, print),
         "worker" => worker_join::run(&o.kontiki, print),
         "kubelet" => kubelet::run(&o.kontiki, print),

@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kontiki_tests::faults::{Fault, FaultPlan, run};
+use kontiki_tests::lifecycle::Step;
 
-const USAGE: &str = "faults [--minutes N] [--masters N] [--seed N] [--only FAULT,…] [--keep FILE]";
+const USAGE: &str =
+    "faults [--lifecycle] [--minutes N] [--masters N] [--seed N] [--only FAULT,…] [--keep FILE]";
 
 struct Args {
     plan: FaultPlan,
@@ -29,11 +31,16 @@ fn args() -> Result<Args> {
             duration: Duration::from_secs(60),
             seed,
             faults: Fault::ALL.to_vec(),
+            steps: Vec::new(),
         },
         history_path: PathBuf::from("faults-history.json"),
     };
     let mut args = std::env::args().skip(1);
     while let Some(flag) = args.next() {
+        if flag == "--lifecycle" {
+            (a.plan.steps, a.plan.faults) = (Step::ALL.into(), Fault::KILLS.into());
+            continue;
+        }
         let value = args
             .next()
             .with_context(|| format!("{flag} takes a value\n{USAGE}"))?;

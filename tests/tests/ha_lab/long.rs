@@ -3,6 +3,8 @@
 
 // Another long test: PostgreSQL and ZooKeeper keep their data through node faults.
 mod databases;
+// Upgrades and CA rotations, also those that fail.
+mod lifecycle;
 // Workers under wrong clocks and power failures.
 mod workers;
 

@@ -4,6 +4,8 @@
 //! `lab heal` removes the faults of one node or of all nodes, and starts killed nodes. The `vote`
 //! of a node is its Raft role.
 
+// ClusterConfig, Machine, Addon and Revocation.
+mod declared;
 // A lab whose kubelets have an in-memory container runtime.
 mod fake_nodes;
 // A long-running test: workloads of every kind while the leader is killed.

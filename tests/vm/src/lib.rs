@@ -15,6 +15,7 @@ mod binaries;
 mod cluster_configs;
 mod debian_vm;
 mod initrd;
+mod later_release;
 pub mod node_vm;
 mod qemu;
 
@@ -30,6 +31,7 @@ pub use binaries::{find_test_binary, find_workspace_program};
 pub use cluster_configs::ClusterConfigs;
 pub use debian_vm::DebianVm;
 use kontiki_image::{FileTree, cpio, strip_debug_info};
+pub use later_release::{copy_with_version, sign_release};
 pub use qemu::{Accelerator, QemuConfig, QemuProcess};
 
 /// Process 1 of the virtual machine.

@@ -70,6 +70,20 @@ pub fn build_test_image(program: &Path) -> Result<NodeImageFiles> {
     kontiki_image::build_boot_files(&inputs, print_step)
 }
 
+/// As [`build_test_image`], as a signed release with another version. Returns its directory.
+///
+/// # Errors
+/// The image cannot be built.
+pub fn build_later_test_image(program: &Path, version: &str) -> Result<PathBuf> {
+    let mut inputs = inputs(program, ZSTD_LEVEL_FAST, "vm/later-image")?;
+    let dir = tempfile::tempdir()?;
+    inputs.program = dir.path().join("kontiki");
+    crate::copy_with_version(program, version, &inputs.program)?;
+    let image = kontiki_image::build_boot_files(&inputs, print_step)?;
+    crate::sign_release(&inputs.out, version, &[image.uki, image.root])?;
+    Ok(inputs.out)
+}
+
 /// Builds the image of a release with this program, unless it is up to date.
 ///
 /// # Errors

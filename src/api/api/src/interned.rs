@@ -50,6 +50,26 @@ pub fn resource(resource: Resource) -> &'static Resource {
     interned
 }
 
+/// The resource of a custom kind, for a client.
+pub fn custom_resource(
+    api_version: &str,
+    plural: &str,
+    kind: &str,
+    namespaced: bool,
+) -> &'static Resource {
+    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+    resource(Resource {
+        group: text(group),
+        version: text(version),
+        plural: text(plural),
+        singular: text(kind),
+        kind: text(kind),
+        namespaced,
+        verbs: vec!["create", "delete", "get", "list", "patch", "watch"],
+        subresources: Vec::new(),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

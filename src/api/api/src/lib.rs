@@ -29,6 +29,7 @@ pub mod node_labels;
 pub mod node_selector;
 pub mod object;
 // Translates Go's regular expressions to the syntax of the `regex` crate.
+pub mod own_kinds;
 pub mod pattern;
 pub mod pod_references;
 pub mod quantity;

@@ -11,6 +11,8 @@ pub const AUTHENTICATED: &str = "system:authenticated";
 pub const UNAUTHENTICATED: &str = "system:unauthenticated";
 /// The group with all rights.
 pub const MASTERS: &str = "system:masters";
+/// The group of `admin.kubeconfig`, as in kubeadm. It has its rights from a ClusterRoleBinding.
+pub const CLUSTER_ADMINS: &str = "kubeadm:cluster-admins";
 
 /// The key in `extra` that holds the ID of the credential.
 pub const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";

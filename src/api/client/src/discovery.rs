@@ -13,13 +13,15 @@ use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
 use kontiki_pki::BootstrapToken;
 use kontiki_pki::bootstrap::{
-    CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE, SIGNATURE_PREFIX,
+    CLUSTER_INFO_FORMER_CAS, CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE,
+    SIGNATURE_PREFIX,
 };
+use kontiki_pki::ca::{public_key_pin, split_bundle};
 use kontiki_reconcile::CallError;
 use kontiki_schema::yaml;
 use serde::Deserialize;
 
-use crate::{RestClient, SetupError};
+use crate::{RawResponse, RestClient, RestClientConfig, SetupError};
 
 /// How long to wait for the bootstrap signer to sign `cluster-info` with a new token.
 const SIGNATURE_TIME_MAX: Duration = Duration::from_secs(10);
@@ -30,8 +32,8 @@ const CLOCK_SKEW_MAX: SignedDuration = SignedDuration::from_mins(5);
 /// How the cluster is verified.
 #[derive(Clone, Debug)]
 pub enum Trust {
-    /// The CA matches one of these pins (`sha256:` and 64 hex digits). Certificates that follow the
-    /// pinned one are not trusted.
+    /// A CA matches one of these pins (`sha256:` and 64 hex digits). Further CAs are trusted only if a
+    /// server with a certificate of the pinned one names them.
     Pins(Vec<String>),
     /// `cluster-info` is signed with the token.
     Signature(BootstrapToken),
@@ -96,32 +98,33 @@ pub async fn cluster_ca(masters: &[String], trust: &Trust) -> Result<String, Dis
     let client = RestClient::without_server_verification(masters)?;
     let deadline = tokio::time::Instant::now() + SIGNATURE_TIME_MAX;
     loop {
-        let path =
-            format!("/api/v1/namespaces/{CLUSTER_INFO_NAMESPACE}/configmaps/{CLUSTER_INFO_NAME}");
-        // The request has no content type and no body.
-        let response = client
-            .request_raw(http::Method::GET, &path, "", Bytes::new())
-            .await?;
+        let response = get_cluster_info(&client).await?;
         check_clock(Timestamp::now(), response.server_time)?;
-        match verify_cluster_info(&response.body, trust) {
+        return match verify_cluster_info(&response.body, trust) {
+            Ok(ca_pem) => Ok(ca_pem),
+            Err(VerifyError::PartlyPinned(ca_pem)) => {
+                let config = RestClientConfig {
+                    masters: masters.to_vec(),
+                    ca_pem,
+                    ..RestClientConfig::default()
+                };
+                Ok(published_cas(&RestClient::new(&config)?).await?)
+            }
             Err(VerifyError::Unsigned(_)) if tokio::time::Instant::now() < deadline => {
                 tokio::time::sleep(SIGNATURE_RETRY_DELAY).await;
+                continue;
             }
-            other => {
-                return other.map_err(|e| match e {
-                    VerifyError::Malformed(why) => DiscoveryError::Malformed {
-                        masters: masters.join(", "),
-                        why,
-                    },
-                    VerifyError::PinMismatch { found, wanted } => {
-                        DiscoveryError::PinMismatch { found, wanted }
-                    }
-                    VerifyError::Unsigned(id) | VerifyError::SignatureMismatch(id) => {
-                        DiscoveryError::InvalidSignature { id }
-                    }
-                });
+            Err(VerifyError::Malformed(why)) => Err(DiscoveryError::Malformed {
+                masters: masters.join(", "),
+                why,
+            }),
+            Err(VerifyError::PinMismatch { found, wanted }) => {
+                Err(DiscoveryError::PinMismatch { found, wanted })
             }
-        }
+            Err(VerifyError::Unsigned(id) | VerifyError::SignatureMismatch(id)) => {
+                Err(DiscoveryError::InvalidSignature { id })
+            }
+        };
     }
 }
 
@@ -152,6 +155,8 @@ enum VerifyError {
         found: String,
         wanted: String,
     },
+    /// There are several CAs, of which this one has the pin.
+    PartlyPinned(String),
     /// There is no signature with this token yet.
     Unsigned(String),
     /// The signature does not match.
@@ -180,31 +185,69 @@ struct ClusterView {
     certificate_authority_data: String,
 }
 
+impl ClusterInfoView {
+    fn kubeconfig_and_ca(&self) -> Result<(&str, String), String> {
+        let kubeconfig = self
+            .data
+            .get(CLUSTER_INFO_KUBECONFIG)
+            .ok_or("it has no kubeconfig")?;
+        let view: KubeconfigView = yaml::decode_leniently(kubeconfig).map_err(|e| e.to_string())?;
+        let cluster = view
+            .clusters
+            .first()
+            .ok_or("its kubeconfig names no cluster")?;
+        let ca = STANDARD.decode(cluster.cluster.certificate_authority_data.trim());
+        let ca = String::from_utf8(ca.map_err(|e| e.to_string())?);
+        Ok((kubeconfig, ca.map_err(|e| e.to_string())?))
+    }
+}
+
+/// The CAs that the cluster trusts, from a server that this client verifies.
+///
+/// # Errors
+/// No master responded with a valid `cluster-info`.
+pub async fn published_cas(client: &RestClient) -> Result<String, CallError> {
+    let response = get_cluster_info(client).await?;
+    let info = serde_json::from_slice::<ClusterInfoView>(&response.body).map_err(|e| e.to_string());
+    info.and_then(|info| Ok(info.kubeconfig_and_ca()?.1))
+        .map_err(CallError::Malformed)
+}
+
+async fn get_cluster_info(client: &RestClient) -> Result<RawResponse, CallError> {
+    let path =
+        format!("/api/v1/namespaces/{CLUSTER_INFO_NAMESPACE}/configmaps/{CLUSTER_INFO_NAME}");
+    // The request has no content type and no body.
+    client
+        .request_raw(http::Method::GET, &path, "", Bytes::new())
+        .await
+}
+
 /// The CA of `cluster-info`, if it can be trusted.
 fn verify_cluster_info(body: &[u8], trust: &Trust) -> Result<String, VerifyError> {
     let malformed = |e: &dyn std::fmt::Display| VerifyError::Malformed(e.to_string());
     let info: ClusterInfoView = serde_json::from_slice(body).map_err(|e| malformed(&e))?;
-    let kubeconfig = info
-        .data
-        .get(CLUSTER_INFO_KUBECONFIG)
-        .ok_or_else(|| malformed(&"it has no kubeconfig"))?;
-    let view: KubeconfigView = yaml::decode_leniently(kubeconfig).map_err(|e| malformed(&e))?;
-    let encoded = view
-        .clusters
-        .first()
-        .map(|c| c.cluster.certificate_authority_data.as_str())
-        .ok_or_else(|| malformed(&"its kubeconfig names no cluster"))?;
-    let ca = STANDARD.decode(encoded.trim()).map_err(|e| malformed(&e))?;
-    let ca = String::from_utf8(ca).map_err(|e| malformed(&e))?;
-    let first = kontiki_pki::ca::first_certificate(&ca).map_err(|e| malformed(&e))?;
-    let pin = kontiki_pki::ca::public_key_pin(&first).map_err(|e| malformed(&e))?;
+    let (kubeconfig, ca) = info.kubeconfig_and_ca().map_err(VerifyError::Malformed)?;
+    let mut candidates = split_bundle(&ca).map_err(|e| malformed(&e))?;
+    let pin = public_key_pin(&candidates[0]).map_err(|e| malformed(&e))?;
+    let former = info.data.get(CLUSTER_INFO_FORMER_CAS);
+    candidates.extend(
+        former
+            .and_then(|pem| split_bundle(pem).ok())
+            .unwrap_or_default(),
+    );
     match trust {
-        // A pin covers one certificate. A man in the middle could have added the rest of the text.
-        Trust::Pins(pins) if pins.contains(&pin) => Ok(first),
-        Trust::Pins(pins) => Err(VerifyError::PinMismatch {
-            found: pin,
-            wanted: pins.join(" or "),
-        }),
+        Trust::Pins(pins) => {
+            let is_pinned = |pem: &&String| public_key_pin(pem).is_ok_and(|p| pins.contains(&p));
+            match candidates.iter().find(is_pinned) {
+                Some(_) if candidates.len() == 1 => Ok(candidates.remove(0)),
+                // A pin covers one certificate. A man in the middle could have added the others.
+                Some(pinned) => Err(VerifyError::PartlyPinned(pinned.clone())),
+                None => Err(VerifyError::PinMismatch {
+                    found: pin,
+                    wanted: pins.join(" or "),
+                }),
+            }
+        }
         Trust::Signature(token) => {
             let id = || token.id().to_owned();
             let key = format!("{SIGNATURE_PREFIX}{}", token.id());

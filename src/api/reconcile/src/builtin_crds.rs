@@ -33,7 +33,7 @@ pub struct DefinitionBundle {
     /// The categories of all its resources, for `kubectl get`.
     pub categories: &'static [&'static str],
     /// The URL of the API's upstream project, for the approval annotation that definitions in
-    /// `k8s.io` groups require.
+    /// `k8s.io` groups require. It is empty for other groups.
     pub api_approval_url: &'static str,
     /// The name of the version annotation. The upstream project's definitions have it too, so
     /// installing them overwrites it.
@@ -102,7 +102,11 @@ impl DefinitionBundle {
         }
     }
 
-    async fn apply(&self, api: &Arc<dyn Api>) -> Result<(), CallError> {
+    /// Installs the definitions that are missing, or that another version has installed.
+    ///
+    /// # Errors
+    /// The API refuses a call, or cannot be reached.
+    pub async fn apply(&self, api: &Arc<dyn Api>) -> Result<(), CallError> {
         let client = Client::new(api.clone(), MANAGER);
         let resource =
             catalogue::by_name("apiextensions.k8s.io", "v1", "customresourcedefinitions");

@@ -207,6 +207,32 @@ impl Client {
         self.write(verb, resource, key, subresource, patch).await
     }
 
+    /// Applies an object on the server, and takes over the fields that other managers own.
+    ///
+    /// # Errors
+    /// The API refuses the call, or cannot be reached.
+    pub async fn force_apply(
+        &self,
+        resource: &'static Resource,
+        (ns, name): (&str, &str),
+        object: &Value,
+    ) -> Result<(), CallError> {
+        let request = Request {
+            verb: Verb::Patch(PatchKind::Apply),
+            resource,
+            namespace: ns.to_owned(),
+            name: name.to_owned(),
+            subresource: NO_SUBRESOURCE,
+            query: vec![
+                ("fieldManager", self.manager.to_owned()),
+                ("force", "true".to_owned()),
+                ("fieldValidation", "Strict".to_owned()),
+            ],
+            body: to_json(object)?,
+        };
+        self.api.call(request).await.map(drop)
+    }
+
     /// Deletes an object.
     ///
     /// # Errors

@@ -8,7 +8,7 @@ use kontiki_api::catalogue::known;
 use kontiki_pki::rotation::{self, PendingIdentity};
 use kontiki_pki::sign::CertificateUsage;
 use kontiki_pki::{CertificateProfile, Identity};
-use kontiki_reconcile::{CallError, Client};
+use kontiki_reconcile::{CallError, Client, PatchKind};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -17,6 +17,8 @@ use serde_json::{Value, json};
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(30);
 const POLL_INTERVAL_DIVISOR: u32 = 5;
+/// How long signing an approved request may take.
+const SIGNING_TIMEOUT: Duration = Duration::from_secs(60);
 /// A request that takes longer is logged.
 const LOG_AFTER: Duration = Duration::from_secs(2);
 
@@ -27,6 +29,8 @@ pub enum Purpose {
     Client,
     /// The kubelet serves its own API.
     Serving,
+    /// A user is a client of the API server, for this time.
+    User(Duration),
 }
 
 impl Purpose {
@@ -34,13 +38,14 @@ impl Purpose {
         match self {
             Purpose::Client => "kubernetes.io/kube-apiserver-client-kubelet",
             Purpose::Serving => "kubernetes.io/kubelet-serving",
+            Purpose::User(_) => "kubernetes.io/kube-apiserver-client",
         }
     }
 
     /// Without key encipherment, which ECDSA keys do not support.
     fn usages(self) -> [&'static str; 2] {
         let auth = match self {
-            Purpose::Client => CertificateUsage::ClientAuth,
+            Purpose::Client | Purpose::User(_) => CertificateUsage::ClientAuth,
             Purpose::Serving => CertificateUsage::ServerAuth,
         };
         [CertificateUsage::DigitalSignature.as_str(), auth.as_str()]
@@ -86,11 +91,47 @@ pub async fn request(
     timeout: Option<Duration>,
 ) -> Result<Identity, CertificateError> {
     let pending = rotation::generate_request(profile)?;
+    let created = client
+        .create(
+            known::certificatesigningrequests(),
+            "",
+            &csr_object(purpose, &pending),
+        )
+        .await?;
+    wait_until_issued(client, &created, pending, timeout).await
+}
+
+/// Generates a key, requests and approves the certificate of a user, and waits until it is issued.
+///
+/// # Errors
+/// [`CertificateError`]; the key is discarded then.
+pub async fn request_for_user(
+    client: &Client,
+    user: &str,
+    groups: &[String],
+    lifetime: Duration,
+) -> Result<Identity, CertificateError> {
+    let pending = rotation::generate_user_request(user, groups)?;
     let resource = known::certificatesigningrequests();
     let created = client
-        .create(resource, "", &csr_object(purpose, &pending))
+        .create(resource, "", &csr_object(Purpose::User(lifetime), &pending))
         .await?;
-    let name = kontiki_api::object::name(&created).to_owned();
+    let approval = json!({"status": {"conditions": [{"type": "Approved", "status": "True", "reason": "KontikiKubeconfig"}]}});
+    let key = ("", kontiki_api::object::name(&created));
+    client
+        .patch(resource, key, "approval", PatchKind::Merge, &approval)
+        .await?;
+    wait_until_issued(client, &created, pending, Some(SIGNING_TIMEOUT)).await
+}
+
+async fn wait_until_issued(
+    client: &Client,
+    request: &Value,
+    pending: PendingIdentity,
+    timeout: Option<Duration>,
+) -> Result<Identity, CertificateError> {
+    let resource = known::certificatesigningrequests();
+    let name = kontiki_api::object::name(request).to_owned();
     let start = tokio::time::Instant::now();
     let mut is_logged = false;
     loop {
@@ -114,6 +155,10 @@ pub async fn request(
 
 fn csr_object(purpose: Purpose, pending: &PendingIdentity) -> Value {
     let resource = known::certificatesigningrequests();
+    let seconds = match purpose {
+        Purpose::User(lifetime) => Some(lifetime.as_secs().min(i32::MAX as u64)),
+        _ => None,
+    };
     json!({
         "apiVersion": resource.api_version(), "kind": resource.kind,
         "metadata": {"generateName": "csr-"},
@@ -121,6 +166,7 @@ fn csr_object(purpose: Purpose, pending: &PendingIdentity) -> Value {
             "request": STANDARD.encode(&pending.request_pem),
             "signerName": purpose.signer(),
             "usages": purpose.usages(),
+            "expirationSeconds": seconds,
         },
     })
 }

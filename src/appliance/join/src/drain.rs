@@ -147,6 +147,26 @@ pub async fn drain(client: &Client, node: &str, options: DrainOptions) -> Result
     }
 }
 
+/// Asks once for the eviction of the pods of a node, and returns those that are still there. Pods
+/// without a controller are left alone, unless the node leaves for good.
+///
+/// # Errors
+/// The API server does not respond, or refuses a call.
+pub async fn evict_pods(
+    client: &Client,
+    node: &str,
+    is_leaving: bool,
+) -> Result<String, CallError> {
+    let mut pods = pods_of(client, node).await?;
+    pods.retain(|p| {
+        filter(p) == DrainFilter::Evict || is_leaving && filter(p) == DrainFilter::Unmanaged
+    });
+    for pod in pods.iter().filter(|p| !p.metadata.is_deleting()) {
+        evict(client, pod).await?;
+    }
+    Ok(names(pods.iter()))
+}
+
 async fn pods_of(client: &Client, node: &str) -> Result<Vec<PodView>, CallError> {
     let params = ListParams {
         field_selector: format!("spec.nodeName={node}"),

@@ -30,6 +30,8 @@ pub fn objects() -> Vec<BootstrapObject> {
         rule("networking.k8s.io", "ingresses", &read),
         rule("networking.k8s.io", "ingressclasses", &read),
         rule("gateway.networking.k8s.io", "*", &read),
+        // The kubelet and the machine API refuse revoked certificates.
+        rule(kontiki_api::own_kinds::GROUP, "revocations", &read),
     ]);
     let (dns_namespace, dns_name) = DNS_CONFIG;
     let mut dns = rule("", "configmaps", &read);

@@ -10,7 +10,7 @@ use kontiki_base::clock::JumpDetector;
 use kontiki_base::{Backoff, Clock, Tasks, error_chain};
 use kontiki_pki::files::ReadableBy;
 use kontiki_pki::rotation::{self, Validity};
-use kontiki_pki::{CertificateProfile, Identity, files};
+use kontiki_pki::{CertificateProfile, CertificateSummary, Identity, files};
 use kontiki_reconcile::Client;
 
 use crate::certificate::{self, CertificateError, Purpose};
@@ -33,6 +33,8 @@ pub struct RotatedCertificate {
     pub purpose: Purpose,
     /// The subject and names of the certificate.
     pub profile: CertificateProfile,
+    /// The generation of the CA that issues. A certificate of an earlier one is renewed at once.
+    pub ca_generation: u32,
     /// The PEM file with certificate and key.
     pub path: PathBuf,
     /// Called with the certificate at the start, and after each renewal.
@@ -124,16 +126,21 @@ async fn rotate(
 ) {
     let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
     let (mut is_saved, mut jumps) = (true, JumpDetector::default());
+    // A newer CA shows that this machine is about to get the next phase of a rotation.
+    let is_of_current_ca = |identity: &&Identity| {
+        let summary = CertificateSummary::from_pem(&identity.cert_pem);
+        summary.is_some_and(|s| s.ca_generation >= certificate.ca_generation)
+    };
     loop {
         if let (false, Some(identity)) = (is_saved, &current) {
             is_saved = save(certificate, identity);
         }
-        let delay = match plan(current.as_ref(), clock.now()) {
+        let delay = match plan(current.as_ref().filter(is_of_current_ca), clock.now()) {
             RotationStep::Wait(remaining) => remaining,
             RotationStep::Renew => match renew(certificate, client).await {
                 Ok(identity) => {
                     is_saved = save(certificate, &identity);
-                    let step = plan(Some(&identity), clock.now());
+                    let step = plan(Some(&identity).filter(is_of_current_ca), clock.now());
                     current = Some(identity);
                     if step != RotationStep::Renew {
                         backoff.reset();

@@ -50,6 +50,10 @@ pub struct MachineConfig {
     /// Files that are written at each boot, before the node starts.
     #[serde(default, skip_serializing_if = "is_default")]
     pub files: Vec<FileConfig>,
+    /// Manifests that the cluster applies and keeps applied, by name. On a master, each becomes an
+    /// [Addon](../operate/addons.md) of that name.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub addons: BTreeMap<String, String>,
     /// The machine API, which serves status, logs and this config, and upgrades or reboots the
     /// machine: `kontiki machine status --nodes ADDRESS`. Without this field the API is off.
     /// `kontiki machine init` writes it.
@@ -79,6 +83,7 @@ impl MachineConfig {
             time: TimeConfig::default(),
             kernel: KernelConfig::default(),
             files: Vec::new(),
+            addons: BTreeMap::new(),
             api: None,
             options: Options::default(),
         }
@@ -162,8 +167,8 @@ pub struct KeyPair {
     pub key: SecretString,
 }
 
-/// The machine API on port 10240. Only clients with a certificate of the group `system:masters`
-/// have access.
+/// The machine API on port 10240. Only clients with a certificate of the group
+/// `kubeadm:cluster-admins` or `system:masters` have access.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]

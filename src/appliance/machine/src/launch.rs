@@ -19,7 +19,9 @@ pub const KERNEL_ARGUMENTS: &str = "console=tty0 console=ttyS0 quiet panic=10 no
 const CONFIG_DIR: &str = "/etc/kontiki";
 /// The subdirectory of [`CONFIG_DIR`] with the registry configuration.
 pub const REGISTRIES_DIR: &str = "registries";
-/// The file with registry credentials in that subdirectory, in the format of `docker login`.
+/// The subdirectory of [`CONFIG_DIR`] whose files a master turns into Addons.
+pub const ADDONS_DIR: &str = "addons";
+/// The file with registry credentials in [`REGISTRIES_DIR`], in the format of `docker login`.
 pub const REGISTRY_CREDENTIALS_FILE: &str = "config.json";
 /// The name of Docker Hub in image references, and its host.
 const DOCKER_HUB: (&str, &str) = ("docker.io", "registry-1.docker.io");
@@ -36,9 +38,9 @@ pub struct LaunchSpec {
     /// Environment variables. Secrets are passed here, as command lines are readable by other
     /// processes.
     pub environment: Vec<(&'static str, SecretString)>,
-    /// A directory that is cleared before the files are written, so that files of the previous
+    /// Directories that are cleared before the files are written, so that files of the previous
     /// config disappear.
-    pub dir_to_clear: PathBuf,
+    pub dirs_to_clear: Vec<PathBuf>,
     /// Files that are written before the program starts.
     pub files: Vec<FileSpec>,
 }
@@ -82,7 +84,7 @@ impl MachineConfig {
     /// The launch specification of the machine.
     pub fn launch_spec(&self) -> LaunchSpec {
         let config_dir = Path::new(CONFIG_DIR);
-        let dir_to_clear = config_dir.join(REGISTRIES_DIR);
+        let (registries, addons) = (config_dir.join(REGISTRIES_DIR), config_dir.join(ADDONS_DIR));
         let options = yaml::encode(&self.program_options());
         let mut files = vec![FileSpec::new(
             config_dir.join("config.yaml"),
@@ -100,7 +102,14 @@ impl MachineConfig {
                 });
             }
         }
-        files.extend(registry_files(&dir_to_clear, &self.registries));
+        files.extend(registry_files(&registries, &self.registries));
+        files.extend(self.addons.iter().map(|(name, text)| {
+            FileSpec::new(
+                addons.join(format!("{name}.yaml")),
+                MODE_SECRET,
+                text.as_str(),
+            )
+        }));
         files.extend(
             self.files
                 .iter()
@@ -112,7 +121,7 @@ impl MachineConfig {
         LaunchSpec {
             arguments,
             environment: token.into_iter().chain(proxy).collect(),
-            dir_to_clear,
+            dirs_to_clear: vec![registries, addons],
             files,
         }
     }
@@ -199,7 +208,7 @@ fn proxy_variables(proxy: &ProxyConfig) -> [(&'static str, SecretString); 3] {
 }
 
 /// The registry configuration of containerd and the credentials of the kubelet.
-fn registry_files(dir: &Path, configs: &BTreeMap<String, RegistryConfig>) -> Vec<FileSpec> {
+pub fn registry_files(dir: &Path, configs: &BTreeMap<String, RegistryConfig>) -> Vec<FileSpec> {
     let mut files = Vec::new();
     let mut logins = BTreeMap::new();
     for (name, config) in configs {

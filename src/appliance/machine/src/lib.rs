@@ -36,6 +36,7 @@ pub use field_error::{FieldError, FieldErrors};
 pub use launch::LaunchSpec;
 pub use options::Options;
 pub use secret::SecretString;
+pub use validation::check_registry;
 
 /// Parses and validates a machine config of any supported version.
 ///

@@ -4,6 +4,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
 use ipnet::IpNet;
 use kontiki_base::DualStack;
@@ -106,18 +107,17 @@ pub struct Options {
     #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "HOST[:PORT]", value_delimiter = ',')]
     pub peers: Option<Vec<String>>,
-    /// Time between the leader's heartbeats, the same on every master [default: 70ms]
+    /// Time between the leader's heartbeats [default: 70ms]
     #[arg(long, value_name = "DURATION")]
     pub heartbeat_interval: Option<String>,
     /// Longest time that a slow or busy master waits for its leader, up to 30s [default: 5s]
     #[arg(long, value_name = "DURATION")]
     pub election_timeout_max: Option<String>,
-    /// Size of the store above which new objects are refused, the same on every master [default:
+    /// Size of the store above which new objects are refused [default:
     /// 4Gi]
     #[arg(long, value_name = "SIZE")]
     pub store_quota: Option<String>,
-    /// Address of the API server that moves to a healthy master, on the masters' link, the same on
-    /// every master; 0.0.0.0 to remove it [default: the cluster's setting, initially none]
+    /// Address of the API server that moves to a healthy master, on the masters' link; 0.0.0.0 to remove it [default: none]
     #[arg(long, value_name = "IP")]
     pub api_virtual_ip: Option<IpAddr>,
     /// Further names and addresses in the API server's certificate
@@ -128,7 +128,7 @@ pub struct Options {
     /// requests
     #[arg(long, value_name = "FILE")]
     pub authentication_config: Option<PathBuf>,
-    /// Issuer URL in tokens of service accounts, the same on every master; further URLs are
+    /// Issuer URL in tokens of service accounts; further URLs are
     /// accepted too [default: https://kubernetes.default.svc.DOMAIN, which is always accepted]
     #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "URLS", value_delimiter = ',')]
@@ -150,8 +150,7 @@ pub struct Options {
     /// Port range of NodePort Services [default: 30000-32767]
     #[arg(long, value_name = "FIRST-LAST")]
     pub service_node_port_range: Option<String>,
-    /// AdmissionConfiguration with the defaults and exemptions of Pod Security, the same on every
-    /// master [default: none]
+    /// AdmissionConfiguration with the defaults and exemptions of Pod Security [default: none]
     #[arg(long, value_name = "FILE")]
     pub admission_control_config_file: Option<PathBuf>,
     /// How masters connect to kubelets: auto (directly, with the tunnel that the node opens as
@@ -169,14 +168,14 @@ pub struct Options {
     #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub controllers: Option<Vec<String>>,
-    /// KubeSchedulerConfiguration with the profiles of the scheduler, the same on every master
+    /// KubeSchedulerConfiguration with the profiles of the scheduler
     /// [default: none]
     #[arg(long, value_name = "FILE")]
     pub scheduler_config: Option<PathBuf>,
     /// Validity of certificates that the cluster signs for nodes and users [default: 8760h]
     #[arg(long, value_name = "DURATION")]
     pub cluster_signing_duration: Option<String>,
-    /// Stricter defaults, the same on every master: cis writes an audit log, limits anonymous
+    /// Stricter defaults: cis writes an audit log, limits anonymous
     /// requests, and enforces the Pod Security level baseline [default: none]
     #[arg(long, value_name = "NAME")]
     pub profile: Option<String>,
@@ -222,7 +221,7 @@ pub struct Options {
     #[arg(long, value_name = "NAME", hide_possible_values = true)]
     pub cloud: Option<Cloud>,
     /// IAM role on AWS, or service account on Google Cloud, whose instances join as workers without
-    /// a token and lose their Nodes when they are deleted, the same on every master [default: none]
+    /// a token and lose their Nodes when they are deleted [default: none]
     #[arg(long, value_name = "ARN|EMAIL")]
     pub cloud_worker_identity: Option<String>,
     /// URL that receives a master's requests to the APIs of its cloud, for an emulator [default:
@@ -358,13 +357,11 @@ pub struct Options {
     /// Directory of CNI plugins [default: /opt/cni/bin, with copies of /usr/lib/cni]
     #[arg(long, value_name = "DIR")]
     pub cni_bin_dir: Option<PathBuf>,
-    /// Pod network: kontiki, or none for a CNI plugin that you install [default: the cluster's
-    /// setting, initially kontiki]
+    /// Pod network: kontiki, or none for a CNI plugin that you install [default: kontiki]
     #[arg(long, value_name = "NAME")]
     pub cni: Option<String>,
     /// Pod network between nodes: vxlan, wireguard (encrypted), host-gw (direct routes, on one link
-    /// only) or vxlan-cross-subnet (direct routes where nodes share a link) [default: the cluster's
-    /// setting, initially vxlan]
+    /// only) or vxlan-cross-subnet (direct routes where nodes share a link) [default: vxlan]
     #[arg(long, value_name = "MODE")]
     pub pod_network_mode: Option<String>,
     /// MTU of pods [default: the largest that fits the link between the nodes]
@@ -385,10 +382,10 @@ pub struct Options {
     /// controller that you install [default: on]
     #[arg(long, value_name = "MODE")]
     pub gateway: Option<String>,
-    /// Port of Ingresses for HTTP, the same on every node [default: 80]
+    /// Port of Ingresses for HTTP [default: 80]
     #[arg(long, value_name = "PORT")]
     pub ingress_http_port: Option<u16>,
-    /// Port of Ingresses for HTTPS, the same on every node [default: 443]
+    /// Port of Ingresses for HTTPS [default: 443]
     #[arg(long, value_name = "PORT")]
     pub ingress_https_port: Option<u16>,
     /// Address ranges of load balancers in front of the gateway, whose X-Forwarded-For names the
@@ -458,6 +455,54 @@ pub struct Options {
     #[arg(long, value_name = "FORMAT")]
     pub log_format: Option<String>,
 }
+}
+
+/// An option, as `--help` describes it.
+#[derive(Clone, Debug)]
+pub struct OptionHelp {
+    /// Its name in `config.yaml`, as in `maxPods`.
+    pub key: String,
+    /// Its flag, as in `--max-pods`.
+    pub flag: String,
+    /// The description, which ends with the default.
+    pub text: String,
+    /// Whether the value can be a path.
+    pub is_path: bool,
+}
+
+impl OptionHelp {
+    /// All options.
+    pub fn all() -> &'static [OptionHelp] {
+        static ALL: LazyLock<Vec<OptionHelp>> = LazyLock::new(|| {
+            let command = <Options as clap::Args>::augment_args(clap::Command::new("kontiki"));
+            command.get_arguments().map(OptionHelp::of).collect()
+        });
+        &ALL
+    }
+
+    fn of(argument: &clap::Arg) -> OptionHelp {
+        let mut words = argument.get_id().as_str().split('_');
+        let first = words.next().unwrap_or_default().to_owned();
+        let names = argument.get_value_names().unwrap_or_default().iter();
+        OptionHelp {
+            key: words.fold(first, |key, word| {
+                key + &word[..1].to_uppercase() + &word[1..]
+            }),
+            flag: format!("--{}", argument.get_long().unwrap_or_default()),
+            text: argument
+                .get_help()
+                .map(ToString::to_string)
+                .unwrap_or_default(),
+            is_path: names
+                .flat_map(|name| name.split('|'))
+                .any(|form| matches!(form, "DIR" | "FILE" | "SOCKET")),
+        }
+    }
+
+    /// The option with this name in `config.yaml`.
+    pub fn find(key: &str) -> Option<&'static OptionHelp> {
+        OptionHelp::all().iter().find(|option| option.key == key)
+    }
 }
 
 impl Options {

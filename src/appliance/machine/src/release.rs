@@ -17,13 +17,28 @@ pub const MANIFEST_FILE: &str = "release.json";
 pub const SIGNATURE_FILE: &str = "release.json.minisig";
 /// The file of a release with the keys that it trusts, among them the one that has signed it.
 pub const KEYS_FILE: &str = "release-keys.pub";
-/// The file of the node image with the keys that may sign its upgrades.
+/// The file of the node image and of the Debian package with the keys that may sign upgrades.
 pub const TRUSTED_KEYS_PATH: &str = "/usr/share/kontiki/release-keys.pub";
 /// The directory of the container runtime in the archive of a release, beside `bin`. The CNI
 /// plugins are in its subdirectory `cni`.
 pub const RUNTIME_DIR: &str = "lib/kontiki";
 /// The oldest version that can be upgraded to this one without a step in between.
 const UPGRADES_FROM: Version = Version::new(0, 1, 0);
+
+/// The file of a release with the program.
+pub const PROGRAM_FILE: &str = "kontiki";
+/// The versions of resources that earlier releases served and this one does not.
+const REMOVED_APIS: [&str; 0] = [];
+
+/// What precedes the version in the file of a program, as `what(1)` expects it.
+pub const VERSION_TAG: &str = "@(#)kontiki ";
+
+/// Kontiki's own version, as in `0.1.0`.
+pub fn program_version() -> &'static str {
+    // The compiler must keep the whole text, and must not fold it into its users.
+    let tagged = std::hint::black_box(concat!("@(#)kontiki ", env!("CARGO_PKG_VERSION")));
+    &tagged[VERSION_TAG.len()..]
+}
 
 /// The contents of [`MANIFEST_FILE`]. Unknown fields are ignored, as later versions may add some.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +52,9 @@ pub struct ReleaseManifest {
     /// The oldest version that can be upgraded to this release.
     #[serde(with = "version")]
     pub upgrades_from: Version,
+    /// The APIs that this release no longer serves, as in `batch/v1beta1/cronjobs`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removed_apis: Vec<String>,
     /// The files by name.
     pub files: BTreeMap<String, FileDigest>,
 }
@@ -115,9 +133,10 @@ impl ReleaseManifest {
             other => other,
         };
         ReleaseManifest {
-            version: Version::parse(env!("CARGO_PKG_VERSION")).expect("cargo has checked it"),
+            version: Version::parse(program_version()).expect("cargo has checked it"),
             architecture: architecture.to_owned(),
             upgrades_from: UPGRADES_FROM,
+            removed_apis: REMOVED_APIS.map(String::from).into(),
             files: BTreeMap::new(),
         }
     }

@@ -10,6 +10,7 @@ use crate::config::{
     ClusterConfig, DisksConfig, FileConfig, InitConfig, KeyPair, LinkConfig, MachineConfig,
     MachineRole, NodeConfig, ProxyConfig, RegistryConfig,
 };
+use crate::field_error::FieldErrors;
 use crate::field_error::{FieldError, field_path};
 use crate::options::Options;
 use crate::secret::SecretString;
@@ -134,6 +135,17 @@ pub(crate) fn validate(config: &MachineConfig) -> Vec<FieldError> {
         }
     }
     validate_files(&config.files, &mut errors);
+    for (name, manifests) in &config.addons {
+        let path = field_path("addons", name);
+        errors.add_first_message(&path, name, &names::dns1123_label_errors(name));
+        if !config.role.is_master() {
+            errors.add(path, "only masters apply addons");
+        } else if let Some(error) =
+            kontiki_schema::yaml::parse_documents(manifests).find_map(Result::err)
+        {
+            errors.add(path, format!("not YAML: {error}"));
+        }
+    }
     if let Some(api) = &config.api {
         errors.check_certificate("api.ca", &api.ca);
         errors.check_key_pair("api", &api.certificate, &api.key);
@@ -587,4 +599,14 @@ fn is_normalized(path: &Path) -> bool {
         && path
             .components()
             .all(|c| matches!(c, Component::RootDir | Component::Normal(_)))
+}
+
+/// Checks the configuration of one registry.
+///
+/// # Errors
+/// Its invalid fields, whose paths begin with `registries`.
+pub fn check_registry(name: &str, registry: &RegistryConfig) -> Result<(), FieldErrors> {
+    let mut errors = ErrorList::default();
+    validate_registry(name, registry, &mut errors);
+    FieldErrors::ok_if_empty(errors.0, ())
 }

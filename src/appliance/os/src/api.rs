@@ -6,7 +6,7 @@
 //! the administrator's from the kubeconfig. `proto/machine.proto` defines the calls.
 //!
 //! Invariants: the API needs neither a disk nor a cluster, so that it can report why a machine has
-//! none. Only members of `system:masters` have access.
+//! none. Only members of [`ADMIN_GROUP`] and [`EMERGENCY_GROUP`] have access.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -20,8 +20,8 @@ use kontiki_listener::{
 };
 use kontiki_machine::config::{InitConfig, KeyPair};
 use kontiki_pki::CertificateSubject;
-use kontiki_pki::Identity;
 use kontiki_pki::rotation::Validity;
+use kontiki_pki::{Identity, RevocationList};
 use tokio::net::TcpListener;
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::timeout;
@@ -66,8 +66,11 @@ use crate::encryption;
 
 /// The port of the machine API.
 pub const PORT: u16 = 10240;
-/// The only group with access.
-pub const ADMIN_GROUP: &str = "system:masters";
+/// The group with access, beside [`EMERGENCY_GROUP`]. The roles of the cluster do not apply, because
+/// the API has to work without a cluster.
+pub const ADMIN_GROUP: &str = "kubeadm:cluster-admins";
+/// The group of the emergency kubeconfig, and the only one that earlier versions accept.
+pub const EMERGENCY_GROUP: &str = "system:masters";
 /// The interval of HTTP/2 keepalive pings, and their timeout. Closing the connection of a client
 /// that has vanished ends its calls, such as an upgrade.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 20 });
@@ -96,6 +99,11 @@ pub enum MachineAction {
 pub trait MachineControl: Send + Sync + 'static {
     /// The status of the machine.
     fn status(&self) -> MachineStatus;
+
+    /// The certificates that the cluster has revoked.
+    fn revocations(&self) -> RevocationList {
+        RevocationList::default()
+    }
 
     /// The machine config in use, as YAML; empty until it is known.
     fn config(&self) -> String;
@@ -170,6 +178,7 @@ pub async fn serve(
         Err(_) => TcpListener::bind((Ipv4Addr::UNSPECIFIED, listen_port())).await?,
     };
     let address = listener.local_addr()?;
+    let revocations = machine.revocations();
     let service = MachineService {
         machine,
         upgrade_lock: Mutex::default(),
@@ -177,6 +186,7 @@ pub async fn serve(
     };
     let service = MachineServer::with_interceptor(service, authorize);
     let served = server.serve(listener, tasks.token().clone(), move |peer| {
+        peer.close_when(revocations.wait_until_revoked(&peer.certificates));
         if check_certificate(&peer.certificates, &SystemClock).is_ok() {
             peer.set_authenticated();
         }
@@ -219,7 +229,11 @@ fn check_certificate(chain: &[CertificateDer<'_>], clock: &dyn Clock) -> Result<
             "the client certificate has expired",
         ));
     }
-    if subject.groups.iter().any(|g| g == ADMIN_GROUP) {
+    if subject
+        .groups
+        .iter()
+        .any(|g| g == ADMIN_GROUP || g == EMERGENCY_GROUP)
+    {
         return Ok(());
     }
     Err(Status::permission_denied(format!(

@@ -31,6 +31,8 @@ pub use upgrade::{OsUpgrade, UpgradeError};
 
 /// The mount point of the ESP while it is written. It may contain the machine config, with secrets.
 const MOUNT_POINT: &str = "/run/volumes/esp";
+/// This file exists while the running version is on trial.
+const TRIAL_MARKER: &str = "/run/kontiki-trial-boot";
 /// A version on trial has this long to get its node ready.
 const TRIAL_TIMEOUT: Duration = Duration::from_mins(10);
 
@@ -81,6 +83,9 @@ pub async fn supervise_trial_boot(console: &Console) {
     }
     tracing::info!("this version is on trial until its node is ready");
     console.update(|s| s.is_trial = true);
+    if let Err(error) = fs::write(TRIAL_MARKER, "") {
+        tracing::warn!(%error, "the node cannot tell that this version is on trial");
+    }
     let is_ready = console.wait_until(|s| s.health == console::READY);
     if tokio::time::timeout(TRIAL_TIMEOUT, is_ready).await.is_err() {
         tracing::error!(
@@ -91,6 +96,7 @@ pub async fn supervise_trial_boot(console: &Console) {
     match BootEntries::open().and_then(|entries| entries.map_or(Ok(()), |e| e.commit_trial())) {
         Ok(()) => {
             console.update(|s| s.is_trial = false);
+            let _not_written = fs::remove_file(TRIAL_MARKER);
             tracing::info!("this version is committed");
         }
         Err(e) => {
@@ -100,8 +106,23 @@ pub async fn supervise_trial_boot(console: &Console) {
     std::future::pending::<()>().await;
 }
 
+/// Whether a reboot would return to the previous version.
+pub fn is_on_trial() -> bool {
+    Path::new(TRIAL_MARKER).exists()
+}
+
+/// Boots the version in the inactive slot on trial at the next boot.
+///
+/// # Errors
+/// The machine has no slots, or the ESP cannot be written.
+pub fn try_other_slot() -> io::Result<()> {
+    let entries = BootEntries::open()?.ok_or_else(|| io::Error::other(UpgradeError::NoSlots))?;
+    entries.discard_trial()?;
+    entries.schedule_trial()
+}
+
 /// The slot of the running root file system; `None` if it is not on a disk of the node image.
-pub(crate) fn running_slot() -> Option<Slot> {
+pub fn running_slot() -> Option<Slot> {
     Slot::from_partition_name(&partitions::name_of(&root_device()?)?)
 }
 

@@ -26,15 +26,11 @@ pub struct FileError {
 /// A file cannot be written, or the directory cannot be cleared.
 pub fn write(launch: &LaunchSpec, root: &Path) -> Result<(), FileError> {
     let under_root = |path: &Path| root.join(path.strip_prefix("/").unwrap_or(path));
-    let cleared = under_root(&launch.dir_to_clear);
-    match fs::remove_dir_all(&cleared) {
-        Err(source) if source.kind() != io::ErrorKind::NotFound => {
-            return Err(FileError {
-                path: cleared,
-                source,
-            });
-        }
-        _ => {}
+    for path in launch.dirs_to_clear.iter().map(|dir| under_root(dir)) {
+        let removed = files::ignore_not_found(fs::remove_dir_all(&path));
+        removed
+            .and_then(|()| fs::create_dir_all(&path))
+            .map_err(|source| FileError { path, source })?;
     }
     for file in &launch.files {
         let path = under_root(&file.path);

@@ -23,11 +23,15 @@ pub struct FilterError {
     source: Option<tracing_subscriber::filter::ParseError>,
 }
 
-/// Starts logging. A second call in the same process has no effect.
+/// Checks a filter for [`init`].
 ///
 /// # Errors
-/// The filter cannot be parsed.
-pub fn init(filter: &str, format: LogFormat) -> Result<(), FilterError> {
+/// It cannot be parsed.
+pub fn check_level(filter: &str) -> Result<(), FilterError> {
+    parse_filter(filter).map(drop)
+}
+
+fn parse_filter(filter: &str) -> Result<EnvFilter, FilterError> {
     let refuse = |source| FilterError {
         filter: filter.to_owned(),
         source,
@@ -42,9 +46,17 @@ pub fn init(filter: &str, format: LogFormat) -> Result<(), FilterError> {
     {
         return Err(refuse(None));
     }
-    let parsed = EnvFilter::builder()
+    EnvFilter::builder()
         .parse(filter)
-        .map_err(|e| refuse(Some(e)))?;
+        .map_err(|e| refuse(Some(e)))
+}
+
+/// Starts logging. A second call in the same process has no effect.
+///
+/// # Errors
+/// The filter cannot be parsed.
+pub fn init(filter: &str, format: LogFormat) -> Result<(), FilterError> {
+    let parsed = parse_filter(filter)?;
     let writer = BoxMakeWriter::new(std::io::stderr);
     let builder = tracing_subscriber::fmt()
         .with_env_filter(parsed)

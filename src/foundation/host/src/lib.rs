@@ -16,6 +16,7 @@ pub mod command;
 pub mod conntrack;
 mod disk_usage;
 // Injects faults into a mounted file system, for cluster tests.
+pub mod exec;
 pub mod filesystem;
 pub mod gateway_source;
 pub mod links;

@@ -27,8 +27,9 @@ pub(crate) struct HeaderDeadline {
     /// How many of the first [`PREFACE_BYTES`] bytes have not arrived yet.
     preface_bytes_missing: usize,
     deadline: Pin<Box<tokio::time::Sleep>>,
-    /// Its receiver learns when the stream is dropped.
-    _drop_signal: oneshot::Sender<()>,
+    /// Its receiver learns when the stream is dropped. Without the receiver, reads fail: that ends an
+    /// upgraded stream, which another task has.
+    alive: oneshot::Sender<()>,
 }
 
 impl HeaderDeadline {
@@ -42,7 +43,7 @@ impl HeaderDeadline {
             http1,
             preface_bytes_missing: PREFACE_BYTES,
             deadline: Box::pin(tokio::time::sleep(HEADER_TIME_MAX)),
-            _drop_signal: alive,
+            alive,
         }
     }
 }
@@ -54,6 +55,9 @@ impl AsyncRead for HeaderDeadline {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        if this.http1.is_some() && this.alive.poll_closed(cx).is_ready() {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
         let before = buf.filled().len();
         let r = Pin::new(&mut this.inner).poll_read(cx, buf);
         let received = buf.filled().len() - before;

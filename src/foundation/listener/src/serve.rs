@@ -87,9 +87,24 @@ pub struct HttpPeer {
     /// The chain that it has presented in the TLS handshake; empty if it has none.
     pub certificates: Vec<CertificateDer<'static>>,
     connection: Arc<ServedConnection>,
+    close_signal: Mutex<Option<CloseSignal>>,
+}
+
+struct CloseSignal(Pin<Box<dyn Future<Output = ()> + Send>>);
+
+impl std::fmt::Debug for CloseSignal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("CloseSignal")
+    }
 }
 
 impl HttpPeer {
+    /// Closes the connection when the future completes, with its open requests and upgraded streams.
+    /// It has to be called before the handler of the connection is returned.
+    pub fn close_when(&self, signal: impl Future<Output = ()> + Send + 'static) {
+        *self.close_signal.lock() = Some(CloseSignal(Box::pin(signal)));
+    }
+
     /// Records that the client has presented a valid credential, which protects its connection from
     /// the limits for unauthenticated ones.
     pub fn set_authenticated(&self) {
@@ -223,6 +238,7 @@ impl HttpListener {
             address,
             certificates: Vec::new(),
             connection: open.connection().clone(),
+            close_signal: Mutex::default(),
         };
         let mut is_http2 = matches!(self.transport, HttpTransport::Http2);
         let stream: Box<dyn Transport> = if let HttpTransport::Tls(config) = &self.transport {
@@ -253,8 +269,18 @@ impl HttpListener {
         } else {
             Box::new(stream)
         };
-        let handler = on_connection(Arc::new(peer));
-        Box::pin(self.serve_http(stream, is_http2, open, handler)).await;
+        let peer = Arc::new(peer);
+        let handler = on_connection(peer.clone());
+        let signal = peer.close_signal.lock().take();
+        let served = Box::pin(self.serve_http(stream, is_http2, open, handler));
+        match signal {
+            None => served.await,
+            Some(CloseSignal(signal)) => tokio::select! {
+                biased;
+                () = signal => {}
+                () = served => {}
+            },
+        }
     }
 
     async fn serve_http(
@@ -284,6 +310,7 @@ impl HttpListener {
         let io = TokioIo::new(HeaderDeadline::new(stream, http1, alive));
         if is_http2 {
             let streams = StreamTasks::default();
+            let _abort = AbortOnDrop(streams.clone());
             let connection = http2::Builder::new(streams.clone())
                 .timer(TokioTimer::new())
                 .max_concurrent_streams(self.streams_max)
@@ -300,7 +327,6 @@ impl HttpListener {
                 http2::Connection::graceful_shutdown,
             )
             .await;
-            streams.0.lock().abort_all();
         } else {
             let connection = http1::Builder::new()
                 // hyper's deadline would also end connections that are idle for a shorter time than
@@ -363,6 +389,14 @@ impl Drop for CountedConnection<'_> {
 /// Runs the streams of one HTTP/2 connection, and aborts them with it.
 #[derive(Clone, Default)]
 struct StreamTasks(Arc<Mutex<JoinSet<()>>>);
+
+struct AbortOnDrop(StreamTasks);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.0.lock().abort_all();
+    }
+}
 
 impl<F> hyper::rt::Executor<F> for StreamTasks
 where

@@ -34,6 +34,8 @@ pub const CLUSTER_INFO_NAMESPACE: &str = "kube-public";
 pub const CLUSTER_INFO_NAME: &str = "cluster-info";
 /// The key of the kubeconfig in this ConfigMap.
 pub const CLUSTER_INFO_KUBECONFIG: &str = "kubeconfig";
+/// Its key with the former CAs, whose pins still admit a machine.
+pub const CLUSTER_INFO_FORMER_CAS: &str = "former-ca.crt";
 /// The prefix of the keys of signatures in this ConfigMap; the token's id follows.
 pub const SIGNATURE_PREFIX: &str = "jws-kubeconfig-";
 

@@ -5,10 +5,12 @@ use std::ops::Range;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, SanType,
+    Issuer, KeyPair, KeyUsagePurpose, SanType, SerialNumber,
 };
+use ring::rand::{SecureRandom, SystemRandom};
 use sha2::{Digest, Sha256};
 use x509_parser::certificate::X509Certificate;
+use x509_parser::x509::X509Name;
 
 use crate::pem::{certificates, encode_pem};
 use crate::{Error, csr};
@@ -24,6 +26,11 @@ const CA_NOT_BEFORE: i64 = 24 * 3600;
 /// 2026-01-01. A clock that shows an earlier time has not been set.
 const EARLIEST_TIME: i64 = 1_767_225_600;
 
+/// Separates the name of a CA from its generation, as in `kubernetes #2`.
+const GENERATION_SEPARATOR: &str = " #";
+/// The first byte of the serial numbers that hold the time of issue, and their length.
+const TIMED_SERIAL_TAG: u8 = 0x4b;
+const TIMED_SERIAL_BYTES: usize = 19;
 /// The DNS name in the peer certificates of all masters.
 pub const PEER_DNS_NAME: &str = "peer.kontiki";
 /// The common name of the API server's client certificate for extension servers, which trust its
@@ -40,6 +47,8 @@ pub const MASTER_API_DNS_NAME: &str = "master.machine.kontiki";
 pub struct Ca {
     cert_pem: String,
     key_pem: String,
+    /// The certificates that follow each one that it issues.
+    chain_pem: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
@@ -226,13 +235,7 @@ impl Ca {
             subject: common_name.to_owned(),
             source,
         };
-        let mut params = certificate_params(common_name, None, validity);
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.key_usages = vec![
-            KeyUsagePurpose::KeyCertSign,
-            KeyUsagePurpose::CrlSign,
-            KeyUsagePurpose::DigitalSignature,
-        ];
+        let params = ca_params(common_name, validity);
         let cert_pem = params.self_signed(key).map_err(issue)?.pem();
         Ca::from_pem(&cert_pem, &key.serialize_pem())
     }
@@ -268,8 +271,44 @@ impl Ca {
         Ok(Ca {
             cert_pem: cert_pem.to_owned(),
             key_pem: key_pem.to_owned(),
+            chain_pem: String::new(),
             issuer,
         })
+    }
+
+    /// This CA, with cross-signed certificates that follow each certificate that it issues.
+    #[must_use]
+    pub(crate) fn with_chain(self, chain_pem: String) -> Ca {
+        Ca { chain_pem, ..self }
+    }
+
+    pub(crate) fn chain_pem(&self) -> &str {
+        &self.chain_pem
+    }
+
+    /// 1 for the first CA of a cluster, and one more for each rotation.
+    pub fn generation(&self) -> u32 {
+        with_certificate(&self.cert_pem, |c| generation_of(c.subject())).unwrap_or(1)
+    }
+
+    /// Creates the CA that replaces this one. It has another name, because OpenSSL takes a
+    /// certificate whose issuer has its own name for a root.
+    pub(crate) fn create_successor(&self, base_name: &str) -> Result<Ca, Error> {
+        Ca::create(&name_in_generation(base_name, self.generation() + 1))
+    }
+
+    /// Certifies the key of a successor until this CA expires, so that clients of this CA accept
+    /// what the successor issues.
+    pub(crate) fn cross_sign(&self, successor: &Ca) -> Result<String, Error> {
+        let subject =
+            with_certificate(&successor.cert_pem, |c| common_name(c.subject()).to_owned())?;
+        let mut params = ca_params(&subject, CA_NOT_BEFORE..not_after_seconds(&self.cert_pem)?);
+        params.use_authority_key_identifier_extension = true;
+        params.serial_number = Some(new_serial_number()?);
+        let signed = params.signed_by(successor.issuer.key(), &self.issuer);
+        Ok(signed
+            .map_err(|source| Error::Issue { subject, source })?
+            .pem())
     }
 
     pub(crate) fn issuer(&self) -> &Issuer<'static, KeyPair> {
@@ -332,7 +371,8 @@ impl Ca {
                 .push(ExtendedKeyUsagePurpose::ClientAuth);
         }
         params.use_authority_key_identifier_extension = true;
-        let cert_pem = params.signed_by(key, &self.issuer).map_err(issue)?.pem();
+        params.serial_number = Some(new_serial_number()?);
+        let cert_pem = params.signed_by(key, &self.issuer).map_err(issue)?.pem() + &self.chain_pem;
         Ok(Identity {
             cert_pem,
             key_pem: key.serialize_pem(),
@@ -357,6 +397,24 @@ pub fn public_key_pin(cert_pem: &str) -> Result<String, Error> {
     with_certificate(cert_pem, |c| pin_of_public_key(c.public_key().raw))
 }
 
+/// The pins of all certificates in a text; none if it is not PEM.
+pub fn public_key_pins(bundle_pem: &str) -> Vec<String> {
+    let all = certificates(bundle_pem).unwrap_or_default();
+    all.iter()
+        .filter_map(|c| public_key_pin_of_der(c))
+        .collect()
+}
+
+/// The certificates of a text, each as PEM. They are encoded again, because PEM parsers differ in
+/// the blocks that they skip.
+///
+/// # Errors
+/// The text has no certificate, or a malformed block.
+pub fn split_bundle(pem: &str) -> Result<Vec<String>, Error> {
+    let all = certificates(pem)?;
+    Ok(all.iter().map(|c| encode_pem("CERTIFICATE", c)).collect())
+}
+
 /// As [`public_key_pin`], for DER; `None` if it is no certificate.
 pub fn public_key_pin_of_der(certificate: &[u8]) -> Option<String> {
     let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
@@ -367,16 +425,6 @@ pub(crate) fn pin_of_public_key(public_key_info: &[u8]) -> String {
     let hash = Sha256::digest(public_key_info);
     let hex: String = hash.iter().map(|b| format!("{b:02x}")).collect();
     format!("sha256:{hex}")
-}
-
-/// The first certificate that TLS reads from a PEM text, as PEM. It is encoded again, because PEM
-/// parsers differ in the blocks that they skip.
-///
-/// # Errors
-/// The text has no certificate, or a malformed block.
-pub fn first_certificate(pem: &str) -> Result<String, Error> {
-    let certificates = certificates(pem)?;
-    Ok(encode_pem("CERTIFICATE", &certificates[0]))
 }
 
 /// The names and addresses of a server certificate.
@@ -448,6 +496,54 @@ pub(crate) fn now_seconds() -> i64 {
 /// From `not_before` until `days` from now, in seconds since the epoch.
 fn validity(not_before: i64, days: i64) -> Range<i64> {
     not_before..now_seconds().max(not_before) + days * 24 * 3600
+}
+
+fn common_name<'a>(name: &'a X509Name<'_>) -> &'a str {
+    let first = name.iter_common_name().next();
+    first.and_then(|n| n.as_str().ok()).unwrap_or_default()
+}
+
+/// The generation of the CA with this name.
+pub(crate) fn generation_of(name: &X509Name<'_>) -> u32 {
+    let parts = common_name(name).rsplit_once(GENERATION_SEPARATOR);
+    parts.and_then(|(_, n)| n.parse().ok()).unwrap_or(1)
+}
+
+pub(crate) fn name_in_generation(base_name: &str, generation: u32) -> String {
+    match generation {
+        1 => base_name.to_owned(),
+        n => format!("{base_name}{GENERATION_SEPARATOR}{n}"),
+    }
+}
+
+/// A serial number with the time of issue, which the start of the validity does not show. A
+/// revocation applies to the certificates that were issued before it.
+pub(crate) fn new_serial_number() -> Result<SerialNumber, Error> {
+    let mut serial = [0; TIMED_SERIAL_BYTES];
+    SystemRandom::new()
+        .fill(&mut serial)
+        .map_err(|_| Error::Random)?;
+    serial[0] = TIMED_SERIAL_TAG;
+    serial[1..9].copy_from_slice(&jiff::Timestamp::now().as_millisecond().to_be_bytes());
+    Ok(SerialNumber::from_slice(&serial))
+}
+
+/// The time in a serial number; `None` for those of earlier versions and of other programs.
+pub(crate) fn issue_time(serial: &[u8]) -> Option<jiff::Timestamp> {
+    let time = serial.strip_prefix(&[TIMED_SERIAL_TAG])?.first_chunk();
+    let time = time.filter(|_| serial.len() == TIMED_SERIAL_BYTES)?;
+    jiff::Timestamp::from_millisecond(i64::from_be_bytes(*time)).ok()
+}
+
+fn ca_params(common_name: &str, validity: Range<i64>) -> CertificateParams {
+    let mut params = certificate_params(common_name, None, validity);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![
+        KeyUsagePurpose::KeyCertSign,
+        KeyUsagePurpose::CrlSign,
+        KeyUsagePurpose::DigitalSignature,
+    ];
+    params
 }
 
 fn certificate_params(

@@ -16,8 +16,10 @@ const VERSION: u32 = 1;
 const JOURNAL_FILE: &str = "cluster-keys.json";
 /// A second copy of the keys, from which damaged files are restored.
 const COPY_FILE: &str = "cluster-keys.copy.json";
-const CA_NAME: &str = "kubernetes";
-const PEER_CA_NAME: &str = "kontiki peer CA";
+/// The file of [`RotatedCas`], which exists from the first rotation on.
+const ROTATION_FILE: &str = "ca-rotation.json";
+pub(crate) const CA_NAME: &str = "kubernetes";
+pub(crate) const PEER_CA_NAME: &str = "kontiki peer CA";
 
 /// The keys of a cluster. They allow impersonating all of its components.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +37,53 @@ pub struct ClusterKeys {
     pub peer_ca_key_pem: String,
     /// The key that signs tokens of service accounts: ECDSA P-256, PKCS #8.
     pub service_account_key_pem: String,
+    #[serde(default, skip_serializing_if = "RotatedCas::is_empty")]
+    pub(crate) rotated: RotatedCas,
+}
+
+/// The phase of a rotation of the CAs. Machines in neighbouring phases accept one another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RotationPhase {
+    /// The new CAs are trusted, and the old ones still issue.
+    Trusting,
+    /// The new CAs issue, and the old ones are still trusted.
+    Issuing,
+}
+
+/// The CAs of a cluster beside those that issue.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct RotatedCas {
+    pub(crate) other: Option<OtherCas>,
+    /// The newest first.
+    pub(crate) former: Vec<FormerCa>,
+}
+
+/// The CAs that are trusted during a rotation, and do not issue.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct OtherCas {
+    pub(crate) phase: RotationPhase,
+    pub(crate) ca_cert_pem: String,
+    pub(crate) ca_key_pem: String,
+    pub(crate) peer_ca_cert_pem: String,
+    pub(crate) peer_ca_key_pem: String,
+}
+
+/// The certificates of a CA that has been replaced.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct FormerCa {
+    pub(crate) cert_pem: String,
+    pub(crate) front_proxy_cert_pem: String,
+    /// Its certificate for its successor; `None` if its key was stolen.
+    pub(crate) cross_cert_pem: Option<String>,
+}
+
+impl RotatedCas {
+    fn is_empty(&self) -> bool {
+        *self == RotatedCas::default()
+    }
 }
 
 impl std::fmt::Debug for ClusterKeys {
@@ -227,6 +276,7 @@ impl ClusterKeys {
             peer_ca_cert_pem: String::new(),
             peer_ca_key_pem: String::new(),
             service_account_key_pem: String::new(),
+            rotated: RotatedCas::default(),
         }
     }
 
@@ -263,6 +313,13 @@ impl ClusterKeys {
                 None => missing.push(f.name),
             }
         }
+        let path = dir.join(ROTATION_FILE);
+        if let Some(text) = files::read(&path)? {
+            keys.rotated = serde_json::from_str(&text).map_err(|e| Error::Malformed {
+                path: path.display().to_string(),
+                why: e.to_string(),
+            })?;
+        }
         Ok((keys, missing))
     }
 
@@ -274,7 +331,15 @@ impl ClusterKeys {
                 files::write(&path, text, f.readable_by)?;
             }
         }
+        let rotation = dir.join(ROTATION_FILE);
+        if !self.rotated.is_empty() {
+            let text = serde_json::json!(self.rotated).to_string();
+            files::write(&rotation, &text, ReadableBy::Owner)?;
+        }
         let remove = || {
+            if self.rotated.is_empty() {
+                kontiki_base::files::ignore_not_found(std::fs::remove_file(&rotation))?;
+            }
             std::fs::File::open(dir)?.sync_all()?;
             std::fs::remove_file(dir.join(JOURNAL_FILE))
         };

@@ -6,7 +6,7 @@
 
 use rcgen::KeyPair;
 
-use crate::ca::{Ca, with_certificate};
+use crate::ca::{Ca, name_in_generation, with_certificate};
 use crate::{EncryptionKey, Error};
 
 /// The bytes before the seed in an Ed25519 key in PKCS #8 (RFC 8410, section 7).
@@ -35,7 +35,8 @@ impl Ca {
         let validity = with_certificate(self.cert_pem(), |c| {
             c.validity().not_before.timestamp()..c.validity().not_after.timestamp()
         })?;
-        Ca::from_seed(common_name, seed.expose(), validity)
+        let name = name_in_generation(common_name, self.generation());
+        Ca::from_seed(&name, seed.expose(), validity)
     }
 
     /// The CA with the Ed25519 key of these 32 bytes. `validity` is in Unix time.

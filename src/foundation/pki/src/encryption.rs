@@ -208,6 +208,45 @@ impl EncryptionKey {
     }
 }
 
+/// Encrypts other keys in the store. It is derived from the key of the peer CA, which only masters
+/// have; during a rotation from those of both peer CAs.
+#[derive(Clone, Debug)]
+pub struct WrappingKey(Vec<EncryptionKey>);
+
+impl WrappingKey {
+    /// Derives the key for one purpose. The first private key encrypts, and all decrypt.
+    ///
+    /// # Errors
+    /// A text is not a private key.
+    ///
+    /// # Panics
+    /// There is no key.
+    pub fn derive(private_keys_pem: &[String], purpose: &str) -> Result<WrappingKey, Error> {
+        assert!(!private_keys_pem.is_empty(), "a cluster has a peer CA");
+        let keys = private_keys_pem
+            .iter()
+            .map(|pem| EncryptionKey::derive(pem, purpose));
+        keys.collect::<Result<_, _>>().map(WrappingKey)
+    }
+
+    /// As [`EncryptionKey::encrypt`].
+    ///
+    /// # Errors
+    /// The system's random number generator fails.
+    pub fn encrypt(&self, purpose: &[u8], content: &[u8]) -> Result<Vec<u8>, Error> {
+        self.0[0].encrypt(purpose, content)
+    }
+
+    /// As [`EncryptionKey::decrypt`].
+    ///
+    /// # Errors
+    /// The content is damaged, or has another key or purpose.
+    pub fn decrypt(&self, purpose: &[u8], encrypted: &[u8]) -> Result<Vec<u8>, DecryptError> {
+        let mut results = self.0.iter().map(|key| key.decrypt(purpose, encrypted));
+        results.find_map(Result::ok).ok_or(DecryptError)
+    }
+}
+
 /// Reads the keys in a file, newest first; empty if the file does not exist.
 ///
 /// # Errors

@@ -11,6 +11,7 @@
 
 pub mod bootstrap;
 pub mod ca;
+mod ca_rotation;
 pub mod cluster_keys;
 pub mod csr;
 mod derived_ca;
@@ -20,6 +21,7 @@ pub mod kubeconfig;
 mod master_pki;
 mod peer_key;
 mod pem;
+mod revocation;
 // Renewal of a certificate: when it is due, and the key and signing request for its replacement.
 pub mod rotation;
 // Issues certificates for certificate signing requests.
@@ -32,12 +34,14 @@ pub use bootstrap::BootstrapToken;
 pub use ca::{
     Ca, CertificateProfile, Identity, Lifetime, MACHINE_API_DNS_NAME, MASTER_API_DNS_NAME,
 };
-pub use cluster_keys::ClusterKeys;
-pub use encryption::EncryptionKey;
+pub use ca_rotation::ClusterTrust;
+pub use cluster_keys::{ClusterKeys, RotationPhase};
+pub use encryption::{EncryptionKey, WrappingKey};
 pub use master_pki::Pki;
 pub use peer_key::PeerKey;
+pub use revocation::{Revocation, RevocationList};
 pub use setup_code::SetupCode;
-pub use subject::CertificateSubject;
+pub use subject::{CertificateSubject, CertificateSummary};
 
 /// Errors of keys and certificates.
 #[derive(Debug, thiserror::Error)]

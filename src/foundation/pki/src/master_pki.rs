@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::ca::{Ca, CertificateProfile, Identity, now_seconds};
 use crate::files::ReadableBy;
 use crate::rotation::Validity;
-use crate::{ClusterKeys, Error, files, tls};
+use crate::{CertificateSummary, ClusterKeys, Error, RevocationList, files, tls};
 
 /// A certificate is reissued when it is loaded and expires within this time.
 const RENEW_BEFORE_SECONDS: i64 = 90 * 24 * 3600;
@@ -27,6 +27,7 @@ pub struct Pki {
     ca: Ca,
     peer_ca: Ca,
     keys: ClusterKeys,
+    revocations: RevocationList,
 }
 
 impl Pki {
@@ -52,10 +53,20 @@ impl Pki {
     fn new(dir: &Path, keys: ClusterKeys) -> Result<Pki, Error> {
         Ok(Pki {
             dir: dir.to_owned(),
-            ca: Ca::from_pem(&keys.ca_cert_pem, &keys.ca_key_pem)?,
+            ca: keys.ca()?,
+            revocations: RevocationList::default(),
             peer_ca: Ca::from_pem(&keys.peer_ca_cert_pem, &keys.peer_ca_key_pem)?,
             keys,
         })
+    }
+
+    /// Reissues the certificates that this list revokes, when they are loaded.
+    #[must_use]
+    pub fn with_revocations(self, revocations: RevocationList) -> Pki {
+        Pki {
+            revocations,
+            ..self
+        }
     }
 
     /// The keys that all masters share.
@@ -79,7 +90,7 @@ impl Pki {
     }
 
     /// Loads the identity in `<name>.crt` and `<name>.key`. It is reissued if it is missing,
-    /// damaged, not yet valid, about to expire, or has another CA or profile.
+    /// damaged, revoked, not yet valid, about to expire, or has another CA or profile.
     ///
     /// # Errors
     /// The files cannot be read or written.
@@ -108,13 +119,19 @@ impl Pki {
         );
         // `<name>.profile` records the certificate's subject, names and usages, and the SHA-256
         // hash of its CA's public key.
-        let expected = format!("{profile:?} by {}\n", ca.public_key_pin()?);
+        let expected = format!(
+            "{profile:?} by {}\n{}",
+            ca.public_key_pin()?,
+            ca.chain_pem()
+        );
         let read = files::read_unless_damaged;
         if let (Some(cert_pem), Some(key_pem), Some(stored)) =
             (read(&cert_path)?, read(&key_path)?, read(&profile_path)?)
         {
             let identity = Identity { cert_pem, key_pem };
+            let summary = CertificateSummary::from_pem(&identity.cert_pem);
             let is_usable = stored == expected
+                && summary.is_some_and(|s| !self.revocations.contains(&s))
                 && tls::certified_key(&identity).is_ok()
                 && matches!(
                     crate::ca::has_wrong_signature(&identity.cert_pem, ca.cert_pem()),

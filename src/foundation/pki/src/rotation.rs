@@ -2,12 +2,15 @@
 //! its replacement. No I/O.
 
 use jiff::{SignedDuration, Timestamp};
-use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
+use rcgen::{
+    CertificateParams, DistinguishedName, DnType, KeyPair, PublicKeyData, SanType, SigningKey,
+};
 use rustls_pki_types::CertificateDer;
 use sha2::{Digest, Sha256};
 use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
+use yasna::models::ObjectIdentifier;
 
-use crate::{CertificateProfile, Error, Identity, ca, tls};
+use crate::{CertificateProfile, Error, Identity, ca, csr, pem, tls};
 
 /// The earliest renewal, in percent of the validity.
 const RENEW_PERCENT_MIN: f64 = 70.0;
@@ -148,6 +151,52 @@ pub fn generate_request(profile: &CertificateProfile) -> Result<PendingIdentity,
     })
 }
 
+/// Generates a key and the request for the client certificate of a user in any number of groups.
+///
+/// # Errors
+/// The key cannot be generated.
+pub fn generate_user_request(user: &str, groups: &[String]) -> Result<PendingIdentity, Error> {
+    const ORGANIZATION: [u64; 4] = [2, 5, 4, 10];
+    const COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
+    const ECDSA_WITH_SHA256: [u64; 7] = [1, 2, 840, 10045, 4, 3, 2];
+    let key = KeyPair::generate().map_err(|_| Error::Random)?;
+    let groups = groups.iter().map(|group| (ORGANIZATION, group.as_str()));
+    // RFC 2986, section 4. rcgen supports only one organization.
+    let info = yasna::construct_der(|w| {
+        w.write_sequence(|w| {
+            w.next().write_u8(0);
+            w.next().write_sequence(|w| {
+                for (oid, value) in groups.chain([(COMMON_NAME, user)]) {
+                    w.next().write_set(|w| {
+                        w.next().write_sequence(|w| {
+                            w.next().write_oid(&ObjectIdentifier::from_slice(&oid));
+                            w.next().write_utf8_string(value);
+                        });
+                    });
+                }
+            });
+            w.next().write_der(&key.subject_public_key_info());
+            w.next()
+                .write_tagged_implicit(yasna::Tag::context(0), |w| w.write_set(|_| ()));
+        });
+    });
+    let signature = key.sign(&info).map_err(|_| Error::Random)?;
+    let request = yasna::construct_der(|w| {
+        w.write_sequence(|w| {
+            w.next().write_der(&info);
+            w.next().write_sequence(|w| {
+                w.next()
+                    .write_oid(&ObjectIdentifier::from_slice(&ECDSA_WITH_SHA256))
+            });
+            w.next().write_bitvec_bytes(&signature, signature.len() * 8);
+        });
+    });
+    Ok(PendingIdentity {
+        request_pem: pem::encode_pem(csr::PEM_LABEL, &request),
+        key_pem: key.serialize_pem(),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -207,5 +256,16 @@ mod tests {
         );
         assert_eq!(read.addresses, profile.addresses);
         assert!(!format!("{pending:?}").contains("PRIVATE"));
+    }
+
+    #[test]
+    fn the_request_of_a_user_has_all_groups() {
+        let groups = ["a", "b", "c"].map(String::from);
+        let pending = generate_user_request("jörg", &groups).expect("a request");
+        let request = csr::Pkcs10Request::from_pem(pending.request_pem.as_bytes()).expect("valid");
+        assert_eq!(
+            (&*request.common_name, &*request.organizations),
+            ("jörg", &groups[..])
+        );
     }
 }

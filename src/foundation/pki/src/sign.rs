@@ -3,19 +3,18 @@
 use jiff::Timestamp;
 use rcgen::{
     CertificateParams, CustomExtension, ExtendedKeyUsagePurpose, KeyUsagePurpose, SanType,
-    SerialNumber, SigningKey,
+    SigningKey,
 };
-use ring::rand::{SecureRandom, SystemRandom};
+
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::pem::Pem;
 use x509_parser::prelude::FromDer;
 
+use crate::ca::new_serial_number;
 use crate::pem::encode_pem;
 use crate::rotation::Validity;
 use crate::{Ca, Error, csr};
 
-/// The length of serial numbers. RFC 5280 allows up to 20 bytes.
-const SERIAL_BYTES: usize = 16;
 /// The object identifier of the basic constraints extension.
 const BASIC_CONSTRAINTS: [u64; 4] = [2, 5, 29, 19];
 /// An empty DER sequence, which means that the certificate is not a CA.
@@ -107,7 +106,7 @@ impl Ca {
         let der = self
             .sign_with_subject_and_key(template.der(), info.subject.as_raw(), info.subject_pki.raw)
             .map_err(issue)?;
-        Ok(encode_pem("CERTIFICATE", &der))
+        Ok(encode_pem("CERTIFICATE", &der) + self.chain_pem())
     }
 
     /// The certificate without subject and key.
@@ -116,12 +115,8 @@ impl Ca {
         policy: &SigningPolicy,
         ca_not_after: Timestamp,
     ) -> Result<CertificateParams, Error> {
-        let mut serial = [0; SERIAL_BYTES];
-        SystemRandom::new()
-            .fill(&mut serial)
-            .map_err(|_| Error::Random)?;
         let mut params = CertificateParams::default();
-        params.serial_number = Some(SerialNumber::from_slice(&serial));
+        params.serial_number = Some(new_serial_number()?);
         params.not_before = std::time::SystemTime::from(policy.not_before).into();
         params.not_after = std::time::SystemTime::from(policy.not_after.min(ca_not_after)).into();
         params.use_authority_key_identifier_extension = true;

@@ -1,9 +1,13 @@
-//! [`CertificateSubject`]: reads the Kubernetes user and groups from a client certificate. No I/O.
+//! Reads the Kubernetes user and groups from a client certificate, and what identifies it.
 
+use jiff::Timestamp;
 use rustls_pki_types::CertificateDer;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::Error;
+use crate::rotation::Validity;
+use crate::{Error, ca, pem};
 
 /// The user and groups of a client certificate: its common name and organizations.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,5 +43,44 @@ impl CertificateSubject {
             user: user.to_owned(),
             groups,
         })
+    }
+}
+
+/// What lists and revocations need of a certificate.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct CertificateSummary {
+    /// The common name.
+    pub user: String,
+    /// The organizations.
+    pub groups: Vec<String>,
+    /// The SHA-256 of the certificate in hex, as in the credential ID of the audit log.
+    pub fingerprint: String,
+    /// The [generation](crate::Ca::generation) of its issuer.
+    pub ca_generation: u32,
+    /// `None` for certificates of earlier versions.
+    pub issued_at: Option<Timestamp>,
+    /// The end of its validity.
+    pub not_after: Timestamp,
+}
+
+impl CertificateSummary {
+    /// `None` if the bytes are no certificate, or it has no common name.
+    pub fn from_der(der: &CertificateDer<'_>) -> Option<CertificateSummary> {
+        let CertificateSubject { user, groups } = CertificateSubject::from_certificate(der).ok()?;
+        let (_, certificate) = X509Certificate::from_der(der).ok()?;
+        Some(CertificateSummary {
+            user,
+            groups,
+            fingerprint: format!("{:x}", Sha256::digest(der)),
+            ca_generation: ca::generation_of(certificate.issuer()),
+            issued_at: ca::issue_time(certificate.raw_serial()),
+            not_after: Validity::from_der(der).ok()?.not_after,
+        })
+    }
+
+    /// The summary of the first certificate in a text.
+    pub fn from_pem(text: &str) -> Option<CertificateSummary> {
+        CertificateSummary::from_der(pem::certificates(text).ok()?.first()?)
     }
 }

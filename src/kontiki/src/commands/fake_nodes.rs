@@ -92,7 +92,7 @@ pub(crate) async fn run(args: &FakeNodesArgs) -> Result<()> {
             pod_logs_dir: root.join("logs"),
             cri_socket: socket,
             listen: SocketAddr::new(loopback, 0),
-            version: VERSION.to_owned(),
+            version: (*VERSION).to_owned(),
             ..kontiki_kubelet::KubeletConfig::new(&name, loopback, server.clone())
         };
         let metrics = Metrics::default();

@@ -94,12 +94,21 @@ impl JoinTarget {
         Ok(ca_pem)
     }
 
-    /// Whether this CA has one of the pins. Without pins every CA matches.
-    fn matches_ca(&self, ca_pem: &str) -> Result<bool> {
-        Ok(match &self.trust {
-            Trust::Pins(pins) => pins.contains(&kontiki_pki::ca::public_key_pin(ca_pem)?),
-            Trust::Signature(_) => true,
-        })
+    /// Whether one of these CAs has one of the pins, or one that they have replaced on this machine.
+    /// Without pins every CA matches.
+    fn matches_ca(&self, ca_pem: &str, config: &KontikiConfig) -> bool {
+        let Trust::Pins(pins) = &self.trust else {
+            return true;
+        };
+        let trust = config
+            .updater_dirs()
+            .trust()
+            .filter(|trust| trust.knows_any_of(ca_pem));
+        let known = trust.map_or_else(
+            || kontiki_pki::ca::public_key_pins(ca_pem),
+            |trust| trust.pins(),
+        );
+        known.iter().any(|pin| pins.contains(pin))
     }
 
     /// The error message for a token that the cluster refuses. `role` is the `--role` option for
@@ -233,7 +242,9 @@ mod tests {
         let file = path.display().to_string();
         let target = read(&["--discovery-file", &file, "--token", TOKEN]).expect("valid");
         assert_eq!(target.masters, ["https://192.0.2.1:6443"]);
-        assert!(target.matches_ca(ca.cert_pem()).expect("a CA"));
+        let facts = HostFacts::fake();
+        let config = KontikiConfig::resolve(Default::default(), &facts).expect("valid");
+        assert!(target.matches_ca(ca.cert_pem(), &config));
         let e = read(&["--discovery-file", &file]).err().expect("no token");
         assert!(e.contains("there is no --token"), "{e}");
         // A kubeconfig with a certificate needs no token.

@@ -14,11 +14,12 @@ use futures::stream::BoxStream;
 use kontiki_backup::{BackupDestination, Upload};
 use kontiki_client::RestClient;
 use kontiki_membership::DiskState;
-use kontiki_pki::{EncryptionKey, encryption};
+use kontiki_pki::EncryptionKey;
 use kontiki_raft::backup::{BackupHeader, StoppedStore};
 use kontiki_snapshot::envelope::read_header;
 use kontiki_snapshot::export::{self, ExportOptions};
 use kontiki_snapshot::location::SnapshotLocation;
+use kontiki_snapshot::transfer::VerifiedSnapshot;
 use kontiki_snapshot::transfer::{self, format_size, snapshot_name};
 use kontiki_snapshot::{KeysAndSettingsSection, RecoveryKeys, source};
 
@@ -102,20 +103,20 @@ fn open_destination(config: &KontikiConfig, remedy: &str) -> Result<BackupDestin
 async fn find_snapshot(
     args: &args::SnapshotReadArgs,
     config: &KontikiConfig,
-) -> Result<(SnapshotLocation, RecoveryKeys)> {
+) -> Result<(SnapshotLocation, VerifiedSnapshot, RecoveryKeys)> {
     let keys = match &args.recovery_file {
         Some(file) => RecoveryKeys::read_existing(file)?,
         None => RecoveryKeys::read(&config.dirs().recovery_file())?,
     };
-    let location = if SnapshotLocation::is_name(&args.snapshot) {
-        SnapshotLocation {
-            destination: config.snapshots.open_destination()?,
-            name: args.snapshot.clone(),
-        }
+    let (location, verified) = if SnapshotLocation::is_name(&args.snapshot) {
+        let (destination, name) = (config.snapshots.open_destination()?, args.snapshot.clone());
+        let location = SnapshotLocation { destination, name };
+        let verified = location.verify(&keys).await?;
+        (location, verified)
     } else {
         SnapshotLocation::find(&args.snapshot, &config.snapshots.bucket, &keys).await?
     };
-    Ok((location, keys))
+    Ok((location, verified, keys))
 }
 
 /// A snapshot of the running cluster through its API.
@@ -144,11 +145,11 @@ async fn snapshot_from_disk(config: &KontikiConfig) -> Result<(BackupHeader, Chu
             config.data_dir.display()
         );
     };
-    let keys = encryption::read_file(&config.dirs().recovery_file())?;
-    let key = match keys.into_iter().next() {
-        Some(newest) => newest,
-        None => EncryptionKey::first_recovery_key(pki.ca().key_pem())?,
-    };
+    let keys = RecoveryKeys::read(&config.dirs().recovery_file())?;
+    let key = keys
+        .with_key(EncryptionKey::first_recovery_key(pki.ca().key_pem())?)
+        .keys()[0]
+        .clone();
     let section = KeysAndSettingsSection::encode(pki.keys(), &record.settings, &key)?;
     let store = StoppedStore::open(&config.dirs().store())
         .context("a snapshot is taken from the disk only while the master does not run")?;
@@ -214,8 +215,7 @@ pub(crate) async fn list(config: &KontikiConfig) -> Result<()> {
 /// # Errors
 /// The snapshot is damaged; the message says where.
 pub(crate) async fn verify(args: &args::SnapshotReadArgs, config: &KontikiConfig) -> Result<()> {
-    let (location, keys) = find_snapshot(args, config).await?;
-    let verified = location.verify(&keys).await?;
+    let (location, verified, _) = find_snapshot(args, config).await?;
     let summary = &verified.summary;
     let header = &summary.header;
     let taken = snapshot_name(header).time;
@@ -252,7 +252,7 @@ pub(crate) async fn verify(args: &args::SnapshotReadArgs, config: &KontikiConfig
 /// The snapshot is damaged or lacks a selected object, and nothing is printed. Or some objects
 /// cannot be read, and the others are printed.
 pub(crate) async fn export(args: args::SnapshotExportArgs, config: &KontikiConfig) -> Result<()> {
-    let (location, keys) = find_snapshot(&args.source, config).await?;
+    let (location, _, keys) = find_snapshot(&args.source, config).await?;
     let scope = args.namespace.as_ref().map_or_else(
         || location.to_string(),
         |namespace| format!("the namespace {namespace} in {location}"),
@@ -264,9 +264,7 @@ pub(crate) async fn export(args: args::SnapshotExportArgs, config: &KontikiConfi
     };
     let exported = export::export(location.read().await?, keys, options).await;
     let exported = exported.with_context(|| location.to_string())?;
-    if !exported.is_authenticated {
-        location.warn_unauthenticated();
-    }
+
     ensure!(
         !exported.resources.is_empty(),
         "{scope} has no objects; try an older snapshot"

@@ -17,13 +17,16 @@ use kontiki_cli::status::{self, StatusChecks};
 use kontiki_client::ConnectionTimeouts;
 use kontiki_membership::MembershipRecord;
 use kontiki_reconcile::Client;
+use kontiki_updater::{Applied, UpdaterDirs, launcher};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
 use super::{cluster_access, join, output};
 use crate::args::JoinArgs;
 use crate::certificates::ADMIN_KUBECONFIG;
+use crate::config::host_facts::HostFacts;
 use crate::config::{self, KontikiConfig, Options};
+use crate::declared_node::{self, DeclaredNode, RestartRequested};
 use crate::lifecycle;
 use crate::run_dir_lock::RunDirLock;
 use crate::service::{self, InstalledService, NodeRole, ServiceState};
@@ -60,17 +63,51 @@ impl NodeStart {
     ///
     /// # Errors
     /// The host is not suitable, the join is refused, or the node fails.
-    pub(crate) async fn run(self, config: KontikiConfig) -> Result<()> {
-        if !self.is_foreground && service::is_available(&config) && !service::is_main_process() {
+    pub(crate) async fn run(self) -> Result<()> {
+        let dirs = config::updater_dirs(&self.options);
+        if !self.is_foreground && service::is_available(&dirs.run) && !service::is_main_process() {
+            let config = self.resolve(&dirs).await?;
             return Box::pin(self.install(config)).await;
         }
-        let lock = RunDirLock::acquire(&config)?;
-        let config = Box::pin(self.join(config)).await?;
-        match self.role {
-            NodeRole::MasterAndWorker => lifecycle::run_up(&config, lock).await,
-            NodeRole::Master => lifecycle::run_server(&config, lock).await,
-            NodeRole::Worker => lifecycle::run_agent(&config, lock).await,
+        // The keys and the state were removed by hand, so that the machine starts anew.
+        if dirs.has_assignment()
+            && !dirs.config.join("pki").exists()
+            && matches!(MembershipRecord::read(&dirs.data), Ok(None))
+        {
+            dirs.begin_membership()?;
         }
+        // Invalid flags leave no trace. An assignment may be for another program, which comes first.
+        if !dirs.has_assignment() {
+            self.resolve(&dirs).await?;
+        }
+        let _lock = RunDirLock::acquire(&dirs.run)?;
+        launcher::begin_start(&dirs);
+        let result = async {
+            Box::pin(self.join(self.resolve(&dirs).await?)).await?;
+            lifecycle::run(&DeclaredNode::prepare(self.role, self.options.clone()).await?).await
+        };
+        let result = match Box::pin(result).await {
+            Err(e)
+                if !e.is::<RestartRequested>()
+                    && launcher::undo_trial(&dirs, &format!("{e:#}")) =>
+            {
+                Err(RestartRequested.into())
+            }
+            other => other,
+        };
+        if result
+            .as_ref()
+            .err()
+            .is_none_or(anyhow::Error::is::<RestartRequested>)
+        {
+            launcher::end_start(&dirs);
+        }
+        result
+    }
+
+    async fn resolve(&self, dirs: &UpdaterDirs) -> Result<KontikiConfig> {
+        let host = HostFacts::read(self.options.pod_bridge.as_deref()).await;
+        declared_node::resolve(&self.options, Applied::read(dirs).as_ref(), &host)
     }
 
     /// Joins a cluster if the command says so. Returns the configuration with its settings.
@@ -152,7 +189,7 @@ impl NodeStart {
         change.apply()?;
         service::write_unit(unit).await?;
         service::stop().await?;
-        let lock = RunDirLock::acquire(&config)?;
+        let lock = RunDirLock::acquire(&config.run_dir)?;
         host_check::check_ports(self.role, &config)?;
         let config = Box::pin(self.join(config)).await?;
         drop(lock);

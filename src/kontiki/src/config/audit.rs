@@ -73,9 +73,12 @@ impl AuditOptions {
     ///
     /// # Errors
     /// The policy file cannot be read, or is not valid.
-    pub(crate) fn read(&self) -> Result<AuditConfig> {
+    pub(crate) fn read(
+        &self,
+        read: kontiki_cluster::settings::ReadFile<'_>,
+    ) -> Result<AuditConfig> {
         let (file, text) = match &self.policy {
-            PolicySource::File(path) => (path.display().to_string(), std::fs::read_to_string(path)),
+            PolicySource::File(path) => (path.display().to_string(), read(path)),
             PolicySource::BuiltIn(text) => ("of the profile".to_owned(), Ok((*text).to_owned())),
         };
         let text = text.with_context(|| format!("cannot read the audit policy {file}"))?;

@@ -2,18 +2,18 @@
 //! node image.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use kontiki_client::{ConnectionTimeouts, Kubeconfig, RestClient, RestClientConfig};
 use kontiki_machine::MachineRole;
-use kontiki_membership::MembershipRecord;
 use kontiki_os::console::{self, Console};
-use kontiki_reconcile::COMPONENT_FAILED;
-use serde::Deserialize;
+use kontiki_reconcile::Client;
+use kontiki_updater::Applied;
 
-use crate::certificates::local_url;
+use crate::certificates::{SUPER_ADMIN_KUBECONFIG, local_url};
 use crate::config::host_facts::HostFacts;
 use crate::config::{self, KontikiConfig};
 use crate::worker::agent::JoinedWorker;
@@ -21,28 +21,6 @@ use crate::worker::agent::JoinedWorker;
 /// Poll intervals until the node is ready, and after that.
 const INTERVAL_UNREADY: Duration = Duration::from_secs(2);
 const INTERVAL_READY: Duration = Duration::from_secs(20);
-
-#[derive(Deserialize)]
-struct NodeView {
-    #[serde(default)]
-    status: NodeStatus,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct NodeStatus {
-    conditions: Vec<Condition>,
-}
-
-#[derive(Deserialize)]
-struct Condition {
-    r#type: String,
-    status: String,
-    #[serde(default)]
-    reason: String,
-    #[serde(default)]
-    message: String,
-}
 
 /// Updates the console until the process exits.
 pub(super) async fn poll_readiness(role: MachineRole, console: &Console) -> Infallible {
@@ -57,6 +35,8 @@ pub(super) async fn poll_readiness(role: MachineRole, console: &Console) -> Infa
                 true
             }
             Err(e) => {
+                // The node may have new certificates by now.
+                remote = None;
                 console.update(|s| s.health = format!("not ready: {e:#}"));
                 false
             }
@@ -80,41 +60,30 @@ async fn check(role: MachineRole, remote: &mut Option<(RestClient, String)>) -> 
         Some(connected) => connected,
         none => {
             // There are no flags, and `None` selects the configuration file at its default path.
-            let mut options = config::merge_config_file(config::Options::default(), None)?;
-            let record = MembershipRecord::read(&config::data_dir(&options))?;
-            let name = record.and_then(|record| config::registered_name(&record, &options));
-            options.node_name = options.node_name.or(name);
+            let options = config::merge_config_file(config::Options::default(), None)?;
             // The addresses of the pod bridge do not count as addresses of the host.
             let host = HostFacts::read(options.pod_bridge.as_deref()).await;
-            let config = KontikiConfig::resolve(options, &host)?;
+            let applied = Applied::read(&config::updater_dirs(&options));
+            let config = crate::declared_node::resolve(&options, applied.as_ref(), &host)?;
             none.insert((connect(role, &config)?, config.node_name))
         }
     };
-    let get = |path: String| async move {
-        // The request has no content type and no body.
-        api.request_raw(http::Method::GET, &path, "", Bytes::new())
-            .await
-    };
     if !role.runs_pods() {
-        get("/readyz".into()).await?;
+        // The request has no content type and no body.
+        api.request_raw(http::Method::GET, "/readyz", "", Bytes::new())
+            .await?;
         return Ok(());
     }
-    let answer = get(format!("/api/v1/nodes/{node}")).await?;
-    let node: NodeView = serde_json::from_slice(&answer.body)?;
-    let mut conditions = node.status.conditions.iter();
-    if let Some(failed) = conditions.clone().find(|c| c.reason == COMPONENT_FAILED) {
-        bail!("{}: {}", failed.r#type, failed.message);
-    }
-    match conditions.find(|c| c.r#type == "Ready") {
-        Some(c) if c.status == "True" => Ok(()),
-        Some(c) => bail!("{}", c.message),
-        None => bail!("the node has no status yet"),
+    let client = Client::new(Arc::new(api.clone()), "kontiki");
+    match kontiki_cli::status::node_problem(&client, node, true).await? {
+        Some(problem) => bail!(problem),
+        None => Ok(()),
     }
 }
 
 fn connect(role: MachineRole, config: &KontikiConfig) -> Result<RestClient> {
     if role.is_master() {
-        let path = config.config_dir.join("admin.kubeconfig");
+        let path = config.config_dir.join(SUPER_ADMIN_KUBECONFIG);
         if !path.exists() {
             bail!(
                 "the master is starting. A new cluster needs `kontiki machine bootstrap` on one of its masters"

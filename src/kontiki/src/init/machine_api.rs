@@ -11,7 +11,7 @@ use kontiki_os::api::{self, MachineAction};
 use kontiki_os::bootloader;
 use kontiki_os::config_store::ConfigStore;
 use kontiki_os::console::{self, Console, MachineStatus};
-use kontiki_pki::Identity;
+use kontiki_pki::{Identity, RevocationList};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 
@@ -35,6 +35,7 @@ pub(super) struct MachineApi {
     node: Mutex<Option<NodeProcess>>,
     /// The TLS configuration of the running server, and its tasks.
     server: Mutex<Option<(ServerTls, Tasks)>>,
+    revocations: RevocationList,
 }
 
 /// Serving certificate and client CA.
@@ -61,6 +62,7 @@ impl MachineApi {
             bootstrap: Mutex::default(),
             node: Mutex::default(),
             server: Mutex::default(),
+            revocations: RevocationList::default(),
         };
         (Arc::new(api), received)
     }
@@ -125,9 +127,18 @@ impl MachineApi {
         } else {
             self.config.lock().as_ref().and_then(|c| c.api.clone())
         };
-        let new = api.map(|api| ServerTls {
-            identity: serving_identity::load(serving_identity::PKI_DIR.as_ref(), &api),
-            ca_pem: api.ca,
+        let dirs = crate::config::updater_dirs(&kontiki_machine::Options::default());
+        // The node reports a damaged file.
+        let _earlier_list_stays = self.revocations.load(&dirs.revocations());
+        let new = api.map(|mut api| {
+            // After a rotation, the CA of the machine config stands for those that have replaced it.
+            if let Some(trust) = dirs.trust().filter(|trust| trust.knows_any_of(&api.ca)) {
+                api.ca = trust.ca_pem;
+            }
+            ServerTls {
+                identity: serving_identity::load(serving_identity::PKI_DIR.as_ref(), &api),
+                ca_pem: api.ca,
+            }
         });
         if self.server.lock().as_ref().map(|(tls, _)| tls) == new.as_ref() {
             return;
@@ -154,6 +165,10 @@ impl api::MachineControl for MachineApi {
             status.health = "confirming the upgrade; do not reboot yet".to_owned();
         }
         status
+    }
+
+    fn revocations(&self) -> RevocationList {
+        self.revocations.clone()
     }
 
     fn config(&self) -> String {

@@ -78,7 +78,7 @@ impl Maintenance {
     ) -> Result<Infallible> {
         let network = NetworkManager::start(&NetworkConfig::default(), None, links, tasks).await?;
         let code = SetupCode::random()?;
-        let (ca_pem, identity) = code.credentials(api::ADMIN_GROUP)?;
+        let (ca_pem, identity) = code.credentials(api::EMERGENCY_GROUP)?;
         let served = api::serve(&identity, &ca_pem, self.clone(), tasks).await;
         served.context("the machine API is not served")?;
         self.console.update(|s| {

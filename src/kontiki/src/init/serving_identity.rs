@@ -31,7 +31,7 @@ fn renewed_identity(pki_dir: &Path, ca_pem: &str) -> Option<Identity> {
     };
     let identity = worker_identity().or_else(master_identity)?;
     let is_same_ca =
-        ca::public_key_pin(&read("ca.crt")?).ok()? == ca::public_key_pin(ca_pem).ok()?;
+        ca::public_key_pins(ca_pem).contains(&ca::public_key_pin(&read("ca.crt")?).ok()?);
     let names = ca::subject_alt_names(&identity.cert_pem).ok()?;
     let is_valid = Validity::from_pem(&identity.cert_pem).ok()?.not_after > Timestamp::now();
     let is_usable =

@@ -13,7 +13,7 @@ use kontiki_join::bootstrap_object::{ApplyMode, BootstrapObject};
 use kontiki_join::kubeadm::{self, ClusterConfiguration};
 use kontiki_join::node_agent_rbac;
 use kontiki_pki::bootstrap::{CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE};
-use kontiki_pki::{Ca, kubeconfig};
+use kontiki_pki::{Ca, ClusterKeys, kubeconfig};
 use kontiki_proxy::views::{PROXY_NAME, PROXY_NAME_LABEL};
 use serde_json::{Value, json};
 
@@ -32,11 +32,12 @@ pub(crate) const INITIAL_TOKEN_TTL: Duration = Duration::from_hours(24);
 /// The CA of kubelets cannot be derived.
 pub(crate) fn objects(
     config: &KontikiConfig,
-    ca: &Ca,
+    keys: &ClusterKeys,
 ) -> Result<Vec<BootstrapObject>, kontiki_pki::Error> {
     let configuration = ClusterConfiguration::from(&config.cluster_settings());
-    let mut objects = kubeadm::objects(&configuration, VERSION);
+    let mut objects = kubeadm::objects(&configuration, *VERSION);
     objects.extend(node_agent_rbac::objects());
+    objects.push(cluster_viewer_role());
     objects.extend(config.initial_tokens.iter().map(|(role, token)| {
         let spec = TokenSpec {
             role: *role,
@@ -71,14 +72,14 @@ pub(crate) fn objects(
         is_removed.then(|| certificates::local_url(config))
     };
     let url = certificates::virtual_ip_url(config).or_else(own_url);
-    objects.extend(url.map(|url| cluster_info(&url, ca.cert_pem())));
+    objects.extend(url.map(|url| cluster_info(&url, &keys.trust().ca_pem)));
     objects.push(BootstrapObject {
         resource: known::configmaps(),
         namespace: NAMESPACE,
         object: json!({
             "apiVersion": "v1", "kind": "ConfigMap",
             "metadata": {"name": "kubelet-serving-ca.crt"},
-            "data": {"ca.crt": ca.kubelet_serving_ca()?.cert_pem()},
+            "data": {"ca.crt": keys.derived_cas_pem(Ca::kubelet_serving_ca)?},
         }),
         mode: ApplyMode::ReconcileField("data"),
     });
@@ -98,6 +99,27 @@ fn cluster_info(server: &str, ca_pem: &str) -> BootstrapObject {
             "data": {CLUSTER_INFO_KUBECONFIG: kubeconfig::without_user(server, ca_pem)},
         }),
         mode: ApplyMode::ReconcileField("data"),
+    }
+}
+
+/// The role for dashboards and colleagues that read the state of the cluster itself. It leaves out
+/// Addons, which may contain Secrets.
+fn cluster_viewer_role() -> BootstrapObject {
+    let resource =
+        kontiki_api::catalogue::by_name("rbac.authorization.k8s.io", "v1", "clusterroles");
+    BootstrapObject {
+        resource: resource.expect("it is in the catalogue"),
+        namespace: "",
+        object: json!({
+            "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole",
+            "metadata": {"name": "kontiki:cluster-viewer"},
+            "rules": [{
+                "apiGroups": [kontiki_api::own_kinds::GROUP],
+                "resources": ["clusterconfigs", "machines", "revocations"],
+                "verbs": ["get", "list", "watch"],
+            }],
+        }),
+        mode: ApplyMode::ReconcileField("rules"),
     }
 }
 
@@ -154,7 +176,7 @@ mod tests {
             };
             let config = KontikiConfig::resolve(options, &HostFacts::fake()).expect("valid");
             let own = certificates::local_url(&config);
-            let objects = objects(&config, &Ca::create("kubernetes").expect("a CA"));
+            let objects = objects(&config, &ClusterKeys::create().expect("keys"));
             let objects = objects.expect("built");
             let is_info = |o: &&BootstrapObject| o.object["metadata"]["name"] == CLUSTER_INFO_NAME;
             let info = objects.iter().find(is_info)?;

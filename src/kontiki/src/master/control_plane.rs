@@ -16,8 +16,10 @@ use kontiki_gateway::GatewayControllers;
 use kontiki_join::bootstrap_object::{self, BootstrapObject};
 use kontiki_join::kubeadm;
 use kontiki_leaderelection::{LeaderCallbacks, StartError, leases};
+use kontiki_operator::Operator;
 use kontiki_reconcile::{Api, SharedInformerFactory};
 use kontiki_scheduler::Scheduler;
+use kontiki_updater::NodeState;
 
 use crate::config::GatewaySettings;
 
@@ -34,6 +36,8 @@ pub(crate) struct ControlPlane {
     pub(crate) members: Arc<dyn Members>,
     /// `None` if this master serves only the API.
     pub(crate) loops: Option<ControlLoops>,
+    /// The controllers of the ClusterConfig, and what this master runs with.
+    pub(crate) operator: Option<(Arc<Operator>, Arc<NodeState>)>,
     pub(crate) metrics: Metrics,
 }
 
@@ -97,6 +101,9 @@ impl LeaderCallbacks for ControlPlane {
             // The ConfigMap `kubeadm-config` is the marker: once it exists, the cluster counts as
             // initialized.
             bootstrap_object::apply(objects, kubeadm::KUBEADM_CONFIG, &api, group);
+        }
+        if let Some((operator, state)) = &self.operator {
+            kontiki_operator::start(operator, state.running().profile.settings, &api, group);
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use futures::TryFutureExt;
 use kontiki_base::{CancellationToken, error_chain};
 use kontiki_membership::{ClusterSettings, DiskState, MembershipRecord, MembershipStage, OpenMode};
-use kontiki_pki::{ClusterKeys, Pki};
+use kontiki_pki::{ClusterKeys, Pki, RevocationList};
 use kontiki_raft::{Bootstrap, Member, OpenError, RaftStore, StoreConfig};
 use kontiki_snapshot::RecoveryKeys;
 use kontiki_snapshot::location::SnapshotLocation;
@@ -23,6 +23,8 @@ const SNAPSHOT_SEARCH_TIME_MAX: Duration = Duration::from_secs(60);
 pub(crate) struct OpenedStore {
     pub(crate) store: Arc<RaftStore>,
     pub(crate) certificates: MasterCertificates,
+    /// Whether this start has created the cluster.
+    pub(crate) is_new: bool,
 }
 
 /// Opens the store. The caller holds the lock of the run directory. This can wait for other masters
@@ -31,8 +33,12 @@ pub(crate) struct OpenedStore {
 /// # Errors
 /// The files on the disk are inconsistent, or the cluster refuses this master; the message has the
 /// remedy.
-pub(crate) async fn open(config: &KontikiConfig, stop: &CancellationToken) -> Result<OpenedStore> {
-    open_undiagnosed(config, stop)
+pub(crate) async fn open(
+    config: &KontikiConfig,
+    revocations: &RevocationList,
+    stop: &CancellationToken,
+) -> Result<OpenedStore> {
+    open_undiagnosed(config, revocations, stop)
         .or_else(async |e| Err(with_snapshot_advice(e, config).await))
         .await
 }
@@ -70,12 +76,19 @@ async fn newest_whole_snapshot(config: &KontikiConfig) -> Result<Option<String>>
     let keys = ClusterKeys::load(&config.dirs().pki())?;
     let destination = config.snapshots.open_destination()?;
     let recovery_keys = RecoveryKeys::read(&config.dirs().recovery_file())?;
-    let is_own = |snapshot: &VerifiedSnapshot| Some(&snapshot.section.keys) == keys.as_ref();
+    let is_own = |snapshot: &VerifiedSnapshot| {
+        keys.as_ref()
+            .is_some_and(|keys| keys.is_same_cluster(&snapshot.section.keys))
+    };
     let newest = SnapshotLocation::newest_whole(destination, &recovery_keys, is_own).await?;
-    Ok(newest.map(|location| location.name))
+    Ok(newest.map(|(location, _)| location.name))
 }
 
-async fn open_undiagnosed(config: &KontikiConfig, stop: &CancellationToken) -> Result<OpenedStore> {
+async fn open_undiagnosed(
+    config: &KontikiConfig,
+    revocations: &RevocationList,
+    stop: &CancellationToken,
+) -> Result<OpenedStore> {
     if ClusterKeys::repair(&config.dirs().pki())?.is_some() {
         tracing::error!(
             "the cluster's keys were damaged, and were restored from their copy; the old files are kept as NAME.damaged"
@@ -88,7 +101,8 @@ async fn open_undiagnosed(config: &KontikiConfig, stop: &CancellationToken) -> R
         .as_ref()
         .and_then(MembershipRecord::immutable_settings);
     config.check_cidrs_of_new_families(settings.map(ClusterSettings::families))?;
-    if mode == OpenMode::NewCluster {
+    let is_new = mode == OpenMode::NewCluster;
+    if is_new {
         let record = MembershipRecord::new(MembershipStage::New, config.cluster_settings());
         record.write(&config.data_dir)?;
     }
@@ -96,7 +110,8 @@ async fn open_undiagnosed(config: &KontikiConfig, stop: &CancellationToken) -> R
         Some(pki) => pki,
         None => Pki::load_or_create(&pki_dir)?,
     };
-    let certificates = MasterCertificates::load_or_issue(config, pki)?;
+    let certificates =
+        MasterCertificates::load_or_issue(config, pki.with_revocations(revocations.clone()))?;
     let (cluster, bootstrap) = match mode {
         OpenMode::NewCluster => (None, Bootstrap::NewCluster),
         OpenMode::Join { cluster, seeds } => (Some(cluster), Bootstrap::Join(seeds)),
@@ -138,5 +153,6 @@ async fn open_undiagnosed(config: &KontikiConfig, stop: &CancellationToken) -> R
     Ok(OpenedStore {
         store: Arc::new(store),
         certificates,
+        is_new,
     })
 }

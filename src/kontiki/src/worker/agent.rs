@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use jiff::Timestamp;
@@ -20,7 +21,11 @@ use kontiki_reconcile::{Api, Client};
 use crate::certificate_metrics::{CertificateMetrics, KubeletCertificateMetrics};
 use crate::certificates::node_identity;
 use crate::config::KontikiConfig;
-use crate::worker::{self, network_check};
+use crate::declared_node::{DeclaredNode, NodeParts};
+use crate::worker;
+
+/// How long a worker that has just joined waits for the cluster's settings.
+const FIRST_PROFILE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The membership of a worker.
 pub(crate) struct JoinedWorker {
@@ -134,10 +139,11 @@ impl JoinedWorker {
 /// # Errors
 /// The machine has not joined, or a component does not start.
 pub(crate) async fn start(
-    config: &KontikiConfig,
+    node: &Arc<DeclaredNode>,
     metrics: &Metrics,
     tasks: &Tasks,
 ) -> Result<Kubelet> {
+    let config = &node.config;
     let joined = JoinedWorker::read(config)?.context(
         "this machine is not a worker yet: join it with the command that `kontiki token create --print-join-command` on a master prints",
     )?;
@@ -146,6 +152,16 @@ pub(crate) async fn start(
         tracing::warn!(
             "the certificate of this worker has expired, or its clock is wrong. It gets a new one if its Node still exists; otherwise join again with the command that `kontiki token create --print-join-command` on a master prints"
         );
+    }
+    if node.needs_first_profile() {
+        // Without an answer, the profile comes with the first assignment.
+        let profile = tokio::time::timeout(
+            FIRST_PROFILE_TIMEOUT,
+            NodeParts::worker_profile(&remote, "current"),
+        );
+        if let Ok(Ok(profile)) = profile.await {
+            node.adopt_first_profile(profile)?;
+        }
     }
     let (own_config, client) = (config.clone(), remote.clone());
     let api: Arc<dyn Api> = Arc::new(remote.clone());
@@ -160,15 +176,27 @@ pub(crate) async fn start(
     let tls = worker::KubeletTls {
         certificate: ReloadableCertificate::default(),
         client_ca_pem: joined.ca_pem,
+        revocations: node.revocations.clone(),
         metrics: KubeletCertificateMetrics::default(),
     };
-    start_rotation(config, &remote, &tls, tasks)?;
+    start_rotation(
+        config,
+        &remote,
+        &tls,
+        node.state.running().profile.trust.generation,
+        tasks,
+    )?;
     let worker = worker::start(config, &api, &remote, tls, metrics, tasks).await?;
     // Opens the reverse tunnels through which the masters reach the addresses of this node and its
     // pods.
     remote.maintain_tunnels(&api, worker.tunnel_destinations, tasks);
-    let network_options = config.cluster_settings().pod_network;
-    network_check::start(&config.node_name, network_options, &api, tasks);
+    let parts = NodeParts {
+        api,
+        own_client: remote.clone(),
+        masters: remote,
+        master: None,
+    };
+    node.start_updater(parts, tasks);
     Ok(worker.kubelet)
 }
 
@@ -209,6 +237,7 @@ fn start_rotation(
     config: &KontikiConfig,
     remote: &RestClient,
     tls: &worker::KubeletTls,
+    ca_generation: u32,
     tasks: &Tasks,
 ) -> Result<()> {
     let node = node_identity(config);
@@ -248,6 +277,7 @@ fn start_rotation(
         let certificate = RotatedCertificate {
             purpose,
             profile,
+            ca_generation,
             path,
             install: Arc::new(move |i| install(i).map(|()| metrics.set_current(i))),
             on_failure: Arc::new(move || failures.count_failed_renewal()),

@@ -116,7 +116,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let (dir, tasks) = (tempfile::tempdir()?, Tasks::default());
     let config = EncryptionConfig {
         // The key that encrypts the cluster's keys is derived from this one.
-        peer_ca_key_pem: kontiki_pki::Ca::create("peers")?.key_pem().to_owned(),
+        peer_ca_keys_pem: vec![kontiki_pki::Ca::create("peers")?.key_pem().to_owned()],
         first_recovery_key: [1; 32].into(),
         recovery_file: dir.path().join("recovery.key"),
         member_id: 1,

@@ -346,6 +346,7 @@ impl AdmissionChain {
             Box::new(mutating_policies),
             Box::new(mutating_webhooks),
             Box::new(plugins::host_claims::HostClaims),
+            Box::new(plugins::own_kinds::OwnKinds(configuration.check_own_kind)),
             Box::new(plugins::reserved_addresses::ReservedAddresses {
                 node_ports: configuration.node_ports,
             }),

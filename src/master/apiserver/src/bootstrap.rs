@@ -30,7 +30,7 @@ use crate::kinds::kind::Kind;
 use crate::server::discovery::Discovery;
 use crate::storage::cache::Entry;
 use crate::storage::masters;
-use kontiki_api::user::UserInfo;
+use kontiki_api::user::{CLUSTER_ADMINS, UserInfo};
 
 /// The field manager of most objects.
 const FIELD_MANAGER: &str = "kube-apiserver";
@@ -70,7 +70,7 @@ pub(crate) async fn run(
             object: o.object,
         })
         .collect();
-    objects.push(metrics_reader_role());
+    objects.extend([metrics_reader_role(), cluster_admins_binding()]);
     objects.extend(defaults::objects().map(|o| BootstrapObject {
         group: defaults::GROUP,
         plural: o.plural,
@@ -92,7 +92,7 @@ pub(crate) async fn run(
     });
     objects.push(cluster_info(config, port));
     ensure_all(engine, objects).await?;
-    extension_authentication::add_missing_keys(engine, config).await?;
+    extension_authentication::update(engine, config).await?;
     // Endpoints may not have loopback addresses.
     if !config.advertise_address.is_loopback() && !config.advertise_address.is_unspecified() {
         ensure_kubernetes_endpoints(engine, SocketAddr::new(config.advertise_address, port))
@@ -190,6 +190,23 @@ fn metrics_reader_role() -> BootstrapObject {
             "rules": [{
                 "apiGroups": [METRICS_GROUP_VERSION.0], "resources": ["pods", "nodes"], "verbs": ["get", "list", "watch"],
             }],
+        }),
+    }
+}
+
+/// The binding that gives `admin.kubeconfig` its rights.
+fn cluster_admins_binding() -> BootstrapObject {
+    BootstrapObject {
+        group: RBAC,
+        plural: "clusterrolebindings",
+        namespace: "",
+        object: json!({
+            "metadata": {
+                "name": CLUSTER_ADMINS,
+                "annotations": {"rbac.authorization.kubernetes.io/autoupdate": "true"},
+            },
+            "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": "cluster-admin"},
+            "subjects": [{"apiGroup": RBAC, "kind": "Group", "name": CLUSTER_ADMINS}],
         }),
     }
 }

@@ -2,13 +2,14 @@
 //! started. No I/O.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use kontiki_auth::authenticator::AnonymousAccess;
+use kontiki_auth::authenticator::{AnonymousAccess, RecentClients};
 use kontiki_auth::serviceaccount::TokenIssuer;
 use kontiki_base::DualStack;
+use kontiki_pki::RevocationList;
 use kontiki_pki::tls::ReloadableCertificate;
 
 use crate::admission::AdmissionConfiguration;
@@ -27,19 +28,24 @@ pub struct ApiServerConfig {
     pub advertise_address: IpAddr,
     /// The serving certificate. It can be replaced while the server runs.
     pub serving_certificate: ReloadableCertificate,
-    /// The CA whose client certificates are accepted.
+    /// The CAs whose client certificates are accepted.
     pub client_ca_pem: String,
+    /// The former client CAs and front proxy CAs, which extension servers must no longer trust.
+    pub retired_cas_pem: Vec<String>,
+    /// The client certificates that are refused.
+    pub revocations: RevocationList,
+    /// Receives the clients that connect.
+    pub recent_clients: Arc<RecentClients>,
     /// The key that signs the tokens of service accounts (PKCS #8; ECDSA P-256 or RSA).
     pub service_account_key_pem: String,
     /// The rotated signing keys that supersede that key; `None` if rotation is not available.
     pub rotated_service_account_keys: Option<Arc<ServiceAccountKeys>>,
     /// The issuer of service account tokens.
     pub service_account_issuer: TokenIssuer,
-    /// The requests that need no credential, unless the following file restricts them itself.
+    /// The requests that need no credential, unless the following configuration restricts them itself.
     pub anonymous_access: AnonymousAccess,
-    /// The file with token issuers and rules for anonymous requests
-    /// (`AuthenticationConfiguration`).
-    pub authentication_config: Option<PathBuf>,
+    /// The text of an `AuthenticationConfiguration`: token issuers, and rules for anonymous requests.
+    pub authentication_config: Option<String>,
     /// Authenticates the cloud instances that join as workers.
     pub instance_authenticator: Option<Arc<dyn kontiki_auth::authenticator::TokenAuthenticator>>,
     /// The credentials for kubelets. Without them logs and exec are refused.

@@ -1,7 +1,6 @@
 //! The HTTP server: accepts connections, authenticates and routes requests, and encodes the
 //! responses of the engine.
 
-pub(crate) mod authentication_config;
 pub(crate) mod body;
 pub(crate) mod cluster_id;
 pub(crate) mod connection;

@@ -7,9 +7,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_auth::authenticator::jwt::JwtAuthenticator;
+use kontiki_auth::authenticator::jwt::{AuthenticationConfiguration, JwtAuthenticator};
 use kontiki_auth::authenticator::{
-    BootstrapTokenAuthenticator, ClientCertificateVerifier, RequestAuthenticator,
+    AnonymousAccess, BootstrapTokenAuthenticator, ClientCertificateVerifier, RequestAuthenticator,
     TokenAuthenticator,
 };
 use kontiki_auth::serviceaccount::{ServiceAccountAuthenticator, ServiceAccountTokens};
@@ -34,7 +34,7 @@ use crate::engine::fence::Leader;
 use crate::in_process::{InProcessApi, call_error};
 use crate::kinds::crd_controllers;
 use crate::metrics::ServerMetrics;
-use crate::server::authentication_config::AuthenticationFile;
+
 use crate::server::cluster_id::ClusterId;
 use crate::server::discovery::DiscoveryCache;
 use crate::server::flowcontrol::{self, FlowControl};
@@ -73,14 +73,9 @@ pub enum ApiServerStartError {
         /// The error of the operating system.
         source: std::io::Error,
     },
-    /// The authentication configuration cannot be read, or has errors.
-    #[error("the authentication configuration {} cannot be used: {why}", path.display())]
-    AuthenticationConfig {
-        /// The file.
-        path: PathBuf,
-        /// The description of the error.
-        why: String,
-    },
+    /// The authentication configuration has errors.
+    #[error("the authentication configuration cannot be used: {0}")]
+    AuthenticationConfig(String),
     /// The store cannot be read.
     #[error("the store cannot be read")]
     Store(#[from] StoreError),
@@ -255,25 +250,19 @@ impl ApiServer {
         }
         let authenticator = Arc::new(RequestAuthenticator::new(token_authenticators));
         authenticator.set_anonymous_access(config.anonymous_access.clone());
-        if let Some(path) = config.authentication_config.clone() {
-            let file = AuthenticationFile {
-                default_anonymous_access: config.anonymous_access.clone(),
-                path: path.clone(),
-                service_account_issuers: config
-                    .service_account_issuer
-                    .urls()
-                    .map(String::from)
-                    .collect(),
-                jwt,
-                request_authenticator: authenticator.clone(),
-            };
-            let text = file.load();
-            let text =
-                text.map_err(|why| ApiServerStartError::AuthenticationConfig { path, why })?;
-            let (metrics, stop) = (metrics.clone(), tasks.token().clone());
-            tasks.spawn("authentication configuration", async move {
-                file.reload_periodically(text, &metrics, stop).await;
-            });
+        if let Some(text) = &config.authentication_config {
+            let issuers: Vec<String> = config
+                .service_account_issuer
+                .urls()
+                .map(String::from)
+                .collect();
+            let authentication = AuthenticationConfiguration::parse(text, &issuers);
+            let authentication = authentication
+                .map_err(|e| ApiServerStartError::AuthenticationConfig(e.to_string()))?;
+            if !matches!(authentication.anonymous, AnonymousAccess::Allowed) {
+                authenticator.set_anonymous_access(authentication.anonymous.clone());
+            }
+            jwt.configure(authentication);
         }
         let connectors = TlsConnectors::new(config.kubelet_credentials.as_ref())?;
         let mut listeners = Vec::new();
@@ -328,6 +317,8 @@ impl ApiServer {
         let flow_control = FlowControl::new(metrics);
         let router = Arc::new(Router {
             authenticator,
+            revocations: config.revocations.clone(),
+            recent_clients: config.recent_clients.clone(),
             dispatcher: dispatcher.clone(),
             build: config.build,
             cluster_id: ClusterId::default(),

@@ -167,6 +167,9 @@ async fn start_configured(
         anonymous_access: kontiki_apiserver::AnonymousAccess::Allowed,
         instance_authenticator: None,
         authentication_config: None,
+        retired_cas_pem: Vec::new(),
+        revocations: kontiki_pki::RevocationList::default(),
+        recent_clients: Arc::default(),
         kubelet_credentials: Some(KubeletAccess {
             certificate: ReloadableCertificate::new(&kubelet_client).expect("it is usable"),
             ca_pem: pki.ca().cert_pem().to_owned(),

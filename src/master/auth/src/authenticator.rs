@@ -12,10 +12,12 @@ use parking_lot::RwLock;
 pub mod bearer_token;
 mod bootstrap_token;
 pub mod jwt;
+mod recent_clients;
 mod x509;
 
 pub use bootstrap_token::BootstrapTokenAuthenticator;
 pub use jwt::AnonymousAccess;
+pub use recent_clients::{RecentClient, RecentClients};
 pub use x509::{ClientCertificate, ClientCertificateVerifier};
 
 /// Authenticates bearer tokens of one kind.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use http::Method;
 use kontiki_api::user::{MASTERS, UNAUTHENTICATED, UserInfo};
-use kontiki_api::{ApiError, ObjectReader, Reason};
+use kontiki_api::{ApiError, ObjectReader, Reason, own_kinds};
 use kontiki_pki::bootstrap::{BOOTSTRAPPERS_GROUP as BOOTSTRAPPERS, MASTER_JOIN_GROUP};
 
 use crate::ConsistentReader;
@@ -24,8 +24,8 @@ use rbac::{RbacAuthorizer, RbacBinding};
 pub const ENDPOINTS_PATH: &str = "/kontiki/v1/";
 /// The endpoint that adds a master. In this path and in `--role server`, "server" means master.
 pub const JOIN_MASTER_PATH: &str = "/kontiki/v1/servers";
-/// The prefix of the endpoints from which nodes pull pushed images.
-const IMAGE_PULL_PATH: &str = "/kontiki/v1/images/";
+/// The prefixes of the endpoints from which nodes get pushed images, and their settings.
+const NODE_PATHS: [&str; 2] = ["/kontiki/v1/images/", "/kontiki/v1/worker-profiles/"];
 
 /// How long a request that would be denied waits for this master's cache to catch up: another
 /// master may have just granted the permission.
@@ -114,7 +114,7 @@ impl Authorizer {
         objects: &dyn ObjectReader,
     ) -> Decision {
         if attributes.path.starts_with(ENDPOINTS_PATH) {
-            return if is_endpoint_allowed(user, attributes) {
+            return if self.is_endpoint_allowed(user, attributes) {
                 Decision::Allowed(None)
             } else {
                 Decision::Denied(String::new())
@@ -138,18 +138,25 @@ impl Authorizer {
         reasons.retain(|r| !r.is_empty());
         Decision::Denied(reasons.join("\n"))
     }
-}
 
-/// Authorizes Kontiki's own endpoints: bootstrap tokens for masters may add a master; everything
-/// else requires `system:masters`. RBAC does not apply, because a role that allows reading all
-/// paths would expose the cluster's keys.
-fn is_endpoint_allowed(user: &UserInfo, attributes: &Attributes<'_>) -> bool {
-    if attributes.path == JOIN_MASTER_PATH && attributes.verb == "post" {
-        user.is_in_group(MASTER_JOIN_GROUP)
-    } else if attributes.path.starts_with(IMAGE_PULL_PATH) && attributes.verb == "get" {
-        user.is_in_group(MASTERS) || node::node_identity(user).is_some()
-    } else {
+    /// Authorizes Kontiki's own endpoints: bootstrap tokens for masters may add a master, and nodes
+    /// download. Everything else requires the verb `administer` on the ClusterConfig. Rules for paths
+    /// do not apply, because a role that allows reading all of them would expose the cluster's keys.
+    fn is_endpoint_allowed(&self, user: &UserInfo, attributes: &Attributes<'_>) -> bool {
+        if attributes.path == JOIN_MASTER_PATH && attributes.verb == "post" {
+            return user.is_in_group(MASTER_JOIN_GROUP);
+        }
+        let is_download =
+            attributes.verb == "get" && NODE_PATHS.iter().any(|p| attributes.path.starts_with(p));
+        let administer = Attributes {
+            verb: "administer",
+            group: own_kinds::GROUP,
+            resource: "clusterconfigs",
+            ..Attributes::default()
+        };
         user.is_in_group(MASTERS)
+            || is_download && node::node_identity(user).is_some()
+            || self.rbac.authorize(user, &administer).is_ok()
     }
 }
 

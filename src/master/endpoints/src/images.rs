@@ -15,6 +15,7 @@ use kontiki_api::{ApiError, Reason};
 use kontiki_apiserver::server::custom_endpoints::{EndpointRequest, EndpointResponse};
 use kontiki_apiserver::storage::store_error::store_api_error;
 use kontiki_base::{Backoff, Tasks, error_chain};
+use kontiki_pushedimages::release::{self, ReleaseFiles};
 use kontiki_pushedimages::{Blob, BlobDir, Digest, Image, ImageClient, ImageStatus};
 use kontiki_raft::{Observer, Op, Range, Revision, StatePart, Store, StoreChange, Txn};
 use parking_lot::Mutex;
@@ -187,6 +188,30 @@ impl PushedImages {
             }
         };
         Ok(EndpointResponse::json(&answer))
+    }
+
+    /// Adds a release from files of this master.
+    ///
+    /// # Errors
+    /// The disk is full, a file differs from the manifest, or the store is unavailable.
+    pub async fn add_release(&self, release: ReleaseFiles) -> Result<(), ApiError> {
+        let image = release.image.clone();
+        self.on_disk(move |dir| release.copy_to(&dir)).await?;
+        self.add(image, "the leader").await.map(drop)
+    }
+
+    /// Removes the releases whose versions are not needed.
+    ///
+    /// # Errors
+    /// The store is unavailable.
+    pub async fn retain_releases(&self, is_needed: impl Fn(&str) -> bool) -> Result<(), ApiError> {
+        for image in self.images()? {
+            if release::version_of(&image.name).is_some_and(|version| !is_needed(version)) {
+                self.write(format!("{NAMES_PREFIX}{}", image.name), None)
+                    .await?;
+            }
+        }
+        Ok(())
     }
 
     async fn list(&self, membership: &dyn Membership) -> Result<Vec<ImageStatus>, ApiError> {

@@ -19,10 +19,10 @@ use kontiki_apiserver::server::custom_endpoints::{
 };
 use kontiki_apiserver::storage::encryption::EncryptedStore;
 use kontiki_apiserver::storage::service_account_keys::ServiceAccountKeys;
-use kontiki_membership::ClusterSettings;
 use kontiki_membership::join_request::{
     self, Feature, JoinRequest, JoinResponse, format_member_id,
 };
+use kontiki_membership::{ClusterSettings, cluster_version};
 use kontiki_monitoring::member_problem;
 use kontiki_pki::ClusterKeys;
 use kontiki_raft::{ClusterError, MemberRole, MemberStatus, RaftStore, Store, StoreError};
@@ -44,6 +44,10 @@ pub trait Membership: Send + Sync + 'static {
     async fn members(&self) -> Result<Vec<MemberStatus>, ClusterError>;
     /// Why the store refuses new objects, if it does.
     fn growth_refusal(&self) -> Option<String> {
+        None
+    }
+    /// The [cluster version](kontiki_membership::cluster_version).
+    fn cluster_version(&self) -> Option<semver::Version> {
         None
     }
     /// Lets the machine with this key join.
@@ -73,6 +77,10 @@ impl Membership for RaftStore {
     fn growth_refusal(&self) -> Option<String> {
         Store::growth_refusal(self)
     }
+
+    fn cluster_version(&self) -> Option<semver::Version> {
+        cluster_version::read(self)
+    }
 }
 
 /// Serves the endpoints.
@@ -95,6 +103,8 @@ pub struct KontikiHttpEndpoints {
     pub service_account_keys: Option<Arc<ServiceAccountKeys>>,
     /// The images that were pushed to the cluster.
     pub images: Arc<PushedImages>,
+    /// Answers all other paths.
+    pub others: Option<Arc<dyn CustomEndpoints>>,
 }
 
 #[async_trait]
@@ -169,10 +179,13 @@ impl CustomEndpoints for KontikiHttpEndpoints {
                 Reason::MethodNotAllowed,
                 "the server does not allow this method on the requested resource",
             )),
-            _ => Err(ApiError::new(
-                Reason::NotFound,
-                format!("there is no endpoint {:?}", call.path),
-            )),
+            _ => match &self.others {
+                Some(others) => others.handle(call).await,
+                None => Err(ApiError::new(
+                    Reason::NotFound,
+                    format!("there is no endpoint {:?}", call.path),
+                )),
+            },
         }
     }
 }
@@ -223,6 +236,8 @@ impl KontikiHttpEndpoints {
             &self.settings,
             self.version,
         )?;
+        cluster_version::check(self.membership.cluster_version().as_ref(), &request.version)
+            .map_err(ApiError::bad_request)?;
         join_request::check_features(&request, &self.required_features().await?)?;
         let invited = self.membership.invite(&request.peer_key_pin).await;
         invited.map_err(|e| api_error(&e))?;
@@ -369,6 +384,7 @@ mod tests {
             encryption: None,
             service_account_keys: None,
             images: images::tests::without_blobs(),
+            others: None,
         };
         let call = async |method: &str, path: &str, body: Value| {
             let call = EndpointRequest {

@@ -7,6 +7,7 @@
 //! start or join can be told from a lost disk. A disk that does not fit together is refused with
 //! the remedy, and not changed.
 
+pub mod cluster_version;
 mod disk;
 mod error;
 pub mod join_request;

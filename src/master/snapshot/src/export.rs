@@ -85,8 +85,6 @@ pub struct ExportedObjects {
     pub unmatched: Vec<String>,
     /// The resources that have objects in the namespace, or in the snapshot.
     pub resources: BTreeSet<String>,
-    /// Whether the snapshot is known to be unchanged.
-    pub is_authenticated: bool,
 }
 
 /// Reads the selected objects of a whole snapshot into memory.
@@ -100,10 +98,10 @@ pub async fn export(
 ) -> Result<ExportedObjects> {
     read_blocking(chunks, move |input| {
         let snapshot = open_backup(input, &keys)?;
-        let mut decoder = ObjectDecoder::new(&snapshot.section.keys.peer_ca_key_pem)?;
+        let mut decoder = ObjectDecoder::new(&snapshot.section.keys.peer_ca_keys_pem())?;
         let mut export = ExportedObjects {
             unmatched: options.selectors.clone(),
-            is_authenticated: snapshot.authenticated_by.is_some(),
+
             ..ExportedObjects::default()
         };
         let mut objects = Vec::new();

@@ -52,7 +52,7 @@ impl SnapshotLocation {
         !text.contains('/') && !Path::new(text).exists()
     }
 
-    /// Finds a file, or `s3://BUCKET/PREFIX/NAME.snapshot`. A directory or a prefix stands for its
+    /// Finds and verifies a file, or `s3://BUCKET/PREFIX/NAME.snapshot`. A directory or a prefix stands for its
     /// newest whole snapshot that these keys open.
     ///
     /// # Errors
@@ -61,20 +61,22 @@ impl SnapshotLocation {
         text: &str,
         bucket: &BucketOptions,
         keys: &RecoveryKeys,
-    ) -> Result<SnapshotLocation> {
+    ) -> Result<(SnapshotLocation, VerifiedSnapshot)> {
+        let verified = async |location: SnapshotLocation| {
+            let snapshot = location.verify(keys).await?;
+            Ok((location, snapshot))
+        };
         let open = |destination: &str| BackupDestination::open(destination, bucket);
         let destination = match text.rsplit_once('/').filter(|_| text.contains("://")) {
             Some((prefix, name)) if name.ends_with(".snapshot") => {
-                return Ok(SnapshotLocation {
-                    destination: open(prefix)?,
-                    name: name.to_owned(),
-                });
+                let (destination, name) = (open(prefix)?, name.to_owned());
+                return verified(SnapshotLocation { destination, name }).await;
             }
             Some(_) => open(text)?,
             None if Path::new(text).is_dir() => {
                 open(&SnapshotLocation::of_file(text.as_ref())?.to_string())?
             }
-            None => return SnapshotLocation::of_file(text.as_ref()),
+            None => return verified(SnapshotLocation::of_file(text.as_ref())?).await,
         };
         let newest = SnapshotLocation::newest_whole(destination, keys, |_| true).await?;
         newest.ok_or_else(|| SnapshotError::NoneWhole(text.to_owned()))
@@ -88,7 +90,7 @@ impl SnapshotLocation {
         destination: BackupDestination,
         keys: &RecoveryKeys,
         is_wanted: impl Fn(&VerifiedSnapshot) -> bool,
-    ) -> Result<Option<SnapshotLocation>> {
+    ) -> Result<Option<(SnapshotLocation, VerifiedSnapshot)>> {
         let mut entries = destination.list().await?;
         // A restore gives a cluster a new id, and revisions compare only within one id.
         let last_written: BTreeMap<String, _> = entries
@@ -105,12 +107,12 @@ impl SnapshotLocation {
         entries.sort_by_key(|e| (last_written[&e.name.cluster], e.name.revision, e.name.time));
         for name in entries.iter().rev().map(|entry| entry.name.to_string()) {
             match transfer::verify(destination.read(&name).await?, keys.clone()).await {
-                // Anyone who can write to the destination can make one that is not authenticated.
+                // One that is not authenticated can be forged with write access to the destination.
                 Ok(snapshot) if snapshot.authenticated_by.is_none() => {
                     tracing::warn!("{name} is skipped: it is not authenticated");
                 }
                 Ok(snapshot) if is_wanted(&snapshot) => {
-                    return Ok(Some(SnapshotLocation { destination, name }));
+                    return Ok(Some((SnapshotLocation { destination, name }, snapshot)));
                 }
                 Ok(_) => {}
                 Err(error) => tracing::warn!("{name} is skipped: {}", error_chain(&error)),
@@ -141,7 +143,7 @@ impl SnapshotLocation {
     }
 
     /// Logs that the snapshot has the format of earlier versions.
-    pub fn warn_unauthenticated(&self) {
+    fn warn_unauthenticated(&self) {
         tracing::warn!(
             "{self} is not encrypted as a whole, so changes to its objects cannot be detected. Use it only if you trust the place where it was kept"
         );

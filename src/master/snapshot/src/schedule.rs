@@ -94,20 +94,30 @@ impl SnapshotMetrics {
     }
 }
 
-struct SnapshotSchedule {
-    config: SnapshotConfig,
-    interval: Duration,
-    destination: BackupDestination,
-    source: Arc<SnapshotSource>,
-    leadership: watch::Receiver<Leadership>,
-    metrics: SnapshotMetrics,
-    events: NodeEvents,
+/// The state of a master's snapshots.
+#[derive(Clone, Debug, Default)]
+pub struct SnapshotStatus {
+    /// The newest one in the destination, as of the last look.
+    pub newest: Option<SnapshotName>,
+    /// Why the last attempt failed, or why its snapshot is not proven.
+    pub problem: Option<String>,
 }
 
-/// Starts the schedule, unless the interval is 0.
+/// Takes the snapshots of a master.
+pub struct SnapshotSchedule {
+    config: SnapshotConfig,
+    source: Arc<SnapshotSource>,
+    metrics: SnapshotMetrics,
+    events: NodeEvents,
+    status: parking_lot::Mutex<SnapshotStatus>,
+    /// Held while a snapshot is taken, as there is one directory for trial restores.
+    turn: tokio::sync::Mutex<()>,
+}
+
+/// Starts the schedule. With the interval 0, snapshots are taken only on demand.
 ///
 /// # Errors
-/// The destination cannot be opened.
+/// The destination of scheduled snapshots cannot be opened.
 pub fn start(
     config: &SnapshotConfig,
     source: Arc<SnapshotSource>,
@@ -115,116 +125,139 @@ pub fn start(
     events: NodeEvents,
     metrics: &Metrics,
     tasks: &Tasks,
-) -> Result<()> {
-    let metrics = SnapshotMetrics::new(metrics);
-    let Some(interval) = config.interval else {
-        tracing::info!("no snapshots are taken: --snapshot-interval is 0");
-        return Ok(());
-    };
-    let schedule = SnapshotSchedule {
+) -> Result<Arc<SnapshotSchedule>> {
+    let schedule = Arc::new(SnapshotSchedule {
         config: config.clone(),
-        interval,
-        destination: config.open_destination()?,
         source,
-        leadership,
-        metrics,
+        metrics: SnapshotMetrics::new(metrics),
         events,
-    };
-    tasks.spawn_until_cancelled("snapshots", schedule.run());
-    Ok(())
+        status: parking_lot::Mutex::default(),
+        turn: tokio::sync::Mutex::default(),
+    });
+    if let Err(error) = trial::clean_up(&config.trial_dir) {
+        schedule.report_failure(&error);
+    }
+    match config.interval {
+        Some(interval) => {
+            let run = schedule
+                .clone()
+                .run(config.open_destination()?, interval, leadership);
+            tasks.spawn_until_cancelled("snapshots", run);
+        }
+        None => tracing::info!("no snapshots are scheduled: their interval is 0"),
+    }
+    Ok(schedule)
 }
 
 impl SnapshotSchedule {
-    async fn run(mut self) {
-        if let Err(error) = trial::clean_up(&self.config.trial_dir) {
-            self.report_failure(&error);
-        }
-        let mut not_before = Instant::now() + START_DELAY.min(self.interval);
+    /// The newest snapshot, and the last problem.
+    pub fn status(&self) -> SnapshotStatus {
+        self.status.lock().clone()
+    }
+
+    /// Takes a snapshot now, as the schedule does.
+    ///
+    /// # Errors
+    /// It cannot be written, or is not whole.
+    pub async fn take_now(&self) -> Result<SnapshotName> {
+        self.take_snapshot(&self.config.open_destination()?).await
+    }
+
+    async fn run(
+        self: Arc<Self>,
+        destination: BackupDestination,
+        interval: Duration,
+        mut leadership: watch::Receiver<Leadership>,
+    ) {
+        let mut not_before = Instant::now() + START_DELAY.min(interval);
+        let time_until_due = async || {
+            let (names, now) = (self.names(&destination).await?, jiff::Timestamp::now());
+            Result::Ok(schedule::time_until_due(
+                &names,
+                self.source.cluster_id(),
+                interval,
+                now,
+            ))
+        };
         loop {
-            if !self.wait_until_responsible().await {
+            // The store is closed if the leadership is no longer reported.
+            if !destination.is_local() && leadership.wait_for(|l| l.is_leader).await.is_err() {
                 return;
             }
-            let due = match self.time_until_due().await {
+            let due = match time_until_due().await {
                 Ok(due) => Instant::now() + due,
                 Err(error) => {
                     self.report_failure(&error);
-                    not_before = Instant::now() + RETRY_INTERVAL.min(self.interval);
+                    not_before = Instant::now() + RETRY_INTERVAL.min(interval);
                     not_before
                 }
             };
             tokio::time::sleep_until(due.max(not_before)).await;
             // Meanwhile another master may have become the leader, or have taken the snapshot.
-            let is_responsible = self.destination.is_local() || self.leadership.borrow().is_leader;
-            if !is_responsible || !matches!(self.time_until_due().await, Ok(Duration::ZERO)) {
+            let is_responsible = destination.is_local() || leadership.borrow().is_leader;
+            if !is_responsible || !matches!(time_until_due().await, Ok(Duration::ZERO)) {
                 continue;
             }
-            if let Err(error) = self.take_snapshot().await {
+            if let Err(error) = self.take_snapshot(&destination).await {
                 self.report_failure(&error);
-                not_before = Instant::now() + RETRY_INTERVAL.min(self.interval);
+                not_before = Instant::now() + RETRY_INTERVAL.min(interval);
             }
         }
     }
 
-    /// Waits until this master is responsible for snapshots; false if the store has been closed.
-    async fn wait_until_responsible(&mut self) -> bool {
-        self.destination.is_local() || self.leadership.wait_for(|l| l.is_leader).await.is_ok()
-    }
-
-    async fn names(&self) -> Result<Vec<String>> {
-        let entries = self.destination.list().await?;
+    async fn names(&self, destination: &BackupDestination) -> Result<Vec<String>> {
+        let entries = destination.list().await?;
+        let own = entries
+            .iter()
+            .filter(|e| e.name.cluster == self.source.cluster_id());
+        self.status.lock().newest = own.map(|e| e.name.clone()).max_by_key(|name| name.revision);
         Ok(entries.iter().map(|e| e.name.to_string()).collect())
     }
 
-    /// The time until the next snapshot is due.
-    async fn time_until_due(&self) -> Result<Duration> {
-        let names = self.names().await?;
-        let now = jiff::Timestamp::now();
-        Ok(schedule::time_until_due(
-            &names,
-            self.source.cluster_id(),
-            self.interval,
-            now,
-        ))
-    }
-
     /// Takes, verifies and restores a snapshot, and only then removes old ones.
-    async fn take_snapshot(&self) -> Result<()> {
+    async fn take_snapshot(&self, destination: &BackupDestination) -> Result<SnapshotName> {
+        let _turn = self.turn.lock().await;
         let stream = self.source.start_snapshot()?;
         let header = stream
             .header
             .await
             .or(Err(SnapshotError::StoreUnreadable))?;
         let name = snapshot_name(&header);
-        let upload = self.destination.begin_upload(&name).await?;
+        let upload = destination.begin_upload(&name).await?;
         transfer::copy(stream.chunks, upload, drop).await?;
         let keys = RecoveryKeys::from(stream.key);
         let verify = async {
-            let written = self.destination.read(&name.to_string()).await?;
+            let written = destination.read(&name.to_string()).await?;
             transfer::verify(written, keys.clone()).await
         };
         let summary = match verify.await {
             Ok(verified) => verified.summary,
             Err(error) => {
                 // It would postpone the next attempt, and count as one of those that are kept.
-                if let Err(error) = self.destination.delete(&name).await {
+                if let Err(error) = destination.delete(&name).await {
                     tracing::warn!(%name, %error, "a damaged snapshot cannot be removed");
                 }
                 return Err(SnapshotError::Unverified(name, Box::new(error)));
             }
         };
-        let retention = self.restore_on_trial(&name, &summary, keys).await;
+        self.status.lock().problem = None;
+        let retention = self
+            .restore_on_trial(destination, &name, &summary, keys)
+            .await;
         tracing::info!(
-            %name, destination = %self.destination, size = format_size(summary.file_bytes), keys = summary.records,
+            %name, %destination, size = format_size(summary.file_bytes), keys = summary.records,
             "a snapshot was taken"
         );
         self.metrics.last_bytes.set(summary.file_bytes);
         self.metrics.last_success.set(header.created_ms / 1000);
-        self.remove_old(&name, retention).await
+        self.remove_old(destination, &name, retention).await?;
+        Ok(name)
     }
 
     /// Reports the result of a trial restore, and returns how many snapshots are kept.
     async fn restore_on_trial(
         &self,
+        destination: &BackupDestination,
         name: &SnapshotName,
         summary: &BackupSummary,
         keys: RecoveryKeys,
@@ -233,6 +266,7 @@ impl SnapshotSchedule {
         let report = |problem: String| {
             let message = format!("the snapshot {name} is whole, but {problem}");
             tracing::warn!("{message}");
+            self.status.lock().problem = Some(message.clone());
             self.events.warning("SnapshotNotProven", message);
         };
         if !trial::has_room(dir, summary) {
@@ -243,7 +277,7 @@ impl SnapshotSchedule {
             return retention;
         }
         let restore = async {
-            let written = self.destination.read(&name.to_string()).await?;
+            let written = destination.read(&name.to_string()).await?;
             trial::restore(written, keys, dir.clone()).await
         };
         match restore.await {
@@ -265,12 +299,17 @@ impl SnapshotSchedule {
     }
 
     /// Removes the snapshots beyond the retention count, but never `verified`.
-    async fn remove_old(&self, verified: &SnapshotName, retention: usize) -> Result<()> {
-        let names = self.names().await?;
+    async fn remove_old(
+        &self,
+        destination: &BackupDestination,
+        verified: &SnapshotName,
+        retention: usize,
+    ) -> Result<()> {
+        let names = self.names(destination).await?;
         let cluster = self.source.cluster_id();
         for old in retention::names_to_delete(&names, cluster, retention, verified) {
             let old: SnapshotName = old.parse().expect("a name of the list");
-            self.destination
+            destination
                 .delete(&old)
                 .await
                 .map_err(SnapshotError::Retention)?;
@@ -280,15 +319,11 @@ impl SnapshotSchedule {
     }
 
     fn report_failure(&self, error: &SnapshotError) {
-        let error = error_chain(error);
+        let (error, destination) = (error_chain(error), &self.config.destination);
+        let message = format!("a scheduled snapshot to {destination} failed: {error}");
         self.metrics.failures.inc();
-        self.events.warning(
-            "SnapshotFailed",
-            format!(
-                "a scheduled snapshot to {} failed: {error}",
-                self.destination
-            ),
-        );
-        tracing::error!(error, destination = %self.destination, "a scheduled snapshot failed");
+        self.status.lock().problem = Some(message.clone());
+        self.events.warning("SnapshotFailed", message);
+        tracing::error!(error, %destination, "a scheduled snapshot failed");
     }
 }

@@ -104,10 +104,7 @@ pub fn spawn(
         section: Some(section),
     };
     let work = move || {
-        // On Linux this sets the priority of the thread, not of the process.
-        if let Err(error) = rustix::process::setpriority_process(None, NICE) {
-            tracing::debug!(%error, "cannot lower the priority of the snapshot thread");
-        }
+        lower_thread_priority();
         let out = &mut writer;
         let begin: HeaderCallback<'_> = Box::new(move |header| {
             // The API endpoint does not wait for the header.
@@ -139,4 +136,11 @@ pub fn spawn(
         chunks,
         key,
     })
+}
+
+pub(crate) fn lower_thread_priority() {
+    // On Linux this sets the priority of the thread, not of the process.
+    if let Err(error) = rustix::process::setpriority_process(None, NICE) {
+        tracing::debug!(%error, "cannot lower the priority of the snapshot thread");
+    }
 }

@@ -146,7 +146,7 @@ pub async fn restore(
 /// Reads a stream synchronously, outside of the async runtime.
 pub(crate) async fn read_blocking<S, T>(
     chunks: S,
-    read: impl FnOnce(Box<dyn Read>) -> Result<T> + Send + 'static,
+    read: impl FnOnce(Box<dyn Read + Send>) -> Result<T> + Send + 'static,
 ) -> Result<T>
 where
     S: Stream<Item = io::Result<Bytes>> + Send + Unpin,

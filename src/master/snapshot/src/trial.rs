@@ -48,19 +48,25 @@ pub(crate) async fn restore(
 ) -> Result<TrialRestore> {
     read_blocking(chunks, move |input| {
         clean_up(&dir)?;
-        let result = restore_and_read(input, &keys, &dir);
+        // A thread of the runtime's pool would keep the low priority.
+        let restore = || {
+            crate::source::lower_thread_priority();
+            restore_and_read(input, &keys, &dir)
+        };
+        let result = std::thread::scope(|threads| threads.spawn(restore).join());
+        let result = result.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
         clean_up(&dir).and(result)
     })
     .await
 }
 
 fn restore_and_read(
-    input: Box<dyn io::Read>,
+    input: Box<dyn io::Read + Send>,
     keys: &RecoveryKeys,
     dir: &Path,
 ) -> Result<TrialRestore> {
     let snapshot = open_backup(input, keys)?;
-    let mut decoder = ObjectDecoder::new(&snapshot.section.keys.peer_ca_key_pem)?;
+    let mut decoder = ObjectDecoder::new(&snapshot.section.keys.peer_ca_keys_pem())?;
     std::fs::create_dir(dir).map_err(|error| SnapshotError::Scratch(dir.to_owned(), error))?;
     let store = dir.join("store");
     let restored = backup::restore(snapshot.reader, &store, Member::default())?;

@@ -79,9 +79,11 @@ pub struct KubeletConfig {
     pub image_pulls_max: u32,
     /// The addresses of the cluster's DNS service.
     pub cluster_dns: Vec<IpAddr>,
-    /// The file with registry credentials for all pods, as `docker login` writes it. It need not
-    /// exist.
-    pub registry_credentials: Option<PathBuf>,
+    /// The files with registry credentials for all pods, as `docker login` writes them. They need
+    /// not exist.
+    pub registry_credentials: Vec<PathBuf>,
+    /// The client certificates that the kubelet's server refuses.
+    pub revocations: kontiki_pki::RevocationList,
     /// The programs that provide further credentials for all pods.
     pub credential_providers: Arc<crate::images::credential_providers::CredentialProviders>,
     /// Is asked for an image before its registry.
@@ -173,7 +175,8 @@ impl KubeletConfig {
             system_devices_dir: PathBuf::from("/sys/devices/system"),
             image_pulls_max: IMAGE_PULLS_MAX_DEFAULT,
             cluster_dns: vec![IpAddr::from([10, 96, 0, 10])],
-            registry_credentials: None,
+            registry_credentials: Vec::new(),
+            revocations: kontiki_pki::RevocationList::default(),
             credential_providers: Arc::default(),
             image_source: None,
             network_admission: None,

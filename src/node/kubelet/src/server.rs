@@ -166,7 +166,9 @@ pub async fn serve(
         unauthenticated_time_max: Some(ANONYMOUS_CONNECTION_TIMEOUT),
         ..ConnectionLimits::with_total(CONNECTIONS_MAX)
     };
+    let revocations = config.revocations.clone();
     let served = server.serve(listener, tasks.token().clone(), move |connection| {
+        connection.close_when(revocations.wait_until_revoked(&connection.certificates));
         let peer = Peer::from_certificates(&connection.certificates);
         if peer.user_if_unexpired(jiff::Timestamp::now()).is_some() {
             connection.set_authenticated();

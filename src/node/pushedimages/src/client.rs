@@ -54,19 +54,22 @@ impl ImageClient {
         }
         let bytes = missing.iter().map(|blob: &Blob| blob.size).sum();
         let client = self.clone();
-        let upload = move |blob: &Blob, content: &mut dyn Read| {
-            empty_chunks(blob).try_for_each(|(offset, mut chunk)| {
-                content.read_exact(&mut chunk)?;
-                let path = format!("/blobs/{}?size={}&offset={offset}", blob.digest, blob.size);
-                Handle::current().block_on(client.call(Method::PUT, &path, chunk))
-            })
-        };
+        let upload = move |blob: &Blob, content: &mut dyn Read| client.upload(blob, content);
         spawn_blocking(move || archive.for_each_blob(missing, upload)).await??;
         for image in images {
             let body = serde_json::to_vec(image)?;
             self.call::<()>(Method::POST, "", body).await?;
         }
         Ok(bytes)
+    }
+
+    /// Sends a blob. The call blocks.
+    pub(crate) fn upload(&self, blob: &Blob, content: &mut dyn Read) -> io::Result<()> {
+        empty_chunks(blob).try_for_each(|(offset, mut chunk)| {
+            content.read_exact(&mut chunk)?;
+            let path = format!("/blobs/{}?size={}&offset={offset}", blob.digest, blob.size);
+            Handle::current().block_on(self.call(Method::PUT, &path, chunk))
+        })
     }
 
     /// Copies a blob from any master that has it.
@@ -130,13 +133,16 @@ impl ImageClient {
         send(end.into_inner()?).await
     }
 
-    async fn open_blob(&self, blob: &Blob) -> io::Result<impl AsyncRead + Unpin + use<>> {
+    pub(crate) async fn open_blob(
+        &self,
+        blob: &Blob,
+    ) -> io::Result<impl AsyncRead + Unpin + use<>> {
         let path = format!("{PATH}/blobs/{}", blob.digest);
         let chunks = self.0.get_stream(&path).await.map_err(io::Error::other)?;
         Ok(StreamReader::new(chunks))
     }
 
-    async fn call<T: DeserializeOwned>(
+    pub(crate) async fn call<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
@@ -157,7 +163,7 @@ fn name_path(name: &str) -> String {
 }
 
 /// A buffer for each part of a blob, with its offset. An empty blob has one part.
-fn empty_chunks(blob: &Blob) -> impl Iterator<Item = (u64, Vec<u8>)> {
+pub(crate) fn empty_chunks(blob: &Blob) -> impl Iterator<Item = (u64, Vec<u8>)> {
     let offsets = (0..blob.size.max(1)).step_by(CHUNK_BYTES as usize);
     offsets.map(|offset| {
         (

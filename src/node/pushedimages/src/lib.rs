@@ -12,6 +12,7 @@
 mod archive;
 mod blob_dir;
 mod client;
+pub mod release;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -43,7 +44,8 @@ impl Digest {
         Digest(format!("{ALGORITHM}{:x}", hasher.finalize()))
     }
 
-    fn hex(&self) -> &str {
+    /// The hex digits, which are the name of the blob in a [`BlobDir`].
+    pub fn hex(&self) -> &str {
         &self.0[ALGORITHM.len()..]
     }
 }

@@ -102,6 +102,33 @@ pub async fn why_node_is_not_ready(
     Ok(node.why_not_ready().map(str::to_owned))
 }
 
+/// A component of a node that has failed, or with `needs_ready` why the node is not ready.
+///
+/// # Errors
+/// The Node cannot be read.
+pub async fn node_problem(
+    api: &kontiki_reconcile::Client,
+    name: &str,
+    needs_ready: bool,
+) -> Result<Option<String>, CallError> {
+    let node: NodeView = match api.get(known::nodes(), "", name).await {
+        Err(e) if e.is_not_found() => return Ok(Some("the Node is not registered".into())),
+        found => found?,
+    };
+    let failed = node
+        .status
+        .conditions
+        .iter()
+        .find(|c| c.reason == COMPONENT_FAILED);
+    let not_ready = node
+        .why_not_ready()
+        .filter(|_| needs_ready)
+        .map(str::to_owned);
+    Ok(failed
+        .map(|c| format!("{}: {}", c.r#type, c.message))
+        .or(not_ready))
+}
+
 /// What `kontiki status` checks in addition to API server, scheduler and controllers.
 #[derive(Clone, Copy, Debug)]
 pub struct StatusChecks {

@@ -16,8 +16,9 @@ use crate::topology::{NodeConfig, NodeRole};
 
 /// The timeout of each query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
-/// The admin kubeconfig in the root file system of a master.
-const ADMIN_KUBECONFIG: &str = "etc/kontiki/admin.kubeconfig";
+/// The kubeconfig in the root file system of a master to which flow control does not apply, so that
+/// the lab sees its nodes under any load.
+const ADMIN_KUBECONFIG: &str = "etc/kontiki/super-admin.kubeconfig";
 
 /// The credentials for the cluster, which its first master creates.
 #[derive(Clone, Debug)]

@@ -212,17 +212,22 @@ impl LabController {
         node_args::join_args(node, &master, &token, access, common)
     }
 
-    /// Reads the admin credentials as soon as a master has written them, and writes the kubeconfig
-    /// of the lab.
+    /// Reads the credentials of the first running master, and writes the kubeconfig of the lab. They
+    /// change when the CA is rotated.
     fn load_credentials(&mut self) -> Result<(), Error> {
-        if self.credentials.is_some() {
-            return Ok(());
-        }
         for n in self.nodes.iter().filter(|n| n.is_master()) {
             let Some(root) = n.root_dir() else { continue };
-            let Some(access) = ClusterCredentials::read(&root)? else {
+            // The disk of a master that is being killed can fail.
+            let Ok(Some(access)) = ClusterCredentials::read(&root) else {
                 continue;
             };
+            if self
+                .credentials
+                .as_ref()
+                .is_some_and(|known| known.admin.ca_pem == access.admin.ca_pem)
+            {
+                break;
+            }
             let masters = self.config.nodes.iter();
             let masters = masters.filter(|n| n.role == NodeRole::Master);
             let masters: Vec<_> = masters.map(|n| (n.name.clone(), n.port)).collect();

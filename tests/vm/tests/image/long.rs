@@ -15,6 +15,7 @@ use super::{SingleNode, VM_LIFETIME_MAX};
 // Tests of what physical machines have: a BIOS, a TPM, several cards and disks.
 mod metal;
 mod restore;
+mod upgrade;
 
 /// The timeout of operations in a running cluster.
 pub(super) const CLUSTER_TIMEOUT: Duration = Duration::from_secs(400);

@@ -104,11 +104,11 @@ fn definition<'a>(
     let (kind, plural, short, scope) = (word(), word(), word(), word());
     let mut metadata = json!({
         "name": format!("{plural}.{}", bundle.group),
-        "annotations": {
-            "api-approved.kubernetes.io": bundle.api_approval_url,
-            bundle.version_annotation: bundle.version,
-        },
+        "annotations": {bundle.version_annotation: bundle.version},
     });
+    if !bundle.api_approval_url.is_empty() {
+        metadata["annotations"]["api-approved.kubernetes.io"] = bundle.api_approval_url.into();
+    }
     let versions = words.map(|word| {
         let version = word.trim_end_matches('*');
         let mut entry = VersionGenerator { groups, version }.entry(body, &mut metadata);
@@ -195,8 +195,9 @@ impl<'a> VersionGenerator<'a, '_> {
                 let lines = self.groups.get(group);
                 let lines = lines.unwrap_or_else(|| panic!("there is no group {group}"));
                 out.extend(self.resolved_sections(lines));
-            } else if let Some(version) = head.strip_prefix("version ") {
-                if version == self.version {
+            } else if let Some(number) = head.strip_prefix("version v") {
+                // No type begins with `v`, so a field can have the name `version`.
+                if Some(number) == self.version.strip_prefix('v') {
                     out.extend(self.resolved_sections(body));
                 }
             } else {
@@ -336,6 +337,7 @@ fn scalar_schema(kind: &str) -> Value {
     match kind {
         "bool" => json!({"type": "boolean"}),
         "string" => json!({"type": "string"}),
+        "document" => json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true}),
         "quantity" => json!({"x-kubernetes-int-or-string": true}),
         "time" => json!({"type": "string", "format": "date-time"}),
         "int32" => json!({"type": "integer", "format": kind}),

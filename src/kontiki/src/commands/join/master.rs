@@ -74,7 +74,7 @@ pub(crate) async fn join(
     let request = JoinRequest {
         peer_key_pin: peer_key.pin(),
         name: config.node_name.clone(),
-        version: VERSION.to_owned(),
+        version: (*VERSION).to_owned(),
         peer_address: config.peer_socket_address().to_string(),
         node_id: disk
             .stored_member
@@ -88,9 +88,7 @@ pub(crate) async fn join(
     let response = request_keys(target, &ca_pem, &request).await?;
     let keys = ClusterKeys::from_json(&response.keys.to_string())
         .context("the keys received from the cluster are not usable")?;
-    if kontiki_pki::ca::public_key_pin(&keys.ca_cert_pem)?
-        != kontiki_pki::ca::public_key_pin(&ca_pem)?
-    {
+    if !keys.trust().knows_any_of(&ca_pem) {
         bail!(
             "the received keys do not match the cluster's CA; check for a proxy in front of {}",
             target.masters.join(", ")
@@ -113,7 +111,7 @@ fn check_same_cluster(
 ) -> Result<KontikiConfig> {
     // If the keys are missing, opening the store reports the remedy.
     if let Some(pki) = &disk.pki
-        && !target.matches_ca(pki.ca().cert_pem())?
+        && !target.matches_ca(pki.ca().cert_pem(), &config)
     {
         bail!(
             "{} holds a member of another cluster, whose CA has pin {}: give this machine other directories with --data-dir and \
@@ -133,7 +131,7 @@ fn check_keys(target: &JoinTarget, disk: &DiskState, config: &KontikiConfig) -> 
     let ca = kontiki_pki::files::read(&dir.join("ca.crt"))?;
     if let Some(ca) = ca
         && !is_interrupted_join
-        && !target.matches_ca(&ca)?
+        && !target.matches_ca(&ca, config)
     {
         bail!(
             "{} holds the keys of another cluster, whose CA has pin {}: give another --config-dir, or move them away",
@@ -206,6 +204,7 @@ fn write_membership_and_keys(
         cluster: response.cluster_id,
         seeds: response.seeds,
     };
+    config.updater_dirs().begin_membership()?;
     MembershipRecord::new(stage, response.settings).write(&config.data_dir)?;
     peer_key.save(&config.dirs().peer_key_files())?;
     keys.install(&config.dirs().pki())?;

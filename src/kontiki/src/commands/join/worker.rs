@@ -68,7 +68,7 @@ pub(crate) async fn join(
         ..RestClientConfig::default()
     })?;
     let client = Client::new(Arc::new(remote.clone()), "kontiki");
-    let settings = match preflight::run(&remote, &client, VERSION).await {
+    let settings = match preflight::run(&remote, &client, *VERSION).await {
         Ok(configuration) => ClusterSettings::from(configuration),
         Err(PreflightError::Call(CallError::Refused(e)))
             if e.reason() == Reason::Unauthorized && e.to_string() == "Unauthorized" =>
@@ -115,7 +115,7 @@ pub(crate) fn is_change_of_masters(args: &args::JoinArgs, config: &KontikiConfig
 /// None of them answers with the CA of this worker's cluster; the disk is left unchanged.
 pub(crate) async fn change_masters(masters: &[String], config: &KontikiConfig) -> Result<()> {
     let ca_pem = files::read(&agent::ca_path(config))?.unwrap_or_default();
-    let trust = Trust::Pins(vec![kontiki_pki::ca::public_key_pin(&ca_pem)?]);
+    let trust = Trust::Pins(kontiki_pki::ca::public_key_pins(&ca_pem));
     let found = discovery::cluster_ca(masters, &trust).await;
     found.context("the cluster of this worker is not at that address")?;
     tracing::info!(
@@ -128,7 +128,7 @@ pub(crate) async fn change_masters(masters: &[String], config: &KontikiConfig) -
 /// Refuses if this machine is a worker of another cluster: its CA does not match the pins (hashes
 /// of the CA's public key) of the target.
 fn check_cluster(target: &JoinTarget, ca_pem: &str, config: &KontikiConfig) -> Result<()> {
-    if !target.matches_ca(ca_pem)? {
+    if !target.matches_ca(ca_pem, config) {
         bail!(
             "{} holds a worker of another cluster, whose CA has pin {}: remove it with `kontiki leave`, or, if that cluster is gone, \
              `kontiki reset`",
@@ -171,6 +171,10 @@ fn write(
     let write_file = |path: &Path, text: &str, readable_by| {
         files::write(path, text, readable_by).context("the certificate cannot be saved")
     };
+    config
+        .updater_dirs()
+        .begin_membership()
+        .context("the configuration directory cannot be written")?;
     write_file(&agent::ca_path(config), ca_pem, ReadableBy::Everyone)?;
     write_file(
         &agent::client_certificate_path(config),

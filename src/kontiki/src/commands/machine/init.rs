@@ -82,9 +82,10 @@ impl Secrets {
     /// The administrator's kubeconfig, in which the cluster has the name `kontiki`.
     fn admin_kubeconfig(&self, server: &str) -> Result<String> {
         let user = "kubernetes-admin";
-        let identity = self
-            .ca
-            .issue(&CertificateProfile::client(user, "system:masters"))?;
+        let identity = self.ca.issue(&CertificateProfile::client(
+            user,
+            kontiki_api::user::CLUSTER_ADMINS,
+        ))?;
         let ca = self.ca.cert_pem();
         Ok(kubeconfig::with_identity(
             "kontiki", server, ca, user, &identity,
@@ -177,7 +178,7 @@ pub(super) async fn run(args: &MachineInit) -> Result<String> {
         transfer::snapshot_name(&found.verified.summary.header).time
     )?;
     if !args.pods_on_masters && !args.terraform {
-        out += "These masters run no pods. If the former ones did, repeat this with --pods-on-masters.\n";
+        out += "These masters run no pods. If the former ones did, repeat this with --pods-on-masters and another --output.\n";
     }
     Ok(out)
 }

@@ -9,7 +9,7 @@ use clap::{Subcommand, ValueEnum};
 use futures::TryStreamExt;
 use kontiki_client::Kubeconfig;
 use kontiki_os::api::{
-    ADMIN_GROUP, ClientError, InstallRequest, LogSource, MachineAction, MachineClient,
+    ClientError, EMERGENCY_GROUP, InstallRequest, LogSource, MachineAction, MachineClient,
     RecoverRequest, StatusResponse,
 };
 use kontiki_os::console;
@@ -220,7 +220,7 @@ pub(crate) async fn run(command: &RemoteCommand, out: &mut impl Write) -> Result
         bail!("this command takes one machine in --nodes");
     }
     let (ca_pem, identity) = if let Some(code) = &machines.code {
-        code.credentials(ADMIN_GROUP)?
+        code.credentials(EMERGENCY_GROUP)?
     } else {
         let path = machines.access.kubeconfig_path();
         let kubeconfig = Kubeconfig::read(&path)?;

@@ -12,7 +12,6 @@ use kontiki_client::RestClient;
 use kontiki_machine::config::InitConfig;
 use kontiki_os::api::{ClientError, MachineClient, RestoreRequest};
 use kontiki_pki::BootstrapToken;
-use kontiki_pki::ca::public_key_pin;
 use kontiki_snapshot::RecoveryKeys;
 use kontiki_snapshot::location::SnapshotLocation;
 use kontiki_snapshot::transfer::VerifiedSnapshot;
@@ -66,9 +65,9 @@ impl SnapshotAccess {
             region: self.snapshot_s3_region.clone(),
             credentials_file: None,
         };
-        let location = SnapshotLocation::find(snapshot, &bucket, &keys).await?;
+        let (location, verified) = SnapshotLocation::find(snapshot, &bucket, &keys).await?;
         Ok(FoundSnapshot {
-            verified: location.verify(&keys).await?,
+            verified,
             location,
             keys,
         })
@@ -106,7 +105,7 @@ impl PreparedRestore {
         }
         let found = access.find(snapshot, dir).await?;
         ensure!(
-            public_key_pin(&found.verified.section.keys.ca_cert_pem)? == public_key_pin(ca_pem)?,
+            found.verified.section.keys.trust().knows_any_of(ca_pem),
             "{} is a snapshot of another cluster than that of the kubeconfig and the machines. `kontiki machine init --from-snapshot` writes machine configs for it",
             found.location
         );

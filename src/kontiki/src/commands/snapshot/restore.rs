@@ -40,8 +40,7 @@ pub(crate) async fn restore(
         check_data_dir_is_empty(&store)?;
     }
     // The whole snapshot is verified before anything is written.
-    let (location, keys) = find_snapshot(&args.source, config).await?;
-    let verified = location.verify(&keys).await?;
+    let (location, verified, keys) = find_snapshot(&args.source, config).await?;
     let section = verified.section;
     let requested = config.cluster_settings().explicitly_set(options);
     let conflicts = section.settings.conflicts(&requested);
@@ -53,7 +52,7 @@ pub(crate) async fn restore(
     }
     let dir = config.dirs().pki();
     match ClusterKeys::load(&dir)? {
-        Some(keys) if keys != section.keys => bail!(
+        Some(keys) if !keys.is_same_cluster(&section.keys) => bail!(
             "{} holds the keys of another cluster; move it away, or name another --config-dir",
             dir.display()
         ),
@@ -64,6 +63,7 @@ pub(crate) async fn restore(
         ensure_peers_have_no_quorum(config).await?;
     }
     ensure_former_masters_are_down(&location, &keys, &section.keys.ca_cert_pem).await?;
+    config.updater_dirs().begin_membership()?;
     section.keys.install(&dir)?;
     encryption::add_to_file(&config.dirs().recovery_file(), keys.keys())?;
     // The membership record is written before the store, so that the next start after an

@@ -5,7 +5,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use clap::{Args, Command};
+use kontiki_machine::options::OptionHelp;
+
 use kontiki_base::files;
 use serde_json::Value;
 
@@ -77,14 +78,7 @@ impl ConfigFileChange {
 
 /// The service has another working directory. An option is a path if `--help` says so.
 fn with_absolute_paths(flags: &Options, working_dir: &Path) -> Result<Options> {
-    let command = Options::augment_args(Command::new("kontiki"));
-    let is_path = |key: &str| {
-        let mut options = command.get_arguments();
-        let option = options.find(|o| o.get_id().as_str().replace('_', "") == key.to_lowercase());
-        let names = option.and_then(|o| o.get_value_names()).unwrap_or_default();
-        let mut forms = names.iter().flat_map(|name| name.split('|'));
-        forms.any(|form| matches!(form, "DIR" | "FILE" | "SOCKET"))
-    };
+    let is_path = |key: &str| OptionHelp::find(key).is_some_and(|option| option.is_path);
     let mut flags = serde_json::to_value(flags)?;
     for (key, value) in flags.as_object_mut().into_iter().flatten() {
         // `-` is the standard output.

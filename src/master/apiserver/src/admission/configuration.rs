@@ -1,6 +1,7 @@
 //! Parses the `AdmissionConfiguration` that `--admission-control-config-file` names. No I/O.
 
 use kontiki_api::ObjectReader;
+use kontiki_api::own_kinds::CheckOwnKind;
 use kontiki_base::budget::Budget;
 use kontiki_schema::yaml;
 use serde::Deserialize;
@@ -18,6 +19,8 @@ pub struct AdmissionConfiguration {
     pub are_pod_ranges_binding: bool,
     /// The first and the last node port.
     pub node_ports: (u16, u16),
+    /// Checks the objects of Kontiki's own kinds.
+    pub check_own_kind: Option<CheckOwnKind>,
 }
 
 /// The limit for the expanded size of the objects of one resource.

@@ -2,7 +2,7 @@
 //! header names with which extension servers authenticate users and this server.
 
 use kontiki_api::{ApiError, UserInfo, object};
-use kontiki_pki::ca::FRONT_PROXY_COMMON_NAME;
+use kontiki_pki::ca::{FRONT_PROXY_COMMON_NAME, split_bundle};
 use serde_json::{Value, json};
 
 use super::{BootstrapObject, FIELD_MANAGER, server_request_context};
@@ -12,13 +12,14 @@ use crate::engine::{Engine, TargetObject, WritablePart};
 
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "extension-apiserver-authentication";
+const CLIENT_CA_KEY: &str = "client-ca-file";
 const FRONT_PROXY_CA_KEY: &str = "requestheader-client-ca-file";
 
 /// The data of the ConfigMap. Lists are encoded as JSON strings.
 fn data(config: &ApiServerConfig) -> Value {
     let list = |item: &str| json!([item]).to_string();
     json!({
-        "client-ca-file": config.client_ca_pem,
+        CLIENT_CA_KEY: config.client_ca_pem,
         "requestheader-allowed-names": list(FRONT_PROXY_COMMON_NAME),
         FRONT_PROXY_CA_KEY: config.front_proxy_ca_pem,
         "requestheader-extra-headers-prefix": list("X-Remote-Extra-"),
@@ -36,12 +37,8 @@ pub(super) fn config_map(config: &ApiServerConfig) -> BootstrapObject {
     }
 }
 
-/// Adds the keys that an earlier release did not write. Existing keys are kept, because an
-/// administrator may have added a CA.
-pub(super) async fn add_missing_keys(
-    engine: &Engine,
-    config: &ApiServerConfig,
-) -> Result<(), ApiError> {
+/// Adds missing keys and CAs, and removes retired CAs. Those that an administrator has added stay.
+pub(super) async fn update(engine: &Engine, config: &ApiServerConfig) -> Result<(), ApiError> {
     let kind = engine.kinds().kind_in_storage_version("", "configmaps");
     let kind = kind.expect("the resource is in the catalogue");
     let Some(entry) = kind.cache.get(NAMESPACE, NAME) else {
@@ -51,11 +48,21 @@ pub(super) async fn add_missing_keys(
     let present = entry.decode();
     let entries = missing.as_object_mut().expect("it is an object");
     entries.retain(|key, _| object::get(&present, &["data", key]).is_none());
-    let cas = object::text(&present, &["data", FRONT_PROXY_CA_KEY]);
-    if !cas.contains(&config.front_proxy_ca_pem) {
-        // Earlier releases wrote the cluster CA here.
-        let cas = config.front_proxy_ca_pem.clone() + &cas.replace(&config.client_ca_pem, "");
-        entries.insert(FRONT_PROXY_CA_KEY.to_owned(), cas.into());
+    // Earlier releases wrote the cluster CA in place of that of the front proxy.
+    for (key, trusted, misplaced) in [
+        (CLIENT_CA_KEY, &config.client_ca_pem, None),
+        (
+            FRONT_PROXY_CA_KEY,
+            &config.front_proxy_ca_pem,
+            Some(&config.client_ca_pem),
+        ),
+    ] {
+        let old = object::text(&present, &["data", key]);
+        let unwanted = config.retired_cas_pem.iter().chain(misplaced);
+        let new = updated_bundle(old, trusted, unwanted);
+        if split_bundle(&new).ok() != split_bundle(old).ok() {
+            entries.insert(key.to_owned(), new.into());
+        }
     }
     if entries.is_empty() {
         return Ok(());
@@ -70,4 +77,18 @@ pub(super) async fn add_missing_keys(
     let call = server_request_context(&user, FIELD_MANAGER);
     let patched = Box::pin(engine.patch(target, WritablePart::Object, &patch, &call)).await;
     patched.map(drop)
+}
+
+/// The trusted certificates that a bundle lacks, and its own except for the unwanted ones.
+fn updated_bundle<'a>(
+    bundle: &str,
+    trusted: &str,
+    unwanted: impl Iterator<Item = &'a String>,
+) -> String {
+    let split = |pem: &str| split_bundle(pem).unwrap_or_default();
+    let (mut kept, mut missing) = (split(bundle), split(trusted));
+    let unwanted: Vec<String> = unwanted.flat_map(|pem| split(pem)).collect();
+    kept.retain(|certificate| missing.contains(certificate) || !unwanted.contains(certificate));
+    missing.retain(|certificate| !kept.contains(certificate));
+    [missing, kept].concat().concat()
 }

@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kontiki_api::object::text;
+use kontiki_api::own_kinds;
+use kontiki_api::user::{CLUSTER_ADMINS, MASTERS};
 use kontiki_api::{ApiError, Reason};
 use kontiki_raft::StoreMetrics;
 use kontiki_raft::{Op, Precondition, Revision, Txn, TxnOutcome};
@@ -371,16 +373,21 @@ fn is_allowed_in_full_store(
     call: &RequestContext<'_>,
     store: &StoreMetrics,
 ) -> bool {
+    let is_admin = call.user.is_in_group(MASTERS) || call.user.is_in_group(CLUSTER_ADMINS);
     // Small writes add up, so beyond an eighth more than the quota only the cluster itself makes
     // them.
     let may_grow = store.state_bytes / 9 * 8 < store.quota_bytes
-        || call.user.is_in_group("system:masters")
+        || is_admin
         || call.user.is_in_group("system:nodes");
     if let Some(old) = kind.cache.get(namespace, name) {
         let old = old.decode();
         let is_deleting =
             |object: &Value| !text(object, &["metadata", "deletionTimestamp"]).is_empty();
         let may_grow = may_grow || is_deleting(object) && !is_deleting(&old);
+        // The quota itself is raised through these objects.
+        if kind.storage_resource.group == own_kinds::GROUP && is_admin {
+            return true;
+        }
         // The served bytes are longer than the stored ones, by the resourceVersion.
         return bytes
             <= stored::encode(&old).len() + usize::from(may_grow) * FULL_STORE_GROWTH_BYTES;
@@ -388,15 +395,13 @@ fn is_allowed_in_full_store(
     match (kind.storage_resource.group, kind.storage_resource.plural) {
         ("coordination.k8s.io", "leases") => may_grow && bytes <= FULL_STORE_GROWTH_BYTES,
         // A lost master has to be replaceable.
-        ("", "secrets") => {
-            call.user.is_in_group("system:masters")
-                && text(object, &["type"]) == "bootstrap.kubernetes.io/token"
+        ("", "secrets") => is_admin && text(object, &["type"]) == "bootstrap.kubernetes.io/token",
+        ("certificates.k8s.io", "certificatesigningrequests") | (own_kinds::GROUP, "machines") => {
+            is_admin || call.user.is_in_group("system:nodes")
         }
-        ("certificates.k8s.io", "certificatesigningrequests") => {
-            call.user.is_in_group("system:nodes")
-        }
+        (own_kinds::GROUP, "revocations") => is_admin,
         ("", "events") => {
-            call.user.is_in_group("system:masters")
+            call.user.is_in_group(MASTERS)
                 && text(object, &["source", "component"]) == STORE_EVENT_SOURCE
         }
         _ => false,

@@ -34,11 +34,11 @@ pub(crate) const APIREGISTRATION_GROUP: &str = "apiregistration.k8s.io";
 const GROUP_PRIORITY_MAX: i64 = 20_001;
 /// The priority of custom resource groups. Built-in groups have higher ones; versions are sorted by
 /// name.
-pub(crate) const CUSTOM_GROUP_PRIORITY: i64 = 1000;
+const CUSTOM_GROUP_PRIORITY: i64 = 1000;
 pub(crate) const CUSTOM_VERSION_PRIORITY: i64 = 100;
 
 /// Upstream's priorities of the built-in groups.
-const GROUP_PRIORITIES: [(&str, i64); 21] = [
+const GROUP_PRIORITIES: [(&str, i64); 22] = [
     (APIREGISTRATION_GROUP, GROUP_PRIORITY_MAX),
     ("", 18000),
     ("apps", 17800),
@@ -60,6 +60,8 @@ const GROUP_PRIORITIES: [(&str, i64); 21] = [
     ("discovery.k8s.io", 16200),
     ("resource.k8s.io", 16200),
     ("flowcontrol.apiserver.k8s.io", 16100),
+    // The last of all, so that `kubectl get machines` means those of Cluster API where it is installed.
+    (kontiki_api::own_kinds::GROUP, 1),
 ];
 
 /// The priority of a group that has no APIService.

@@ -8,6 +8,7 @@ use kontiki_base::Metrics;
 use kontiki_listener::{
     FiniteBody, HttpListener, HttpPeer, HttpRequest, HttpTransport, RequestHandler,
 };
+use kontiki_pki::CertificateSummary;
 use kontiki_pki::rotation::Validity;
 use rustls::ServerConfig;
 
@@ -42,9 +43,22 @@ pub(crate) fn handler(
     peer: Arc<HttpPeer>,
 ) -> impl RequestHandler + use<> {
     let chain = Some(&peer.certificates[..]).filter(|chain| !chain.is_empty());
-    let certificate = verifier.verify(chain);
-    if matches!(certificate, ClientCertificate::Valid(_)) {
-        peer.set_authenticated();
+    let mut certificate = verifier.verify(chain);
+    let summary = chain.and_then(|chain| CertificateSummary::from_der(&chain[0]));
+    match summary.filter(|_| certificate != ClientCertificate::Invalid) {
+        Some(summary) if router.revocations.contains(&summary) => {
+            certificate = ClientCertificate::Invalid
+        }
+        Some(summary) => {
+            peer.close_when(router.revocations.wait_until_revoked(&peer.certificates));
+            if matches!(certificate, ClientCertificate::Valid(_)) {
+                peer.set_authenticated();
+                router
+                    .recent_clients
+                    .record_connection(summary, peer.address);
+            }
+        }
+        None => {}
     }
     let signed = chain.filter(|_| certificate != ClientCertificate::Invalid);
     let validity = signed.and_then(|chain| Validity::from_der(&chain[0]).ok());

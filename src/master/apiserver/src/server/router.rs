@@ -15,11 +15,12 @@ use hyper::body::Incoming;
 use jiff::Timestamp;
 use kontiki_api::user::ANONYMOUS;
 use kontiki_api::{ApiError, CLUSTER_HEADER, Reason, UserInfo, go_duration};
-use kontiki_auth::authenticator::{ClientCertificate, RequestAuthenticator};
+use kontiki_auth::authenticator::{ClientCertificate, RecentClients, RequestAuthenticator};
 use kontiki_auth::authorizer::{self, Attributes};
 use kontiki_auth::impersonation::{self, impersonate};
 use kontiki_base::{Clock, Tasks};
 use kontiki_flowcontrol::{RequestAttributes, RequestTarget};
+use kontiki_pki::RevocationList;
 
 use crate::audit::RequestAudit;
 use crate::dispatch::{
@@ -74,6 +75,8 @@ struct RequestGuards<'a> {
 pub(crate) struct Router {
     pub(crate) build: BuildInfo,
     pub(crate) authenticator: Arc<RequestAuthenticator>,
+    pub(crate) revocations: RevocationList,
+    pub(crate) recent_clients: Arc<RecentClients>,
     pub(crate) dispatcher: Arc<Dispatcher>,
     pub(crate) cluster_id: ClusterId,
     pub(crate) discovery: DiscoveryCache,
@@ -218,6 +221,7 @@ impl Router {
                 return respond::negotiated_error(&e, req.headers());
             }
         };
+        self.recent_clients.record_request(&user.name);
         let Some(audit) = audit else {
             return self
                 .serve_with_flow_control(client, &user, path, query, req, None)

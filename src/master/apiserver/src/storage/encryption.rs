@@ -42,7 +42,7 @@ pub use status::{EncryptionStatus, KeyStatus};
 
 /// The prefixes of the keys of encrypted objects. Objects of a resource that is added here are
 /// encrypted when they are written again, at the latest by the next rotation of the key.
-const ENCRYPTED_PREFIXES: &[&str] = &["/registry/core/secrets/"];
+const ENCRYPTED_PREFIXES: &[&str] = &["/registry/core/secrets/", "/registry/kontiki.dev/addons/"];
 /// The maximum number of attempts of a write while the cluster's keys keep changing.
 const TRIES_MAX: usize = 8;
 
@@ -53,9 +53,9 @@ pub(crate) fn is_resource_encrypted(prefix: &str) -> bool {
 
 /// The configuration of an [`EncryptedStore`] on one master.
 pub struct EncryptionConfig {
-    /// The private key of the masters' peer CA, which only masters have. The key that encrypts the
-    /// cluster's keys is derived from it.
-    pub peer_ca_key_pem: String,
+    /// The private keys of the peer CAs, from which the key that encrypts the cluster's keys is
+    /// derived.
+    pub peer_ca_keys_pem: Vec<String>,
     /// The key of snapshots, unless the store has a newer one.
     pub first_recovery_key: EncryptionKey,
     /// The recovery file, which gets each key of snapshots.
@@ -108,7 +108,7 @@ impl EncryptedStore {
         config: EncryptionConfig,
         tasks: &Tasks,
     ) -> Result<Arc<EncryptedStore>, EncryptionOpenError> {
-        let key_encryption_key = keyring::key_encryption_key(&config.peer_ca_key_pem)?;
+        let key_encryption_key = keyring::key_encryption_key(&config.peer_ca_keys_pem)?;
         let keyring = Arc::new(Keyring::new(store.clone(), key_encryption_key));
         keyring.reload()?;
         let encrypted = Arc::new(EncryptedStore {

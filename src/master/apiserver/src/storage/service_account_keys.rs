@@ -18,7 +18,7 @@ use kontiki_auth::serviceaccount::{
     KeyStatus, NEW_KEY_SIGNING_DELAY, RotatedKey, ServiceAccountTokens, SignatureAlgorithm,
 };
 use kontiki_base::{Backoff, Clock, Tasks};
-use kontiki_pki::EncryptionKey;
+use kontiki_pki::WrappingKey;
 use kontiki_raft::{
     Observer, ObserverRegistration, Op, Precondition, Range, Revision, StatePart, Store,
     StoreChange, StoreError, Txn, TxnOutcome,
@@ -62,10 +62,22 @@ struct StoredKey {
     retires_earlier: bool,
 }
 
+impl StoredKey {
+    fn decrypt(&self, key_encryption_key: &WrappingKey) -> Result<RotatedKey, &'static str> {
+        let encrypted = BASE64.decode(&self.encrypted).ok();
+        let pkcs8 = encrypted.and_then(|e| key_encryption_key.decrypt(PURPOSE, &e).ok());
+        Ok(RotatedKey {
+            pkcs8: pkcs8.ok_or("they were encrypted by masters with another peer-ca.key")?,
+            created: self.created,
+            retires_earlier: self.retires_earlier,
+        })
+    }
+}
+
 /// The configuration of [`ServiceAccountKeys`] on one master.
 pub struct ServiceAccountKeysConfig {
-    /// The private key of the CA of the masters, which only they have.
-    pub peer_ca_key_pem: String,
+    /// The private keys of the peer CAs, which only masters have.
+    pub peer_ca_keys_pem: Vec<String>,
     /// The member id of this master.
     pub member_id: u64,
     /// The members of the cluster.
@@ -77,7 +89,7 @@ pub struct ServiceAccountKeysConfig {
 /// The cluster's token signing keys, except for the initial one.
 pub struct ServiceAccountKeys {
     store: Arc<dyn Store>,
-    key_encryption_key: EncryptionKey,
+    key_encryption_key: WrappingKey,
     config: ServiceAccountKeysConfig,
     observer: OnceLock<(Arc<ServiceAccountTokens>, ObserverRegistration)>,
 }
@@ -98,7 +110,7 @@ impl ServiceAccountKeys {
         config: ServiceAccountKeysConfig,
     ) -> Result<Arc<ServiceAccountKeys>, kontiki_pki::Error> {
         let key_encryption_key =
-            EncryptionKey::derive(&config.peer_ca_key_pem, "service account keys")?;
+            WrappingKey::derive(&config.peer_ca_keys_pem, "service account keys")?;
         Ok(Arc::new(ServiceAccountKeys {
             store,
             key_encryption_key,
@@ -197,6 +209,23 @@ impl ServiceAccountKeys {
                 conflict("there is only one key: run `kontiki service-accounts rotate-key` first")
             };
             record.keys.last_mut().ok_or_else(no_key)?.retires_earlier = true;
+            Ok(())
+        })
+        .await
+    }
+
+    /// Encrypts the stored keys again, with the key of the peer CA that issues now.
+    ///
+    /// # Errors
+    /// The store is unavailable.
+    pub async fn rewrap_keys(&self) -> Result<(), ApiError> {
+        self.update_record(|record| {
+            for key in &mut record.keys {
+                *key = self.encrypt(
+                    &key.decrypt(&self.key_encryption_key)
+                        .map_err(ApiError::internal)?,
+                )?;
+            }
             Ok(())
         })
         .await
@@ -335,7 +364,7 @@ fn parse(value: &[u8]) -> Result<KeysRecord, String> {
 
 /// Passes changed keys to the token signer and verifier.
 struct KeysObserver {
-    key_encryption_key: EncryptionKey,
+    key_encryption_key: WrappingKey,
     tokens: Arc<ServiceAccountTokens>,
 }
 
@@ -343,17 +372,7 @@ impl KeysObserver {
     fn apply_record(&self, value: Option<&[u8]>) -> Result<(), String> {
         let record = value.map(parse).transpose()?;
         let stored = record.iter().flat_map(|r| &r.keys);
-        let decrypted = stored.map(|key| {
-            let encrypted = BASE64.decode(&key.encrypted).ok();
-            let pkcs8 = encrypted.and_then(|e| self.key_encryption_key.decrypt(PURPOSE, &e).ok());
-            let pkcs8 = pkcs8.ok_or("they were encrypted by masters with another peer-ca.key")?;
-            let created = key.created;
-            Ok(RotatedKey {
-                pkcs8,
-                created,
-                retires_earlier: key.retires_earlier,
-            })
-        });
+        let decrypted = stored.map(|key| key.decrypt(&self.key_encryption_key));
         let newer = decrypted.collect::<Result<Vec<_>, &str>>()?;
         let set = self.tokens.set_rotated_keys(&newer);
         set.map_err(|e| kontiki_base::error_chain(&e))

@@ -37,7 +37,7 @@ async fn clients_get_secrets_and_errors_for_damaged_ones() {
     let raw_store: Arc<dyn Store> = Arc::new(kontiki_raft::memory());
     let open = || {
         let config = EncryptionConfig {
-            peer_ca_key_pem: ca.key_pem().to_owned(),
+            peer_ca_keys_pem: vec![ca.key_pem().to_owned()],
             first_recovery_key: [1; 32].into(),
             recovery_file: dir.path().join("recovery.key"),
             member_id: 1,

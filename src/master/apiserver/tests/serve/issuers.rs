@@ -2,8 +2,6 @@
 //! issuer is a second API server, whose service accounts log in to the first one. A first argument
 //! `None` of `send` and `send_with_token` means no client certificate.
 
-use std::path::Path;
-
 use super::WAIT;
 use super::*;
 
@@ -22,10 +20,6 @@ fn configuration(issuer: &TestApiServer, prefix: &str) -> String {
     json!({"apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration",
         "jwt": [{"issuer": source, "claimMappings": mappings}], "anonymous": anonymous})
     .to_string()
-}
-
-fn write_atomically(path: &Path, text: &str) {
-    kontiki_base::files::replace(path, text, 0o644).expect("written");
 }
 
 /// Starts the issuer, whose discovery document is public, and returns it with a token of one of its
@@ -60,12 +54,11 @@ async fn start_issuer() -> (TestApiServer, String) {
 #[tokio::test]
 async fn users_log_in_with_tokens_of_another_issuer() {
     let (issuer, token) = start_issuer().await;
-    let dir = tempfile::tempdir().expect("a directory");
-    let path = dir.path().join("authentication.yaml");
-    write_atomically(&path, &configuration(&issuer, "other:"));
-    let memory = Arc::new(kontiki_raft::memory());
-    let file = path.clone();
-    let c = start_configured(memory, |c| c.authentication_config = Some(file)).await;
+    let (memory, text) = (
+        Arc::new(kontiki_raft::memory()),
+        configuration(&issuer, "other:"),
+    );
+    let c = start_configured(memory, |c| c.authentication_config = Some(text)).await;
 
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     let name = async || {
@@ -97,19 +90,6 @@ async fn users_log_in_with_tokens_of_another_issuer() {
         (200, 401)
     );
 
-    write_atomically(&path, "jwt: [{}]");
-    let failure = "automatic_reloads_total{status=\"failure\"} 1";
-    WAIT.until("the file is refused", async || {
-        c.metrics.encode().contains(failure)
-    })
-    .await;
-    assert_eq!(
-        name().await.as_deref(),
-        Some("other:system:serviceaccount:default:jane"),
-        "the earlier version is in force"
-    );
-    write_atomically(&path, &configuration(&issuer, "new:"));
-    wait_for_name("new:system:serviceaccount:default:jane").await;
     c.tasks.stop().await;
     issuer.tasks.stop().await;
 }

@@ -114,7 +114,7 @@ struct Masters {
 impl Masters {
     async fn start(&self, member: u64) -> (TestApiServer, Arc<ServiceAccountKeys>) {
         let config = ServiceAccountKeysConfig {
-            peer_ca_key_pem: self.keys.peer_ca_key_pem.clone(),
+            peer_ca_keys_pem: self.keys.peer_ca_keys_pem(),
             member_id: member,
             masters: Arc::new(TwoMembers),
             clock: Arc::new(self.clock.clone()),

@@ -8,6 +8,7 @@
 use std::sync::LazyLock;
 
 use kontiki_api::object::text;
+use kontiki_api::own_kinds;
 use kontiki_api::user::UserInfo;
 use kontiki_api::{ObjectReader, field_selector};
 use serde_json::Value;
@@ -70,6 +71,13 @@ pub(super) fn authorize(
             authorize_resource_slice(node, attributes, objects)
         }
         ("", "nodes") => authorize_node(node, attributes),
+        (own_kinds::GROUP, "machines") => match (attributes.subresource, attributes.verb) {
+            ("", "create") => Ok(()),
+            ("", "get" | "list" | "watch") | ("status", "patch") if attributes.name == node => {
+                Ok(())
+            }
+            _ => Err("can only create and read its own Machine, and patch its status".into()),
+        },
         ("", "pods") => authorize_pod(node, attributes, objects),
         _ if NODE_RULES.iter().any(|r| r.allows(attributes)) => Ok(()),
         _ => Err(String::new()),

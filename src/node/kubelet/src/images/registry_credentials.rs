@@ -32,8 +32,8 @@ struct DockerAuth {
 }
 
 /// The node's own credentials in the form of a pull secret, if it has any.
-pub fn node_credentials(file: Option<&Path>) -> Option<ConfigData> {
-    let json = std::fs::read(file?).ok()?;
+pub fn node_credentials(file: &Path) -> Option<ConfigData> {
+    let json = std::fs::read(file).ok()?;
     Some([(".dockerconfigjson".to_owned(), json)].into())
 }
 
@@ -204,10 +204,10 @@ mod tests {
     fn a_node_without_credentials_has_none() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("config.json");
-        assert_eq!(node_credentials(Some(&path)), None);
+        assert_eq!(node_credentials(&path), None);
         let json = r#"{"auths": {"r.example": {"username": "node", "password": "p"}}}"#;
         std::fs::write(&path, json).expect("written");
-        let node_credentials = node_credentials(Some(&path)).expect("there");
+        let node_credentials = node_credentials(&path).expect("there");
         assert_eq!(
             credentials_for("r.example/app", &node_credentials),
             ["node:p"]

@@ -4,6 +4,7 @@
 
 use async_trait::async_trait;
 use kontiki_api::object::{self, get, is_true, list, text};
+use kontiki_api::own_kinds;
 use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_api::{ApiError, catalogue};
 use serde_json::Value;
@@ -99,12 +100,41 @@ fn check(
         ),
         ("coordination.k8s.io", "leases") if !has_node_name => refuse_name("node lease"),
         ("storage.k8s.io", "csinodes") if !has_node_name => refuse_name("CSINode"),
+        (own_kinds::GROUP, "machines") if !has_node_name => refuse_name("Machine"),
+        (own_kinds::GROUP, "machines") => check_machine(request),
         ("resource.k8s.io", "resourceslices") => check_resource_slice(node, request),
         ("certificates.k8s.io", "certificatesigningrequests") => {
             check_certificate_request(node, request)
         }
         _ => Ok(()),
     }
+}
+
+/// A node reports what it runs. What it should run, and whether it is a master, it does not decide.
+fn check_machine(request: &AdmissionRequest<'_>) -> Result<(), Refusal> {
+    let restricted = |machine: Option<&Value>| {
+        let part = |key| {
+            machine
+                .and_then(|m| m.get(key)?.as_object().cloned())
+                .unwrap_or_default()
+        };
+        let (mut status, mut metadata) = (part("status"), part("metadata"));
+        status.remove("observed");
+        metadata.retain(|key, _| {
+            ["labels", "annotations", "finalizers", "ownerReferences"].contains(&&**key)
+        });
+        (metadata, part("spec"), status)
+    };
+    let role = request
+        .object
+        .as_ref()
+        .map_or("", |new| text(new, &["status", "observed", "role"]));
+    if restricted(request.object.as_ref()) != restricted(request.old_object)
+        || !["", "worker"].contains(&role)
+    {
+        return forbid("can only write status.observed of its Machine, as a worker");
+    }
+    Ok(())
 }
 
 fn check_pod(

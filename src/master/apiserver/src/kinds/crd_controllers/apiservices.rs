@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::status::{BY_GROUP, DefinitionView};
 use crate::engine::SERVER_FIELD_MANAGER;
-use crate::kinds::api_services::{CUSTOM_GROUP_PRIORITY, CUSTOM_VERSION_PRIORITY};
+use crate::kinds::api_services::{CUSTOM_VERSION_PRIORITY, default_priority};
 
 /// The label and value that mark the APIServices which this controller manages.
 const AUTOMANAGED: (&str, &str) = ("kube-aggregator.kubernetes.io/automanaged", "true");
@@ -125,7 +125,7 @@ impl Reconciler<GroupVersion> for ApiServiceController {
         });
         let spec = json!({
             "group": key.group, "version": key.version,
-            "groupPriorityMinimum": CUSTOM_GROUP_PRIORITY, "versionPriority": CUSTOM_VERSION_PRIORITY,
+            "groupPriorityMinimum": default_priority(&key.group), "versionPriority": CUSTOM_VERSION_PRIORITY,
         });
         let written = match current {
             None if is_served => {

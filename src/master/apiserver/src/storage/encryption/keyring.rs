@@ -14,7 +14,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use jiff::Timestamp;
 use kontiki_pki::encryption::{KEY_BYTES, KeyId};
-use kontiki_pki::{EncryptionKey, Error};
+use kontiki_pki::{EncryptionKey, Error, WrappingKey};
 use kontiki_raft::{Revision, Store, StoreError};
 use parking_lot::RwLock;
 use ring::aead::LessSafeKey;
@@ -57,7 +57,7 @@ pub(super) struct StoredKey {
 impl StoredKey {
     pub(super) fn decrypt(
         &self,
-        key_encryption_key: &EncryptionKey,
+        key_encryption_key: &WrappingKey,
     ) -> Result<EncryptionKey, String> {
         let decrypt = || {
             let encrypted = BASE64.decode(&self.encrypted).ok()?;
@@ -72,8 +72,8 @@ impl StoredKey {
 }
 
 /// The key that encrypts the cluster's keys in the store.
-pub(super) fn key_encryption_key(peer_ca_key_pem: &str) -> Result<EncryptionKey, Error> {
-    EncryptionKey::derive(peer_ca_key_pem, "data at rest")
+pub(super) fn key_encryption_key(peer_ca_keys_pem: &[String]) -> Result<WrappingKey, Error> {
+    WrappingKey::derive(peer_ca_keys_pem, "data at rest")
 }
 
 /// The keys in the store at a revision.
@@ -90,7 +90,7 @@ pub(super) struct CurrentKeys {
 /// The keys that a master has in memory.
 pub(super) struct Keyring {
     store: Arc<dyn Store>,
-    key_encryption_key: EncryptionKey,
+    key_encryption_key: WrappingKey,
     /// All keys seen since startup, because the store's history may still need them.
     keys: RwLock<HashMap<KeyId, EncryptionKey>>,
     data_keys: RwLock<HashMap<DataKeyHeader, Arc<LessSafeKey>>>,
@@ -100,7 +100,7 @@ pub(super) struct Keyring {
 impl Keyring {
     /// `key_encryption_key` encrypts the cluster's keys in the store. All masters derive it from
     /// the peer CA.
-    pub(super) fn new(store: Arc<dyn Store>, key_encryption_key: EncryptionKey) -> Keyring {
+    pub(super) fn new(store: Arc<dyn Store>, key_encryption_key: WrappingKey) -> Keyring {
         let record = KeysRecord {
             version: VERSION,
             keys: Vec::new(),
@@ -211,6 +211,12 @@ impl Keyring {
             created,
             encrypted: BASE64.encode(self.key_encryption_key.encrypt(PURPOSE, key.expose())?),
         })
+    }
+
+    /// Encrypts a key of the record again, with the key of the peer CA that issues now.
+    pub(super) fn rewrap(&self, stored: &StoredKey) -> Option<StoredKey> {
+        let key = stored.decrypt(&self.key_encryption_key).ok()?;
+        self.wrap_key_for_record(&key, stored.created).ok()
     }
 
     /// Decrypts the value that is stored under `storage_key`.

@@ -266,6 +266,32 @@ impl EncryptedStore {
         Ok(())
     }
 
+    /// Makes the stored keys independent of all CAs but the peer CA that issues now. That includes the
+    /// key of snapshots, which may have been derived from the cluster CA until now.
+    ///
+    /// # Errors
+    /// A master does not support encryption, or the store is unavailable.
+    pub async fn rewrap_keys(&self) -> Result<(), ApiError> {
+        let first = &self.config.first_recovery_key;
+        let first = self
+            .keyring
+            .wrap_key_for_record(first, Timestamp::now())
+            .map_err(ApiError::internal)?;
+        let before = self.keyring.current().revision;
+        let rewrapped = self.update_key_record(|record| {
+            let mut record = record.clone();
+            let recovery_key = record.recovery_key.get_or_insert_with(|| first.clone());
+            for key in record.keys.iter_mut().chain([recovery_key]) {
+                *key = self.keyring.rewrap(key)?;
+            }
+            (!record.keys.is_empty()).then_some(record)
+        });
+        if rewrapped.await.map_err(|e| store_api_error(&e))?.revision == before {
+            return Err(ApiError::new(Reason::Conflict, NO_KEY_YET));
+        }
+        Ok(())
+    }
+
     /// Replaces the key record with the result of `update`, unless that is `None`. Retries if
     /// another master writes it first.
     async fn update_key_record(

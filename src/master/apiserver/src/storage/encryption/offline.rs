@@ -53,7 +53,7 @@ pub struct UnreadableKeys(String);
 /// cluster's encryption keys precede all objects.
 #[derive(Debug)]
 pub struct ObjectDecoder {
-    key_encryption_key: EncryptionKey,
+    key_encryption_key: kontiki_pki::WrappingKey,
     keys: Result<Vec<EncryptionKey>, UnreadableKeys>,
 }
 
@@ -62,9 +62,9 @@ impl ObjectDecoder {
     ///
     /// # Errors
     /// The text is not a private key.
-    pub fn new(peer_ca_key_pem: &str) -> Result<ObjectDecoder, kontiki_pki::Error> {
+    pub fn new(peer_ca_keys_pem: &[String]) -> Result<ObjectDecoder, kontiki_pki::Error> {
         Ok(ObjectDecoder {
-            key_encryption_key: keyring::key_encryption_key(peer_ca_key_pem)?,
+            key_encryption_key: keyring::key_encryption_key(peer_ca_keys_pem)?,
             keys: Ok(Vec::new()),
         })
     }

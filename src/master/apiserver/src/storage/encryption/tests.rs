@@ -46,7 +46,7 @@ impl Cluster {
 
     fn config(&self, member: u64, members: &[u64]) -> EncryptionConfig {
         EncryptionConfig {
-            peer_ca_key_pem: self.peer_ca_key_pem.clone(),
+            peer_ca_keys_pem: vec![self.peer_ca_key_pem.clone()],
             first_recovery_key: [1; 32].into(),
             recovery_file: self.dir.path().join(format!("{member}.key")),
             member_id: member,

@@ -330,9 +330,10 @@ impl PodExecutor {
         }
         let pod_credentials = references.secrets.iter().filter_map(|s| objects.secret(s));
         let pod_credentials = registry_credentials::for_image(image, pod_credentials);
-        let node_credentials =
-            registry_credentials::node_credentials(context.config.registry_credentials.as_deref());
-        let mut node_credentials = Vec::from_iter(node_credentials);
+        let files = context.config.registry_credentials.iter();
+        let mut node_credentials: Vec<_> = files
+            .filter_map(|file| registry_credentials::node_credentials(file))
+            .collect();
         for answer in context.config.credential_providers.for_image(image).await {
             match answer {
                 Ok(data) => node_credentials.push(data),

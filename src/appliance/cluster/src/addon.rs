@@ -1,0 +1,72 @@
+//! A view of Addons. `definitions.txt` describes their fields.
+
+#![allow(missing_docs, reason = "the fields are those of the definition")]
+
+use kontiki_api::ObjectMeta;
+use kontiki_api::conditions::Condition;
+use kontiki_reconcile::View;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Addon {
+    pub metadata: ObjectMeta,
+    pub spec: AddonSpec,
+    pub status: AddonStatus,
+}
+
+impl View for Addon {
+    fn metadata(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct AddonSpec {
+    pub manifests: Vec<AddonManifest>,
+    pub prune: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub struct AddonManifest {
+    pub inline: Option<String>,
+    pub url: String,
+    pub sha256: String,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct AddonStatus {
+    pub observed_generation: i64,
+    pub objects: Vec<AddonObject>,
+    pub conditions: Vec<Condition>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct AddonObject {
+    pub api_version: String,
+    pub kind: String,
+    pub namespace: String,
+    pub name: String,
+    pub existed_before: bool,
+}
+
+impl AddonObject {
+    /// Whether both name one object, in any version of its API.
+    pub fn is_same(&self, other: &AddonObject) -> bool {
+        fn key(o: &AddonObject) -> [&str; 4] {
+            [
+                o.api_version
+                    .rsplit_once('/')
+                    .map_or("", |(group, _)| group),
+                &o.kind,
+                &o.namespace,
+                &o.name,
+            ]
+        }
+        key(self) == key(other)
+    }
+}

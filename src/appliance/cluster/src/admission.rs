@@ -1,0 +1,199 @@
+//! Checks writes to the kinds, beyond what their schemas can.
+
+use kontiki_api::conditions;
+use kontiki_api::object::{name, text};
+use kontiki_api::own_kinds::{GROUP, OwnKindWrite};
+use kontiki_schema::yaml;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+use crate::config::ClusterConfig;
+use crate::settings::{self, Settings};
+use crate::{CLUSTER_NAME, is_older};
+
+/// Checks that a node could start with these settings and own options.
+pub type CheckOptions = fn(&Settings, &Map<String, Value>) -> Result<(), String>;
+
+/// Returns the warnings for a write.
+///
+/// # Errors
+/// Why the write is refused, and what to do instead.
+pub fn check(write: &OwnKindWrite<'_>, check_options: CheckOptions) -> Result<Vec<String>, String> {
+    // Finalizers and labels can be changed whatever the spec is.
+    if write
+        .old
+        .zip(write.new)
+        .is_some_and(|(old, new)| old.get("spec") == new.get("spec"))
+    {
+        return Ok(Vec::new());
+    }
+    let view = |object: &Value| ClusterConfig::deserialize(object).map_err(|e| e.to_string());
+    let check_options = |s: &Settings, own: &Map<String, Value>| {
+        check_options(s, own).map_err(|e| settings::with_field_names(&e))
+    };
+    match (write.plural, write.old, write.new) {
+        ("clusterconfigs", _, None) => Err("it describes this cluster, and cannot be deleted; to return a setting to its default, remove its field".into()),
+        ("clusterconfigs", None, Some(_)) => Err("the leader creates it from the settings of the cluster; try again in a moment".into()),
+        ("clusterconfigs", Some(old), Some(new)) => {
+            let (old, new) = (view(old)?, view(new)?);
+            let mut warnings = check_change(&old, &new)?;
+            let settings = new.spec.settings.with_fixed_fields_of(&old.spec.settings);
+            check_options(&settings, &Map::new())?;
+            let is_missing = |name: &String| write.objects.get("", "secrets", "kube-system", name).is_none();
+            let missing = settings.secrets().into_iter().filter(is_missing);
+            warnings.extend(missing.map(|name| format!("the change waits for the Secret kube-system/{name}")));
+            Ok(warnings)
+        }
+        ("machines", Some(machine), None) => check_removal(machine, write).map(|()| Vec::new()),
+        ("machines", _, Some(machine)) => {
+            let config = write.objects.get(GROUP, "clusterconfigs", "", CLUSTER_NAME);
+            let settings = config.as_ref().map(view).transpose()?.unwrap_or_default().spec.settings;
+            let own = machine["spec"]["options"].as_object().cloned().unwrap_or_default();
+            if !own.is_empty() {
+                check_options(&settings, &own)?;
+            }
+            Ok(Vec::new())
+        }
+        ("addons", _, Some(addon)) => {
+            for (index, manifest) in kontiki_api::object::list(addon, &["spec", "manifests"]).iter().enumerate() {
+                parse_manifests(text(manifest, &["inline"])).map_err(|e| format!("spec.manifests[{index}]: {e}"))?;
+            }
+            Ok(Vec::new())
+        }
+        _ => Ok(Vec::new()),
+    }
+}
+
+fn check_change(old: &ClusterConfig, new: &ClusterConfig) -> Result<Vec<String>, String> {
+    let finalized = old
+        .spec
+        .finalized_version
+        .as_ref()
+        .filter(|v| is_older(&old.status.finalized_version, v));
+    let finalized = finalized.unwrap_or(&old.status.finalized_version);
+    let version = new.spec.version.as_ref().unwrap_or(&old.status.version);
+    if semver::Version::parse(version).is_err() && new.spec.version.is_some() {
+        return Err(format!(
+            "spec.version: {version:?} is not a version such as 0.2.0"
+        ));
+    }
+    if is_older(version, finalized) {
+        return Err(format!(
+            "spec.version: the cluster was finalized at {finalized}, and {version} may not read its state. The only way back is to restore a snapshot from before that"
+        ));
+    }
+    let asked = new
+        .spec
+        .finalized_version
+        .as_ref()
+        .filter(|v| is_older(finalized, v));
+    if let Some(asked) = asked.filter(|v| {
+        **v != old.status.version || *v != version || old.status.target_version.is_some()
+    }) {
+        return Err(format!(
+            "spec.finalizedVersion: {asked} can be finalized when it is spec.version and its rollout is complete"
+        ));
+    }
+    let (before, after) = (&old.spec.settings, &new.spec.settings);
+    before.check_fixed_fields(after)?;
+    for (name, (registry, _)) in after.registries() {
+        kontiki_machine::check_registry(&name, &registry).map_err(|e| format!("spec.{e}"))?;
+    }
+    let warning = format!(
+        "this change could lock you out. It is undone unless you send a request within {} s after the masters have it, as `kontiki upgrade status --wait` or `kubectl wait --for=condition=UpToDate clusterconfig/cluster` do",
+        new.spec.rollout.trial_seconds
+    );
+    Ok(Vec::from_iter(
+        before.may_lock_out(after).then_some(warning),
+    ))
+}
+
+fn check_removal(machine: &Value, write: &OwnKindWrite<'_>) -> Result<(), String> {
+    let is_master = |m: &Value| m["status"]["raft"].is_object();
+    let mut has_other = false;
+    write.objects.for_each(GROUP, "machines", &mut |other| {
+        let stays =
+            name(other) != name(machine) && other["metadata"]["deletionTimestamp"].is_null();
+        has_other |=
+            stays && is_master(other) && conditions::is_true(conditions::of(other), "Ready");
+    });
+    if is_master(machine) && !has_other {
+        return Err("it is the last master that works; join another one first, or remove the whole cluster with `kontiki reset` on each machine".into());
+    }
+    Ok(())
+}
+
+/// The objects in YAML documents, with those of a `List` in its place.
+///
+/// # Errors
+/// A document is not YAML, or not an object with a kind and a name.
+pub fn parse_manifests(documents: &str) -> Result<Vec<Value>, String> {
+    let mut objects = Vec::new();
+    for (number, document) in (1..).zip(yaml::parse_documents(documents)) {
+        let document = document.map_err(|e| format!("document {number} is not YAML: {e}"))?;
+        let found = match document.get("items") {
+            Some(Value::Array(items)) if text(&document, &["kind"]).ends_with("List") => {
+                items.clone()
+            }
+            _ => Vec::from_iter(Some(document).filter(|d| !d.is_null())),
+        };
+        for path in [&["apiVersion"][..], &["kind"], &["metadata", "name"]] {
+            if found.iter().any(|object| text(object, path).is_empty()) {
+                return Err(format!("document {number} has no {}", path.join(".")));
+            }
+        }
+        objects.extend(found);
+    }
+    Ok(objects)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn change(spec: Value) -> Result<Vec<String>, String> {
+        let old = json!({
+            "spec": {"version": "0.3.0", "network": {"podCIDR": "10.0.0.0/16"}, "api": {"names": ["a"]}},
+            "status": {"version": "0.3.0", "finalizedVersion": "0.2.0"},
+        });
+        let view = |object: &Value| ClusterConfig::deserialize(object).expect("a view");
+        check_change(&view(&old), &view(&Value::from_iter([("spec", spec)])))
+    }
+
+    #[test]
+    fn versions_and_ranges_change_only_in_ways_that_work() {
+        for (spec, refusal) in [
+            (json!({"version": "0.2.0"}), ""),
+            (json!({"version": "0.1.9"}), "was finalized at 0.2.0"),
+            (json!({"version": "0.03.0"}), "is not a version"),
+            (json!({"finalizedVersion": "0.3.0"}), ""),
+            (
+                json!({"version": "0.2.0", "finalizedVersion": "0.3.0"}),
+                "can be finalized when",
+            ),
+            (
+                json!({"version": "0.4.0", "finalizedVersion": "0.4.0"}),
+                "can be finalized when",
+            ),
+            (json!({"network": {"podCIDR": "10.0.0.0/16,fd00::/56"}}), ""),
+            (
+                json!({"network": {"podCIDR": "10.0.0.0/15"}}),
+                "lifetime of the cluster",
+            ),
+            (json!({"registries": {"../x": {}}}), "spec.registries"),
+        ] {
+            let found = change(spec.clone()).err().unwrap_or_default();
+            assert!(
+                found.contains(refusal) && found.is_empty() == refusal.is_empty(),
+                "{spec}: {found}"
+            );
+        }
+        assert_eq!(
+            change(json!({"api": {"names": ["a", "b"]}})),
+            Ok(Vec::new())
+        );
+        assert!(change(json!({})).is_ok_and(|warnings| warnings[0].contains("lock you out")));
+    }
+}

@@ -1,0 +1,153 @@
+//! A view of the ClusterConfig. `definitions.txt` describes its fields.
+
+#![allow(missing_docs, reason = "the fields are those of the definition")]
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use kontiki_api::ObjectMeta;
+use kontiki_api::conditions::Condition;
+use kontiki_pki::RotationPhase;
+use kontiki_reconcile::View;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::settings::Settings;
+
+/// The condition that says whether the machines run what the spec says.
+pub const UP_TO_DATE: &str = "UpToDate";
+
+/// The reasons for [`UP_TO_DATE`].
+pub mod reason {
+    pub const UP_TO_DATE: &str = "UpToDate";
+    /// A change is being prepared, or rolled out.
+    pub const PROGRESSING: &str = "Progressing";
+    pub const PAUSED: &str = "Paused";
+    /// A check has failed, and no machine has changed.
+    pub const BLOCKED: &str = "Blocked";
+    /// The change has failed, and machines are returning to the state before it.
+    pub const ROLLING_BACK: &str = "RollingBack";
+    /// The change has failed, and all machines that run have returned.
+    pub const ROLLED_BACK: &str = "RolledBack";
+    /// The change is complete, except on machines that are off or refuse it.
+    pub const MACHINES_BEHIND: &str = "MachinesBehind";
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct ClusterConfig {
+    pub metadata: ObjectMeta,
+    pub spec: ClusterSpec,
+    pub status: ClusterStatus,
+}
+
+impl View for ClusterConfig {
+    fn metadata(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ClusterSpec {
+    pub version: Option<String>,
+    pub finalized_version: Option<String>,
+    #[serde(rename = "releaseURL")]
+    pub release_url: Option<String>,
+    pub rollout: RolloutSpec,
+    #[serde(flatten)]
+    pub settings: Settings,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RolloutSpec {
+    pub paused: bool,
+    pub max_unavailable: Value,
+    pub trial_seconds: u32,
+    pub drain_timeout_seconds: u32,
+}
+
+impl Default for RolloutSpec {
+    fn default() -> RolloutSpec {
+        RolloutSpec {
+            paused: false,
+            max_unavailable: "10%".into(),
+            trial_seconds: 60,
+            drain_timeout_seconds: 600,
+        }
+    }
+}
+
+impl RolloutSpec {
+    /// How many of so many workers change at a time; at least one.
+    pub fn wave_size(&self, workers: usize) -> usize {
+        let percent = self
+            .max_unavailable
+            .as_str()
+            .and_then(|text| text.strip_suffix('%')?.parse::<usize>().ok());
+        let number = self
+            .max_unavailable
+            .as_u64()
+            .and_then(|n| usize::try_from(n).ok());
+        percent
+            .map(|p| workers * p / 100)
+            .or(number)
+            .unwrap_or(1)
+            .max(1)
+    }
+
+    pub fn trial_time(&self) -> Duration {
+        Duration::from_secs(self.trial_seconds.into())
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ClusterStatus {
+    pub observed_generation: i64,
+    pub version: String,
+    pub target_version: Option<String>,
+    pub finalized_version: String,
+    pub snapshot: Option<String>,
+    pub ca: CaStatus,
+    pub conditions: Vec<Condition>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct CaStatus {
+    pub generation: u32,
+    pub pin: String,
+    pub not_after: Timestamp,
+    pub phase: Option<RotationPhase>,
+    pub is_rotating: bool,
+    pub failure: Option<String>,
+}
+
+/// The answer of `/kontiki/v1/upgrade-plan`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct UpgradePlan {
+    pub checks: Vec<UpgradeCheck>,
+    /// What happens to the machines, in their order.
+    pub steps: Vec<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct UpgradeCheck {
+    pub name: String,
+    /// What was found, or else what blocks the upgrade.
+    pub result: Result<String, String>,
+}
+
+impl UpgradePlan {
+    /// All that blocks the upgrade.
+    pub fn obstacles(&self) -> Option<String> {
+        let failed: Vec<&str> = self
+            .checks
+            .iter()
+            .filter_map(|c| c.result.as_ref().err().map(String::as_str))
+            .collect();
+        (!failed.is_empty()).then(|| failed.join("; "))
+    }
+}

@@ -1,0 +1,232 @@
+//! A view of Machines. `definitions.txt` describes their fields.
+
+#![allow(missing_docs, reason = "the fields are those of the definition")]
+
+use jiff::Timestamp;
+use kontiki_api::ObjectMeta;
+use kontiki_api::conditions::Condition;
+use kontiki_machine::MachineRole;
+use kontiki_pki::CertificateSummary;
+use kontiki_reconcile::View;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Machine {
+    pub metadata: ObjectMeta,
+    pub spec: MachineSpec,
+    pub status: MachineStatus,
+}
+
+impl View for Machine {
+    fn metadata(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct MachineSpec {
+    pub options: Map<String, Value>,
+}
+
+/// The machine writes `observed`, and the leader all other fields.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct MachineStatus {
+    #[serde(skip_serializing)]
+    pub observed: Option<Observed>,
+    pub assigned: Option<Assignment>,
+    pub stage: Option<StageRequest>,
+    pub finalized_version: String,
+    pub raft: Option<RaftStatus>,
+    pub conditions: Vec<Condition>,
+}
+
+/// What a machine should run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Assignment {
+    pub profile: String,
+    pub version: String,
+    pub options: Map<String, Value>,
+    pub attempt: String,
+    pub trial_seconds: u32,
+    pub awaited_user: Option<String>,
+}
+
+impl Assignment {
+    /// Whether a machine runs the same with both.
+    pub fn has_same_effect(&self, other: &Assignment) -> bool {
+        (&self.profile, &self.version, &self.options)
+            == (&other.profile, &other.version, &other.options)
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StageRequest {
+    pub version: String,
+    pub attempt: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RaftStatus {
+    pub id: String,
+    pub role: String,
+    pub lag: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Observed {
+    pub role: Option<MachineRole>,
+    pub system: String,
+    pub architecture: String,
+    pub version: String,
+    pub other_versions: Vec<String>,
+    pub profile: String,
+    pub options: Map<String, Value>,
+    pub is_on_trial: bool,
+    pub has_seen_awaited_user: bool,
+    pub failure: Option<AssignmentFailure>,
+    pub stage_failure: Option<StageFailure>,
+    pub ignored_options: Vec<String>,
+    pub certificates: Vec<MachineCertificate>,
+    pub clients: Vec<SeenClient>,
+    pub disks: Vec<DiskReport>,
+    pub backup: Option<BackupReport>,
+}
+
+impl Observed {
+    /// Whether the machine has confirmed this assignment.
+    pub fn runs(&self, assignment: &Assignment) -> bool {
+        (&self.profile, &self.version, &self.options)
+            == (
+                &assignment.profile,
+                &assignment.version,
+                &assignment.options,
+            )
+            && !self.is_on_trial
+    }
+
+    /// Why the machine has refused or undone this assignment.
+    pub fn failure_of(&self, assignment: &Assignment) -> Option<&str> {
+        let failure = self
+            .failure
+            .as_ref()
+            .filter(|f| f.assignment == *assignment);
+        failure.map(|f| f.message.as_str())
+    }
+
+    /// Whether the machine runs this release, or has staged it.
+    pub fn has_version(&self, version: &str) -> bool {
+        self.version == version || self.other_versions.iter().any(|v| v == version)
+    }
+
+    /// Whether another release needs a reboot.
+    pub fn is_image(&self) -> bool {
+        self.system == "image"
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AssignmentFailure {
+    pub assignment: Assignment,
+    pub message: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StageFailure {
+    pub request: StageRequest,
+    pub message: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MachineCertificate {
+    pub name: String,
+    #[serde(flatten)]
+    pub certificate: CertificateSummary,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct SeenClient {
+    pub address: String,
+    pub last_seen: Timestamp,
+    #[serde(flatten)]
+    pub certificate: CertificateSummary,
+}
+
+impl SeenClient {
+    /// The newest entry of each user at each address, the most recent first.
+    pub fn newest_of(all: impl IntoIterator<Item = SeenClient>) -> Vec<SeenClient> {
+        let mut all = Vec::from_iter(all);
+        all.sort_by_key(|c| std::cmp::Reverse((c.last_seen, c.certificate.ca_generation)));
+        let mut seen = std::collections::BTreeSet::new();
+        all.retain(|c| seen.insert((c.certificate.user.clone(), c.address.clone())));
+        all
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct DiskReport {
+    pub path: String,
+    pub capacity_bytes: u64,
+    pub used_percent: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct BackupReport {
+    pub snapshot: Option<String>,
+    pub time: Option<Timestamp>,
+    pub interval_seconds: u64,
+    pub problem: Option<String>,
+}
+
+impl Machine {
+    /// The machines and clients that the retirement of all CAs before this generation would lock
+    /// out.
+    pub fn users_of_earlier_cas(
+        machines: &[Machine],
+        revoked: &kontiki_pki::RevocationList,
+        generation: u32,
+    ) -> Vec<String> {
+        let reports = machines
+            .iter()
+            .filter_map(|m| Some((&m.metadata.name, m.status.observed.as_ref()?)));
+        let is_old = |c: &CertificateSummary| c.ca_generation < generation;
+        let behind = reports
+            .clone()
+            .filter(|(_, o)| o.certificates.iter().any(|c| is_old(&c.certificate)));
+        let is_machine = |user: &str| {
+            reports
+                .clone()
+                .any(|(name, _)| user.strip_prefix("system:node:") == Some(name))
+        };
+        let mut clients =
+            SeenClient::newest_of(reports.clone().flat_map(|(_, o)| o.clients.clone()));
+        clients.retain(|c| {
+            is_old(&c.certificate)
+                && !is_machine(&c.certificate.user)
+                && !revoked.contains(&c.certificate)
+        });
+        let clients = clients.iter().map(|c| {
+            format!(
+                "{} at {} (last seen {})",
+                c.certificate.user, c.address, c.last_seen
+            )
+        });
+        behind
+            .map(|(name, _)| format!("the machine {name}"))
+            .chain(clients)
+            .collect()
+    }
+}

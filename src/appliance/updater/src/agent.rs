@@ -1,0 +1,558 @@
+//! [`Updater`]: registers the Machine of a node, reports to it, and acts on its status.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use kontiki_base::{Backoff, Tasks, error_chain};
+use kontiki_cluster::{
+    API_VERSION, Assignment, AssignmentFailure, DiskReport, Machine, Observed, Profile,
+    RevocationObject, StageFailure, is_older, machines, revocations,
+};
+use kontiki_machine::MachineRole;
+use kontiki_machine::release::{ReleaseManifest, program_version};
+use kontiki_pki::RevocationList;
+use kontiki_pushedimages::ImageClient;
+use kontiki_reconcile::{Api, CallError, Client, Informer, PatchKind, Selection};
+use parking_lot::Mutex;
+use rustix::process::Signal;
+use serde::Deserialize;
+use serde_json::json;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::dirs::{ACTIVE, FAILURE, PREVIOUS, TRIAL};
+use crate::releases::{self, StageError};
+use crate::state::{Applied, NodeState};
+use crate::{addon_files, launcher, profile_files};
+
+/// How often the report is compared while nothing changes.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
+const TRIAL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a node has to stay healthy before it confirms a change.
+const HEALTHY_TIME: Duration = Duration::from_secs(1);
+/// For this long, crashes of a confirmed release return the machine to the one before.
+const PROBATION_TIME: Duration = Duration::from_mins(10);
+const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(50);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
+/// When a release that was refused is looked at again.
+const STAGE_RETRY_INTERVAL: Duration = Duration::from_mins(5);
+/// How often the directory of addons is read, and how often it is compared with the cluster.
+const ADDONS_INTERVAL: Duration = Duration::from_secs(2);
+const ADDONS_RESYNC_INTERVAL: Duration = Duration::from_mins(1);
+
+/// The components of a node, as the updater needs them.
+#[async_trait]
+pub trait RunningNode: Send + Sync + 'static {
+    /// The profile with this ID.
+    async fn profile(&self, id: &str) -> Result<Profile, CallError>;
+
+    /// Whether the node would start differently with this assignment than it has.
+    ///
+    /// # Errors
+    /// It would not start.
+    fn needs_restart(&self, applied: &Applied) -> Result<bool, String>;
+
+    /// The flags and files that disagree with a profile.
+    fn disagreements(&self, profile: &Profile) -> Vec<String>;
+
+    /// Whether the node works: `Ok(None)` if it does, and `Ok(Some(why))` if it only reaches the
+    /// cluster.
+    async fn check_health(&self) -> Result<Option<String>, CallError>;
+
+    /// Adds certificates, clients and snapshots to the report. `last` is the one in the Machine.
+    fn describe(&self, report: &mut Observed, last: Option<&Observed>);
+
+    /// Begins to look for a request of this user.
+    fn await_user(&self, name: &str);
+}
+
+/// The updater of one node.
+pub struct Updater {
+    /// The name of the node.
+    pub name: String,
+    /// Its role.
+    pub role: MachineRole,
+    /// What it runs with.
+    pub state: Arc<NodeState>,
+    /// Its components.
+    pub node: Arc<dyn RunningNode>,
+    /// The API.
+    pub api: Arc<dyn Api>,
+    /// The source of releases.
+    pub masters: ImageClient,
+    /// With fewer free bytes on the disk, the node evicts pods.
+    pub eviction_bytes: u64,
+    /// Receives the cluster's revocations.
+    pub revocations: RevocationList,
+}
+
+/// What the tasks of the updater share.
+struct Agent {
+    updater: Updater,
+    client: Client,
+    machine: Informer<Machine>,
+    report_due: Notify,
+    stage_due: Notify,
+    /// The parts of the report that other tasks find.
+    stage_failure: Mutex<Option<StageFailure>>,
+    ignored_addons: Mutex<Vec<String>>,
+}
+
+/// What the task that follows the assignments remembers.
+struct Memory {
+    failure: Option<AssignmentFailure>,
+    healthy_since: Option<Instant>,
+    confirmed_at: Instant,
+    /// The last report, and what the Machine had after it. The definition of an earlier release
+    /// drops the fields that it does not know.
+    reported: Option<(Observed, Option<Observed>)>,
+}
+
+impl Updater {
+    /// Runs until the task group stops. It waits while the cluster does not serve Machines.
+    pub fn start(self, tasks: &Tasks) {
+        let group = tasks.clone();
+        tasks.spawn_until_cancelled("updater", async move {
+            let client = Client::new(self.api.clone(), "kontiki-updater");
+            let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
+            while let Err(error) = register(&client, &self.name).await {
+                tracing::debug!(%error, "the Machine is not registered yet");
+                self.state.note_trial_problem(error_chain(&error));
+                sleep(if self.state.is_on_trial() {
+                    TRIAL_INTERVAL
+                } else {
+                    backoff.next_delay()
+                })
+                .await;
+            }
+            let own = Selection {
+                field_selector: format!("metadata.name={}", self.name),
+                ..Selection::default()
+            };
+            let agent = Arc::new(Agent {
+                machine: Informer::start(&group, &self.api, machines(), own),
+                updater: self,
+                client,
+                report_due: Notify::new(),
+                stage_due: Notify::new(),
+                stage_failure: Mutex::default(),
+                ignored_addons: Mutex::default(),
+            });
+            let weak = Arc::downgrade(&agent);
+            agent.machine.add_event_handler(move |event| {
+                if let Some(agent) = weak.upgrade() {
+                    agent.report_due.notify_one();
+                    if event
+                        .changes(|m| (m.status.stage.clone(), m.status.finalized_version.clone()))
+                    {
+                        agent.stage_due.notify_one();
+                    }
+                }
+            });
+            agent.machine.wait_for_sync().await;
+            tokio::join!(
+                agent.follow_assignments(),
+                agent.stage_releases(),
+                agent.follow_revocations(&group),
+                agent.sync_addons()
+            );
+        });
+    }
+}
+
+async fn register(client: &Client, name: &str) -> Result<(), CallError> {
+    match client.get::<Machine>(machines(), "", name).await {
+        Err(e) if e.is_not_found() => {}
+        found => return found.map(drop),
+    }
+    let machine = json!({"apiVersion": API_VERSION, "kind": "Machine", "metadata": {"name": name}});
+    client.create(machines(), "", &machine).await.map(drop)
+}
+
+impl Agent {
+    async fn follow_assignments(&self) {
+        let state = &self.updater.state;
+        let mut memory = Memory {
+            failure: state.dirs.read(FAILURE),
+            healthy_since: None,
+            confirmed_at: Instant::now(),
+            reported: None,
+        };
+        let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
+        loop {
+            let mut delay = REPORT_INTERVAL;
+            match self.step(&mut memory).await {
+                Ok(()) => backoff.reset(),
+                Err(error) => {
+                    delay = backoff.next_delay();
+                    if delay >= REPORT_INTERVAL {
+                        tracing::warn!(
+                            error = error_chain(&error),
+                            "this machine cannot follow its Machine"
+                        );
+                    }
+                    state.note_trial_problem(error_chain(&error));
+                    memory.healthy_since = None;
+                }
+            }
+            let delay = if state.is_on_trial() {
+                TRIAL_INTERVAL
+            } else {
+                delay
+            };
+            let _nothing_changed = timeout(delay, self.report_due.notified()).await;
+        }
+    }
+
+    async fn step(&self, memory: &mut Memory) -> Result<(), CallError> {
+        let Updater {
+            name, state, node, ..
+        } = &self.updater;
+        let Some(machine) = self.machine.get("", name) else {
+            return register(&self.client, name).await;
+        };
+        let running = state.running();
+        let is_current = |a: &Assignment| {
+            a.has_same_effect(&running.assignment) && a.version == program_version()
+        };
+        if let Some(assigned) = &machine.status.assigned {
+            if let Some(user) = assigned
+                .awaited_user
+                .as_ref()
+                .filter(|_| is_current(assigned))
+            {
+                node.await_user(user);
+            }
+            if memory
+                .failure
+                .take_if(|f| f.assignment != *assigned)
+                .is_some()
+            {
+                let _stays_without_effect = state.dirs.remove(FAILURE);
+            }
+        }
+        if state.is_on_trial() {
+            self.check_trial(&running, memory).await?;
+        } else if let Some(assigned) = machine
+            .status
+            .assigned
+            .as_ref()
+            .filter(|a| !is_current(a) && memory.failure.is_none())
+            && let Err(message) = self.accept(assigned, &machine, memory).await?
+        {
+            tracing::error!("this machine refuses a change: {message}");
+            memory.failure = Some(AssignmentFailure {
+                assignment: assigned.clone(),
+                message,
+            });
+        }
+        let is_too_old =
+            |p: Applied| is_older(&p.assignment.version, &machine.status.finalized_version);
+        if state
+            .dirs
+            .read(PREVIOUS)
+            .is_some_and(|p| memory.confirmed_at.elapsed() > PROBATION_TIME || is_too_old(p))
+        {
+            let _tried_again = state.dirs.remove(PREVIOUS);
+        }
+        self.report(&machine, state.is_on_trial(), memory).await
+    }
+
+    async fn check_trial(&self, running: &Applied, memory: &mut Memory) -> Result<(), CallError> {
+        let state = &self.updater.state;
+        let problem = self
+            .updater
+            .node
+            .check_health()
+            .await?
+            .filter(|_| running.was_healthy);
+        let problem = problem.or_else(|| {
+            kontiki_os::bootloader::is_on_trial().then(|| "the boot is not committed".to_owned())
+        });
+        if let Some(problem) = problem {
+            memory.healthy_since = None;
+            state.note_trial_problem(problem);
+        } else if memory
+            .healthy_since
+            .get_or_insert_with(Instant::now)
+            .elapsed()
+            >= HEALTHY_TIME
+        {
+            match state.confirm() {
+                Ok(()) => tracing::info!(
+                    version = program_version(),
+                    profile = running.profile.id,
+                    "this machine has confirmed its change"
+                ),
+                Err(error) => {
+                    state.note_trial_problem(format!("the change cannot be saved: {error}"))
+                }
+            }
+            memory.confirmed_at = Instant::now();
+        }
+        Ok(())
+    }
+
+    /// Takes an assignment over, or stops the node for its trial. The inner error is a refusal.
+    async fn accept(
+        &self,
+        assigned: &Assignment,
+        machine: &Machine,
+        memory: &mut Memory,
+    ) -> Result<Result<(), String>, CallError> {
+        let Updater { state, node, .. } = &self.updater;
+        let mut applied = Applied {
+            assignment: assigned.clone(),
+            ..Applied::of(node.profile(&assigned.profile).await?)
+        };
+        let disagreements = node.disagreements(&applied.profile);
+        if state.dirs.predates_cluster_config() && !disagreements.is_empty() {
+            return Ok(Err(format!(
+                "it has run with {} since before the cluster had a ClusterConfig; put these values there, or restart it without them",
+                disagreements.join(", ")
+            )));
+        }
+        let is_new_program = assigned.version != program_version();
+        let unsaved = |error: std::io::Error| format!("the change cannot be saved: {error}");
+        match node.needs_restart(&applied) {
+            Err(why) if !is_new_program => {
+                return Ok(Err(kontiki_cluster::settings::with_field_names(&why)));
+            }
+            Ok(false) if !is_new_program => return Ok(state.adopt(applied).map_err(unsaved)),
+            _ => {}
+        }
+        applied.was_healthy = node.check_health().await?.is_none();
+        // Otherwise the leader could not tell a machine that cuts itself off from one that is off.
+        self.report(machine, true, memory).await?;
+        let reboots = is_new_program && state.dirs.is_image;
+        if reboots {
+            applied.reboot_from = Some(launcher::boot_id());
+            if let Err(why) = releases::prepare_reboot(&state.dirs, &assigned.version).await {
+                return Ok(Err(why));
+            }
+        }
+        if let Err(error) = state.dirs.write(TRIAL, &applied) {
+            return Ok(Err(unsaved(error)));
+        }
+        tracing::info!(
+            version = assigned.version,
+            profile = assigned.profile,
+            reboots,
+            "restarting with a change, on trial"
+        );
+        match rustix::process::getppid().filter(|_| reboots) {
+            // `kontiki init` reboots the machine.
+            Some(init) => rustix::process::kill_process(init, Signal::USR1)
+                .unwrap_or_else(|_| state.restart.cancel()),
+            None => state.restart.cancel(),
+        }
+        std::future::pending().await
+    }
+
+    async fn report(
+        &self,
+        machine: &Machine,
+        is_on_trial: bool,
+        memory: &mut Memory,
+    ) -> Result<(), CallError> {
+        let Updater {
+            name,
+            state,
+            node,
+            role,
+            ..
+        } = &self.updater;
+        let (running, dirs) = (state.running(), &state.dirs);
+        let registries = profile_files::locally_configured_registries(&running.profile, dirs);
+        let registries = registries
+            .iter()
+            .map(|name| format!("registries/{name} (takes precedence over spec.registries)"));
+        let mut report = Observed {
+            role: Some(*role),
+            system: if dirs.is_image { "image" } else { "host" }.to_owned(),
+            architecture: ReleaseManifest::current().architecture,
+            version: program_version().to_owned(),
+            other_versions: dirs.other_versions(),
+            ignored_options: [
+                node.disagreements(&running.profile),
+                registries.collect(),
+                self.ignored_addons.lock().clone(),
+            ]
+            .concat(),
+            profile: running.profile.id,
+            options: running.assignment.options,
+            is_on_trial,
+            failure: memory.failure.clone(),
+            stage_failure: self.stage_failure.lock().clone(),
+            disks: disks([&dirs.data, &dirs.config]),
+            ..Observed::default()
+        };
+        let stored = &machine.status.observed;
+        node.describe(&mut report, stored.as_ref());
+        let before = memory
+            .reported
+            .as_ref()
+            .map(|(sent, _)| &sent.ignored_options);
+        for option in report
+            .ignored_options
+            .iter()
+            .filter(|o| !before.is_some_and(|before| before.contains(o)))
+        {
+            tracing::warn!(
+                "{option} disagrees with the ClusterConfig; `kubectl edit clusterconfig cluster` changes the setting on all machines"
+            );
+        }
+        if memory
+            .reported
+            .as_ref()
+            .is_some_and(|(sent, then)| *sent == report && then == stored)
+        {
+            return Ok(());
+        }
+        let patch = json!([{"op": "add", "path": "/status/observed", "value": report}]);
+        let response = self
+            .client
+            .patch(machines(), ("", name), "status", PatchKind::Json, &patch)
+            .await?;
+        self.machine.cache_write_response(&response);
+        memory.reported = Some((
+            report,
+            Observed::deserialize(&response["status"]["observed"]).ok(),
+        ));
+        Ok(())
+    }
+
+    async fn stage_releases(&self) {
+        let Updater {
+            name,
+            state,
+            masters,
+            eviction_bytes,
+            ..
+        } = &self.updater;
+        let mut backoff = Backoff::new(Duration::from_secs(1), RETRY_DELAY_MAX);
+        loop {
+            let status = self
+                .machine
+                .get("", name)
+                .map(|m| m.status.clone())
+                .unwrap_or_default();
+            let stored = [TRIAL, PREVIOUS, ACTIVE]
+                .map(|file| state.dirs.read::<Applied>(file).map(|a| a.assignment));
+            let assigned = stored
+                .iter()
+                .chain([&status.assigned])
+                .flatten()
+                .map(|a| a.version.as_str());
+            let wanted: Vec<&str> = assigned
+                .chain(status.stage.iter().map(|s| &*s.version))
+                .collect();
+            if let Err(error) = state
+                .dirs
+                .remove_unused_releases(&status.finalized_version, &wanted)
+            {
+                tracing::warn!(%error, "an unused release cannot be removed");
+            }
+            let (mut delay, mut failure) = (STAGE_RETRY_INTERVAL, None);
+            if let Some(request) = status.stage.clone().filter(|r| {
+                r.version != program_version() && !state.dirs.other_versions().contains(&r.version)
+            }) {
+                match releases::stage(&state.dirs, masters, &request.version, *eviction_bytes).await
+                {
+                    Ok(()) => tracing::info!(version = request.version, "a release is staged"),
+                    Err(StageError::Refused(message)) => {
+                        failure = Some(StageFailure { request, message })
+                    }
+                    Err(StageError::Interrupted(error)) => {
+                        tracing::warn!(
+                            version = request.version,
+                            error = error_chain(&error),
+                            "a release is not staged yet"
+                        );
+                        delay = backoff.next_delay();
+                    }
+                }
+            }
+            *self.stage_failure.lock() = failure;
+            self.report_due.notify_one();
+            let _nothing_changed = timeout(delay, self.stage_due.notified()).await;
+        }
+    }
+
+    async fn follow_revocations(&self, tasks: &Tasks) {
+        let Updater {
+            api,
+            state,
+            revocations: list,
+            ..
+        } = &self.updater;
+        let objects =
+            Informer::<RevocationObject>::start(tasks, api, revocations(), Selection::default());
+        let changed = Arc::new(Notify::new());
+        let notify = changed.clone();
+        objects.add_event_handler(move |_| notify.notify_one());
+        objects.wait_for_sync().await;
+        loop {
+            list.replace(
+                objects
+                    .list()
+                    .iter()
+                    .map(|object| object.revocation())
+                    .collect(),
+            );
+            match list.save(&state.dirs.revocations()) {
+                Ok(()) => changed.notified().await,
+                Err(error) => {
+                    tracing::warn!(
+                        error = error_chain(&error),
+                        "the revocations are not saved yet"
+                    );
+                    let _nothing_changed = timeout(RETRY_DELAY_MAX, changed.notified()).await;
+                }
+            }
+        }
+    }
+
+    async fn sync_addons(&self) {
+        let (dirs, mut last) = (&self.updater.state.dirs, None);
+        while self.updater.role.is_master() {
+            let files = addon_files::read(dirs);
+            let is_known = last.as_ref().is_some_and(|(known, at): &(_, Instant)| {
+                Some(known) == files.as_ref() && at.elapsed() < ADDONS_RESYNC_INTERVAL
+            });
+            if let Some(files) = files.filter(|_| !is_known) {
+                match addon_files::sync(&files, dirs, &self.client).await {
+                    Ok(ignored) => {
+                        *self.ignored_addons.lock() = ignored;
+                        self.report_due.notify_one();
+                        last = Some((files, Instant::now()));
+                    }
+                    Err(error) => tracing::warn!(
+                        error = error_chain(&error),
+                        "the directory of addons is not applied yet"
+                    ),
+                }
+            }
+            sleep(ADDONS_INTERVAL).await;
+        }
+    }
+}
+
+/// The file systems of these directories, each once.
+fn disks(dirs: [&Path; 2]) -> Vec<DiskReport> {
+    let mut devices = Vec::new();
+    let disk = |dir: &Path| {
+        let (device, disk) = (dir.metadata().ok()?.dev(), rustix::fs::statvfs(dir).ok()?);
+        let is_new = !devices.contains(&device);
+        devices.push(device);
+        is_new.then(|| DiskReport {
+            path: dir.display().to_string(),
+            capacity_bytes: disk.f_blocks * disk.f_frsize,
+            used_percent: 100 - disk.f_bavail * 100 / disk.f_blocks.max(1),
+        })
+    };
+    dirs.into_iter().filter_map(disk).collect()
+}

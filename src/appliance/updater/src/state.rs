@@ -1,0 +1,139 @@
+//! [`NodeState`]: the assignment that a node runs with, and its trial.
+
+use std::io;
+use std::time::Duration;
+
+use kontiki_base::CancellationToken;
+use kontiki_cluster::{Assignment, Profile};
+use kontiki_machine::release::program_version;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use crate::dirs::{ACTIVE, FAILURE, PREVIOUS, TRIAL, UpdaterDirs};
+use crate::{launcher, profile_files};
+
+/// An assignment with its profile, as it is stored.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Applied {
+    /// The assignment.
+    pub assignment: Assignment,
+    /// Its profile.
+    pub profile: Profile,
+    /// Whether the node was healthy before it, and so has to be healthy with it.
+    pub(crate) was_healthy: bool,
+    /// The boot that has asked for a reboot into it.
+    pub(crate) reboot_from: Option<String>,
+}
+
+impl Applied {
+    /// A profile with this program, and without own options.
+    pub fn of(profile: Profile) -> Applied {
+        let assignment = Assignment {
+            profile: profile.id.clone(),
+            version: program_version().to_owned(),
+            ..Assignment::default()
+        };
+        Applied {
+            assignment,
+            profile,
+            ..Applied::default()
+        }
+    }
+
+    /// What a start would run with; `None` until the machine has had an assignment.
+    pub fn read(dirs: &UpdaterDirs) -> Option<Applied> {
+        dirs.read(TRIAL).or_else(|| dirs.read(ACTIVE))
+    }
+
+    /// Writes the files that the profile contains.
+    ///
+    /// # Errors
+    /// A file cannot be written.
+    pub fn write_files(&self, dirs: &UpdaterDirs) -> io::Result<()> {
+        profile_files::write(&self.profile, dirs)
+    }
+}
+
+/// The state of a running node.
+#[derive(Debug)]
+pub struct NodeState {
+    /// Its directories.
+    pub dirs: UpdaterDirs,
+    /// Cancelled when the node should stop in order and start again.
+    pub restart: CancellationToken,
+    running: Mutex<Applied>,
+    /// While it is on trial: why it is not confirmed yet.
+    trial: Mutex<Option<String>>,
+}
+
+impl NodeState {
+    /// The state of a node that starts with this assignment, or with a profile from its flags.
+    pub fn new(dirs: UpdaterDirs, running: Applied) -> NodeState {
+        let is_trial = dirs.read::<Applied>(TRIAL).is_some();
+        NodeState {
+            dirs,
+            restart: CancellationToken::new(),
+            running: Mutex::new(running),
+            trial: Mutex::new(is_trial.then(|| "it has not reached the cluster".to_owned())),
+        }
+    }
+
+    /// What the node runs with.
+    pub fn running(&self) -> Applied {
+        self.running.lock().clone()
+    }
+
+    pub(crate) fn is_on_trial(&self) -> bool {
+        self.trial.lock().is_some()
+    }
+
+    pub(crate) fn note_trial_problem(&self, problem: String) {
+        if let Some(why) = &mut *self.trial.lock() {
+            *why = problem;
+        }
+    }
+
+    /// Undoes a trial that is not confirmed in time, and asks for a restart.
+    pub async fn supervise_trial(&self) {
+        let running = self.running();
+        // The boot loader watches over the trial of a new node image.
+        if self.is_on_trial() && running.reboot_from.is_none() {
+            let seconds = running.assignment.trial_seconds;
+            tokio::time::sleep(Duration::from_secs(seconds.into())).await;
+            if let Some(why) = &*self.trial.lock()
+                && launcher::undo(
+                    &self.dirs,
+                    TRIAL,
+                    &format!("it was not healthy within {seconds} s: {why}"),
+                )
+            {
+                self.restart.cancel();
+            }
+        }
+    }
+
+    /// Ends the trial.
+    pub(crate) fn confirm(&self) -> io::Result<()> {
+        let (mut trial, dirs) = (self.trial.lock(), &self.dirs);
+        let earlier = dirs.read::<Applied>(ACTIVE);
+        dirs.remove(PREVIOUS)?;
+        if !dirs.is_image && earlier.is_some_and(|e| e.assignment.version != program_version()) {
+            std::fs::hard_link(dirs.cluster().join(ACTIVE), dirs.cluster().join(PREVIOUS))?;
+        }
+        dirs.rename(TRIAL, ACTIVE)?;
+        kontiki_host::exec::set_alarm(0);
+        *trial = None;
+        Ok(())
+    }
+
+    /// Stores an assignment without a trial: it needs no restart, or the machine has just joined.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn adopt(&self, applied: Applied) -> io::Result<()> {
+        self.dirs.write(ACTIVE, &applied)?;
+        *self.running.lock() = applied;
+        self.dirs.remove(FAILURE)
+    }
+}

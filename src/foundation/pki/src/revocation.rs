@@ -1,0 +1,127 @@
+//! [`RevocationList`]: the client certificates that the servers of a machine refuse.
+
+use std::path::Path;
+
+use jiff::Timestamp;
+use rustls_pki_types::CertificateDer;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use crate::files::{self, ReadableBy};
+use crate::{CertificateSummary, Error};
+
+/// The revocation of some certificates.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Revocation {
+    /// The certificate with this [fingerprint](CertificateSummary::fingerprint).
+    Certificate(String),
+    /// The certificates of a user that were issued before a time.
+    User(String, Timestamp),
+}
+
+impl Revocation {
+    fn covers(&self, certificate: &CertificateSummary) -> bool {
+        match self {
+            Revocation::Certificate(fingerprint) => *fingerprint == certificate.fingerprint,
+            Revocation::User(user, time) => {
+                *user == certificate.user && certificate.issued_at.is_none_or(|at| at < *time)
+            }
+        }
+    }
+}
+
+/// The revocations of a cluster. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct RevocationList(watch::Sender<Vec<Revocation>>);
+
+impl RevocationList {
+    /// Replaces the revocations.
+    pub fn replace(&self, mut new: Vec<Revocation>) {
+        new.sort();
+        self.0
+            .send_if_modified(|old| std::mem::replace(old, new) != *old);
+    }
+
+    /// Replaces the revocations by those of a file, if it exists.
+    ///
+    /// # Errors
+    /// The file cannot be read, or is damaged.
+    pub fn load(&self, path: &Path) -> Result<(), Error> {
+        if let Some(text) = files::read(path)? {
+            self.replace(serde_json::from_str(&text).map_err(|e| Error::Malformed {
+                path: path.display().to_string(),
+                why: e.to_string(),
+            })?);
+        }
+        Ok(())
+    }
+
+    /// Saves the revocations, so that they apply from the first connection after a start.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn save(&self, path: &Path) -> Result<(), Error> {
+        let text = serde_json::json!(*self.0.borrow()).to_string();
+        files::write(path, &text, ReadableBy::Owner)
+    }
+
+    /// Whether a certificate is revoked.
+    pub fn contains(&self, certificate: &CertificateSummary) -> bool {
+        self.0.borrow().iter().any(|r| r.covers(certificate))
+    }
+
+    /// Completes when the first certificate of a chain is revoked; never for an empty chain.
+    pub fn wait_until_revoked(
+        &self,
+        chain: &[CertificateDer<'_>],
+    ) -> impl Future<Output = ()> + Send + use<> {
+        let leaf = chain.first().and_then(CertificateSummary::from_der);
+        let mut list = self.0.subscribe();
+        async move {
+            if let Some(leaf) = leaf
+                && list
+                    .wait_for(|all| all.iter().any(|r| r.covers(&leaf)))
+                    .await
+                    .is_ok()
+            {
+                return;
+            }
+            std::future::pending().await
+        }
+    }
+
+    /// Reports each later change.
+    pub fn changes(&self) -> watch::Receiver<Vec<Revocation>> {
+        self.0.subscribe()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Ca, CertificateProfile};
+
+    #[test]
+    fn a_user_is_revoked_up_to_a_time() {
+        let ca = Ca::create("test").expect("a CA");
+        let issue = |user| {
+            let identity = ca.issue(&CertificateProfile::client(user, "team"));
+            CertificateSummary::from_pem(&identity.expect("issued").cert_pem).expect("a summary")
+        };
+        let (first, second) = (issue("a"), issue("b"));
+        let at = first.issued_at.expect("the serial number has the time");
+        let list = RevocationList::default();
+        list.replace(vec![Revocation::User("a".into(), at)]);
+        assert!(!list.contains(&first), "it was not issued earlier");
+        let undated = CertificateSummary {
+            issued_at: None,
+            ..first.clone()
+        };
+        assert!(list.contains(&undated));
+        list.replace(vec![Revocation::User("a".into(), Timestamp::MAX)]);
+        assert!(list.contains(&first) && !list.contains(&second));
+        list.replace(vec![Revocation::Certificate(second.fingerprint.clone())]);
+        assert!(!list.contains(&first) && list.contains(&second) && !list.contains(&issue("b")));
+    }
+}

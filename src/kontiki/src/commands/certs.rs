@@ -1,0 +1,318 @@
+//! `kontiki certs`: lists certificates, revokes them, and rotates the CAs.
+
+use std::io::Write;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use bytes::Bytes;
+use kontiki_cluster::{
+    API_VERSION, CaStatus, ClusterConfig, Machine, RevocationObject, SeenClient, machines,
+    revocations,
+};
+use kontiki_pki::{CertificateSummary, RevocationList, RotationPhase};
+use kontiki_reconcile::ListParams;
+use serde_json::{Value, json};
+
+use super::cluster_access::ClusterAccess;
+use super::{kubeconfig, output, upgrade};
+
+/// The subcommands of `certs`.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum CertsCommand {
+    /// Lists the CA, the certificates of the machines, and those that clients have used
+    List(ClusterAccess),
+    /// Replaces all CAs of the cluster; pods and existing kubeconfigs go on
+    RotateCa(RotateArgs),
+    /// Makes all servers refuse a user's certificates, and close their connections
+    Revoke(RevokeArgs),
+}
+
+/// Options of `certs rotate-ca`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RotateArgs {
+    #[command(flatten)]
+    access: ClusterAccess,
+    /// Ends a rotation: certificates of the old CA are refused from then on
+    #[arg(long)]
+    retire: bool,
+    /// Retires the old CA even if machines or clients still use it
+    #[arg(long, requires = "retire")]
+    force: bool,
+    /// For a key that was stolen: retires the old CA at once, and replaces the cluster's other keys
+    #[arg(long, conflicts_with = "retire")]
+    stolen: bool,
+}
+
+/// Options of `certs revoke`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RevokeArgs {
+    #[command(flatten)]
+    access: ClusterAccess,
+    /// The user, whose certificates up to now are revoked
+    #[arg(required_unless_present = "fingerprint")]
+    user: Option<String>,
+    /// Revokes only the certificate with this SHA-256, or with this start of one in `certs list`
+    #[arg(long, value_name = "HEX", conflicts_with = "user")]
+    fingerprint: Option<String>,
+    /// A note for `kubectl get revocations`
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    /// Also revokes the certificate that this command uses
+    #[arg(long)]
+    force: bool,
+}
+
+pub(super) async fn run(command: &CertsCommand) -> Result<()> {
+    let out = &mut output::stdout();
+    match command {
+        CertsCommand::List(access) => list(access, out).await,
+        CertsCommand::RotateCa(args) => rotate(args, out).await,
+        CertsCommand::Revoke(args) => revoke(args, out).await,
+    }
+}
+
+/// What the machines report, and the revocations.
+struct Inventory {
+    machines: Vec<Machine>,
+    revoked: RevocationList,
+}
+
+impl Inventory {
+    async fn read(access: &ClusterAccess) -> Result<Inventory> {
+        let (client, revoked) = (upgrade::client(access)?, RevocationList::default());
+        let objects: Vec<RevocationObject> =
+            client.list(revocations(), ListParams::default()).await?;
+        revoked.replace(objects.iter().map(RevocationObject::revocation).collect());
+        Ok(Inventory {
+            machines: client.list(machines(), ListParams::default()).await?,
+            revoked,
+        })
+    }
+
+    /// Each certificate, with the place where it is or was seen.
+    fn certificates(&self) -> Vec<(String, CertificateSummary)> {
+        let reports = self
+            .machines
+            .iter()
+            .filter_map(|m| Some((&m.metadata.name, m.status.observed.as_ref()?)));
+        let own = reports.clone().flat_map(|(name, o)| {
+            o.certificates
+                .iter()
+                .map(move |c| (format!("{name}:{}", c.name), c.certificate.clone()))
+        });
+        let clients = SeenClient::newest_of(reports.flat_map(|(_, o)| o.clients.clone()));
+        own.chain(clients.into_iter().map(|c| {
+            (
+                format!("client at {}, {}", c.address, c.last_seen.strftime("%F %R")),
+                c.certificate,
+            )
+        }))
+        .collect()
+    }
+
+    fn print_users_of_old_ca(&self, ca: &CaStatus, out: &mut dyn Write) -> Result<()> {
+        let users = Machine::users_of_earlier_cas(&self.machines, &self.revoked, ca.generation);
+        writeln!(
+            out,
+            "The old CA is still trusted, until `kontiki certs rotate-ca --retire`."
+        )?;
+        if users.is_empty() {
+            writeln!(
+                out,
+                "No machine uses it, and no client has in the last 30 days."
+            )?;
+        }
+        Ok(users
+            .iter()
+            .try_for_each(|user| writeln!(out, "It is used by {user}."))?)
+    }
+}
+
+async fn list(access: &ClusterAccess, out: &mut dyn Write) -> Result<()> {
+    let (ca, inventory) = (
+        upgrade::config(access).await?.status.ca,
+        Inventory::read(access).await?,
+    );
+    let rows = inventory.certificates().into_iter().map(|(place, c)| {
+        let end = if inventory.revoked.contains(&c) {
+            "revoked".to_owned()
+        } else {
+            c.not_after.strftime("%F").to_string()
+        };
+        [
+            place,
+            c.user,
+            c.groups.join(","),
+            c.ca_generation.to_string(),
+            end,
+            c.fingerprint.chars().take(16).collect(),
+        ]
+    });
+    write!(
+        out,
+        "{}",
+        kontiki_cli::render_table(
+            ["WHERE", "USER", "GROUPS", "CA", "EXPIRES", "FINGERPRINT"],
+            rows
+        )
+    )?;
+    writeln!(
+        out,
+        "\nCA {} issues, and expires on {}. Its pin is {}",
+        ca.generation,
+        ca.not_after.strftime("%F"),
+        ca.pin
+    )?;
+    match (&ca.failure, ca.is_rotating, ca.phase) {
+        (Some(why), ..) => writeln!(
+            out,
+            "The rotation has stopped: {why}. `kontiki certs rotate-ca` tries again."
+        )?,
+        (None, true, _) => writeln!(
+            out,
+            "A rotation is under way; `kontiki upgrade status` shows the machines."
+        )?,
+        (None, false, Some(RotationPhase::Issuing)) => inventory.print_users_of_old_ca(&ca, out)?,
+        (None, false, _) => {}
+    }
+    Ok(())
+}
+
+/// Asks for a step of the rotation, and waits until the CAs are in this phase.
+async fn step(
+    access: &ClusterAccess,
+    path: &str,
+    phase: Option<RotationPhase>,
+    out: &mut dyn Write,
+) -> Result<CaStatus> {
+    let mut earlier_failure = upgrade::config(access).await?.status.ca.failure;
+    let (client, path) = (access.connect()?, format!("/kontiki/v1/ca/{path}"));
+    let answer = client
+        .request_raw(http::Method::POST, &path, "", Bytes::new())
+        .await?;
+    let generation = serde_json::from_slice::<Value>(&answer.body)?["generation"]
+        .as_u64()
+        .unwrap_or_default();
+    let is_over = |config: &ClusterConfig| {
+        let ca = &config.status.ca;
+        earlier_failure.take_if(|_| ca.failure.is_none());
+        ca.failure != earlier_failure
+            || u64::from(ca.generation) >= generation
+                && !ca.is_rotating
+                && (ca.phase == phase || ca.phase.is_none())
+    };
+    let ca = upgrade::watch(access, is_over, out).await?.status.ca;
+    if let Some(why) = &ca.failure {
+        bail!(
+            "{why}. The machines return to the phase before; run this command again when the cause is removed"
+        );
+    }
+    Ok(ca)
+}
+
+async fn rotate(args: &RotateArgs, out: &mut dyn Write) -> Result<()> {
+    let access = &args.access;
+    if !args.retire {
+        let ca = step(access, "rotate", Some(RotationPhase::Issuing), out).await?;
+        writeln!(
+            out,
+            "CA {} issues all certificates. Its pin is {}",
+            ca.generation, ca.pin
+        )?;
+        // A master has renewed its own kubeconfigs.
+        if kubeconfig::own_certificate(access)?.is_some_and(|own| own.ca_generation < ca.generation)
+        {
+            let renewed = kubeconfig::renew(access, kubeconfig::RENEWAL_TTL, out).await;
+            renewed.context("this kubeconfig still has a certificate of the old CA; get a new one before that is retired")?;
+        }
+        if !args.stolen {
+            return Inventory::read(access)
+                .await?
+                .print_users_of_old_ca(&ca, out);
+        }
+    }
+    let query = match (args.stolen, args.force) {
+        (true, _) => "?stolen&force",
+        (false, true) => "?force",
+        (false, false) => "",
+    };
+    step(access, &format!("retire{query}"), None, out).await?;
+    writeln!(out, "The old CA is retired.")?;
+    if args.stolen {
+        let client = access.connect()?;
+        kontiki_cli::secrets::rotate_key(&client, out).await?;
+        kontiki_cli::secrets::print_recovery_file(&client, true, &mut std::io::sink()).await?;
+        kontiki_cli::service_accounts::rotate_key(&client, None, out).await?;
+        kontiki_cli::service_accounts::retire_keys(&client, out).await?;
+        writeln!(
+            out,
+            "Snapshots have a new key: save the output of `kontiki snapshot recovery-file`, and take one."
+        )?;
+        writeln!(
+            out,
+            "Look for bindings, bootstrap tokens and pods that were made with the stolen key, and replace the content of Secrets."
+        )?;
+    }
+    Ok(())
+}
+
+async fn revoke(args: &RevokeArgs, out: &mut dyn Write) -> Result<()> {
+    let known = Inventory::read(&args.access).await?.certificates();
+    let mut fingerprint = args
+        .fingerprint
+        .as_ref()
+        .map(|text| text.to_lowercase().replace(':', ""));
+    if let Some(start) = fingerprint.as_mut().filter(|start| start.len() < 64) {
+        let mut matching = known
+            .iter()
+            .map(|(_, c)| &c.fingerprint)
+            .filter(|f| f.starts_with(&**start));
+        let found = matching
+            .next()
+            .filter(|first| matching.all(|other| other == *first));
+        *start = found
+            .with_context(|| {
+                format!("not exactly one fingerprint in `kontiki certs list` begins with {start:?}")
+            })?
+            .clone();
+    }
+    let is_meant = |c: &CertificateSummary| {
+        Some(&c.user) == args.user.as_ref() || Some(&c.fingerprint) == fingerprint.as_ref()
+    };
+    if !args.force {
+        ensure!(
+            !kubeconfig::own_certificate(&args.access)?.is_some_and(|own| is_meant(&own)),
+            "this command uses that certificate. Masters replace their own kubeconfigs; elsewhere, run `kontiki kubeconfig create` for another user first. --force revokes it anyway"
+        );
+        if let Some((_, node)) = known
+            .iter()
+            .find(|(_, c)| is_meant(c) && c.user.starts_with("system:node:"))
+        {
+            bail!(
+                "{} is a machine, which `kubectl delete machine` drains, removes and revokes. --force only revokes it",
+                node.user
+            );
+        }
+    }
+    let object = json!({
+        "apiVersion": API_VERSION, "kind": "Revocation", "metadata": {"generateName": "revocation-"},
+        "spec": {"user": args.user, "fingerprint": fingerprint, "reason": args.reason},
+    });
+    let created = upgrade::client(&args.access)?
+        .create(revocations(), "", &object)
+        .await?;
+    // It covers the whole second of its creation, and the next command may issue a certificate.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let name = kontiki_api::object::name(&created);
+    writeln!(
+        out,
+        "revoked; `kubectl delete revocation {name}` takes that back"
+    )?;
+    if !known.iter().any(|(_, c)| is_meant(c)) {
+        writeln!(
+            out,
+            "No master has seen such a certificate in the last 30 days: check the spelling."
+        )?;
+    }
+    Ok(())
+}

@@ -1,0 +1,373 @@
+//! `kontiki upgrade`: conveniences around `spec.version` of the ClusterConfig. The leader does the
+//! work, so a command can be interrupted at any time.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use bytes::Bytes;
+use kontiki_api::conditions;
+use kontiki_client::percent_encode;
+use kontiki_cluster::{
+    CLUSTER_NAME, ClusterConfig, Machine, RETRY_ANNOTATION, UP_TO_DATE, UpgradePlan,
+    cluster_configs, is_older, machines, reason,
+};
+use kontiki_pushedimages::ImageClient;
+use kontiki_pushedimages::release::ReleaseFiles;
+use kontiki_reconcile::{CallError, Client, ListParams, PatchKind};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::cluster_access::ClusterAccess;
+use super::output;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A master of the node image may take this long to reboot, and to return to its earlier release.
+const SILENCE_MAX: Duration = Duration::from_mins(20);
+
+/// The subcommands of `upgrade`.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum UpgradeCommand {
+    /// Gives a release to the masters, and changes nothing else
+    Push {
+        #[command(flatten)]
+        access: ClusterAccess,
+        /// The directory with release.json
+        dir: PathBuf,
+    },
+    /// Runs the checks of an upgrade, and lists its steps
+    Plan(ReleaseArgs),
+    /// Sets spec.version if the checks pass, and waits until the cluster has that release
+    Apply(ReleaseArgs),
+    /// Prints how far the last change of the ClusterConfig is; fails if it is blocked or was undone
+    Status {
+        #[command(flatten)]
+        access: ClusterAccess,
+        /// Waits until it has ended
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Lets no further machine change
+    Pause(ClusterAccess),
+    /// Ends a pause, and tries a change again that was undone
+    Resume(ClusterAccess),
+    /// Returns to the release before the last upgrade; no write is lost
+    Rollback(ClusterAccess),
+    /// Lets the release use its new formats and fields; there is no rollback afterwards
+    Finalize(ClusterAccess),
+}
+
+/// The release of an upgrade.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ReleaseArgs {
+    #[command(flatten)]
+    access: ClusterAccess,
+    /// The version, as in 0.2.0, or the directory of a release, which is pushed first
+    #[arg(value_name = "VERSION|DIR")]
+    release: String,
+}
+
+pub(super) async fn run(command: &UpgradeCommand) -> Result<()> {
+    let out = &mut output::stdout();
+    match command {
+        UpgradeCommand::Push { access, dir } => push(access, dir, out).await.map(drop),
+        UpgradeCommand::Plan(args) => plan(args, out).await.map(drop),
+        UpgradeCommand::Apply(args) => {
+            let before = config(&args.access).await?;
+            let version = plan(args, out).await?;
+            let other = before
+                .status
+                .target_version
+                .as_ref()
+                .filter(|target| **target != version);
+            if let Some(other) = other {
+                bail!(
+                    "the change to {other} is under way; wait for it, or undo it with `kontiki upgrade rollback`"
+                );
+            }
+            let is_same = config(&args.access).await?.spec.version == before.spec.version;
+            ensure!(
+                is_same,
+                "spec.version was changed meanwhile; `kontiki upgrade status` shows to what"
+            );
+            change_and_follow(&args.access, json!({"version": version}), out).await
+        }
+        UpgradeCommand::Status { access, wait } => {
+            let config = if *wait {
+                follow(access, 0, out).await?
+            } else {
+                config(access).await?
+            };
+            print_status(access, &config, out).await
+        }
+        UpgradeCommand::Pause(access) => {
+            patch(access, &json!({"spec": {"rollout": {"paused": true}}})).await?;
+            Ok(writeln!(
+                out,
+                "no further machine changes until `kontiki upgrade resume`"
+            )?)
+        }
+        UpgradeCommand::Resume(access) => change_and_follow(access, json!({}), out).await,
+        UpgradeCommand::Rollback(access) => {
+            let ClusterConfig { spec, status, .. } = config(access).await?;
+            let is_asked = spec
+                .version
+                .is_some_and(|version| is_older(&status.version, &version));
+            let version = if is_asked {
+                &status.version
+            } else {
+                &status.finalized_version
+            };
+            ensure!(
+                is_asked || *version != status.version,
+                "the cluster is finalized at {version}, so there is no release to return to"
+            );
+            change_and_follow(access, json!({"version": version}), out).await
+        }
+        UpgradeCommand::Finalize(access) => {
+            let version = config(access).await?.status.version;
+            patch(access, &json!({"spec": {"finalizedVersion": version}})).await?;
+            let is_blocked = |config: &ClusterConfig| {
+                !matches!(
+                    state(config).0,
+                    reason::UP_TO_DATE | reason::MACHINES_BEHIND | reason::PROGRESSING
+                )
+            };
+            let config = watch(
+                access,
+                |c| c.status.finalized_version == version || is_blocked(c),
+                out,
+            )
+            .await?;
+            ensure!(
+                config.status.finalized_version == version,
+                "{version} is finalized when this is resolved: {}",
+                state(&config).1
+            );
+            Ok(writeln!(out, "{version} is finalized")?)
+        }
+    }
+}
+
+/// A client for the API.
+pub(super) fn client(access: &ClusterAccess) -> Result<Client> {
+    Ok(Client::new(Arc::new(access.connect()?), "kontiki"))
+}
+
+/// The ClusterConfig.
+pub(super) async fn config(access: &ClusterAccess) -> Result<ClusterConfig> {
+    match client(access)?
+        .get(cluster_configs(), "", CLUSTER_NAME)
+        .await
+    {
+        Err(e) if e.is_not_found() => bail!(
+            "the cluster has no ClusterConfig: its leader runs an earlier release, or not all controllers"
+        ),
+        found => found.context("cannot read the ClusterConfig"),
+    }
+}
+
+async fn patch(access: &ClusterAccess, patch: &Value) -> Result<ClusterConfig> {
+    let client = client(access)?;
+    let patched = client
+        .patch(
+            cluster_configs(),
+            ("", CLUSTER_NAME),
+            "",
+            PatchKind::Merge,
+            patch,
+        )
+        .await?;
+    Ok(ClusterConfig::deserialize(patched)?)
+}
+
+async fn push(access: &ClusterAccess, dir: &Path, out: &mut dyn Write) -> Result<String> {
+    let release = ReleaseFiles::read(dir)
+        .with_context(|| format!("{} is not a whole release", dir.display()))?;
+    let (version, architecture) = (
+        release.manifest.version.to_string(),
+        release.manifest.architecture.clone(),
+    );
+    ImageClient(access.connect()?)
+        .push_release(release)
+        .await
+        .context("cannot push the release")?;
+    writeln!(out, "pushed {version} for {architecture}")?;
+    Ok(version)
+}
+
+/// Returns the version.
+async fn plan(args: &ReleaseArgs, out: &mut dyn Write) -> Result<String> {
+    let version = match Path::new(&args.release) {
+        dir if dir.is_dir() || args.release.contains('/') => push(&args.access, dir, out).await?,
+        _ => args.release.trim_start_matches('v').to_owned(),
+    };
+    ensure!(
+        version == "0.0.0" || is_older("0.0.0", &version),
+        "{:?} is neither a version such as 0.2.0 nor a directory",
+        args.release
+    );
+    let (path, client) = (
+        format!("/kontiki/v1/upgrade-plan/{}", percent_encode(&version)),
+        args.access.connect()?,
+    );
+    let answer = client
+        .request_raw(http::Method::GET, &path, "", Bytes::new())
+        .await;
+    let plan: UpgradePlan =
+        serde_json::from_slice(&answer.context("cannot check the upgrade")?.body)?;
+    let rows = plan.checks.iter().map(|check| match check.result.clone() {
+        Ok(found) => [check.name.clone(), "ok".to_owned(), found],
+        Err(why) => [check.name.clone(), "BLOCKS".to_owned(), why],
+    });
+    write!(
+        out,
+        "{}",
+        kontiki_cli::render_table(["CHECK", "RESULT", "DETAILS"], rows)
+    )?;
+    if let Some(obstacles) = plan.obstacles() {
+        bail!("nothing was changed: {obstacles}");
+    }
+    for (number, step) in (1..).zip(&plan.steps) {
+        writeln!(out, "{number}. {step}")?;
+    }
+    Ok(version)
+}
+
+/// The reason and the message of the condition `UpToDate`.
+fn state(config: &ClusterConfig) -> (&str, &str) {
+    let condition = conditions::find(&config.status.conditions, UP_TO_DATE);
+    let current =
+        condition.filter(|_| config.status.observed_generation >= config.metadata.generation);
+    current.map_or((reason::PROGRESSING, "waiting for the leader"), |c| {
+        (&c.reason, &c.message)
+    })
+}
+
+async fn change_and_follow(
+    access: &ClusterAccess,
+    mut spec: Value,
+    out: &mut dyn Write,
+) -> Result<()> {
+    spec["rollout"]["paused"] = Value::Null;
+    let before = config(access).await?;
+    let metadata = json!({"annotations": {RETRY_ANNOTATION: jiff::Timestamp::now()}});
+    let asked = patch(access, &json!({"metadata": metadata, "spec": spec})).await?;
+    // An annotation leaves the generation as it is, so the status may still be that of the last try.
+    if asked.metadata.generation == before.metadata.generation
+        && matches!(state(&before).0, reason::ROLLED_BACK | reason::BLOCKED)
+    {
+        let deadline = Instant::now() + Duration::from_secs(5);
+        watch(
+            access,
+            |c| state(c) != state(&before) || Instant::now() > deadline,
+            &mut std::io::sink(),
+        )
+        .await?;
+    }
+    let config = follow(access, asked.metadata.generation, out).await?;
+    print_status(access, &config, out).await?;
+    ensure!(
+        config.spec.version == asked.spec.version,
+        "spec.version was changed meanwhile"
+    );
+    Ok(())
+}
+
+async fn follow(
+    access: &ClusterAccess,
+    generation: i64,
+    out: &mut dyn Write,
+) -> Result<ClusterConfig> {
+    let has_ended = |c: &ClusterConfig| {
+        c.metadata.generation >= generation
+            && !matches!(state(c).0, reason::PROGRESSING | reason::ROLLING_BACK)
+    };
+    watch(access, has_ended, out).await
+}
+
+/// Prints each step of the leader until a condition holds. Masters restart meanwhile.
+pub(super) async fn watch(
+    access: &ClusterAccess,
+    mut is_over: impl FnMut(&ClusterConfig) -> bool,
+    out: &mut dyn Write,
+) -> Result<ClusterConfig> {
+    let (mut last_answer, mut last_line, mut api) =
+        (Instant::now(), String::new(), client(access)?);
+    loop {
+        let line = match api
+            .get::<ClusterConfig>(cluster_configs(), "", CLUSTER_NAME)
+            .await
+        {
+            Ok(config) if is_over(&config) => return Ok(config),
+            Ok(config) => {
+                last_answer = Instant::now();
+                Some(state(&config))
+                    .filter(|(reason, _)| *reason != reason::UP_TO_DATE)
+                    .map(|(_, step)| step.to_owned())
+            }
+            Err(CallError::Refused(e))
+                if matches!(e.code(), 401 | 403 | 404)
+                    && last_answer.elapsed() > Duration::from_secs(10) =>
+            {
+                bail!(e)
+            }
+            Err(e) if last_answer.elapsed() > SILENCE_MAX => {
+                return Err(e).context("the cluster goes on without this command");
+            }
+            Err(e) => {
+                // A master may have written a new kubeconfig.
+                api = client(access)?;
+                (last_answer.elapsed() > Duration::from_secs(10))
+                    .then(|| format!("waiting for an answer: {e}"))
+            }
+        };
+        if let Some(line) = line.filter(|line| *line != last_line) {
+            writeln!(out, "{line}")?;
+            last_line = line;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn print_status(
+    access: &ClusterAccess,
+    config: &ClusterConfig,
+    out: &mut dyn Write,
+) -> Result<()> {
+    let all: Vec<Machine> = client(access)?
+        .list(machines(), ListParams::default())
+        .await?;
+    let rows = all.into_iter().map(|machine| {
+        let condition = conditions::find(&machine.status.conditions, UP_TO_DATE)
+            .cloned()
+            .unwrap_or_default();
+        [
+            machine.metadata.name,
+            machine.status.observed.unwrap_or_default().version,
+            condition.reason,
+            condition.message,
+        ]
+    });
+    write!(
+        out,
+        "{}",
+        kontiki_cli::render_table(["MACHINE", "VERSION", "STATE", "DETAILS"], rows)
+    )?;
+    let (status, (state, message)) = (&config.status, state(config));
+    if status.finalized_version != status.version {
+        let earlier = &status.finalized_version;
+        writeln!(
+            out,
+            "`kontiki upgrade rollback` returns to {earlier}, until `kontiki upgrade finalize` or the next upgrade"
+        )?;
+    }
+    ensure!(
+        !matches!(state, reason::BLOCKED | reason::ROLLED_BACK),
+        "{state}: {message}"
+    );
+    Ok(writeln!(out, "{state}: {message}")?)
+}

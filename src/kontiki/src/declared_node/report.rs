@@ -1,0 +1,208 @@
+//! Starts the updater of a node, and tells it about the node's health, certificates and clients.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use jiff::{SignedDuration, Timestamp};
+use kontiki_base::Tasks;
+use kontiki_client::RestClient;
+use kontiki_cluster::{BackupReport, MachineCertificate, Observed, Profile, SeenClient};
+use kontiki_machine::MachineRole;
+use kontiki_operator::RecordStore;
+use kontiki_pki::{CertificateSummary, files};
+use kontiki_pushedimages::ImageClient;
+use kontiki_reconcile::{Api, CallError, Client};
+use kontiki_snapshot::schedule::SnapshotSchedule;
+use kontiki_updater::{Applied, RunningNode, Updater};
+
+use super::DeclaredNode;
+use crate::config::documents::read_file;
+use crate::service::NodeRole;
+
+const MASTER_CERTIFICATES: [&str; 8] = [
+    "apiserver.crt",
+    "apiserver-kubelet-client.crt",
+    "front-proxy-client.crt",
+    "kubelet.crt",
+    "node.crt",
+    "machine-api.crt",
+    "admin.crt",
+    "super-admin.crt",
+];
+const WORKER_CERTIFICATES: [&str; 3] = [
+    "kubelet-client.pem",
+    "kubelet-server.pem",
+    "machine-api.pem",
+];
+const CLIENTS_MAX: usize = 200;
+const CLIENT_AGE_MAX: SignedDuration = SignedDuration::from_hours(30 * 24);
+/// A newer connection of a client is reported after this time, to save writes.
+const LAST_SEEN_PRECISION: SignedDuration = SignedDuration::from_hours(1);
+
+/// The running components of a node.
+pub(crate) struct NodeParts {
+    pub(crate) api: Arc<dyn Api>,
+    /// A client with the node's identity: of its own API server on a master.
+    pub(crate) own_client: RestClient,
+    /// The same for all masters.
+    pub(crate) masters: RestClient,
+    pub(crate) master: Option<MasterParts>,
+}
+
+/// Those of a master.
+#[derive(Clone)]
+pub(crate) struct MasterParts {
+    pub(crate) records: RecordStore,
+    pub(crate) snapshots: Arc<SnapshotSchedule>,
+}
+
+struct ReportingNode(Arc<DeclaredNode>, NodeParts);
+
+impl NodeParts {
+    /// The profile of workers with this ID, or with `current` the one that the cluster has.
+    ///
+    /// # Errors
+    /// There is none, or no master answers.
+    pub(crate) async fn worker_profile(
+        client: &RestClient,
+        id: &str,
+    ) -> Result<Profile, CallError> {
+        let path = format!("/kontiki/v1/worker-profiles/{id}");
+        let answer = client
+            .request_raw(http::Method::GET, &path, "", Bytes::new())
+            .await?;
+        serde_json::from_slice(&answer.body).map_err(|e| CallError::Malformed(e.to_string()))
+    }
+}
+
+impl DeclaredNode {
+    /// Starts the updater, when all other components run.
+    pub(crate) fn start_updater(self: &Arc<Self>, parts: NodeParts, tasks: &Tasks) {
+        if self.role.is_master() && !self.config.follows_cluster_config() {
+            return;
+        }
+        let updater = Updater {
+            name: self.config.node_name.clone(),
+            role: match self.role {
+                NodeRole::MasterAndWorker => MachineRole::MasterWorker,
+                NodeRole::Master => MachineRole::Master,
+                NodeRole::Worker => MachineRole::Worker,
+            },
+            state: self.state.clone(),
+            api: parts.api.clone(),
+            masters: ImageClient(parts.masters.clone()),
+            eviction_bytes: self.config.eviction_bytes().unwrap_or_default(),
+            revocations: self.revocations.clone(),
+            node: Arc::new(ReportingNode(self.clone(), parts)),
+        };
+        updater.start(tasks);
+    }
+
+    /// The clients of the last report, with those that have connected since. Nodes are left out
+    /// unless they have the old CA: their Machines have their certificates.
+    fn clients(&self, reported: &[SeenClient]) -> Vec<SeenClient> {
+        let (now, generation) = (
+            Timestamp::now(),
+            self.state.running().profile.trust.generation,
+        );
+        let is_known = |new: &SeenClient| {
+            let is_same = |old: &&SeenClient| {
+                (&old.address, &old.certificate) == (&new.address, &new.certificate)
+            };
+            reported
+                .iter()
+                .filter(is_same)
+                .any(|old| new.last_seen.duration_since(old.last_seen) < LAST_SEEN_PRECISION)
+        };
+        let recent = self
+            .recent_clients
+            .list()
+            .into_iter()
+            .map(|client| SeenClient {
+                address: client.address.to_string(),
+                last_seen: Timestamp::from_second(client.connected_at.as_second()).unwrap_or(now),
+                certificate: client.certificate,
+            });
+        let mut all = SeenClient::newest_of(
+            recent
+                .filter(|new| !is_known(new))
+                .chain(reported.iter().cloned()),
+        );
+        let is_node = |c: &SeenClient| c.certificate.user.starts_with("system:node:");
+        all.retain(|c| {
+            let is_usable =
+                c.certificate.not_after > now && !self.revocations.contains(&c.certificate);
+            is_usable
+                && now.duration_since(c.last_seen) < CLIENT_AGE_MAX
+                && (!is_node(c) || c.certificate.ca_generation < generation)
+        });
+        all.sort_by_key(|c| (is_node(c), c.certificate.ca_generation));
+        all.truncate(CLIENTS_MAX);
+        all
+    }
+}
+
+#[async_trait]
+impl RunningNode for ReportingNode {
+    async fn profile(&self, id: &str) -> Result<Profile, CallError> {
+        match &self.1.master {
+            Some(master) => master.records.profile(id, true).await,
+            None => NodeParts::worker_profile(&self.1.masters, id).await,
+        }
+    }
+
+    fn needs_restart(&self, applied: &Applied) -> Result<bool, String> {
+        self.0.needs_restart(applied).map_err(|e| format!("{e:#}"))
+    }
+
+    fn disagreements(&self, profile: &Profile) -> Vec<String> {
+        profile
+            .settings
+            .disagreements(&self.0.local, self.0.role.is_master(), &read_file)
+    }
+
+    async fn check_health(&self) -> Result<Option<String>, CallError> {
+        let (node, config) = (&self.0, &self.0.config);
+        self.1
+            .own_client
+            .request_raw(http::Method::GET, "/readyz", "", Bytes::new())
+            .await?;
+        if !node.role.runs_pods() {
+            return Ok(None);
+        }
+        // A node without the built-in network is not ready until its CNI plugin is installed.
+        let client = Client::new(self.1.api.clone(), "kontiki");
+        kontiki_cli::status::node_problem(&client, &config.node_name, config.pod_network.is_some())
+            .await
+    }
+
+    fn describe(&self, report: &mut Observed, last: Option<&Observed>) {
+        let node = &self.0;
+        let certificate = |file: &&str| {
+            let text = files::read(&node.config.dirs().pki().join(file)).ok()??;
+            Some(MachineCertificate {
+                name: (*file).to_owned(),
+                certificate: CertificateSummary::from_pem(&text)?,
+            })
+        };
+        let Some(master) = &self.1.master else {
+            report.certificates = WORKER_CERTIFICATES.iter().filter_map(certificate).collect();
+            return;
+        };
+        report.certificates = MASTER_CERTIFICATES.iter().filter_map(certificate).collect();
+        report.clients = node.clients(last.map_or(&[], |last| &last.clients));
+        report.has_seen_awaited_user = node.recent_clients.has_seen_awaited_user();
+        let snapshots = master.snapshots.status();
+        report.backup = Some(BackupReport {
+            snapshot: snapshots.newest.as_ref().map(ToString::to_string),
+            time: snapshots.newest.map(|name| name.time),
+            interval_seconds: node.config.snapshots.interval.unwrap_or_default().as_secs(),
+            problem: snapshots.problem,
+        });
+    }
+
+    fn await_user(&self, name: &str) {
+        self.0.recent_clients.await_user(name);
+    }
+}

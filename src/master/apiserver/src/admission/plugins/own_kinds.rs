@@ -1,0 +1,81 @@
+//! The `OwnKinds` admission plugin: checks the objects of `kontiki.dev`, records the author of a
+//! change to the ClusterConfig, and keeps the definitions of these kinds.
+
+use async_trait::async_trait;
+use kontiki_api::ApiError;
+use kontiki_api::object::{get, map_mut};
+use kontiki_api::own_kinds::{AUTHOR_ANNOTATION, CheckOwnKind, GROUP, OwnKindWrite};
+
+use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
+
+pub(in crate::admission) struct OwnKinds(pub(in crate::admission) Option<CheckOwnKind>);
+
+fn deletes_own_definition(request: &AdmissionRequest<'_>) -> bool {
+    request.operation == AdmissionOperation::Delete
+        && request.is_for("apiextensions.k8s.io", "customresourcedefinitions")
+        && request
+            .name
+            .split_once('.')
+            .is_some_and(|(_, group)| group == GROUP)
+}
+
+#[async_trait]
+impl AdmissionPlugin for OwnKinds {
+    fn name(&self) -> &'static str {
+        "OwnKinds"
+    }
+
+    fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
+        let is_own = request.resource.group == GROUP && request.subresource.is_empty();
+        (is_own || deletes_own_definition(request)) && !request.user.is_api_server()
+    }
+
+    async fn admit(
+        &self,
+        request: &mut AdmissionRequest<'_>,
+        _: &mut AdmissionContext<'_>,
+    ) -> Result<(), ApiError> {
+        let Some(new) = request
+            .object
+            .as_mut()
+            .filter(|_| request.resource.plural == "clusterconfigs")
+        else {
+            return Ok(());
+        };
+        let unchanged = request
+            .old_object
+            .filter(|old| old.get("spec") == new.get("spec"));
+        let author = match unchanged {
+            Some(old) => get(old, &["metadata", "annotations", AUTHOR_ANNOTATION]).cloned(),
+            None => Some(request.user.name.as_str().into()),
+        };
+        if let Some(author) = author {
+            map_mut(new, &["metadata", "annotations"]).insert(AUTHOR_ANNOTATION.to_owned(), author);
+        }
+        Ok(())
+    }
+
+    async fn validate(
+        &self,
+        request: &AdmissionRequest<'_>,
+        cx: &mut AdmissionContext<'_>,
+    ) -> Result<(), ApiError> {
+        if deletes_own_definition(request) {
+            return Err(request.forbidden(
+                "it is a part of Kontiki, and its objects describe the cluster itself",
+            ));
+        }
+        let write = OwnKindWrite {
+            plural: request.resource.plural,
+            old: request.old_object,
+            new: request.written_object(),
+            objects: cx.objects,
+        };
+        if let Some(check) = self.0 {
+            cx.effects
+                .warnings
+                .extend(check(&write).map_err(|why| request.forbidden(why))?);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,110 @@
+//! Decides when the CAs enter the next phase of a rotation, and publishes them to joining machines.
+
+use jiff::{SignedDuration, Timestamp};
+use kontiki_api::catalogue::known;
+use kontiki_api::object::text;
+use kontiki_client::Kubeconfig;
+use kontiki_pki::bootstrap::{
+    CLUSTER_INFO_FORMER_CAS, CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE,
+};
+use kontiki_pki::rotation::Validity;
+use kontiki_pki::{ClusterKeys, RotationPhase, ca, kubeconfig};
+use kontiki_reconcile::{CallError, Client, PatchKind};
+use serde_json::{Value, json};
+
+use crate::record::{RotationRequest, internal};
+
+/// A rotation starts by itself this long before the CA expires, or in the last fifth of its
+/// validity. Certificates are valid for a year, so all are replaced by then without any action.
+const ROTATE_BEFORE: SignedDuration = SignedDuration::from_hours(400 * 24);
+/// When a phase that was undone is tried again.
+const RETRY_INTERVAL: SignedDuration = SignedDuration::from_hours(6);
+
+/// The request that the age of the CAs makes: to replace one that expires soon, or to retire one
+/// that has expired.
+pub(crate) fn automatic_request(keys: &ClusterKeys, now: Timestamp) -> Option<RotationRequest> {
+    let trusted = ca::split_bundle(&keys.trust().ca_pem).ok()?;
+    let validity = Validity::from_pem(trusted.last()?).ok()?;
+    let remaining = validity.not_after.duration_since(now);
+    let retires = match keys.rotation_phase() {
+        // Far beyond the end, it is the clock that is wrong.
+        _ if remaining < -ROTATE_BEFORE => return None,
+        None if remaining
+            < ROTATE_BEFORE.min(validity.not_after.duration_since(validity.not_before) / 5) =>
+        {
+            false
+        }
+        Some(RotationPhase::Issuing) if remaining.is_negative() => true,
+        _ => return None,
+    };
+    Some(RotationRequest {
+        retires,
+        ..RotationRequest::default()
+    })
+}
+
+impl RotationRequest {
+    /// Whether it needs no further phase. The keys have had at least one since it was made.
+    pub(crate) fn is_fulfilled_by(&self, keys: &ClusterKeys) -> bool {
+        keys.rotation_phase() == (!self.retires).then_some(RotationPhase::Issuing)
+    }
+
+    pub(crate) fn is_due(&self, now: Timestamp) -> bool {
+        self.failure
+            .as_ref()
+            .is_none_or(|(time, _)| now.duration_since(*time).abs() > RETRY_INTERVAL)
+    }
+}
+
+/// Puts the CAs into the ConfigMap `cluster-info`.
+pub(crate) async fn publish(client: &Client, keys: &ClusterKeys) -> Result<(), CallError> {
+    let key @ (namespace, name) = (CLUSTER_INFO_NAMESPACE, CLUSTER_INFO_NAME);
+    let info: Value = match client.get(known::configmaps(), namespace, name).await {
+        // The next start of a master creates it.
+        Err(e) if e.is_not_found() => return Ok(()),
+        found => found?,
+    };
+    let published = Kubeconfig::parse(text(&info, &["data", CLUSTER_INFO_KUBECONFIG]), "".as_ref())
+        .map_err(internal)?;
+    let (trusted, former) = (keys.trust().ca_pem, keys.cross_signing_cas_pem());
+    if published.ca_pem == trusted && text(&info, &["data", CLUSTER_INFO_FORMER_CAS]) == former {
+        return Ok(());
+    }
+    let patch = json!({
+        "metadata": {"resourceVersion": info["metadata"]["resourceVersion"]},
+        "data": {
+            CLUSTER_INFO_KUBECONFIG: kubeconfig::without_user(&published.server, &trusted),
+            CLUSTER_INFO_FORMER_CAS: (!former.is_empty()).then_some(former),
+        },
+    });
+    client
+        .patch(known::configmaps(), key, "", PatchKind::Merge, &patch)
+        .await
+        .map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ca_is_replaced_before_it_expires_and_retired_afterwards() {
+        let first = ClusterKeys::create().expect("keys");
+        let issuing = first
+            .in_next_phase(false)
+            .and_then(|k| k.in_next_phase(false))
+            .expect("keys");
+        let retires = |keys, days: i64| {
+            let now = Timestamp::now() + SignedDuration::from_hours(days * 24);
+            automatic_request(keys, now).map(|request| request.retires)
+        };
+        assert_eq!(
+            [retires(&first, 3200), retires(&first, 3300)],
+            [None, Some(false)]
+        );
+        assert_eq!(
+            [retires(&issuing, 3600), retires(&issuing, 3700)],
+            [None, Some(true)]
+        );
+    }
+}

@@ -1,0 +1,613 @@
+//! [`ClusterController`]: the loop that compares the ClusterConfig with the record, and the record
+//! with the machines.
+
+mod changes;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use kontiki_api::catalogue::known;
+use kontiki_api::conditions;
+use kontiki_base::{Backoff, SystemClock, Tasks, error_chain};
+use kontiki_cluster::rollout::{
+    self, DrainState, Goal, MachinePlan, MachineState, Outcome, Progress,
+};
+use kontiki_cluster::{
+    API_VERSION, Assignment, CLUSTER_NAME, CaStatus, ClusterConfig, ClusterStatus, Machine,
+    MachineStatus, RevocationObject, Settings, cluster_configs, definitions, is_older, reason,
+    some_of,
+};
+use kontiki_join::drain;
+use kontiki_machine::release::program_version;
+use kontiki_pki::rotation::Validity;
+use kontiki_raft::Store;
+use kontiki_reconcile::{
+    Api, CallError, Client, DeleteOptions, EventRecorder, Informer, ListParams, ObjectRef,
+    PatchKind, Selection,
+};
+use serde_json::{Value, json};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::machines::{self, FINALIZER, KnownMachine, Node};
+use crate::operator::{COMPONENT, Operator};
+use crate::record::{ClusterState, Record, internal};
+use crate::{ca_rotation, status};
+
+/// The time between two passes while nothing changes, and while a machine does.
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+const ACTIVE_INTERVAL: Duration = Duration::from_millis(250);
+/// A pause is this many times as long as its pass, so that a large cluster keeps the leader free.
+const PAUSE_FACTOR: u32 = 4;
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+const CLEAN_UP_INTERVAL: Duration = Duration::from_hours(1);
+
+/// What has to stay the same for the time of a health gate to run.
+type GateInputs = (Option<Assignment>, [bool; 3]);
+
+/// The controller of one term.
+pub(crate) struct ClusterController {
+    operator: Arc<Operator>,
+    client: Client,
+    events: EventRecorder,
+    own_settings: Settings,
+    configs: Informer<ClusterConfig>,
+    machines: Informer<Machine>,
+    nodes: Informer<Node>,
+    changed: Arc<Notify>,
+    /// Since when each machine has been in its state. A new leader starts its gates anew.
+    gates: HashMap<String, (GateInputs, Instant)>,
+    /// The spec that cannot be rolled out, why, and when that is checked again.
+    blocked: Option<(String, String, Instant)>,
+    /// Whether the last pass has left no machine with a change.
+    is_settled: bool,
+    /// The cluster version and the profile for which the definitions and the CAs were published.
+    published: Option<(String, String)>,
+    next_clean_up: Instant,
+}
+
+/// Installs the definitions and writes the record, in a cluster that has none.
+async fn initialize(
+    operator: &Operator,
+    settings: &Settings,
+    client: &Client,
+) -> Result<(), CallError> {
+    let records = &operator.parts.records;
+    if records.read().await?.is_none() {
+        definitions::bundle().apply(client.api()).await?;
+        let version = program_version().to_owned();
+        let mut record = Record {
+            cluster: records.store.cluster_id().to_owned(),
+            current: ClusterState::new(
+                version.clone(),
+                settings.clone(),
+                BTreeMap::new(),
+                operator.parts.keys.clone(),
+            ),
+            rollout: None,
+            failure: None,
+            rotation: None,
+            attempt: 0,
+            finalized: version,
+            snapshot: None,
+            revision: 0,
+        };
+        records.write(&mut record).await?;
+    }
+    let one = ListParams {
+        limit: 1,
+        ..ListParams::default()
+    };
+    // The definitions are served a moment after they were written.
+    client
+        .api()
+        .list(kontiki_cluster::machines(), one)
+        .await
+        .map(drop)
+}
+
+impl ClusterController {
+    /// Returns when the kinds are served, and the informers are filled.
+    pub(crate) async fn start(
+        operator: Arc<Operator>,
+        own_settings: Settings,
+        api: &Arc<dyn Api>,
+        tasks: &Tasks,
+    ) -> ClusterController {
+        let client = Client::new(api.clone(), COMPONENT);
+        let mut backoff = Backoff::new(PAUSE_MIN, IDLE_INTERVAL);
+        while let Err(error) = initialize(&operator, &own_settings, &client).await {
+            let delay = backoff.next_delay();
+            if delay > PAUSE_MAX {
+                tracing::warn!(
+                    error = error_chain(&error),
+                    "the ClusterConfig is not served yet"
+                );
+                let _tried_again = definitions::bundle().apply(api).await;
+            }
+            sleep(delay).await;
+        }
+        let controller = ClusterController {
+            events: EventRecorder::start(
+                tasks,
+                client.clone(),
+                COMPONENT,
+                &operator.parts.node_name,
+                Arc::new(SystemClock),
+            ),
+            configs: Informer::start(tasks, api, cluster_configs(), Selection::default()),
+            machines: Informer::start(
+                tasks,
+                api,
+                kontiki_cluster::machines(),
+                Selection::default(),
+            ),
+            nodes: Informer::start(tasks, api, known::nodes(), Selection::default()),
+            operator,
+            client,
+            own_settings,
+            changed: Arc::default(),
+            gates: HashMap::new(),
+            blocked: None,
+            is_settled: false,
+            published: None,
+            next_clean_up: Instant::now(),
+        };
+        let [on_config, on_machine, on_node] = [(); 3].map(|()| controller.changed.clone());
+        controller
+            .configs
+            .add_event_handler(move |_| on_config.notify_one());
+        controller
+            .machines
+            .add_event_handler(move |_| on_machine.notify_one());
+        controller.nodes.add_event_handler(move |event| {
+            if event.changes(|node| node.readiness().0) {
+                on_node.notify_one();
+            }
+        });
+        tokio::join!(
+            controller.configs.wait_for_sync(),
+            controller.machines.wait_for_sync(),
+            controller.nodes.wait_for_sync()
+        );
+        controller
+    }
+
+    pub(crate) async fn run(mut self) {
+        let mut backoff = Backoff::new(PAUSE_MIN, IDLE_INTERVAL);
+        loop {
+            let started = Instant::now();
+            let interval = match Box::pin(self.pass()).await {
+                Ok(is_active) => {
+                    backoff.reset();
+                    if is_active {
+                        ACTIVE_INTERVAL
+                    } else {
+                        IDLE_INTERVAL
+                    }
+                }
+                Err(error) => {
+                    let delay = backoff.next_delay();
+                    if delay > PAUSE_MAX {
+                        tracing::warn!(
+                            error = error_chain(&error),
+                            "the cluster cannot be reconciled"
+                        );
+                    }
+                    delay
+                }
+            };
+            sleep((started.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+            let _nothing_changed = timeout(interval, self.changed.notified()).await;
+        }
+    }
+
+    /// Returns whether a machine is changing.
+    async fn pass(&mut self) -> Result<bool, CallError> {
+        let operator = self.operator.clone();
+        let mut record = operator
+            .parts
+            .records
+            .read()
+            .await?
+            .ok_or_else(|| internal("the cluster's record is gone"))?;
+        let config = self.config(&mut record).await?;
+        self.publish(&record).await?;
+        let known = machines::combine(
+            self.machines.list(),
+            |name| self.nodes.get("", name),
+            &operator.members().await?,
+        );
+        let blocked = self.choose_goal(&mut record, &config, &known).await?;
+        let taking_part: Vec<&KnownMachine> = known.iter().filter(|m| m.takes_part()).collect();
+        let states = self.states(&taking_part).await;
+        let (plans, outcome) = rollout::plan(&goal(&record, &config), &states);
+        if self.end_rollout(&mut record, &config, &outcome).await? {
+            self.is_settled = false;
+            self.changed.notify_one();
+            return Ok(true);
+        }
+        self.is_settled = outcome == Outcome::Reached;
+        let by_name: HashMap<&str, &MachinePlan> =
+            states.iter().map(|s| &*s.name).zip(&plans).collect();
+        for machine in &known {
+            // One Machine that cannot be written does not hold up the others.
+            match self
+                .update_machine(machine, by_name.get(&*machine.name).copied(), &record)
+                .await
+            {
+                Err(e) if e.is_conflict() || e.is_not_found() => self.changed.notify_one(),
+                Err(e) => tracing::warn!(
+                    machine = machine.name,
+                    error = error_chain(&e),
+                    "a Machine is not up to date"
+                ),
+                Ok(()) => {}
+            }
+        }
+        let behind = states
+            .iter()
+            .zip(&plans)
+            .filter_map(|(s, p)| Some(format!("{}: {}", s.name, status::obstacle(&p.progress)?.1)));
+        let state = summarize(&record, &config, &outcome, blocked, behind.collect());
+        self.write_status(&record, &config, &known, state).await?;
+        self.clean_up().await?;
+        let is_changing = plans
+            .iter()
+            .any(|p| matches!(p.progress, Progress::Changing | Progress::Draining));
+        Ok(is_changing
+            || record.rotation.is_some() && record.rollout.is_some()
+            || known.iter().any(KnownMachine::is_deleting))
+    }
+
+    /// The ClusterConfig. It is created from the record if there is none.
+    async fn config(&self, record: &mut Record) -> Result<Arc<ClusterConfig>, CallError> {
+        let records = &self.operator.parts.records;
+        if self.configs.get("", CLUSTER_NAME).is_none() {
+            let state = record
+                .rollout
+                .as_ref()
+                .map_or(&record.current, |r| &r.target);
+            let mut config = json!({"apiVersion": API_VERSION, "kind": "ClusterConfig", "metadata": {"name": CLUSTER_NAME}, "spec": state.settings});
+            config["spec"]["version"] = state.version.clone().into();
+            self.configs
+                .cache_write_response(&self.client.create(cluster_configs(), "", &config).await?);
+        }
+        if record.cluster != records.store.cluster_id() {
+            record.adopt_restored(records.store.cluster_id(), &self.own_settings);
+            let address = record.current.settings.get("api.virtualIP");
+            if self
+                .configs
+                .get("", CLUSTER_NAME)
+                .is_some_and(|c| c.spec.settings.get("api.virtualIP") != address)
+            {
+                let author = json!({kontiki_api::own_kinds::AUTHOR_ANNOTATION: null});
+                let patch = json!({"metadata": {"annotations": author}, "spec": {"api": {"virtualIP": address}}});
+                let patched = self.client.patch(
+                    cluster_configs(),
+                    ("", CLUSTER_NAME),
+                    "",
+                    PatchKind::Merge,
+                    &patch,
+                );
+                self.configs.cache_write_response(&patched.await?);
+            }
+            records.write(record).await?;
+        }
+        self.configs
+            .get("", CLUSTER_NAME)
+            .ok_or_else(|| internal("the ClusterConfig is not in the cache yet"))
+    }
+
+    /// Publishes what follows from the cluster version and from the CAs.
+    async fn publish(&mut self, record: &Record) -> Result<(), CallError> {
+        let state = Some((
+            record.finalized.clone(),
+            record.current.master_profile.clone(),
+        ));
+        if self.published != state {
+            // The definitions are those of the cluster version, so no object has a field that a rollback
+            // would lose.
+            if record.finalized == program_version() {
+                definitions::bundle().apply(self.client.api()).await?;
+            }
+            let is_needed = |version: &str| !is_older(version, &record.finalized);
+            self.operator
+                .parts
+                .images
+                .retain_releases(is_needed)
+                .await
+                .map_err(CallError::Refused)?;
+            if record.current.keys.trust().generation > 1
+                || record.current.keys.rotation_phase().is_some()
+            {
+                ca_rotation::publish(&self.client, &record.current.keys).await?;
+            }
+            self.published = state;
+        }
+        Ok(())
+    }
+
+    /// The input of the plan. The pods of cordoned nodes are asked to leave.
+    async fn states(&mut self, machines: &[&KnownMachine]) -> Vec<MachineState> {
+        let (mut states, mut gates) = (Vec::new(), HashMap::new());
+        for machine in machines {
+            let mut state = machine.state();
+            let has_confirmed = state
+                .observed
+                .as_ref()
+                .zip(state.assigned.as_ref())
+                .is_some_and(|(o, a)| o.runs(a));
+            let is_cordoned = machine
+                .node
+                .as_ref()
+                .is_some_and(|node| node.is_cordoned_for_reboot());
+            if is_cordoned {
+                state.drain = match drain::evict_pods(&self.client, &machine.name, false).await {
+                    Ok(pods) if pods.is_empty() => DrainState::Drained,
+                    Ok(pods) => DrainState::Waiting(pods),
+                    Err(error) => DrainState::Waiting(format!("its pods ({error})")),
+                };
+            }
+            let inputs = (
+                state.assigned.clone(),
+                [has_confirmed, state.is_available, is_cordoned],
+            );
+            let same = self
+                .gates
+                .remove(&machine.name)
+                .filter(|(before, _)| *before == inputs);
+            let gate = same.unwrap_or((inputs, Instant::now()));
+            state.unchanged_for = gate.1.elapsed();
+            gates.insert(machine.name.clone(), gate);
+            states.push(state);
+        }
+        self.gates = gates;
+        states
+    }
+
+    async fn update_machine(
+        &self,
+        machine: &KnownMachine,
+        plan: Option<&MachinePlan>,
+        record: &Record,
+    ) -> Result<(), CallError> {
+        let (Some(object), resource, now) = (
+            &machine.object,
+            kontiki_cluster::machines(),
+            Timestamp::now(),
+        ) else {
+            return Ok(());
+        };
+        let has_finalizer = object.metadata.finalizers.iter().any(|f| f == FINALIZER);
+        let about = || ObjectRef::new(resource, &object.metadata);
+        let mut change = plan.map_or(Some(("Absent", String::new())), |plan| {
+            status::obstacle(&plan.progress)
+        });
+        if machine.is_deleting() {
+            if !has_finalizer {
+                return Ok(());
+            }
+            let Some(step) =
+                machines::remove(&self.operator, &self.client, machine, object).await?
+            else {
+                self.events.normal(about(), "Removed", "the machine has left the cluster, and its certificates are revoked; `kontiki reset` empties it");
+                return Ok(());
+            };
+            change = Some(("Removing", step));
+        } else if machine.is_abandoned(now) {
+            // Without the finalizer it is not revoked, so a node whose Node was deleted can return.
+            machines::set_finalizer(&self.client, resource, &object.metadata, (FINALIZER, false))
+                .await?;
+            return self
+                .client
+                .delete(
+                    resource,
+                    "",
+                    &machine.name,
+                    &DeleteOptions::for_uid(&object.metadata.uid),
+                )
+                .await;
+        } else if !has_finalizer {
+            let patched = machines::set_finalizer(
+                &self.client,
+                resource,
+                &object.metadata,
+                (FINALIZER, true),
+            );
+            self.machines.cache_write_response(&patched.await?);
+        }
+        if let Some((node, plan)) = machine
+            .node
+            .as_ref()
+            .zip(plan)
+            .filter(|(node, plan)| node.is_cordoned_for_reboot() != plan.is_cordoned)
+        {
+            let patch = node.cordon_patch(plan.is_cordoned);
+            let patched = self.client.patch(
+                known::nodes(),
+                ("", &machine.name),
+                "",
+                PatchKind::Merge,
+                &patch,
+            );
+            self.nodes.cache_write_response(&patched.await?);
+        }
+        let mut new = MachineStatus {
+            finalized_version: record.finalized.clone(),
+            raft: machine.raft_status(),
+            ..object.status.clone()
+        };
+        if let Some(plan) = plan {
+            (new.assigned, new.stage) = (plan.assigned.clone(), plan.stage.clone());
+        }
+        let failure = change.clone().filter(|(reason, _)| *reason == "Failed");
+        let mut all = status::of_machine(machine, change, now)
+            .map(|condition| conditions::set(&mut new.conditions, condition))
+            .into_iter();
+        if let Some((_, why)) = failure.filter(|_| all.nth(1) == Some(true)) {
+            self.events.warning(about(), "ChangeFailed", why);
+        }
+        if new != object.status {
+            let fields = json!(new)
+                .as_object()
+                .cloned()
+                .unwrap_or_default()
+                .into_iter();
+            let patch: Vec<Value> = fields.map(|(field, value)| json!({"op": "add", "path": format!("/status/{field}"), "value": value})).collect();
+            let patched = self.client.patch(
+                resource,
+                ("", &machine.name),
+                "status",
+                PatchKind::Json,
+                &patch,
+            );
+            self.machines.cache_write_response(&patched.await?);
+        }
+        Ok(())
+    }
+
+    async fn write_status(
+        &self,
+        record: &Record,
+        config: &ClusterConfig,
+        known: &[KnownMachine],
+        state: (&str, String),
+    ) -> Result<(), CallError> {
+        let (keys, now) = (&record.current.keys, Timestamp::now());
+        let target = record.rollout.as_ref().map(|r| r.target.version.clone());
+        let rotation = record.rotation.as_ref();
+        let mut new = ClusterStatus {
+            observed_generation: config.metadata.generation,
+            version: record.current.version.clone(),
+            target_version: target.filter(|version| *version != record.current.version),
+            finalized_version: record.finalized.clone(),
+            snapshot: record.snapshot.clone(),
+            ca: CaStatus {
+                generation: keys.trust().generation,
+                pin: kontiki_pki::ca::public_key_pin(&keys.ca_cert_pem).map_err(internal)?,
+                not_after: Validity::from_pem(&keys.ca_cert_pem)
+                    .map_err(internal)?
+                    .not_after,
+                phase: keys.rotation_phase(),
+                is_rotating: rotation.is_some(),
+                failure: rotation.and_then(|r| r.failure.clone()).map(|(_, why)| why),
+            },
+            conditions: config.status.conditions.clone(),
+        };
+        let store_problem = self.operator.parts.records.store.growth_refusal();
+        for mut condition in status::of_cluster(known, store_problem, now)
+            .into_iter()
+            .chain([status::up_to_date(state, now)])
+        {
+            // `kubectl wait` and GitOps tools ignore a condition of an earlier spec.
+            condition.other.insert(
+                "observedGeneration".into(),
+                config.metadata.generation.into(),
+            );
+            conditions::set(&mut new.conditions, condition);
+        }
+        if new != config.status {
+            let patch = json!([{"op": "add", "path": "/status", "value": new}]);
+            let patched = self.client.patch(
+                cluster_configs(),
+                ("", CLUSTER_NAME),
+                "status",
+                PatchKind::Json,
+                &patch,
+            );
+            self.configs.cache_write_response(&patched.await?);
+        }
+        Ok(())
+    }
+
+    /// Deletes the Revocations whose certificates have expired.
+    async fn clean_up(&mut self) -> Result<(), CallError> {
+        if Instant::now() >= self.next_clean_up {
+            let resource = kontiki_cluster::revocations();
+            for object in self
+                .client
+                .list::<RevocationObject>(resource, ListParams::default())
+                .await?
+            {
+                if object
+                    .spec
+                    .expires
+                    .is_some_and(|time| time < Timestamp::now())
+                {
+                    self.client
+                        .delete(
+                            resource,
+                            "",
+                            &object.metadata.name,
+                            &DeleteOptions::for_uid(&object.metadata.uid),
+                        )
+                        .await?;
+                }
+            }
+            self.next_clean_up = Instant::now() + CLEAN_UP_INTERVAL;
+        }
+        Ok(())
+    }
+}
+
+fn goal(record: &Record, config: &ClusterConfig) -> Goal {
+    let state = record
+        .rollout
+        .as_ref()
+        .map_or(&record.current, |r| &r.target);
+    Goal {
+        version: state.version.clone(),
+        master_profile: state.master_profile.clone(),
+        worker_profile: state.worker_profile.clone(),
+        attempt: record.attempt,
+        is_rollout: record.rollout.is_some(),
+        is_upgrade: state.version != record.current.version,
+        awaited_user: record.rollout.as_ref().and_then(|r| r.awaited_user.clone()),
+        limits: config.spec.rollout.clone(),
+    }
+}
+
+/// The reason and the message of the condition `UpToDate`.
+fn summarize(
+    record: &Record,
+    config: &ClusterConfig,
+    outcome: &Outcome,
+    obstacle: Option<(&'static str, String)>,
+    behind: Vec<String>,
+) -> (&'static str, String) {
+    let version = &record.current.version;
+    match (outcome, &record.failure, obstacle) {
+        (Outcome::Waiting(step), _, _) if config.spec.rollout.paused => {
+            (reason::PAUSED, step.clone())
+        }
+        (Outcome::Waiting(step), Some(failure), _) if record.rollout.is_none() => {
+            (reason::ROLLING_BACK, format!("{}; {step}", failure.message))
+        }
+        (Outcome::Waiting(step), _, None) => (reason::PROGRESSING, step.clone()),
+        (Outcome::Waiting(step), _, Some((reason, why))) => (reason, format!("{why}; {step}")),
+        (_, _, Some(obstacle)) => obstacle,
+        (_, Some(failure), _) => {
+            let except = if behind.is_empty() {
+                String::new()
+            } else {
+                format!(", except {}", some_of(behind, "; "))
+            };
+            (
+                reason::ROLLED_BACK,
+                format!(
+                    "{}. The cluster runs {version} with the settings from before the change{except}",
+                    failure.message
+                ),
+            )
+        }
+        _ if behind.is_empty() => (
+            reason::UP_TO_DATE,
+            format!("all machines run {version} with these settings"),
+        ),
+        _ => (reason::MACHINES_BEHIND, some_of(behind, "; ")),
+    }
+}

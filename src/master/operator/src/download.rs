@@ -1,0 +1,85 @@
+//! Downloads releases and manifests. Their callers verify a hash or a signature, so plain HTTP is
+//! allowed.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::Uri;
+use http_body_util::{BodyExt, Empty};
+use hyper_util::client::legacy::Client;
+use hyper_util::rt::TokioExecutor;
+use kontiki_base::error_chain;
+use kontiki_pki::tls;
+use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::time::timeout;
+
+const REDIRECTS_MAX: usize = 5;
+/// How long the server may be silent.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+const TIME_MAX: Duration = Duration::from_mins(30);
+
+type DownloadError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Writes the content of a URL, which has at most so many bytes. The error has the URL.
+pub(crate) async fn download(
+    url: &str,
+    bytes_max: u64,
+    to: &mut (dyn AsyncWrite + Send + Unpin),
+) -> Result<(), String> {
+    let copied = timeout(TIME_MAX, copy(url, bytes_max, to))
+        .await
+        .unwrap_or_else(|late| Err(late.into()));
+    copied.map_err(|e| format!("cannot download {url}: {}", error_chain(&*e)))
+}
+
+async fn copy(
+    url: &str,
+    bytes_max: u64,
+    to: &mut (dyn AsyncWrite + Send + Unpin),
+) -> Result<(), DownloadError> {
+    let mut uri: Uri = url.parse()?;
+    for _ in 0..=REDIRECTS_MAX {
+        // A machine without trusted CAs can still use plain HTTP.
+        let config = match uri.scheme_str() {
+            Some("https") => tls::client_with_system_roots(&[])?,
+            _ => tls::client_without_verification(&[])?,
+        };
+        let connector = hyper_rustls::HttpsConnectorBuilder::new()
+            .with_tls_config(config)
+            .https_or_http()
+            .enable_http1()
+            .build();
+        let client = Client::builder(TokioExecutor::new()).build::<_, Empty<Bytes>>(connector);
+        let response = timeout(SILENCE_MAX, client.get(uri.clone())).await??;
+        if let Some(location) = response
+            .headers()
+            .get(http::header::LOCATION)
+            .filter(|_| response.status().is_redirection())
+        {
+            let (mut next, before) = (
+                location.to_str()?.parse::<Uri>()?.into_parts(),
+                uri.into_parts(),
+            );
+            (next.scheme, next.authority) = (
+                next.scheme.or(before.scheme),
+                next.authority.or(before.authority),
+            );
+            uri = Uri::from_parts(next)?;
+            continue;
+        }
+        if !response.status().is_success() {
+            return Err(format!("the server answers {}", response.status()).into());
+        }
+        let (mut body, mut bytes) = (response.into_body(), 0);
+        while let Some(frame) = timeout(SILENCE_MAX, body.frame()).await? {
+            let data = frame?.into_data().unwrap_or_default();
+            bytes += data.len() as u64;
+            if bytes > bytes_max {
+                return Err(format!("it has more than {bytes_max} bytes").into());
+            }
+            to.write_all(&data).await?;
+        }
+        return Ok(to.flush().await?);
+    }
+    Err("there are too many redirects".into())
+}

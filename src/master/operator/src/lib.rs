@@ -1,0 +1,54 @@
+//! The controllers of the kinds of `kontiki.dev`, which run on the leader: they roll changes out,
+//! upgrade the cluster, rotate its CAs, remove machines and apply addons.
+//!
+//! Entry points: [`Operator`] has the parts of a master that they need, and serves their endpoints;
+//! [`start`] runs them. [`RecordStore`] gives a master its profile.
+//!
+//! Invariants: one record in the store has the state that the cluster has reached, and the one that
+//! it is rolling out. Each step is a write of that record or of one Machine, and follows from what
+//! is stored, so any leader can take the next one. The spec of the ClusterConfig is never reverted;
+//! its status says what the cluster runs.
+
+mod addons;
+mod ca_rotation;
+mod controller;
+mod download;
+mod endpoints;
+mod machines;
+mod operator;
+mod record;
+mod status;
+mod upgrade;
+
+use std::sync::Arc;
+
+use kontiki_base::Tasks;
+use kontiki_cluster::Settings;
+use kontiki_reconcile::Api;
+
+pub use operator::{Operator, OperatorParts};
+pub use record::RecordStore;
+
+/// Starts the controllers of a leader. `own_settings` are those that it runs with, which become
+/// those of a cluster that has none yet.
+pub fn start(operator: &Arc<Operator>, own_settings: Settings, api: &Arc<dyn Api>, tasks: &Tasks) {
+    let (operator, api, group) = (operator.clone(), api.clone(), tasks.clone());
+    tasks.spawn_restarting("cluster", move || {
+        let (operator, settings, api, group) = (
+            operator.clone(),
+            own_settings.clone(),
+            api.clone(),
+            group.child(),
+        );
+        async move {
+            let _stop_with_task = group.token().clone().drop_guard();
+            let run = async {
+                let controller =
+                    controller::ClusterController::start(operator, settings, &api, &group).await;
+                addons::start(&api, &group);
+                controller.run().await;
+            };
+            group.token().run_until_cancelled(Box::pin(run)).await;
+        }
+    });
+}

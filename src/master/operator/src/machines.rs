@@ -1,0 +1,351 @@
+//! Puts together what the leader knows of each machine, cordons nodes, and removes machines.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use jiff::{SignedDuration, Timestamp};
+use kontiki_api::ObjectMeta;
+use kontiki_api::catalogue::known;
+use kontiki_api::conditions::{self, Condition};
+use kontiki_cluster::rollout::{DrainState, MachineState, RaftMember};
+use kontiki_cluster::{API_VERSION, Machine, RETRY_ANNOTATION, RaftStatus, machines, revocations};
+use kontiki_join::drain;
+use kontiki_membership::join_request::format_member_id;
+use kontiki_monitoring::member_problem;
+use kontiki_raft::{MemberRole, MemberStatus};
+use kontiki_reconcile::{CallError, Client, DeleteOptions, ListParams, PatchKind, View};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::operator::Operator;
+
+pub(crate) const FINALIZER: &str = "kontiki.dev/remove-machine";
+/// Marks a Node that is drained for a reboot. The value says whether it was cordoned before.
+const CORDON_ANNOTATION: &str = "kontiki.dev/was-cordoned";
+/// A master with more entries to apply does not count as available.
+const LAG_MAX: u64 = 1000;
+/// The validity of certificates that a machine has not reported.
+const CERTIFICATE_LIFETIME: SignedDuration = SignedDuration::from_hours(366 * 24);
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Node {
+    metadata: ObjectMeta,
+    spec: NodeSpec,
+    status: NodeStatus,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct NodeSpec {
+    unschedulable: bool,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct NodeStatus {
+    conditions: Vec<NodeCondition>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct NodeCondition {
+    r#type: String,
+    status: String,
+    message: String,
+}
+
+impl View for Node {
+    fn metadata(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+}
+
+impl Node {
+    /// The status and the message of the condition `Ready`.
+    pub(crate) fn readiness(&self) -> (&str, &str) {
+        let ready = self.status.conditions.iter().find(|c| c.r#type == "Ready");
+        ready.map_or(("Unknown", "it has no status yet"), |c| {
+            (&c.status, &c.message)
+        })
+    }
+
+    pub(crate) fn is_cordoned_for_reboot(&self) -> bool {
+        self.metadata.annotations.contains_key(CORDON_ANNOTATION)
+    }
+
+    /// The patch that begins or ends the drain for a reboot.
+    pub(crate) fn cordon_patch(&self, is_cordoned: bool) -> Value {
+        let was_cordoned = self
+            .metadata
+            .annotations
+            .get(CORDON_ANNOTATION)
+            .is_some_and(|value| value == "true");
+        let annotation = is_cordoned.then(|| self.spec.unschedulable.to_string());
+        json!({"metadata": {"annotations": {CORDON_ANNOTATION: annotation}}, "spec": {"unschedulable": is_cordoned || was_cordoned}})
+    }
+}
+
+/// The Machine, the Node and the Raft member of one name.
+pub(crate) struct KnownMachine {
+    pub(crate) name: String,
+    pub(crate) object: Option<Arc<Machine>>,
+    pub(crate) node: Option<Arc<Node>>,
+    pub(crate) member: Option<MemberStatus>,
+}
+
+/// All Machines, and all masters, by name.
+pub(crate) fn combine(
+    objects: Vec<Arc<Machine>>,
+    node: impl Fn(&str) -> Option<Arc<Node>>,
+    members: &[MemberStatus],
+) -> Vec<KnownMachine> {
+    let objects: BTreeMap<String, _> = objects
+        .into_iter()
+        .map(|m| (m.metadata.name.clone(), m))
+        .collect();
+    let names: BTreeSet<&String> = objects
+        .keys()
+        .chain(members.iter().map(|m| &m.member.name))
+        .collect();
+    let machine = |name: &String| KnownMachine {
+        name: name.clone(),
+        object: objects.get(name).cloned(),
+        node: node(name),
+        // A master that repairs itself is a member twice for a moment.
+        member: members
+            .iter()
+            .filter(|m| m.member.name == *name)
+            .max_by_key(|m| m.healthy)
+            .cloned(),
+    };
+    names.into_iter().map(machine).collect()
+}
+
+/// As [`combine`], from the API.
+pub(crate) async fn list(
+    operator: &Operator,
+    client: &Client,
+) -> Result<Vec<KnownMachine>, CallError> {
+    let objects = client
+        .list::<Arc<Machine>>(machines(), ListParams::default())
+        .await?;
+    let nodes = client
+        .list::<Arc<Node>>(known::nodes(), ListParams::default())
+        .await?;
+    let nodes: BTreeMap<&str, _> = nodes
+        .iter()
+        .map(|node| (&*node.metadata.name, node))
+        .collect();
+    Ok(combine(
+        objects,
+        |name| nodes.get(name).copied().cloned(),
+        &operator.members().await?,
+    ))
+}
+
+impl KnownMachine {
+    pub(crate) fn observed(&self) -> Option<&kontiki_cluster::Observed> {
+        self.object.as_ref()?.status.observed.as_ref()
+    }
+
+    /// Whether it is neither a master nor a node: it has left, or has not joined yet.
+    pub(crate) fn is_absent(&self) -> bool {
+        self.member.is_none() && self.node.is_none()
+    }
+
+    pub(crate) fn is_deleting(&self) -> bool {
+        self.object
+            .as_ref()
+            .is_some_and(|m| m.metadata.is_deleting())
+    }
+
+    /// Whether rollouts have to reach it. A Node without a report is one of another kubelet.
+    pub(crate) fn takes_part(&self) -> bool {
+        self.member.is_some()
+            || !self.is_deleting() && self.node.is_some() && self.observed().is_some()
+    }
+
+    /// The reason and the message of its condition `Ready`, unless it is ready.
+    pub(crate) fn problem(&self) -> Option<(&'static str, String)> {
+        let was_master = self
+            .observed()
+            .and_then(|o| o.role)
+            .is_some_and(kontiki_machine::MachineRole::is_master);
+        match (&self.member, &self.node) {
+            (None, None) => return Some(("Absent", "it has not joined, or has left".into())),
+            (None, _) if was_master => {
+                return Some(("NotMember", "it was removed from the masters".into()));
+            }
+            (Some(member), _) => {
+                if let Some(problem) = member_problem(member) {
+                    return Some((
+                        if member.healthy {
+                            "Unhealthy"
+                        } else {
+                            "Unreachable"
+                        },
+                        problem,
+                    ));
+                }
+            }
+            _ => {}
+        }
+        match self.node.as_ref()?.readiness() {
+            ("True", _) => None,
+            ("False", why) => Some((
+                "NotReady",
+                format!("the Node {} is not ready: {why}", self.name),
+            )),
+            _ => Some((
+                "Unreachable",
+                format!("the Node {} does not report", self.name),
+            )),
+        }
+    }
+
+    pub(crate) fn raft_status(&self) -> Option<RaftStatus> {
+        self.member.as_ref().map(|member| RaftStatus {
+            id: format_member_id(member.id),
+            role: match member.role {
+                _ if member.leader => "leader",
+                MemberRole::Voter => "voter",
+                MemberRole::Learner => "learner",
+            }
+            .to_owned(),
+            lag: member.lag.unwrap_or_default() / 100 * 100,
+        })
+    }
+
+    /// The input of the plan, without the parts that the leader remembers.
+    pub(crate) fn state(&self) -> MachineState {
+        let object = self.object.as_deref();
+        MachineState {
+            name: self.name.clone(),
+            member: self.member.as_ref().map(|m| RaftMember {
+                is_leader: m.leader,
+                is_voter: m.role == MemberRole::Voter,
+            }),
+            has_node: self.node.is_some(),
+            is_available: match &self.member {
+                Some(member) => {
+                    member_problem(member).is_none() && member.lag.is_some_and(|lag| lag < LAG_MAX)
+                }
+                None => self
+                    .problem()
+                    .is_none_or(|(reason, _)| reason == "NotReady"),
+            },
+            observed: self.observed().cloned(),
+            assigned: object.and_then(|m| m.status.assigned.clone()),
+            own_options: object.map(|m| m.spec.options.clone()).unwrap_or_default(),
+            retry: object
+                .and_then(|m| m.metadata.annotations.get(RETRY_ANNOTATION).cloned())
+                .unwrap_or_default(),
+            drain: DrainState::NotStarted,
+            unchanged_for: std::time::Duration::ZERO,
+        }
+    }
+
+    /// Whether the Machine of a node that has left has been there long enough to be deleted. One
+    /// with options of its own was declared, and stays.
+    pub(crate) fn is_abandoned(&self, now: Timestamp) -> bool {
+        let is_old = |c: &Condition| {
+            let since = c
+                .last_transition_time
+                .as_ref()
+                .and_then(|t| t.parse::<Timestamp>().ok());
+            c.reason == "Absent"
+                && since
+                    .is_some_and(|since| now.duration_since(since) > SignedDuration::from_mins(10))
+        };
+        let is_unused = |m: &Arc<Machine>| {
+            m.spec.options.is_empty()
+                && conditions::find(&m.status.conditions, "Ready").is_some_and(is_old)
+        };
+        self.is_absent() && self.observed().is_some() && self.object.as_ref().is_some_and(is_unused)
+    }
+}
+
+/// Adds or removes the finalizer.
+pub(crate) async fn set_finalizer(
+    client: &Client,
+    resource: &'static kontiki_api::Resource,
+    metadata: &ObjectMeta,
+    (name, is_set): (&str, bool),
+) -> Result<Value, CallError> {
+    let mut finalizers: Vec<&str> = metadata
+        .finalizers
+        .iter()
+        .map(String::as_str)
+        .filter(|f| *f != name)
+        .collect();
+    finalizers.extend(is_set.then_some(name));
+    let patch = json!({"metadata": {"finalizers": finalizers, "resourceVersion": metadata.resource_version}});
+    client
+        .patch(resource, ("", &metadata.name), "", PatchKind::Merge, &patch)
+        .await
+}
+
+/// Takes the next step in the removal of a machine. Returns what it waits for, or `None` when the
+/// machine is gone.
+pub(crate) async fn remove(
+    operator: &Operator,
+    client: &Client,
+    machine: &KnownMachine,
+    object: &Machine,
+) -> Result<Option<String>, CallError> {
+    let (name, store) = (&machine.name, &operator.parts.records.store);
+    // The pods of a node that does not run never terminate; they go with the Node.
+    if let Some(node) = machine
+        .node
+        .as_ref()
+        .filter(|node| node.readiness().0 != "Unknown")
+    {
+        if !node.spec.unschedulable {
+            let cordon = json!({"spec": {"unschedulable": true}});
+            client
+                .patch(known::nodes(), ("", name), "", PatchKind::Merge, &cordon)
+                .await?;
+        }
+        let pods = drain::evict_pods(client, name, true).await?;
+        if !pods.is_empty() {
+            return Ok(Some(format!(
+                "waiting for the eviction of {pods}; a PodDisruptionBudget may block it"
+            )));
+        }
+    }
+    if let Some(member) = &machine.member {
+        if member.id == store.node_id() {
+            store.transfer_leadership().await;
+            return Ok(Some("it leads, and another master has to remove it".into()));
+        }
+        return Ok(Some(match store.remove_member(member.id).await {
+            Ok(()) => "it is no longer a master".into(),
+            Err(error) => format!("it cannot be removed from the masters: {error}"),
+        }));
+    }
+    if let Some(observed) = machine.observed() {
+        let ends = observed
+            .certificates
+            .iter()
+            .map(|c| c.certificate.not_after);
+        let expires = ends.fold(Timestamp::now() + CERTIFICATE_LIFETIME, Timestamp::max);
+        let revocation = json!({
+            "apiVersion": API_VERSION, "kind": "Revocation", "metadata": {"name": format!("machine-{}", object.metadata.uid)},
+            "spec": {"user": format!("system:node:{name}"), "reason": "its Machine was deleted", "expires": kontiki_api::object::time_text(expires)},
+        });
+        match client.create(revocations(), "", &revocation).await {
+            Ok(_) => return Ok(Some("its certificates are revoked".into())),
+            Err(e) if e.is_already_exists() => {}
+            Err(e) => return Err(e),
+        }
+    }
+    // This is a step after the revocation, so that the kubelet does not register the Node again.
+    if machine.node.is_some() {
+        client
+            .delete(known::nodes(), "", name, &DeleteOptions::default())
+            .await?;
+    }
+    set_finalizer(client, machines(), &object.metadata, (FINALIZER, false)).await?;
+    Ok(None)
+}

@@ -1,0 +1,304 @@
+//! [`Record`]: the state that the cluster has reached, and the one that it is rolling out. It
+//! contains the keys of the CAs, so it is encrypted, and is no object of the API.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use jiff::Timestamp;
+use kontiki_api::{ApiError, Reason};
+use kontiki_apiserver::storage::store_error::store_api_error;
+use kontiki_cluster::{Login, Profile, Settings};
+use kontiki_membership::cluster_version;
+use kontiki_pki::{ClusterKeys, WrappingKey};
+use kontiki_raft::{Op, Precondition, RaftStore, Revision, Store, Txn, TxnOutcome};
+use kontiki_reconcile::CallError;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use sha2::{Digest, Sha256};
+
+const KEY: &str = "/cluster/record";
+/// The first byte of the value.
+const FORMAT: u8 = 1;
+const PURPOSE: &str = "cluster record";
+
+/// An error of the store or of this master, as one of a call.
+pub(crate) fn internal(why: impl std::fmt::Display) -> CallError {
+    CallError::Refused(ApiError::internal(why))
+}
+
+/// All that the machines get from the cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ClusterState {
+    pub(crate) version: String,
+    pub(crate) settings: Settings,
+    pub(crate) logins: BTreeMap<String, Login>,
+    pub(crate) keys: ClusterKeys,
+    /// The IDs are stored, so that they are the same for masters of all releases.
+    pub(crate) master_profile: String,
+    pub(crate) worker_profile: String,
+}
+
+impl PartialEq for ClusterState {
+    fn eq(&self, other: &ClusterState) -> bool {
+        (&self.version, &self.settings, &self.logins, &self.keys)
+            == (&other.version, &other.settings, &other.logins, &other.keys)
+    }
+}
+
+impl ClusterState {
+    pub(crate) fn new(
+        version: String,
+        settings: Settings,
+        logins: BTreeMap<String, Login>,
+        keys: ClusterKeys,
+    ) -> ClusterState {
+        let mut state = ClusterState {
+            version,
+            settings,
+            logins,
+            keys,
+            master_profile: String::new(),
+            worker_profile: String::new(),
+        };
+        // With the key in the hash, an ID does not help to guess a password.
+        let id = |is_master| {
+            let content = json!([state.keys.peer_ca_key_pem, state.profile(is_master)]);
+            format!("{:x}", Sha256::digest(content.to_string()))[..16].to_owned()
+        };
+        (state.master_profile, state.worker_profile) = (id(true), id(false));
+        state
+    }
+
+    pub(crate) fn with_keys(&self, keys: ClusterKeys) -> ClusterState {
+        ClusterState::new(
+            self.version.clone(),
+            self.settings.clone(),
+            self.logins.clone(),
+            keys,
+        )
+    }
+
+    pub(crate) fn profile(&self, is_master: bool) -> Profile {
+        let settings = if is_master {
+            self.settings.clone()
+        } else {
+            self.settings.for_workers()
+        };
+        let (mut logins, secrets) = (self.logins.clone(), settings.secrets());
+        logins.retain(|name, _| secrets.contains(name));
+        Profile {
+            id: if is_master {
+                &self.master_profile
+            } else {
+                &self.worker_profile
+            }
+            .clone(),
+            settings,
+            logins,
+            trust: self.keys.trust(),
+            keys: is_master.then(|| self.keys.clone()),
+        }
+    }
+}
+
+/// A change that can still fail.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Rollout {
+    pub(crate) target: ClusterState,
+    /// The user who has to reach a master afterwards.
+    pub(crate) awaited_user: Option<String>,
+}
+
+/// A change of the spec that was undone.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Failure {
+    /// Identifies the spec. It is not tried again.
+    pub(crate) request: String,
+    pub(crate) message: String,
+}
+
+/// What is asked of the CAs.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct RotationRequest {
+    /// Whether the old CAs are to be retired. Otherwise the rotation stops when the new ones issue.
+    pub(crate) retires: bool,
+    pub(crate) is_stolen: bool,
+    /// When and why the last phase was undone.
+    pub(crate) failure: Option<(Timestamp, String)>,
+}
+
+/// The record. A field that a later release adds must not be needed before that release is
+/// finalized, as an earlier one drops it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Record {
+    /// The ID of the store, which a restore changes.
+    pub(crate) cluster: String,
+    pub(crate) current: ClusterState,
+    pub(crate) rollout: Option<Rollout>,
+    pub(crate) failure: Option<Failure>,
+    pub(crate) rotation: Option<RotationRequest>,
+    /// Grows when a rollout begins, and when it is undone.
+    pub(crate) attempt: u64,
+    /// The cluster version.
+    pub(crate) finalized: String,
+    /// The snapshot before the last upgrade.
+    pub(crate) snapshot: Option<String>,
+    #[serde(skip)]
+    pub(crate) revision: u64,
+}
+
+impl Record {
+    /// Whether the rollout is a phase of a CA rotation.
+    pub(crate) fn is_rotating(&self) -> bool {
+        self.rollout
+            .as_ref()
+            .is_some_and(|r| r.target.keys != self.current.keys)
+    }
+
+    /// Begins another rollout, or with `None` returns the machines to the current state.
+    pub(crate) fn set_rollout(&mut self, rollout: Option<Rollout>) {
+        self.rollout = rollout;
+        self.attempt += 1;
+    }
+
+    /// Takes over a record from the snapshot of another cluster. That cluster may still have its
+    /// virtual IP, so this one has that of the restored master.
+    pub(crate) fn adopt_restored(&mut self, cluster: &str, own: &Settings) {
+        let ClusterState {
+            version,
+            mut settings,
+            logins,
+            keys,
+            ..
+        } = self.current.clone();
+        settings.set("api.virtualIP", own.get("api.virtualIP").cloned());
+        self.current = ClusterState::new(version, settings, logins, keys);
+        cluster.clone_into(&mut self.cluster);
+        self.set_rollout(None);
+    }
+}
+
+/// Reads and writes the record.
+#[derive(Clone)]
+pub struct RecordStore {
+    pub(crate) store: Arc<RaftStore>,
+    key: WrappingKey,
+}
+
+impl RecordStore {
+    /// The record in this store, for a master with these keys.
+    ///
+    /// # Errors
+    /// The keys are not usable.
+    pub fn new(
+        store: Arc<RaftStore>,
+        keys: &ClusterKeys,
+    ) -> Result<RecordStore, kontiki_pki::Error> {
+        let key = WrappingKey::derive(&keys.peer_ca_keys_pem(), PURPOSE)?;
+        Ok(RecordStore { store, key })
+    }
+
+    /// The newest record; `None` until the first leader has written one.
+    pub(crate) async fn read(&self) -> Result<Option<Record>, CallError> {
+        let unavailable = |e| CallError::Refused(store_api_error(&e));
+        self.store.read_index().await.map_err(unavailable)?;
+        let Some(stored) = self.store.get(KEY.as_bytes(), None).map_err(unavailable)? else {
+            return Ok(None);
+        };
+        let encrypted = stored
+            .value
+            .strip_prefix(&[FORMAT])
+            .ok_or_else(|| internal("the cluster's record has the format of a later release"))?;
+        let text = self.key.decrypt(PURPOSE.as_bytes(), encrypted);
+        let text = text.map_err(|_| {
+            internal("the cluster's record was encrypted by masters with another peer-ca.key")
+        })?;
+        let record = serde_json::from_slice(&text).map_err(internal)?;
+        Ok(Some(Record {
+            revision: stored.mod_revision.0,
+            ..record
+        }))
+    }
+
+    /// Writes the record and the cluster version, unless the record has changed since it was read.
+    pub(crate) async fn write(&self, record: &mut Record) -> Result<(), CallError> {
+        let encrypted = self
+            .key
+            .encrypt(PURPOSE.as_bytes(), json!(record).to_string().as_bytes());
+        let value = [vec![FORMAT], encrypted.map_err(internal)?].concat();
+        let put = |key: &'static str, value: Vec<u8>| Op::Put {
+            key: Bytes::from(key),
+            value: value.into(),
+            ttl: None,
+        };
+        let txn = Txn {
+            preconditions: vec![Precondition::ModRevision {
+                key: Bytes::from(KEY),
+                revision: Revision(record.revision),
+            }],
+            ops: vec![
+                put(KEY, value),
+                put(cluster_version::KEY, record.finalized.clone().into_bytes()),
+            ],
+        };
+        match self
+            .store
+            .txn(txn)
+            .await
+            .map_err(|e| CallError::Refused(store_api_error(&e)))?
+        {
+            TxnOutcome::Committed { revision, .. } => record.revision = revision.0,
+            _ => {
+                return Err(CallError::Refused(ApiError::new(
+                    Reason::Conflict,
+                    "another change of the cluster came first; try again",
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// The profile with this ID, if the cluster has it or is rolling it out.
+    ///
+    /// # Errors
+    /// There is none, or the store is unavailable.
+    pub async fn profile(&self, id: &str, is_master: bool) -> Result<Profile, CallError> {
+        let record = self.read().await?;
+        let states = record.iter().flat_map(|r| {
+            [&r.current]
+                .into_iter()
+                .chain(r.rollout.iter().map(|r| &r.target))
+        });
+        let found = states
+            .map(|state| state.profile(is_master))
+            .find(|profile| profile.id == id);
+        found.ok_or_else(|| {
+            CallError::Refused(ApiError::new(
+                Reason::NotFound,
+                format!("the profile {id} is not in use"),
+            ))
+        })
+    }
+
+    /// The profile for a machine that has none yet. `own` has the settings from the flags of a master,
+    /// and is `None` for a worker.
+    ///
+    /// # Errors
+    /// The store is unavailable.
+    pub async fn first_profile(
+        &self,
+        own: Option<&Settings>,
+    ) -> Result<Option<Profile>, CallError> {
+        Ok(self.read().await?.map(|mut record| {
+            if let Some(own) = own.filter(|_| record.cluster != self.store.cluster_id()) {
+                record.adopt_restored(self.store.cluster_id(), own);
+            }
+            record.current.profile(own.is_some())
+        }))
+    }
+}

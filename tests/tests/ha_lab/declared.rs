@@ -1,0 +1,166 @@
+//! The cluster as objects of its own API: settings, machines, addons and access.
+
+use std::io::Read;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use kontiki_tests::lab::TestLab;
+use kontiki_tests::lifecycle::Administrator;
+use serde_json::json;
+
+pub(super) const CONFIG: &str = "clusterconfig/cluster";
+pub(super) const STATE: &str = "-o jsonpath={.status.conditions[?(@.type=='UpToDate')]}";
+
+/// Checks that an action has failed with a text.
+pub(super) fn refused(result: Result<String>, text: &str) -> Result<()> {
+    let said = result.map_or_else(
+        |e| format!("{e:#}"),
+        |output| format!("it succeeds with {} bytes", output.len()),
+    );
+    ensure!(said.contains(text), "{said}");
+    Ok(())
+}
+
+#[test]
+fn settings_reach_all_masters_and_a_deleted_machine_is_removed() -> Result<()> {
+    let lab = TestLab::start_with_masters(3, &["--workers", "1"])?;
+    let admin = Administrator::new(&lab)?;
+    admin.wait_for(
+        "get clusterconfig cluster -o jsonpath={.status.conditions[*].reason}",
+        "Healthy Redundant",
+    )?;
+    admin.wait_for("explain clusterconfig.spec.network.mode", "wireguard")?;
+    for (spec, why) in [
+        (
+            json!({"network": {"podCIDR": "10.1.0.0/16"}}),
+            "lifetime of the cluster",
+        ),
+        (
+            json!({"backups": {"interval": "often"}}),
+            "spec.backups.interval",
+        ),
+        (
+            json!({"admission": {"podSecurity": {"defaults": {"enforce": "strict"}}}}),
+            "strict",
+        ),
+        (json!({"version": "0.0.1"}), "finalized"),
+    ] {
+        refused(admin.patch_spec(CONFIG, &spec), why)?;
+    }
+    refused(
+        admin.kubectl("delete clusterconfig cluster"),
+        "cannot be deleted",
+    )?;
+
+    let pod_security = json!({"defaults": {"enforce": "baseline"}});
+    admin.patch_spec(CONFIG, &json!({"admission": {"podSecurity": pod_security}, "machineDefaults": {"maxPods": 42}, "rollout": {"trialSeconds": 20}}))?;
+    admin.wait_for_state("UpToDate")?;
+    for master in lab.masters()? {
+        let run = ["run", "a", "--image=a", "--privileged", "--dry-run=server"];
+        refused(lab.kubectl_in_context(&master.name, &run), "PodSecurity")?;
+    }
+    let pods = "get node worker-1 -o jsonpath={.status.capacity.pods}";
+    admin.wait_for(pods, "42")?;
+    admin.patch_spec("machine/worker-1", &json!({"options": {"maxPods": 43}}))?;
+    admin.wait_for(pods, "43")?;
+    admin.wait_for_state("UpToDate")?;
+
+    // A node changes only its own report.
+    let as_node = |line: &str| {
+        admin.kubectl(&format!(
+            "{line} --as=system:node:worker-1 --as-group=system:nodes"
+        ))
+    };
+    as_node("get machine worker-1")?;
+    for line in [
+        "get machine master-1",
+        "get clusterconfig cluster",
+        "get addons",
+        "get --raw /kontiki/v1/upgrade-plan/1.0.0",
+        r#"patch machine worker-1 --type=merge -p {"spec":{"options":{"maxPods":1}}}"#,
+        r#"patch machine worker-1 --subresource=status --type=merge -p {"status":{"assigned":{"version":"1.0.0"}}}"#,
+    ] {
+        refused(as_node(line), "orbidden").context(line)?;
+    }
+
+    addons_are_applied_in_order_and_pruned(&lab, &admin)?;
+    a_revocation_ends_a_watch(&lab, &admin)?;
+
+    let leader = lab.leader()?;
+    admin.kubectl(&format!("delete machine worker-1 {leader} --wait=false"))?;
+    admin.until("both have left", || {
+        let left = admin.kubectl("get machines,nodes -o name")? + &admin.kontiki("members")?;
+        ensure!(
+            !left.contains("worker-1") && !left.contains(&leader),
+            "{left}"
+        );
+        Ok(())
+    })?;
+    admin.wait_for("get revocations", "system:node:worker-1")?;
+    admin.wait_for(
+        "get clusterconfig cluster -o jsonpath={.status.conditions[*].reason}",
+        "Healthy TooFewMasters",
+    )?;
+    Ok(())
+}
+
+fn addons_are_applied_in_order_and_pruned(lab: &TestLab, admin: &Administrator<'_>) -> Result<()> {
+    let map = |name: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": "shop"}});
+    let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}});
+    let apply = |inline: String| {
+        let spec = json!({"manifests": [{"inline": inline}]});
+        admin.apply(&json!({"apiVersion": "kontiki.dev/v1", "kind": "Addon", "metadata": {"name": "shop"}, "spec": spec}).to_string())
+    };
+    let has_only = |wanted: &str| {
+        admin.until(wanted, || {
+            let found = admin.kubectl("-n shop get configmaps --field-selector=metadata.name!=kube-root-ca.crt -o jsonpath={.items[*].metadata.name}")?;
+            (found == wanted).then_some(()).context(found)
+        })
+    };
+    refused(apply("kind: A".into()), "has no apiVersion")?;
+    apply(format!("{namespace}\n---\n{}\n---\n{}", map("a"), map("b")))?;
+    has_only("a b")?;
+    apply(format!("{namespace}\n---\n{}", map("b")))?;
+    has_only("b")?;
+    let in_master =
+        |script: &str| lab.run_subcommand("exec", &["master-2", "--", "sh", "-ec", script]);
+    in_master(&format!(
+        "mkdir /etc/kontiki/addons; echo '{}' > /etc/kontiki/addons/file.yaml",
+        map("c")
+    ))?;
+    has_only("b c")?;
+    in_master("rm /etc/kontiki/addons/file.yaml")?;
+    has_only("b")
+}
+
+fn a_revocation_ends_a_watch(lab: &TestLab, admin: &Administrator<'_>) -> Result<()> {
+    let path = lab.path().join("viewer");
+    let kubectl = |line: &str| {
+        let mut command = Command::new("timeout");
+        command
+            .args(["60", "kubectl", "--cache-dir=", "--kubeconfig"])
+            .arg(&path)
+            .args(line.split(' '));
+        command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()
+    };
+    let create = || {
+        Ok::<_, anyhow::Error>(std::fs::write(
+            &path,
+            admin.kontiki("kubeconfig create viewer --role view -n shop")?,
+        )?)
+    };
+    create()?;
+    ensure!(!kubectl("get secrets")?.wait()?.success());
+    let mut watch = kubectl("get --raw /api/v1/namespaces/shop/configmaps?watch=1")?;
+    watch
+        .stdout
+        .as_mut()
+        .context("it is piped")?
+        .read_exact(&mut [0])?;
+    admin.kontiki("certs revoke viewer")?;
+    ensure!(watch.wait()?.code() != Some(124), "the watch has gone on");
+    ensure!(!kubectl("get configmaps")?.wait()?.success());
+    create()?;
+    ensure!(kubectl("get configmaps")?.wait()?.success());
+    Ok(())
+}

@@ -1,0 +1,142 @@
+//! Long cluster tests: upgrades, rollbacks and CA rotations, with kills, bad releases and a worker
+//! that is off.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use kontiki_machine::release::program_version;
+use kontiki_tests::faults::{self, Fault, FaultPlan};
+use kontiki_tests::lab::TestLab;
+use kontiki_tests::lifecycle::{Administrator, LATER_VERSION, Step, Traffic};
+use kontiki_vm::print_line;
+use serde_json::json;
+
+use crate::declared::{CONFIG, STATE, refused};
+
+#[test]
+fn no_write_is_lost_when_machines_are_killed_during_upgrades_and_a_rotation() -> Result<()> {
+    let plan = FaultPlan {
+        masters: 3,
+        duration: Duration::ZERO,
+        seed: u64::from(std::process::id()),
+        faults: Fault::KILLS.into(),
+        steps: Step::ALL.into(),
+    };
+    let report = faults::run(&plan, &mut print_line)?;
+    ensure!(
+        report.violations.is_empty() && !report.write_gaps.is_empty(),
+        "{}",
+        report.summary()
+    );
+    Ok(())
+}
+
+#[test]
+fn bad_releases_and_options_are_undone() -> Result<()> {
+    let lab = TestLab::start_with_masters(3, &["--workers", "1"])?;
+    let admin = Administrator::new(&lab)?;
+    admin.patch_spec(
+        CONFIG,
+        &json!({"version": "8.0.0", "rollout": {"trialSeconds": 10}}),
+    )?;
+    refused(
+        admin.kontiki("upgrade status --wait"),
+        "have no release 8.0.0",
+    )?;
+    admin.kontiki("upgrade rollback")?;
+    let answers =
+        |version: &str| format!("#!/bin/sh\n[ $1 = version ] && exec echo v1+kontiki{version}\n");
+    for (version, script, why) in [
+        ("8.1.0", "#!/no/such/program".to_owned(), "does not start"),
+        ("8.2.0", answers("8.2.0") + "exit 1", "crashed or hung"),
+        (
+            "8.3.0",
+            answers("8.3.0") + "exec sleep 1000",
+            "crashed or hung",
+        ),
+    ] {
+        admin.push(version, |to| Ok(std::fs::write(to, script)?))?;
+        refused(admin.kontiki(&format!("upgrade apply {version}")), why)?;
+        admin.wait_for_state("RolledBack")?;
+        admin.check_version(program_version())?;
+    }
+
+    // The masters have confirmed this one when it fails on the worker.
+    admin.push_release(LATER_VERSION)?;
+    lab.run_subcommand("pause", &["master-3"])?;
+    admin.until("a silent master blocks it", || {
+        refused(admin.kontiki("upgrade plan 9.0.0"), "master-3")
+    })?;
+    lab.run_subcommand("resume", &["master-3"])?;
+    admin.patch_spec(
+        CONFIG,
+        &json!({"version": LATER_VERSION, "rollout": {"paused": true}}),
+    )?;
+    admin.wait_for(
+        "get machine worker-1 -o jsonpath={.status.observed.otherVersions}",
+        LATER_VERSION,
+    )?;
+    let damage = "printf '#!/bin/sh\\nexit 1' > /var/lib/kontiki/releases/9.0.0/kontiki";
+    lab.run_subcommand("exec", &["worker-1", "--", "sh", "-ec", damage])?;
+    refused(
+        admin.kontiki("upgrade resume"),
+        "worker-1: the program crashed",
+    )?;
+    admin.check_version(program_version())?;
+    admin.kontiki("upgrade rollback")?;
+
+    // The other masters cannot reach one with this address.
+    admin.patch_spec(
+        "machine/master-2",
+        &json!({"options": {"bindAddress": "127.0.0.1"}}),
+    )?;
+    admin.wait_for(&format!("get machine master-2 {STATE}"), "Failed")?;
+    admin.wait_for(&format!("get {CONFIG} {STATE}"), "MachinesBehind")?;
+    lab.wait_ready()?;
+    lab.kubectl_in_context("master-2", &["get", "nodes"])
+        .map(drop)
+}
+
+#[test]
+fn a_worker_that_was_off_catches_up_and_a_stolen_ca_is_useless() -> Result<()> {
+    let lab = TestLab::start_with_masters(1, &["--workers", "2"])?;
+    let admin = Administrator::new(&lab)?;
+    admin.push_release(LATER_VERSION)?;
+    admin.kubectl("create secret generic till --from-literal=pin=1234")?;
+    let old = lab.path().join("old");
+    std::fs::write(&old, admin.kontiki("kubeconfig create viewer --role view")?)?;
+    let as_old = || {
+        kontiki_tests::process::run(
+            "kubectl",
+            &[
+                "--cache-dir=",
+                "--kubeconfig",
+                &old.to_string_lossy(),
+                "get",
+                "pods",
+            ],
+        )
+    };
+    lab.run_subcommand("kill", &["worker-2"])?;
+    admin.wait_for("get machine worker-2", "Unreachable")?;
+    admin.kontiki("upgrade apply 9.0.0")?;
+    admin.kontiki("upgrade finalize")?;
+    refused(admin.kontiki("upgrade rollback"), "finalized")?;
+    admin.kontiki("certs rotate-ca")?;
+    as_old()?;
+    admin.until("the client is listed", || {
+        refused(admin.kontiki("certs rotate-ca --retire"), "viewer")
+    })?;
+    refused(admin.kontiki("certs rotate-ca --retire"), "worker-2")?;
+
+    lab.run_subcommand("heal", &[])?;
+    admin.wait_for_state("UpToDate")?;
+    admin.check_version(LATER_VERSION)?;
+    admin.kontiki("certs rotate-ca --stolen")?;
+    admin.wait_for_state("UpToDate")?;
+    refused(as_old(), "unknown authority")?;
+    lab.run_subcommand("kill", &["master-1", "worker-1"])?;
+    lab.run_subcommand("heal", &[])?;
+    admin.wait_for("get secret till -o jsonpath={.data.pin}", "MTIzNA==")?;
+    Traffic::start(&admin).map(drop)
+}

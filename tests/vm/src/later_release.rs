@@ -1,0 +1,47 @@
+//! Makes later releases from the program of this workspace, for tests of upgrades.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use kontiki_image::command;
+use kontiki_machine::release::{ReleaseManifest, VERSION_TAG, program_version};
+
+use crate::node_vm;
+
+/// Writes a copy of a program that has another version of the same length.
+///
+/// # Errors
+/// The program cannot be copied, or has no version.
+pub fn copy_with_version(program: &Path, version: &str, to: &Path) -> Result<()> {
+    ensure!(
+        version.len() == program_version().len(),
+        "{version} does not fit into the program"
+    );
+    command::run(Command::new("strip").arg("-o").args([to, program]))?;
+    let (mut bytes, tag) = (
+        std::fs::read(to)?,
+        [VERSION_TAG, program_version()].concat(),
+    );
+    let found = regex::bytes::Regex::new(&regex::escape(&tag))?.find(&bytes);
+    let end = found.context("the program has no version")?.end();
+    bytes[end - version.len()..end].copy_from_slice(version.as_bytes());
+    std::fs::write(to, bytes)?;
+    Ok(std::fs::set_permissions(
+        to,
+        std::fs::Permissions::from_mode(0o755),
+    )?)
+}
+
+/// Signs files of a directory as a release with this version, with [`node_vm::release_key`].
+///
+/// # Errors
+/// The version is none, or a file cannot be read.
+pub fn sign_release(dir: &Path, version: &str, files: &[impl AsRef<Path>]) -> Result<()> {
+    let manifest = ReleaseManifest {
+        version: version.parse()?,
+        ..ReleaseManifest::current()
+    };
+    node_vm::release_key()?.sign_files_as(manifest, dir, files)
+}
