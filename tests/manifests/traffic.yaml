@@ -43,7 +43,7 @@ spec:
         - |
           try() { kind=$1; shift; if said=$("$@" 2>&1); then echo $kind ok; else echo $kind failed: $said; fi; }
           while sleep 0.1; do
-            try Service wget -T 2 -qO /dev/null http://10.96.7.1
-            try Ingress wget -T 2 -qO /dev/null http://$NODE
+            try Service timeout 2 wget -qO /dev/null http://10.96.7.1
+            try Ingress timeout 2 wget -qO /dev/null http://$NODE
             try DNS nslookup -type=a -timeout=2 -retry=1 web.default.svc.cluster.local
           done

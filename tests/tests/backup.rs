@@ -1,6 +1,9 @@
 //! Cluster tests of snapshots, restores and recoveries, with the documented `kontiki` commands and
 //! real master processes.
 
+#[path = "backup/earlier_version.rs"]
+mod earlier_version;
+
 use anyhow::{Context, Result, ensure};
 use kontiki_raft::backup::{BackupOptions, StoppedStore};
 use kontiki_tests::host::TestHost;

@@ -115,7 +115,10 @@ impl RaftNode {
                 () = stop_when_not_member(&leader, member) => {}
                 () = log.persist_sync_count() => {}
                 () = upkeep::save_peers(&leader) => {}
-                reason = peers.closed() => core.health.mark_store_failed(reason),
+                // The port also closes when the store stops, perhaps before its last write is answered.
+                reason = peers.closed() => if !self.stop.is_cancelled() {
+                    core.health.mark_store_failed(reason);
+                },
             }
         });
         let serving = tokio::select! {

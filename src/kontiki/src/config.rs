@@ -147,8 +147,9 @@ pub(crate) struct KontikiConfig {
     pub(crate) audit: Option<AuditOptions>,
 }
 
-/// openraft logs its whole startup at level info.
-pub(crate) const LOG_LEVEL_DEFAULT: &str = "info,openraft=error";
+/// openraft logs its whole startup at level info, and an error for each message that meets a
+/// regular stop. The store reports an irregular one itself.
+pub(crate) const LOG_LEVEL_DEFAULT: &str = "info,openraft=error,openraft::raft::raft_inner=off";
 /// The configuration file in the configuration directory. It is optional.
 const DEFAULT_FILE: &str = "config.yaml";
 pub(crate) const DEFAULT_CONFIG_DIR: &str = "/etc/kontiki";

@@ -308,8 +308,8 @@ mod tests {
             verify_cluster_info(&cluster_info_body(&bundle, &[]), &trust)
         };
         assert_eq!(
-            followed_by_foreign(ca.cert_pem()).as_deref(),
-            Ok(ca.cert_pem())
+            followed_by_foreign(ca.cert_pem()),
+            Err(VerifyError::PartlyPinned(ca.cert_pem().into()))
         );
         // TLS skips a block with another label, and would trust the foreign CA alone.
         let relabelled = ca.cert_pem().replace("CERTIFICATE", "OTHER");

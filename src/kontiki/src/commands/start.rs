@@ -67,6 +67,19 @@ impl NodeStart {
         let dirs = config::updater_dirs(&self.options);
         if !self.is_foreground && service::is_available(&dirs.run) && !service::is_main_process() {
             let config = self.resolve(&dirs).await?;
+            let ignored = Applied::read(&dirs).map(|a| {
+                a.profile.settings.disagreements(
+                    &self.flags,
+                    self.role.is_master(),
+                    &config::documents::read_file,
+                )
+            });
+            for option in ignored.unwrap_or_default() {
+                tracing::warn!(
+                    "{option} has no effect; `kubectl edit clusterconfig cluster` changes the setting on all machines"
+                );
+            }
+
             return Box::pin(self.install(config)).await;
         }
         // The keys and the state were removed by hand, so that the machine starts anew.

@@ -485,6 +485,7 @@ mod tests {
                 "MutatingAdmissionPolicy",
                 "MutatingAdmissionWebhook",
                 "HostClaims",
+                "OwnKinds",
                 "ReservedAddresses",
                 "ExpandedSize",
                 "RbacEscalation",

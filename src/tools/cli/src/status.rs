@@ -155,6 +155,7 @@ pub async fn run(client: &RestClient, checks: StatusChecks, out: &mut dyn Write)
     let mut problems = Vec::new();
     if checks.masters {
         problems = crate::members::print_summary(client, out).await?;
+        print_cluster_config(&api, out).await?;
     }
     if checks.nodes
         && let Err(e) = check_nodes(&api, out).await
@@ -169,6 +170,30 @@ pub async fn run(client: &RestClient, checks: StatusChecks, out: &mut dyn Write)
 
 /// Prints the nodes and the number of pods, and fails unless all nodes and their components are
 /// ready.
+/// Prints what the ClusterConfig finds amiss beyond readiness. A cluster may have none.
+async fn print_cluster_config(api: &kontiki_reconcile::Client, out: &mut dyn Write) -> Result<()> {
+    let resource = kontiki_api::interned::custom_resource(
+        "kontiki.dev/v1",
+        "clusterconfigs",
+        "ClusterConfig",
+        false,
+    );
+    let config: serde_json::Value = api.get(resource, "", "cluster").await.unwrap_or_default();
+    for condition in kontiki_api::conditions::of(&config) {
+        let field = |name| kontiki_api::object::text(condition, &[name]);
+        let label = match (field("type"), field("reason")) {
+            ("UpToDate", _) => "rollout",
+            ("OptionsAgree", _) => "options",
+            ("BackedUp", "Failing" | "Outdated") => "backups",
+            _ => continue,
+        };
+        if field("status") == "False" {
+            writeln!(out, "{label:<12} {}: {}", field("reason"), field("message"))?;
+        }
+    }
+    Ok(())
+}
+
 async fn check_nodes(api: &kontiki_reconcile::Client, out: &mut dyn Write) -> Result<()> {
     let nodes: Vec<NodeView> = api.list(known::nodes(), ListParams::default()).await?;
     let mut not_ready = Vec::new();

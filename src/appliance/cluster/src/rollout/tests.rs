@@ -277,6 +277,9 @@ fn a_reboot_waits_for_the_drain_and_ends_it() {
     for name in ["m1", "w1", "w2"] {
         c.observed(name).system = "image".into();
     }
+    while c.machine("w2").drain == DrainState::NotStarted {
+        c.step();
+    }
     c.machine("w2").drain = DrainState::Waiting("shop/db".into());
     let (outcome, order) = c.run();
     assert!(

@@ -199,24 +199,29 @@ fn permissions_of_the_user_facing_roles() {
 }
 
 #[test]
-fn roles_do_not_apply_to_kontikis_own_endpoints() {
+fn rules_for_paths_do_not_apply_to_kontikis_own_endpoints() {
     let all = json!({"metadata": {"name": "everything"}, "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
         "subjects": [{"kind": "User", "name": "boss"}]});
-    let c = authorizer(&[("clusterrolebindings", all)]);
+    let paths = json!({"metadata": {"name": "paths"}, "rules": [{"nonResourceURLs": ["*"], "verbs": ["*"]}]});
+    let binding = json!({"metadata": {"name": "paths"}, "roleRef": {"kind": "ClusterRole", "name": "paths"},
+        "subjects": [{"kind": "User", "name": "scraper"}]});
+    let c = authorizer(&[
+        ("clusterrolebindings", all),
+        ("clusterroles", paths),
+        ("clusterrolebindings", binding),
+    ]);
     let (worker, server) = (
         user("w", &[BOOTSTRAPPERS, AUTHENTICATED]),
         user("s", &[BOOTSTRAPPERS, MASTER_JOIN_GROUP, AUTHENTICATED]),
     );
     let (cluster_admin, admin) = (user("boss", &[]), user("admin", &[MASTERS]));
-    assert_decisions(
-        &c,
-        &cluster_admin,
-        &[("delete nodes /x", true), ("get /metrics", true)],
-    );
+    let scraper = user("scraper", &[]);
+    assert_decisions(&c, &scraper, &[("get /metrics", true)]);
     for (user, join, may_use_other_endpoints) in [
         (&worker, false, false),
         (&server, true, false),
-        (&cluster_admin, false, false),
+        (&scraper, false, false),
+        (&cluster_admin, false, true),
         (&admin, false, true),
     ] {
         let table = [
@@ -231,6 +236,8 @@ fn roles_do_not_apply_to_kontikis_own_endpoints() {
     let node = user("system:node:n1", &["system:nodes", AUTHENTICATED]);
     let table = [
         ("get /kontiki/v1/images/name", true),
+        ("get /kontiki/v1/worker-profiles/current", true),
+        ("post /kontiki/v1/ca/rotate", false),
         ("get /kontiki/v1/images", false),
         ("post /kontiki/v1/images", false),
         ("put /kontiki/v1/images/blobs/a", false),

@@ -1,0 +1,75 @@
+//! The data directory and the snapshot in `tests/fixtures`, which an earlier program has written.
+
+use anyhow::{Result, ensure};
+use kontiki_tests::host::TestHost;
+use kontiki_tests::master::TestMaster;
+use kontiki_tests::{process, wait};
+
+use super::{address, run_admin_command};
+
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures");
+
+fn check_objects(master: &TestMaster) -> Result<()> {
+    for (object, field, value) in [
+        ("configmap/prices", "data.apple", "1"),
+        ("secret/till", "data.pin", "MTIzNA=="),
+        ("deployment/web", "status.replicas", "2"),
+        ("service/web", "spec.ports[0].port", "80"),
+        ("order/first", "apples", "3"),
+        (
+            "clusterconfig/cluster",
+            "status.conditions[-1].reason",
+            "UpToDate",
+        ),
+    ] {
+        wait::until(object, std::time::Duration::from_secs(60), || {
+            let found = master.kubectl(&[
+                "-n",
+                "shop",
+                "get",
+                object,
+                "-o",
+                &format!("jsonpath={{.{field}}}"),
+            ])?;
+            ensure!(found == value, "{found}");
+            Ok(())
+        })?;
+    }
+    master
+        .kubectl(&["-n", "shop", "create", "secret", "generic", "later"])
+        .map(drop)
+}
+
+#[test]
+fn the_data_directory_and_the_snapshot_of_an_earlier_version_are_read() -> Result<()> {
+    let (program, _host) = (
+        process::kontiki_path()?,
+        TestHost::enter_new_network_namespace()?,
+    );
+    let mut old = TestMaster::new(&program, 1)?;
+    let dir = old.path("").display().to_string();
+    process::run(
+        "tar",
+        &["xf", &format!("{FIXTURES}/ed9b1446.tar.gz"), "-C", &dir],
+    )?;
+    process::run(
+        &format!("{FIXTURES}/generate-keys"),
+        &[&format!("{dir}/config/pki")],
+    )?;
+    old.start(&["server", "--controllers", "*"])?;
+    check_objects(&old)?;
+    old.stop()?;
+
+    let mut new = TestMaster::new(&program, 2)?;
+    let (snapshot, key) = (
+        format!("{dir}/saved.snapshot"),
+        format!("{dir}/config/pki/encryption.key"),
+    );
+    run_admin_command(
+        &new,
+        &address(2),
+        &["snapshot", "restore", &snapshot, "--recovery-file", &key],
+    )?;
+    new.start(&["server", "--controllers", "*"])?;
+    check_objects(&new)
+}
