@@ -40,7 +40,7 @@ const DISK_MIB: &str = "65536";
 /// Most specs of load balancers use port 80, so each needs an address of its own.
 const LOAD_BALANCER_POOL: &str = "192.0.2.224/28";
 /// The administrator's kubeconfig on a master.
-const KUBECONFIG: &str = "/etc/kontiki/admin.kubeconfig";
+const KUBECONFIG: &str = "/etc/kontiki/super-admin.kubeconfig";
 /// The time for a spec to clean up and report after its time limit, before its processes are
 /// killed.
 const GRACE_PERIOD: Duration = Duration::from_secs(60);

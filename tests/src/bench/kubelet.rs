@@ -201,7 +201,7 @@ async fn measure_logs(
     let mut kubectl = Command::new("kubectl");
     kubectl
         .arg("--kubeconfig")
-        .arg(master.path("config/admin.kubeconfig"));
+        .arg(master.path("config/super-admin.kubeconfig"));
     kubectl.arg("--cache-dir").arg(master.path("kubectl"));
     let begun = Instant::now();
     ensure!(

@@ -121,7 +121,7 @@ impl Masters {
     /// # Errors
     /// The first master has not written its kubeconfig yet.
     pub fn client_config(&self, n: usize) -> Result<ApiClientConfig> {
-        let path = self.path(0, "config").join("admin.kubeconfig");
+        let path = self.path(0, "config").join("super-admin.kubeconfig");
         Ok(ApiClientConfig::from_kubeconfig(&path)?
             .with_address(SocketAddr::new(address(n).into(), API_PORT)))
     }

@@ -32,7 +32,7 @@ pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
     let mut master = TestMaster::new(kontiki, 1)?;
     master.start(&["server", "--controllers", "*"])?;
     let cluster = JoinedCluster {
-        api: RestClient::from_kubeconfig(&master.path("config/admin.kubeconfig"))?,
+        api: RestClient::from_kubeconfig(&master.path("config/super-admin.kubeconfig"))?,
         runtime: Runtime::new()?,
     };
     let (mut ready, mut first_pod) = (Vec::new(), Vec::new());

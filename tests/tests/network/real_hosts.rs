@@ -179,12 +179,16 @@ fn pods_work_behind_a_firewall_and_after_its_reload() -> Result<()> {
 fn pods_restart_when_their_network_was_turned_off() -> Result<()> {
     let lab = start_with_pod(&json!({}))?;
     let restart_with = |cni| {
-        on(
-            &lab,
-            "worker-1",
-            &format!("echo 'cni: {cni}' >/etc/kontiki/config.yaml"),
-        )?;
-        lab.run_subcommand("restart", &["worker-1"])
+        let patch = json!({"spec": {"network": {"cni": cni}}}).to_string();
+        wait::until("the patch", DEADLINE, || {
+            lab.kubectl(&[
+                "patch",
+                "clusterconfig/cluster",
+                "--type=merge",
+                "-p",
+                &patch,
+            ])
+        })
     };
     let pod = |path| lab.kubectl(&["get", "pod/web", &format!("-o=jsonpath={{.status.{path}}}")]);
     restart_with("none")?;

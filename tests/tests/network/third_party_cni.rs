@@ -31,12 +31,14 @@ fn ready_condition(lab: &TestLab) -> Result<String> {
 #[test]
 fn a_node_without_the_built_in_pod_network_uses_the_installed_cni_plugin() -> Result<()> {
     let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
-    let options = "{cni: none}";
-    shell(
-        &lab,
-        &format!("echo '{options}' > /etc/kontiki/config.yaml"),
-    )?;
-    lab.run_subcommand("restart", &[NODE])?;
+    let patch = r#"{"spec": {"network": {"cni": "none"}}}"#;
+    lab.kubectl(&[
+        "patch",
+        "clusterconfig/cluster",
+        "--type=merge",
+        "-p",
+        patch,
+    ])?;
     wait::until(
         "the node reports the missing network plugin",
         DEADLINE,

@@ -54,7 +54,7 @@ pub(super) struct BenchCluster {
 
 impl BenchCluster {
     pub(super) async fn connect(master: &TestMaster) -> Result<BenchCluster> {
-        let path = master.path("config/admin.kubeconfig");
+        let path = master.path("config/super-admin.kubeconfig");
         let rest = RestClient::from_kubeconfig(&path)?;
         let (api, tasks): (Arc<dyn Api>, _) = (Arc::new(rest.clone()), Tasks::default());
         let pods =

@@ -110,7 +110,7 @@ async fn only_administrators_have_access() {
 
     let mut node = connect(&ca, "system:nodes").await.expect("connected");
     let refused = node.status().await.expect_err("it is a node").to_string();
-    assert_eq!(refused, "me is not in the group system:masters");
+    assert_eq!(refused, "me is not in the group kubeadm:cluster-admins");
     // With TLS 1.3 the refusal of a client certificate arrives with the first response.
     let other_ca = match connect(&other, ADMIN_GROUP).await {
         Ok(mut client) => client.status().await.map(drop),
