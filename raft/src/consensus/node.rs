@@ -115,7 +115,8 @@ impl RaftNode {
                 () = stop_when_not_member(&leader, member) => {}
                 () = log.persist_sync_count() => {}
                 () = upkeep::save_peers(&leader) => {}
-                // The port also closes when the store stops, perhaps before its last write is answered.
+                // The port also closes when the store stops, perhaps before its last write is
+                // answered.
                 reason = peers.closed() => if !self.stop.is_cancelled() {
                     core.health.mark_store_failed(reason);
                 },

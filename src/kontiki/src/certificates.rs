@@ -189,8 +189,8 @@ impl MasterCertificates {
         write(ADMIN_KUBECONFIG, virtual_url.as_ref().unwrap_or(&local))
     }
 
-    /// Renews the certificates periodically, when the clock is set, and when one is revoked, until the
-    /// task group stops.
+    /// Renews the certificates periodically, when the clock is set, and when one is revoked, until
+    /// the task group stops.
     pub(crate) fn start_renewal(
         self: &Arc<Self>,
         config: &KontikiConfig,

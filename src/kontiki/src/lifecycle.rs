@@ -124,9 +124,9 @@ pub(crate) fn restart_if_it_helps(error: &anyhow::Error) {
     tracing::error!(error = %launcher::restart(), "this node cannot restart itself");
 }
 
-/// A task group that SIGTERM, SIGINT and a restart cancel: after the graceful shutdown of the components, or
-/// at once on a second signal. SIGPWR, which the node image sends before the machine shuts down,
-/// only terminates the node's pods.
+/// A task group that SIGTERM, SIGINT and a restart cancel: after the graceful shutdown of the
+/// components, or at once on a second signal. SIGPWR, which the node image sends before the machine
+/// shuts down, only terminates the node's pods.
 fn tasks_until_signal(
     config: &KontikiConfig,
     restart: &CancellationToken,

@@ -161,8 +161,8 @@ fn admission_configuration(
     admission
 }
 
-/// Refuses a store of a later release, and gives a master that has just joined the cluster's settings
-/// before it serves a request.
+/// Refuses a store of a later release, and gives a master that has just joined the cluster's
+/// settings before it serves a request.
 async fn check_cluster(
     node: &DeclaredNode,
     opened: &store::OpenedStore,

@@ -86,6 +86,11 @@ fn settings_reach_all_masters_and_a_deleted_machine_is_removed() -> Result<()> {
     addons_are_applied_in_order_and_pruned(&lab, &admin)?;
     a_revocation_ends_a_watch(&lab, &admin)?;
 
+    // A report that cannot be decoded does not save a node from its removal.
+    lab.run_subcommand("pause", &["worker-1"])?;
+    as_node(
+        r#"patch machine worker-1 --subresource=status --type=merge -p {"status":{"observed":{"clients":[{"lastSeen":"9999-12-31T23:59:59Z"}]}}}"#,
+    )?;
     let leader = lab.leader()?;
     admin.kubectl(&format!("delete machine worker-1 {leader} --wait=false"))?;
     admin.until("both have left", || {
@@ -130,7 +135,17 @@ fn addons_are_applied_in_order_and_pruned(lab: &TestLab, admin: &Administrator<'
     ))?;
     has_only("b c")?;
     in_master("rm /etc/kontiki/addons/file.yaml")?;
-    has_only("b")
+    has_only("b")?;
+
+    // An object after one that fails was never the Addon's.
+    let lost = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a", "namespace": "missing"}});
+    apply(format!("{namespace}\n---\n{lost}\n---\n{}", map("d")))?;
+    admin.wait_for("get addon shop -o wide", "missing")?;
+    admin.kubectl("-n shop create configmap d")?;
+    apply(namespace.to_string())?;
+    has_only("d")?;
+    admin.kubectl("delete addon shop --cascade=orphan")?;
+    admin.wait_for("get namespace shop", "Active").map(drop)
 }
 
 fn a_revocation_ends_a_watch(lab: &TestLab, admin: &Administrator<'_>) -> Result<()> {

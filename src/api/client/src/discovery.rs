@@ -32,8 +32,8 @@ const CLOCK_SKEW_MAX: SignedDuration = SignedDuration::from_mins(5);
 /// How the cluster is verified.
 #[derive(Clone, Debug)]
 pub enum Trust {
-    /// A CA matches one of these pins (`sha256:` and 64 hex digits). Further CAs are trusted only if a
-    /// server with a certificate of the pinned one names them.
+    /// A CA matches one of these pins (`sha256:` and 64 hex digits). Further CAs are trusted only
+    /// if a server with a certificate of the pinned one names them.
     Pins(Vec<String>),
     /// `cluster-info` is signed with the token.
     Signature(BootstrapToken),

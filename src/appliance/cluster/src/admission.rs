@@ -37,7 +37,7 @@ pub fn check(write: &OwnKindWrite<'_>, check_options: CheckOptions) -> Result<Ve
         ("clusterconfigs", Some(old), Some(new)) => {
             let (old, new) = (view(old)?, view(new)?);
             let mut warnings = check_change(&old, &new)?;
-            let settings = new.spec.settings.with_fixed_fields_of(&old.spec.settings);
+            let settings = new.spec.settings.with_fixed_fields_of(&old.status.fixed);
             check_options(&settings, &Map::new())?;
             let is_missing = |name: &String| write.objects.get("", "secrets", "kube-system", name).is_none();
             let missing = settings.secrets().into_iter().filter(is_missing);
@@ -95,7 +95,27 @@ fn check_change(old: &ClusterConfig, new: &ClusterConfig) -> Result<Vec<String>,
         ));
     }
     let (before, after) = (&old.spec.settings, &new.spec.settings);
-    before.check_fixed_fields(after)?;
+    old.status.fixed.check_fixed_fields(after)?;
+    for name in after
+        .get("api.names")
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+    {
+        let is_name = kontiki_api::names::dns1123_subdomain_errors(
+            &name.trim_start_matches("*.").to_lowercase(),
+        )
+        .is_empty();
+        if !is_name
+            && name.parse::<std::net::IpAddr>().is_err()
+            && before.get("api.names") != after.get("api.names")
+        {
+            return Err(format!(
+                "spec.api.names: {name:?} is neither a DNS name nor an address"
+            ));
+        }
+    }
     for (name, (registry, _)) in after.registries() {
         kontiki_machine::check_registry(&name, &registry).map_err(|e| format!("spec.{e}"))?;
     }
@@ -155,8 +175,8 @@ mod tests {
 
     fn change(spec: Value) -> Result<Vec<String>, String> {
         let old = json!({
-            "spec": {"version": "0.3.0", "network": {"podCIDR": "10.0.0.0/16"}, "api": {"names": ["a"]}},
-            "status": {"version": "0.3.0", "finalizedVersion": "0.2.0"},
+            "spec": {"version": "0.3.0", "api": {"names": ["a"]}},
+            "status": {"version": "0.3.0", "finalizedVersion": "0.2.0", "fixed": {"network": {"podCIDR": "10.0.0.0/16"}}},
         });
         let view = |object: &Value| ClusterConfig::deserialize(object).expect("a view");
         check_change(&view(&old), &view(&Value::from_iter([("spec", spec)])))
@@ -182,6 +202,7 @@ mod tests {
                 json!({"network": {"podCIDR": "10.0.0.0/15"}}),
                 "lifetime of the cluster",
             ),
+            (json!({"api": {"names": ["a b"]}}), "neither a DNS name"),
             (json!({"registries": {"../x": {}}}), "spec.registries"),
         ] {
             let found = change(spec.clone()).err().unwrap_or_default();

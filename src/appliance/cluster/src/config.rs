@@ -110,6 +110,7 @@ pub struct ClusterStatus {
     pub target_version: Option<String>,
     pub finalized_version: String,
     pub snapshot: Option<String>,
+    pub fixed: Settings,
     pub ca: CaStatus,
     pub conditions: Vec<Condition>,
 }

@@ -35,13 +35,18 @@ pub struct MachineSpec {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct MachineStatus {
-    #[serde(skip_serializing)]
+    #[serde(skip_serializing, deserialize_with = "report_or_none")]
     pub observed: Option<Observed>,
     pub assigned: Option<Assignment>,
     pub stage: Option<StageRequest>,
     pub finalized_version: String,
     pub raft: Option<RaftStatus>,
     pub conditions: Vec<Condition>,
+}
+
+/// A node must not hide its Machine from the leader with a report that cannot be decoded.
+fn report_or_none<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Observed>, D::Error> {
+    Ok(Observed::deserialize(Value::deserialize(from)?).ok())
 }
 
 /// What a machine should run.

@@ -41,6 +41,8 @@ pub struct Goal {
     pub is_rollout: bool,
     /// Whether the rollout changes the release.
     pub is_upgrade: bool,
+    /// Whether it goes on without workers on which it fails, as they may be hostile.
+    pub is_urgent: bool,
     /// The user who has to reach a master that has the change.
     pub awaited_user: Option<String>,
     /// The limits of time and number.
@@ -153,7 +155,8 @@ pub fn plan(goal: &Goal, machines: &[MachineState]) -> (Vec<MachinePlan>, Outcom
             // The failure of a machine's own options is not one of the rollout.
             if let (Progress::Failed(why), false) = (
                 &plan.progress,
-                has_goal(goal, machine) && machine.is_available,
+                has_goal(goal, machine) && machine.is_available
+                    || goal.is_urgent && machine.member.is_none(),
             ) {
                 let outcome = Outcome::Failed(format!("{}: {why}", machine.name));
                 return (plans, outcome);

@@ -282,8 +282,8 @@ impl Settings {
         settings
     }
 
-    /// The options of a machine with `local` flags and `own` options in its Machine. Those that name
-    /// files point into `dir`, where [`Settings::documents`] are expected.
+    /// The options of a machine with `local` flags and `own` options in its Machine. Those that
+    /// name files point into `dir`, where [`Settings::documents`] are expected.
     ///
     /// # Errors
     /// A value does not have the type of its option; the message has the field.

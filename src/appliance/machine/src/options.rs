@@ -117,7 +117,8 @@ pub struct Options {
     /// 4Gi]
     #[arg(long, value_name = "SIZE")]
     pub store_quota: Option<String>,
-    /// Address of the API server that moves to a healthy master, on the masters' link; 0.0.0.0 to remove it [default: none]
+    /// Address of the API server that moves to a healthy master, on the masters' link; 0.0.0.0 to
+    /// remove it [default: none]
     #[arg(long, value_name = "IP")]
     pub api_virtual_ip: Option<IpAddr>,
     /// Further names and addresses in the API server's certificate

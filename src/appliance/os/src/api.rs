@@ -66,8 +66,8 @@ use crate::encryption;
 
 /// The port of the machine API.
 pub const PORT: u16 = 10240;
-/// The group with access, beside [`EMERGENCY_GROUP`]. The roles of the cluster do not apply, because
-/// the API has to work without a cluster.
+/// The group with access, beside [`EMERGENCY_GROUP`]. The roles of the cluster do not apply,
+/// because the API has to work without a cluster.
 pub const ADMIN_GROUP: &str = "kubeadm:cluster-admins";
 /// The group of the emergency kubeconfig, and the only one that earlier versions accept.
 pub const EMERGENCY_GROUP: &str = "system:masters";

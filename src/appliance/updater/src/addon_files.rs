@@ -86,7 +86,9 @@ pub(crate) async fn sync(
         } else if !present.is_some_and(
             |p| matches!(&p.spec.manifests[..], [only] if only.inline.as_ref() == Some(text)),
         ) {
-            ignore("its Addon was changed or deleted in another way");
+            ignore(
+                "its Addon was changed or deleted in another way; a change of the file writes it again",
+            );
         }
         synced.insert(name.clone(), hash);
     }

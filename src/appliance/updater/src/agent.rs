@@ -288,7 +288,7 @@ impl Agent {
                     "this machine has confirmed its change"
                 ),
                 Err(error) => {
-                    state.note_trial_problem(format!("the change cannot be saved: {error}"))
+                    state.note_trial_problem(format!("the change cannot be saved: {error}"));
                 }
             }
             memory.confirmed_at = Instant::now();
@@ -402,7 +402,7 @@ impl Agent {
             .filter(|o| !before.is_some_and(|before| before.contains(o)))
         {
             tracing::warn!(
-                "{option} disagrees with the ClusterConfig; `kubectl edit clusterconfig cluster` changes the setting on all machines"
+                "{option} has no effect: correct or remove it on this machine, or change the cluster's object (ClusterConfig or Addon)"
             );
         }
         if memory
@@ -464,7 +464,7 @@ impl Agent {
                 {
                     Ok(()) => tracing::info!(version = request.version, "a release is staged"),
                     Err(StageError::Refused(message)) => {
-                        failure = Some(StageFailure { request, message })
+                        failure = Some(StageFailure { request, message });
                     }
                     Err(StageError::Interrupted(error)) => {
                         tracing::warn!(

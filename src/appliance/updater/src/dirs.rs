@@ -66,7 +66,8 @@ impl UpdaterDirs {
         self.releases().join(version).join(PROGRAM_FILE)
     }
 
-    /// Forgets what an earlier cluster has told this machine, when it joins, creates or restores one.
+    /// Forgets what an earlier cluster has told this machine, when it joins, creates or restores
+    /// one.
     ///
     /// # Errors
     /// The directory cannot be written.

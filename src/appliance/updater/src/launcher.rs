@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 
 use crate::dirs::{ACTIVE, FAILURE, PREVIOUS, SLOTS, TRIAL, UpdaterDirs};
 
-/// The variables with which the installed program starts a staged one. The first has the process ID,
-/// as children inherit it.
+/// The variables with which the installed program starts a staged one. The first has the process
+/// ID, as children inherit it.
 const LAUNCHED_PID: &str = "KONTIKI_LAUNCHED_PID";
 const INSTALLED_PROGRAM: &str = "KONTIKI_INSTALLED_PROGRAM";
 const INSTALLED_VERSION: &str = "KONTIKI_INSTALLED_VERSION";
@@ -181,7 +181,7 @@ fn undo_if_failed(dirs: &UpdaterDirs, crashes: u32) {
                     dirs,
                     TRIAL,
                     "the program crashed or hung with the change; its log has the last lines",
-                )
+                );
             }
             None => {}
         },
@@ -196,7 +196,8 @@ fn undo_if_failed(dirs: &UpdaterDirs, crashes: u32) {
     }
 }
 
-/// Undoes the trial of a node that has stopped with an error. Returns whether it should start again.
+/// Undoes the trial of a node that has stopped with an error. Returns whether it should start
+/// again.
 pub fn undo_trial(dirs: &UpdaterDirs, error: &str) -> bool {
     let is_own_trial = dirs
         .read::<Head>(TRIAL)

@@ -43,7 +43,7 @@ pub(crate) fn write(profile: &Profile, dirs: &UpdaterDirs) -> io::Result<()> {
     match &profile.keys {
         // Damaged files are repaired from their copy first.
         Some(keys) if ClusterKeys::load(&pki).is_ok_and(|found| found.as_ref() != Some(keys)) => {
-            keys.install(&pki).map_err(failed)?
+            keys.install(&pki).map_err(failed)?;
         }
         None if !profile.trust.ca_pem.is_empty() => {
             kontiki_pki::files::write(

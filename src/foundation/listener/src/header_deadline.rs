@@ -27,8 +27,8 @@ pub(crate) struct HeaderDeadline {
     /// How many of the first [`PREFACE_BYTES`] bytes have not arrived yet.
     preface_bytes_missing: usize,
     deadline: Pin<Box<tokio::time::Sleep>>,
-    /// Its receiver learns when the stream is dropped. Without the receiver, reads fail: that ends an
-    /// upgraded stream, which another task has.
+    /// Its receiver learns when the stream is dropped. Without the receiver, reads fail: that ends
+    /// an upgraded stream, which another task has.
     alive: oneshot::Sender<()>,
 }
 

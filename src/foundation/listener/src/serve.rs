@@ -99,8 +99,8 @@ impl std::fmt::Debug for CloseSignal {
 }
 
 impl HttpPeer {
-    /// Closes the connection when the future completes, with its open requests and upgraded streams.
-    /// It has to be called before the handler of the connection is returned.
+    /// Closes the connection when the future completes, with its open requests and upgraded
+    /// streams. It has to be called before the handler of the connection is returned.
     pub fn close_when(&self, signal: impl Future<Output = ()> + Send + 'static) {
         *self.close_signal.lock() = Some(CloseSignal(Box::pin(signal)));
     }

@@ -42,9 +42,9 @@ impl ClusterKeys {
         self.rotated.other.as_ref().map(|other| other.phase)
     }
 
-    /// The keys of the next phase: with new CAs that are trusted, with these as the ones that issue,
-    /// or without the old ones. `is_stolen` also withdraws the cross-signed certificates in the last
-    /// step, so that clients which still trust the old CA fail.
+    /// The keys of the next phase: with new CAs that are trusted, with these as the ones that
+    /// issue, or without the old ones. `is_stolen` also withdraws the cross-signed certificates in
+    /// the last step, so that clients which still trust the old CA fail.
     ///
     /// # Errors
     /// A key cannot be generated, or signing failed.

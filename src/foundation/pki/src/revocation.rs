@@ -87,7 +87,7 @@ impl RevocationList {
             {
                 return;
             }
-            std::future::pending().await
+            std::future::pending::<()>().await;
         }
     }
 

@@ -186,7 +186,7 @@ pub fn generate_user_request(user: &str, groups: &[String]) -> Result<PendingIde
             w.next().write_der(&info);
             w.next().write_sequence(|w| {
                 w.next()
-                    .write_oid(&ObjectIdentifier::from_slice(&ECDSA_WITH_SHA256))
+                    .write_oid(&ObjectIdentifier::from_slice(&ECDSA_WITH_SHA256));
             });
             w.next().write_bitvec_bytes(&signature, signature.len() * 8);
         });

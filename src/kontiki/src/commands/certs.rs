@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
+use kontiki_api::user::MASTERS;
 use kontiki_cluster::{
     API_VERSION, CaStatus, ClusterConfig, Machine, RevocationObject, SeenClient, machines,
     revocations,
@@ -57,7 +58,7 @@ pub(crate) struct RevokeArgs {
     /// A note for `kubectl get revocations`
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// Also revokes the certificate that this command uses
+    /// Also revokes the certificate that this command uses, or that of a machine
     #[arg(long)]
     force: bool,
 }
@@ -210,50 +211,71 @@ async fn step(
     Ok(ca)
 }
 
+/// Lets a new CA issue, and moves the kubeconfig of this command to it.
+async fn switch(access: &ClusterAccess, is_stolen: bool, out: &mut dyn Write) -> Result<CaStatus> {
+    let path = if is_stolen { "rotate?stolen" } else { "rotate" };
+    let ca = step(access, path, Some(RotationPhase::Issuing), out).await?;
+    writeln!(
+        out,
+        "CA {} issues all certificates. Its pin is {}",
+        ca.generation, ca.pin
+    )?;
+    // A master has renewed its own kubeconfigs.
+    if kubeconfig::own_certificate(access)?.is_some_and(|own| own.ca_generation < ca.generation)
+        && let Err(error) = kubeconfig::renew(access, None, out).await
+    {
+        writeln!(
+            out,
+            "This kubeconfig ends with the old CA, and was not renewed: {error:#}"
+        )?;
+        ensure!(
+            !is_stolen,
+            "the stolen CA is still trusted: run this again with another kubeconfig, such as /etc/kontiki/admin.kubeconfig on a master"
+        );
+    }
+    Ok(ca)
+}
+
 async fn rotate(args: &RotateArgs, out: &mut dyn Write) -> Result<()> {
     let access = &args.access;
-    if !args.retire {
-        let ca = step(access, "rotate", Some(RotationPhase::Issuing), out).await?;
-        writeln!(
+    if args.retire {
+        step(
+            access,
+            if args.force { "retire?force" } else { "retire" },
+            None,
             out,
-            "CA {} issues all certificates. Its pin is {}",
-            ca.generation, ca.pin
-        )?;
-        // A master has renewed its own kubeconfigs.
-        if kubeconfig::own_certificate(access)?.is_some_and(|own| own.ca_generation < ca.generation)
-        {
-            let renewed = kubeconfig::renew(access, kubeconfig::RENEWAL_TTL, out).await;
-            renewed.context("this kubeconfig still has a certificate of the old CA; get a new one before that is retired")?;
-        }
-        if !args.stolen {
-            return Inventory::read(access)
-                .await?
-                .print_users_of_old_ca(&ca, out);
-        }
+        )
+        .await?;
+        return Ok(writeln!(out, "The old CA is retired.")?);
     }
-    let query = match (args.stolen, args.force) {
-        (true, _) => "?stolen&force",
-        (false, true) => "?force",
-        (false, false) => "",
-    };
-    step(access, &format!("retire{query}"), None, out).await?;
-    writeln!(out, "The old CA is retired.")?;
-    if args.stolen {
-        let client = access.connect()?;
-        kontiki_cli::secrets::rotate_key(&client, out).await?;
-        kontiki_cli::secrets::print_recovery_file(&client, true, &mut std::io::sink()).await?;
-        kontiki_cli::service_accounts::rotate_key(&client, None, out).await?;
-        kontiki_cli::service_accounts::retire_keys(&client, out).await?;
-        writeln!(
-            out,
-            "Snapshots have a new key: save the output of `kontiki snapshot recovery-file`, and take one."
-        )?;
-        writeln!(
-            out,
-            "Look for bindings, bootstrap tokens and pods that were made with the stolen key, and replace the content of Secrets."
-        )?;
+    if !args.stolen {
+        let ca = switch(access, false, out).await?;
+        return Inventory::read(access)
+            .await?
+            .print_users_of_old_ca(&ca, out);
     }
-    Ok(())
+    ensure!(
+        kubeconfig::own_certificate(access)?
+            .is_none_or(|own| own.groups.iter().all(|group| group != MASTERS)),
+        "a certificate of {MASTERS} cannot be renewed, so this command would lose its access: use admin.kubeconfig, or one of `kontiki kubeconfig create`"
+    );
+    let before = upgrade::config(access).await?.status.ca;
+    if before.phase.is_some() || before.is_rotating {
+        writeln!(
+            out,
+            "A rotation has begun, and the masters have had its CA too. It is completed first."
+        )?;
+        switch(access, true, out).await?;
+        step(access, "retire?force", None, out).await?;
+    }
+    switch(access, true, out).await?;
+    step(access, "retire?stolen&force", None, out).await?;
+    Ok(writeln!(
+        out,
+        "The stolen CA is retired, and all bootstrap tokens are deleted.\n\
+         Secrets, snapshots and tokens have new keys: save the output of `kontiki snapshot recovery-file`, and restart the pods that use the API.\n\
+         Look for masters, bindings and pods that were made with the stolen key, and replace the content of Secrets."
+    )?)
 }
 
 async fn revoke(args: &RevokeArgs, out: &mut dyn Write) -> Result<()> {

@@ -94,8 +94,8 @@ impl JoinTarget {
         Ok(ca_pem)
     }
 
-    /// Whether one of these CAs has one of the pins, or one that they have replaced on this machine.
-    /// Without pins every CA matches.
+    /// Whether one of these CAs has one of the pins, or one that they have replaced on this
+    /// machine. Without pins every CA matches.
     fn matches_ca(&self, ca_pem: &str, config: &KontikiConfig) -> bool {
         let Trust::Pins(pins) = &self.trust else {
             return true;

@@ -22,20 +22,19 @@ use super::{output, upgrade};
 const RBAC: &str = "rbac.authorization.k8s.io";
 /// The shortest lifetime that a CertificateSigningRequest can ask for.
 const TTL_SECONDS_MIN: u64 = 600;
-pub(super) const RENEWAL_TTL: &str = "365d";
 
 /// The subcommands of `kubeconfig`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum KubeconfigCommand {
     /// Prints a kubeconfig for a user; `kontiki certs revoke USER` ends its access
     Create(CreateArgs),
-    /// Replaces the certificate and the CAs in the kubeconfig that this command uses
+    /// Replaces the certificate and the CAs in the kubeconfig of an administrator
     Renew {
         #[command(flatten)]
         access: ClusterAccess,
-        /// How long the new certificate is valid
-        #[arg(long, value_name = "DURATION", default_value = RENEWAL_TTL)]
-        ttl: String,
+        /// How long the new certificate is valid [default: as long as the old one was]
+        #[arg(long, value_name = "DURATION")]
+        ttl: Option<String>,
     },
 }
 
@@ -66,7 +65,9 @@ pub(crate) struct CreateArgs {
 pub(super) async fn run(command: &KubeconfigCommand) -> Result<()> {
     match command {
         KubeconfigCommand::Create(args) => create(args).await,
-        KubeconfigCommand::Renew { access, ttl } => renew(access, ttl, &mut output::stdout()).await,
+        KubeconfigCommand::Renew { access, ttl } => {
+            renew(access, ttl.as_deref(), &mut output::stdout()).await
+        }
     }
 }
 
@@ -167,11 +168,27 @@ pub(super) fn own_certificate(access: &ClusterAccess) -> Result<Option<Certifica
     Ok(identity.and_then(|identity| CertificateSummary::from_pem(&identity.cert_pem)))
 }
 
-pub(super) async fn renew(access: &ClusterAccess, ttl: &str, out: &mut dyn Write) -> Result<()> {
+pub(super) async fn renew(
+    access: &ClusterAccess,
+    ttl: Option<&str>,
+    out: &mut dyn Write,
+) -> Result<()> {
     let path = access.kubeconfig_path();
     let own = own_certificate(access)?
         .with_context(|| format!("{} has no client certificate", path.display()))?;
-    let (identity, not_after, cas) = issue(access, &own.user, &own.groups, ttl).await?;
+    ensure!(
+        own.groups.iter().all(|group| group != MASTERS),
+        "only masters issue certificates of {MASTERS}: copy /etc/kontiki/super-admin.kubeconfig from one again"
+    );
+    let lifetime = own
+        .issued_at
+        .map(|at| own.not_after.duration_since(at).as_secs().unsigned_abs());
+    let same = lifetime.map_or("365d".into(), |seconds| {
+        format!("{}m", seconds.max(TTL_SECONDS_MIN).div_ceil(60))
+    });
+    let ttl = ttl.map_or(same, str::to_owned);
+    let issued = issue(access, &own.user, &own.groups, &ttl).await;
+    let (identity, not_after, cas) = issued.context("cannot renew it; only administrators can, and other users get a new kubeconfig from `kontiki kubeconfig create`")?;
     replace_credentials(&path, &identity, &cas)
         .with_context(|| format!("cannot write {}", path.display()))?;
     Ok(writeln!(

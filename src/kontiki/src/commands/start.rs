@@ -89,7 +89,8 @@ impl NodeStart {
         {
             dirs.begin_membership()?;
         }
-        // Invalid flags leave no trace. An assignment may be for another program, which comes first.
+        // Invalid flags leave no trace. An assignment may be for another program, which comes
+        // first.
         if !dirs.has_assignment() {
             self.resolve(&dirs).await?;
         }

@@ -28,6 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A master of the node image may take this long to reboot, and to return to its earlier release.
 const SILENCE_MAX: Duration = Duration::from_mins(20);
 
+const NO_ANSWER: &str = "waiting for an answer";
+
 /// The subcommands of `upgrade`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum UpgradeCommand {
@@ -123,7 +125,7 @@ pub(super) async fn run(command: &UpgradeCommand) -> Result<()> {
             };
             ensure!(
                 is_asked || *version != status.version,
-                "the cluster is finalized at {version}, so there is no release to return to"
+                "the cluster is finalized at {version}, so there is no release to return to; to take back a setting, edit the ClusterConfig"
             );
             change_and_follow(access, json!({"version": version}), out).await
         }
@@ -256,7 +258,8 @@ async fn change_and_follow(
     let before = config(access).await?;
     let metadata = json!({"annotations": {RETRY_ANNOTATION: jiff::Timestamp::now()}});
     let asked = patch(access, &json!({"metadata": metadata, "spec": spec})).await?;
-    // An annotation leaves the generation as it is, so the status may still be that of the last try.
+    // An annotation leaves the generation as it is, so the status may still be that of the last
+    // try.
     if asked.metadata.generation == before.metadata.generation
         && matches!(state(&before).0, reason::ROLLED_BACK | reason::BLOCKED)
     {
@@ -321,8 +324,9 @@ pub(super) async fn watch(
             Err(e) => {
                 // A master may have written a new kubeconfig.
                 api = client(access)?;
-                (last_answer.elapsed() > Duration::from_secs(10))
-                    .then(|| format!("waiting for an answer: {e}"))
+                (last_answer.elapsed() > Duration::from_secs(10)
+                    && !last_line.starts_with(NO_ANSWER))
+                .then(|| format!("{NO_ANSWER}: {e}"))
             }
         };
         if let Some(line) = line.filter(|line| *line != last_line) {

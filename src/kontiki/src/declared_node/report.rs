@@ -1,6 +1,8 @@
 //! Starts the updater of a node, and tells it about the node's health, certificates and clients.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -15,6 +17,8 @@ use kontiki_pushedimages::ImageClient;
 use kontiki_reconcile::{Api, CallError, Client};
 use kontiki_snapshot::schedule::SnapshotSchedule;
 use kontiki_updater::{Applied, RunningNode, Updater};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::DeclaredNode;
 use crate::config::documents::read_file;
@@ -35,6 +39,7 @@ const WORKER_CERTIFICATES: [&str; 3] = [
     "kubelet-server.pem",
     "machine-api.pem",
 ];
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const CLIENTS_MAX: usize = 200;
 const CLIENT_AGE_MAX: SignedDuration = SignedDuration::from_hours(30 * 24);
 /// A newer connection of a client is reported after this time, to save writes.
@@ -130,9 +135,21 @@ impl DeclaredNode {
                 .chain(reported.iter().cloned()),
         );
         let is_node = |c: &SeenClient| c.certificate.user.starts_with("system:node:");
+        // This master has replaced its own kubeconfigs.
+        let own = [
+            Some(self.config.advertise_address),
+            self.config.api_virtual_ip,
+        ]
+        .map(|ip| ip.map(|ip| ip.to_string()));
+        let is_replaced = |c: &SeenClient| {
+            c.certificate.ca_generation < generation
+                && own.iter().flatten().any(|ip| *ip == c.address)
+                && ["kubernetes-admin", "kubernetes-super-admin"].contains(&&*c.certificate.user)
+        };
         all.retain(|c| {
-            let is_usable =
-                c.certificate.not_after > now && !self.revocations.contains(&c.certificate);
+            let is_usable = c.certificate.not_after > now
+                && !self.revocations.contains(&c.certificate)
+                && !is_replaced(c);
             is_usable
                 && now.duration_since(c.last_seen) < CLIENT_AGE_MAX
                 && (!is_node(c) || c.certificate.ca_generation < generation)
@@ -168,6 +185,16 @@ impl RunningNode for ReportingNode {
             .own_client
             .request_raw(http::Method::GET, "/readyz", "", Bytes::new())
             .await?;
+        // A master that reaches only itself is cut off from workers and administrators.
+        let address = SocketAddr::new(config.advertise_address, config.secure_port);
+        if node.role.is_master()
+            && !matches!(
+                timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await,
+                Ok(Ok(_))
+            )
+        {
+            return Ok(Some(format!("its API does not answer at {address}")));
+        }
         if !node.role.runs_pods() {
             return Ok(None);
         }

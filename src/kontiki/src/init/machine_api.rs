@@ -131,7 +131,8 @@ impl MachineApi {
         // The node reports a damaged file.
         let _earlier_list_stays = self.revocations.load(&dirs.revocations());
         let new = api.map(|mut api| {
-            // After a rotation, the CA of the machine config stands for those that have replaced it.
+            // After a rotation, the CA of the machine config stands for those that have replaced
+            // it.
             if let Some(trust) = dirs.trust().filter(|trust| trust.knows_any_of(&api.ca)) {
                 api.ca = trust.ca_pem;
             }

@@ -42,9 +42,11 @@ pub struct ApiServerConfig {
     pub rotated_service_account_keys: Option<Arc<ServiceAccountKeys>>,
     /// The issuer of service account tokens.
     pub service_account_issuer: TokenIssuer,
-    /// The requests that need no credential, unless the following configuration restricts them itself.
+    /// The requests that need no credential, unless the following configuration restricts them
+    /// itself.
     pub anonymous_access: AnonymousAccess,
-    /// The text of an `AuthenticationConfiguration`: token issuers, and rules for anonymous requests.
+    /// The text of an `AuthenticationConfiguration`: token issuers, and rules for anonymous
+    /// requests.
     pub authentication_config: Option<String>,
     /// Authenticates the cloud instances that join as workers.
     pub instance_authenticator: Option<Arc<dyn kontiki_auth::authenticator::TokenAuthenticator>>,

@@ -140,8 +140,9 @@ impl Authorizer {
     }
 
     /// Authorizes Kontiki's own endpoints: bootstrap tokens for masters may add a master, and nodes
-    /// download. Everything else requires the verb `administer` on the ClusterConfig. Rules for paths
-    /// do not apply, because a role that allows reading all of them would expose the cluster's keys.
+    /// download. Everything else requires the verb `administer` on the ClusterConfig. Rules for
+    /// paths do not apply, because a role that allows reading all of them would expose the
+    /// cluster's keys.
     fn is_endpoint_allowed(&self, user: &UserInfo, attributes: &Attributes<'_>) -> bool {
         if attributes.path == JOIN_MASTER_PATH && attributes.verb == "post" {
             return user.is_in_group(MASTER_JOIN_GROUP);

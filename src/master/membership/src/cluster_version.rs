@@ -1,8 +1,8 @@
 //! The cluster version: the oldest release that can serve the cluster's state.
 //!
-//! It is a key of the store, so it changes at one position of the Raft log for all masters. A release
-//! writes a new format, or serves a new field, only once the cluster version has reached it. Until
-//! then the earlier release reads all that the new one writes.
+//! It is a key of the store, so it changes at one position of the Raft log for all masters. A
+//! release writes a new format, or serves a new field, only once the cluster version has reached
+//! it. Until then the earlier release reads all that the new one writes.
 
 use kontiki_raft::Store;
 use semver::Version;

@@ -1,7 +1,7 @@
 //! The controller of Addons: applies their manifests in order, and deletes the objects that have
 //! left them.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +29,8 @@ use crate::operator::COMPONENT;
 const FINALIZER: &str = "kontiki.dev/prune";
 /// With the value `false`, an object is never deleted.
 const PRUNE_ANNOTATION: &str = "kontiki.dev/prune";
-const FIELD_MANAGER: &str = "kontiki-addon";
+/// The longest name of a field manager.
+const MANAGER_LENGTH_MAX: usize = 128;
 /// A download that is slow holds up one Addon, not all.
 const WORKERS: usize = 2;
 const DOWNLOAD_BYTES_MAX: u64 = 32 << 20;
@@ -39,13 +40,20 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const UNSERVED_TRIES: u32 = 50;
 const UNSERVED_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Manifests with their content.
+type Downloads = Vec<(AddonManifest, Arc<str>)>;
+
 struct AddonController {
     addons: Informer<Addon>,
     client: Client,
-    applier: Client,
+    api: Arc<dyn Api>,
+
     events: EventRecorder,
+    /// The UIDs of Addons that were deleted with `--cascade=orphan`. The garbage collector removes
+    /// that finalizer at once.
+    orphaning: Arc<Mutex<HashSet<String>>>,
     /// The downloads of each Addon.
-    downloads: Mutex<HashMap<String, Vec<(AddonManifest, Arc<str>)>>>,
+    downloads: Mutex<HashMap<String, Downloads>>,
 }
 
 /// The part of a CustomResourceDefinition that names its resource.
@@ -109,8 +117,13 @@ pub(crate) fn start(api: &Arc<dyn Api>, tasks: &Tasks) {
         Informer::<Addon>::start(tasks, api, addons(), Selection::default()),
         WorkQueue::default(),
     );
-    let changed = queue.clone();
+    let (changed, orphaning) = (queue.clone(), Arc::<Mutex<HashSet<String>>>::default());
+    let seen = orphaning.clone();
     informer.add_event_handler(move |event| {
+        let metadata = &event.object().metadata;
+        if metadata.is_deleting() && metadata.finalizers.iter().any(|f| f == "orphan") {
+            seen.lock().insert(metadata.uid.clone());
+        }
         if event.changes(|a| (a.metadata.generation, a.metadata.is_deleting())) {
             changed.add(event.object().metadata.name.clone());
         }
@@ -119,7 +132,8 @@ pub(crate) fn start(api: &Arc<dyn Api>, tasks: &Tasks) {
     let controller = AddonController {
         addons: informer,
         events: EventRecorder::start(tasks, client.clone(), COMPONENT, "", Arc::new(SystemClock)),
-        applier: Client::new(api.clone(), FIELD_MANAGER),
+        api: api.clone(),
+        orphaning,
         client,
         downloads: Mutex::default(),
     };
@@ -150,10 +164,17 @@ impl Reconciler<String> for AddonController {
                 &set_finalizer(&self.client, addons(), &addon.metadata, (FINALIZER, true)).await?,
             );
         }
-        let mut inventory = addon.status.objects.clone();
+        let is_orphaning = addon.metadata.finalizers.iter().any(|f| f == "orphan")
+            || self.orphaning.lock().contains(&addon.metadata.uid);
+        let mut inventory = if is_deleting && is_orphaning {
+            Vec::new()
+        } else {
+            addon.status.objects.clone()
+        };
         let result = Box::pin(self.sync(&addon, &mut inventory)).await?;
         if is_deleting && result.is_ok() {
             set_finalizer(&self.client, addons(), &addon.metadata, (FINALIZER, false)).await?;
+            self.orphaning.lock().remove(&addon.metadata.uid);
             return Ok(Action::AwaitChange);
         }
         let mut condition = match &result {
@@ -327,8 +348,23 @@ impl AddonController {
             self.patch_status(&addon.metadata.name, json!({"objects": inventory}))
                 .await?;
         }
-        for (resource, entry, object) in &wanted {
-            if let Err(error) = self.apply(resource, entry, object).await {
+        // Addons that share an object each keep their fields.
+        let mut manager = format!("kontiki-addon/{}", addon.metadata.name);
+        manager.truncate(MANAGER_LENGTH_MAX);
+        let applier = Client::new(self.api.clone(), interned::text(&manager));
+        for (index, (resource, entry, object)) in wanted.iter().enumerate() {
+            if let Err(error) = apply(&applier, resource, entry, object).await {
+                // An object of such a name that appears later is not the Addon's.
+                for (resource, entry, _) in &wanted[index..] {
+                    if self
+                        .client
+                        .get::<Value>(resource, &entry.namespace, &entry.name)
+                        .await
+                        .is_err_and(|e| e.is_not_found())
+                    {
+                        inventory.retain(|known| !known.is_same(entry));
+                    }
+                }
                 return Ok(Err(format!("{} {}: {error}", entry.kind, entry.name)));
             }
         }
@@ -344,47 +380,38 @@ impl AddonController {
                     .chain(&others)
                     .any(|e| e.is_same(entry))
         };
-        for entry in inventory.iter().rev().filter(|entry| !is_kept(entry)) {
-            if let Err(error) = self.prune(&kinds, entry).await {
-                return Ok(Err(format!(
-                    "{} {} cannot be deleted: {error}",
-                    entry.kind, entry.name
-                )));
+        // A Namespace goes last, and stays with the objects that stay in it.
+        let mut used_namespaces = HashSet::new();
+        let mut order = Vec::from_iter(inventory.iter().rev());
+        order.sort_by_key(|entry| entry.kind == "Namespace");
+        for entry in order {
+            let stays = is_kept(&entry)
+                || entry.kind == "Namespace"
+                    && (used_namespaces.contains(&entry.name)
+                        || others.iter().any(|o| o.namespace == entry.name));
+            match if stays {
+                Ok(false)
+            } else {
+                self.prune(&kinds, entry).await
+            } {
+                Ok(true) => {}
+                Ok(false) => _ = used_namespaces.insert(&entry.namespace),
+                Err(error) => {
+                    return Ok(Err(format!(
+                        "{} {} cannot be deleted: {error}",
+                        entry.kind, entry.name
+                    )));
+                }
             }
         }
         *inventory = wanted.into_iter().map(|(_, entry, _)| entry).collect();
         Ok(Ok(()))
     }
 
-    async fn apply(
-        &self,
-        resource: &'static Resource,
-        entry: &AddonObject,
-        object: &Value,
-    ) -> Result<(), CallError> {
-        let mut tries = if catalogue::is_builtin(resource.group, resource.plural) {
-            1
-        } else {
-            UNSERVED_TRIES
-        };
-        loop {
-            tries -= 1;
-            match self
-                .applier
-                .force_apply(resource, (&entry.namespace, &entry.name), object)
-                .await
-            {
-                Err(e) if e.is_not_found() && tries > 0 => {
-                    tokio::time::sleep(UNSERVED_INTERVAL).await
-                }
-                applied => return applied,
-            }
-        }
-    }
-
-    async fn prune(&self, kinds: &Kinds, entry: &AddonObject) -> Result<(), CallError> {
+    /// Returns whether the object is gone.
+    async fn prune(&self, kinds: &Kinds, entry: &AddonObject) -> Result<bool, CallError> {
         let Some(resource) = kinds.find(&entry.api_version, &entry.kind, true) else {
-            return Ok(());
+            return Ok(true);
         };
         let delete = async {
             let object: Value = self
@@ -392,7 +419,7 @@ impl AddonController {
                 .get(resource, &entry.namespace, &entry.name)
                 .await?;
             if text(&object, &["metadata", "annotations", PRUNE_ANNOTATION]) == "false" {
-                return Ok(());
+                return Ok(false);
             }
             let options = DeleteOptions {
                 propagation_policy: Some("Background"),
@@ -401,9 +428,33 @@ impl AddonController {
             self.client
                 .delete(resource, &entry.namespace, &entry.name, &options)
                 .await
+                .map(|()| true)
         };
         delete
             .await
-            .or_else(|e| e.is_not_found().then_some(()).ok_or(e))
+            .or_else(|e| e.is_not_found().then_some(true).ok_or(e))
+    }
+}
+
+async fn apply(
+    applier: &Client,
+    resource: &'static Resource,
+    entry: &AddonObject,
+    object: &Value,
+) -> Result<(), CallError> {
+    let mut tries = if catalogue::is_builtin(resource.group, resource.plural) {
+        1
+    } else {
+        UNSERVED_TRIES
+    };
+    loop {
+        tries -= 1;
+        match applier
+            .force_apply(resource, (&entry.namespace, &entry.name), object)
+            .await
+        {
+            Err(e) if e.is_not_found() && tries > 0 => tokio::time::sleep(UNSERVED_INTERVAL).await,
+            applied => return applied,
+        }
     }
 }

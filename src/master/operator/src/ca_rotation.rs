@@ -4,12 +4,14 @@ use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
 use kontiki_api::object::text;
 use kontiki_client::Kubeconfig;
+use kontiki_pki::bootstrap::SECRET_TYPE;
 use kontiki_pki::bootstrap::{
     CLUSTER_INFO_FORMER_CAS, CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE,
 };
 use kontiki_pki::rotation::Validity;
 use kontiki_pki::{ClusterKeys, RotationPhase, ca, kubeconfig};
 use kontiki_reconcile::{CallError, Client, PatchKind};
+use kontiki_reconcile::{DeleteOptions, ListParams};
 use serde_json::{Value, json};
 
 use crate::record::{RotationRequest, internal};
@@ -54,6 +56,32 @@ impl RotationRequest {
             .as_ref()
             .is_none_or(|(time, _)| now.duration_since(*time).abs() > RETRY_INTERVAL)
     }
+}
+
+/// Deletes all bootstrap tokens. A stolen disk has them too, and one for masters gives new keys
+/// away.
+pub(crate) async fn delete_bootstrap_tokens(client: &Client) -> Result<(), CallError> {
+    let tokens = ListParams {
+        namespace: "kube-system".into(),
+        field_selector: format!("type={SECRET_TYPE}"),
+        ..ListParams::default()
+    };
+    for token in client.list::<Value>(known::secrets(), tokens).await? {
+        let name = kontiki_api::object::name(&token);
+        match client
+            .delete(
+                known::secrets(),
+                "kube-system",
+                name,
+                &DeleteOptions::default(),
+            )
+            .await
+        {
+            Err(e) if e.is_not_found() => {}
+            deleted => deleted?,
+        }
+    }
+    Ok(())
 }
 
 /// Puts the CAs into the ConfigMap `cluster-info`.

@@ -4,6 +4,7 @@
 mod changes;
 
 use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -67,6 +68,7 @@ pub(crate) struct ClusterController {
     /// The cluster version and the profile for which the definitions and the CAs were published.
     published: Option<(String, String)>,
     next_clean_up: Instant,
+    leads_since: Instant,
 }
 
 /// Installs the definitions and writes the record, in a cluster that has none.
@@ -90,6 +92,7 @@ async fn initialize(
             rollout: None,
             failure: None,
             rotation: None,
+            stolen_keys: None,
             attempt: 0,
             finalized: version,
             snapshot: None,
@@ -155,6 +158,7 @@ impl ClusterController {
             is_settled: false,
             published: None,
             next_clean_up: Instant::now(),
+            leads_since: Instant::now(),
         };
         let [on_config, on_machine, on_node] = [(); 3].map(|()| controller.changed.clone());
         controller
@@ -221,10 +225,27 @@ impl ClusterController {
             |name| self.nodes.get("", name),
             &operator.members().await?,
         );
-        let blocked = self.choose_goal(&mut record, &config, &known).await?;
+        let stolen = self.replace_stolen_keys(&mut record, &config).await?;
+        let blocked = self
+            .choose_goal(&mut record, &config, &known)
+            .await?
+            .or(stolen);
         let taking_part: Vec<&KnownMachine> = known.iter().filter(|m| m.takes_part()).collect();
         let states = self.states(&taking_part).await;
-        let (plans, outcome) = rollout::plan(&goal(&record, &config), &states);
+        let (plans, mut outcome) = rollout::plan(&goal(&record, &config), &states);
+        if let Some(why) = virtual_ip_problem(&record)
+            .filter(|_| outcome == Outcome::Reached && record.changes_virtual_ip())
+        {
+            let is_over = states.iter().any(|s| {
+                s.member.is_some_and(|m| m.is_leader)
+                    && s.unchanged_for >= config.spec.rollout.trial_time()
+            });
+            outcome = if is_over {
+                Outcome::Failed(why)
+            } else {
+                Outcome::Waiting(why)
+            };
+        }
         if self.end_rollout(&mut record, &config, &outcome).await? {
             self.is_settled = false;
             self.changed.notify_one();
@@ -309,8 +330,8 @@ impl ClusterController {
             record.current.master_profile.clone(),
         ));
         if self.published != state {
-            // The definitions are those of the cluster version, so no object has a field that a rollback
-            // would lose.
+            // The definitions are those of the cluster version, so no object has a field that a
+            // rollback would lose.
             if record.finalized == program_version() {
                 definitions::bundle().apply(self.client.api()).await?;
             }
@@ -486,6 +507,7 @@ impl ClusterController {
             target_version: target.filter(|version| *version != record.current.version),
             finalized_version: record.finalized.clone(),
             snapshot: record.snapshot.clone(),
+            fixed: Settings::default().with_fixed_fields_of(&record.current.settings),
             ca: CaStatus {
                 generation: keys.trust().generation,
                 pin: kontiki_pki::ca::public_key_pin(&keys.ca_cert_pem).map_err(internal)?,
@@ -493,13 +515,15 @@ impl ClusterController {
                     .map_err(internal)?
                     .not_after,
                 phase: keys.rotation_phase(),
-                is_rotating: rotation.is_some(),
+                is_rotating: rotation.is_some() || record.stolen_keys.is_some(),
                 failure: rotation.and_then(|r| r.failure.clone()).map(|(_, why)| why),
             },
             conditions: config.status.conditions.clone(),
         };
+        let is_quiet = record.rollout.is_none() && self.leads_since.elapsed() > IDLE_INTERVAL;
         let store_problem = self.operator.parts.records.store.growth_refusal();
-        for mut condition in status::of_cluster(known, store_problem, now)
+        let problem = store_problem.or_else(|| virtual_ip_problem(record).filter(|_| is_quiet));
+        for mut condition in status::of_cluster(known, problem, now)
             .into_iter()
             .chain([status::up_to_date(state, now)])
         {
@@ -554,6 +578,24 @@ impl ClusterController {
     }
 }
 
+/// `None` if this master, which leads, has the virtual IP that it should have.
+fn virtual_ip_problem(record: &Record) -> Option<String> {
+    let state = record
+        .rollout
+        .as_ref()
+        .map_or(&record.current, |r| &r.target);
+    let address: IpAddr = state
+        .settings
+        .get("api.virtualIP")?
+        .as_str()?
+        .parse()
+        .ok()?;
+    std::net::UdpSocket::bind((address, 0)).err()?;
+    Some(format!(
+        "the leader does not have the virtual IP {address}, which may be in use or on another link; its log says why"
+    ))
+}
+
 fn goal(record: &Record, config: &ClusterConfig) -> Goal {
     let state = record
         .rollout
@@ -566,6 +608,7 @@ fn goal(record: &Record, config: &ClusterConfig) -> Goal {
         attempt: record.attempt,
         is_rollout: record.rollout.is_some(),
         is_upgrade: state.version != record.current.version,
+        is_urgent: record.is_rotating() && record.rotation.as_ref().is_some_and(|r| r.is_stolen),
         awaited_user: record.rollout.as_ref().and_then(|r| r.awaited_user.clone()),
         limits: config.spec.rollout.clone(),
     }

@@ -131,10 +131,13 @@ impl Operator {
             if !users.is_empty() {
                 let users = some_of(users, ", ");
                 let why = format!(
-                    "the old CA is still used by {users}. `kontiki kubeconfig renew` moves a kubeconfig to the new one, and --force locks them out"
+                    "the old CA is still used by {users}. A client leaves this list ten seconds after it has connected from that address with a new certificate (`kontiki kubeconfig create` or `renew`); --force locks them out"
                 );
                 return Err(refusal(Reason::Conflict, why));
             }
+        }
+        if request.is_stolen {
+            crate::ca_rotation::delete_bootstrap_tokens(client).await?;
         }
         // A request that is under way is not taken back by one that asks for less.
         if request.retires || !is_issuing {

@@ -324,21 +324,19 @@ pub(crate) async fn remove(
             Err(error) => format!("it cannot be removed from the masters: {error}"),
         }));
     }
-    if let Some(observed) = machine.observed() {
-        let ends = observed
-            .certificates
-            .iter()
-            .map(|c| c.certificate.not_after);
-        let expires = ends.fold(Timestamp::now() + CERTIFICATE_LIFETIME, Timestamp::max);
-        let revocation = json!({
-            "apiVersion": API_VERSION, "kind": "Revocation", "metadata": {"name": format!("machine-{}", object.metadata.uid)},
-            "spec": {"user": format!("system:node:{name}"), "reason": "its Machine was deleted", "expires": kontiki_api::object::time_text(expires)},
-        });
-        match client.create(revocations(), "", &revocation).await {
-            Ok(_) => return Ok(Some("its certificates are revoked".into())),
-            Err(e) if e.is_already_exists() => {}
-            Err(e) => return Err(e),
-        }
+    // A node can change its report, so the revocation does not depend on it.
+    let certificates = machine.observed().into_iter().flat_map(|o| &o.certificates);
+    let expires = certificates
+        .map(|c| c.certificate.not_after)
+        .fold(Timestamp::now() + CERTIFICATE_LIFETIME, Timestamp::max);
+    let revocation = json!({
+        "apiVersion": API_VERSION, "kind": "Revocation", "metadata": {"name": format!("machine-{}", object.metadata.uid)},
+        "spec": {"user": format!("system:node:{name}"), "reason": "its Machine was deleted", "expires": kontiki_api::object::time_text(expires)},
+    });
+    match client.create(revocations(), "", &revocation).await {
+        Ok(_) => return Ok(Some("its certificates are revoked".into())),
+        Err(e) if e.is_already_exists() => {}
+        Err(e) => return Err(e),
     }
     // This is a step after the revocation, so that the kubelet does not register the Node again.
     if machine.node.is_some() {

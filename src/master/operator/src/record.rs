@@ -131,6 +131,16 @@ pub(crate) struct RotationRequest {
     pub(crate) failure: Option<(Timestamp, String)>,
 }
 
+/// The keys beside the CAs that a stolen master has had, until they are replaced.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct StolenKeys {
+    /// When the stolen CA lost its access.
+    pub(crate) retired_at: Timestamp,
+    /// Whether those of Secrets and snapshots are new.
+    pub(crate) has_new_encryption_keys: bool,
+}
+
 /// The record. A field that a later release adds must not be needed before that release is
 /// finalized, as an earlier one drops it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -142,6 +152,7 @@ pub(crate) struct Record {
     pub(crate) rollout: Option<Rollout>,
     pub(crate) failure: Option<Failure>,
     pub(crate) rotation: Option<RotationRequest>,
+    pub(crate) stolen_keys: Option<StolenKeys>,
     /// Grows when a rollout begins, and when it is undone.
     pub(crate) attempt: u64,
     /// The cluster version.
@@ -158,6 +169,13 @@ impl Record {
         self.rollout
             .as_ref()
             .is_some_and(|r| r.target.keys != self.current.keys)
+    }
+
+    pub(crate) fn changes_virtual_ip(&self) -> bool {
+        let address = |state: &ClusterState| state.settings.get("api.virtualIP").cloned();
+        self.rollout
+            .as_ref()
+            .is_some_and(|r| address(&r.target) != address(&self.current))
     }
 
     /// Begins another rollout, or with `None` returns the machines to the current state.
@@ -285,8 +303,8 @@ impl RecordStore {
         })
     }
 
-    /// The profile for a machine that has none yet. `own` has the settings from the flags of a master,
-    /// and is `None` for a worker.
+    /// The profile for a machine that has none yet. `own` has the settings from the flags of a
+    /// master, and is `None` for a worker.
     ///
     /// # Errors
     /// The store is unavailable.

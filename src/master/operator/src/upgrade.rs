@@ -64,7 +64,7 @@ impl Upgrade<'_> {
             plan.checks.push(UpgradeCheck {
                 name: name.to_owned(),
                 result,
-            })
+            });
         };
         let lacking = self
             .changing()
@@ -358,10 +358,7 @@ impl Upgrade<'_> {
                 error_chain(&e)
             )
         })?;
-        Ok(Some(format!(
-            "{snapshot}, by {}",
-            self.operator.parts.node_name
-        )))
+        Ok(Some(snapshot.to_string()))
     }
 
     async fn download_release(

@@ -52,8 +52,8 @@ impl SnapshotLocation {
         !text.contains('/') && !Path::new(text).exists()
     }
 
-    /// Finds and verifies a file, or `s3://BUCKET/PREFIX/NAME.snapshot`. A directory or a prefix stands for its
-    /// newest whole snapshot that these keys open.
+    /// Finds and verifies a file, or `s3://BUCKET/PREFIX/NAME.snapshot`. A directory or a prefix
+    /// stands for its newest whole snapshot that these keys open.
     ///
     /// # Errors
     /// The destination cannot be read, or has no such snapshot.

@@ -63,7 +63,7 @@ impl SignedManifest {
                 release.version
             )),
             Err(ReleaseError::Keys) => Err(format!(
-                "this machine trusts no key: put the publisher's {KEYS_FILE} into its configuration directory"
+                "no key is trusted: put the publisher's {KEYS_FILE} into /etc/kontiki on every master and worker"
             )),
             Err(error) => Err(error.to_string()),
         }

@@ -212,8 +212,8 @@ impl LabController {
         node_args::join_args(node, &master, &token, access, common)
     }
 
-    /// Reads the credentials of the first running master, and writes the kubeconfig of the lab. They
-    /// change when the CA is rotated.
+    /// Reads the credentials of the first running master, and writes the kubeconfig of the lab.
+    /// They change when the CA is rotated.
     fn load_credentials(&mut self) -> Result<(), Error> {
         for n in self.nodes.iter().filter(|n| n.is_master()) {
             let Some(root) = n.root_dir() else { continue };
@@ -235,6 +235,7 @@ impl LabController {
             kontiki_pki::files::write(&self.dir.kubeconfig(), &text, ReadableBy::Owner)
                 .map_err(|e| cluster::pki_error("write the kubeconfig", e))?;
             self.credentials = Some(access);
+            self.clients.clear();
             break;
         }
         Ok(())

@@ -132,11 +132,55 @@ fn a_worker_that_was_off_catches_up_and_a_stolen_ca_is_useless() -> Result<()> {
     lab.run_subcommand("heal", &[])?;
     admin.wait_for_state("UpToDate")?;
     admin.check_version(LATER_VERSION)?;
+    let token = admin.pod_credentials()?.token.unwrap_or_default();
+    let review = format!(
+        r#"{{"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {{"token": "{token}"}}}}"#
+    );
+    let path = lab.path().join("review");
+    std::fs::write(&path, review)?;
+    let is_valid = || {
+        admin.kubectl(&format!(
+            "create -f {} -o jsonpath={{.status.authenticated}}",
+            path.display()
+        ))
+    };
+    let recovery_file = admin.kontiki("snapshot recovery-file")?;
+    ensure!(is_valid()? == "true");
+    let token = admin.kontiki("token create --role server")?;
     admin.kontiki("certs rotate-ca --stolen")?;
+    // The masters have also had the CA of the rotation that had begun.
+    admin.wait_for(
+        &format!("get {CONFIG} -o jsonpath={{.status.ca.generation}}"),
+        "3",
+    )?;
+    ensure!(!admin.kontiki("token list")?.contains(&token[..6]));
+    ensure!(is_valid()? != "true" && admin.kontiki("snapshot recovery-file")? != recovery_file);
     admin.wait_for_state("UpToDate")?;
     refused(as_old(), "unknown authority")?;
     lab.run_subcommand("kill", &["master-1", "worker-1"])?;
     lab.run_subcommand("heal", &[])?;
     admin.wait_for("get secret till -o jsonpath={.data.pin}", "MTIzNA==")?;
     Traffic::start(&admin).map(drop)
+}
+
+#[test]
+fn a_change_that_cuts_the_only_master_off_is_undone() -> Result<()> {
+    let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
+    let admin = Administrator::new(&lab)?;
+    for (spec, why) in [
+        (
+            json!({"rollout": {"trialSeconds": 10}, "machineDefaults": {"bindAddress": "127.0.0.1"}}),
+            "does not answer at",
+        ),
+        // This is the address of the worker.
+        (
+            json!({"machineDefaults": null, "api": {"virtualIP": "192.0.2.51"}}),
+            "does not have the virtual IP",
+        ),
+    ] {
+        admin.patch_spec(CONFIG, &spec)?;
+        let message = admin.wait_for_state("RolledBack")?;
+        ensure!(message.contains(why), "{message}");
+    }
+    Ok(())
 }

@@ -141,7 +141,8 @@ impl Cluster {
         outcome
     }
 
-    /// Runs until the goal is reached or has failed, or for an hour. Returns the order of restarts too.
+    /// Runs until the goal is reached or has failed, or for an hour. Returns the order of restarts
+    /// too.
     fn run(&mut self) -> (Outcome, String) {
         let mut outcome = self.step();
         for _ in 0..3600 {
@@ -323,4 +324,12 @@ fn a_change_is_undone_if_its_author_does_not_come_back() {
         assert_eq!(outcome == Outcome::Reached, comes_back, "{outcome:?}");
         assert_eq!(order.contains("w1"), comes_back);
     }
+}
+
+#[test]
+fn no_worker_can_stop_an_urgent_rollout() {
+    let mut c = cluster(1, 2);
+    (c.goal.is_urgent, c.failing) = (true, "w1");
+    assert_eq!(c.run().0, Outcome::Reached);
+    assert_eq!(c.observed("w2").version, "2.0.0");
 }

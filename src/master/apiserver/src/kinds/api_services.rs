@@ -60,7 +60,8 @@ const GROUP_PRIORITIES: [(&str, i64); 22] = [
     ("discovery.k8s.io", 16200),
     ("resource.k8s.io", 16200),
     ("flowcontrol.apiserver.k8s.io", 16100),
-    // The last of all, so that `kubectl get machines` means those of Cluster API where it is installed.
+    // The last of all, so that `kubectl get machines` means those of Cluster API where it is
+    // installed.
     (kontiki_api::own_kinds::GROUP, 1),
 ];
 

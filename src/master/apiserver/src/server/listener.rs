@@ -47,7 +47,7 @@ pub(crate) fn handler(
     let summary = chain.and_then(|chain| CertificateSummary::from_der(&chain[0]));
     match summary.filter(|_| certificate != ClientCertificate::Invalid) {
         Some(summary) if router.revocations.contains(&summary) => {
-            certificate = ClientCertificate::Invalid
+            certificate = ClientCertificate::Invalid;
         }
         Some(summary) => {
             peer.close_when(router.revocations.wait_until_revoked(&peer.certificates));

@@ -214,6 +214,28 @@ impl ServiceAccountKeys {
         .await
     }
 
+    /// Adds a key unless there is one since `time`, and retires the earlier ones.
+    ///
+    /// # Errors
+    /// As the two steps. The call has to be repeated until the new key signs.
+    pub async fn replace_keys_before(&self, time: Timestamp) -> Result<(), ApiError> {
+        let stored = self
+            .store
+            .get(keys::SERVICE_ACCOUNT_KEYS, None)
+            .map_err(|e| store_api_error(&e))?;
+        let record = stored
+            .map(|kv| parse(&kv.value))
+            .transpose()
+            .map_err(ApiError::internal)?;
+        if record
+            .and_then(|r| Some(r.keys.last()?.created))
+            .is_none_or(|created| created < time)
+        {
+            self.rotate(None).await?;
+        }
+        self.retire_earlier_keys().await
+    }
+
     /// Encrypts the stored keys again, with the key of the peer CA that issues now.
     ///
     /// # Errors

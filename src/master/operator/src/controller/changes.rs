@@ -20,7 +20,9 @@ use tokio::time::Instant;
 use super::ClusterController;
 use crate::ca_rotation;
 use crate::machines::KnownMachine;
-use crate::record::{ClusterState, Failure, Record, Rollout, RotationRequest, internal};
+use crate::record::{
+    ClusterState, Failure, Record, Rollout, RotationRequest, StolenKeys, internal,
+};
 use crate::upgrade::Upgrade;
 
 /// When the checks of an upgrade run again after they have failed, and when its preparation does.
@@ -146,7 +148,8 @@ impl ClusterController {
         let version_so_far = &target.unwrap_or(&record.current).version;
         let is_other_release =
             desired.version != record.current.version && desired.version != *version_so_far;
-        // Machines never run three releases at a time, so a rollout is undone before another release.
+        // Machines never run three releases at a time, so a rollout is undone before another
+        // release.
         if desired == record.current || is_other_release && target.is_some() {
             if let Some(target) = target {
                 self.note(
@@ -353,6 +356,64 @@ impl ClusterController {
         Ok(())
     }
 
+    /// Takes a snapshot, as an earlier one would bring back keys that the machines no longer have.
+    async fn save_new_keys(&self) -> Result<(), CallError> {
+        if let Err(error) = self.operator.started()?.1.take_now().await {
+            tracing::warn!(
+                error = error_chain(&error),
+                "there is no snapshot with the new keys yet"
+            );
+        }
+        Ok(())
+    }
+
+    /// Replaces the keys of Secrets, snapshots and tokens after the retirement of a stolen CA.
+    pub(super) async fn replace_stolen_keys(
+        &self,
+        record: &mut Record,
+        config: &ClusterConfig,
+    ) -> Result<Obstacle, CallError> {
+        let (Some(mut stolen), parts) = (record.stolen_keys, &self.operator.parts) else {
+            return Ok(None);
+        };
+        let waiting = |what: &str, why| {
+            Ok(Some((
+                reason::PROGRESSING,
+                format!("replacing the stolen key of {what}: {why}"),
+            )))
+        };
+        if !stolen.has_new_encryption_keys {
+            ca_rotation::delete_bootstrap_tokens(&self.client).await?;
+            if let Err(why) = parts.encryption.rotate_key().await {
+                return waiting("Secrets", why);
+            }
+            parts
+                .encryption
+                .replace_recovery_key()
+                .await
+                .map_err(CallError::Refused)?;
+            stolen.has_new_encryption_keys = true;
+            record.stolen_keys = Some(stolen);
+            parts.records.write(record).await?;
+        }
+        if let Err(why) = parts
+            .service_account_keys
+            .replace_keys_before(stolen.retired_at)
+            .await
+        {
+            return waiting("tokens (`kontiki service-accounts rotate-key`)", why);
+        }
+        record.stolen_keys = None;
+        parts.records.write(record).await?;
+        self.note(
+            config,
+            "KeysReplaced",
+            "the keys of Secrets, snapshots and tokens are replaced; save the new recovery file"
+                .into(),
+        );
+        self.save_new_keys().await.map(|()| None)
+    }
+
     /// Completes or undoes the rollout if the plan says so. Returns whether it did.
     pub(super) async fn end_rollout(
         &self,
@@ -369,19 +430,19 @@ impl ClusterController {
             Outcome::Waiting(_) => return Ok(false),
             Outcome::Reached => {
                 (record.current, record.rollout) = (rollout.target, None);
-                let is_fulfilled = is_rotating
-                    && record
-                        .rotation
-                        .take_if(|r| r.is_fulfilled_by(&record.current.keys))
-                        .is_some();
+                let fulfilled = record
+                    .rotation
+                    .take_if(|r| is_rotating && r.is_fulfilled_by(&record.current.keys));
+                if fulfilled.as_ref().is_some_and(|r| r.is_stolen && r.retires) {
+                    record.stolen_keys = Some(StolenKeys {
+                        retired_at: Timestamp::now(),
+                        has_new_encryption_keys: false,
+                    });
+                }
                 records.write(record).await?;
                 self.note(config, "RolloutComplete", format!("{change} is complete"));
-                // An earlier snapshot would bring back CAs that the machines no longer have.
-                if is_fulfilled && let Err(error) = self.operator.started()?.1.take_now().await {
-                    tracing::warn!(
-                        error = error_chain(&error),
-                        "there is no snapshot with the new CAs yet"
-                    );
+                if fulfilled.is_some() {
+                    self.save_new_keys().await?;
                 }
             }
             Outcome::Failed(why) => {
@@ -392,7 +453,7 @@ impl ClusterController {
                         record.failure = Some(Failure {
                             request: request_of(config, &rollout.target),
                             message: message.clone(),
-                        })
+                        });
                     }
                 }
                 record.set_rollout(None);

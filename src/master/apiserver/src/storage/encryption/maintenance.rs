@@ -266,8 +266,8 @@ impl EncryptedStore {
         Ok(())
     }
 
-    /// Makes the stored keys independent of all CAs but the peer CA that issues now. That includes the
-    /// key of snapshots, which may have been derived from the cluster CA until now.
+    /// Makes the stored keys independent of all CAs but the peer CA that issues now. That includes
+    /// the key of snapshots, which may have been derived from the cluster CA until now.
     ///
     /// # Errors
     /// A master does not support encryption, or the store is unavailable.
