@@ -215,7 +215,7 @@ impl DeclaredNode {
     pub(crate) fn adopt_first_profile(&self, profile: Profile) -> Result<()> {
         let applied = Applied::of(profile);
         let needs_restart = self
-            .needs_restart(&applied)
+            .needs_restart(&applied, &self.host)
             .context("the ClusterConfig does not fit this machine")?;
         self.state
             .adopt(applied)
@@ -228,10 +228,10 @@ impl DeclaredNode {
     }
 
     /// Whether the node would start differently with an assignment than it has.
-    fn needs_restart(&self, new: &Applied) -> Result<bool> {
+    fn needs_restart(&self, new: &Applied, host: &HostFacts) -> Result<bool> {
         let (dirs, old) = (&self.state.dirs, &self.started_with);
         let options = assigned_options(&self.local, new, dirs)?;
-        let config = resolve(&self.local, Some(new), &self.host)?;
+        let config = resolve(&self.local, Some(new), host)?;
         check_rest(&config, &options, &new.profile.settings)?;
         if self.role.is_master()
             && config.snapshots.interval.is_some()

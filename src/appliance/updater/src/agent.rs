@@ -53,7 +53,7 @@ pub trait RunningNode: Send + Sync + 'static {
     ///
     /// # Errors
     /// It would not start.
-    fn needs_restart(&self, applied: &Applied) -> Result<bool, String>;
+    async fn needs_restart(&self, applied: &Applied) -> Result<bool, String>;
 
     /// The flags and files that disagree with a profile.
     fn disagreements(&self, profile: &Profile) -> Vec<String>;
@@ -317,7 +317,7 @@ impl Agent {
         }
         let is_new_program = assigned.version != program_version();
         let unsaved = |error: std::io::Error| format!("the change cannot be saved: {error}");
-        match node.needs_restart(&applied) {
+        match node.needs_restart(&applied).await {
             Err(why) if !is_new_program => {
                 return Ok(Err(kontiki_cluster::settings::with_field_names(&why)));
             }

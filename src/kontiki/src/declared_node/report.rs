@@ -22,6 +22,7 @@ use tokio::time::timeout;
 
 use super::DeclaredNode;
 use crate::config::documents::read_file;
+use crate::config::host_facts::HostFacts;
 use crate::service::NodeRole;
 
 const MASTER_CERTIFICATES: [&str; 8] = [
@@ -169,8 +170,12 @@ impl RunningNode for ReportingNode {
         }
     }
 
-    fn needs_restart(&self, applied: &Applied) -> Result<bool, String> {
-        self.0.needs_restart(applied).map_err(|e| format!("{e:#}"))
+    async fn needs_restart(&self, applied: &Applied) -> Result<bool, String> {
+        // The machine may have got addresses for this change.
+        let host = HostFacts::read(self.0.local.pod_bridge.as_deref()).await;
+        self.0
+            .needs_restart(applied, &host)
+            .map_err(|e| format!("{e:#}"))
     }
 
     fn disagreements(&self, profile: &Profile) -> Vec<String> {

@@ -36,7 +36,10 @@ pub(crate) fn up_to_date(state: (&str, String), now: Timestamp) -> Condition {
 pub(crate) fn obstacle(progress: &Progress) -> Option<(&'static str, String)> {
     let (reason, message) = match progress {
         Progress::Done => return None,
-        Progress::Staging => ("Staging", "it downloads the release"),
+        Progress::Staging => (
+            "Staging",
+            "it downloads the release; if that lasts, its log says why",
+        ),
         Progress::Pending => ("Pending", "it waits for its turn"),
         Progress::Draining => ("Draining", "its pods are leaving before a reboot"),
         Progress::Changing => ("Changing", "it tries a change"),

@@ -164,6 +164,41 @@ fn a_worker_that_was_off_catches_up_and_a_stolen_ca_is_useless() -> Result<()> {
 }
 
 #[test]
+fn a_second_family_is_added_with_addresses_that_the_machines_have_just_got() -> Result<()> {
+    let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
+    let admin = Administrator::new(&lab)?;
+    for (node, number) in [("master-1", 11), ("worker-1", 51)] {
+        let script = format!(
+            "sysctl -qw net.ipv6.conf.all.disable_ipv6=0; ip address add 2001:db8::{number}/64 dev eth0 nodad"
+        );
+        lab.run_subcommand("exec", &[node, "--", "sh", "-ec", &script])?;
+    }
+    let network = json!({"podCIDR": "10.244.0.0/16,fd00:10:244::/56", "serviceCIDR": "10.96.0.0/12,fd00:10:96::/112"});
+    let registries = json!({"example.com": {"mirrors": ["https://mirror.example.com"]}});
+    admin.patch_spec(
+        CONFIG,
+        &json!({"network": network, "registries": registries}),
+    )?;
+    admin.wait_for_state("UpToDate")?;
+    admin.wait_for("get servicecidr kubernetes", "fd00:10:96::/112")?;
+    admin.wait_for(
+        "get node worker-1 -o jsonpath={.spec.podCIDRs}",
+        "fd00:10:244:",
+    )?;
+    let hosts = lab.run_subcommand(
+        "exec",
+        &[
+            "worker-1",
+            "--",
+            "cat",
+            "/etc/kontiki/registries/example.com/hosts.toml",
+        ],
+    )?;
+    ensure!(hosts.contains("mirror.example.com"), "{hosts}");
+    Ok(())
+}
+
+#[test]
 fn a_change_that_cuts_the_only_master_off_is_undone() -> Result<()> {
     let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
     let admin = Administrator::new(&lab)?;
