@@ -100,7 +100,9 @@ impl Cluster {
                         .as_ref()
                         .is_some_and(|f| f.request == *request)
                 };
-                let staged = plan.stage.filter(|request| !is_refused(request));
+                let staged = plan
+                    .stage
+                    .filter(|request| !is_refused(request) && !o.has_version(&request.version));
                 o.other_versions
                     .extend(staged.map(|request| request.version));
                 if o.is_on_trial {
