@@ -78,18 +78,31 @@ fn settings_reach_all_masters_and_a_deleted_machine_is_removed() -> Result<()> {
         "get addons",
         "get --raw /kontiki/v1/upgrade-plan/1.0.0",
         r#"patch machine worker-1 --type=merge -p {"spec":{"options":{"maxPods":1}}}"#,
-        r#"patch machine worker-1 --subresource=status --type=merge -p {"status":{"assigned":{"version":"1.0.0"}}}"#,
     ] {
         refused(as_node(line), "orbidden").context(line)?;
     }
+
+    let assign = r#"curl -sk --noproxy * --cert /etc/kontiki/pki/kubelet-client.pem -X PATCH -H content-type:application/merge-patch+json
+        -d {"status":{"assigned":{"version":"1.0.0"}}} https://192.0.2.11:6443/apis/kontiki.dev/v1/machines/worker-1/status"#;
+    let answer = lab.run_subcommand(
+        "exec",
+        &Vec::from_iter(
+            ["worker-1", "--"]
+                .into_iter()
+                .chain(assign.split_whitespace()),
+        ),
+    )?;
+    ensure!(
+        answer.contains("can only write status.observed"),
+        "{answer}"
+    );
 
     addons_are_applied_in_order_and_pruned(&lab, &admin)?;
     a_revocation_ends_a_watch(&lab, &admin)?;
 
     // A report that cannot be decoded does not save a node from its removal.
     lab.run_subcommand("pause", &["worker-1"])?;
-    as_node(
-        r#"patch machine worker-1 --subresource=status --type=merge -p {"status":{"observed":{"clients":[{"lastSeen":"9999-12-31T23:59:59Z"}]}}}"#,
+    admin.kubectl(r#"patch machine worker-1 --subresource=status --type=merge -p {"status":{"observed":{"clients":[{"lastSeen":"9999-12-31T23:59:59Z"}]}}}"#,
     )?;
     let leader = lab.leader()?;
     admin.kubectl(&format!("delete machine worker-1 {leader} --wait=false"))?;
