@@ -264,7 +264,8 @@ impl<'a> Administrator<'a> {
                 )
             }),
             Step::RotateCa => rotate("certs rotate-ca", "2/Issuing/"),
-            Step::RetireCa => rotate("certs rotate-ca --retire", "2//"),
+            // The lab itself has connected with the old CA.
+            Step::RetireCa => rotate("certs rotate-ca --retire --force", "2//"),
         }?;
         self.wait_for_state("UpToDate")?;
         match step {

@@ -448,7 +448,12 @@ impl Agent {
                 .flatten()
                 .map(|a| a.version.as_str());
             let wanted: Vec<&str> = assigned
-                .chain(status.stage.iter().map(|s| &*s.version))
+                .chain(
+                    status
+                        .stage
+                        .iter()
+                        .flat_map(|s| [&*s.version, releases::PARTIAL_DIR]),
+                )
                 .collect();
             if let Err(error) = state
                 .dirs

@@ -24,7 +24,7 @@ use crate::dirs::{SLOTS, UpdaterDirs};
 use crate::launcher;
 
 /// The directory of the download, beside those of the releases.
-const PARTIAL_DIR: &str = ".partial";
+pub(crate) const PARTIAL_DIR: &str = ".partial";
 /// How long a new program may take to print its version.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -159,9 +159,15 @@ pub(crate) async fn stage(
         vec![PROGRAM_FILE]
     };
     names.extend(Some(KEYS_FILE).filter(|name| release.files.contains_key(*name)));
+    let mut blobs = Vec::new();
     for name in names {
         let blob = blob_of(release.file(name).map_err(|e| refused(&e))?)?;
-        masters.download(&blob, &partial).await?;
+        if !partial.has(&blob) {
+            masters.download(&blob, &partial).await?;
+        }
+        blobs.push((name, blob));
+    }
+    for (name, blob) in blobs {
         fs::rename(
             partial.path.join(blob.digest.hex()),
             partial.path.join(name),

@@ -181,7 +181,10 @@ impl PushedImages {
                 let write = move |dir: BlobDir| dir.write(&Blob { digest, size }, offset, &part);
                 json!(self.on_disk(write).await?)
             }
-            ("GET", ["blobs", text]) => return self.serve_blob(digest(text)?, &call.user).await,
+            ("GET", ["blobs", text]) => {
+                let offset = parameter(call, "offset").unwrap_or(0);
+                return self.serve_blob(digest(text)?, offset, &call.user).await;
+            }
             _ => {
                 let message = format!("there is no endpoint {} {:?}", call.method, call.path);
                 return Err(ApiError::new(Reason::NotFound, message));
@@ -308,9 +311,21 @@ impl PushedImages {
         Ok(download)
     }
 
-    async fn serve_blob(&self, digest: Digest, user: &str) -> Result<EndpointResponse, ApiError> {
+    async fn serve_blob(
+        &self,
+        digest: Digest,
+        mut offset: usize,
+        user: &str,
+    ) -> Result<EndpointResponse, ApiError> {
         let download = self.begin_download(user)?;
         let chunks = self.on_disk(move |dir| dir.read(digest)).await?;
+        // The bytes before the offset are read too, so that damage is found.
+        let chunks = chunks.map(move |chunk| {
+            let mut chunk = chunk?;
+            offset -= chunk.drain(..offset.min(chunk.len())).len();
+            io::Result::Ok(chunk)
+        });
+        let chunks = chunks.filter(|chunk| !chunk.as_ref().is_ok_and(Vec::is_empty));
         let state = (chunks, self.changed.clone(), download);
         let chunks = stream::unfold(state, |(mut chunks, changed, download)| async move {
             let (chunk, chunks) = spawn_blocking(|| (chunks.next(), chunks)).await.ok()?;
@@ -433,7 +448,7 @@ pub(crate) mod tests {
         };
         blobs.write(&blob, 0, b"a").expect("written");
         let images = PushedImages::new(Arc::new(kontiki_raft::memory()), 1, blobs);
-        let serve = || images.serve_blob(blob.digest.clone(), "a");
+        let serve = || images.serve_blob(blob.digest.clone(), 0, "a");
         let mut unread = Vec::new();
         for _ in 0..=DOWNLOADS_PER_USER_MAX {
             unread.extend(serve().await.ok());

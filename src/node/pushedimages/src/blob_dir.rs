@@ -46,6 +46,15 @@ impl BlobDir {
         self.has(blob) && file.and_then(|f| f.set_modified(SystemTime::now())).is_ok()
     }
 
+    /// The offset of the part with which an interrupted copy goes on. The last one is written
+    /// again, as it verifies the blob.
+    pub(crate) fn resume_offset(&self, blob: &Blob) -> u64 {
+        let written = files::temporary_path(&self.path(&blob.digest))
+            .metadata()
+            .map_or(0, |m| m.len());
+        written.min(blob.size).saturating_sub(1) / crate::CHUNK_BYTES * crate::CHUNK_BYTES
+    }
+
     /// Writes a part of a blob. Parts come in order; writers of the same blob may overlap. With
     /// the last part the blob is verified, and durable.
     ///
@@ -230,5 +239,23 @@ mod tests {
         blobs.remove_unused([].iter())?;
         assert_eq!(all.map(|blob| blobs.has(&blob)), [true, true, false]);
         Ok(())
+    }
+
+    #[test]
+    fn an_interrupted_copy_goes_on_with_its_last_part() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let blobs = BlobDir {
+            path: dir.path().into(),
+            eviction_bytes: 0,
+        };
+        let (part, content) = (crate::CHUNK_BYTES, vec![7; 3 << 20]);
+        let blob = Blob::read(&content[..]).expect("read");
+        assert_eq!(blobs.resume_offset(&blob), 0);
+        blobs.write(&blob, 0, &content[..2 << 20]).expect("written");
+        assert_eq!(blobs.resume_offset(&blob), part);
+        blobs
+            .write(&blob, part, &content[1 << 20..])
+            .expect("written");
+        assert!(blobs.has(&blob));
     }
 }

@@ -72,10 +72,11 @@ impl ImageClient {
         })
     }
 
-    /// Copies a blob from any master that has it.
+    /// Copies a blob from any master that has it. A copy that was interrupted goes on.
     pub async fn download(&self, blob: &Blob, to: &BlobDir) -> io::Result<()> {
-        let mut content = self.open_blob(blob).await?;
-        for (offset, mut chunk) in empty_chunks(blob) {
+        let start = to.resume_offset(blob);
+        let mut content = self.open_blob_at(blob, start).await?;
+        for (offset, mut chunk) in empty_chunks(blob).filter(|(offset, _)| *offset >= start) {
             content.read_exact(&mut chunk).await?;
             let (blob, to) = (blob.clone(), to.clone());
             spawn_blocking(move || to.write(&blob, offset, &chunk)).await??;
@@ -137,7 +138,15 @@ impl ImageClient {
         &self,
         blob: &Blob,
     ) -> io::Result<impl AsyncRead + Unpin + use<>> {
-        let path = format!("{PATH}/blobs/{}", blob.digest);
+        self.open_blob_at(blob, 0).await
+    }
+
+    async fn open_blob_at(
+        &self,
+        blob: &Blob,
+        offset: u64,
+    ) -> io::Result<impl AsyncRead + Unpin + use<>> {
+        let path = format!("{PATH}/blobs/{}?offset={offset}", blob.digest);
         let chunks = self.0.get_stream(&path).await.map_err(io::Error::other)?;
         Ok(StreamReader::new(chunks))
     }
