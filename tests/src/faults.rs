@@ -438,15 +438,6 @@ fn wait_for_write(workload: &Workload, from_ns: u64) -> Result<()> {
         .try_until_blocking("a write is acknowledged", has_written)?)
 }
 
-/// The longest time without a write, including the times before the first and after the last one.
-pub(crate) fn longest_gap(from_ns: u64, writes: &[u64], to_ns: u64) -> Duration {
-    let ends = writes.iter().copied().chain([to_ns]);
-    let (longest, _) = ends.fold((0, from_ns), |(longest, last), at| {
-        (longest.max(at.saturating_sub(last)), at)
-    });
-    Duration::from_nanos(longest)
-}
-
 impl FaultReport {
     /// A summary of the run for its operator.
     pub fn summary(&self) -> String {
@@ -536,14 +527,5 @@ mod tests {
         let mut all = Fault::ALL.to_vec();
         all.sort();
         assert_eq!(seen, all);
-    }
-
-    #[test]
-    fn times_before_the_first_and_after_the_last_write_count() {
-        let gap = |writes: &[u64]| longest_gap(100, writes, 200).as_nanos();
-        assert_eq!(gap(&[]), 100);
-        assert_eq!(gap(&[160]), 60);
-        assert_eq!(gap(&[110, 115, 190]), 75);
-        assert_eq!(gap(&[110, 120]), 80);
     }
 }

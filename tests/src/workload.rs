@@ -223,7 +223,7 @@ impl Workload {
 
     /// The longest time without an acknowledged write from `from_ns` until now.
     pub fn longest_gap_since(&self, from_ns: u64) -> Duration {
-        crate::faults::longest_gap(from_ns, &self.write_times_since(from_ns), self.now_ns())
+        longest_gap(from_ns, &self.write_times_since(from_ns), self.now_ns())
     }
 
     /// Responses other than successes and failed preconditions, with their counts.
@@ -650,4 +650,27 @@ fn object(key: &str, value: u64, revision: Option<u64>) -> String {
         object["metadata"]["resourceVersion"] = revision.to_string().into();
     }
     object.to_string()
+}
+
+/// The longest time without a write, including the times before the first and after the last one.
+fn longest_gap(from_ns: u64, writes: &[u64], to_ns: u64) -> Duration {
+    let ends = writes.iter().copied().chain([to_ns]);
+    let (longest, _) = ends.fold((0, from_ns), |(longest, last), at| {
+        (longest.max(at.saturating_sub(last)), at)
+    });
+    Duration::from_nanos(longest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_before_the_first_and_after_the_last_write_count() {
+        let gap = |writes: &[u64]| longest_gap(100, writes, 200).as_nanos();
+        assert_eq!(gap(&[]), 100);
+        assert_eq!(gap(&[160]), 60);
+        assert_eq!(gap(&[110, 115, 190]), 75);
+        assert_eq!(gap(&[110, 120]), 80);
+    }
 }

@@ -1,11 +1,11 @@
 //! Makes later releases from the program of this workspace, for tests of upgrades.
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use kontiki_image::command;
+use kontiki_image::{ZSTD_LEVEL_FAST, command};
 use kontiki_machine::release::{ReleaseManifest, VERSION_TAG, program_version};
 
 use crate::node_vm;
@@ -44,4 +44,19 @@ pub fn sign_release(dir: &Path, version: &str, files: &[impl AsRef<Path>]) -> Re
         ..ReleaseManifest::current()
     };
     node_vm::release_key()?.sign_files_as(manifest, dir, files)
+}
+
+/// As [`node_vm::build_test_image`], as a signed release with another version. Returns its
+/// directory.
+///
+/// # Errors
+/// The image cannot be built.
+pub fn build_later_test_image(program: &Path, version: &str) -> Result<PathBuf> {
+    let mut inputs = node_vm::inputs(program, ZSTD_LEVEL_FAST, "vm/later-image")?;
+    let dir = tempfile::tempdir()?;
+    inputs.program = dir.path().join("kontiki");
+    copy_with_version(program, version, &inputs.program)?;
+    let image = kontiki_image::build_boot_files(&inputs, node_vm::print_step)?;
+    sign_release(&inputs.out, version, &[image.uki, image.root])?;
+    Ok(inputs.out)
 }

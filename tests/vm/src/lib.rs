@@ -31,7 +31,7 @@ pub use binaries::{find_test_binary, find_workspace_program};
 pub use cluster_configs::ClusterConfigs;
 pub use debian_vm::DebianVm;
 use kontiki_image::{FileTree, cpio, strip_debug_info};
-pub use later_release::{copy_with_version, sign_release};
+pub use later_release::{build_later_test_image, copy_with_version, sign_release};
 pub use qemu::{Accelerator, QemuConfig, QemuProcess};
 
 /// Process 1 of the virtual machine.

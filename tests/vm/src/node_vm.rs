@@ -70,20 +70,6 @@ pub fn build_test_image(program: &Path) -> Result<NodeImageFiles> {
     kontiki_image::build_boot_files(&inputs, print_step)
 }
 
-/// As [`build_test_image`], as a signed release with another version. Returns its directory.
-///
-/// # Errors
-/// The image cannot be built.
-pub fn build_later_test_image(program: &Path, version: &str) -> Result<PathBuf> {
-    let mut inputs = inputs(program, ZSTD_LEVEL_FAST, "vm/later-image")?;
-    let dir = tempfile::tempdir()?;
-    inputs.program = dir.path().join("kontiki");
-    crate::copy_with_version(program, version, &inputs.program)?;
-    let image = kontiki_image::build_boot_files(&inputs, print_step)?;
-    crate::sign_release(&inputs.out, version, &[image.uki, image.root])?;
-    Ok(inputs.out)
-}
-
 /// Builds the image of a release with this program, unless it is up to date.
 ///
 /// # Errors
@@ -118,7 +104,7 @@ pub fn release_key() -> Result<ReleaseKey> {
     ReleaseKey::open_or_generate(&cache_dir()?.join("vm/key/release.key"))
 }
 
-fn inputs(program: &Path, compression_level: u32, out: &str) -> Result<BuildInputs> {
+pub(crate) fn inputs(program: &Path, compression_level: u32, out: &str) -> Result<BuildInputs> {
     let target = program.parent().context("a program has a directory")?;
     let cache = cache_dir()?;
     Ok(BuildInputs {
@@ -133,7 +119,7 @@ fn inputs(program: &Path, compression_level: u32, out: &str) -> Result<BuildInpu
     })
 }
 
-fn print_step(step: &str, ms: u128) {
+pub(crate) fn print_step(step: &str, ms: u128) {
     crate::print_line(&format!("{step}: {ms} ms"));
 }
 

@@ -33,6 +33,7 @@ use webhook::{KindVersions, WebhookConfigurations};
 mod configuration;
 mod mutating_admission_policy;
 mod mutating_admission_webhook;
+mod own_kinds;
 pub(crate) mod phase;
 pub(crate) mod plugins;
 pub(crate) mod pod_security_standards;
@@ -346,7 +347,7 @@ impl AdmissionChain {
             Box::new(mutating_policies),
             Box::new(mutating_webhooks),
             Box::new(plugins::host_claims::HostClaims),
-            Box::new(plugins::own_kinds::OwnKinds(configuration.check_own_kind)),
+            Box::new(own_kinds::OwnKinds(configuration.check_own_kind)),
             Box::new(plugins::reserved_addresses::ReservedAddresses {
                 node_ports: configuration.node_ports,
             }),

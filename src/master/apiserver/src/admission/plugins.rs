@@ -14,7 +14,6 @@ pub(super) mod limit_ranger;
 pub(super) mod namespace_lifecycle;
 pub(super) mod node_declared_feature_validator;
 pub(super) mod node_restriction;
-pub(super) mod own_kinds;
 pub(super) mod persistent_volume_claim_resize;
 pub(super) mod pod_resize_validator;
 pub(super) mod pod_security;

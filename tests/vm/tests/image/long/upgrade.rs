@@ -8,7 +8,7 @@ use super::{CLUSTER_TIMEOUT, SingleNode};
 #[test]
 fn a_patch_of_the_cluster_config_upgrades_the_image_and_rolls_it_back() -> Result<()> {
     let kontiki = kontiki_vm::find_workspace_program("kontiki")?;
-    let release = node_vm::build_later_test_image(&kontiki, "9.0.0")?;
+    let release = kontiki_vm::build_later_test_image(&kontiki, "9.0.0")?;
     let mut node = SingleNode::start("")?;
     let until = |node: &SingleNode, line: &str, wanted: &str| {
         let arguments: Vec<&str> = line.split(' ').collect();

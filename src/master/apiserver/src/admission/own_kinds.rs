@@ -8,7 +8,7 @@ use kontiki_api::own_kinds::{AUTHOR_ANNOTATION, CheckOwnKind, GROUP, OwnKindWrit
 
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 
-pub(in crate::admission) struct OwnKinds(pub(in crate::admission) Option<CheckOwnKind>);
+pub(super) struct OwnKinds(pub(super) Option<CheckOwnKind>);
 
 fn deletes_own_definition(request: &AdmissionRequest<'_>) -> bool {
     request.operation == AdmissionOperation::Delete
