@@ -234,6 +234,8 @@ impl DeclaredNode {
         let config = resolve(&self.local, Some(new), host)?;
         check_rest(&config, &options, &new.profile.settings)?;
         if self.role.is_master()
+            && dirs.has_assignment()
+            && new.profile.settings.get("backups") != old.profile.settings.get("backups")
             && config.snapshots.interval.is_some()
             && new.profile.settings.s3_secret().is_none()
         {

@@ -339,6 +339,10 @@ async fn start_components(
     encrypted.initialize_keys().await;
     let events = NodeEvents::start(schedule::COMPONENT, &config.node_name, &api, tasks);
     let leadership = store.leadership();
+    if config.snapshots.interval.is_some() && !node.state.dirs.has_assignment() {
+        // The destination is from this master's own options.
+        config.snapshots.open_destination()?;
+    }
     let snapshots = schedule::start(
         &config.snapshots,
         snapshots,

@@ -137,13 +137,16 @@ pub fn start(
     if let Err(error) = trial::clean_up(&config.trial_dir) {
         schedule.report_failure(&error);
     }
-    match config.interval {
-        Some(interval) => {
-            let run = schedule
-                .clone()
-                .run(config.open_destination()?, interval, leadership);
+    match config
+        .interval
+        .map(|interval| (interval, config.open_destination()))
+    {
+        Some((interval, Ok(destination))) => {
+            let run = schedule.clone().run(destination, interval, leadership);
             tasks.spawn_until_cancelled("snapshots", run);
         }
+        // A restored or joined master may lack the credentials for the cluster's bucket.
+        Some((_, Err(error))) => schedule.report_failure(&error),
         None => tracing::info!("no snapshots are scheduled: their interval is 0"),
     }
     Ok(schedule)
