@@ -6,7 +6,7 @@ use crate::ObjectReader;
 
 /// Their API group.
 pub const GROUP: &str = "kontiki.dev";
-/// The annotation of the ClusterConfig with the user who has last changed its spec.
+/// The annotation of the ClusterConfig with the user name of the last write to its spec.
 pub const AUTHOR_ANNOTATION: &str = "kontiki.dev/changed-by";
 
 /// A write to an object of [`GROUP`], without those to a status.

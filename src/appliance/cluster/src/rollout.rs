@@ -43,7 +43,7 @@ pub struct Goal {
     pub is_upgrade: bool,
     /// Whether it goes on without workers on which it fails, as they may be hostile.
     pub is_urgent: bool,
-    /// The user who has to reach a master that has the change.
+    /// The rollout fails unless a changed master receives a request with this user name.
     pub awaited_user: Option<String>,
     /// The limits of time and number.
     pub limits: RolloutSpec,

@@ -108,7 +108,7 @@ impl ClusterState {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Rollout {
     pub(crate) target: ClusterState,
-    /// The user who has to reach a master afterwards.
+    /// The rollout fails unless a changed master receives a request with this user name.
     pub(crate) awaited_user: Option<String>,
 }
 
