@@ -174,6 +174,7 @@ impl DeclaredNode {
             let explicit = config.cluster_settings().apply_as_defaults(local.clone());
             let settings = if role.is_master() {
                 Documents::read(&config, &read_file)?;
+                config.snapshots.check()?;
                 Settings::from_options(&explicit, &read_file)
             } else {
                 Settings::from_options(&explicit, &|_| Ok("{}".into())).map(|s| s.for_workers())
@@ -236,10 +237,9 @@ impl DeclaredNode {
         if self.role.is_master()
             && dirs.has_assignment()
             && new.profile.settings.get("backups") != old.profile.settings.get("backups")
-            && config.snapshots.interval.is_some()
             && new.profile.settings.s3_secret().is_none()
         {
-            config.snapshots.open_destination()?;
+            config.snapshots.check()?;
         }
         let files = |a: &Applied| {
             (

@@ -8,7 +8,6 @@ pub(crate) mod store;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -339,10 +338,6 @@ async fn start_components(
     encrypted.initialize_keys().await;
     let events = NodeEvents::start(schedule::COMPONENT, &config.node_name, &api, tasks);
     let leadership = store.leadership();
-    if config.snapshots.interval.is_some() && !node.state.dirs.has_assignment() {
-        // The destination is from this master's own options.
-        config.snapshots.open_destination()?;
-    }
     let snapshots = schedule::start(
         &config.snapshots,
         snapshots,
@@ -350,7 +345,7 @@ async fn start_components(
         events,
         metrics,
         tasks,
-    )?;
+    );
     operator.connect(&api, snapshots.clone());
     let monitor = Monitor {
         store: store.clone(),

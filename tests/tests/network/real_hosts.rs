@@ -179,7 +179,7 @@ fn pods_work_behind_a_firewall_and_after_its_reload() -> Result<()> {
 fn pods_restart_when_their_network_was_turned_off() -> Result<()> {
     let lab = start_with_pod(&json!({}))?;
     let restart_with = |cni| {
-        let patch = json!({"spec": {"network": {"cni": cni, "mode": null}}}).to_string();
+        let patch = json!({"spec": {"network": {"cni": cni}}}).to_string();
         wait::until("the patch", DEADLINE, || {
             lab.kubectl(&[
                 "patch",

@@ -31,7 +31,7 @@ fn ready_condition(lab: &TestLab) -> Result<String> {
 #[test]
 fn a_node_without_the_built_in_pod_network_uses_the_installed_cni_plugin() -> Result<()> {
     let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
-    let patch = r#"{"spec": {"network": {"cni": "none", "mode": null}}}"#;
+    let patch = r#"{"spec": {"network": {"cni": "none"}}}"#;
     lab.kubectl(&[
         "patch",
         "clusterconfig/cluster",

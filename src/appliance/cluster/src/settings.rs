@@ -208,6 +208,10 @@ impl Settings {
                 settings.set(field.path, field.value_of(option, read)?);
             }
         }
+        // The default mode would have to be removed for `cni: none`.
+        if options.pod_network_mode.as_deref() == Some("vxlan") {
+            settings.set("network.mode", None);
+        }
         // A replacement of the service proxy runs on all nodes.
         if options.proxy_mode.as_deref() == Some("none") {
             settings.set("machineDefaults.proxyMode", Some("none".into()));

@@ -57,6 +57,15 @@ impl SnapshotConfig {
     pub fn open_destination(&self) -> Result<BackupDestination> {
         Ok(BackupDestination::open(&self.destination, &self.bucket)?)
     }
+
+    /// Checks that scheduled snapshots, if there are any, have a destination.
+    ///
+    /// # Errors
+    /// It cannot be opened.
+    pub fn check(&self) -> Result<()> {
+        self.interval
+            .map_or(Ok(()), |_| self.open_destination().map(drop))
+    }
 }
 
 #[derive(Clone)]
@@ -115,9 +124,6 @@ pub struct SnapshotSchedule {
 }
 
 /// Starts the schedule. With the interval 0, snapshots are taken only on demand.
-///
-/// # Errors
-/// The destination of scheduled snapshots cannot be opened.
 pub fn start(
     config: &SnapshotConfig,
     source: Arc<SnapshotSource>,
@@ -125,7 +131,7 @@ pub fn start(
     events: NodeEvents,
     metrics: &Metrics,
     tasks: &Tasks,
-) -> Result<Arc<SnapshotSchedule>> {
+) -> Arc<SnapshotSchedule> {
     let schedule = Arc::new(SnapshotSchedule {
         config: config.clone(),
         source,
@@ -137,19 +143,13 @@ pub fn start(
     if let Err(error) = trial::clean_up(&config.trial_dir) {
         schedule.report_failure(&error);
     }
-    match config
-        .interval
-        .map(|interval| (interval, config.open_destination()))
-    {
-        Some((interval, Ok(destination))) => {
-            let run = schedule.clone().run(destination, interval, leadership);
-            tasks.spawn_until_cancelled("snapshots", run);
+    match config.interval {
+        Some(interval) => {
+            tasks.spawn_until_cancelled("snapshots", schedule.clone().run(interval, leadership));
         }
-        // A restored or joined master may lack the credentials for the cluster's bucket.
-        Some((_, Err(error))) => schedule.report_failure(&error),
         None => tracing::info!("no snapshots are scheduled: their interval is 0"),
     }
-    Ok(schedule)
+    schedule
 }
 
 impl SnapshotSchedule {
@@ -166,13 +166,16 @@ impl SnapshotSchedule {
         self.take_snapshot(&self.config.open_destination()?).await
     }
 
-    async fn run(
-        self: Arc<Self>,
-        destination: BackupDestination,
-        interval: Duration,
-        mut leadership: watch::Receiver<Leadership>,
-    ) {
+    async fn run(self: Arc<Self>, interval: Duration, mut leadership: watch::Receiver<Leadership>) {
         let mut not_before = Instant::now() + START_DELAY.min(interval);
+        // A restored or joined master may get the credentials for the cluster's bucket later.
+        let destination = loop {
+            match self.config.open_destination() {
+                Ok(destination) => break destination,
+                Err(error) => self.report_failure(&error),
+            }
+            tokio::time::sleep(RETRY_INTERVAL.min(interval)).await;
+        };
         let time_until_due = async || {
             let (names, now) = (self.names(&destination).await?, jiff::Timestamp::now());
             Result::Ok(schedule::time_until_due(
