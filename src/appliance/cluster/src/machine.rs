@@ -145,10 +145,11 @@ pub struct AssignmentFailure {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(rename_all = "camelCase", default)]
 pub struct StageFailure {
     pub request: StageRequest,
     pub message: String,
+    pub is_retried: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

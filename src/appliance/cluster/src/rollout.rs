@@ -101,8 +101,8 @@ pub struct MachineState {
 pub enum Progress {
     /// It runs what it should.
     Done,
-    /// It downloads the release.
-    Staging,
+    /// It downloads the release; with the error of its last try.
+    Staging(Option<String>),
     /// It waits for its turn.
     Pending,
     /// Its pods are leaving.
@@ -163,18 +163,24 @@ pub fn plan(goal: &Goal, machines: &[MachineState]) -> (Vec<MachinePlan>, Outcom
             }
         }
     }
-    let staging = with(&plans, &|_, p| *p == Progress::Staging);
+    let staging = with(&plans, &|_, p| matches!(p, Progress::Staging(_)));
     if goal.is_upgrade && !staging.is_empty() {
-        return (
-            plans,
-            Outcome::Waiting(format!("staging {} on {}", goal.version, names(&staging))),
+        let describe = |i: &usize| match &plans[*i].progress {
+            Progress::Staging(Some(error)) => format!("{} ({error})", machines[*i].name),
+            _ => machines[*i].name.clone(),
+        };
+        let step = format!(
+            "staging {} on {}",
+            goal.version,
+            some_of(staging.iter().map(describe), ", ")
         );
+        return (plans, Outcome::Waiting(step));
     }
     let is_open = |m: &MachineState, p: &Progress| match p {
         Progress::Pending | Progress::Draining | Progress::Changing => true,
         // A rollout is complete only with all masters.
         Progress::Unreachable => m.member.is_some() && goal.is_rollout,
-        Progress::Done | Progress::Staging | Progress::Failed(_) => false,
+        Progress::Done | Progress::Staging(_) | Progress::Failed(_) => false,
     };
     let masters = with(&plans, &|m, p| m.member.is_some() && is_open(m, p));
     let workers = with(&plans, &|m, p| m.member.is_none() && is_open(m, p));
@@ -328,21 +334,22 @@ fn assess(goal: &Goal, machine: &MachineState) -> MachinePlan {
         attempt: wanted.attempt,
     });
     if !observed.has_version(&goal.version) {
-        let refusal = observed
+        let failure = observed
             .stage_failure
             .as_ref()
             .filter(|f| Some(&f.request) == plan.stage.as_ref());
         // A machine that lacks the release still gets the settings, unless this is the upgrade.
         if machine.is_available && (goal.is_upgrade || plan.progress == Progress::Done) {
-            plan.progress = match refusal {
-                Some(refusal) => Progress::Failed(format!(
+            let is_late = machine.unchanged_for >= STAGE_TIME && goal.is_upgrade;
+            plan.progress = match failure {
+                Some(failure) if is_late || !failure.is_retried => Progress::Failed(format!(
                     "it runs {}, and cannot stage {}: {}",
-                    observed.version, goal.version, refusal.message
+                    observed.version, goal.version, failure.message
                 )),
-                None if machine.unchanged_for >= STAGE_TIME && goal.is_upgrade => Progress::Failed(
-                    "it did not download the release in time; its log says why".into(),
-                ),
-                None => Progress::Staging,
+                None if is_late => {
+                    Progress::Failed("it did not download the release in time".into())
+                }
+                _ => Progress::Staging(failure.map(|f| f.message.clone())),
             };
         } else if plan.progress == Progress::Done {
             plan.progress = Progress::Unreachable;

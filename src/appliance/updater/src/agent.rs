@@ -469,14 +469,24 @@ impl Agent {
                 {
                     Ok(()) => tracing::info!(version = request.version, "a release is staged"),
                     Err(StageError::Refused(message)) => {
-                        failure = Some(StageFailure { request, message });
+                        failure = Some(StageFailure {
+                            request,
+                            message,
+                            is_retried: false,
+                        });
                     }
                     Err(StageError::Interrupted(error)) => {
+                        let message = error_chain(&error);
                         tracing::warn!(
                             version = request.version,
-                            error = error_chain(&error),
+                            error = message,
                             "a release is not staged yet"
                         );
+                        failure = Some(StageFailure {
+                            request,
+                            message,
+                            is_retried: true,
+                        });
                         delay = backoff.next_delay();
                     }
                 }

@@ -47,7 +47,6 @@ struct AddonController {
     addons: Informer<Addon>,
     client: Client,
     api: Arc<dyn Api>,
-
     events: EventRecorder,
     /// The UIDs of Addons that were deleted with `--cascade=orphan`. The garbage collector removes
     /// that finalizer at once.

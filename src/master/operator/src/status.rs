@@ -36,9 +36,9 @@ pub(crate) fn up_to_date(state: (&str, String), now: Timestamp) -> Condition {
 pub(crate) fn obstacle(progress: &Progress) -> Option<(&'static str, String)> {
     let (reason, message) = match progress {
         Progress::Done => return None,
-        Progress::Staging => (
+        Progress::Staging(error) => (
             "Staging",
-            "it downloads the release; if that lasts, its log says why",
+            error.as_deref().unwrap_or("it downloads the release"),
         ),
         Progress::Pending => ("Pending", "it waits for its turn"),
         Progress::Draining => ("Draining", "its pods are leaving before a reboot"),

@@ -214,10 +214,19 @@ fn no_machine_changes_before_all_have_the_release() {
         version: "2.0.0".into(),
         attempt: "1/".into(),
     };
-    c.observed("w1").stage_failure = Some(StageFailure {
+    let mut failure = StageFailure {
         request,
         message: "no room".into(),
-    });
+        is_retried: true,
+    };
+    c.observed("w1").stage_failure = Some(failure.clone());
+    let (outcome, _) = c.run();
+    assert_eq!(
+        outcome,
+        Outcome::Waiting("staging 2.0.0 on w1 (no room)".into())
+    );
+    failure.is_retried = false;
+    c.observed("w1").stage_failure = Some(failure);
     let (outcome, order) = c.run();
     assert!(
         text(&outcome).contains("w1: it runs 1.0.0, and cannot stage 2.0.0: no room")
