@@ -125,10 +125,11 @@ fn settings_reach_all_masters_and_a_deleted_machine_is_removed() -> Result<()> {
 fn addons_are_applied_in_order_and_pruned(lab: &TestLab, admin: &Administrator<'_>) -> Result<()> {
     let map = |name: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": "shop"}});
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}});
-    let apply = |inline: String| {
+    let apply_as = |name: &str, inline: String| {
         let spec = json!({"manifests": [{"inline": inline}]});
-        admin.apply(&json!({"apiVersion": "kontiki.dev/v1", "kind": "Addon", "metadata": {"name": "shop"}, "spec": spec}).to_string())
+        admin.apply(&json!({"apiVersion": "kontiki.dev/v1", "kind": "Addon", "metadata": {"name": name}, "spec": spec}).to_string())
     };
+    let apply = |inline| apply_as("shop", inline);
     let has_only = |wanted: &str| {
         admin.until(wanted, || {
             let found = admin.kubectl("-n shop get configmaps --field-selector=metadata.name!=kube-root-ca.crt -o jsonpath={.items[*].metadata.name}")?;
@@ -148,6 +149,24 @@ fn addons_are_applied_in_order_and_pruned(lab: &TestLab, admin: &Administrator<'
     ))?;
     has_only("b c")?;
     in_master("rm /etc/kontiki/addons/file.yaml")?;
+    has_only("b")?;
+
+    // Addons that share an object keep their own fields, and the last one deletes it.
+    let shared = |key: &str| {
+        let mut object = map("shared");
+        object["data"][key] = "1".into();
+        object.to_string()
+    };
+    apply_as("first", shared("a"))?;
+    admin.wait_for("get addon first -o jsonpath={.status.objectCount}", "1")?;
+    apply_as("second", shared("b"))?;
+    admin.wait_for(
+        "-n shop get configmap shared -o jsonpath={.data}",
+        r#"{"a":"1","b":"1"}"#,
+    )?;
+    admin.kubectl("delete addon first")?;
+    has_only("b shared")?;
+    admin.kubectl("delete addon second")?;
     has_only("b")?;
 
     // An object after one that fails was never the Addon's.

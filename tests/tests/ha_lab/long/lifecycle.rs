@@ -219,3 +219,51 @@ fn a_change_that_cuts_the_only_master_off_is_undone() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn a_change_after_which_its_author_is_silent_is_undone() -> Result<()> {
+    let lab = TestLab::start_with_masters(1, &[])?;
+    let admin = Administrator::new(&lab)?;
+    admin.patch_spec(
+        CONFIG,
+        &json!({"rollout": {"trialSeconds": 10}, "api": {"names": ["old.example"]}}),
+    )?;
+    admin.wait_for_state("UpToDate")?;
+    admin.patch_spec(CONFIG, &json!({"api": {"names": ["new.example"]}}))?;
+    // The lab's kubeconfig has another user.
+    let as_other = |line: &str| lab.kubectl(&Vec::from_iter(line.split(' ')));
+    admin.until("the change is undone", || {
+        let state = as_other(&format!("get {CONFIG} {STATE}"))?;
+        ensure!(
+            state.contains("RolledBack") && state.contains("no request of administrator"),
+            "{state}"
+        );
+        Ok(())
+    })?;
+    admin.kubectl("get --raw /readyz --tls-server-name=old.example")?;
+    refused(
+        admin.kubectl("get --raw /readyz --tls-server-name=new.example"),
+        "not new.example",
+    )
+}
+
+#[test]
+fn an_upgrade_a_rotation_and_a_setting_that_are_asked_for_at_once_all_arrive() -> Result<()> {
+    let lab = TestLab::start_with_masters(3, &["--workers", "1"])?;
+    let (first, second) = (Administrator::new(&lab)?, Administrator::new(&lab)?);
+    first.push_release(LATER_VERSION)?;
+    std::thread::scope(|scope| {
+        let upgrade = scope.spawn(|| first.take(Step::Upgrade));
+        second.until("the setting is written", || {
+            second.patch_spec(CONFIG, &json!({"machineDefaults": {"maxPods": 42}}))
+        })?;
+        second.take(Step::RotateCa)?;
+        upgrade.join().expect("no panic")
+    })?;
+    first
+        .wait_for(
+            "get node worker-1 -o jsonpath={.status.capacity.pods}",
+            "42",
+        )
+        .map(drop)
+}
