@@ -16,6 +16,7 @@ DEBUG_DIR := $(CARGO_TARGET_DIR)/debug
 RELEASE_DIR := $(CARGO_TARGET_DIR)/release
 BIN := $(DEBUG_DIR)/kontiki
 RELEASE_BIN := $(RELEASE_DIR)/kontiki
+UI := src/master/dashboard/ui
 
 # What is measured or released links an optimised RocksDB.
 release install image dist build-bench bench bench-ha sim apicheck: ROCKSDB_OPT := 2
@@ -54,11 +55,15 @@ build-image-tool: release
 	@tests/scripts/setup image
 	cargo build --release --locked -p kontiki-image
 
-test: setup-test ## Installs what is needed and runs the tests; says which long ones it leaves out
+test: build-programs ## Installs what is needed and runs the tests; says which long ones it leaves out
 	@cargo xtask test
 
-test-all: setup-test ## Runs all tests, also those that take long: before a release
+test-all: build-programs ## Runs all tests, also those that take long: before a release
 	@cargo xtask test-all
+
+# Tests of virtual machines read cargo's lists of the programs' sources, which only `cargo build` writes.
+build-programs: setup-test
+	cargo build --locked --workspace --bins
 
 unit: setup-build ## Runs the tests that need neither a cluster, a virtual machine nor the node image: make unit [CRATE=kontiki-dns]
 	@cargo xtask unit $(CRATE)
@@ -70,6 +75,7 @@ lint: setup-build ## Format, tiers, import cycles, sizes, links, clippy, and the
 	@cargo clippy --version >/dev/null 2>&1 && cargo fmt --version >/dev/null 2>&1 || rustup component add clippy rustfmt
 	cargo fmt --all --check
 	cargo xtask lint
+	npm --prefix $(UI) run --silent lint
 	cargo clippy --locked --workspace --all-targets -- -D warnings
 	cargo xtask deny
 
@@ -128,6 +134,7 @@ setup-cargo:
 
 setup-build: setup-cargo
 	@tests/scripts/rocksdb $(ROCKSDB_OPT)
+	@[ $(UI)/node_modules/.package-lock.json -nt $(UI)/package-lock.json ] || npm --prefix $(UI) ci --prefer-offline --silent
 
 setup-test: setup-build
 	@tests/scripts/setup test

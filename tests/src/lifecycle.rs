@@ -265,7 +265,7 @@ impl<'a> Administrator<'a> {
             }),
             Step::RotateCa => rotate("certs rotate-ca", "2/Issuing/"),
             // The lab itself has connected with the old CA.
-            Step::RetireCa => rotate("certs rotate-ca --retire --force", "2//"),
+            Step::RetireCa => rotate("certs rotate-ca --retire --force --yes", "2//"),
         }?;
         self.wait_for_state("UpToDate")?;
         match step {

@@ -268,7 +268,7 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
 
     // A new key locks the old file out of later snapshots. A directory stands for the newest one
     // that the file opens, so this rolls the cluster back.
-    new.run_kontiki(&["snapshot", "recovery-file", "--replace"])?;
+    new.run_kontiki(&["snapshot", "recovery-file", "--replace", "--yes"])?;
     run_admin_command(&new, &address(2), &["snapshot", "save"])?;
     let dir = new.path("data/snapshots");
     let earlier = "kontiki-0000000000000000-20260101T000000Z-r1.snapshot";

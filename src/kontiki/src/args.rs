@@ -1,18 +1,26 @@
 //! The subcommands and options of the `kontiki` program, as clap types. The doc comments are the
 //! `--help` texts.
 
+pub(crate) mod help;
+
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
+use kontiki_cli::report::OutputFormat;
 use kontiki_machine::Options;
 
 use crate::commands::bundle::BundleCommand;
 use crate::commands::certs::CertsCommand;
-use crate::commands::cluster_access::ClusterAccess;
+use crate::commands::cluster_access::{ClusterAccess, ReportArgs};
+use crate::commands::dashboard::DashboardArgs;
+
 use crate::commands::kubeconfig::KubeconfigCommand;
 use crate::commands::lab::LabCommand;
 use crate::commands::machine::MachineCommand;
+use crate::commands::output::Confirmation;
+
 use crate::commands::upgrade::UpgradeCommand;
+use crate::commands::why::WhyArgs;
 use crate::version::VERSION;
 
 /// Kubernetes on a raft: a whole cluster in one program.
@@ -70,6 +78,14 @@ pub(crate) enum KontikiCommand {
     Reset(ResetArgs),
     /// Prints the state of the cluster; fails if it is not ready
     Status(StatusArgs),
+    /// Opens the dashboard in a browser, logged in with the rights of the kubeconfig
+    Dashboard(DashboardArgs),
+    /// Finds the first cause why an object does not work, and names the remedy
+    Why(WhyArgs),
+    /// Checks all machines of a cluster, or this host before the installation
+    Doctor(DoctorArgs),
+    /// Collects logs, metrics, settings and state in one file without secrets, for a bug report
+    SupportBundle(SupportBundleArgs),
     /// Prints the answer to a GET of the API
     Get(GetArgs),
     /// Applies manifests (server-side)
@@ -127,6 +143,15 @@ pub(crate) struct NodeArgs {
     pub(crate) options: Options,
 }
 
+/// Options of the commands that report on a node.
+#[derive(Debug, clap::Args)]
+pub(crate) struct NodeReportArgs {
+    #[command(flatten)]
+    pub(crate) node: NodeArgs,
+    #[command(flatten)]
+    pub(crate) format: OutputFormat,
+}
+
 /// Options of the commands that start a node.
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct StartArgs {
@@ -182,9 +207,8 @@ pub(crate) struct JoinArgs {
 pub(crate) struct MembersArgs {
     #[command(flatten)]
     pub(crate) access: ClusterAccess,
-    /// Prints JSON
-    #[arg(short, long, value_parser = ["json"])]
-    pub(crate) output: Option<String>,
+    #[command(flatten)]
+    pub(crate) format: OutputFormat,
     #[command(subcommand)]
     pub(crate) change: Option<MembersCommand>,
 }
@@ -200,6 +224,9 @@ pub(crate) enum MembersCommand {
 #[derive(Debug, clap::Args)]
 pub(crate) struct MembersRemoveArgs {
     #[command(flatten)]
+    pub(crate) confirmation: Confirmation,
+
+    #[command(flatten)]
     pub(crate) access: ClusterAccess,
     /// The name or id of the master
     #[arg(value_name = "NAME|ID")]
@@ -212,7 +239,7 @@ pub(crate) enum TokenCommand {
     /// Creates a token and prints it
     Create(TokenCreateArgs),
     /// Lists the tokens
-    List(TokenListArgs),
+    List(ReportArgs),
     /// Deletes tokens; machines that have joined with them stay in the cluster
     Delete(TokenDeleteArgs),
 }
@@ -237,13 +264,6 @@ pub(crate) struct TokenCreateArgs {
     pub(crate) print_join_command: bool,
 }
 
-/// Options of `token list`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct TokenListArgs {
-    #[command(flatten)]
-    pub(crate) access: ClusterAccess,
-}
-
 /// Options of `token delete`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct TokenDeleteArgs {
@@ -260,9 +280,14 @@ pub(crate) enum SnapshotCommand {
     /// Takes a snapshot, and verifies it
     Save(SnapshotSaveArgs),
     /// Lists the snapshots in the destination
-    List(NodeArgs),
+    List(NodeReportArgs),
     /// Reads a snapshot, and verifies with its key that it is whole and unchanged
-    Verify(SnapshotReadArgs),
+    Verify {
+        #[command(flatten)]
+        source: SnapshotReadArgs,
+        #[command(flatten)]
+        format: OutputFormat,
+    },
     /// Creates the first master of a new cluster from a snapshot
     Restore(SnapshotRestoreArgs),
     /// Prints objects of a snapshot as YAML, for `kubectl apply`
@@ -343,6 +368,9 @@ pub(crate) struct SnapshotExportArgs {
 #[derive(Debug, clap::Args)]
 pub(crate) struct RecoveryFileArgs {
     #[command(flatten)]
+    pub(crate) confirmation: Confirmation,
+
+    #[command(flatten)]
     pub(crate) access: ClusterAccess,
     /// Gives later snapshots a new key, which no existing copy of the file has
     #[arg(long)]
@@ -353,33 +381,19 @@ pub(crate) struct RecoveryFileArgs {
 #[derive(Debug, Subcommand)]
 pub(crate) enum SecretsCommand {
     /// Prints the encryption keys, how many Secrets use them, and which masters have them
-    Status(SecretsStatusArgs),
+    Status(ReportArgs),
     /// Replaces the encryption key, and encrypts all Secrets with the new one
-    RotateKey(SecretsRotateKeyArgs),
+    RotateKey(ClusterAccess),
     /// Deletes a Secret that cannot be decrypted
     Discard(SecretsDiscardArgs),
-}
-
-/// Options of `secrets status`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct SecretsStatusArgs {
-    #[command(flatten)]
-    pub(crate) access: ClusterAccess,
-    /// Prints JSON
-    #[arg(short, long, value_parser = ["json"])]
-    pub(crate) output: Option<String>,
-}
-
-/// Options of `secrets rotate-key`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct SecretsRotateKeyArgs {
-    #[command(flatten)]
-    pub(crate) access: ClusterAccess,
 }
 
 /// Options of `secrets discard`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SecretsDiscardArgs {
+    #[command(flatten)]
+    pub(crate) confirmation: Confirmation,
+
     #[command(flatten)]
     pub(crate) access: ClusterAccess,
     /// The Secret
@@ -391,21 +405,16 @@ pub(crate) struct SecretsDiscardArgs {
 #[derive(Debug, Subcommand)]
 pub(crate) enum ServiceAccountsCommand {
     /// Prints the keys, which of them signs, and until when their tokens are valid
-    Status(ServiceAccountsStatusArgs),
+    Status(ReportArgs),
     /// Replaces the key that signs; earlier tokens stay valid until they expire
     RotateKey(ServiceAccountsRotateKeyArgs),
     /// Makes the tokens of all keys but the newest invalid at once, after a key has leaked
-    RetireKeys(ClusterAccess),
-}
-
-/// Options of `service-accounts status`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct ServiceAccountsStatusArgs {
-    #[command(flatten)]
-    pub(crate) access: ClusterAccess,
-    /// Prints JSON
-    #[arg(short, long, value_parser = ["json"])]
-    pub(crate) output: Option<String>,
+    RetireKeys {
+        #[command(flatten)]
+        access: ClusterAccess,
+        #[command(flatten)]
+        confirmation: Confirmation,
+    },
 }
 
 /// Options of `service-accounts rotate-key`.
@@ -437,9 +446,9 @@ pub(crate) struct RecoverArgs {
 pub(crate) struct ResetArgs {
     #[command(flatten)]
     pub(crate) node: NodeArgs,
-    /// Does not ask before it resets a master
-    #[arg(long, short)]
-    pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) confirmation: Confirmation,
+
     /// Also deletes the snapshots in the data directory, and the key that reads all snapshots
     #[arg(long)]
     pub(crate) delete_snapshots: bool,
@@ -448,6 +457,8 @@ pub(crate) struct ResetArgs {
 /// Options of `leave`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct LeaveArgs {
+    #[command(flatten)]
+    pub(crate) confirmation: Confirmation,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
     /// How long draining the node may take, as in 2m
@@ -475,6 +486,37 @@ pub(crate) struct StatusArgs {
     /// Prints nothing; the exit code is 0 if all are ready
     #[arg(long)]
     pub(crate) quiet: bool,
+    /// Shows the state, the masters and recent warnings, and keeps them current until Ctrl-C
+    #[arg(long, conflicts_with_all = ["quiet", "wait", "output"])]
+    pub(crate) watch: bool,
+    #[command(flatten)]
+    pub(crate) format: OutputFormat,
+}
+
+/// Options of `doctor`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct DoctorArgs {
+    /// Checks this host for a role, and no cluster [default without a kubeconfig: server,worker]
+    #[arg(long, value_name = "ROLE", value_parser = ["server", "worker", "server,worker"], num_args = 0..=1, default_missing_value = "server,worker")]
+    pub(crate) host: Option<String>,
+    /// Kubeconfig to use [default: that of the environment variable KUBECONFIG, or admin.kubeconfig
+    /// in the configuration directory]
+    #[arg(long, value_name = "FILE", conflicts_with = "host")]
+    pub(crate) kubeconfig: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) format: OutputFormat,
+    #[command(flatten)]
+    pub(crate) node: NodeArgs,
+}
+
+/// Options of `support-bundle`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct SupportBundleArgs {
+    #[command(flatten)]
+    pub(crate) access: ClusterAccess,
+    /// The archive [default: kontiki-support-TIME.tar.gz]
+    #[arg(value_name = "FILE")]
+    pub(crate) file: Option<PathBuf>,
 }
 
 /// Options of `get`.
@@ -503,7 +545,7 @@ pub(crate) enum ImageCommand {
     /// Gives the images of an archive to the whole cluster: nodes pull them from the masters
     Push(crate::commands::pushed_images::PushArgs),
     /// Lists the pushed images, and the masters that have them
-    ListPushed(ClusterAccess),
+    ListPushed(ReportArgs),
     /// Removes a pushed image from the masters
     RemovePushed {
         #[command(flatten)]
@@ -514,7 +556,7 @@ pub(crate) enum ImageCommand {
     /// Loads archives into this node (docker save or OCI layout; .tar, .tar.gz or .tar.zst)
     Import(ImageImportArgs),
     /// Lists the images of this node
-    List(NodeArgs),
+    List(NodeReportArgs),
     /// Removes an image of this node with all its names. Nothing else removes imported images
     Remove {
         #[command(flatten)]
@@ -570,9 +612,8 @@ pub(crate) struct CompletionArgs {
 /// Options of `version`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct VersionArgs {
-    /// Prints JSON
-    #[arg(short, long, value_parser = ["json"])]
-    pub(crate) output: Option<String>,
+    #[command(flatten)]
+    pub(crate) format: OutputFormat,
 }
 
 #[cfg(test)]

@@ -4,6 +4,8 @@
 pub(crate) mod bundle;
 pub(crate) mod certs;
 pub(crate) mod cluster_access;
+pub(crate) mod dashboard;
+pub(crate) mod doctor;
 pub(crate) mod down;
 pub(crate) mod fake_nodes;
 pub(crate) mod join;
@@ -16,14 +18,16 @@ pub(crate) mod pushed_images;
 pub(crate) mod recover;
 pub(crate) mod snapshot;
 mod start;
+mod status;
+pub(crate) mod support_bundle;
 pub(crate) mod upgrade;
+pub(crate) mod why;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use clap::CommandFactory;
+
 use kontiki_base::logging;
 use kontiki_client::Kubeconfig;
 use kontiki_gateway::proxy::TrustedProxies;
@@ -143,7 +147,11 @@ async fn dispatch(command: KontikiCommand) -> Result<()> {
             let config = teardown_config(std::mem::take(&mut r.node)).await?;
             down::reset(&r, &config).await
         }
-        KontikiCommand::Status(s) => status(&s).await,
+        KontikiCommand::Status(s) => status::run(&s).await,
+        KontikiCommand::Dashboard(d) => dashboard::run(&d).await,
+        KontikiCommand::Why(w) => why::run(&w).await,
+        KontikiCommand::Doctor(d) => Box::pin(doctor::run(d)).await,
+        KontikiCommand::SupportBundle(s) => support_bundle::run(&s).await,
         KontikiCommand::Get(g) => {
             kontiki_cli::raw::run(&g.access.connect()?, &g.raw, &mut output::stdout()).await
         }
@@ -156,11 +164,11 @@ async fn dispatch(command: KontikiCommand) -> Result<()> {
         }
         KontikiCommand::Lab(l) => lab::run(l).await,
         KontikiCommand::Completion(c) => {
-            let (mut command, mut script) = (Args::command(), Vec::new());
+            let (mut command, mut script) = (args::help::command(), Vec::new());
             clap_complete::generate(c.shell, &mut command, "kontiki", &mut script);
             Ok(output::stdout().write_all(&script)?)
         }
-        KontikiCommand::Version(v) => version(v.output.as_deref()),
+        KontikiCommand::Version(v) => version(v.format),
     }
 }
 
@@ -254,29 +262,15 @@ fn absolute(path: &Path) -> Result<PathBuf> {
     std::path::absolute(path).with_context(|| format!("{} is not a path", path.display()))
 }
 
-async fn status(args: &args::StatusArgs) -> Result<()> {
-    let mut stdout = output::stdout();
-    let mut sink = std::io::sink();
-    let out: &mut dyn Write = if args.quiet { &mut sink } else { &mut stdout };
-    kontiki_cli::status::wait_until_ready(
-        || args.access.connect(),
-        kontiki_cli::status::StatusChecks {
-            masters: !args.ignore_other_masters,
-            nodes: !args.server_only,
-        },
-        Duration::from_secs(args.wait),
-        out,
-    )
-    .await
-}
-
 async fn members(args: &args::MembersArgs) -> Result<()> {
     let out = &mut output::stdout();
     match &args.change {
-        None => {
-            kontiki_cli::members::list(&args.access.connect()?, args.output.is_some(), out).await
-        }
+        None => kontiki_cli::members::list(&args.access.connect()?, args.format, out).await,
         Some(args::MembersCommand::Remove(r)) => {
+            r.confirmation.ask(&format!(
+                "{} leaves the cluster, and can only join again with an empty disk",
+                r.member
+            ))?;
             kontiki_cli::members::remove(&r.access.connect()?, &r.member, out).await
         }
     }
@@ -291,10 +285,12 @@ async fn snapshots(command: args::SnapshotCommand) -> Result<()> {
             let config = node_config(std::mem::take(&mut save.node)).await?;
             snapshot::save(&save, &kubeconfig, &config).await
         }
-        args::SnapshotCommand::List(node) => snapshot::list(&node_config(node).await?).await,
-        args::SnapshotCommand::Verify(mut read) => {
-            let config = node_config(read.take_node()).await?;
-            snapshot::verify(&read, &config).await
+        args::SnapshotCommand::List(list) => {
+            snapshot::list(&node_config(list.node).await?, list.format).await
+        }
+        args::SnapshotCommand::Verify { mut source, format } => {
+            let config = node_config(source.take_node()).await?;
+            snapshot::verify(&source, &config, format).await
         }
         args::SnapshotCommand::Export(mut export) => {
             let config = node_config(export.source.take_node()).await?;
@@ -302,6 +298,10 @@ async fn snapshots(command: args::SnapshotCommand) -> Result<()> {
         }
         args::SnapshotCommand::RecoveryFile(r) => {
             let client = r.access.connect()?;
+            if r.replace {
+                r.confirmation
+                    .ask("existing copies of the recovery file cannot read later snapshots")?;
+            }
             output::make_private()?;
             kontiki_cli::secrets::print_recovery_file(&client, r.replace, &mut output::stdout())
                 .await
@@ -319,12 +319,14 @@ async fn secrets(s: &args::SecretsCommand) -> Result<()> {
     let out = &mut output::stdout();
     match s {
         args::SecretsCommand::Status(s) => {
-            kontiki_cli::secrets::status(&s.access.connect()?, s.output.is_some(), out).await
+            kontiki_cli::secrets::status(&s.access.connect()?, s.format, out).await
         }
         args::SecretsCommand::RotateKey(r) => {
-            kontiki_cli::secrets::rotate_key(&r.access.connect()?, out).await
+            kontiki_cli::secrets::rotate_key(&r.connect()?, out).await
         }
         args::SecretsCommand::Discard(d) => {
+            d.confirmation
+                .ask(&format!("the Secret {} is deleted for good", d.secret))?;
             kontiki_cli::secrets::discard_undecryptable(&d.access.connect()?, &d.secret, out).await
         }
     }
@@ -335,9 +337,15 @@ async fn service_accounts(s: &args::ServiceAccountsCommand) -> Result<()> {
     let out = &mut output::stdout();
     match s {
         args::ServiceAccountsCommand::Status(s) => {
-            service_accounts::status(&s.access.connect()?, s.output.is_some(), out).await
+            service_accounts::status(&s.access.connect()?, s.format, out).await
         }
-        args::ServiceAccountsCommand::RetireKeys(access) => {
+        args::ServiceAccountsCommand::RetireKeys {
+            access,
+            confirmation,
+        } => {
+            confirmation
+                .ask("the tokens of all earlier keys become invalid, also those of running pods")?;
+
             service_accounts::retire_keys(&access.connect()?, out).await
         }
         args::ServiceAccountsCommand::RotateKey(r) => {
@@ -369,7 +377,7 @@ async fn token(command: &args::TokenCommand) -> Result<()> {
             let ca = &kubeconfig.ca_pem;
             token::create_and_print_join_command(&client, ca, &spec, is_also_worker, out).await
         }
-        args::TokenCommand::List(l) => token::list(&l.access.connect()?, out).await,
+        args::TokenCommand::List(l) => token::list(&l.access.connect()?, l.format, out).await,
         args::TokenCommand::Delete(d) => token::delete(&d.access.connect()?, &d.tokens, out).await,
     }
 }
@@ -377,7 +385,7 @@ async fn token(command: &args::TokenCommand) -> Result<()> {
 async fn images(i: args::ImageCommand) -> Result<()> {
     match i {
         args::ImageCommand::Push(push) => pushed_images::push(push).await?,
-        args::ImageCommand::ListPushed(access) => pushed_images::list(&access).await?,
+        args::ImageCommand::ListPushed(list) => pushed_images::list(&list).await?,
         args::ImageCommand::RemovePushed { access, name } => {
             pushed_images::remove(&access, &name).await?;
         }
@@ -424,12 +432,20 @@ async fn images(i: args::ImageCommand) -> Result<()> {
                 .await?;
             kontiki_containerd::images::forget_removed(&containerd).await?;
         }
-        args::ImageCommand::List(node) => {
-            let runtime = worker::containerd_config(&node_config(node).await?);
+        args::ImageCommand::List(list) => {
+            let runtime = worker::containerd_config(&node_config(list.node).await?);
             let all = kontiki_containerd::images::list(&runtime).await?;
-            let rows = all.into_iter().map(|i| [i.name, i.size]);
-            let text = kontiki_cli::render_table(["IMAGE", "SIZE"], rows);
-            output::stdout().write_all(text.as_bytes())?;
+            let data = Vec::from_iter(
+                all.iter()
+                    .map(|i| serde_json::json!({"name": i.name, "size": i.size})),
+            );
+            let table = || {
+                kontiki_cli::render_table(
+                    ["IMAGE", "SIZE"],
+                    all.into_iter().map(|i| [i.name, i.size]),
+                )
+            };
+            list.format.print(&data, table, &mut output::stdout())?;
         }
     }
     Ok(())
@@ -451,18 +467,17 @@ async fn apply(args: &args::ApplyArgs) -> Result<()> {
     Ok(())
 }
 
-fn version(output: Option<&str>) -> Result<()> {
-    let mut out = output::stdout();
-    if output.is_some() {
-        let v = serde_json::json!({
-            "version": *VERSION, "platform": format!("linux/{}", std::env::consts::ARCH),
-            "gitCommit": BUILD.commit, "gitTreeState": BUILD.tree_state, "buildDate": BUILD.date,
-        });
-        writeln!(out, "{v:#}")?;
-    } else {
-        writeln!(out, "kontiki {}", *VERSION)?;
-        let (commit, state, date) = (BUILD.commit, BUILD.tree_state, BUILD.date);
-        writeln!(out, "commit {commit} ({state}) of {date}")?;
-    }
-    Ok(())
+fn version(format: kontiki_cli::report::OutputFormat) -> Result<()> {
+    let (commit, state, date) = (BUILD.commit, BUILD.tree_state, BUILD.date);
+    let data = serde_json::json!({
+        "version": *VERSION, "platform": format!("linux/{}", std::env::consts::ARCH),
+        "gitCommit": commit, "gitTreeState": state, "buildDate": date,
+    });
+    let text = || {
+        format!(
+            "kontiki {}\ncommit {commit} ({state}) of {date}\n",
+            *VERSION
+        )
+    };
+    format.print(&data, text, &mut output::stdout())
 }

@@ -99,6 +99,7 @@ pub(crate) struct KontikiConfig {
     pub(crate) admission_config_file: Option<PathBuf>,
     /// Whether the API server reaches kubelets only through tunnels.
     pub(crate) tunnels_only: bool,
+    pub(crate) has_dashboard: bool,
     pub(crate) cluster_dns: IpAddr,
     pub(crate) cluster_domain: String,
     pub(crate) controllers: Vec<String>,
@@ -435,6 +436,11 @@ impl KontikiConfig {
                     bail!("--network-policies {other:?} is not valid: expected enforce, log or off")
                 }
             },
+            has_dashboard: match options.dashboard.as_deref() {
+                None | Some("on") => true,
+                Some("off") => false,
+                Some(other) => bail!("--dashboard {other:?} is not valid: expected on or off"),
+            },
             gateway: gateway(
                 options.gateway.as_deref(),
                 options.ingress_http_port,
@@ -696,6 +702,7 @@ mod tests {
             ("podMetadataAccess: maybe", "expected deny or allow"),
             ("networkPolicies: maybe", "expected enforce, log or off"),
             ("gateway: maybe", "expected on, log or off"),
+            ("dashboard: maybe", "expected on or off"),
             ("gatewayTrustedProxies: [lb]", "write it as 192.0.2.0/24"),
             (
                 "gatewayProxyProtocol: true",

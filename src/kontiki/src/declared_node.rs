@@ -11,6 +11,7 @@ use anyhow::{Context, Result, anyhow};
 use kontiki_api::own_kinds::OwnKindWrite;
 use kontiki_apiserver::RecentClients;
 use kontiki_base::logging;
+
 use kontiki_cluster::{Profile, Settings};
 use kontiki_machine::options::Cloud;
 use kontiki_membership::MembershipRecord;
@@ -21,6 +22,7 @@ use serde_json::{Map, Value};
 use crate::config::documents::{Documents, read_file};
 use crate::config::host_facts::HostFacts;
 use crate::config::{self, KontikiConfig, Options};
+
 use crate::service::NodeRole;
 pub(crate) use report::{MasterParts, NodeParts};
 
@@ -37,7 +39,7 @@ pub(crate) struct DeclaredNode {
     pub(crate) revocations: RevocationList,
     pub(crate) recent_clients: Arc<RecentClients>,
     /// The flags together with the configuration file.
-    local: Options,
+    pub(crate) local: Options,
     host: HostFacts,
     started_with: Applied,
 }

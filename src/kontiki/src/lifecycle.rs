@@ -77,8 +77,10 @@ async fn start(
             worker::KubeletTls::for_master(certificates, &node.revocations),
             &certificates.all_masters_client,
         );
+        // The master answers for the diagnostics of this machine.
         let worker = worker::start(
             &node.config,
+            None,
             &master.api,
             masters,
             tls,

@@ -11,8 +11,10 @@ mod commands;
 mod config;
 // Connects a node to its Machine: what it starts with, and what it reports.
 mod declared_node;
+mod diagnostics;
 // Raises `RLIMIT_NOFILE`.
 mod file_limit;
+mod host_check;
 // `kontiki init`: process 1 of the node image (Kontiki's bootable OS).
 mod init;
 // Runs a master, a worker or both until a signal or a failed task stops the process.
@@ -28,14 +30,17 @@ use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
-use clap::Parser;
+use clap::FromArgMatches;
+use kontiki_cli::report::ProblemFound;
+use kontiki_reconcile::CallError;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     kontiki_host::malloc::limit_retained_memory();
-    let args = args::Args::parse();
+    let args = args::Args::from_arg_matches(&args::help::command().get_matches())
+        .unwrap_or_else(|e| e.exit());
     if let args::KontikiCommand::Join(args::JoinArgs {
         token: Some(token), ..
     }) = &args.command
@@ -47,9 +52,24 @@ fn main() -> ExitCode {
         // The exit code of a process that SIGPIPE has terminated.
         Err(e) if commands::output::is_broken_pipe(&e) => ExitCode::from(141),
         Err(e) => {
-            print_error(&format!("kontiki: {e:#}"));
-            ExitCode::FAILURE
+            let message = format!("{e:#}");
+            if !message.is_empty() {
+                print_error(&format!("kontiki: {message}"));
+            }
+            exit_code(&e)
         }
+    }
+}
+
+/// The codes are described in [`args::help`].
+fn exit_code(error: &anyhow::Error) -> ExitCode {
+    let is_unanswered = |cause: &(dyn std::error::Error + 'static)| {
+        matches!(cause.downcast_ref(), Some(CallError::Unavailable { .. }))
+    };
+    match error {
+        _ if error.is::<ProblemFound>() => ExitCode::from(3),
+        _ if error.chain().any(is_unanswered) => ExitCode::from(4),
+        _ => ExitCode::FAILURE,
     }
 }
 

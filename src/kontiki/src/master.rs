@@ -46,6 +46,7 @@ use crate::certificates::{MasterCertificates, apiserver_names};
 use crate::config::documents::{Documents, read_file};
 use crate::config::{KontikiConfig, profile};
 use crate::declared_node::{self, DeclaredNode, MasterParts};
+use crate::diagnostics::{DiagnosticsEndpoints, MachineDiagnostics};
 use crate::version;
 use control_plane::{ControlLoops, ControlPlane};
 
@@ -267,6 +268,7 @@ async fn start_components(
     let dirs = config.updater_dirs();
     let operator = Operator::new(OperatorParts {
         node_name: config.node_name.clone(),
+        metrics: metrics.clone(),
         records: records.clone(),
         keys: cluster_keys.clone(),
         encryption: encrypted.clone(),
@@ -287,7 +289,10 @@ async fn start_components(
         encryption: Some(encrypted.clone()),
         service_account_keys: Some(service_account_keys.clone()),
         images: images.clone(),
-        others: Some(operator.clone()),
+        others: Some(Arc::new(DiagnosticsEndpoints(
+            MachineDiagnostics::new(node, &certificates.all_masters_client, metrics),
+            operator.clone(),
+        ))),
     };
     let ca = certificates.pki.ca();
     let ca_pin = ca.public_key_pin()?;
@@ -325,6 +330,8 @@ async fn start_components(
         node_ports: config.node_port_range,
         admission: admission_configuration(config, documents.admission),
         custom_endpoints: Some(Arc::new(endpoints)),
+        dashboard: config.has_dashboard.then_some(kontiki_dashboard::file),
+        explain: Some(|api, query| Box::pin(kontiki_why::answer(api, query))),
         audit: documents.audit,
         build: version::BUILD,
     };

@@ -37,6 +37,7 @@ use kontiki_tunnel::AddressFilter;
 use crate::certificate_metrics::KubeletCertificateMetrics;
 use crate::certificates::MasterCertificates;
 use crate::config::{KontikiConfig, STANDARD_CNI_BIN_DIR, packaged_cni_bin_dir};
+
 use crate::version::VERSION;
 
 /// The `oom_score_adj` of the kubelet, as upstream has it.
@@ -239,6 +240,7 @@ pub(crate) struct Worker {
 /// tried again, and gives the Node a condition.
 pub(crate) async fn start(
     config: &KontikiConfig,
+    diagnostics: Option<Arc<dyn kontiki_kubelet::config::Diagnostics>>,
     api: &Arc<dyn Api>,
     masters: &RestClient,
     tls: KubeletTls,
@@ -307,6 +309,7 @@ pub(crate) async fn start(
             masters: ImageClient(masters.clone()),
             runtime: runtime.clone(),
             names_dir: config.data_dir.join("pushed-names"),
+            imports: Default::default(),
         })),
         cri_socket: runtime.socket,
         secondary_node_ip: config.secondary_node_ip,
@@ -336,6 +339,7 @@ pub(crate) async fn start(
             config.updater_dirs().registry_credentials(),
         ],
         revocations: tls.revocations,
+        diagnostics,
         listen: SocketAddr::new(config.bind_address, config.kubelet_port),
         version: (*VERSION).to_owned(),
         // Delays the start of a pod's containers until its NetworkPolicies are enforced.

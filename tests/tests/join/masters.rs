@@ -55,7 +55,7 @@ fn masters_are_added_replaced_and_removed() -> Result<()> {
     let _host = TestHost::enter_new_network_namespace()?;
     let mut m1 = TestMaster::new(&program, 1)?;
     m1.start(&["server", "--cluster-domain", "example.test"])?;
-    let text = m1.kontiki_failing(&["members", "remove", "m1"])?;
+    let text = m1.kontiki_failing(&["members", "remove", "--yes", "m1"])?;
     assert!(text.contains("it is the only master"), "{text}");
 
     let mut m2 = TestMaster::new(&program, 2)?;
@@ -152,10 +152,10 @@ fn masters_are_added_replaced_and_removed() -> Result<()> {
     let at = all.iter().position(|m| m.name() == leader);
     all.rotate_left(at.context("the leader is not one of the masters")?);
     let [mut removed, a, b] = all;
-    b.run_kontiki(&["members", "remove", removed.name()])?;
+    b.run_kontiki(&["members", "remove", "--yes", removed.name()])?;
     a.wait_roles(&["learner", "voter"])?;
     removed.kill()?;
-    let text = a.kontiki_failing(&["members", "remove", removed.name()])?;
+    let text = a.kontiki_failing(&["members", "remove", "--yes", removed.name()])?;
     assert!(text.contains("there is no member"), "{text}");
     a.kubectl(&["create", "configmap", "two", "--from-literal=a=b"])?;
     let members = a.members()?;
@@ -168,7 +168,7 @@ fn masters_are_added_replaced_and_removed() -> Result<()> {
     } else {
         (&a, &b)
     };
-    learner.run_kontiki(&["members", "remove", id])?;
+    learner.run_kontiki(&["members", "remove", "--yes", id])?;
     voter.wait_roles(&["voter"])?;
     voter.kubectl(&["create", "configmap", "alone", "--from-literal=a=b"])?;
     Ok(())
@@ -269,7 +269,7 @@ fn a_removed_master_does_not_return_with_its_old_keys() -> Result<()> {
     let mut m2 = TestMaster::new(&process::kontiki_path()?, 2)?;
     m2.start(&as_strs(&join_args(&m1, "server")?))?;
     m2.stop()?;
-    m1.run_kontiki(&["members", "remove", "m2"])?;
+    m1.run_kontiki(&["members", "remove", "--yes", "m2"])?;
 
     // The disk of a machine that has got the keys, and is about to ask the leader for admission.
     let store = m2.path("data/store");

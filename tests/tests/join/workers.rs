@@ -95,11 +95,11 @@ fn a_worker_joins_restarts_without_its_token_and_leaves() -> Result<()> {
     );
 
     // A pod without a controller blocks `leave` until the pod is deleted.
-    let text = worker.run_failing(&["leave"])?;
+    let text = worker.run_failing(&["leave", "--yes"])?;
     ensure!(text.contains("default/pause would be lost"), "{text}");
     let nodes = server.kubectl(&["get", "nodes"])?;
     ensure!(nodes.contains("SchedulingDisabled"), "{nodes}");
-    worker.run(&["leave", "--force"])?;
+    worker.run(&["leave", "--yes", "--force"])?;
     worker.wait_for_exit()?;
     ensure!(server.kubectl(&["get", "nodes", "-o", "name"])?.is_empty());
     ensure!(worker.files().is_empty(), "{:?}", worker.files());
@@ -112,7 +112,7 @@ fn a_worker_joins_restarts_without_its_token_and_leaves() -> Result<()> {
     // Nothing is left on the machine.
     let text = worker.run_failing(&["agent"])?;
     ensure!(text.contains("is not a worker yet"), "{text}");
-    let text = worker.run_failing(&["leave"])?;
+    let text = worker.run_failing(&["leave", "--yes"])?;
     ensure!(text.contains("holds no worker"), "{text}");
     worker.start(&as_strs(&join_args(&server, "worker")?), &server)?;
     Ok(())
@@ -287,7 +287,7 @@ fn a_worker_leaves_its_addresses_to_a_cloud_controller_and_asks_credential_provi
         Ok(())
     })?;
     ensure!(node()?.contains("203.0.113.9"));
-    worker.run(&["leave", "--force"])?;
+    worker.run(&["leave", "--yes", "--force"])?;
     worker.wait_for_exit()?;
     Ok(())
 }

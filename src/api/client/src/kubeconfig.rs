@@ -55,6 +55,8 @@ struct NamedContext {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct KubeconfigContext {
+    #[serde(default)]
+    namespace: Option<String>,
     cluster: String,
     user: String,
 }
@@ -91,6 +93,17 @@ struct User {
 }
 
 impl Kubeconfig {
+    /// The namespace of the current context, if the file can be read and names one.
+    pub fn read_namespace(path: &Path) -> Option<String> {
+        let view: KubeconfigView =
+            yaml::decode_leniently(&std::fs::read_to_string(path).ok()?).ok()?;
+        view.contexts
+            .into_iter()
+            .find(|c| c.name == view.current_context)?
+            .context
+            .namespace
+    }
+
     /// Reads a kubeconfig file.
     ///
     /// # Errors

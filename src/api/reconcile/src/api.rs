@@ -202,6 +202,28 @@ pub trait Api: Send + Sync + 'static {
         Ok(0)
     }
 
+    /// The last lines of the log of a pod's container, or of its previous run. Only the in-process
+    /// API of a master returns them.
+    async fn tail_log(
+        &self,
+        _pod: (&str, &str),
+        _container: &str,
+        _is_previous: bool,
+        _lines: usize,
+    ) -> Result<String, CallError> {
+        Err(CallError::Refused(ApiError::bad_request(
+            "this client reads no logs",
+        )))
+    }
+
+    /// Whether a pod accepts or refuses a TCP connection, on which nothing is sent. It needs the
+    /// right to get `pods/proxy`, and the in-process API of a master.
+    async fn accepts_connections(&self, _pod: (&str, &str), _port: u16) -> Result<bool, CallError> {
+        Err(CallError::Refused(ApiError::bad_request(
+            "this client connects to no pods",
+        )))
+    }
+
     /// The resources of extension API servers. Only the in-process API of a master returns any.
     fn extension_resources(&self) -> ExtensionResources {
         ExtensionResources::default()

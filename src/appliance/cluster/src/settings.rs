@@ -37,10 +37,11 @@ const fn field(path: &'static str, option: &'static str, form: FieldForm) -> Set
 }
 
 #[rustfmt::skip]
-pub(crate) const FIELDS: [SettingsField; 36] = [
+pub(crate) const FIELDS: [SettingsField; 37] = [
     field("api.names", "tlsSan", FieldForm::Value),
     field("api.virtualIP", "apiVirtualIp", FieldForm::Value),
     field("api.nodeAccess", "nodeAccess", FieldForm::Value),
+    field("api.dashboard", "dashboard", FieldForm::Value),
     field("authentication.configuration", "authenticationConfig", FieldForm::Document("An AuthenticationConfiguration with the OpenID Connect issuers whose users can log in, and the rules for anonymous requests")),
     field("authentication.serviceAccountIssuers", "serviceAccountIssuer", FieldForm::Value),
     field("authentication.serviceAccountJWKSURI", "serviceAccountJwksUri", FieldForm::Value),

@@ -158,6 +158,9 @@ pub struct Options {
     /// fallback) or tunnel [default: auto]
     #[arg(long, value_name = "WAY")]
     pub node_access: Option<String>,
+    /// The dashboard at /dashboard/ of the API server: on or off [default: on]
+    #[arg(long, value_name = "MODE")]
+    pub dashboard: Option<String>,
     /// Address of the cluster's DNS service [default: the tenth address of the Service range]
     #[arg(long, value_name = "IP")]
     pub cluster_dns: Option<IpAddr>,

@@ -1,7 +1,38 @@
-//! Structured logging to standard error.
+//! Structured logging to standard error. The last lines also stay in memory.
 
+use std::collections::VecDeque;
+use std::io::Write;
+
+use parking_lot::Mutex;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
+
+const RECENT_BYTES_MAX: usize = 256 << 10;
+
+static RECENT: Mutex<VecDeque<u8>> = Mutex::new(VecDeque::new());
+
+/// The end of what this process has logged.
+pub fn recent() -> String {
+    String::from_utf8_lossy(RECENT.lock().make_contiguous()).into_owned()
+}
+
+struct LogWriter;
+
+impl Write for LogWriter {
+    fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
+        {
+            let (mut recent, kept) = (RECENT.lock(), &line[..line.len().min(RECENT_BYTES_MAX)]);
+            let excess = (recent.len() + kept.len()).saturating_sub(RECENT_BYTES_MAX);
+            recent.drain(..excess);
+            recent.extend(kept);
+        }
+        std::io::stderr().write_all(line).map(|()| line.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
 
 /// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +88,7 @@ fn parse_filter(filter: &str) -> Result<EnvFilter, FilterError> {
 /// The filter cannot be parsed.
 pub fn init(filter: &str, format: LogFormat) -> Result<(), FilterError> {
     let parsed = parse_filter(filter)?;
-    let writer = BoxMakeWriter::new(std::io::stderr);
+    let writer = BoxMakeWriter::new(|| LogWriter);
     let builder = tracing_subscriber::fmt()
         .with_env_filter(parsed)
         .with_writer(writer);

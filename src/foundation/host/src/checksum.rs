@@ -8,6 +8,11 @@ pub(crate) fn checksum(source: &[u8], destination: &[u8], protocol: u8, message:
     bytes.extend(length.to_be_bytes());
     bytes.extend([0, 0, 0, protocol]);
     bytes.extend(message);
+    checksum_of(&bytes)
+}
+
+/// The checksum of a message without a pseudo-header.
+pub(crate) fn checksum_of(bytes: &[u8]) -> u16 {
     let words = bytes.chunks(2).map(|w| {
         let low = w.get(1).copied().unwrap_or_default();
         u32::from(u16::from_be_bytes([w[0], low]))

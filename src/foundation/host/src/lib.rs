@@ -29,6 +29,7 @@ pub mod neighbours;
 pub mod nft;
 pub mod partitions;
 pub mod pid_file;
+
 pub mod project_quotas;
 // The transport protocols of Service ports.
 mod protocol;

@@ -20,6 +20,7 @@ use crate::{Link, Mac};
 
 mod arp;
 mod ndp;
+pub mod ping;
 #[cfg(test)]
 mod tests;
 

@@ -14,14 +14,14 @@ use kontiki_pki::{CertificateSummary, RevocationList, RotationPhase};
 use kontiki_reconcile::ListParams;
 use serde_json::{Value, json};
 
-use super::cluster_access::ClusterAccess;
+use super::cluster_access::{ClusterAccess, ReportArgs};
 use super::{kubeconfig, output, upgrade};
 
 /// The subcommands of `certs`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum CertsCommand {
     /// Lists the CA, the certificates of the machines, and those that clients have used
-    List(ClusterAccess),
+    List(ReportArgs),
     /// Replaces all CAs of the cluster; pods and existing kubeconfigs go on
     RotateCa(RotateArgs),
     /// Makes all servers refuse a user's certificates, and close their connections
@@ -42,6 +42,8 @@ pub(crate) struct RotateArgs {
     /// For a key that was stolen: retires the old CA at once, and replaces the cluster's other keys
     #[arg(long, conflicts_with = "retire")]
     stolen: bool,
+    #[command(flatten)]
+    confirmation: output::Confirmation,
 }
 
 /// Options of `certs revoke`.
@@ -66,8 +68,13 @@ pub(crate) struct RevokeArgs {
 pub(super) async fn run(command: &CertsCommand) -> Result<()> {
     let out = &mut output::stdout();
     match command {
-        CertsCommand::List(access) => list(access, out).await,
-        CertsCommand::RotateCa(args) => rotate(args, out).await,
+        CertsCommand::List(args) => list(args, out).await,
+        CertsCommand::RotateCa(args) => {
+            if args.stolen || args.force {
+                args.confirmation.ask("all machines and clients that still have a certificate of the old CA are locked out")?;
+            }
+            rotate(args, out).await
+        }
         CertsCommand::Revoke(args) => revoke(args, out).await,
     }
 }
@@ -129,11 +136,20 @@ impl Inventory {
     }
 }
 
-async fn list(access: &ClusterAccess, out: &mut dyn Write) -> Result<()> {
+async fn list(ReportArgs { access, format }: &ReportArgs, out: &mut dyn Write) -> Result<()> {
     let (ca, inventory) = (
         upgrade::config(access).await?.status.ca,
         Inventory::read(access).await?,
     );
+    if !format.is_text() {
+        let entry = |(place, c)| json!({"where": place, "revoked": inventory.revoked.contains(&c), "certificate": c});
+        let certificates = Vec::from_iter(inventory.certificates().into_iter().map(entry));
+        return format.print(
+            &json!({"ca": ca, "certificates": certificates}),
+            String::new,
+            out,
+        );
+    }
     let rows = inventory.certificates().into_iter().map(|(place, c)| {
         let end = if inventory.revoked.contains(&c) {
             "revoked".to_owned()

@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use kontiki_cli::report::OutputFormat;
 use kontiki_client::{Kubeconfig, RestClient, RestClientConfig, SetupError};
 
 use crate::certificates::{ADMIN_KUBECONFIG, LOCAL_KUBECONFIG};
@@ -22,10 +23,26 @@ pub(crate) struct ClusterAccess {
     pub(crate) kubeconfig: Option<PathBuf>,
 }
 
+/// Options of the commands that report on a cluster.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ReportArgs {
+    #[command(flatten)]
+    pub(crate) access: ClusterAccess,
+    #[command(flatten)]
+    pub(crate) format: OutputFormat,
+}
+
 impl ClusterAccess {
     /// The path of the kubeconfig.
     pub(crate) fn kubeconfig_path(&self) -> PathBuf {
         kubeconfig(self.kubeconfig.as_deref(), self.config_dir.as_deref())
+    }
+
+    /// The namespace of a command: that of its option, else that of the kubeconfig's context.
+    pub(crate) fn namespace(&self, option: Option<&str>) -> Option<String> {
+        option
+            .map(str::to_owned)
+            .or_else(|| Kubeconfig::read_namespace(&self.kubeconfig_path()))
     }
 
     /// A client for the cluster's API.

@@ -38,8 +38,8 @@ pub(crate) enum KeptFiles {
 /// The reset of a master is not confirmed, or as [`down`].
 pub(crate) async fn reset(args: &ResetArgs, config: &KontikiConfig) -> Result<()> {
     let record = MembershipRecord::read(&config.data_dir).ok().flatten();
-    if !args.yes && record.is_some_and(|r| r.stage == MembershipStage::Member) {
-        output::confirm(
+    if record.is_some_and(|r| r.stage == MembershipStage::Member) {
+        args.confirmation.ask(
             "this is a master. If it is the only one, a reset deletes the cluster. Otherwise remove it \
              first with `kontiki members remove`, or the others count it as failed",
         )?;

@@ -6,8 +6,6 @@ pub(crate) mod master;
 mod waiting;
 pub(crate) mod worker;
 
-use std::net::{IpAddr, SocketAddr};
-
 use anyhow::{Context, Result, bail};
 use kontiki_client::Kubeconfig;
 use kontiki_client::discovery::{self, DiscoveryError, Trust};
@@ -161,14 +159,6 @@ fn master_url(text: &str) -> Result<String> {
         bail!("{text:?} is not the address of a master; write it as HOST:6443");
     }
     Ok(format!("https://{bare}"))
-}
-
-/// Checks that a port is free, before the cluster adds this machine. `program` is the likely owner
-/// of the port.
-pub(super) fn check_port_is_free(address: IpAddr, port: u16, program: &str) -> Result<()> {
-    std::net::TcpListener::bind(SocketAddr::new(address, port))
-        .map(drop)
-        .with_context(|| format!("cannot listen on port {port}; {program} may already be running"))
 }
 
 /// Resolves the options again, with the cluster's settings as defaults. `config` has the name of

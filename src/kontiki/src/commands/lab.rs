@@ -1,6 +1,8 @@
 //! The `kontiki lab` subcommands, which run a test cluster on this machine and inject faults into
 //! it.
 
+mod demo;
+
 use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -9,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kontiki_base::{DualStack, IpFamily, logging};
+use kontiki_cli::report::OutputFormat;
 use kontiki_lab::{DiskDamage, Lab, LabNodeStatus, LabStatus, TrafficDirection};
 
 use crate::commands::fake_nodes::FakeNodesArgs;
@@ -21,6 +24,9 @@ const READY_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) enum LabCommand {
     /// Starts a lab, or restarts one that was not removed, and prints how to use it
     Up(UpArgs),
+    /// Starts three masters, two workers and a web server, and kills the leader under steady
+    /// requests; the lab stays
+    Demo(DirArgs),
     /// Prints the nodes, their readiness and their faults
     Status(StatusArgs),
     /// Simulates a simultaneous power failure of nodes; writes that were not synced to disk are
@@ -111,9 +117,8 @@ pub(crate) struct UpArgs {
 pub(crate) struct StatusArgs {
     #[command(flatten)]
     dir: DirArgs,
-    /// Prints JSON
-    #[arg(short, long, value_parser = ["json"])]
-    output: Option<String>,
+    #[command(flatten)]
+    format: OutputFormat,
 }
 
 /// Options with several nodes.
@@ -242,6 +247,7 @@ fn latency(text: &str) -> Result<Duration, String> {
 pub(crate) async fn run(command: LabCommand) -> Result<()> {
     match command {
         LabCommand::Up(u) => up(&u),
+        LabCommand::Demo(d) => demo::run(&d.dir).await,
         LabCommand::Status(s) => status(&s),
         LabCommand::Kill(n) => Ok(Lab::open(&n.dir.dir)?.kill(&n.nodes)?),
         LabCommand::Start(n) => {
@@ -299,7 +305,7 @@ fn up(args: &UpArgs) -> Result<()> {
         let _closed = writeln!(crate::commands::output::stdout(), "{line}");
     })?;
     chown_to_sudo_user(&status.kubeconfig);
-    print_nodes(&status, &mut out)?;
+    write!(out, "{}", node_table(&status))?;
     let dir = match args.dir.dir.to_str() {
         Some(kontiki_lab::DEFAULT_DIR) | None => String::new(),
         Some(dir) => format!(" --dir {dir}"),
@@ -328,37 +334,30 @@ fn chown_to_sudo_user(kubeconfig: &str) {
 
 fn status(args: &StatusArgs) -> Result<()> {
     let status = Lab::open(&args.dir.dir)?.status()?;
-    let mut out = crate::commands::output::stdout();
-    if args.output.is_some() {
-        writeln!(out, "{}", serde_json::to_string_pretty(&status)?)?;
-        return Ok(());
-    }
-    print_nodes(&status, &mut out)
+    args.format.print(
+        &status,
+        || node_table(&status),
+        &mut crate::commands::output::stdout(),
+    )
 }
 
-fn print_nodes(status: &LabStatus, out: &mut dyn Write) -> Result<()> {
-    writeln!(
-        out,
-        "{:<11}{:<9}{:<9}{:<7}{:<14}{:<25}FAULTS",
-        "NODE", "ROLE", "STATE", "READY", "ADDRESS", "API"
-    )?;
-    for n in &status.nodes {
-        writeln!(out, "{}", row(n))?;
-    }
-    Ok(())
-}
-
-fn row(node: &LabNodeStatus) -> String {
+fn node_table(status: &LabStatus) -> String {
     let or_dash = |text: &str| if text.is_empty() { "-" } else { text }.to_owned();
-    format!(
-        "{:<11}{:<9}{:<9}{:<7}{:<14}{:<25}{}",
-        node.name,
-        role(node),
-        node.power,
-        if node.ready { "yes" } else { "no" },
-        node.address,
-        or_dash(&node.server),
-        or_dash(&node.faults.join(", "))
+    let rows = status.nodes.iter().map(|node| {
+        let ready = if node.ready { "yes" } else { "no" }.to_owned();
+        [
+            node.name.clone(),
+            role(node),
+            node.power.to_string(),
+            ready,
+            node.address.clone(),
+            or_dash(&node.server),
+            or_dash(&node.faults.join(", ")),
+        ]
+    });
+    kontiki_cli::render_table(
+        ["NODE", "ROLE", "STATE", "READY", "ADDRESS", "API", "FAULTS"],
+        rows,
     )
 }
 

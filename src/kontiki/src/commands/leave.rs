@@ -38,6 +38,8 @@ pub(crate) async fn leave(args: &args::LeaveArgs, config: &KontikiConfig) -> Res
             config.data_dir.display()
         );
     };
+    args.confirmation
+        .ask("this worker's pods are evicted, and its data is deleted")?;
     // `kontiki` is the field manager of the client's writes.
     let remote = joined.rest_client(ConnectionTimeouts::default())?;
     let client = Client::new(Arc::new(remote), "kontiki");

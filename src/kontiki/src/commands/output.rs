@@ -8,6 +8,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 
 use anyhow::{Result, bail};
+use indicatif::{ProgressBar, ProgressStyle};
 
 /// Standard output with errors that [`is_broken_pipe`] recognizes.
 pub(crate) struct Output(io::Stdout);
@@ -40,21 +41,44 @@ pub(crate) fn make_private() -> io::Result<()> {
     Ok(())
 }
 
-/// Prints a warning, and asks whether to go on.
-///
-/// # Errors
-/// The answer is not yes, or there is no terminal.
-pub(crate) fn confirm(warning: &str) -> Result<()> {
-    if !io::stdin().is_terminal() {
-        bail!("{warning}. Confirm with --yes");
+/// The option of commands that destroy something.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct Confirmation {
+    /// Does not ask before it does what cannot be undone
+    #[arg(long, short)]
+    pub(crate) yes: bool,
+}
+
+impl Confirmation {
+    /// Prints a warning, and asks whether to go on.
+    ///
+    /// # Errors
+    /// The answer is not yes, or there is no terminal.
+    pub(crate) fn ask(self, warning: &str) -> Result<()> {
+        if self.yes {
+            return Ok(());
+        }
+        if !io::stdin().is_terminal() {
+            bail!("{warning}. Confirm with --yes");
+        }
+        write!(io::stderr(), "Warning: {warning}.\nGo on? [y/N] ")?;
+        let mut answer = String::new();
+        io::stdin().read_line(&mut answer)?;
+        if !matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
+            bail!("nothing was changed");
+        }
+        Ok(())
     }
-    write!(io::stderr(), "Warning: {warning}.\nGo on? [y/N] ")?;
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    if !matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
-        bail!("nothing was changed");
-    }
-    Ok(())
+}
+
+/// Shows on a terminal that work goes on until it is dropped.
+pub(crate) fn progress(message: &str) -> ProgressBar {
+    let style = ProgressStyle::with_template("{spinner} {msg} {elapsed}").expect("a template");
+    let bar = ProgressBar::new_spinner()
+        .with_style(style)
+        .with_message(message.to_owned());
+    bar.enable_steady_tick(std::time::Duration::from_millis(100));
+    bar
 }
 
 fn tag_broken_pipe(e: io::Error) -> io::Error {

@@ -10,7 +10,7 @@ use kontiki_kubelet::images::reference::ImageReference;
 use kontiki_pushedimages::{Image, ImageArchive, ImageClient};
 use tokio::time::Instant;
 
-use super::cluster_access::ClusterAccess;
+use super::cluster_access::{ClusterAccess, ReportArgs};
 use super::output;
 
 /// The other masters have this time to copy the images, and a second for each `COPY_BYTES`.
@@ -35,7 +35,9 @@ pub(super) async fn push(args: PushArgs) -> Result<()> {
     let client = ImageClient(args.access.connect()?);
     let failed = || format!("cannot push {}", args.file.display());
     let (archive, images) = read(&args.file, args.name.as_deref()).with_context(failed)?;
+    let progress = output::progress("sending the image");
     let sent = client.push(Arc::new(archive), &images).await;
+    drop(progress);
     let sent = sent.with_context(failed)?;
     let out = &mut output::stdout();
     for image in &images {
@@ -93,17 +95,24 @@ pub(super) fn read(file: &Path, name: Option<&str>) -> Result<(ImageArchive, Vec
     Ok((archive, images))
 }
 
-pub(super) async fn list(access: &ClusterAccess) -> Result<()> {
-    let all = ImageClient(access.connect()?).list().await;
-    let rows = all.context("cannot list the images")?.into_iter().map(|s| {
+pub(super) async fn list(args: &ReportArgs) -> Result<()> {
+    let all = ImageClient(args.access.connect()?)
+        .list()
+        .await
+        .context("cannot list the images")?;
+    let rows = all.iter().map(|s| {
         let size = mebibytes(s.image.blobs.iter().map(|blob| blob.size).sum());
         let names = |all: &[String]| Some(all.join(",")).filter(|_| !all.is_empty());
         let [on, missing] = [&s.masters, &s.missing_on].map(|m| names(m).unwrap_or("-".into()));
         let digest = s.image.manifest.digest.to_string();
-        [s.image.name, size, on, missing, digest]
+        [s.image.name.clone(), size, on, missing, digest]
     });
     let titles = ["IMAGE", "SIZE", "MASTERS", "MISSING ON", "DIGEST"];
-    Ok(output::stdout().write_all(kontiki_cli::render_table(titles, rows).as_bytes())?)
+    args.format.print(
+        &all,
+        || kontiki_cli::render_table(titles, rows),
+        &mut output::stdout(),
+    )
 }
 
 pub(super) async fn remove(access: &ClusterAccess, name: &str) -> Result<()> {

@@ -5,13 +5,14 @@ pub(crate) mod restore;
 
 use std::io::{self, Write};
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use kontiki_backup::{BackupDestination, Upload};
+use kontiki_cli::report::OutputFormat;
 use kontiki_client::RestClient;
 use kontiki_membership::DiskState;
 use kontiki_pki::EncryptionKey;
@@ -22,12 +23,12 @@ use kontiki_snapshot::location::SnapshotLocation;
 use kontiki_snapshot::transfer::VerifiedSnapshot;
 use kontiki_snapshot::transfer::{self, format_size, snapshot_name};
 use kontiki_snapshot::{KeysAndSettingsSection, RecoveryKeys, source};
+use serde_json::json;
 
+use super::output;
 use crate::args;
 use crate::config::KontikiConfig;
 use crate::version;
-
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The data of a snapshot.
 type Chunks = BoxStream<'static, io::Result<Bytes>>;
@@ -61,9 +62,13 @@ pub(crate) async fn save(
         Some(file) => Upload::to_file(file).await?,
         None => destination.begin_upload(&name).await?,
     };
-    let mut progress = TransferProgress::new();
-    transfer::copy(chunks, upload, |bytes| progress.add(bytes)).await?;
-    progress.end();
+    let (progress, mut saved) = (output::progress("taking a snapshot"), 0);
+    transfer::copy(chunks, upload, |bytes| {
+        saved += bytes as u64;
+        progress.set_message(format!("saved {}", format_size(saved)));
+    })
+    .await?;
+    drop(progress);
     // The snapshot is read back and verified before success is reported.
     let chunks = match &args.output {
         Some(file) => SnapshotLocation::of_file(file)?.read().await?,
@@ -71,7 +76,7 @@ pub(crate) async fn save(
     };
     let verified = transfer::verify_checksum(chunks).await;
     let (bytes, key) = verified.with_context(|| location.clone())?;
-    let mut out = crate::commands::output::stdout();
+    let mut out = output::stdout();
     writeln!(
         out,
         "{location}: the state at revision {}, {}, taken and checked in {:.1} s",
@@ -176,52 +181,46 @@ async fn snapshot_from_disk(config: &KontikiConfig) -> Result<(BackupHeader, Chu
 ///
 /// # Errors
 /// The destination cannot be read.
-pub(crate) async fn list(config: &KontikiConfig) -> Result<()> {
+pub(crate) async fn list(config: &KontikiConfig, format: OutputFormat) -> Result<()> {
     let remedy = "name a directory or bucket with --snapshot-destination";
     let destination = open_destination(config, remedy)?;
     let entries = destination.list().await?;
-    let mut out = crate::commands::output::stdout();
-    if entries.is_empty() {
-        writeln!(out, "there are no snapshots in {destination}")?;
-        return Ok(());
-    }
     let now = jiff::Timestamp::now();
-    let width = entries
-        .iter()
-        .map(|e| e.name.to_string().len())
-        .max()
-        .unwrap_or(0);
-    writeln!(
-        out,
-        "{:width$}  {:>10}  {:>6}  REVISION",
-        "NAME", "SIZE", "AGE"
-    )?;
-    for e in &entries {
-        let age = now.as_second() - e.name.time.as_second();
-        writeln!(
-            out,
-            "{:width$}  {:>10}  {:>6}  {}",
+    let data = entries.iter().map(|e| json!({"name": e.name.to_string(), "bytes": e.bytes, "time": e.name.time, "revision": e.name.revision}));
+    let rows = entries.iter().map(|e| {
+        let age = format_age(now.as_second() - e.name.time.as_second());
+        [
             e.name.to_string(),
             format_size(e.bytes),
-            format_age(age),
-            e.name.revision
-        )?;
-    }
-    Ok(())
+            age,
+            e.name.revision.to_string(),
+        ]
+    });
+    let text = || match entries.is_empty() {
+        true => format!("there are no snapshots in {destination}\n"),
+        false => kontiki_cli::render_table(["NAME", "SIZE", "AGE", "REVISION"], rows),
+    };
+    format.print(&Vec::from_iter(data), text, &mut output::stdout())
 }
 
 /// `kontiki snapshot verify`.
 ///
 /// # Errors
 /// The snapshot is damaged; the message says where.
-pub(crate) async fn verify(args: &args::SnapshotReadArgs, config: &KontikiConfig) -> Result<()> {
+pub(crate) async fn verify(
+    args: &args::SnapshotReadArgs,
+    config: &KontikiConfig,
+    format: OutputFormat,
+) -> Result<()> {
     let (location, verified, _) = find_snapshot(args, config).await?;
     let summary = &verified.summary;
     let header = &summary.header;
     let taken = snapshot_name(header).time;
-    let mut out = crate::commands::output::stdout();
-    writeln!(out, "{location} is whole")?;
-    for (label, value) in [
+    let data = json!({
+        "location": location.to_string(), "cluster": header.cluster, "revision": header.revision, "time": taken, "program": header.program,
+        "keys": summary.records, "bytes": summary.file_bytes, "authenticated": verified.authenticated_by.is_some(),
+    });
+    let lines = [
         ("cluster", header.cluster.clone()),
         ("revision", header.revision.to_string()),
         ("taken", format!("{taken} by {}", header.program)),
@@ -240,10 +239,15 @@ pub(crate) async fn verify(args: &args::SnapshotReadArgs, config: &KontikiConfig
                 .authenticated_by
                 .map_or_else(|| "no".to_owned(), |key| format!("yes, by key {key}")),
         ),
-    ] {
-        writeln!(out, "  {label}: {value}")?;
-    }
-    Ok(())
+    ];
+    let lines = lines
+        .map(|(label, value)| format!("  {label}: {value}\n"))
+        .concat();
+    format.print(
+        &data,
+        || format!("{location} is whole\n{lines}"),
+        &mut output::stdout(),
+    )
 }
 
 /// `kontiki snapshot export`.
@@ -275,7 +279,7 @@ pub(crate) async fn export(args: args::SnapshotExportArgs, config: &KontikiConfi
         exported.unmatched.join(" and no "),
         Vec::from_iter(exported.resources).join(", ")
     );
-    let mut out = crate::commands::output::stdout();
+    let mut out = output::stdout();
     for object in &exported.objects {
         write!(out, "---\n{}", kontiki_schema::yaml::encode(object))?;
     }
@@ -306,45 +310,6 @@ fn format_age(seconds: i64) -> String {
         s if s < 120 * 60 => format!("{}m", s / 60),
         s if s < 48 * 3600 => format!("{}h", s / 3600),
         s => format!("{}d", s / 86_400),
-    }
-}
-
-/// The progress of a transfer on stderr.
-struct TransferProgress {
-    bytes: u64,
-    /// `None` if stderr is not a terminal.
-    last_shown: Option<Instant>,
-}
-
-impl TransferProgress {
-    fn new() -> TransferProgress {
-        use io::IsTerminal;
-        TransferProgress {
-            bytes: 0,
-            last_shown: io::stderr().is_terminal().then(Instant::now),
-        }
-    }
-
-    fn add(&mut self, bytes: usize) {
-        self.bytes += bytes as u64;
-        if self
-            .last_shown
-            .is_some_and(|at| at.elapsed() >= PROGRESS_INTERVAL)
-        {
-            self.last_shown = Some(Instant::now());
-            self.show("\r");
-        }
-    }
-
-    fn end(&self) {
-        if self.last_shown.is_some() {
-            self.show("\r");
-            let _ = writeln!(io::stderr());
-        }
-    }
-
-    fn show(&self, end: &str) {
-        let _ = write!(io::stderr(), "{} {end}", format_size(self.bytes));
     }
 }
 

@@ -3,7 +3,6 @@
 //!
 //! A join is completed before the service starts, so the service never has the token.
 
-mod host_check;
 mod saved_options;
 
 use std::io::Write;
@@ -27,6 +26,7 @@ use crate::certificates::ADMIN_KUBECONFIG;
 use crate::config::host_facts::HostFacts;
 use crate::config::{self, KontikiConfig, Options};
 use crate::declared_node::{self, DeclaredNode, RestartRequested};
+use crate::host_check;
 use crate::lifecycle;
 use crate::run_dir_lock::RunDirLock;
 use crate::service::{self, InstalledService, NodeRole, ServiceState};
@@ -152,6 +152,10 @@ impl NodeStart {
         if let Some(previous) = &previous {
             previous.check_is_same_node(self.role, config_file)?;
         }
+        anyhow::ensure!(
+            rustix::process::geteuid().is_root(),
+            "installing the service requires root; use sudo, or --foreground with directories of your own"
+        );
         host_check::check_software(self.role, &config).await?;
         host_check::warn_about_environment();
         let data_dir = std::path::absolute(&config.data_dir)?;
@@ -343,7 +347,7 @@ async fn check_ready(role: NodeRole, config: &KontikiConfig) -> Result<()> {
             masters: false,
             nodes: false,
         };
-        status::run(&client, checks, &mut std::io::sink()).await?;
+        status::check(&client, checks).await?;
     }
     if role.runs_pods() {
         let api = Client::new(Arc::new(client), "kontiki");

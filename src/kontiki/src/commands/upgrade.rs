@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use kontiki_api::conditions;
+use kontiki_cli::report::{OutputFormat, ProblemFound};
 use kontiki_client::percent_encode;
 use kontiki_cluster::{
     CLUSTER_NAME, ClusterConfig, Machine, RETRY_ANNOTATION, UP_TO_DATE, UpgradePlan,
@@ -41,7 +42,12 @@ pub(crate) enum UpgradeCommand {
         dir: PathBuf,
     },
     /// Runs the checks of an upgrade, and lists its steps
-    Plan(ReleaseArgs),
+    Plan {
+        #[command(flatten)]
+        release: ReleaseArgs,
+        #[command(flatten)]
+        format: OutputFormat,
+    },
     /// Sets spec.version if the checks pass, and waits until the cluster has that release
     Apply(ReleaseArgs),
     /// Prints how far the last change of the ClusterConfig is; fails if it is blocked or was undone
@@ -51,6 +57,8 @@ pub(crate) enum UpgradeCommand {
         /// Waits until it has ended
         #[arg(long)]
         wait: bool,
+        #[command(flatten)]
+        format: OutputFormat,
     },
     /// Lets no further machine change
     Pause(ClusterAccess),
@@ -59,7 +67,12 @@ pub(crate) enum UpgradeCommand {
     /// Returns to the release before the last upgrade; no write is lost
     Rollback(ClusterAccess),
     /// Lets the release use its new formats and fields; there is no rollback afterwards
-    Finalize(ClusterAccess),
+    Finalize {
+        #[command(flatten)]
+        access: ClusterAccess,
+        #[command(flatten)]
+        confirmation: output::Confirmation,
+    },
 }
 
 /// The release of an upgrade.
@@ -76,10 +89,10 @@ pub(super) async fn run(command: &UpgradeCommand) -> Result<()> {
     let out = &mut output::stdout();
     match command {
         UpgradeCommand::Push { access, dir } => push(access, dir, out).await.map(drop),
-        UpgradeCommand::Plan(args) => plan(args, out).await.map(drop),
+        UpgradeCommand::Plan { release, format } => plan(release, *format, out).await.map(drop),
         UpgradeCommand::Apply(args) => {
             let before = config(&args.access).await?;
-            let version = plan(args, out).await?;
+            let version = plan(args, OutputFormat::default(), out).await?;
             let other = before
                 .status
                 .target_version
@@ -97,13 +110,17 @@ pub(super) async fn run(command: &UpgradeCommand) -> Result<()> {
             );
             change_and_follow(&args.access, json!({"version": version}), out).await
         }
-        UpgradeCommand::Status { access, wait } => {
+        UpgradeCommand::Status {
+            access,
+            wait,
+            format,
+        } => {
             let config = if *wait {
-                follow(access, 0, out).await?
+                follow(access, 0, &mut steps(*format)).await?
             } else {
                 config(access).await?
             };
-            print_status(access, &config, out).await
+            print_status(access, &config, *format, out).await
         }
         UpgradeCommand::Pause(access) => {
             patch(access, &json!({"spec": {"rollout": {"paused": true}}})).await?;
@@ -129,8 +146,14 @@ pub(super) async fn run(command: &UpgradeCommand) -> Result<()> {
             );
             change_and_follow(access, json!({"version": version}), out).await
         }
-        UpgradeCommand::Finalize(access) => {
+        UpgradeCommand::Finalize {
+            access,
+            confirmation,
+        } => {
             let version = config(access).await?.status.version;
+            confirmation.ask(&format!(
+                "there will be no rollback to a release before {version}"
+            ))?;
             patch(access, &json!({"spec": {"finalizedVersion": version}})).await?;
             let is_blocked = |config: &ClusterConfig| {
                 !matches!(
@@ -151,6 +174,15 @@ pub(super) async fn run(command: &UpgradeCommand) -> Result<()> {
             );
             Ok(writeln!(out, "{version} is finalized")?)
         }
+    }
+}
+
+/// Where the steps go that precede a result.
+fn steps(format: OutputFormat) -> Box<dyn Write> {
+    if format.is_text() {
+        Box::new(output::stdout())
+    } else {
+        Box::new(std::io::stderr())
     }
 }
 
@@ -193,18 +225,22 @@ async fn push(access: &ClusterAccess, dir: &Path, out: &mut dyn Write) -> Result
         release.manifest.version.to_string(),
         release.manifest.architecture.clone(),
     );
+    let progress = output::progress("sending the release");
     ImageClient(access.connect()?)
         .push_release(release)
         .await
         .context("cannot push the release")?;
+    drop(progress);
     writeln!(out, "pushed {version} for {architecture}")?;
     Ok(version)
 }
 
 /// Returns the version.
-async fn plan(args: &ReleaseArgs, out: &mut dyn Write) -> Result<String> {
+async fn plan(args: &ReleaseArgs, format: OutputFormat, out: &mut dyn Write) -> Result<String> {
     let version = match Path::new(&args.release) {
-        dir if dir.is_dir() || args.release.contains('/') => push(&args.access, dir, out).await?,
+        dir if dir.is_dir() || args.release.contains('/') => {
+            push(&args.access, dir, &mut steps(format)).await?
+        }
         _ => args.release.trim_start_matches('v').to_owned(),
     };
     ensure!(
@@ -225,16 +261,19 @@ async fn plan(args: &ReleaseArgs, out: &mut dyn Write) -> Result<String> {
         Ok(found) => [check.name.clone(), "ok".to_owned(), found],
         Err(why) => [check.name.clone(), "BLOCKS".to_owned(), why],
     });
-    write!(
+    let steps = (1..)
+        .zip(&plan.steps)
+        .filter(|_| plan.obstacles().is_none());
+    let steps: String = steps
+        .map(|(number, step)| format!("{number}. {step}\n"))
+        .collect();
+    format.print(
+        &plan,
+        || kontiki_cli::render_table(["CHECK", "RESULT", "DETAILS"], rows) + &steps,
         out,
-        "{}",
-        kontiki_cli::render_table(["CHECK", "RESULT", "DETAILS"], rows)
     )?;
     if let Some(obstacles) = plan.obstacles() {
-        bail!("nothing was changed: {obstacles}");
-    }
-    for (number, step) in (1..).zip(&plan.steps) {
-        writeln!(out, "{number}. {step}")?;
+        bail!(ProblemFound(format!("nothing was changed: {obstacles}")));
     }
     Ok(version)
 }
@@ -272,7 +311,7 @@ async fn change_and_follow(
         .await?;
     }
     let config = follow(access, asked.metadata.generation, out).await?;
-    print_status(access, &config, out).await?;
+    print_status(access, &config, OutputFormat::default(), out).await?;
     ensure!(
         config.spec.version == asked.spec.version,
         "spec.version was changed meanwhile"
@@ -300,6 +339,7 @@ pub(super) async fn watch(
 ) -> Result<ClusterConfig> {
     let (mut last_answer, mut last_line, mut api) =
         (Instant::now(), String::new(), client(access)?);
+    let progress = output::progress("the cluster is changing");
     loop {
         let line = match api
             .get::<ClusterConfig>(cluster_configs(), "", CLUSTER_NAME)
@@ -330,7 +370,7 @@ pub(super) async fn watch(
             }
         };
         if let Some(line) = line.filter(|line| *line != last_line) {
-            writeln!(out, "{line}")?;
+            progress.suspend(|| writeln!(out, "{line}"))?;
             last_line = line;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -340,38 +380,44 @@ pub(super) async fn watch(
 async fn print_status(
     access: &ClusterAccess,
     config: &ClusterConfig,
+    format: OutputFormat,
     out: &mut dyn Write,
 ) -> Result<()> {
     let all: Vec<Machine> = client(access)?
         .list(machines(), ListParams::default())
         .await?;
-    let rows = all.into_iter().map(|machine| {
-        let condition = conditions::find(&machine.status.conditions, UP_TO_DATE)
-            .cloned()
-            .unwrap_or_default();
-        [
-            machine.metadata.name,
-            machine.status.observed.unwrap_or_default().version,
-            condition.reason,
-            condition.message,
-        ]
-    });
-    write!(
-        out,
-        "{}",
-        kontiki_cli::render_table(["MACHINE", "VERSION", "STATE", "DETAILS"], rows)
-    )?;
+    let rows: Vec<_> = all
+        .into_iter()
+        .map(|machine| {
+            let condition = conditions::find(&machine.status.conditions, UP_TO_DATE)
+                .cloned()
+                .unwrap_or_default();
+            [
+                machine.metadata.name,
+                machine.status.observed.unwrap_or_default().version,
+                condition.reason,
+                condition.message,
+            ]
+        })
+        .collect();
     let (status, (state, message)) = (&config.status, state(config));
+    let has_failed = matches!(state, reason::BLOCKED | reason::ROLLED_BACK);
+    let machine = |[name, version, state, message]: &[String; 4]| json!({"name": name, "version": version, "state": state, "message": message});
+    let data = json!({
+        "state": state, "message": message, "version": status.version, "targetVersion": status.target_version,
+        "finalizedVersion": status.finalized_version, "machines": Vec::from_iter(rows.iter().map(machine)),
+    });
+    let mut text = kontiki_cli::render_table(["MACHINE", "VERSION", "STATE", "DETAILS"], rows);
     if status.finalized_version != status.version {
         let earlier = &status.finalized_version;
-        writeln!(
-            out,
-            "`kontiki upgrade rollback` returns to {earlier}, until `kontiki upgrade finalize` or the next upgrade"
-        )?;
+        text += &format!(
+            "`kontiki upgrade rollback` returns to {earlier}, until `kontiki upgrade finalize` or the next upgrade\n"
+        );
     }
-    ensure!(
-        !matches!(state, reason::BLOCKED | reason::ROLLED_BACK),
-        "{state}: {message}"
-    );
-    Ok(writeln!(out, "{state}: {message}")?)
+    if !has_failed {
+        text += &format!("{state}: {message}\n");
+    }
+    format.print(&data, || text, out)?;
+    ensure!(!has_failed, ProblemFound(format!("{state}: {message}")));
+    Ok(())
 }

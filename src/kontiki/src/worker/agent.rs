@@ -22,6 +22,7 @@ use crate::certificate_metrics::{CertificateMetrics, KubeletCertificateMetrics};
 use crate::certificates::node_identity;
 use crate::config::KontikiConfig;
 use crate::declared_node::{DeclaredNode, NodeParts};
+use crate::diagnostics::MachineDiagnostics;
 use crate::worker;
 
 /// How long a worker that has just joined waits for the cluster's settings.
@@ -186,7 +187,17 @@ pub(crate) async fn start(
         node.state.running().profile.trust.generation,
         tasks,
     )?;
-    let worker = worker::start(config, &api, &remote, tls, metrics, tasks).await?;
+    let diagnostics = Arc::new(MachineDiagnostics::new(node, &remote, metrics));
+    let worker = worker::start(
+        config,
+        Some(diagnostics),
+        &api,
+        &remote,
+        tls,
+        metrics,
+        tasks,
+    )
+    .await?;
     // Opens the reverse tunnels through which the masters reach the addresses of this node and its
     // pods.
     remote.maintain_tunnels(&api, worker.tunnel_destinations, tasks);

@@ -2,7 +2,7 @@
 
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use kontiki_base::{error_chain, files};
@@ -22,6 +22,9 @@ pub(super) struct PushedImageSource {
     /// Has a file for each name that came from the masters. While they do not answer, a registry
     /// must not supply another image of that name.
     pub(super) names_dir: PathBuf,
+    /// Concurrent imports of one image fail. Its digest selects a lock, which has the name and the
+    /// end of its last import.
+    pub(super) imports: [tokio::sync::Mutex<Option<(String, Instant)>>; 16],
 }
 
 impl PushedImageSource {
@@ -46,9 +49,21 @@ impl PushedImageSource {
         // A pull by digest sets no tag.
         name.clone_into(&mut image.name);
         let by_digest = image.name_with_digest();
-        if !present.contains(&by_digest) {
+        if present.contains(&by_digest) {
+            return Ok(Some(by_digest));
+        }
+        let (asked_at, index) = (
+            Instant::now(),
+            usize::from(by_digest.bytes().last().unwrap_or_default()),
+        );
+        let mut last = self.imports[index % self.imports.len()].lock().await;
+        if !last
+            .as_ref()
+            .is_some_and(|(name, end)| *name == by_digest && *end > asked_at)
+        {
             let imported = self.masters.import(&image, &self.runtime);
             tokio::time::timeout(IMPORT_TIMEOUT, imported).await??;
+            *last = Some((by_digest.clone(), Instant::now()));
         }
         Ok(Some(by_digest))
     }

@@ -2,21 +2,31 @@
 //! started. No I/O.
 
 use std::net::{IpAddr, SocketAddr};
-
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use ipnet::IpNet;
+use kontiki_api::ApiError;
 use kontiki_auth::authenticator::{AnonymousAccess, RecentClients};
 use kontiki_auth::serviceaccount::TokenIssuer;
 use kontiki_base::DualStack;
 use kontiki_pki::RevocationList;
 use kontiki_pki::tls::ReloadableCertificate;
+use kontiki_reconcile::Api;
+use serde_json::Value;
 
 use crate::admission::AdmissionConfiguration;
 use crate::audit::AuditConfig;
 use crate::server::custom_endpoints::CustomEndpoints;
 use crate::storage::service_account_keys::ServiceAccountKeys;
 use crate::version::BuildInfo;
+
+/// Returns a file of the dashboard by its name, compressed with gzip.
+pub type DashboardFiles = fn(&str) -> Option<&'static [u8]>;
+
+/// Answers a request for `/kontiki/v1/why` with this query. The API has the rights of its user.
+pub type Explain =
+    fn(Arc<dyn Api>, Vec<(String, String)>) -> BoxFuture<'static, Result<Value, ApiError>>;
 
 /// The configuration of an API server.
 #[derive(Clone)]
@@ -68,6 +78,10 @@ pub struct ApiServerConfig {
     pub admission: AdmissionConfiguration,
     /// The handler for Kontiki's own endpoints under `/kontiki/v1/`; without it they return 404.
     pub custom_endpoints: Option<Arc<dyn CustomEndpoints>>,
+    /// `None` turns the dashboard off, and ends its sessions.
+    pub dashboard: Option<DashboardFiles>,
+    /// `None` gives no explanations.
+    pub explain: Option<Explain>,
     /// The audit log; `None` logs no requests.
     pub audit: Option<AuditConfig>,
     /// What `/version` reports about the program.

@@ -57,6 +57,7 @@ pub(crate) struct Dispatcher {
     /// Authenticates the tokens of TokenReviews.
     pub(crate) authenticator: Arc<RequestAuthenticator>,
     pub(crate) resource_metrics: ResourceMetrics,
+    pub(crate) streams: Arc<streams::StreamProxy>,
 }
 
 /// A request for a resource by an authenticated user.

@@ -20,6 +20,8 @@ use kontiki_reconcile::{
 
 use crate::audit::{ObjectReference, RequestAudit, RequestMetadata};
 use crate::dispatch::{ApiRequestBody, Dispatcher, Reply, ResourceRequest, method_not_allowed};
+use crate::egress::resource_metrics::kubelets::KubeletConnections;
+use crate::egress::streams::StreamUpstream;
 use crate::engine::WatchItem;
 use crate::engine::request::{RequestQuery, ResourcePath};
 use crate::kinds::kind::Kind;
@@ -32,6 +34,7 @@ mod extensions;
 const USER_AGENT: &str = "kontiki";
 
 /// The API for the components of this process, which are members of `system:masters`.
+#[derive(Clone)]
 pub(crate) struct InProcessApi {
     dispatcher: Arc<Dispatcher>,
     user: UserInfo,
@@ -54,6 +57,14 @@ impl InProcessApi {
             user: UserInfo::api_server(),
             fence,
             _observer_registration: observation,
+        }
+    }
+
+    /// The API with the rights of a user.
+    pub(crate) fn as_user(&self, user: UserInfo) -> InProcessApi {
+        InProcessApi {
+            user,
+            ..self.clone()
         }
     }
 
@@ -114,6 +125,25 @@ impl InProcessApi {
         Ok((result.map_err(call_error)?, audit))
     }
 
+    /// Authorizes a request for a subresource of a pod, and returns the server that answers it.
+    async fn locate(
+        &self,
+        (namespace, pod): (&str, &str),
+        subresource: &'static str,
+        query: Vec<(&'static str, String)>,
+    ) -> Result<StreamUpstream, CallError> {
+        let path = ResourcePath::new(
+            kontiki_api::catalogue::known::pods(),
+            namespace.into(),
+            pod.into(),
+            subresource,
+        );
+        match self.read(&path, &RequestQuery::from_pairs(query)).await? {
+            (Reply::Forward(upstream), _) => Ok(upstream),
+            _ => Err(call_error(method_not_allowed())),
+        }
+    }
+
     /// Reads a collection.
     async fn read(
         &self,
@@ -166,6 +196,47 @@ fn selectors(label_selector: String, field_selector: String) -> Vec<(&'static st
 
 #[async_trait]
 impl Api for InProcessApi {
+    async fn tail_log(
+        &self,
+        pod: (&str, &str),
+        container: &str,
+        is_previous: bool,
+        lines: usize,
+    ) -> Result<String, CallError> {
+        const BYTES_MAX: usize = 4096;
+        let query = vec![
+            ("container", container.to_owned()),
+            ("previous", is_previous.to_string()),
+            ("tailLines", lines.to_string()),
+            ("limitBytes", BYTES_MAX.to_string()),
+        ];
+        let kubelet = self.locate(pod, "log", query).await?;
+        let log = KubeletConnections::new(self.dispatcher.streams.clone())
+            .scrape(kubelet)
+            .await;
+        Ok(
+            String::from_utf8_lossy(&log.map_err(|e| call_error(ApiError::internal(e)))?)
+                .into_owned(),
+        )
+    }
+
+    async fn accepts_connections(
+        &self,
+        (namespace, pod): (&str, &str),
+        port: u16,
+    ) -> Result<bool, CallError> {
+        const TIME_MAX: std::time::Duration = std::time::Duration::from_secs(1);
+        let upstream = self
+            .locate((namespace, &format!("{pod}:{port}")), "proxy", Vec::new())
+            .await?;
+        match tokio::time::timeout(TIME_MAX, self.dispatcher.streams.connect(&upstream)).await {
+            Ok(Ok(_)) => Ok(true),
+            // The error has come through the node's tunnel, as text.
+            Ok(Err(e)) if e.to_string().contains("Connection refused") => Ok(false),
+            _ => Err(call_error(ApiError::internal("the pod cannot be reached"))),
+        }
+    }
+
     async fn call(&self, request: Request) -> Result<Bytes, CallError> {
         let (method, content_type) = match request.verb {
             Verb::Get => (Method::GET, ""),

@@ -32,7 +32,7 @@ mod version;
 
 pub use admission::{AdmissionConfiguration, AdmissionConfigurationError, SizeLimit};
 pub use audit::{AuditConfig, AuditLogConfig, AuditPolicy, AuditPolicyError};
-pub use config::{ApiServerConfig, KubeletAccess};
+pub use config::{ApiServerConfig, DashboardFiles, Explain, KubeletAccess};
 pub use engine::fence::Leader;
 pub use engine::write::STORE_EVENT_SOURCE;
 pub use kontiki_auth::authenticator::jwt::AuthenticationConfiguration;

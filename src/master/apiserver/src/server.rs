@@ -14,5 +14,6 @@ pub(crate) mod openapi;
 mod pod_addresses;
 pub(crate) mod respond;
 pub(crate) mod router;
+pub(crate) mod sessions;
 pub(crate) mod table;
 pub(crate) mod watch_encoder;

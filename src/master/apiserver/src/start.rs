@@ -34,7 +34,6 @@ use crate::engine::fence::Leader;
 use crate::in_process::{InProcessApi, call_error};
 use crate::kinds::crd_controllers;
 use crate::metrics::ServerMetrics;
-
 use crate::server::cluster_id::ClusterId;
 use crate::server::discovery::DiscoveryCache;
 use crate::server::flowcontrol::{self, FlowControl};
@@ -42,6 +41,7 @@ use crate::server::health::Health;
 use crate::server::listener;
 use crate::server::openapi::OpenApi;
 use crate::server::router::Router;
+use crate::server::sessions::Sessions;
 use crate::storage::keys;
 use crate::tls;
 
@@ -250,6 +250,7 @@ impl ApiServer {
         }
         let authenticator = Arc::new(RequestAuthenticator::new(token_authenticators));
         authenticator.set_anonymous_access(config.anonymous_access.clone());
+        let mut oidc_clients = Vec::new();
         if let Some(text) = &config.authentication_config {
             let issuers: Vec<String> = config
                 .service_account_issuer
@@ -262,6 +263,7 @@ impl ApiServer {
             if !matches!(authentication.anonymous, AnonymousAccess::Allowed) {
                 authenticator.set_anonymous_access(authentication.anonymous.clone());
             }
+            oidc_clients = authentication.oidc_clients();
             jwt.configure(authentication);
         }
         let connectors = TlsConnectors::new(config.kubelet_credentials.as_ref())?;
@@ -307,6 +309,7 @@ impl ApiServer {
         let resource_metrics = ResourceMetrics::new(engine.clone(), streams.clone(), tasks);
         let dispatcher = Arc::new(Dispatcher {
             resource_metrics,
+            streams,
             engine,
             tokens,
             auditor,
@@ -315,6 +318,7 @@ impl ApiServer {
         });
         let health = Arc::new(Health::default());
         let flow_control = FlowControl::new(metrics);
+        let in_process = InProcessApi::new(dispatcher.clone(), None, observation.clone());
         let router = Arc::new(Router {
             authenticator,
             revocations: config.revocations.clone(),
@@ -326,8 +330,13 @@ impl ApiServer {
             openapi,
             health: health.clone(),
             metrics: server_metrics.clone(),
-            streams,
             endpoints: config.custom_endpoints.clone(),
+            dashboard: config.dashboard,
+            sessions: Sessions::new(store.clone()),
+            client_certificates,
+            oidc_clients,
+            explain: config.explain,
+            in_process: in_process.clone(),
             flow_control: flow_control.clone(),
             tasks: tasks.clone(),
             started_at: clock.now(),
@@ -336,14 +345,14 @@ impl ApiServer {
         });
         let server = listener::new(tls_config, metrics);
         for socket in listeners {
-            let (router, verifier) = (router.clone(), client_certificates.clone());
-            let handler = move |peer| listener::handler(router.clone(), &verifier, peer);
+            let router = router.clone();
+            let handler = move |peer| listener::handler(router.clone(), peer);
             tasks.spawn(
                 "apiserver",
                 server.clone().serve(socket, tasks.token().clone(), handler),
             );
         }
-        let in_process = InProcessApi::new(dispatcher.clone(), None, observation.clone());
+
         let in_process: Arc<dyn Api> = Arc::new(in_process);
         flowcontrol::start(
             &flow_control,

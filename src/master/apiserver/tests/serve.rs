@@ -157,6 +157,8 @@ async fn start_configured(
         front_proxy_ca.issue(&CertificateProfile::client(FRONT_PROXY_COMMON_NAME, ""));
     let front_proxy = front_proxy.expect("a certificate");
     let mut config = ApiServerConfig {
+        dashboard: None,
+        explain: None,
         listen: vec!["127.0.0.1:0".parse().expect("an address")],
         advertise_address: localhost,
         serving_certificate: ReloadableCertificate::new(&serving).expect("it is usable"),

@@ -24,6 +24,8 @@ use rbac::{RbacAuthorizer, RbacBinding};
 pub const ENDPOINTS_PATH: &str = "/kontiki/v1/";
 /// The endpoint that adds a master. In this path and in `--role server`, "server" means master.
 pub const JOIN_MASTER_PATH: &str = "/kontiki/v1/servers";
+/// The endpoint that explains the state of an object, from what its user may read.
+pub const WHY_PATH: &str = "/kontiki/v1/why";
 /// The prefixes of the endpoints from which nodes get pushed images, and their settings.
 const NODE_PATHS: [&str; 2] = ["/kontiki/v1/images/", "/kontiki/v1/worker-profiles/"];
 
@@ -139,13 +141,16 @@ impl Authorizer {
         Decision::Denied(reasons.join("\n"))
     }
 
-    /// Authorizes Kontiki's own endpoints: bootstrap tokens for masters may add a master, and nodes
-    /// download. Everything else requires the verb `administer` on the ClusterConfig. Rules for
-    /// paths do not apply, because a role that allows reading all of them would expose the
-    /// cluster's keys.
+    /// Authorizes Kontiki's own endpoints: bootstrap tokens for masters may add a master, nodes
+    /// download, and all users get explanations. Everything else requires the verb `administer` on
+    /// the ClusterConfig. Rules for paths do not apply, because a role that allows reading all of
+    /// them would expose the cluster's keys.
     fn is_endpoint_allowed(&self, user: &UserInfo, attributes: &Attributes<'_>) -> bool {
         if attributes.path == JOIN_MASTER_PATH && attributes.verb == "post" {
             return user.is_in_group(MASTER_JOIN_GROUP);
+        }
+        if attributes.path == WHY_PATH && attributes.verb == "get" {
+            return !user.is_in_group(UNAUTHENTICATED);
         }
         let is_download =
             attributes.verb == "get" && NODE_PATHS.iter().any(|p| attributes.path.starts_with(p));

@@ -33,6 +33,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::machines::{self, FINALIZER, KnownMachine, Node};
+use crate::metrics::ClusterMetrics;
 use crate::operator::{COMPONENT, Operator};
 use crate::record::{ClusterState, Record, internal};
 use crate::{ca_rotation, status};
@@ -55,6 +56,7 @@ pub(crate) struct ClusterController {
     client: Client,
     events: EventRecorder,
     own_settings: Settings,
+    metrics: ClusterMetrics,
     configs: Informer<ClusterConfig>,
     machines: Informer<Machine>,
     nodes: Informer<Node>,
@@ -149,6 +151,7 @@ impl ClusterController {
                 Selection::default(),
             ),
             nodes: Informer::start(tasks, api, known::nodes(), Selection::default()),
+            metrics: ClusterMetrics::new(&operator.parts.metrics),
             operator,
             client,
             own_settings,
@@ -534,6 +537,7 @@ impl ClusterController {
             );
             conditions::set(&mut new.conditions, condition);
         }
+        self.metrics.export(&new, known);
         if new != config.status {
             let patch = json!([{"op": "add", "path": "/status", "value": new}]);
             let patched = self.client.patch(

@@ -15,6 +15,7 @@ mod controller;
 mod download;
 mod endpoints;
 mod machines;
+mod metrics;
 mod operator;
 mod record;
 mod status;

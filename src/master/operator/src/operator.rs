@@ -22,6 +22,7 @@ pub(crate) const COMPONENT: &str = "kontiki-operator";
 #[allow(missing_docs, reason = "the types describe them")]
 pub struct OperatorParts {
     pub node_name: String,
+    pub metrics: kontiki_base::Metrics,
     pub records: RecordStore,
     /// The keys that this master runs with.
     pub keys: ClusterKeys,

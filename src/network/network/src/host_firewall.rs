@@ -91,22 +91,27 @@ async fn reconcile(config: &NetworkConfig) -> Result<(), String> {
                 error_chain(&e)
             )
         })?;
-        match blocking_table(pods, &config.bridge).await {
-            Ok(None) => {}
-            Ok(Some((table, "forward"))) => {
-                return Err(format!(
-                    "the nftables table `{table}` drops forwarded packets, and has no rule for pods: {remedy} there"
-                ));
-            }
-            Ok(Some((table, _))) => {
-                return Err(format!(
-                    "the nftables table `{table}` drops incoming packets, and has no rule for pods: accept packets from {pods}, which include DNS queries, and UDP port {TUNNEL_PORT} there"
-                ));
-            }
+        match blocking_problem(pods, &config.bridge).await {
+            Ok(problem) => problem.map_or(Ok(()), Err)?,
             Err(e) => tracing::debug!(error = error_chain(&e), "cannot read the host's firewall"),
         }
     }
     Ok(())
+}
+
+/// Which table of nftables drops the packets of pods, and what to do about it.
+///
+/// # Errors
+/// The tables cannot be listed.
+pub async fn blocking_problem(pods: IpNet, bridge: &str) -> Result<Option<String>, NftError> {
+    Ok(blocking_table(pods, bridge).await?.map(|(table, hook)| match hook {
+        "forward" => format!(
+            "the nftables table `{table}` drops forwarded packets, and has no rule for pods: accept forwarded packets from and to {pods} there"
+        ),
+        _ => format!(
+            "the nftables table `{table}` drops incoming packets, and has no rule for pods: accept packets from {pods}, which include DNS queries, and UDP port {TUNNEL_PORT} there"
+        ),
+    }))
 }
 
 /// A table that drops packets by default and has no rule for pods, with the hook at which it does.

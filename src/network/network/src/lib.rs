@@ -38,5 +38,6 @@ pub use config::{NetworkConfig, NodeIpAndCidrs};
 pub use error::NetworkError;
 pub use mode::{NetworkMode, UnknownNetworkMode};
 pub use pod_network::{NetworkStatus, PodNetwork, cleanup};
+pub use preflight::pod_mtu_bytes;
 pub use routing_state::{TUNNEL_PORT, VXLAN_LINK, WIREGUARD_LINK};
 pub use source_filter::SourceFilter;

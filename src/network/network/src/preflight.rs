@@ -71,3 +71,11 @@ pub(crate) fn check_no_foreign_routes(
         }),
     }
 }
+
+/// The MTU that pods get on this machine.
+///
+/// # Errors
+/// No link has the node's address, or its MTU is too small.
+pub async fn pod_mtu_bytes(config: &NetworkConfig, links: &dyn Links) -> Result<u32, NetworkError> {
+    Ok(find_underlays(config, links).await?.1)
+}

@@ -29,6 +29,7 @@ mod policy;
 // Sets of IP addresses or ports, as sorted ranges of numbers.
 mod ranges;
 pub mod size;
+pub mod verdict;
 pub mod views;
 
 pub use config::NetworkPolicyConfig;

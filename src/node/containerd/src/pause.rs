@@ -46,7 +46,7 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 }
 
 /// An image archive with one static program as its entry point.
-fn single_program_image(name: &str, file: &str, program: &[u8]) -> Vec<u8> {
+pub fn single_program_image(name: &str, file: &str, program: &[u8]) -> Vec<u8> {
     let layer = tar_archive(&[(file, 0o755, program)]);
     let config = json!({
         "architecture": architecture(),

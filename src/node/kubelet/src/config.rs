@@ -84,6 +84,8 @@ pub struct KubeletConfig {
     pub registry_credentials: Vec<PathBuf>,
     /// The client certificates that the kubelet's server refuses.
     pub revocations: kontiki_pki::RevocationList,
+    /// Answers `/diagnostics/{part}`.
+    pub diagnostics: Option<Arc<dyn Diagnostics>>,
     /// The programs that provide further credentials for all pods.
     pub credential_providers: Arc<crate::images::credential_providers::CredentialProviders>,
     /// Is asked for an image before its registry.
@@ -177,6 +179,7 @@ impl KubeletConfig {
             cluster_dns: vec![IpAddr::from([10, 96, 0, 10])],
             registry_credentials: Vec::new(),
             revocations: kontiki_pki::RevocationList::default(),
+            diagnostics: None,
             credential_providers: Arc::default(),
             image_source: None,
             network_admission: None,
@@ -202,4 +205,14 @@ impl KubeletConfig {
             lease_renew_interval: Duration::from_secs(10),
         }
     }
+}
+
+/// Describes the machine of a kubelet.
+#[async_trait::async_trait]
+pub trait Diagnostics: std::fmt::Debug + Send + Sync {
+    /// A part of the description.
+    ///
+    /// # Errors
+    /// There is no such part.
+    async fn part(&self, name: &str) -> Result<serde_json::Value, kontiki_api::ApiError>;
 }

@@ -4,7 +4,8 @@
 //! works as soon as it starts.
 //!
 //! Paths: `/healthz`, `/pods`, `/runningpods/`, `/configz`, `/metrics`, `/metrics/resource`,
-//! `/metrics/cadvisor`, `/metrics/probes`, `/stats/summary`, `/logs/`,
+//! `/metrics/cadvisor`, `/metrics/probes`, `/stats/summary`, `/stats/history`, `/logs/`,
+//! `/diagnostics/{part}`,
 //! `/containerLogs/{namespace}/{pod}/{container}`, `/exec/…`, `/attach/…` (WebSocket or SPDY/3.1)
 //! and `/portForward/{namespace}/{pod}`. Authorization is delegated to the API server ([`access`]).
 //!
@@ -29,7 +30,7 @@ use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
-use crate::config::KubeletConfig;
+use crate::config::{Diagnostics, KubeletConfig};
 use crate::node::host_stats::HostStats;
 use crate::node::machine_info::MachineInfo;
 use crate::pod::view::PodLister;
@@ -64,6 +65,7 @@ mod summary;
 // The usage of disks in `/stats/summary`.
 mod summary_details;
 mod system_usage;
+mod usage_history;
 
 use access::AccessControl;
 use cgroup_usage::StatsSources;
@@ -117,6 +119,8 @@ struct ServerState {
     configuration: Value,
     request_counter: Family<KubeletRequestLabels, Counter>,
     stream_permits: Arc<Semaphore>,
+    usage_history: usage_history::UsageHistory,
+    diagnostics: Option<Arc<dyn Diagnostics>>,
 }
 
 /// Serves until the tasks are stopped. `api` is used for TokenReviews and SubjectAccessReviews.
@@ -159,6 +163,8 @@ pub async fn serve(
         metrics: sources.metrics,
         probe_metrics: sources.probe_metrics,
         stream_permits: Arc::new(Semaphore::new(STREAMS_MAX)),
+        usage_history: usage_history::UsageHistory::start(tasks),
+        diagnostics: config.diagnostics.clone(),
     });
     let mut server = HttpListener::new(HttpTransport::Tls(tls));
     server.streams_max = HTTP2_STREAMS_MAX;

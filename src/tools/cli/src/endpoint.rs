@@ -8,6 +8,8 @@ use bytes::Bytes;
 use kontiki_client::RestClient;
 use serde::de::DeserializeOwned;
 
+use crate::report::OutputFormat;
+
 /// Sends a request without a body, and returns the body of the response.
 ///
 /// # Errors
@@ -34,22 +36,17 @@ pub(crate) fn parse_response<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
         .context("cannot parse the response; the master may run a different version")
 }
 
-/// Prints the body of a response: as `describe` renders it, or with `json` as the server has sent
-/// it.
+/// Prints the body of a response: as `describe` renders it, or as data.
 ///
 /// # Errors
 /// The body has an unexpected format, or cannot be printed.
 pub(crate) fn print_response<T: DeserializeOwned>(
     body: &[u8],
-    json: bool,
+    format: OutputFormat,
     describe: impl FnOnce(&T) -> String,
     out: &mut dyn Write,
 ) -> Result<()> {
-    if json {
-        let value: serde_json::Value = serde_json::from_slice(body)?;
-        writeln!(out, "{value:#}")?;
-    } else {
-        write!(out, "{}", describe(&parse_response(body)?))?;
-    }
+    let (data, parsed): (serde_json::Value, T) = (parse_response(body)?, parse_response(body)?);
+    format.print(&data, || describe(&parsed), out)?;
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use bytes::Bytes;
 use kontiki_api::Reason;
 use kontiki_client::{RestClient, percent_encode};
@@ -10,6 +10,7 @@ use kontiki_reconcile::CallError;
 use serde::Deserialize;
 
 use crate::endpoint;
+use crate::report::{OutputFormat, ProblemFound};
 
 /// The endpoint for the members of the Raft cluster.
 const PATH: &str = "/kontiki/v1/members";
@@ -23,32 +24,28 @@ struct MemberList {
 
 impl MemberList {
     fn check(&self) -> Result<()> {
-        ensure!(self.problems.is_empty(), "{}", self.problems.join("; "));
-        Ok(())
+        ProblemFound::check(&self.problems)
     }
 }
 
-/// Prints the line of `kontiki status` for the masters, and returns their problems.
-pub(crate) async fn print_summary(client: &RestClient, out: &mut dyn Write) -> Result<Vec<String>> {
+/// The state of the masters for `kontiki status`, and their problems.
+pub(crate) async fn summarize(client: &RestClient) -> Result<(String, Vec<String>)> {
     let response = client
         .request_raw(http::Method::GET, PATH, "", Bytes::new())
         .await;
     let list: MemberList = match response {
         Err(CallError::Refused(e)) if e.reason() == Reason::Forbidden => {
-            writeln!(out, "masters      not known: this user may not list them")?;
-            return Ok(Vec::new());
+            return Ok(("not known: this user may not list them".into(), Vec::new()));
         }
         response => {
             serde_json::from_slice(&response.context("the masters cannot be listed")?.body)?
         }
     };
     let healthy = list.members.iter().filter(|m| m.healthy).count();
-    writeln!(
-        out,
-        "masters      {healthy} healthy of {}",
-        list.members.len()
-    )?;
-    Ok(list.problems)
+    Ok((
+        format!("{healthy} healthy of {}", list.members.len()),
+        list.problems,
+    ))
 }
 
 /// A master, as the endpoint returns it.
@@ -65,17 +62,17 @@ struct MemberView {
     healthy: bool,
 }
 
-/// Prints the masters as a table, or with `json` the response of the server.
+/// Prints the masters as a table, or as data the response of the server.
 ///
 /// # Errors
 /// No master answers, or the cluster has no leader. After printing: a master is unhealthy, or the
 /// store is full.
-pub async fn list(client: &RestClient, json: bool, out: &mut dyn Write) -> Result<()> {
+pub async fn list(client: &RestClient, format: OutputFormat, out: &mut dyn Write) -> Result<()> {
     let failure = "the masters cannot be listed";
     let body = endpoint::request(client, http::Method::GET, PATH, failure).await?;
     endpoint::print_response(
         &body,
-        json,
+        format,
         |list: &MemberList| member_table(&list.members),
         out,
     )?;

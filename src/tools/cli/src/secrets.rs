@@ -10,6 +10,7 @@ use kontiki_client::RestClient;
 use serde::Deserialize;
 
 use crate::endpoint;
+use crate::report::OutputFormat;
 
 /// The endpoint for the encryption.
 const PATH: &str = "/kontiki/v1/secrets";
@@ -42,12 +43,12 @@ struct MasterKeys {
     has_all_keys: bool,
 }
 
-/// Prints the keys and their use, or with `json` the response of the server.
+/// Prints the keys and their use, or as data the response of the server.
 ///
 /// # Errors
 /// No master answers, or the cluster has no leader.
-pub async fn status(client: &RestClient, json: bool, out: &mut dyn Write) -> Result<()> {
-    endpoint::print_response(&fetch_status(client).await?, json, describe, out)
+pub async fn status(client: &RestClient, format: OutputFormat, out: &mut dyn Write) -> Result<()> {
+    endpoint::print_response(&fetch_status(client).await?, format, describe, out)
 }
 
 /// Replaces the key, and waits until all Secrets are encrypted with the new key. The rotation
@@ -123,7 +124,12 @@ pub async fn print_recovery_file(
     };
     let failure = "cannot get the recovery file";
     let body = endpoint::request(client, method, "/kontiki/v1/recovery-file", failure).await?;
-    endpoint::print_response(&body, false, |f: &RecoveryFile| f.content.clone(), out)
+    endpoint::print_response(
+        &body,
+        OutputFormat::default(),
+        |f: &RecoveryFile| f.content.clone(),
+        out,
+    )
 }
 
 async fn fetch_status(client: &RestClient) -> Result<Bytes> {

@@ -12,6 +12,7 @@ use serde::Deserialize;
 use tokio::time::Instant;
 
 use crate::endpoint;
+use crate::report::OutputFormat;
 
 /// The endpoint for the keys.
 const PATH: &str = "/kontiki/v1/service-accounts";
@@ -39,12 +40,12 @@ struct SigningKey {
     valid_until: Option<String>,
 }
 
-/// Prints the keys, or with `json` the response of the server.
+/// Prints the keys, or as data the response of the server.
 ///
 /// # Errors
 /// No master answers, or the cluster has no leader.
-pub async fn status(client: &RestClient, json: bool, out: &mut dyn Write) -> Result<()> {
-    endpoint::print_response(&fetch_keys(client).await?, json, describe, out)
+pub async fn status(client: &RestClient, format: OutputFormat, out: &mut dyn Write) -> Result<()> {
+    endpoint::print_response(&fetch_keys(client).await?, format, describe, out)
 }
 
 /// Adds the key in `key_file` or else a generated key, and waits until it signs. The rotation

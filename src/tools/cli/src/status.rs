@@ -12,6 +12,9 @@ use kontiki_api::{ObjectMeta, Reason};
 use kontiki_client::RestClient;
 use kontiki_reconcile::{COMPONENT_FAILED, CallError, ListParams};
 use serde::Deserialize;
+use serde_json::json;
+
+use crate::report::{OutputFormat, ProblemFound, printable};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The components that only the leader runs, and their leader election Leases.
@@ -138,40 +141,44 @@ pub struct StatusChecks {
     pub nodes: bool,
 }
 
-/// Prints the state of the cluster.
+/// The lines of `kontiki status`: each part of the cluster with its state.
+type Lines = Vec<(&'static str, String)>;
+
+/// Checks that the cluster is ready.
 ///
 /// # Errors
-/// A component, a master or a node is not ready; the message has its name and the reason.
-pub async fn run(client: &RestClient, checks: StatusChecks, out: &mut dyn Write) -> Result<()> {
+/// A component, a master or a node is not; the message has its name and the reason.
+pub async fn check(client: &RestClient, checks: StatusChecks) -> Result<()> {
+    read(client, checks, &mut Lines::new()).await
+}
+
+async fn read(client: &RestClient, checks: StatusChecks, out: &mut Lines) -> Result<()> {
     let now = check_server(client).await?;
-    writeln!(out, "API server   ok")?;
+    out.push(("API server", "ok".into()));
     // `kontiki` is the field manager, which only writes would use.
     let api = kontiki_reconcile::Client::new(std::sync::Arc::new(client.clone()), "kontiki");
     for (component, lease) in LEADER_COMPONENTS {
         let lease = api.get(known::leases(), "kube-system", lease).await;
         let status = leader_component_status(lease, now).context(component)?;
-        writeln!(out, "{component:<12} {status}")?;
+        out.push((component, status));
     }
     let mut problems = Vec::new();
     if checks.masters {
-        problems = crate::members::print_summary(client, out).await?;
-        print_cluster_config(&api, out).await?;
+        let masters;
+        (masters, problems) = crate::members::summarize(client).await?;
+        out.push(("masters", masters));
+        read_cluster_config(&api, out).await;
     }
     if checks.nodes
         && let Err(e) = check_nodes(&api, out).await
     {
         problems.push(format!("{e:#}"));
     }
-    if !problems.is_empty() {
-        bail!("{}", problems.join("; "));
-    }
-    Ok(())
+    ProblemFound::check(&problems)
 }
 
-/// Prints the nodes and the number of pods, and fails unless all nodes and their components are
-/// ready.
-/// Prints what the ClusterConfig finds amiss beyond readiness. A cluster may have none.
-async fn print_cluster_config(api: &kontiki_reconcile::Client, out: &mut dyn Write) -> Result<()> {
+/// Adds what the ClusterConfig finds amiss beyond readiness. A cluster may have none.
+async fn read_cluster_config(api: &kontiki_reconcile::Client, out: &mut Lines) {
     let resource = kontiki_api::interned::custom_resource(
         "kontiki.dev/v1",
         "clusterconfigs",
@@ -188,13 +195,14 @@ async fn print_cluster_config(api: &kontiki_reconcile::Client, out: &mut dyn Wri
             _ => continue,
         };
         if field("status") == "False" {
-            writeln!(out, "{label:<12} {}: {}", field("reason"), field("message"))?;
+            out.push((label, format!("{}: {}", field("reason"), field("message"))));
         }
     }
-    Ok(())
 }
 
-async fn check_nodes(api: &kontiki_reconcile::Client, out: &mut dyn Write) -> Result<()> {
+/// Adds the nodes and the number of pods, and fails unless all nodes and their components are
+/// ready.
+async fn check_nodes(api: &kontiki_reconcile::Client, out: &mut Lines) -> Result<()> {
     let nodes: Vec<NodeView> = api.list(known::nodes(), ListParams::default()).await?;
     let mut not_ready = Vec::new();
     for node in &nodes {
@@ -202,11 +210,11 @@ async fn check_nodes(api: &kontiki_reconcile::Client, out: &mut dyn Write) -> Re
         let readiness = if is_ready { "Ready" } else { "NotReady" };
         let why = node.why_not_ready().unwrap_or_default();
         let info = &node.status.node_info;
-        writeln!(
-            out,
-            "node         {} {readiness} {} {} {why}",
+        let line = format!(
+            "{} {readiness} {} {} {why}",
             node.metadata.name, info.kubelet_version, info.container_runtime_version
-        )?;
+        );
+        out.push(("node", line.trim_end().to_owned()));
         if !is_ready {
             not_ready.push(format!("{}: {why}", node.metadata.name));
         }
@@ -220,7 +228,7 @@ async fn check_nodes(api: &kontiki_reconcile::Client, out: &mut dyn Write) -> Re
     }
     let pods: Vec<PodView> = api.list(known::pods(), ListParams::default()).await?;
     let running = pods.iter().filter(|p| p.status.phase == "Running").count();
-    writeln!(out, "pods         {running} running of {}", pods.len())?;
+    out.push(("pods", format!("{running} running of {}", pods.len())));
     if nodes.is_empty() {
         bail!("no node has registered yet");
     }
@@ -259,7 +267,10 @@ async fn check_server(client: &RestClient) -> Result<Timestamp> {
     if failed.is_empty() {
         failed.push(refused.clone());
     }
-    bail!("the API server is not ready: {}", failed.join("; "))
+    bail!(ProblemFound(format!(
+        "the API server is not ready: {}",
+        failed.join("; ")
+    )))
 }
 
 /// The names of the failed checks in the response of a health endpoint.
@@ -286,15 +297,15 @@ fn leader_component_status(lease: Result<LeaseView, CallError>, now: Timestamp) 
     };
     let renewed = spec.renew_time.context("its Lease was never renewed")?;
     if now.duration_since(renewed) > SignedDuration::from_secs(spec.lease_duration_seconds) {
-        bail!(
+        bail!(ProblemFound(format!(
             "not running; last ran on {} until {renewed}",
             spec.holder_identity
-        );
+        )));
     }
     Ok(format!("on {}", spec.holder_identity))
 }
 
-/// Repeats [`run`] until it succeeds, and prints the output of the last attempt.
+/// Reads the state of the cluster until it is ready, and prints that of the last attempt.
 ///
 /// # Errors
 /// The timeout has expired; the error is from the last attempt.
@@ -302,17 +313,36 @@ pub async fn wait_until_ready(
     connect: impl Fn() -> Result<RestClient>,
     checks: StatusChecks,
     timeout: Duration,
+    format: OutputFormat,
     out: &mut dyn Write,
 ) -> Result<()> {
     let start = tokio::time::Instant::now();
     loop {
-        let mut text = Vec::new();
+        let mut lines = Lines::new();
         let result = match connect() {
-            Ok(client) => run(&client, checks, &mut text).await,
+            Ok(client) => read(&client, checks, &mut lines).await,
             Err(e) => Err(e),
         };
         if result.is_ok() || start.elapsed() >= timeout {
-            out.write_all(&text)?;
+            let parts = Vec::from_iter(
+                lines
+                    .iter()
+                    .map(|(name, state)| json!({"name": name, "state": state})),
+            );
+            let problem = result.as_ref().err().map(|e| format!("{e:#}"));
+            let text = || {
+                lines
+                    .iter()
+                    .map(|(name, state)| {
+                        format!("{:<12} {}\n", console::style(name).bold(), printable(state))
+                    })
+                    .collect()
+            };
+            format.print(
+                &json!({"ready": result.is_ok(), "problem": problem, "parts": parts}),
+                text,
+                out,
+            )?;
             return result;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -322,7 +352,6 @@ pub async fn wait_until_ready(
 #[cfg(test)]
 mod tests {
     use kontiki_api::ApiError;
-    use serde_json::json;
 
     use super::*;
 

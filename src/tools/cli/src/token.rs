@@ -19,6 +19,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::duration;
+use crate::report::OutputFormat;
 
 const CREATE_ATTEMPTS_MAX: usize = 5;
 
@@ -209,7 +210,11 @@ impl SecretView {
 ///
 /// # Errors
 /// The server refuses.
-pub async fn list(rest_client: &RestClient, out: &mut dyn Write) -> Result<()> {
+pub async fn list(
+    rest_client: &RestClient,
+    format: OutputFormat,
+    out: &mut dyn Write,
+) -> Result<()> {
     let params = ListParams {
         namespace: NAMESPACE.into(),
         field_selector: format!("type={SECRET_TYPE}"),
@@ -219,31 +224,43 @@ pub async fn list(rest_client: &RestClient, out: &mut dyn Write) -> Result<()> {
         .list(known::secrets(), params)
         .await
         .context("the tokens cannot be listed")?;
-    write!(out, "{}", token_table(&secrets, Timestamp::now()))?;
-    Ok(())
+    let now = Timestamp::now();
+    let data = token_rows(&secrets, now).map(|[token, _, expires, role, description]| {
+        serde_json::json!({"token": token, "expires": expires, "role": role, "description": description})
+    });
+    format.print(&Vec::from_iter(data), || token_table(&secrets, now), out)
 }
 
 fn token_table(secrets: &[SecretView], now: Timestamp) -> String {
-    let rows = secrets.iter().filter(|s| s.r#type == SECRET_TYPE).map(|s| {
-        let expiration = s.value("expiration");
-        let (ttl, expires) = match expiration.parse::<Timestamp>() {
-            _ if expiration.is_empty() => ("forever".to_owned(), "never".to_owned()),
-            Ok(t) => (
-                format_remaining_time(t.as_second() - now.as_second()),
-                expiration,
-            ),
-            Err(_) => ("expired".to_owned(), expiration),
-        };
-        let groups = s.value("auth-extra-groups");
-        let role = if groups.split(',').any(|g| g.trim() == MASTER_JOIN_GROUP) {
-            "server"
-        } else {
-            "worker"
-        };
-        let token = format!("{}.{}", s.value("token-id"), s.value("token-secret"));
-        [token, ttl, expires, role.to_owned(), s.value("description")]
-    });
-    crate::render_table(["TOKEN", "TTL", "EXPIRES", "ROLE", "DESCRIPTION"], rows)
+    crate::render_table(
+        ["TOKEN", "TTL", "EXPIRES", "ROLE", "DESCRIPTION"],
+        token_rows(secrets, now),
+    )
+}
+
+fn token_rows(secrets: &[SecretView], now: Timestamp) -> impl Iterator<Item = [String; 5]> {
+    secrets
+        .iter()
+        .filter(|s| s.r#type == SECRET_TYPE)
+        .map(move |s| {
+            let expiration = s.value("expiration");
+            let (ttl, expires) = match expiration.parse::<Timestamp>() {
+                _ if expiration.is_empty() => ("forever".to_owned(), "never".to_owned()),
+                Ok(t) => (
+                    format_remaining_time(t.as_second() - now.as_second()),
+                    expiration,
+                ),
+                Err(_) => ("expired".to_owned(), expiration),
+            };
+            let groups = s.value("auth-extra-groups");
+            let role = if groups.split(',').any(|g| g.trim() == MASTER_JOIN_GROUP) {
+                "server"
+            } else {
+                "worker"
+            };
+            let token = format!("{}.{}", s.value("token-id"), s.value("token-secret"));
+            [token, ttl, expires, role.to_owned(), s.value("description")]
+        })
 }
 
 fn format_remaining_time(seconds: i64) -> String {

@@ -120,7 +120,7 @@ fn a_worker_that_was_off_catches_up_and_a_stolen_ca_is_useless() -> Result<()> {
     lab.run_subcommand("kill", &["worker-2"])?;
     admin.wait_for("get machine worker-2", "Unreachable")?;
     admin.kontiki("upgrade apply 9.0.0")?;
-    admin.kontiki("upgrade finalize")?;
+    admin.kontiki("upgrade finalize --yes")?;
     refused(admin.kontiki("upgrade rollback"), "finalized")?;
     admin.kontiki("certs rotate-ca")?;
     as_old()?;
@@ -147,7 +147,7 @@ fn a_worker_that_was_off_catches_up_and_a_stolen_ca_is_useless() -> Result<()> {
     let recovery_file = admin.kontiki("snapshot recovery-file")?;
     ensure!(is_valid()? == "true");
     let token = admin.kontiki("token create --role server")?;
-    admin.kontiki("certs rotate-ca --stolen")?;
+    admin.kontiki("certs rotate-ca --stolen --yes")?;
     // The masters have also had the CA of the rotation that had begun.
     admin.wait_for(
         &format!("get {CONFIG} -o jsonpath={{.status.ca.generation}}"),

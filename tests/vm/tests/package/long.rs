@@ -151,7 +151,7 @@ fn join_and_leave(master: &DebianVm<'_>, machine: &DebianVm<'_>) -> Result<()> {
     let secret = token.and_then(|t| t.split_once('.')).map_or("", |t| t.1);
     let search = format!("grep -rl {secret} /etc /var/lib/kontiki/*.json || true");
     assert_eq!(machine.run(&search)?, "");
-    machine.run("kontiki leave")?;
+    machine.run("kontiki leave --yes")?;
     assert_eq!(machine.run(HOST_STATE)?, clean_host);
     Ok(())
 }

@@ -17,8 +17,9 @@ use kontiki_membership::{DiskState, MembershipRecord, MembershipStage};
 use kontiki_pki::{BootstrapToken, ClusterKeys, PeerKey};
 use kontiki_reconcile::CallError;
 
-use super::{JoinTarget, check_port_is_free, waiting, with_cluster_settings};
+use super::{JoinTarget, waiting, with_cluster_settings};
 use crate::config::{KontikiConfig, Options};
+use crate::host_check::check_port_is_free;
 use crate::version::VERSION;
 
 /// How long a join is retried. A machine can replace a stopped master that had the same name and

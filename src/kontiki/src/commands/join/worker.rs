@@ -19,10 +19,11 @@ use kontiki_pki::files::ReadableBy;
 use kontiki_pki::{BootstrapToken, Identity, files};
 use kontiki_reconcile::{CallError, Client};
 
-use super::{JoinTarget, check_port_is_free, with_cluster_settings};
+use super::{JoinTarget, with_cluster_settings};
 use crate::args;
 use crate::certificates::node_identity;
 use crate::config::{KontikiConfig, Options};
+use crate::host_check::check_port_is_free;
 use crate::version::VERSION;
 use crate::worker::agent::{self, JoinedWorker};
 

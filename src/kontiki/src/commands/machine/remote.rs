@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use clap::{Subcommand, ValueEnum};
 use futures::TryStreamExt;
+use kontiki_cli::report::OutputFormat;
 use kontiki_client::Kubeconfig;
 use kontiki_os::api::{
     ClientError, EMERGENCY_GROUP, InstallRequest, LogSource, MachineAction, MachineClient,
@@ -48,7 +49,12 @@ pub(crate) struct MachineTargets {
 #[derive(Debug, Subcommand)]
 pub(crate) enum RemoteCommand {
     /// Prints name, version, health and the last error of machines
-    Status(MachineTargets),
+    Status {
+        #[command(flatten)]
+        machines: MachineTargets,
+        #[command(flatten)]
+        format: OutputFormat,
+    },
     /// Prints the logs of a machine
     Logs(LogsArgs),
     /// Prints the machine config, with its secrets
@@ -118,9 +124,8 @@ pub(crate) struct RecoverArgs {
 pub(crate) struct ResetArgs {
     #[command(flatten)]
     machines: MachineTargets,
-    /// Resets masters without asking
-    #[arg(long, short)]
-    yes: bool,
+    #[command(flatten)]
+    confirmation: output::Confirmation,
 }
 
 /// Options of `machine logs`.
@@ -198,7 +203,7 @@ pub(crate) struct UpgradeArgs {
 /// The subcommand failed on some machines. It still ran on the others, unless it is an upgrade.
 pub(crate) async fn run(command: &RemoteCommand, out: &mut impl Write) -> Result<()> {
     let machines = match command {
-        RemoteCommand::Status(m)
+        RemoteCommand::Status { machines: m, .. }
         | RemoteCommand::Config(m)
         | RemoteCommand::RecoveryKey(m)
         | RemoteCommand::Reboot(m)
@@ -215,7 +220,7 @@ pub(crate) async fn run(command: &RemoteCommand, out: &mut impl Write) -> Result
     let is_for_one = matches!(
         command,
         RemoteCommand::Debug(_) | RemoteCommand::Unlock(_) | RemoteCommand::Recover(_)
-    );
+    ) || matches!(command, RemoteCommand::Status { format, .. } if !format.is_text());
     if is_for_one && machines.nodes.len() > 1 {
         bail!("this command takes one machine in --nodes");
     }
@@ -269,7 +274,15 @@ async fn run_on(
     let connect = || MachineClient::connect(node, ca_pem, identity);
     let mut machine = connect().await?;
     match command {
-        RemoteCommand::Status(_) => write!(out, "{}", format_status(&machine.status().await?))?,
+        RemoteCommand::Status { format, .. } => {
+            let s = machine.status().await?;
+            let data = serde_json::json!({
+                "name": s.name, "version": s.version, "slot": s.slot, "addresses": s.addresses, "role": s.role, "health": s.health, "error": s.error,
+                "kernel": s.kernel, "uptimeSeconds": s.uptime_seconds, "memoryBytes": s.memory_bytes, "memoryAvailableBytes": s.memory_available_bytes,
+                "diskBytes": s.disk_bytes, "diskAvailableBytes": s.disk_available_bytes,
+            });
+            format.print(&data, || format_status(&s), out)?;
+        }
         RemoteCommand::Config(_) => write!(out, "{}", machine.config().await?)?,
         RemoteCommand::Install(i) => {
             let document = std::fs::read_to_string(&i.filename)
@@ -349,8 +362,8 @@ async fn run_on(
         RemoteCommand::Reboot(_) => machine.start_action(MachineAction::Reboot).await?,
         RemoteCommand::Shutdown(_) => machine.start_action(MachineAction::Shutdown).await?,
         RemoteCommand::Reset(r) => {
-            if !r.yes && machine.status().await?.role.contains("master") {
-                output::confirm(
+            if !r.confirmation.yes && machine.status().await?.role.contains("master") {
+                r.confirmation.ask(
                     "a reset deletes this master's store, its keys and its snapshots. Save a snapshot first with \
                      `kontiki snapshot save --output FILE`, and run `kontiki members remove` if there are others",
                 )?;

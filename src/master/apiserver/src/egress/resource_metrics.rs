@@ -19,7 +19,8 @@ use tokio::time::Instant;
 use crate::egress::streams::StreamProxy;
 use crate::engine::Engine;
 
-mod kubelets;
+mod history;
+pub(crate) mod kubelets;
 // Builds the responses: NodeMetrics, PodMetrics, and their lists and tables.
 mod objects;
 mod samples;
@@ -46,6 +47,7 @@ pub(crate) struct ResourceMetrics {
     tasks: Tasks,
     /// Requests that arrive during a measurement wait for it.
     last_measurement: Arc<Mutex<LastMeasurement>>,
+    last_history: Mutex<Option<(Instant, serde_json::Value)>>,
 }
 
 /// The last measurement.
@@ -70,6 +72,7 @@ impl ResourceMetrics {
             kubelets: Arc::new(KubeletConnections::new(streams)),
             tasks: tasks.clone(),
             last_measurement: Arc::default(),
+            last_history: Mutex::default(),
         }
     }
 
@@ -104,7 +107,13 @@ impl ResourceMetrics {
         let samples = futures::stream::iter(nodes).map(|kubelet| async {
             let node: Box<str> = kubelet.node.as_str().into();
             match self.kubelets.scrape(kubelet).await {
-                Ok(sample) => Some((node, sample)),
+                Ok(text) => {
+                    let now_ms = jiff::Timestamp::now().as_millisecond();
+                    Some((
+                        node,
+                        NodeSample::parse(&String::from_utf8_lossy(&text), now_ms),
+                    ))
+                }
                 Err(error) => {
                     tracing::debug!(%node, error, "the statistics of a kubelet cannot be read");
                     None

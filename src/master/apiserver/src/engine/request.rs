@@ -104,7 +104,8 @@ impl ResourcePath {
         ResourcePath {
             group: resource.group.to_owned(),
             version: resource.version.to_owned(),
-            has_namespace_segment: !namespace.is_empty(),
+            has_namespace_segment: !namespace.is_empty()
+                || (resource.group, resource.plural) == ("", "namespaces") && !name.is_empty(),
             namespace,
             resource: resource.plural.to_owned(),
             name,

@@ -11,10 +11,16 @@ use kontiki_api::object::{get, text};
 use kontiki_api::user::UserInfo;
 use kontiki_auth::authenticator::ClientCertificate;
 use kontiki_auth::authorizer::node::{NODE_LEASE_NAMESPACE, node_identity};
+
 use kontiki_pki::rotation::Validity;
+use rustls_pki_types::CertificateDer;
 use serde_json::Value;
+use tokio::sync::watch;
 
 use crate::engine::request::ResourcePath;
+
+/// Further sessions are refused on a connection.
+const SESSIONS_MAX: usize = 8;
 
 /// The connection of a client.
 pub(crate) struct ClientConnection {
@@ -23,9 +29,23 @@ pub(crate) struct ClientConnection {
     pub(crate) validity: Option<Validity>,
     /// The address of the client.
     pub(crate) address: IpAddr,
+    /// The certificates that the client has presented.
+    pub(crate) chain: Vec<CertificateDer<'static>>,
+    /// The tokens of the sessions that it has used. The end of one closes it.
+    pub(crate) sessions: watch::Sender<Vec<String>>,
 }
 
 impl ClientConnection {
+    /// Ties the connection to a session. Returns false if it has too many.
+    pub(super) fn add_session(&self, token: &String) -> bool {
+        self.sessions.send_if_modified(|all| {
+            let is_added = !all.contains(token) && all.len() < SESSIONS_MAX;
+            all.extend(is_added.then(|| token.clone()));
+            is_added
+        });
+        self.sessions.borrow().contains(token)
+    }
+
     /// When the certificate expires.
     pub(super) fn not_after(&self) -> Option<Timestamp> {
         self.validity.map(|v| v.not_after)
@@ -109,6 +129,8 @@ mod tests {
     fn a_certificate_counts_only_within_its_validity_whatever_the_time_of_the_handshake() {
         for certificate in [ClientCertificate::Valid, ClientCertificate::OutsideValidity] {
             let connection = ClientConnection {
+                chain: Vec::new(),
+                sessions: watch::Sender::default(),
                 certificate: certificate(UserInfo::api_server()),
                 validity: Some(Validity {
                     not_before: at(50),
@@ -138,6 +160,8 @@ mod tests {
                 json!({"metadata": metadata}),
             );
             let connection = ClientConnection {
+                chain: Vec::new(),
+                sessions: watch::Sender::default(),
                 certificate: ClientCertificate::OutsideValidity(UserInfo {
                     name: name.into(),
                     groups: vec![group.into()],

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use kontiki_auth::authenticator::{ClientCertificate, ClientCertificateVerifier};
+use kontiki_auth::authenticator::ClientCertificate;
 use kontiki_base::Metrics;
 use kontiki_listener::{
     FiniteBody, HttpListener, HttpPeer, HttpRequest, HttpTransport, RequestHandler,
@@ -11,6 +11,7 @@ use kontiki_listener::{
 use kontiki_pki::CertificateSummary;
 use kontiki_pki::rotation::Validity;
 use rustls::ServerConfig;
+use tokio::sync::watch;
 
 use crate::server::connection::ClientConnection;
 use crate::server::router::{Authenticated, Router};
@@ -37,20 +38,22 @@ pub(crate) fn new(tls: ServerConfig, metrics: &Metrics) -> HttpListener {
 }
 
 /// The handler of one client's requests.
-pub(crate) fn handler(
-    router: Arc<Router>,
-    verifier: &ClientCertificateVerifier,
-    peer: Arc<HttpPeer>,
-) -> impl RequestHandler + use<> {
+pub(crate) fn handler(router: Arc<Router>, peer: Arc<HttpPeer>) -> impl RequestHandler + use<> {
     let chain = Some(&peer.certificates[..]).filter(|chain| !chain.is_empty());
-    let mut certificate = verifier.verify(chain);
+    let mut certificate = router.client_certificates.verify(chain);
+    let (sessions, own_router) = (watch::Sender::default(), router.clone());
+    let (revoked, used_sessions) = (
+        router.revocations.wait_until_revoked(&peer.certificates),
+        sessions.subscribe(),
+    );
     let summary = chain.and_then(|chain| CertificateSummary::from_der(&chain[0]));
+    let mut is_revocable = false;
     match summary.filter(|_| certificate != ClientCertificate::Invalid) {
         Some(summary) if router.revocations.contains(&summary) => {
             certificate = ClientCertificate::Invalid;
         }
         Some(summary) => {
-            peer.close_when(router.revocations.wait_until_revoked(&peer.certificates));
+            is_revocable = true;
             if matches!(certificate, ClientCertificate::Valid(_)) {
                 peer.set_authenticated();
                 router
@@ -60,12 +63,20 @@ pub(crate) fn handler(
         }
         None => {}
     }
+    peer.close_when(async move {
+        tokio::select! {
+         () = revoked, if is_revocable => {}
+         () = own_router.wait_for_end_of_session(used_sessions) => {}
+        }
+    });
     let signed = chain.filter(|_| certificate != ClientCertificate::Invalid);
     let validity = signed.and_then(|chain| Validity::from_der(&chain[0]).ok());
     let client = ClientConnection {
         certificate,
         validity,
         address: peer.address,
+        chain: peer.certificates.clone(),
+        sessions,
     };
     let connection = Arc::new((router, client, peer));
     move |request: HttpRequest| {

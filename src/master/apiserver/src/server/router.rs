@@ -15,7 +15,9 @@ use hyper::body::Incoming;
 use jiff::Timestamp;
 use kontiki_api::user::ANONYMOUS;
 use kontiki_api::{ApiError, CLUSTER_HEADER, Reason, UserInfo, go_duration};
-use kontiki_auth::authenticator::{ClientCertificate, RecentClients, RequestAuthenticator};
+use kontiki_auth::authenticator::{
+    ClientCertificate, ClientCertificateVerifier, RecentClients, RequestAuthenticator,
+};
 use kontiki_auth::authorizer::{self, Attributes};
 use kontiki_auth::impersonation::{self, impersonate};
 use kontiki_base::{Clock, Tasks};
@@ -23,10 +25,13 @@ use kontiki_flowcontrol::{RequestAttributes, RequestTarget};
 use kontiki_pki::RevocationList;
 
 use crate::audit::RequestAudit;
+use crate::config::{DashboardFiles, Explain};
 use crate::dispatch::{
     ApiRequestBody, DispatchError, Dispatcher, Reply, ResourceRequest, ResourceResponse,
 };
-use crate::egress::streams::StreamProxy;
+use crate::in_process::InProcessApi;
+use crate::server::sessions::Sessions;
+
 use crate::engine::request::{RequestQuery, ResourcePath};
 use crate::metrics::{self, ApiRequestLabels, RequestObservation, ServerMetrics};
 use crate::server::body::{Body, WatchBody};
@@ -46,6 +51,7 @@ mod audit;
 // Kontiki's own endpoints under `/kontiki/v1/`, which the program implements through the trait
 // `CustomEndpoints`.
 mod custom_endpoints;
+mod dashboard;
 // Forwards requests for the discovery and OpenAPI documents of aggregated APIs to their extension
 // API servers.
 mod extensions;
@@ -83,8 +89,15 @@ pub(crate) struct Router {
     pub(crate) openapi: Arc<OpenApi>,
     pub(crate) health: Arc<Health>,
     pub(crate) metrics: ServerMetrics,
-    pub(crate) streams: Arc<StreamProxy>,
+
     pub(crate) endpoints: Option<Arc<dyn CustomEndpoints>>,
+    pub(crate) dashboard: Option<DashboardFiles>,
+    pub(crate) sessions: Sessions,
+    pub(crate) client_certificates: ClientCertificateVerifier,
+    /// The URL of each OpenID Connect issuer, and the client ID with which a browser logs in there.
+    pub(crate) oidc_clients: Vec<(String, String)>,
+    pub(crate) explain: Option<Explain>,
+    pub(crate) in_process: InProcessApi,
     pub(crate) flow_control: Arc<FlowControl>,
     pub(crate) tasks: Tasks,
     pub(crate) clock: Arc<dyn Clock>,
@@ -193,13 +206,25 @@ impl Router {
         query: &RequestQuery,
         mut req: Request<Incoming>,
     ) -> Response<Body> {
+        if path.is_none()
+            && let Some(response) = Box::pin(self.serve_dashboard_anonymously(&req)).await
+        {
+            return response;
+        }
         let renewal =
             is_certificate_request(path, req.method()).then_some(&*self.dispatcher.engine as _);
         let certificate = client.connection.certificate_at(self.clock.now(), renewal);
-        let user = self
-            .authenticator
-            .authenticate(&certificate, req.headers(), req.uri().path())
-            .await;
+        let user = match self
+            .authenticate_session(client.connection, req.headers())
+            .await
+        {
+            Some(user) => user,
+            None => {
+                self.authenticator
+                    .authenticate(&certificate, req.headers(), req.uri().path())
+                    .await
+            }
+        };
         self.metrics.record_authentication(user.is_ok());
         if let Some(not_after) = client.connection.not_after() {
             self.metrics.record_client_certificate(not_after);
@@ -259,7 +284,11 @@ impl Router {
                 client.connection.not_after(),
                 self.clock.clone(),
             );
-            return self.streams.tunnels.accept(user, expiry, req, &self.tasks);
+            return self
+                .dispatcher
+                .streams
+                .tunnels
+                .accept(user, expiry, req, &self.tasks);
         }
         let flow_request = self.classify_for_flow_control(user, path, query, &req);
         let guards = RequestGuards {
@@ -268,6 +297,16 @@ impl Router {
         };
         let mut response = match path {
             Some(path) => self.serve_resource(user, path, query, req, guards).await,
+            None if req.uri().path().starts_with(dashboard::API_PATH) => match flow_request
+                .wait_for_seats()
+                .await
+            {
+                Ok(()) => {
+                    with_deadline(self.serve_dashboard_api(client.connection, user, &req, audit))
+                        .await
+                }
+                Err(e) => respond::api_error(&e),
+            },
             None => {
                 self.authorize_and_serve_non_resource(user, query, req, guards)
                     .await
@@ -383,6 +422,24 @@ impl Router {
             }
             return forbidden(&e, req.headers());
         }
+        if let Some(explain) = self.explain.filter(|_| path == authorizer::WHY_PATH) {
+            return with_deadline(async {
+                let explained = async {
+                    flow_request.wait_for_seats().await?;
+                    explain(
+                        Arc::new(self.in_process.as_user(user.clone())),
+                        query.pairs().to_vec(),
+                    )
+                    .await
+                };
+                let explained = explained.await;
+                explained.map_or_else(
+                    |e| respond::api_error(&e),
+                    |v| respond::json_value(StatusCode::OK, &v),
+                )
+            })
+            .await;
+        }
         if let (Some(rest), Some(e)) = (path.strip_prefix(ENDPOINTS_PATH), &self.endpoints) {
             let response =
                 custom_endpoints::serve(e.as_ref(), user.clone(), rest, query, req, flow_request);
@@ -484,7 +541,7 @@ impl Router {
             }
             Ok(Reply::Forward(upstream)) => {
                 let req = Request::from_parts(head, body);
-                return self.streams.forward(upstream, path, req).await;
+                return self.dispatcher.streams.forward(upstream, path, req).await;
             }
             Ok(Reply::Extension(service)) => {
                 if let Err(e) = guards.flow_request.wait_for_seats_without_holding().await {

@@ -49,6 +49,8 @@ enum KubeletRoute<'a> {
     /// `/logs`, with the remaining path.
     NodeLogs(&'a str),
     Summary,
+    UsageHistory,
+    Diagnostics(&'a str),
     ContainerLogs(ContainerRef<'a>),
     Stream(StreamKind, ContainerRef<'a>),
 }
@@ -84,6 +86,8 @@ impl<'a> KubeletRoute<'a> {
                 KubeletRoute::NodeLogs(path.trim_start_matches('/').strip_prefix("logs")?)
             }
             ("stats", ["summary"]) => KubeletRoute::Summary,
+            ("stats", ["history"]) => KubeletRoute::UsageHistory,
+            ("diagnostics", [part]) => KubeletRoute::Diagnostics(part),
             ("containerLogs", [_, _, _]) => KubeletRoute::ContainerLogs(container_ref(true)?),
             ("exec", _) => KubeletRoute::Stream(StreamKind::Exec, container_ref(true)?),
             ("attach", _) => KubeletRoute::Stream(StreamKind::Attach, container_ref(true)?),
@@ -105,7 +109,8 @@ impl<'a> KubeletRoute<'a> {
             | KubeletRoute::ProbeMetrics => "metrics",
             KubeletRoute::Configuration => "configz",
             KubeletRoute::NodeLogs(_) => "logs",
-            KubeletRoute::Summary => "stats",
+            KubeletRoute::Summary | KubeletRoute::UsageHistory => "stats",
+            KubeletRoute::Diagnostics(_) => "diagnostics",
             KubeletRoute::ContainerLogs(_) => "containerLogs",
             KubeletRoute::Stream(StreamKind::Exec, _) => "exec",
             KubeletRoute::Stream(StreamKind::Attach, _) => "attach",
@@ -209,6 +214,14 @@ async fn dispatch(
             let summary = summary::handle(state, query.flag("only_cpu_and_memory"));
             Ok(response::json(&Box::pin(summary).await?))
         }
+        KubeletRoute::UsageHistory => Ok(response::json(&state.usage_history.samples())),
+        KubeletRoute::Diagnostics(part) => match &state.diagnostics {
+            Some(diagnostics) => Ok(response::json(&diagnostics.part(part).await?)),
+            None => Err(ApiError::new(
+                Reason::NotFound,
+                "this kubelet has no diagnostics",
+            )),
+        },
         KubeletRoute::ContainerLogs(container) => {
             container_logs::handle(state, container, &query).await
         }

@@ -1,19 +1,19 @@
-//! Scrapes `/metrics/resource` from kubelets over HTTPS. Connections are reused between scrapes.
+//! Scrapes statistics from kubelets over HTTPS. Connections are reused between scrapes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::header::{HOST, HeaderValue};
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Empty, Limited};
-use jiff::Timestamp;
+
 use kontiki_api::ObjectReader;
 use kontiki_api::object::{list, name, text};
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use super::samples::NodeSample;
 use crate::egress::streams::{
     self, StreamBackend, StreamProxy, StreamUpstream, UpstreamConnection,
 };
@@ -24,10 +24,10 @@ const KUBELET_TIME_MAX: Duration = Duration::from_secs(3);
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
 /// The connections to kubelets.
-pub(super) struct KubeletConnections {
+pub(crate) struct KubeletConnections {
     /// Opens the connections, as it does for logs and exec. A [`StreamUpstream`] is the server that
     /// it connects to.
-    streams: Arc<StreamProxy>,
+    pub(super) streams: Arc<StreamProxy>,
     /// The idle connections by node.
     idle: Mutex<HashMap<String, UpstreamConnection>>,
 }
@@ -60,7 +60,7 @@ fn kubelet(node: &Value) -> Option<StreamUpstream> {
 }
 
 impl KubeletConnections {
-    pub(super) fn new(streams: Arc<StreamProxy>) -> KubeletConnections {
+    pub(crate) fn new(streams: Arc<StreamProxy>) -> KubeletConnections {
         KubeletConnections {
             streams,
             idle: Mutex::default(),
@@ -72,17 +72,17 @@ impl KubeletConnections {
         *self.idle.lock() = HashMap::new();
     }
 
-    /// The current statistics of a node.
+    /// The body of the response to a GET of the upstream's path.
     ///
     /// # Errors
     /// The kubelet does not answer, or refuses the request.
-    pub(super) async fn scrape(&self, kubelet: StreamUpstream) -> Result<NodeSample, String> {
+    pub(crate) async fn scrape(&self, kubelet: StreamUpstream) -> Result<Bytes, String> {
         let exchange = async {
             let idle = self.idle.lock().remove(&kubelet.node);
             if let Some(connection) = idle.filter(|c| !c.is_closed())
-                && let Ok(sample) = self.request(&kubelet, connection).await
+                && let Ok(text) = self.request(&kubelet, connection).await
             {
-                return Ok(sample);
+                return Ok(text);
             }
             let connection = self.streams.connect(&kubelet).await;
             let connection = connection.map_err(|e| e.to_string())?;
@@ -96,7 +96,7 @@ impl KubeletConnections {
         &self,
         kubelet: &StreamUpstream,
         mut connection: UpstreamConnection,
-    ) -> Result<NodeSample, String> {
+    ) -> Result<Bytes, String> {
         connection.ready().await.map_err(|e| e.to_string())?;
         let mut request = Request::new(Empty::new().map_err(|never| match never {}).boxed());
         *request.uri_mut() = http::Uri::try_from(&kubelet.path).map_err(|e| e.to_string())?;
@@ -109,11 +109,9 @@ impl KubeletConnections {
         }
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
         let text = body.map_err(|e| e.to_string())?.to_bytes();
-        let now_ms = Timestamp::now().as_millisecond();
-        let sample = NodeSample::parse(&String::from_utf8_lossy(&text), now_ms);
         let mut idle = self.idle.lock();
         idle.insert(kubelet.node.clone(), connection);
-        Ok(sample)
+        Ok(text)
     }
 }
 

@@ -63,6 +63,12 @@ pub struct AuthenticationConfiguration {
 }
 
 impl AuthenticationConfiguration {
+    /// The URL of each issuer with its first audience, which is the ID of an OpenID Connect client.
+    pub fn oidc_clients(&self) -> Vec<(String, String)> {
+        let client = |i: &Issuer| Some((i.location.url.clone(), i.audiences.first()?.clone()));
+        self.issuers.iter().filter_map(client).collect()
+    }
+
     /// Reads a configuration in YAML or JSON. `service_account_issuers` are the URLs in tokens of
     /// service accounts, and cannot be configured.
     ///

@@ -1,11 +1,11 @@
 //! Checks that a host can run a node, before anything on it or in the cluster is changed.
 
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use kontiki_containerd::config::find_program;
 
-use crate::commands::join::check_port_is_free;
 use crate::config::{KontikiConfig, STANDARD_CNI_BIN_DIR, packaged_cni_bin_dir};
 use crate::service::{self, NodeRole};
 use crate::worker;
@@ -21,15 +21,11 @@ const OTHER_KUBELETS: [&str; 7] = [
     "snap.microk8s.daemon-kubelite",
 ];
 
-/// Checks the rights, the programs and the other services of the host.
+/// Checks the programs and the other services of the host.
 ///
 /// # Errors
 /// The message says what to install or to stop.
-pub(super) async fn check_software(role: NodeRole, config: &KontikiConfig) -> Result<()> {
-    ensure!(
-        rustix::process::geteuid().is_root(),
-        "installing the service requires root; use sudo, or --foreground with directories of your own"
-    );
+pub(crate) async fn check_software(role: NodeRole, config: &KontikiConfig) -> Result<()> {
     if !role.runs_pods() {
         return Ok(());
     }
@@ -71,7 +67,7 @@ fn missing_packages(config: &KontikiConfig) -> Vec<&'static str> {
 }
 
 /// Warns about the variables for proxies and S3, as the service does not inherit them.
-pub(super) fn warn_about_environment() {
+pub(crate) fn warn_about_environment() {
     let saved = std::fs::read_to_string(service::ENVIRONMENT_FILE).unwrap_or_default();
     for (name, _) in std::env::vars_os() {
         let name = name.to_string_lossy();
@@ -87,7 +83,7 @@ pub(super) fn warn_about_environment() {
 ///
 /// # Errors
 /// One is in use.
-pub(super) fn check_ports(role: NodeRole, config: &KontikiConfig) -> Result<()> {
+pub(crate) fn check_ports(role: NodeRole, config: &KontikiConfig) -> Result<()> {
     let address = config.bind_address;
     if role.is_master() {
         check_port_is_free(address, config.secure_port, "another API server")?;
@@ -97,4 +93,12 @@ pub(super) fn check_ports(role: NodeRole, config: &KontikiConfig) -> Result<()> 
         check_port_is_free(address, config.kubelet_port, "a kubelet")?;
     }
     Ok(())
+}
+
+/// Checks that a port is free, before the cluster adds this machine. `program` is the likely owner
+/// of the port.
+pub(crate) fn check_port_is_free(address: IpAddr, port: u16, program: &str) -> Result<()> {
+    std::net::TcpListener::bind(SocketAddr::new(address, port))
+        .map(drop)
+        .with_context(|| format!("cannot listen on port {port}; {program} may already be running"))
 }

@@ -1,0 +1,172 @@
+//! `kontiki doctor`: runs the checks of this host, or lets all machines of a cluster run theirs.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result};
+use bytes::Bytes;
+use futures::StreamExt;
+use kontiki_cli::report::ProblemFound;
+use kontiki_client::{RestClient, percent_encode};
+use kontiki_cluster::{Machine, machines, some_of};
+use kontiki_membership::MembershipRecord;
+use kontiki_reconcile::{Client, ListParams};
+use serde::de::DeserializeOwned;
+
+use super::cluster_access::ClusterAccess;
+use super::output;
+use crate::args::DoctorArgs;
+use crate::diagnostics::{Check, Severity, host};
+use crate::service::NodeRole;
+
+const CONCURRENT_MACHINES_MAX: usize = 16;
+
+/// The checks by the name of their machine.
+pub(super) type Checks = BTreeMap<String, Vec<Check>>;
+
+/// Asks each machine for a part of its diagnostics.
+///
+/// # Errors
+/// The Machines cannot be listed.
+pub(super) async fn ask_machines<T: DeserializeOwned>(
+    client: &RestClient,
+    part: &str,
+) -> Result<BTreeMap<String, Result<T>>> {
+    let all = Client::new(std::sync::Arc::new(client.clone()), "kontiki")
+        .list::<Machine>(machines(), ListParams::default())
+        .await;
+    let all = all.context("cannot list the machines")?;
+    let progress = output::progress(&format!("asking {} machines for their {part}", all.len()));
+    let answers = futures::stream::iter(all).map(async |machine| {
+        let name = percent_encode(&machine.metadata.name);
+        let path = match machine.status.raft {
+            Some(_) => format!("/kontiki/v1/machines/{name}/{part}"),
+            None => format!("/api/v1/nodes/{name}/proxy/diagnostics/{part}"),
+        };
+        let answer = async {
+            Ok(serde_json::from_slice(
+                &client
+                    .request_raw(http::Method::GET, &path, "", Bytes::new())
+                    .await?
+                    .body,
+            )?)
+        };
+        (machine.metadata.name, answer.await)
+    });
+    let answers = answers
+        .buffer_unordered(CONCURRENT_MACHINES_MAX)
+        .collect()
+        .await;
+    drop(progress);
+    Ok(answers)
+}
+
+/// The checks of all machines, and the conditions of the ClusterConfig under the name `cluster`.
+///
+/// # Errors
+/// The Machines cannot be listed.
+pub(super) async fn check_cluster(access: &ClusterAccess) -> Result<Checks> {
+    let silent = |e| {
+        vec![Check::new(
+            "answer",
+            Err((Severity::Failed, format!("{e:#}"))),
+        )]
+    };
+    let answers = ask_machines(&access.connect()?, "checks").await?;
+    let mut checks: Checks = answers
+        .into_iter()
+        .map(|(name, answer)| (name, answer.unwrap_or_else(silent)))
+        .collect();
+    let conditions = super::upgrade::config(access)
+        .await?
+        .status
+        .conditions
+        .into_iter();
+    checks
+        .entry("cluster".into())
+        .or_default()
+        .extend(conditions.map(|c| {
+            let severity = if c.kind == "Healthy" {
+                Severity::Failed
+            } else {
+                Severity::Warning
+            };
+            Check::new(
+                &c.kind,
+                if c.status == "True" {
+                    Ok(c.message)
+                } else {
+                    Err((severity, c.message))
+                },
+            )
+        }));
+    Ok(checks)
+}
+
+/// One row for each check that has passed, and one for each problem, with their machines.
+pub(super) fn table(checks: &Checks) -> String {
+    let mut rows: BTreeMap<_, Vec<(&String, &String)>> = BTreeMap::new();
+    for (machine, check) in checks
+        .iter()
+        .flat_map(|(machine, all)| all.iter().map(move |check| (machine, check)))
+    {
+        let problem = Some(&check.details).filter(|_| check.result != Severity::Ok);
+        rows.entry((check.result, &check.name, problem))
+            .or_default()
+            .push((machine, &check.details));
+    }
+    let rows = rows.into_iter().map(|((result, name, _), found)| {
+        let (first, details) = found[0];
+        let details = if found.iter().all(|(_, other)| *other == details) {
+            details.clone()
+        } else {
+            format!("{first}: {details}")
+        };
+        let machines = if result == Severity::Ok && found.len() > 2 {
+            format!("{} machines", found.len())
+        } else {
+            some_of(found.iter().map(|(machine, _)| machine), ",")
+        };
+        [
+            format!("{result:?}").to_lowercase(),
+            name.clone(),
+            machines,
+            details,
+        ]
+    });
+    kontiki_cli::render_table(["RESULT", "CHECK", "MACHINES", "DETAILS"], rows)
+}
+
+pub(super) async fn run(args: DoctorArgs) -> Result<()> {
+    let is_named = args.kubeconfig.is_some();
+    let access = ClusterAccess {
+        config_dir: args.node.options.config_dir.clone(),
+        kubeconfig: args.kubeconfig,
+    };
+    let checks = if args.host.is_none() && (is_named || access.kubeconfig_path().exists()) {
+        check_cluster(&access).await?
+    } else {
+        let role = match args.host.as_deref() {
+            Some("server") => NodeRole::Master,
+            Some("worker") => NodeRole::Worker,
+            _ => NodeRole::MasterAndWorker,
+        };
+        let (_, config) = super::config_with_cluster_defaults(args.node).await?;
+        let is_installed = MembershipRecord::read(&config.data_dir)?.is_some();
+        Checks::from([(
+            config.node_name.clone(),
+            host::check(role, &config, is_installed).await,
+        )])
+    };
+    args.format
+        .print(&checks, || table(&checks), &mut output::stdout())?;
+    let failed = checks
+        .values()
+        .flatten()
+        .filter(|check| check.result == Severity::Failed)
+        .count();
+    anyhow::ensure!(
+        failed == 0,
+        ProblemFound(format!("failed checks: {failed}"))
+    );
+    Ok(())
+}

@@ -1,0 +1,136 @@
+//! `kontiki status`, once or with `--watch` as a page that stays current.
+
+use std::io::Write;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use console::{Term, style};
+use kontiki_api::catalogue::known;
+use kontiki_api::object::text;
+use kontiki_cli::report::{OutputFormat, printable};
+use kontiki_cli::status::{StatusChecks, wait_until_ready};
+use kontiki_reconcile::ListParams;
+use serde_json::Value;
+
+use super::cluster_access::ClusterAccess;
+use super::{output, upgrade};
+use crate::args::StatusArgs;
+
+const WATCH_INTERVAL: Duration = Duration::from_secs(2);
+const PAGE_TIME_MAX: Duration = Duration::from_secs(8);
+const WARNINGS_MAX: usize = 8;
+
+pub(super) async fn run(args: &StatusArgs) -> Result<()> {
+    let checks = StatusChecks {
+        masters: !args.ignore_other_masters,
+        nodes: !args.server_only,
+    };
+    if args.watch {
+        return watch(&args.access, checks).await;
+    }
+    let out: &mut dyn Write = if args.quiet {
+        &mut std::io::sink()
+    } else {
+        &mut output::stdout()
+    };
+    wait_until_ready(
+        || args.access.connect(),
+        checks,
+        Duration::from_secs(args.wait),
+        args.format,
+        out,
+    )
+    .await
+}
+
+async fn watch(access: &ClusterAccess, checks: StatusChecks) -> Result<()> {
+    let terminal = Term::buffered_stdout();
+    ensure!(
+        terminal.is_term(),
+        "--watch needs a terminal; --wait SECONDS is for scripts"
+    );
+    loop {
+        let page = tokio::time::timeout(PAGE_TIME_MAX, page(access, checks)).await;
+        let page = page.unwrap_or_else(|_| style("No master answers.").red().to_string());
+        terminal.clear_screen()?;
+        terminal.write_line(&format!(
+            "{}  Ctrl-C ends this",
+            jiff::Zoned::now().strftime("%T")
+        ))?;
+        for line in page
+            .lines()
+            .take(usize::from(terminal.size().0).saturating_sub(4))
+        {
+            terminal.write_line(line)?;
+        }
+        terminal.flush()?;
+        tokio::time::sleep(WATCH_INTERVAL).await;
+    }
+}
+
+/// Leaves out the parts that cannot be read.
+async fn page(access: &ClusterAccess, checks: StatusChecks) -> String {
+    let (mut members, mut parts, format) = (Vec::new(), Vec::new(), OutputFormat::default());
+    let headline = match wait_until_ready(
+        || access.connect(),
+        checks,
+        Duration::ZERO,
+        format,
+        &mut parts,
+    )
+    .await
+    {
+        Ok(()) => style("The cluster is healthy.".to_owned()).green(),
+        Err(e) => style(printable(&format!("{e:#}"))).red(),
+    };
+    if let Ok(client) = access.connect() {
+        let _in_the_headline = kontiki_cli::members::list(&client, format, &mut members).await;
+    }
+    let conditions = upgrade::config(access).await.map(|config| {
+        let rows = config
+            .status
+            .conditions
+            .into_iter()
+            .map(|c| [c.kind, c.status, c.message]);
+        kontiki_cli::render_table(["CONDITION", "STATUS", "DETAILS"], rows)
+    });
+    let [members, parts] = [members, parts].map(|text| String::from_utf8_lossy(&text).into_owned());
+    let sections = [
+        format!("{}\n", headline.bold()),
+        members,
+        conditions.unwrap_or_default(),
+        warnings(access).await.unwrap_or_default(),
+        parts,
+    ];
+    Vec::from_iter(sections.into_iter().filter(|section| !section.is_empty())).join("\n")
+}
+
+async fn warnings(access: &ClusterAccess) -> Result<String> {
+    let params = ListParams {
+        field_selector: "type=Warning".into(),
+        ..ListParams::default()
+    };
+    let mut events: Vec<Value> = upgrade::client(access)?
+        .list(known::events(), params)
+        .await?;
+    ensure!(!events.is_empty(), "there are none");
+    let time = |event: &Value| {
+        event["lastTimestamp"]
+            .as_str()
+            .unwrap_or(text(event, &["eventTime"]))
+            .to_owned()
+    };
+    events.sort_by_key(|event| std::cmp::Reverse(time(event)));
+    let rows = events.iter().take(WARNINGS_MAX).map(|event| {
+        let [kind, name] = ["kind", "name"].map(|field| text(event, &["involvedObject", field]));
+        [
+            time(event),
+            format!("{kind}/{name}"),
+            text(event, &["message"]).to_owned(),
+        ]
+    });
+    Ok(kontiki_cli::render_table(
+        ["LAST SEEN", "OBJECT", "WARNING"],
+        rows,
+    ))
+}

@@ -1,0 +1,186 @@
+//! `kontiki support-bundle`: one archive with what a bug report needs.
+
+mod redaction;
+
+use std::collections::BTreeMap;
+use std::io::Write;
+
+use anyhow::{Context, Result};
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use kontiki_api::catalogue::{self, known};
+use kontiki_api::object::name;
+use kontiki_reconcile::ListParams;
+use serde_json::Value;
+
+use super::{doctor, output, upgrade};
+use crate::args::SupportBundleArgs;
+use crate::version::VERSION;
+use redaction::Redactor;
+
+/// The built-in resources in a bundle. Others, and all custom resources, may hold anything.
+const RESOURCES: [&str; 27] = [
+    "nodes",
+    "namespaces",
+    "events",
+    "pods",
+    "deployments",
+    "replicasets",
+    "statefulsets",
+    "daemonsets",
+    "jobs",
+    "cronjobs",
+    "services",
+    "endpointslices",
+    "ingresses",
+    "ingressclasses",
+    "networkpolicies",
+    "persistentvolumeclaims",
+    "persistentvolumes",
+    "storageclasses",
+    "csidrivers",
+    "volumeattachments",
+    "poddisruptionbudgets",
+    "resourcequotas",
+    "limitranges",
+    "leases",
+    "apiservices",
+    "mutatingwebhookconfigurations",
+    "validatingwebhookconfigurations",
+];
+
+pub(super) async fn run(args: &SupportBundleArgs) -> Result<()> {
+    let (api, client) = (upgrade::client(&args.access)?, args.access.connect()?);
+    let progress = output::progress("reading the objects");
+    let secrets = api
+        .list::<Value>(known::secrets(), ListParams::default())
+        .await;
+    let mut redactor = Redactor::default();
+    for secret in secrets.context(
+        "the Secrets cannot be read, so their values could not be removed from the bundle",
+    )? {
+        redactor.add_secret(&secret);
+    }
+    let (mut files, mut missing) = (BTreeMap::new(), Vec::new());
+    let mut lists = Vec::new();
+    let built_in = RESOURCES
+        .iter()
+        .filter_map(|plural| catalogue::all().iter().find(|r| r.plural == *plural));
+    let own = [
+        kontiki_cluster::cluster_configs(),
+        kontiki_cluster::machines(),
+        kontiki_cluster::addons(),
+        kontiki_cluster::revocations(),
+    ];
+    let mut paths = vec![
+        ("members.json".to_owned(), "/kontiki/v1/members".to_owned()),
+        ("readyz.txt".into(), "/readyz?verbose".into()),
+        ("version.json".into(), "/version".into()),
+    ];
+    for resource in built_in.chain(own) {
+        match api.list::<Value>(resource, ListParams::default()).await {
+            Ok(mut objects) => {
+                objects.iter_mut().for_each(|object| redactor.strip(object));
+                for node in objects
+                    .iter()
+                    .filter(|_| resource.plural == "nodes")
+                    .map(name)
+                {
+                    paths.push((
+                        format!("machines/{node}/kubelet-metrics.txt"),
+                        format!("/api/v1/nodes/{node}/proxy/metrics"),
+                    ));
+                }
+                lists.push((
+                    format!("objects/{}.json", resource.plural),
+                    Value::from(objects),
+                ));
+            }
+            Err(e) => missing.push(format!("{}: {e}", resource.plural)),
+        }
+    }
+    drop(progress);
+    match doctor::ask_machines::<BTreeMap<String, String>>(&client, "files").await {
+        Ok(machines) => {
+            for (machine, answer) in machines {
+                let own = answer.unwrap_or_else(|e| {
+                    missing.push(format!("the machine {machine}: {e:#}"));
+                    paths.retain(|(file, _)| !file.starts_with(&format!("machines/{machine}/")));
+                    BTreeMap::new()
+                });
+                // A node must not choose the paths in the archive.
+                files.extend(own.into_iter().map(|(file, text)| {
+                    (
+                        format!(
+                            "machines/{machine}/{}",
+                            file.replace("..", "").replace('/', "")
+                        ),
+                        text,
+                    )
+                }));
+            }
+        }
+        Err(e) => missing.push(format!("{e:#}")),
+    }
+    for (file, path) in paths {
+        match client
+            .request_raw(http::Method::GET, &path, "", Bytes::new())
+            .await
+        {
+            Ok(answer) => {
+                drop(files.insert(file, String::from_utf8_lossy(&answer.body).into_owned()));
+            }
+            Err(e) => missing.push(format!("{file}: {e}")),
+        }
+    }
+    match doctor::check_cluster(&args.access).await {
+        Ok(checks) => drop(files.insert(
+            "doctor.txt".into(),
+            console::strip_ansi_codes(&doctor::table(&checks)).into_owned(),
+        )),
+        Err(e) => missing.push(format!("the checks: {e:#}")),
+    }
+    let now = jiff::Timestamp::now();
+    let missing: String = missing
+        .iter()
+        .map(|line| format!("missing: {}\n", kontiki_cli::report::printable(line)))
+        .collect();
+    files.insert(
+        "summary.txt".into(),
+        format!("collected at {now:.0} by kontiki {}\n{missing}", *VERSION),
+    );
+
+    let dir = format!("kontiki-support-{}", now.strftime("%Y%m%d-%H%M%S"));
+    let (mut archive, redact) = (
+        tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default())),
+        redactor.finish()?,
+    );
+    files.values_mut().for_each(|text| *text = redact(text));
+    for (file, mut objects) in lists {
+        redaction::redact_messages(&mut objects, &redact);
+        files.insert(file, format!("{objects:#}"));
+    }
+    for (file, text) in &files {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(text.len() as u64);
+        header.set_mode(0o600);
+        header.set_mtime(now.as_second().unsigned_abs());
+        archive.append_data(&mut header, format!("{dir}/{file}"), text.as_bytes())?;
+    }
+    let path = args
+        .file
+        .clone()
+        .unwrap_or_else(|| format!("{dir}.tar.gz").into());
+    let written = kontiki_base::files::replace(
+        &std::path::absolute(&path)?,
+        archive.into_inner()?.finish()?,
+        0o600,
+    );
+    written.with_context(|| format!("cannot write {}", path.display()))?;
+    let (path, count) = (path.display(), files.len());
+    Ok(writeln!(
+        output::stdout(),
+        "{missing}{path} has {count} files. It has names and addresses of the cluster: look into it before you share it."
+    )?)
+}

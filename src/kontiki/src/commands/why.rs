@@ -1,0 +1,89 @@
+//! `kontiki why`: prints a master's explanation of an object.
+
+use anyhow::{Context, Result, bail};
+use bytes::Bytes;
+use console::style;
+use kontiki_cli::report::{ProblemFound, printable};
+use kontiki_client::percent_encode;
+use kontiki_why::{Explanation, Verdict};
+
+use super::cluster_access::ReportArgs;
+use super::output;
+
+/// Options of `why`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct WhyArgs {
+    /// A workload, pod, Service, Ingress, HTTPRoute, claim, node or namespace, as in deploy/web
+    #[arg(value_name = "KIND/NAME")]
+    object: String,
+    /// Its namespace [default: that of the kubeconfig, else default]
+    #[arg(long, short, value_name = "NAME")]
+    namespace: Option<String>,
+    /// The pod whose connections to the Service or pod fail
+    #[arg(long, value_name = "[NAMESPACE/]POD")]
+    from: Option<String>,
+    #[command(flatten)]
+    report: ReportArgs,
+}
+
+fn describe(explanation: &Explanation) -> String {
+    let mut text = String::new();
+    for (depth, link) in explanation.chain.iter().enumerate() {
+        let branch = if depth == 0 {
+            String::new()
+        } else {
+            format!("{}└ ", "  ".repeat(depth - 1))
+        };
+        text += &format!(
+            "{branch}{} {} {}\n",
+            link.kind,
+            style(printable(&link.name)).bold(),
+            printable(&link.state)
+        );
+    }
+    let finding = &explanation.finding;
+    let label = match finding.verdict {
+        Verdict::NoFault => style("No fault:").green(),
+        Verdict::Waiting => style("Waiting:").yellow(),
+        Verdict::Cause => style("Cause:").red(),
+        Verdict::Unknown => style("Not known:").yellow(),
+    };
+    text += &format!("\n{} {}\n", label.bold(), printable(&finding.message));
+    text.extend(
+        explanation
+            .notes
+            .iter()
+            .map(|note| format!("  {}\n", style(printable(note)).dim())),
+    );
+    if !finding.remedy.is_empty() {
+        text += &format!(
+            "{} {}\n",
+            style("Remedy:").bold(),
+            printable(&finding.remedy)
+        );
+    }
+    text
+}
+
+pub(super) async fn run(args: &WhyArgs) -> Result<()> {
+    let ReportArgs { access, format } = &args.report;
+    let namespace = access.namespace(args.namespace.as_deref());
+    let [object, namespace, from] = [Some(&args.object), namespace.as_ref(), args.from.as_ref()]
+        .map(|v| percent_encode(v.map_or("", String::as_str)));
+    let path = format!("/kontiki/v1/why?object={object}&namespace={namespace}&from={from}");
+    let answer = access
+        .connect()?
+        .request_raw(http::Method::GET, &path, "", Bytes::new())
+        .await?;
+    let explanation: Explanation =
+        serde_json::from_slice(&answer.body).context("the answer is no explanation")?;
+    format.print(
+        &explanation,
+        || describe(&explanation),
+        &mut output::stdout(),
+    )?;
+    match explanation.finding.verdict {
+        Verdict::NoFault => Ok(()),
+        _ => bail!(ProblemFound(String::new())),
+    }
+}

@@ -1,0 +1,185 @@
+// One object: its explanation, its facts and Events, and the tabs for YAML, logs and a shell.
+
+import { Actions } from "./Actions";
+import { withQuery, type Condition, type KubeObject } from "./api";
+import { useList, usePoll } from "./live";
+import { Logs } from "./Logs";
+import { age, Badge, Card, Events, lazy, ObjectLink, Problem, Prose, Table, type Tone } from "./parts";
+import { Picture } from "./Picture";
+import { apiPath, byId, may, objectHref, resources, selectorText, type Resource } from "./resources";
+import { href, route } from "./router";
+
+export const YamlEditor = lazy(() => import("./YamlEditor"));
+const Terminal = lazy(() => import("./Terminal"));
+
+const WORKLOADS = ["deployments.apps", "replicasets.apps", "statefulsets.apps", "daemonsets.apps", "jobs.batch"];
+const EXPLAINED = [
+  ...WORKLOADS,
+  "cronjobs.batch",
+  "pods",
+  "services",
+  "ingresses.networking.k8s.io",
+  "httproutes.gateway.networking.k8s.io",
+  "persistentvolumeclaims",
+  "nodes",
+  "namespaces",
+];
+const VERDICTS: Record<string, [string, Tone]> = {
+  NoFault: ["No fault", "good"],
+  Waiting: ["Waiting", "warn"],
+  Cause: ["Cause", "bad"],
+  Unknown: ["Not known", "warn"],
+};
+
+interface Explanation {
+  chain: { kind: string; namespace: string; name: string; state: string }[];
+  verdict: string;
+  message: string;
+  remedy: string;
+  notes: string[];
+}
+
+/** The answer of `kontiki why`. */
+function Why({ resource, object: { metadata } }: { resource: Resource; object: KubeObject }) {
+  const { data, error } = usePoll<Explanation>(
+    withQuery("/kontiki/v1/why", { object: `${resource.id}/${metadata.name}`, namespace: metadata.namespace }),
+    5000,
+  );
+  if (!data) return <Problem text={error?.message} />;
+  const [label, tone] = VERDICTS[data.verdict];
+  const apiVersion = (kind: string) => resources.value.find((r) => r.kind === kind)?.apiVersion;
+  return (
+    <section class={`health wide ${tone}`} aria-label="Explanation">
+      <p class="message">
+        <strong>{label}:</strong> {data.message}
+      </p>
+      {data.chain.length > 1 && (
+        <ol class="chain">
+          {data.chain.map((link) => (
+            <li>
+              <ObjectLink to={{ ...link, apiVersion: apiVersion(link.kind) }} /> {link.state}
+            </li>
+          ))}
+        </ol>
+      )}
+      {data.notes.length > 0 && <pre>{data.notes.join("\n")}</pre>}
+      {data.remedy && (
+        <p>
+          <strong>Remedy:</strong> <Prose text={data.remedy} />
+        </p>
+      )}
+    </section>
+  );
+}
+
+function Containers({ pod }: { pod: KubeObject }) {
+  const statuses = [...(pod.status?.initContainerStatuses ?? []), ...(pod.status?.containerStatuses ?? [])];
+  const rows = [...(pod.spec.initContainers ?? []), ...pod.spec.containers].map(({ name, image }) => {
+    const { state = {}, ready, restartCount } = statuses.find((status) => status.name === name) ?? {};
+    const text = state.running ? (ready ? "Ready" : "Not ready") : (state.waiting ?? state.terminated)?.reason;
+    return [name, <span class="message">{image}</span>, text && <Badge tone={ready ? "good" : "warn"}>{text}</Badge>, restartCount];
+  });
+  return (
+    <Card title="Containers">
+      <Table titles={["Name", "Image", "State", "Restarts"]} rows={rows} />
+    </Card>
+  );
+}
+
+function Summary({ resource, object }: { resource: Resource; object: KubeObject }) {
+  const { metadata, spec, status } = object;
+  const eventsPath = may("list", "events") ? apiPath(byId("events")!, metadata.namespace) : null;
+  const events = useList(eventsPath, { fieldSelector: `involvedObject.uid=${metadata.uid}` }).items;
+  const selector =
+    resource.id === "services"
+      ? selectorText({ matchLabels: spec.selector })
+      : WORKLOADS.includes(resource.id)
+        ? selectorText(spec.selector)
+        : "";
+  const podFilter = resource.id === "nodes" ? metadata.name : selector;
+  const facts = {
+    Namespace: metadata.namespace,
+    Created: `${age(metadata.creationTimestamp)} ago`,
+    Deleted: metadata.deletionTimestamp,
+    Owner: metadata.ownerReferences?.map((owner) => <ObjectLink to={{ ...owner, namespace: metadata.namespace }} />),
+    Node: resource.id === "pods" && spec.nodeName && <a href={objectHref("nodes", { name: spec.nodeName })}>{spec.nodeName}</a>,
+    Address: ["pods", "services"].includes(resource.id) && (status?.podIP ?? spec.clusterIP),
+    Pods: podFilter && <a href={href({ path: ["pods"], query: { q: podFilter, ns: metadata.namespace ?? "" } })}>{podFilter}</a>,
+    Labels:
+      metadata.labels &&
+      Object.entries(metadata.labels).map(([key, value]) => (
+        <Badge tone="">
+          {key}={value}
+        </Badge>
+      )),
+  };
+  // A custom resource may have anything in its status.
+  const conditions: Condition[] = Array.isArray(status?.conditions) ? status.conditions.filter(Boolean) : [];
+  const conditionRows = conditions.map((c) => [
+    String(c.type),
+    String(c.status),
+    <span class="message">{String(c.message ?? c.reason ?? "")}</span>,
+  ]);
+  return (
+    <div class="cards">
+      {EXPLAINED.includes(resource.id) && <Why resource={resource} object={object} />}
+      {WORKLOADS.includes(resource.id) && <Picture resource={resource} workload={object} />}
+      <Card title="Details">
+        <dl>{Object.entries(facts).map(([name, value]) => value && [<dt>{name}</dt>, <dd>{value}</dd>])}</dl>
+      </Card>
+      {resource.id === "pods" && <Containers pod={object} />}
+      {conditions.length > 0 && (
+        <Card title="Conditions">
+          <Table titles={["Type", "Status", "Message"]} rows={conditionRows} />
+        </Card>
+      )}
+      {eventsPath && (
+        <Card wide title="Events">
+          <Events events={events} count={30} />
+        </Card>
+      )}
+    </div>
+  );
+}
+
+export function ObjectPage({ resource, namespace, name }: { resource: Resource; namespace: string; name: string }) {
+  const { items, isLoaded, error } = useList(apiPath(resource, namespace), {
+    fieldSelector: `metadata.name=${name.replace(/[\\,=]/g, "\\$&")}`,
+  });
+  const object = items[0] && { ...items[0], apiVersion: resource.apiVersion, kind: resource.kind };
+  const isPod = resource.id === "pods";
+  const tabs = { Summary: true, YAML: true, Logs: isPod && may("get", "pods", "log"), Shell: isPod && may("create", "pods", "exec") };
+  const { tab = "summary" } = route.value.query;
+  return (
+    <>
+      <div class="title">
+        <h1>
+          <a class="quiet" href={href({ path: [resource.id] })}>
+            {resource.kind}
+          </a>{" "}
+          {name}
+        </h1>
+        {object && <Actions resource={resource} object={object} />}
+      </div>
+      <Problem text={error ?? (isLoaded && !object ? "It does not exist." : "")} />
+      {object && (
+        <>
+          <nav class="tabs" aria-label="Views">
+            {Object.entries(tabs).map(
+              ([title, isShown]) =>
+                isShown && (
+                  <a href={href({ query: { tab: title.toLowerCase() } })} aria-current={tab === title.toLowerCase() ? "page" : undefined}>
+                    {title}
+                  </a>
+                ),
+            )}
+          </nav>
+          {tab === "summary" && <Summary resource={resource} object={object} />}
+          {tab === "yaml" && <YamlEditor object={object} />}
+          {tab === "logs" && isPod && <Logs pod={object} />}
+          {tab === "shell" && isPod && <Terminal pod={object} />}
+        </>
+      )}
+    </>
+  );
+}

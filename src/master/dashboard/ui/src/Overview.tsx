@@ -1,0 +1,237 @@
+// The first page: whether the cluster is healthy, and if not, what to do. It has only the parts
+// that the user may read.
+
+import type { Condition, KubeObject } from "./api";
+import { Chart } from "./Chart";
+import { useList, usePoll } from "./live";
+import { age, Badge, Card, Events, Prose, Table, toneOf, type Tone } from "./parts";
+import { listPath, may, objectHref } from "./resources";
+import { href, namespace } from "./router";
+
+const ROWS_MAX = 10;
+const GIB = 2 ** 30;
+const EXPIRY_WARNING_MS = 30 * 86400 * 1000;
+const UNITS: Record<string, number> = { m: 1e-3, Ki: 2 ** 10, Mi: 2 ** 20, Gi: GIB, Ti: 2 ** 40 };
+/** What to do about a condition of the ClusterConfig that is false, by its reason. */
+const REMEDIES: Record<string, string> = {
+  Unhealthy: "Start the machine, or delete its Machine if it is lost. `kontiki doctor` checks all of them.",
+  TooFewMasters: "`kontiki token create --role server --print-join-command` prints the command for another master.",
+  MastersDown: "Bring the others back before you restart one.",
+  Failing: "Correct `spec.backups` of the ClusterConfig.",
+  Outdated: "`kontiki snapshot save` takes one now.",
+  Blocked: "Remove the obstacle, or take the change back.",
+  RolledBack: "Correct the ClusterConfig, or try again with `kontiki upgrade resume`.",
+  Paused: "`kontiki upgrade resume` goes on.",
+  Ignored: "Remove these flags from the machines.",
+};
+/** These reasons describe a choice or a passing state. */
+const HARMLESS = ["TooFewMasters", "NoSnapshotYet", "Disabled", "Progressing"];
+
+interface Members {
+  members: { name: string; address: string; role: string; leader: boolean; lagEntries: number | null; healthy: boolean }[];
+  problems: string[];
+}
+
+const condition = (object: KubeObject | undefined, type: string): Condition | undefined =>
+  object?.status?.conditions?.find((c: Condition) => c.type === type);
+const quantity = (text = "0") => parseFloat(text) * (UNITS[text.replace(/^[\d.]+/, "")] ?? 1);
+const sentence = (text = "") => `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
+
+function Health({ config, problems }: { config: KubeObject; problems: string[] }) {
+  const open: Condition[] = (config.status?.conditions ?? []).filter((c: Condition) => c.status !== "True");
+  const isHealthy = !problems.length && condition(config, "Healthy")?.status === "True";
+  const tone: Tone = !isHealthy ? "bad" : open.some((c) => !HARMLESS.includes(c.reason!)) ? "warn" : "good";
+  return (
+    <section class={`health ${tone}`} aria-live="polite">
+      <h1>{tone === "bad" ? "The cluster is not healthy" : tone === "warn" ? "The cluster needs attention" : "The cluster is healthy"}</h1>
+      <ul>
+        {isHealthy && (
+          <li>
+            Kontiki {config.status.version}: {condition(config, "Healthy")!.message}.
+          </li>
+        )}
+        {problems
+          .filter((text) => !open.some((c) => c.message?.includes(text)))
+          .map((text) => (
+            <li>
+              <Prose text={sentence(text)} />
+            </li>
+          ))}
+        {open
+          .filter((c) => c.reason !== "NoSnapshotYet")
+          .map((c) => (
+            <li>
+              <Prose text={`${sentence(c.message)} ${REMEDIES[c.reason!] ?? ""}`} />
+            </li>
+          ))}
+      </ul>
+    </section>
+  );
+}
+
+function Rollout({ config, machines }: { config: KubeObject; machines: KubeObject[] }) {
+  const state = condition(config, "UpToDate");
+  const { version, targetVersion, ca } = config.status ?? {};
+  if (!["Progressing", "Paused", "RollingBack"].includes(state?.reason ?? "")) return null;
+  const done = machines.filter((m) => condition(m, "UpToDate")?.status === "True").length;
+  return (
+    <Card
+      wide
+      title={targetVersion ? `Upgrade from ${version} to ${targetVersion}` : ca?.isRotating ? "Rotation of the CA" : "Change of settings"}
+    >
+      <progress aria-label="Machines that have changed" value={done} max={machines.length} />
+      <p>
+        {done} of {machines.length} machines: {state!.message}
+      </p>
+    </Card>
+  );
+}
+
+function Masters({ members }: Members) {
+  const elections = useList(listPath("events", "default"), { fieldSelector: "reason=LeaderElected" }).items;
+  const last = elections
+    .map((event) => event.lastTimestamp)
+    .sort()
+    .at(-1);
+  const rows = [...members]
+    .sort((a, b) => a.name.localeCompare(b.name))
+    .map((m) => [
+      m.name,
+      m.leader ? <strong>leader</strong> : m.role,
+      m.lagEntries ?? "–",
+      <Badge tone={m.healthy ? "good" : "bad"}>{m.healthy ? "healthy" : "unhealthy"}</Badge>,
+    ]);
+  return (
+    <Card title="Masters">
+      <Table titles={["Name", "Role", "Lag", "Health"]} rows={rows} />
+      <p class="quiet">Elections in the last hour: {elections.length ? `${elections.length}, the last ${age(last)} ago` : "none"}</p>
+    </Card>
+  );
+}
+
+function Machines({ machines }: { machines: KubeObject[] }) {
+  const isReady = (m: KubeObject) => Number(condition(m, "Ready")?.status === "True");
+  const rows = [...machines]
+    .sort((a, b) => isReady(a) - isReady(b))
+    .slice(0, ROWS_MAX)
+    .map((m) => {
+      const disk = Math.max(0, ...(m.status?.observed?.disks ?? []).map((d: { usedPercent: number }) => d.usedPercent));
+      return [
+        <a href={objectHref("machines.kontiki.dev", m.metadata)}>{m.metadata.name}</a>,
+        m.status?.observed?.version,
+        `${disk} %`,
+        <Badge tone={isReady(m) ? "good" : "bad"}>{condition(m, "Ready")?.reason}</Badge>,
+      ];
+    });
+  return (
+    <Card title="Machines">
+      <Table titles={["Name", "Version", "Disk", "State"]} rows={rows} />
+      {machines.length > ROWS_MAX && <a href={href({ path: ["machines.kontiki.dev"] })}>All {machines.length} machines</a>}
+    </Card>
+  );
+}
+
+function Certificates({ config, machines }: { config: KubeObject; machines: KubeObject[] }) {
+  const all = machines.flatMap((m) =>
+    (m.status?.observed?.certificates ?? []).map((c: any) => [`${c.name} of ${m.metadata.name}`, c.notAfter]),
+  );
+  const first = all.sort((a, b) => a[1].localeCompare(b[1])).slice(0, 1);
+  const rows = [[`CA ${config.status.ca.generation}`, config.status.ca.notAfter], ...first].map(([name, end]) => {
+    const left = Date.parse(end) - Date.now();
+    return [
+      name,
+      <Badge tone={left < 0 ? "bad" : left < EXPIRY_WARNING_MS ? "warn" : "good"}>{left < 0 ? "expired" : `in ${age(end)}`}</Badge>,
+    ];
+  });
+  return (
+    <Card title="Certificates">
+      <Table titles={["The CA, and the next to end", "Expires"]} rows={rows} />
+      {config.status.ca.phase === "Issuing" && (
+        <p>
+          <Prose text="The old CA is trusted until `kontiki certs rotate-ca --retire`." />
+        </p>
+      )}
+    </Card>
+  );
+}
+
+function Backups({ config }: { config: KubeObject }) {
+  const state = condition(config, "BackedUp");
+  return (
+    <Card title="Backups">
+      <p>
+        <Badge tone={state?.status === "True" ? "good" : state?.reason === "Failing" ? "bad" : "warn"}>{state?.reason}</Badge>
+      </p>
+      <p class="message">{sentence(state?.message)}</p>
+      <p class="quiet">To {config.spec.backups?.destination ?? "the disk of each master"}</p>
+    </Card>
+  );
+}
+
+function Usage() {
+  const { data } = usePoll<{ samples: [number, number, number][] }>("api/usage", 30000);
+  const nodes = useList(listPath("nodes")).items;
+  const total = (name: string) => nodes.reduce((sum, node) => sum + quantity(node.status?.capacity?.[name]), 0);
+  const samples = data?.samples ?? [];
+  return (
+    <>
+      <Chart title="CPU" unit="cores" capacity={total("cpu")} points={samples.map(([age, cores]) => [age, cores])} />
+      <Chart title="Memory" unit="GiB" capacity={total("memory") / GIB} points={samples.map(([age, , bytes]) => [age, bytes / GIB])} />
+    </>
+  );
+}
+
+/** The pods that are not ready. */
+function TroubledPods() {
+  const { items, isLoaded } = useList(listPath("pods", namespace()), { fieldSelector: "status.phase!=Succeeded" }, true);
+  const troubled = items.filter(({ cells: [, ready] }) => !/^(\d+)\/\1$/.test(ready));
+  const rows = troubled
+    .slice(0, ROWS_MAX)
+    .map(({ metadata, cells }) => [
+      <a href={objectHref("pods", metadata)}>{metadata.name}</a>,
+      metadata.namespace,
+      <Badge tone={toneOf(cells[2]) === "bad" ? "bad" : "warn"}>{cells[2] === "Running" ? "Not ready" : cells[2]}</Badge>,
+      age(metadata.creationTimestamp),
+    ]);
+  return (
+    <Card wide title={isLoaded ? `${items.length - troubled.length} of ${items.length} pods are ready` : "Pods"}>
+      <Table titles={["Pod", "Namespace", "State", "Age"]} rows={rows} empty="" />
+    </Card>
+  );
+}
+
+export function Overview() {
+  const [config] = useList(listPath("clusterconfigs.kontiki.dev")).items;
+  const machines = useList(listPath("machines.kontiki.dev")).items;
+  const members = usePoll<Members>(may("administer", "clusterconfigs.kontiki.dev") ? "/kontiki/v1/members" : null, 2000);
+  const warnings = useList(listPath("events", namespace()), { fieldSelector: "type=Warning" }).items;
+  // Without a leader, the status of the ClusterConfig stays as it was.
+  const problems = members.error ? [`the masters cannot be listed: ${members.error.message}`] : (members.data?.problems ?? []);
+  const isAllowed = may("list", "pods") || may("list", "clusterconfigs.kontiki.dev");
+  return (
+    <>
+      {config?.status ? <Health config={config} problems={problems} /> : <h1>{namespace() ? `Namespace ${namespace()}` : "Overview"}</h1>}
+      {!config &&
+        problems.map((text) => (
+          <p class="problem" role="alert">
+            {sentence(text)}
+          </p>
+        ))}
+      {!isAllowed && <p>You may not list pods {namespace() ? "in this namespace" : "in all namespaces"}. Enter one of yours above.</p>}
+      <div class="cards">
+        {config?.status && <Rollout config={config} machines={machines} />}
+        {may("list", "nodes") && <Usage />}
+        {members.data && <Masters {...members.data} />}
+        {machines.length > 0 && <Machines machines={machines} />}
+        {config?.status && <Certificates config={config} machines={machines} />}
+        {config?.status && <Backups config={config} />}
+        {may("list", "pods") && <TroubledPods />}
+        {may("list", "events") && (
+          <Card wide title="Recent warnings">
+            <Events events={warnings} count={ROWS_MAX} withObject />
+          </Card>
+        )}
+      </div>
+    </>
+  );
+}

@@ -1,0 +1,185 @@
+// The frame of all pages: header, navigation, keyboard, and the notice of a lost master.
+
+import { useEffect, useState } from "preact/hooks";
+import { token } from "./api";
+import { useList } from "./live";
+import { ObjectPage, YamlEditor } from "./ObjectPage";
+import { Overview } from "./Overview";
+import { Problem } from "./parts";
+import { ResourceList } from "./ResourceList";
+import { byId, listPath, loadResources, may, resources } from "./resources";
+import { href, route, namespace, navigate } from "./router";
+import { Search } from "./Search";
+import { connectionEpoch, isOffline, logOut, session } from "./session";
+
+const SECTIONS: Record<string, Record<string, string>> = {
+  Workloads: {
+    pods: "Pods",
+    "deployments.apps": "Deployments",
+    "statefulsets.apps": "StatefulSets",
+    "daemonsets.apps": "DaemonSets",
+    "jobs.batch": "Jobs",
+    "cronjobs.batch": "CronJobs",
+  },
+  Network: {
+    services: "Services",
+    "ingresses.networking.k8s.io": "Ingresses",
+    "httproutes.gateway.networking.k8s.io": "HTTPRoutes",
+    "networkpolicies.networking.k8s.io": "Policies",
+  },
+  Storage: { persistentvolumeclaims: "Claims", persistentvolumes: "Volumes", configmaps: "ConfigMaps", secrets: "Secrets" },
+  Cluster: {
+    events: "Events",
+    nodes: "Nodes",
+    namespaces: "Namespaces",
+    "machines.kontiki.dev": "Machines",
+    "addons.kontiki.dev": "Addons",
+  },
+};
+
+function Navigation() {
+  const link = (id: string, title: string) => (
+    <a href={href({ path: id ? [id] : [] })} aria-current={(route.value.path[0] ?? "") === id ? "page" : undefined}>
+      {title}
+    </a>
+  );
+  const section = ([title, links]: [string, Record<string, string>]) => {
+    const allowed = Object.entries(links).filter(([id]) => may("list", id));
+    return allowed.length > 0 && [<span class="section">{title}</span>, allowed.map(([id, text]) => link(id, text))];
+  };
+  return (
+    <nav aria-label="Pages">
+      {link("", "Overview")}
+      {Object.entries(SECTIONS).map(section)}
+      <span class="section">More</span>
+      {link("kinds", "All kinds")}
+      {link("create", "Create")}
+    </nav>
+  );
+}
+
+function NamespacePicker() {
+  const names = useList(listPath("namespaces"), {}, true).items.map((item) => item.metadata.name);
+  const onChange = (event: Event) => {
+    const [id] = route.value.path;
+    navigate({ path: id ? [id] : [], query: { ns: (event.target as HTMLInputElement).value.trim() } });
+  };
+  if (!may("list", "namespaces")) return <input aria-label="Namespace" placeholder="Namespace" value={namespace()} onChange={onChange} />;
+  return (
+    <select aria-label="Namespace" value={namespace()} onChange={onChange}>
+      <option value="">All namespaces</option>
+      {names.map((name) => (
+        <option value={name}>{name}</option>
+      ))}
+    </select>
+  );
+}
+
+function Kinds() {
+  const all = resources.value.filter((r) => may("list", r.id));
+  return (
+    <>
+      <h1>All kinds</h1>
+      <div class="kinds">
+        {[...new Set(all.map((r) => r.group))].map((group) => (
+          <section class="card">
+            <h2>{group || "core"}</h2>
+            {all
+              .filter((r) => r.group === group)
+              .map((r) => (
+                <a href={href({ path: [r.id] })}>{r.kind}</a>
+              ))}
+          </section>
+        ))}
+      </div>
+    </>
+  );
+}
+
+function Page() {
+  const [id, ...rest] = route.value.path;
+  const resource = byId(id);
+  if (!id) return <Overview />;
+  if (id === "kinds") return <Kinds />;
+  if (id === "create")
+    return (
+      <>
+        <h1>Create</h1>
+        <YamlEditor />
+      </>
+    );
+  if (!resource) return <h1>The cluster has no resource {id}</h1>;
+  if (!rest.length) return <ResourceList key={id} resource={resource} />;
+  if (rest.length !== (resource.namespaced ? 2 : 1)) return <h1>This is not the address of a {resource.kind}</h1>;
+  return <ObjectPage key={route.value.path.join("/")} resource={resource} namespace={rest.at(-2) ?? ""} name={rest.at(-1)!} />;
+}
+
+function OfflineNotice() {
+  const open = (address: string) => location.assign(`https://${address}${location.pathname}${href({ query: { session: token.value! } })}`);
+  return (
+    <div class="offline" role="alert">
+      The master does not answer, so this page may be out of date. It goes on by itself when a master has this address. Or continue at
+      {session
+        .value!.masters.filter((address) => address !== location.host)
+        .map((address) => (
+          <button onClick={() => open(address)}>{address}</button>
+        ))}
+    </div>
+  );
+}
+
+function toggleTheme() {
+  const { dataset } = document.documentElement;
+  const isDark = dataset.theme ? dataset.theme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;
+  localStorage.setItem("theme", (dataset.theme = isDark ? "light" : "dark"));
+}
+
+export function Shell() {
+  const [isSearching, setSearching] = useState(false);
+  const [state, setState] = useState<{ namespace?: string; error?: string }>({});
+  const selected = namespace();
+  useEffect(() => {
+    loadResources(selected).then(
+      () => setState({ namespace: selected }),
+      (error) => setState({ error: error.message }),
+    );
+  }, [selected, connectionEpoch.value, route.value.path[0] === "kinds"]);
+  useEffect(() => {
+    const onKey = (event: KeyboardEvent) => {
+      if ((event.target as Element).closest("input, select, textarea, [contenteditable]")) return;
+      const filter = document.querySelector<HTMLElement>("main input[type=search]");
+      if (event.key === "/" && filter) filter.focus();
+      else if (event.key === "/" || (event.key === "k" && (event.ctrlKey || event.metaKey))) setSearching(true);
+      else return;
+      event.preventDefault();
+    };
+    addEventListener("keydown", onKey);
+    return () => removeEventListener("keydown", onKey);
+  }, []);
+  return (
+    <div class="shell">
+      <header>
+        <button class="skip" onClick={() => document.querySelector("main")!.focus()}>
+          Skip to the content
+        </button>
+        <a class="brand" href={href({ path: [] })}>
+          Kontiki
+        </a>
+        <NamespacePicker />
+        <button class="search" onClick={() => setSearching(true)}>
+          Search <kbd>Ctrl K</kbd>
+        </button>
+        <span class="user">{session.value!.user}</span>
+        <button onClick={toggleTheme}>Theme</button>
+        <button onClick={logOut}>Log out</button>
+      </header>
+      <Navigation />
+      <main tabIndex={-1}>
+        {isOffline.value && <OfflineNotice />}
+        <Problem text={state.error} />
+        {state.namespace === selected && <Page />}
+      </main>
+      {isSearching && <Search onClose={() => setSearching(false)} />}
+    </div>
+  );
+}

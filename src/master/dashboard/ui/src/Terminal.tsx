@@ -1,0 +1,89 @@
+// A shell in a container, over the WebSocket protocol of `kubectl exec`.
+
+import { FitAddon } from "@xterm/addon-fit";
+import { Terminal as Xterm } from "@xterm/xterm";
+import "@xterm/xterm/css/xterm.css";
+import { useEffect, useRef, useState } from "preact/hooks";
+import { token, type KubeObject } from "./api";
+import { ContainerPicker, selectedContainer } from "./Logs";
+import { nonce, Problem } from "./parts";
+import { apiPath, byId } from "./resources";
+
+const [STDIN, STATUS, RESIZE] = [0, 3, 4];
+const SHELL = ["sh", "-c", "export TERM=xterm-256color; command -v bash >/dev/null && exec bash; exec sh"];
+
+// xterm.js has no option for the nonce of its style elements.
+const createElement = document.createElement.bind(document);
+document.createElement = (name: string) => Object.assign(createElement(name), name === "style" && { nonce });
+
+/** Returns the function that ends it. */
+function connect(element: HTMLElement, { metadata }: KubeObject, container: string, onEnd: (problem: string) => void) {
+  const terminal = new Xterm({ fontSize: 13, screenReaderMode: true, theme: { background: "#0d1117" } });
+  const fit = new FitAddon();
+  terminal.loadAddon(fit);
+  terminal.open(element);
+  const query = new URLSearchParams([
+    ["container", container],
+    ["stdin", "true"],
+    ["stdout", "true"],
+    ["tty", "true"],
+    ...SHELL.map((word) => ["command", word]),
+  ]);
+  const encodedToken = btoa(token.value!).replace(/=/g, "").replace(/\+/g, "-").replace(/\//g, "_");
+  const socket = new WebSocket(`wss://${location.host}${apiPath(byId("pods")!, metadata.namespace, metadata.name)}/exec?${query}`, [
+    "v5.channel.k8s.io",
+    `base64url.bearer.authorization.k8s.io.${encodedToken}`,
+  ]);
+  socket.binaryType = "arraybuffer";
+  const write = (channel: number, text: string) =>
+    socket.readyState === WebSocket.OPEN && socket.send(Uint8Array.from([channel, ...new TextEncoder().encode(text)]));
+  const resize = () => {
+    fit.fit();
+    write(RESIZE, JSON.stringify({ Width: terminal.cols, Height: terminal.rows }));
+  };
+  let problem = "The shell cannot be opened. The container has to run, and you need the right to create pods/exec.";
+  socket.onopen = () => {
+    problem = "The connection has broken off.";
+    resize();
+    terminal.focus();
+  };
+  socket.onmessage = ({ data }) => {
+    const bytes = new Uint8Array(data);
+    if (bytes[0] !== STATUS) terminal.write(bytes.subarray(1));
+    else if (bytes.length > 1) problem = JSON.parse(new TextDecoder().decode(bytes.subarray(1))).message ?? "";
+  };
+  socket.onclose = () => onEnd(problem);
+  terminal.onData((text) => write(STDIN, text));
+  const observer = new ResizeObserver(resize);
+  observer.observe(element);
+  return () => {
+    socket.onclose = null;
+    socket.close();
+    observer.disconnect();
+    terminal.dispose();
+  };
+}
+
+export default function Terminal({ pod }: { pod: KubeObject }) {
+  const element = useRef<HTMLDivElement>(null);
+  const container = selectedContainer(pod);
+  // A link must not run anything in a container, so the shell opens at a click.
+  const [attempt, setAttempt] = useState(0);
+  const [problem, setProblem] = useState("");
+  useEffect(() => {
+    setProblem("");
+    return attempt ? connect(element.current!, pod, container, setProblem) : undefined;
+  }, [container, attempt]);
+  return (
+    <>
+      <div class="title">
+        <ContainerPicker pod={pod} />
+        <button class="primary" onClick={() => setAttempt(attempt + 1)}>
+          {attempt ? "New shell" : "Open a shell"}
+        </button>
+      </div>
+      <Problem text={problem} />
+      <div class="console" ref={element} />
+    </>
+  );
+}

@@ -1,0 +1,99 @@
+// Requests to the API server, with the token of the user.
+
+import { signal } from "@preact/signals";
+
+/** An object of the API. Its kind is known only when the page runs, so its fields are not typed. */
+export type KubeObject = { apiVersion?: string; kind?: string; metadata: Metadata; [field: string]: any };
+
+export interface Metadata {
+  name: string;
+  namespace?: string;
+  uid: string;
+  resourceVersion?: string;
+  creationTimestamp?: string;
+  deletionTimestamp?: string;
+  labels?: Record<string, string>;
+  annotations?: Record<string, string>;
+  ownerReferences?: { apiVersion: string; kind: string; name: string; uid: string; controller?: boolean }[];
+  managedFields?: unknown;
+}
+
+export interface Condition {
+  type: string;
+  status: string;
+  reason?: string;
+  message?: string;
+}
+
+/** The refusal of a request. */
+export class ApiError extends Error {
+  constructor(
+    readonly code: number,
+    message: string,
+  ) {
+    super(message);
+  }
+}
+
+export const token = signal(localStorage.getItem("token"));
+/** Why the login page is shown. */
+export const loginProblem = signal("");
+
+export function setToken(value: string | null) {
+  if (value) localStorage.setItem("token", value);
+  else localStorage.removeItem("token");
+  token.value = value;
+}
+
+interface Options {
+  method?: string;
+  /** Sent as JSON. */
+  body?: unknown;
+  headers?: Record<string, string>;
+  signal?: AbortSignal;
+}
+
+/** Throws an ApiError unless the response is a success. */
+export async function send(path: string, { body, headers, ...options }: Options = {}): Promise<Response> {
+  const response = await fetch(path, {
+    ...options,
+    body: body === undefined ? undefined : JSON.stringify(body),
+    // A certificate in the browser would take precedence over the token.
+    credentials: "omit",
+    cache: "no-store",
+    headers: { ...(token.value && { Authorization: `Bearer ${token.value}` }), "Content-Type": "application/json", ...headers },
+  });
+  if (response.ok) return response;
+  const text = await response.text();
+  const isStatus = response.headers.get("Content-Type")?.includes("json");
+  throw new ApiError(response.status, isStatus ? JSON.parse(text).message : text);
+}
+
+export async function call<T = any>(path: string, options?: Options): Promise<T> {
+  return (await send(path, options)).json();
+}
+
+export function patch(path: string, body: unknown, type: "merge" | "json" | "apply" = "merge") {
+  const contentType = type === "apply" ? "application/apply-patch+yaml" : `application/${type}-patch+json`;
+  return call<KubeObject>(path, { method: "PATCH", body, headers: { "Content-Type": contentType } });
+}
+
+/** A path with the parameters that have a value. */
+export function withQuery(path: string, parameters: Record<string, string | number | boolean | undefined>): string {
+  const pairs = Object.entries(parameters).flatMap(([name, value]) => (value ? [[name, String(value)]] : []));
+  return pairs.length ? `${path}${path.includes("?") ? "&" : "?"}${new URLSearchParams(pairs)}` : path;
+}
+
+/** The lines of a response, in the batches in which they arrive. */
+export async function* lines(response: Response): AsyncGenerator<string[]> {
+  const reader = response.body!.pipeThrough(new TextDecoderStream()).getReader();
+  let rest = "";
+  for (let part = await reader.read(); !part.done; part = await reader.read()) {
+    const all = (rest + part.value).split("\n");
+    rest = all.pop()!;
+    yield all;
+  }
+  if (rest) yield [rest];
+}
+
+export const sleep = (ms: number) => new Promise((resolve) => setTimeout(resolve, ms));

@@ -1,0 +1,117 @@
+// Hooks that keep data current: lists by a watch, and other answers by polling.
+
+import { useEffect, useState } from "preact/hooks";
+import { ApiError, call, lines, send, sleep, withQuery, type KubeObject } from "./api";
+import { connectionEpoch } from "./session";
+
+const PAGE_SIZE = 2500;
+/** Changes are drawn together at this interval. */
+const DRAW_MS = 150;
+const RETRY_MS = 1000;
+const TABLE = "application/json;as=Table;v=v1;g=meta.k8s.io";
+
+export interface Column {
+  name: string;
+  priority: number;
+}
+
+export interface LiveList {
+  /** In the order of namespace and name. The rows of a table have their metadata and `cells`. */
+  items: KubeObject[];
+  columns: Column[];
+  isLoaded: boolean;
+  error?: string;
+}
+
+const EMPTY: LiveList = { items: [], columns: [], isLoaded: false };
+const keyOf = ({ metadata }: KubeObject) => `${metadata.namespace ?? ""} ${metadata.name}`;
+const rowsOf = (table: any): KubeObject[] => (table.rows ?? []).map(({ object, cells }: any) => ({ metadata: object.metadata, cells }));
+
+function withoutManagedFields(object: KubeObject) {
+  delete object.metadata.managedFields;
+  return object;
+}
+
+/** Lists and watches until the signal ends it. A watch that breaks goes on where it was. */
+async function follow(path: string, isTable: boolean, signal: AbortSignal, publish: (list: LiveList) => void) {
+  const options = { signal, headers: isTable ? { Accept: TABLE } : undefined };
+  let objects = new Map<string, KubeObject>();
+  let columns: Column[] = [];
+  let version = "";
+  let timer = 0;
+  const draw = () => {
+    timer = 0;
+    if (!signal.aborted) publish({ items: [...objects.keys()].sort().map((key) => objects.get(key)!), columns, isLoaded: true });
+  };
+  while (!signal.aborted) {
+    try {
+      if (!version) {
+        const listed = new Map<string, KubeObject>();
+        let page: any;
+        do {
+          page = await call(withQuery(path, { limit: PAGE_SIZE, continue: page?.metadata.continue }), options);
+          for (const object of isTable ? rowsOf(page) : (page.items ?? [])) listed.set(keyOf(object), withoutManagedFields(object));
+          columns = page.columnDefinitions ?? columns;
+        } while (page.metadata.continue);
+        [objects, version] = [listed, page.metadata.resourceVersion];
+      }
+      draw();
+      const watch = await send(withQuery(path, { watch: true, resourceVersion: version, timeoutSeconds: 300 }), options);
+      for await (const batch of lines(watch)) {
+        for (const { type, object } of batch.map((line) => JSON.parse(line))) {
+          if (type === "ERROR") throw new ApiError(object.code, object.message);
+          for (const changed of isTable ? rowsOf(object) : [object]) {
+            version = changed.metadata.resourceVersion;
+            if (type === "DELETED") objects.delete(keyOf(changed));
+            else objects.set(keyOf(changed), withoutManagedFields(changed));
+          }
+        }
+        timer ||= setTimeout(draw, DRAW_MS);
+      }
+    } catch (error) {
+      if (error instanceof ApiError) version = "";
+      if (error instanceof ApiError && error.code !== 410 && !signal.aborted) {
+        publish({ ...EMPTY, isLoaded: true, error: error.message });
+        await sleep(5 * RETRY_MS);
+      }
+    }
+    await sleep(RETRY_MS);
+  }
+}
+
+/** The objects of a collection; none for the path `null`. */
+export function useList(
+  path: string | null,
+  selectors: { labelSelector?: string; fieldSelector?: string } = {},
+  isTable = false,
+): LiveList {
+  const url = path && withQuery(path, selectors);
+  const [state, setState] = useState({ url, list: EMPTY });
+  useEffect(() => {
+    const abort = new AbortController();
+    if (url) follow(url, isTable, abort.signal, (list) => setState({ url, list }));
+    return () => abort.abort();
+  }, [url, connectionEpoch.value]);
+  return state.url === url ? state.list : EMPTY;
+}
+
+/** The last answer for a path, which is requested again after each interval. */
+export function usePoll<T>(path: string | null, intervalMs: number): { data?: T; error?: ApiError } {
+  const [state, setState] = useState<{ path: string | null; data?: T; error?: ApiError }>({ path });
+  useEffect(() => {
+    const abort = new AbortController();
+    const { signal } = abort;
+    (async () => {
+      for (let isFirst = true; path && !signal.aborted; isFirst = false) {
+        try {
+          if (isFirst || !document.hidden) setState({ path, data: await call<T>(path, { signal }) });
+        } catch (error) {
+          if (error instanceof ApiError) setState({ path, error });
+        }
+        await sleep(intervalMs);
+      }
+    })();
+    return () => abort.abort();
+  }, [path, connectionEpoch.value]);
+  return state.path === path ? state : {};
+}

@@ -1,0 +1,125 @@
+// Small components that all pages use.
+
+import { signal } from "@preact/signals";
+import type { ComponentChildren, FunctionComponent } from "preact";
+import { useEffect, useId, useRef, useState } from "preact/hooks";
+import type { KubeObject } from "./api";
+import { byKind, objectHref } from "./resources";
+
+export type Tone = "good" | "warn" | "bad" | "";
+
+const now = signal(Date.now());
+setInterval(() => (now.value = Date.now()), 5000);
+
+/** The time since or until a moment, as in `5m`. */
+export function age(time?: string): string {
+  const seconds = Math.abs(Math.max(now.value, Date.now()) - Date.parse(time ?? "")) / 1000;
+  const [unit, length] = Object.entries({ y: 31536000, d: 86400, h: 3600, m: 60 }).find(([, s]) => seconds >= 2 * s) ?? ["s", 1];
+  return time ? `${Math.floor(seconds / length)}${unit}` : "";
+}
+
+/** The tone of a word in a column with a status. */
+export function toneOf(word: string): Tone {
+  if (/Err|BackOff|Fail|Invalid|OOM|Evicted|NotReady|Unreachable|Unknown|Lost|Warning|False/.test(word)) return "bad";
+  if (/^(Running|Ready|Active|Bound|Complete|Completed|Succeeded|Available|True|UpToDate)$/.test(word)) return "good";
+  return /Pending|Creating|Init|Terminating|Disabled|Suspended|Staging|Changing|Draining/.test(word) ? "warn" : "";
+}
+
+export function Badge({ tone, children }: { tone: Tone; children: ComponentChildren }) {
+  return <span class={`badge ${tone}`}>{children}</span>;
+}
+
+export function Card({ title, wide, children }: { title: string; wide?: boolean; children: ComponentChildren }) {
+  return (
+    <section class={wide ? "card wide" : "card"}>
+      <h2>{title}</h2>
+      {children}
+    </section>
+  );
+}
+
+export function Problem({ text }: { text?: string }) {
+  return text ? (
+    <p class="problem" role="alert">
+      <Prose text={text} />
+    </p>
+  ) : null;
+}
+
+/** A message whose commands stand between backticks. */
+export function Prose({ text }: { text: string }) {
+  return <>{text.split("`").map((part, index) => (index % 2 ? <code>{part}</code> : part))}</>;
+}
+
+/** A short table. */
+export function Table({ titles, rows, empty = "None." }: { titles: string[]; rows: ComponentChildren[][]; empty?: string }) {
+  if (!rows.length) return <p class="quiet">{empty}</p>;
+  return (
+    <div class="scroll" tabIndex={0} role="group" aria-label={titles.join(", ")}>
+      <table>
+        <thead>
+          <tr>
+            {titles.map((title) => (
+              <th scope="col">{title}</th>
+            ))}
+          </tr>
+        </thead>
+        <tbody>
+          {rows.map((cells) => (
+            <tr>
+              {cells.map((cell) => (
+                <td>{cell}</td>
+              ))}
+            </tr>
+          ))}
+        </tbody>
+      </table>
+    </div>
+  );
+}
+
+export function ObjectLink({ to }: { to: { apiVersion?: string; kind: string; namespace?: string; name: string } }) {
+  const resource = byKind(to.apiVersion ?? "v1", to.kind);
+  const text = `${to.kind} ${to.name}`;
+  return resource ? <a href={objectHref(resource.id, to)}>{text}</a> : <>{text}</>;
+}
+
+const lastSeen = (event: KubeObject): string => event.series?.lastObservedTime ?? event.lastTimestamp ?? event.eventTime ?? "";
+
+/** The newest Events. */
+export function Events({ events, count, withObject }: { events: KubeObject[]; count: number; withObject?: boolean }) {
+  const newest = [...events].sort((a, b) => lastSeen(b).localeCompare(lastSeen(a))).slice(0, count);
+  const rows = newest.map((event) => [
+    age(lastSeen(event)),
+    <Badge tone={event.type === "Warning" ? "warn" : ""}>{event.reason}</Badge>,
+    ...(withObject ? [<ObjectLink to={event.involvedObject} />] : []),
+    <span class="message">{event.message}</span>,
+  ]);
+  return <Table titles={["Age", "Reason", ...(withObject ? ["Object"] : []), "Message"]} rows={rows} />;
+}
+
+export function Dialog({ title, onClose, children }: { title: string; onClose: () => void; children: ComponentChildren }) {
+  const element = useRef<HTMLDialogElement>(null);
+  const id = useId();
+  useEffect(() => element.current!.showModal(), []);
+  return (
+    <dialog ref={element} onClose={onClose} aria-labelledby={id}>
+      <h2 id={id}>{title}</h2>
+      {children}
+    </dialog>
+  );
+}
+
+/** A component whose code is loaded when it is first shown. */
+export function lazy<Props extends object>(load: () => Promise<{ default: FunctionComponent<Props> }>): FunctionComponent<Props> {
+  return (props) => {
+    const [state, setState] = useState<{ default?: FunctionComponent<Props>; error?: string }>({});
+    useEffect(() => {
+      load().then(setState, () => setState({ error: "This part cannot be loaded. The cluster may have a new version: reload the page." }));
+    }, []);
+    return state.default ? <state.default {...props} /> : <Problem text={state.error} />;
+  };
+}
+
+/** The value that lets style elements pass the content security policy. */
+export const nonce = document.querySelector("script")!.nonce!;

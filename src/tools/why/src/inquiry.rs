@@ -1,0 +1,307 @@
+//! [`Inquiry`]: reads objects for the rules, and records the chain that they follow.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use jiff::{SignedDuration, Timestamp};
+use kontiki_api::catalogue::{self, known};
+use kontiki_api::{ApiError, ObjectMeta, Resource};
+use kontiki_reconcile::{Api, CallError, Client, ListParams};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::views::Event;
+
+/// Warnings of this age are shown if no cause is found.
+const RECENT: SignedDuration = SignedDuration::from_mins(10);
+/// No further object is read after this time, as users choose how many there are.
+const TIME_MAX: Duration = Duration::from_secs(4);
+const NOTES_MAX: usize = 5;
+/// The finalizers that Kubernetes removes by itself, when other objects are gone.
+const OWN_FINALIZERS: [&str; 4] = [
+    "kubernetes.io/pvc-protection",
+    "batch.kubernetes.io/job-tracking",
+    "foregroundDeletion",
+    "orphan",
+];
+
+/// How an inquiry has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Verdict {
+    /// All checks have passed.
+    NoFault,
+    /// Something is under way, and nothing has failed yet.
+    Waiting,
+    /// The cause is known.
+    Cause,
+    /// The rules, or the rights of the user, do not suffice.
+    Unknown,
+}
+
+/// A verdict with its sentences.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Finding {
+    /// How sure it is.
+    pub verdict: Verdict,
+    /// The cause, or what is waited for, or what is not known.
+    pub message: String,
+    /// What to do; may be empty.
+    pub remedy: String,
+}
+
+/// An object on the way to a finding.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "they identify an object")]
+pub struct ChainLink {
+    pub kind: String,
+    pub namespace: String,
+    pub name: String,
+    /// Its state in a few words.
+    pub state: String,
+    #[serde(skip)]
+    uid: String,
+}
+
+/// The answer of `/kontiki/v1/why`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Explanation {
+    /// The objects, from the one that was asked for to the one with the finding.
+    pub chain: Vec<ChainLink>,
+    /// The result.
+    #[serde(flatten)]
+    pub finding: Finding,
+    /// Further facts, such as lines of a log.
+    pub notes: Vec<String>,
+}
+
+/// The result of a rule: `Ok` if it has found nothing.
+pub(crate) type Outcome<T = ()> = Result<T, Finding>;
+
+impl Finding {
+    pub(crate) fn cause(message: impl Into<String>, remedy: impl Into<String>) -> Finding {
+        Finding {
+            verdict: Verdict::Cause,
+            message: message.into(),
+            remedy: remedy.into(),
+        }
+    }
+
+    pub(crate) fn waiting(message: impl Into<String>) -> Finding {
+        Finding {
+            verdict: Verdict::Waiting,
+            ..Finding::cause(message, "")
+        }
+    }
+
+    pub(crate) fn unknown(message: impl Into<String>) -> Finding {
+        Finding {
+            verdict: Verdict::Unknown,
+            ..Finding::cause(message, "")
+        }
+    }
+
+    pub(crate) fn with_remedy(self, remedy: impl Into<String>) -> Finding {
+        Finding {
+            remedy: remedy.into(),
+            ..self
+        }
+    }
+}
+
+impl From<CallError> for Finding {
+    fn from(error: CallError) -> Finding {
+        Finding::unknown(format!("the next object cannot be read: {error}"))
+    }
+}
+
+pub(crate) fn view<T: DeserializeOwned>(object: &Value) -> Outcome<T> {
+    T::deserialize(object)
+        .map_err(|e| Finding::unknown(format!("the object cannot be decoded: {e}")))
+}
+
+/// A built-in resource in the version `v1`.
+pub(crate) fn resource(group: &str, plural: &str) -> &'static Resource {
+    catalogue::by_name(group, "v1", plural).expect("it is in the catalogue")
+}
+
+/// `-n NAMESPACE NAME`, for the commands in remedies.
+pub(crate) fn arguments(metadata: &ObjectMeta) -> String {
+    match &*metadata.namespace {
+        "" => metadata.name.clone(),
+        namespace => format!("-n {namespace} {}", metadata.name),
+    }
+}
+
+/// How long ago an object was created.
+pub(crate) fn age(metadata: &ObjectMeta) -> SignedDuration {
+    let created = metadata
+        .creation_timestamp
+        .as_ref()
+        .and_then(|time| time.parse().ok());
+    Timestamp::now().duration_since(created.unwrap_or_default())
+}
+
+pub(crate) struct Inquiry {
+    pub(crate) client: Client,
+    pub(crate) chain: Vec<ChainLink>,
+    pub(crate) notes: Vec<String>,
+    /// How many connections to pods were checked.
+    pub(crate) connections: usize,
+    started_at: Instant,
+}
+
+impl Inquiry {
+    pub(crate) fn new(api: Arc<dyn Api>) -> Inquiry {
+        Inquiry {
+            client: Client::new(api, "kontiki"),
+            chain: Vec::new(),
+            notes: Vec::new(),
+            connections: 0,
+            started_at: Instant::now(),
+        }
+    }
+
+    /// Adds an object to the chain. One whose deletion is held up by a controller's finalizer ends
+    /// it.
+    pub(crate) fn enter(
+        &mut self,
+        kind: &str,
+        metadata: &ObjectMeta,
+        state: impl Into<String>,
+    ) -> Outcome {
+        self.chain.push(ChainLink {
+            kind: kind.to_owned(),
+            namespace: metadata.namespace.clone(),
+            name: metadata.name.clone(),
+            state: if metadata.is_deleting() {
+                "is being deleted".into()
+            } else {
+                state.into()
+            },
+            uid: metadata.uid.clone(),
+        });
+        let finalizer = metadata
+            .finalizers
+            .iter()
+            .find(|f| !OWN_FINALIZERS.contains(&f.as_str()));
+        match finalizer.filter(|_| metadata.is_deleting()) {
+            Some(finalizer) => Err(Finding::cause(
+                format!(
+                    "the {kind} {} stays until its finalizer {finalizer} is removed",
+                    metadata.name
+                ),
+                format!(
+                    "Check the controller that has set the finalizer. If it is gone for good, remove the finalizer with `kubectl edit {} {}`; what the controller would clean up then stays.",
+                    kind.to_lowercase(),
+                    arguments(metadata)
+                ),
+            )),
+            None => Ok(()),
+        }
+    }
+
+    fn check_time(&self) -> Outcome {
+        (self.started_at.elapsed() < TIME_MAX)
+            .then_some(())
+            .ok_or_else(|| Finding::unknown("there is too much to check"))
+    }
+
+    /// Reads an object of the query.
+    pub(crate) async fn require<T: DeserializeOwned>(
+        &self,
+        resource: &'static Resource,
+        namespace: &str,
+        name: &str,
+    ) -> Result<T, ApiError> {
+        let found = self
+            .client
+            .get(
+                resource,
+                if resource.namespaced { namespace } else { "" },
+                name,
+            )
+            .await;
+        found.map_err(|e| {
+            e.api_error()
+                .cloned()
+                .unwrap_or_else(|| ApiError::internal(e))
+        })
+    }
+
+    /// `None` if the object does not exist.
+    pub(crate) async fn get<T: DeserializeOwned>(
+        &self,
+        resource: &'static Resource,
+        namespace: &str,
+        name: &str,
+    ) -> Outcome<Option<T>> {
+        self.check_time()?;
+        match self.client.get(resource, namespace, name).await {
+            Err(e) if e.is_not_found() => Ok(None),
+            found => Ok(Some(found?)),
+        }
+    }
+
+    pub(crate) async fn list<T: DeserializeOwned>(
+        &self,
+        resource: &'static Resource,
+        namespace: &str,
+        label_selector: &str,
+    ) -> Outcome<Vec<T>> {
+        self.check_time()?;
+        let params = ListParams {
+            namespace: namespace.to_owned(),
+            label_selector: label_selector.to_owned(),
+            ..ListParams::default()
+        };
+        Ok(self.client.list(resource, params).await?)
+    }
+
+    /// The Events of an object, newest first.
+    pub(crate) async fn events(&self, namespace: &str, uid: &str) -> Outcome<Vec<Event>> {
+        let params = ListParams {
+            namespace: namespace.to_owned(),
+            field_selector: format!("involvedObject.uid={uid}"),
+            ..ListParams::default()
+        };
+        let mut events: Vec<Event> = self.client.list(known::events(), params).await?;
+        // Times have whole seconds.
+        events.sort_by_key(|e| {
+            std::cmp::Reverse((e.time(), e.metadata.resource_version.parse::<u64>().ok()))
+        });
+        Ok(events)
+    }
+
+    pub(crate) async fn conclude(mut self, outcome: Outcome) -> Explanation {
+        let no_fault = Finding {
+            verdict: Verdict::NoFault,
+            ..Finding::cause("all checks have passed", "")
+        };
+        let finding = outcome.err().unwrap_or(no_fault);
+        if let Some(last) = self
+            .chain
+            .last()
+            .filter(|_| finding.verdict != Verdict::Cause)
+        {
+            let events = self
+                .events(&last.namespace, &last.uid)
+                .await
+                .unwrap_or_default();
+            let recent = events
+                .iter()
+                .filter(|e| e.is_warning() && Timestamp::now().duration_since(e.time()) < RECENT);
+            self.notes.extend(
+                recent
+                    .filter(|e| !finding.message.contains(&e.message))
+                    .take(NOTES_MAX)
+                    .map(|e| format!("recent warning {}: {}", e.reason, e.message)),
+            );
+        }
+        Explanation {
+            chain: self.chain,
+            finding,
+            notes: self.notes,
+        }
+    }
+}

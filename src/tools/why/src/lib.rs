@@ -1,0 +1,199 @@
+//! `kontiki why`: follows the chain from an object to the first cause of its trouble, and names the
+//! remedy.
+//!
+//! Entry point: [`answer`], which a master calls for `/kontiki/v1/why`. The command and the
+//! dashboard print its [`Explanation`].
+//!
+//! Invariants: it only reads, with the rights of its user. A cause is what a component has reported
+//! about the present state, or what follows from objects that were read. Anything less is
+//! [`Verdict::Unknown`].
+
+mod inquiry;
+mod namespace;
+mod node;
+mod pod;
+mod route;
+mod scheduling;
+mod service;
+mod storage;
+mod views;
+mod workload;
+
+use std::sync::Arc;
+
+use kontiki_api::{ApiError, Reason, Resource, catalogue, interned};
+use kontiki_networkpolicy::verdict::ConnectionSource;
+use kontiki_networkpolicy::views::PodView;
+use kontiki_reconcile::Api;
+use serde_json::Value;
+
+pub use inquiry::{ChainLink, Explanation, Finding, Verdict};
+use inquiry::{Inquiry, Outcome};
+
+const SHORT_NAMES: [(&str, &str); 12] = [
+    ("po", "pods"),
+    ("deploy", "deployments"),
+    ("rs", "replicasets"),
+    ("sts", "statefulsets"),
+    ("ds", "daemonsets"),
+    ("cj", "cronjobs"),
+    ("svc", "services"),
+    ("ing", "ingresses"),
+    ("pvc", "persistentvolumeclaims"),
+    ("claim", "persistentvolumeclaims"),
+    ("no", "nodes"),
+    ("ns", "namespaces"),
+];
+
+/// The resource and the name in a text such as `deploy/web` or `deployment.apps/web`.
+fn parse_object(text: &str) -> Result<(&'static Resource, &str), ApiError> {
+    let parts = text
+        .split_once('/')
+        .filter(|(_, name)| !name.is_empty() && !name.contains('/'));
+    let (kind, name) = parts.ok_or_else(|| {
+        ApiError::bad_request(format!("{text:?} is not KIND/NAME, as in deployment/web"))
+    })?;
+    let kind = kind.to_lowercase();
+    let (word, group) = kind
+        .split_once('.')
+        .map_or((&*kind, None), |(word, group)| (word, Some(group)));
+    let word = SHORT_NAMES
+        .iter()
+        .find(|(short, _)| *short == word)
+        .map_or(word, |(_, plural)| plural);
+    let routes = interned::custom_resource(
+        "gateway.networking.k8s.io/v1",
+        "httproutes",
+        "HTTPRoute",
+        true,
+    );
+    let is_meant = |r: &&Resource| {
+        (r.plural == word || r.kind.eq_ignore_ascii_case(word))
+            && group.is_none_or(|g| g == r.group)
+    };
+    let resource = catalogue::all().iter().chain([routes]).find(is_meant).ok_or_else(|| {
+        ApiError::bad_request(format!("there are no rules for {kind:?}, only for the kinds of Kubernetes itself and HTTPRoute"))
+    })?;
+    Ok((resource, name))
+}
+
+/// The [`Explanation`] for a query with `object` (KIND/NAME), `namespace`, and optionally `from`: a
+/// pod, as NAME or NAMESPACE/NAME, whose connections to a Service or pod are in question.
+///
+/// # Errors
+/// The query is not valid, or its objects do not exist or may not be read.
+pub async fn answer(api: Arc<dyn Api>, query: Vec<(String, String)>) -> Result<Value, ApiError> {
+    let parameter = |name| {
+        query
+            .iter()
+            .find(|(key, value)| key == name && !value.is_empty())
+            .map(|(_, value)| value.as_str())
+    };
+    let (resource, name) = parse_object(parameter("object").unwrap_or_default())?;
+    let namespace = parameter("namespace").unwrap_or("default");
+    let mut inquiry = Inquiry::new(api);
+    let object: Value = inquiry.require(resource, namespace, name).await?;
+    let client: Option<Value> = match parameter("from") {
+        Some(_) if !matches!(resource.kind, "Service" | "Pod") => {
+            return Err(ApiError::new(
+                Reason::BadRequest,
+                "--from applies to a Service or a pod",
+            ));
+        }
+        Some(from) => {
+            let from = from.strip_prefix("pod/").unwrap_or(from);
+            let (namespace, name) = from.split_once('/').unwrap_or((namespace, from));
+            Some(
+                inquiry
+                    .require(catalogue::known::pods(), namespace, name)
+                    .await?,
+            )
+        }
+        None => None,
+    };
+    let outcome = match client {
+        Some(client) => explain_from(&mut inquiry, resource, &object, &client).await,
+        None => explain(&mut inquiry, resource, &object, ConnectionSource::Any).await,
+    };
+    Ok(serde_json::json!(inquiry.conclude(outcome).await))
+}
+
+async fn explain_from(
+    inquiry: &mut Inquiry,
+    resource: &Resource,
+    object: &Value,
+    client: &Value,
+) -> Outcome {
+    let source: PodView = inquiry::view(client)?;
+    explain(inquiry, resource, object, ConnectionSource::Pod(&source)).await?;
+    pod::explain_client(inquiry, &inquiry::view(client)?, resource.kind == "Service").await
+}
+
+async fn explain(
+    inquiry: &mut Inquiry,
+    resource: &Resource,
+    object: &Value,
+    source: ConnectionSource<'_>,
+) -> Outcome {
+    match resource.kind {
+        "Pod" => {
+            let pod = inquiry::view(object)?;
+            pod::explain(inquiry, &pod).await?;
+            service::explain_connections_to(inquiry, &pod, source).await
+        }
+        "Deployment" | "ReplicaSet" | "StatefulSet" | "DaemonSet" | "Job" | "CronJob" => {
+            workload::explain(inquiry, resource.kind, &inquiry::view(object)?).await
+        }
+        "Service" => service::explain(inquiry, &inquiry::view(object)?, None, source).await,
+        "Ingress" => route::explain_ingress(inquiry, &inquiry::view(object)?).await,
+        "HTTPRoute" => route::explain_http_route(inquiry, &inquiry::view(object)?).await,
+        "PersistentVolumeClaim" => {
+            if let Some(pod) = storage::explain(inquiry, &inquiry::view(object)?).await? {
+                pod::explain(inquiry, &pod).await?;
+                return Err(Finding::waiting(
+                    "its volume is created when its pod has a node",
+                ));
+            }
+            Ok(())
+        }
+        "Node" => node::explain(inquiry, &inquiry::view(object)?, true),
+        "Namespace" => namespace::explain(inquiry, &inquiry::view(object)?).await,
+        kind => {
+            let other: views::Object<(), ()> = inquiry::view(&Value::from_iter([(
+                "metadata",
+                object["metadata"].clone(),
+            )]))?;
+            inquiry.enter(kind, &other.metadata, "exists")?;
+            Err(Finding::unknown(format!(
+                "there are no rules for a {kind} that is not being deleted"
+            )))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn objects_are_named_as_in_kubectl() {
+        let kind = |text| parse_object(text).map(|(resource, _)| resource.kind).ok();
+        for text in [
+            "deploy/a",
+            "Deployment/a",
+            "deployments/a",
+            "deployment.apps/a",
+        ] {
+            assert_eq!(kind(text), Some("Deployment"), "{text}");
+        }
+        for text in [
+            "pod",
+            "pod/",
+            "pod/a/log",
+            "widget/a",
+            "service.serving.knative.dev/a",
+        ] {
+            assert_eq!(kind(text), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Why a namespace does not finish terminating.
+
+use kontiki_api::catalogue::{self, known};
+use kontiki_api::{Resource, conditions, interned};
+
+use crate::inquiry::{Finding, Inquiry, Outcome, resource};
+use crate::pod;
+use crate::views::{ConditionsStatus, Metadata, Object, Pod, views};
+
+views! {
+    struct NamespaceSpec { finalizers: Vec<String> }
+    struct DefinitionSpec { names: DefinitionNames, versions: Vec<DefinitionVersion> }
+    struct DefinitionNames { kind: String }
+    struct DefinitionVersion { name: String, served: bool }
+}
+
+pub(crate) async fn explain(
+    inquiry: &mut Inquiry,
+    namespace: &Object<NamespaceSpec, ConditionsStatus>,
+) -> Outcome {
+    let name = &namespace.metadata.name;
+    // The content has to go before the namespace's own finalizers matter.
+    let own_finalizer = inquiry.enter("Namespace", &namespace.metadata, "is active");
+    if !namespace.metadata.is_deleting() {
+        return Ok(());
+    }
+    let message = |kind| {
+        conditions::find(&namespace.status.conditions, kind)
+            .filter(|c| c.status == "True")
+            .map(|c| c.message.as_str())
+    };
+    let remaining = message("NamespaceContentRemaining").and_then(|text| text.split_once(": "));
+    for group_resource in remaining
+        .into_iter()
+        .flat_map(|(_, list)| list.split(", "))
+        .filter_map(|part| part.split(' ').next())
+    {
+        let Some(resource) = find_resource(inquiry, group_resource).await? else {
+            continue;
+        };
+        for object in inquiry.list::<Metadata>(resource, name, "").await? {
+            inquiry.enter(resource.kind, &object.metadata, "exists")?;
+            inquiry.chain.pop();
+        }
+    }
+    pod::explain_any(
+        inquiry,
+        &inquiry.list::<Pod>(known::pods(), name, "").await?,
+    )
+    .await?;
+    if let Some(text) = message("NamespaceDeletionDiscoveryFailure") {
+        let remedy = "Repair or delete the APIService that `kubectl get apiservices` shows as not available.";
+        return Err(Finding::cause(
+            format!("an API that may have objects in the namespace does not answer: {text}"),
+            remedy,
+        ));
+    }
+    if let Some(text) = message("NamespaceDeletionContentFailure") {
+        return Err(Finding::cause(
+            format!("its content cannot be deleted: {text}"),
+            "Correct or remove the webhook or policy that the message names.",
+        ));
+    }
+    own_finalizer?;
+    match namespace
+        .spec
+        .finalizers
+        .iter()
+        .find(|finalizer| *finalizer != "kubernetes")
+    {
+        Some(finalizer) => Err(Finding::cause(
+            format!("the namespace stays until the finalizer {finalizer} is removed from its spec"),
+            "Check the controller that has set it. If it is gone for good, remove the finalizer through the subresource finalize.",
+        )),
+        None => Err(Finding::waiting("its content is being deleted")),
+    }
+}
+
+/// The resource with a name such as `pods.` or `widgets.example.com`.
+async fn find_resource(inquiry: &Inquiry, name: &str) -> Outcome<Option<&'static Resource>> {
+    let (plural, group) = name.split_once('.').unwrap_or((name, ""));
+    if let Some(built_in) = catalogue::all()
+        .iter()
+        .find(|r| (r.plural, r.group) == (plural, group))
+    {
+        return Ok(Some(built_in));
+    }
+    let definitions = resource("apiextensions.k8s.io", "customresourcedefinitions");
+    let definition: Option<Object<DefinitionSpec, ConditionsStatus>> =
+        inquiry.get(definitions, "", name).await?;
+    Ok(definition.and_then(|Object { spec, .. }| {
+        let version = spec.versions.iter().find(|version| version.served)?;
+        Some(interned::custom_resource(
+            &format!("{group}/{}", version.name),
+            plural,
+            &spec.names.kind,
+            true,
+        ))
+    }))
+}

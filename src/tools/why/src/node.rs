@@ -1,0 +1,85 @@
+//! Why a node runs no pods.
+
+use kontiki_api::conditions;
+use kontiki_reconcile::COMPONENT_FAILED;
+
+use crate::inquiry::{Finding, Inquiry, Outcome};
+use crate::views::Node;
+
+pub(crate) fn is_ready(node: &Node) -> bool {
+    conditions::is_true(&node.status.conditions, "Ready")
+}
+
+/// With `is_subject`, also finds what keeps new pods away.
+pub(crate) fn explain(inquiry: &mut Inquiry, node: &Node, is_subject: bool) -> Outcome {
+    let name = &node.metadata.name;
+    inquiry.enter(
+        "Node",
+        &node.metadata,
+        if is_ready(node) {
+            "is ready"
+        } else {
+            "is not ready"
+        },
+    )?;
+    let doctor =
+        "`kontiki doctor` checks the machine, and `journalctl -u kontiki` there has its log.";
+    let ready = conditions::find(&node.status.conditions, "Ready");
+    if ready.is_none_or(|c| c.status == "Unknown") {
+        return Err(Finding::cause(
+            format!(
+                "the node {name} does not report: its machine or its service is off, or it cannot reach the masters"
+            ),
+            format!(
+                "Start the machine, and check its network. If it is lost, `kubectl delete machine.kontiki.dev {name}` lets its pods start elsewhere."
+            ),
+        ));
+    }
+    let is_problem = |c: &&conditions::Condition| {
+        let is_known = c.kind.ends_with("Pressure")
+            || c.kind.ends_with("Unavailable")
+            || c.kind == "FirewallBlocksPods";
+        c.status == "True" && (is_known || c.reason == COMPONENT_FAILED)
+    };
+    if let Some(condition) = node
+        .status
+        .conditions
+        .iter()
+        .find(is_problem)
+        .or(ready.filter(|c| c.status != "True"))
+    {
+        let remedy = match &*condition.kind {
+            "DiskPressure" => "Free space on its disk, or enlarge it.",
+            "MemoryPressure" | "PIDPressure" => {
+                "Move pods away, or give those without limits some."
+            }
+            _ => doctor,
+        };
+        return Err(Finding::cause(
+            format!(
+                "the node {name} has {}={}: {}",
+                condition.kind, condition.status, condition.message
+            ),
+            remedy,
+        ));
+    }
+    if is_subject && node.spec.unschedulable {
+        return Err(Finding::cause(
+            format!("the node {name} is cordoned, and gets no new pods"),
+            format!("`kubectl uncordon {name}`"),
+        ));
+    }
+    let taints = node
+        .spec
+        .taints
+        .iter()
+        .filter(|t| is_subject && t.effect != "PreferNoSchedule");
+    let taints = Vec::from_iter(taints.map(|t| format!("{}={}:{}", t.key, t.value, t.effect)));
+    match taints.is_empty() {
+        true => Ok(()),
+        false => Err(Finding::unknown(format!(
+            "the node works, but takes only pods that tolerate {}",
+            taints.join(", ")
+        ))),
+    }
+}

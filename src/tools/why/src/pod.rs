@@ -1,0 +1,512 @@
+//! Why a pod is not ready, has failed, or does not go away.
+
+use jiff::{SignedDuration, Timestamp};
+use kontiki_api::catalogue::known;
+use kontiki_api::conditions;
+
+use crate::inquiry::{self, Finding, Inquiry, Outcome};
+use crate::views::{ContainerStatus, Event, Node, Pod, StateDetails};
+use crate::{node, scheduling, storage};
+
+/// The time that the scheduler has to look at a pod.
+const SCHEDULER_TIME: SignedDuration = SignedDuration::from_secs(5);
+/// A container that has run for this long since its last end has recovered.
+const RECOVERY_TIME: SignedDuration = SignedDuration::from_mins(5);
+const LOG_LINES: usize = 5;
+const CREATE_IT: &str = "Create it in the pod's namespace, or correct the reference.";
+
+pub(crate) async fn explain(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
+    let (metadata, status) = (&pod.metadata, &pod.status);
+    let state = match &*status.phase {
+        "Running" if pod.is_ready() => "is ready".to_owned(),
+        "Running" => "is not ready".to_owned(),
+        phase => format!("is {phase}"),
+    };
+    inquiry.enter("Pod", metadata, state)?;
+    if !pod.has_ended() && !pod.spec.node_name.is_empty() {
+        check_node(inquiry, pod).await?;
+    }
+    if let Some(end) = &metadata.deletion_timestamp {
+        return Err(
+            match end
+                .parse::<Timestamp>()
+                .is_ok_and(|end| end > Timestamp::now())
+            {
+                true => Finding::waiting(format!(
+                    "its containers have until {end} to stop (terminationGracePeriodSeconds)"
+                )),
+                false => {
+                    Finding::unknown("its grace period is over, and its node has not removed it")
+                }
+            },
+        );
+    }
+    if status.phase == "Succeeded" {
+        return Ok(());
+    }
+    if status.phase == "Failed" && !status.reason.is_empty() {
+        let message = format!(
+            "its node has ended or refused the pod ({}): {}",
+            status.reason, status.message
+        );
+        return Err(Finding::cause(
+            message,
+            "Correct what the message names. This pod does not start again; its controller makes another.",
+        ));
+    }
+    if pod.spec.node_name.is_empty() {
+        return explain_unscheduled(inquiry, pod).await;
+    }
+    let events = inquiry.events(&metadata.namespace, &metadata.uid).await?;
+    // A later container may have failed while an earlier one is still starting.
+    let mut waiting = None;
+    for container in status
+        .init_container_statuses
+        .iter()
+        .chain(&status.container_statuses)
+    {
+        match explain_container(inquiry, pod, container, &events).await {
+            Err(finding) if finding.verdict == inquiry::Verdict::Cause => return Err(finding),
+            other => waiting = waiting.or(other.err()),
+        }
+    }
+    match conditions::find(&status.conditions, "Ready") {
+        _ if waiting.is_some() => waiting.map_or(Ok(()), Err),
+        _ if pod.is_ready() => Ok(()),
+        Some(c) if c.reason == "ReadinessGatesNotReady" => Err(Finding::cause(
+            format!("a readiness gate is closed: {}", c.message),
+            "Check the controller that sets this condition, or remove the gate from the template.",
+        )),
+        _ if status
+            .container_statuses
+            .iter()
+            .any(|c| c.state.terminated.is_some()) =>
+        {
+            let running = Vec::from_iter(
+                status
+                    .container_statuses
+                    .iter()
+                    .filter(|c| c.state.running.is_some())
+                    .map(|c| c.name.as_str()),
+            );
+            Err(Finding::waiting(format!(
+                "a container has completed, and the pod ends only when {} does too",
+                running.join(", ")
+            ))
+            .with_remedy(
+                "If that is a sidecar, make it an init container with restartPolicy: Always.",
+            ))
+        }
+        _ => Err(explain_set_up(&events)),
+    }
+}
+
+async fn check_node(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
+    let name = &pod.spec.node_name;
+    match inquiry.get::<Node>(known::nodes(), "", name).await {
+        Ok(None) => Err(Finding::cause(
+            format!("the pod's node {name} does not exist"),
+            "Correct or remove spec.nodeName.",
+        )),
+        Ok(Some(node)) if !node::is_ready(&node) => node::explain(inquiry, &node, false),
+        // The status of a pod on a silent node is outdated.
+        Err(_)
+            if conditions::is_true(&pod.status.conditions, "ContainersReady")
+                && !pod.is_ready()
+                && !pod.metadata.is_deleting() =>
+        {
+            let is_gated = conditions::find(&pod.status.conditions, "Ready")
+                .is_some_and(|c| c.reason == "ReadinessGatesNotReady");
+            is_gated.then_some(()).ok_or_else(|| {
+                Finding::unknown(format!(
+                    "its node {name} may be down; this user may not read nodes"
+                ))
+            })
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn explain_unscheduled(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
+    if let Some(gate) = pod.spec.scheduling_gates.first() {
+        let message = format!(
+            "the pod is not scheduled while it has the scheduling gate {}",
+            gate.name
+        );
+        return Err(Finding::cause(
+            message,
+            "Check the controller that removes this gate, or remove it yourself.",
+        ));
+    }
+    let scheduler = &pod.spec.scheduler_name;
+    let Some(condition) = conditions::find(&pod.status.conditions, "PodScheduled") else {
+        // The scheduler binds a pod only when its volumes are there.
+        check_claims(inquiry, pod).await?;
+        return Err(match inquiry::age(&pod.metadata) < SCHEDULER_TIME {
+            true => Finding::waiting("the scheduler has not looked at the pod yet"),
+            false if scheduler == "default-scheduler" => {
+                Finding::unknown("the scheduler has not reported on the pod")
+                    .with_remedy("`kontiki status`")
+            }
+            false => Finding::cause(
+                format!("no scheduler with the name {scheduler} has looked at the pod"),
+                "Start that scheduler, or remove spec.schedulerName.",
+            ),
+        });
+    };
+    let text = condition.message.to_lowercase();
+    if text.contains("persistentvolumeclaim") || text.contains("volume") {
+        check_claims(inquiry, pod).await?;
+    }
+    Err(scheduling::explain(inquiry, pod, &condition.message).await)
+}
+
+async fn check_claims(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
+    for name in pod.claims() {
+        let claim = inquiry
+            .get(
+                known::persistentvolumeclaims(),
+                &pod.metadata.namespace,
+                &name,
+            )
+            .await?;
+        let claim = claim.ok_or_else(|| {
+            Finding::cause(
+                format!("the PersistentVolumeClaim {name} does not exist"),
+                CREATE_IT,
+            )
+        })?;
+        storage::explain(inquiry, &claim).await?;
+        inquiry.chain.pop();
+    }
+    Ok(())
+}
+
+/// For a pod without containers, only the newest Event of its kubelet describes the present.
+fn explain_set_up(events: &[Event]) -> Finding {
+    let is_relevant = |e: &&Event| {
+        !matches!(
+            &*e.reason,
+            "Scheduled"
+                | "FailedScheduling"
+                | "DNSConfigForming"
+                | "FailedToRetrieveImagePullSecret"
+        )
+    };
+    match events.iter().find(is_relevant) {
+        Some(e)
+            if matches!(
+                &*e.reason,
+                "FailedMount" | "FailedAttachVolume" | "FailedMapVolume"
+            ) =>
+        {
+            let is_missing = e.message.contains("not found") || e.message.contains("non-existent");
+            Finding::cause(
+                format!("a volume is not ready: {}", e.message),
+                if is_missing {
+                    CREATE_IT
+                } else {
+                    "Correct the volume that the message names."
+                },
+            )
+        }
+        Some(e)
+            if matches!(
+                &*e.reason,
+                "FailedCreatePodSandBox" | "NetworkNotReady" | "FailedPrepareDynamicResources"
+            ) =>
+        {
+            Finding::cause(
+                format!("the node cannot set the pod up: {}", e.message),
+                "Correct what the message names; `kontiki doctor` checks the nodes.",
+            )
+        }
+        Some(e) if e.is_warning() => Finding::unknown("the pod has not started"),
+        Some(e) => Finding::waiting(format!("the pod is starting: {}", e.message)),
+        None => Finding::waiting("its node has not started the pod yet"),
+    }
+}
+
+async fn explain_container(
+    inquiry: &mut Inquiry,
+    pod: &Pod,
+    status: &ContainerStatus,
+    events: &[Event],
+) -> Outcome {
+    let (name, state) = (&status.name, &status.state);
+    let is_init = pod
+        .spec
+        .init_containers
+        .iter()
+        .any(|c| c.name == *name && c.restart_policy != "Always");
+    let own = || events.iter().filter(|e| e.is_about_container(name));
+    if let Some(end) = &state.terminated {
+        let is_done = end.exit_code == 0 && (is_init || pod.spec.restart_policy != "Always");
+        return if is_done {
+            Ok(())
+        } else {
+            Err(explain_end(inquiry, pod, status, end, events).await)
+        };
+    }
+    if let Some(running) = &state.running {
+        let running_for = Timestamp::now().duration_since(running.started_at);
+        // It has not outlasted its last run yet. `Unknown` is the end in a reboot.
+        let is_repeating = |end: &&StateDetails| {
+            running_for
+                < RECOVERY_TIME
+                    .min(end.finished_at.duration_since(end.started_at) * 2 + SCHEDULER_TIME)
+                && end.reason != "Unknown"
+        };
+        if let Some(end) = status.last_state.terminated.as_ref().filter(is_repeating) {
+            return Err(explain_end(inquiry, pod, status, end, events).await);
+        }
+        let probe = own().find(|e| {
+            e.reason == "Unhealthy"
+                && !e.message.starts_with("Liveness")
+                && e.time() >= running.started_at
+        });
+        return match probe {
+            _ if is_init => Err(Finding::waiting(format!(
+                "the init container {name} has been running for {} s",
+                running_for.as_secs()
+            ))
+            .with_remedy(format!(
+                "`kubectl logs {} -c {name}` may say what it waits for.",
+                inquiry::arguments(&pod.metadata)
+            ))),
+            _ if status.ready => Ok(()),
+            Some(probe) => Err(failing_probe(name, probe)),
+            None => Err(Finding::waiting(format!(
+                "the probes of the container {name} have not succeeded yet"
+            ))),
+        };
+    }
+    let waiting = state.waiting.clone().unwrap_or_default();
+    Err(match (&*waiting.reason, &status.last_state.terminated) {
+        ("CrashLoopBackOff", Some(end)) => explain_end(inquiry, pod, status, end, events).await,
+        ("ErrImagePull" | "ImagePullBackOff" | "ErrImageNeverPull" | "InvalidImageName", _) => {
+            let secret = events
+                .iter()
+                .find(|e| e.reason == "FailedToRetrieveImagePullSecret");
+            inquiry.notes.extend(secret.map(|e| e.message.clone()));
+            let error = own()
+                .find(|e| e.message.starts_with("Failed to pull"))
+                .map_or(&waiting.message, |e| &e.message);
+            Finding::cause(
+                format!(
+                    "the node does not get the image {} of the container {name}: {error}",
+                    status.image
+                ),
+                "Check the name, that the node reaches the registry, and the pod's imagePullSecrets. Without a registry, `kontiki image push FILE` provides it.",
+            )
+        }
+        ("" | "ContainerCreating" | "PodInitializing", _) => {
+            let has_started = pod
+                .status
+                .init_container_statuses
+                .iter()
+                .any(|c| c.state.waiting.is_none() || c.restart_count > 0);
+            if has_started {
+                Finding::waiting(format!("the container {name} waits for its turn"))
+            } else {
+                explain_set_up(events)
+            }
+        }
+        (reason, _) => {
+            let is_missing = waiting.message.contains("not found")
+                || waiting.message.contains("couldn't find key");
+            let remedy = if is_missing && reason == "CreateContainerConfigError" {
+                CREATE_IT
+            } else {
+                "Correct what the message names in the pod's spec."
+            };
+            Finding::cause(
+                format!(
+                    "the container {name} cannot start ({reason}): {}",
+                    waiting.message
+                ),
+                remedy,
+            )
+        }
+    })
+}
+
+fn failing_probe(container: &str, event: &Event) -> Finding {
+    Finding::cause(
+        format!(
+            "a probe of the container {container} fails: {}",
+            event.message.trim()
+        ),
+        "Correct the probe's port, path or command, or give the program more time. If the probe is right, the container's log may say more.",
+    )
+}
+
+async fn explain_end(
+    inquiry: &mut Inquiry,
+    pod: &Pod,
+    status: &ContainerStatus,
+    end: &StateDetails,
+    events: &[Event],
+) -> Finding {
+    let name = &status.name;
+    let during = |e: &&Event| e.is_about_container(name) && e.time() >= end.started_at;
+    let kill = events
+        .iter()
+        .filter(during)
+        .find(|e| e.reason == "Killing" && e.message.contains(" probe"));
+    let probe = events
+        .iter()
+        .filter(during)
+        .find(|e| e.reason == "Unhealthy" && !e.message.starts_with("Readiness"));
+    let hook = events
+        .iter()
+        .filter(during)
+        .find(|e| e.reason == "FailedPostStartHook");
+    if end.reason.ends_with("Unknown") {
+        return Finding::unknown(format!(
+            "the end of the container {name} was not seen, as happens when its node restarts"
+        ));
+    }
+    if end.reason == "OOMKilled" {
+        let limit = pod
+            .containers()
+            .find(|c| c.name == *name)
+            .and_then(|c| c.resources.limits.get("memory"));
+        let limit = limit.map_or("it has no limit".into(), |limit| {
+            format!("its limit is {limit}")
+        });
+        return Finding::cause(
+            format!("the container {name} was killed for lack of memory (OOMKilled); {limit}"),
+            "Raise its memory limit and request, or make it use less.",
+        );
+    }
+    if let Some(kill) = kill {
+        return failing_probe(name, probe.unwrap_or(kill));
+    }
+    if let Some(hook) = hook {
+        return Finding::cause(
+            format!(
+                "the postStart hook of the container {name} fails: {}",
+                hook.message.trim_end_matches([':', ' '])
+            ),
+            "Correct or remove the hook.",
+        );
+    }
+    if end.reason == "StartError" {
+        return Finding::cause(
+            format!("the container {name} cannot start: {}", end.message),
+            "Correct its command, its mounts or its security context.",
+        );
+    }
+    // The kubelet serves the log of a container that waits for its restart as the current one.
+    let is_previous = status.state.running.is_some();
+    let log = inquiry
+        .client
+        .api()
+        .tail_log(
+            (&pod.metadata.namespace, &pod.metadata.name),
+            name,
+            is_previous,
+            LOG_LINES,
+        )
+        .await;
+    inquiry.notes.extend(
+        log.unwrap_or_default()
+            .lines()
+            .map(|line| format!("log of {name}: {line}")),
+    );
+    inquiry.notes.extend(
+        Some(format!("termination message: {}", end.message.trim()))
+            .filter(|_| !end.message.is_empty()),
+    );
+    let logs = format!(
+        "`kubectl logs {} -c {name}{}`",
+        inquiry::arguments(&pod.metadata),
+        if is_previous { " --previous" } else { "" }
+    );
+    match end.exit_code {
+        0 => Finding::cause(
+            format!(
+                "the program of the container {name} exits with 0, and is started again and again"
+            ),
+            "Give it a command that keeps running, or use a Job.",
+        ),
+        // Events of the kubelet may have been dropped.
+        137 | 143 => Finding::unknown(format!(
+            "the container {name} has ended with the exit code {}, which mostly stands for a signal",
+            end.exit_code
+        ))
+        .with_remedy(logs),
+        code => Finding::cause(
+            format!("the program of the container {name} fails with the exit code {code}"),
+            format!("{logs} says why."),
+        ),
+    }
+}
+
+/// Explains pods until one has a cause; without one, returns the first other finding.
+pub(crate) async fn explain_any(inquiry: &mut Inquiry, pods: &[Pod]) -> Outcome {
+    const PODS_MAX: usize = 8;
+    let restarts = |pod: &Pod| {
+        pod.status
+            .container_statuses
+            .iter()
+            .map(|c| c.restart_count)
+            .sum::<u32>()
+    };
+    let mut suspects =
+        Vec::from_iter(pods.iter().filter(|pod| {
+            pod.status.phase != "Succeeded" && (!pod.is_ready() || restarts(pod) > 0)
+        }));
+    suspects.sort_by_key(|pod| {
+        (
+            pod.metadata.is_deleting(),
+            pod.has_ended(),
+            pod.is_ready(),
+            inquiry::age(&pod.metadata),
+        )
+    });
+    let (length, mut first) = (inquiry.chain.len(), None);
+    for pod in suspects.into_iter().take(PODS_MAX) {
+        match explain(inquiry, pod).await {
+            Err(finding) if finding.verdict == inquiry::Verdict::Cause => return Err(finding),
+            outcome => {
+                let links = inquiry.chain.split_off(length);
+                first = first.or(outcome.err().map(|finding| (links, finding)));
+            }
+        }
+    }
+    first.map_or(Ok(()), |(links, finding)| {
+        inquiry.chain.extend(links);
+        Err(finding)
+    })
+}
+
+/// Checks what a client needs for a connection, after all else has passed.
+pub(crate) async fn explain_client(inquiry: &mut Inquiry, client: &Pod, uses_dns: bool) -> Outcome {
+    let (name, spec) = (&client.metadata.name, &client.spec);
+    if client.status.phase != "Running" {
+        return explain(inquiry, client).await;
+    }
+    check_node(inquiry, client).await?;
+    if uses_dns
+        && (spec.dns_policy == "Default" || spec.host_network && spec.dns_policy == "ClusterFirst")
+    {
+        let policy = if spec.host_network {
+            "ClusterFirstWithHostNet"
+        } else {
+            "ClusterFirst"
+        };
+        return Err(Finding::cause(
+            format!(
+                "the client {name} uses the name servers of its node, which do not know the names of Services"
+            ),
+            format!("Give it dnsPolicy: {policy}."),
+        ));
+    }
+    inquiry.notes.push(
+        "no packet was sent from the client; `kontiki doctor` tries the paths between the nodes"
+            .into(),
+    );
+    Ok(())
+}

@@ -1,0 +1,183 @@
+//! Why the scheduler finds no node for a pod. The reasons are the scheduler's; the nodes are named
+//! where their number equals its count.
+
+use kontiki_api::catalogue::known;
+use kontiki_api::labels::Selector;
+use kontiki_api::taints::{Taint, is_tolerated};
+
+use crate::inquiry::{Finding, Inquiry};
+use crate::views::{Node, Pod, labels_text};
+
+const NAMES_MAX: usize = 5;
+/// A part of each reason, and its remedy.
+const REMEDIES: [(&str, &str); 11] = [
+    (
+        "Insufficient",
+        "Lower the pod's requests, or add a node that has room; `kubectl describe nodes` shows what is taken.",
+    ),
+    ("Too many pods", "Add a node, or raise maxPods."),
+    (
+        "free ports",
+        "Remove the hostPort, or run no more such pods than there are nodes. A rollout needs maxSurge: 0, as the old pod has the port.",
+    ),
+    (
+        "PersistentVolume's node affinity",
+        "The volume is on another node; let the pod run there.",
+    ),
+    (
+        "persistent volumes to bind",
+        "Create a PersistentVolume that fits the claim, or give the claim a class that provisions one.",
+    ),
+    (
+        "anti-affinity",
+        "Add nodes, or make the anti-affinity a preference.",
+    ),
+    (
+        "pod affinity",
+        "Start the pods that the affinity selects, or correct it.",
+    ),
+    (
+        "topology spread",
+        "Give the nodes the label of the topologyKey, or relax the constraint.",
+    ),
+    (
+        "node affinity/selector",
+        "Label a node, or correct the pod's nodeSelector and node affinity.",
+    ),
+    (
+        "untolerated taint",
+        "Give the pod a toleration, or remove the taint; `kontiki why node/NAME` explains those of the node itself.",
+    ),
+    ("were unschedulable", "`kubectl uncordon NODE`"),
+];
+
+/// The counts and reasons in `0/3 nodes are available: 1 Insufficient cpu, 2 Too many pods.`
+fn parse(message: &str) -> Option<Vec<(usize, &str)>> {
+    let (_, rest) = message.split_once(" nodes are available: ")?;
+    let summary = rest
+        .split_once(". ")
+        .map_or(rest.trim_end_matches('.'), |(first, _)| first);
+    let part = |part| {
+        str::split_once(part, ' ').and_then(|(count, reason)| Some((count.parse().ok()?, reason)))
+    };
+    summary.split(", ").map(part).collect()
+}
+
+fn untolerated<'a>(pod: &Pod, node: &'a Node) -> Option<&'a Taint> {
+    node.spec
+        .taints
+        .iter()
+        .find(|t| t.effect != "PreferNoSchedule" && !is_tolerated(&pod.spec.tolerations, t))
+}
+
+/// The first of the scheduler's simple filters that rejects a node, as a part of its reason.
+fn simple_filter(pod: &Pod, node: &Node) -> Option<&'static str> {
+    let affinity = &pod
+        .spec
+        .affinity
+        .node_affinity
+        .required_during_scheduling_ignored_during_execution;
+    let is_selected = Selector::from_map(&pod.spec.node_selector).matches(&node.metadata.labels)
+        && affinity.as_ref().is_none_or(|a| a.matches(&node.metadata));
+    let filters = [
+        (node.spec.unschedulable, "were unschedulable"),
+        (untolerated(pod, node).is_some(), "untolerated taint"),
+        (!is_selected, "Pod's node affinity/selector"),
+    ];
+    filters
+        .into_iter()
+        .find_map(|(rejects, reason)| rejects.then_some(reason))
+}
+
+fn describe(pod: &Pod, nodes: &[Node], (count, reason): (usize, &str)) -> String {
+    let with_filter = |is_wanted: &dyn Fn(Option<&str>) -> bool| {
+        Vec::from_iter(nodes.iter().filter(|n| is_wanted(simple_filter(pod, n))))
+    };
+    let mut rejected = with_filter(&|filter| filter.is_some_and(|f| reason.contains(f)));
+    if rejected.is_empty() {
+        rejected = with_filter(&|filter| filter.is_none());
+    }
+    let name = |node: &&Node| match untolerated(pod, node).filter(|_| reason.contains("taint")) {
+        Some(taint) => format!(
+            "{} with {}={}:{}",
+            node.metadata.name, taint.key, taint.value, taint.effect
+        ),
+        None => node.metadata.name.clone(),
+    };
+    let mut details = Vec::from_iter(
+        rejected
+            .iter()
+            .filter(|_| rejected.len() == count)
+            .take(NAMES_MAX)
+            .map(name),
+    );
+    if !details.is_empty() && count > NAMES_MAX {
+        details.push("…".into());
+    }
+    if let Some(resource) = reason.strip_prefix("Insufficient ") {
+        let requests = Vec::from_iter(
+            pod.containers()
+                .filter_map(|c| c.resources.requests.get(resource).cloned()),
+        );
+        details.push(format!("the pod requests {}", requests.join(" and ")));
+    } else if reason.contains("affinity/selector") && !pod.spec.node_selector.is_empty() {
+        details.push(format!(
+            "the pod selects {}",
+            labels_text(&pod.spec.node_selector)
+        ));
+    }
+    match details.is_empty() {
+        true => format!("{count} {reason}"),
+        false => format!("{count} {reason} ({})", details.join(", ")),
+    }
+}
+
+/// `message` is that of the pod's condition `PodScheduled`.
+pub(crate) async fn explain(inquiry: &Inquiry, pod: &Pod, message: &str) -> Finding {
+    let remedy = REMEDIES
+        .iter()
+        .find(|(part, _)| message.contains(part))
+        .map_or("", |(_, remedy)| remedy);
+    let Some(reasons) = parse(message) else {
+        return Finding::cause(format!("no node fits: {message}"), remedy);
+    };
+    let nodes: Vec<Node> = inquiry
+        .list(known::nodes(), "", "")
+        .await
+        .unwrap_or_default();
+    let parts = Vec::from_iter(
+        reasons
+            .into_iter()
+            .map(|reason| describe(pod, &nodes, reason)),
+    );
+    Finding::cause(format!("no node fits: {}", parts.join("; ")), remedy)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn nodes_are_named_only_if_their_number_is_the_schedulers() {
+        let taint = json!({"key": "gpu", "effect": "NoSchedule"});
+        let nodes = json!([{"metadata": {"name": "a"}, "spec": {"taints": [taint]}}, {"metadata": {"name": "b"}}, {"metadata": {"name": "c"}}]);
+        let nodes: Vec<Node> = serde_json::from_value(nodes).expect("nodes");
+        let message = "0/3 nodes are available: 1 Too many pods, 1 node(s) had untolerated taint(s), 2 node(s) had no volume. preemption: 0/3.";
+        let parts = parse(message)
+            .expect("a summary")
+            .into_iter()
+            .map(|reason| describe(&Pod::default(), &nodes, reason));
+        let expected = [
+            "1 Too many pods",
+            "1 node(s) had untolerated taint(s) (a with gpu=:NoSchedule)",
+            "2 node(s) had no volume (b, c)",
+        ];
+        assert_eq!(Vec::from_iter(parts), expected);
+        assert_eq!(
+            parse("0/3 nodes are available: persistentvolumeclaim \"d\" not found."),
+            None
+        );
+    }
+}

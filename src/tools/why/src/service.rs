@@ -1,0 +1,410 @@
+//! Why connections to a Service or a pod fail.
+
+use std::collections::{BTreeMap, HashMap};
+
+use kontiki_api::catalogue::known;
+use kontiki_api::labels::Selector;
+use kontiki_networkpolicy::verdict::{ConnectionSource, PodConnection};
+use kontiki_networkpolicy::views::{PodView, PolicyView, PortOrName};
+use serde_json::Value;
+
+use crate::inquiry::{self, Finding, Inquiry, Outcome, resource};
+use crate::views::{Metadata, Object, Pod, labels_text, views};
+use crate::workload::Workload;
+use crate::{pod, workload};
+
+/// So many of a Service's pods are connected to.
+const PODS_MAX: usize = 5;
+const CONNECTIONS_MAX: usize = 30;
+
+pub(crate) type Service = Object<ServiceSpec, ServiceStatus>;
+
+views! {
+    struct ServiceSpec {
+        r#type: String,
+        external_name: String,
+        #[serde(rename = "clusterIP")]
+        cluster_ip: String,
+        selector: BTreeMap<String, String>,
+        ports: Vec<ServicePort>,
+        publish_not_ready_addresses: bool,
+        internal_traffic_policy: String,
+    }
+    struct ServicePort { name: String, protocol: String, port: u16, target_port: Option<PortOrName> }
+    struct ServiceStatus { load_balancer: LoadBalancer }
+    struct LoadBalancer { ingress: Vec<Value> }
+    struct EndpointSlice { endpoints: Vec<Value> }
+}
+
+/// `port` limits the checks to one port of the Service.
+pub(crate) async fn explain(
+    inquiry: &mut Inquiry,
+    service: &Service,
+    port: Option<u16>,
+    source: ConnectionSource<'_>,
+) -> Outcome {
+    let Service {
+        metadata,
+        spec,
+        status,
+    } = service;
+    let (namespace, selector) = (&metadata.namespace, labels_text(&spec.selector));
+    inquiry.enter(
+        "Service",
+        metadata,
+        if selector.is_empty() {
+            "has no selector".into()
+        } else {
+            format!("selects {selector}")
+        },
+    )?;
+    if spec.r#type == "ExternalName" {
+        return Err(Finding::unknown(format!(
+            "it is only another name for {}, which is not checked",
+            spec.external_name
+        )));
+    }
+    if selector.is_empty() {
+        let label = format!("kubernetes.io/service-name={}", metadata.name);
+        let slices: Vec<EndpointSlice> = inquiry
+            .list(known::endpointslices(), namespace, &label)
+            .await?;
+        return Err(
+            match slices.iter().all(|slice| slice.endpoints.is_empty()) {
+                true => Finding::cause(
+                    "the Service has no selector, and no EndpointSlice gives it addresses",
+                    "Add spec.selector, or an EndpointSlice.",
+                ),
+                false => {
+                    Finding::unknown("its addresses come from EndpointSlices, and are not checked")
+                }
+            },
+        );
+    }
+    let mut pods: Vec<Pod> = inquiry.list(known::pods(), namespace, &selector).await?;
+    pods.retain(|pod| !pod.has_ended() && !pod.metadata.is_deleting());
+    if pods.is_empty() {
+        return Err(explain_missing_pods(inquiry, service).await?);
+    }
+    let ready = Vec::from_iter(pods.iter().filter(|pod| {
+        pod.is_ready() || spec.publish_not_ready_addresses && pod.status.phase == "Running"
+    }));
+    if ready.is_empty() {
+        pod::explain_any(inquiry, &pods).await?;
+        return Err(Finding::waiting("no pod of the Service is ready yet"));
+    }
+    if let ConnectionSource::Pod(client) = source
+        && spec.internal_traffic_policy == "Local"
+        && !ready
+            .iter()
+            .any(|pod| pod.spec.node_name == client.node_name)
+    {
+        let message = format!(
+            "the Service has internalTrafficPolicy: Local, and no ready pod on the client's node {}",
+            client.node_name
+        );
+        return Err(Finding::cause(
+            message,
+            "Set the policy to Cluster, or run a pod on each node.",
+        ));
+    }
+    let mut doubt = None;
+    for port in spec
+        .ports
+        .iter()
+        .filter(|p| port.is_none_or(|wanted| wanted == p.port))
+        .take(CONNECTIONS_MAX + 1)
+    {
+        let targets = Vec::from_iter(
+            ready
+                .iter()
+                .filter_map(|pod| Some((*pod, target_port(pod, port)?))),
+        );
+        if let (Some(PortOrName::Name(name)), true) = (&port.target_port, targets.is_empty()) {
+            let message = format!(
+                "the Service's port {} has the targetPort {name}, and no pod has a {} port of that name",
+                port.port, port.protocol
+            );
+            return Err(Finding::cause(
+                message,
+                "Correct the targetPort, or name the container's port so.",
+            ));
+        }
+        if let Some((_, number)) = targets
+            .first()
+            .filter(|(_, number)| spec.cluster_ip == "None" && *number != port.port)
+        {
+            let message = format!(
+                "the Service is headless, so it translates no port: clients have to use {number}, and not {}",
+                port.port
+            );
+            doubt = doubt.or(Some(Finding::unknown(message)));
+        }
+        let (length, mut has_good_pod, mut cause) = (inquiry.chain.len(), false, None);
+        for (pod, number) in targets.into_iter().take(PODS_MAX) {
+            match check_connection(inquiry, pod, (&port.protocol, number), source).await {
+                Ok(()) => has_good_pod = true,
+                Err(finding) if finding.verdict == inquiry::Verdict::Cause => {
+                    cause = cause.or(Some(finding));
+                }
+                Err(finding) => doubt = doubt.or(Some(finding)),
+            }
+        }
+        if let Some(cause) = cause {
+            inquiry.chain.truncate(length + 1);
+            let remedy = "Other pods of the Service accept connections: check whether its selector should match this one.";
+            return Err(if has_good_pod {
+                cause.with_remedy(remedy)
+            } else {
+                cause
+            });
+        }
+    }
+    if spec.r#type == "LoadBalancer" && status.load_balancer.ingress.is_empty() && port.is_none() {
+        let events = inquiry.events(namespace, &metadata.uid).await?;
+        return Err(match events.iter().find(|e| e.is_warning()) {
+            Some(e) => Finding::cause(
+                format!("the Service gets no external address: {}", e.message),
+                "Use another port, or set spec.network.loadBalancerPool of the ClusterConfig.",
+            ),
+            None => Finding::unknown(
+                "its pods work, but no load balancer has given the Service an address",
+            ),
+        });
+    }
+    pod::explain_any(inquiry, &pods).await?;
+    doubt.map_or(Ok(()), Err)
+}
+
+fn target_port(pod: &Pod, port: &ServicePort) -> Option<u16> {
+    match &port.target_port {
+        Some(PortOrName::Number(number)) => u16::try_from(*number).ok(),
+        Some(PortOrName::Name(name)) => {
+            let mut all = pod.containers().flat_map(|c| &c.ports);
+            all.find(|p| p.name == *name && p.protocol == port.protocol)
+                .map(|p| p.container_port)
+        }
+        None => Some(port.port),
+    }
+}
+
+async fn explain_missing_pods(inquiry: &mut Inquiry, service: &Service) -> Outcome<Finding> {
+    let (namespace, wanted) = (&service.metadata.namespace, &service.spec.selector);
+    for resource in
+        ["deployments", "statefulsets", "daemonsets"].map(|plural| resource("apps", plural))
+    {
+        let all: Vec<Workload> = inquiry.list(resource, namespace, "").await?;
+        if let Some(found) = all
+            .iter()
+            .find(|w| Selector::from_map(wanted).matches(&w.spec.template.metadata.labels))
+        {
+            workload::explain(inquiry, resource.kind, found).await?;
+            return Ok(Finding::waiting("its pods are starting"));
+        }
+    }
+    let pods: Vec<Metadata> = inquiry.list(known::pods(), namespace, "").await?;
+    let likeness = |pod: &&Metadata| {
+        let common = |(key, value): (&String, &String)| {
+            pod.metadata.labels.get(key).map_or(0, |own| {
+                if own == value {
+                    1000
+                } else {
+                    1 + own
+                        .chars()
+                        .zip(value.chars())
+                        .take_while(|(a, b)| a == b)
+                        .count()
+                }
+            })
+        };
+        wanted.iter().map(common).sum::<usize>()
+    };
+    let nearest = pods
+        .iter()
+        .filter(|pod| likeness(pod) > 0)
+        .max_by_key(likeness);
+    inquiry.notes.extend(nearest.map(|pod| {
+        format!(
+            "the most similar pod is {}, with {}",
+            pod.metadata.name,
+            labels_text(&pod.metadata.labels)
+        )
+    }));
+    let message = format!(
+        "the selector {} matches no running pod in the namespace {namespace}",
+        labels_text(wanted)
+    );
+    Ok(Finding::cause(
+        message,
+        "Correct the selector, or the labels of the pods.",
+    ))
+}
+
+/// Checks the connections of a client to the ports that a pod declares.
+pub(crate) async fn explain_connections_to(
+    inquiry: &mut Inquiry,
+    pod: &Pod,
+    source: ConnectionSource<'_>,
+) -> Outcome {
+    if matches!(source, ConnectionSource::Any) {
+        return Ok(());
+    }
+    let ports = Vec::from_iter(pod.containers().flat_map(|c| &c.ports));
+    for port in &ports {
+        check_connection(inquiry, pod, (&port.protocol, port.container_port), source).await?;
+    }
+    match ports.is_empty() {
+        true => Err(Finding::unknown(
+            "the pod declares no port; ask about its Service",
+        )),
+        false => Ok(()),
+    }
+}
+
+async fn check_connection(
+    inquiry: &mut Inquiry,
+    pod: &Pod,
+    (protocol, port): (&str, u16),
+    source: ConnectionSource<'_>,
+) -> Outcome {
+    let (namespace, name) = (&pod.metadata.namespace, &pod.metadata.name);
+    inquiry.connections += 1;
+    if inquiry.connections > CONNECTIONS_MAX {
+        return Err(Finding::unknown(format!(
+            "only the first {CONNECTIONS_MAX} pairs of a pod and a port were checked"
+        )));
+    }
+    let policies = check_policies(inquiry, pod, (protocol, port), source).await;
+    let declared = Vec::from_iter(
+        pod.containers()
+            .flat_map(|c| &c.ports)
+            .map(|p| format!("{}/{}", p.container_port, p.protocol)),
+    );
+    let is_declared = declared.contains(&format!("{port}/{protocol}"));
+    let hint = if is_declared || declared.is_empty() {
+        String::new()
+    } else {
+        format!("; it declares {}", declared.join(", "))
+    };
+    let accepts = match protocol {
+        "TCP" => inquiry
+            .client
+            .api()
+            .accepts_connections((namespace, name), port)
+            .await
+            .ok(),
+        _ => None,
+    };
+    if accepts == Some(false) {
+        inquiry.enter("Pod", &pod.metadata, "is ready")?;
+        return Err(Finding::cause(
+            format!("the pod {name} refuses connections to its port {port}{hint}"),
+            "Set the Service's targetPort to the port of the program, and let the program listen on all addresses, not on localhost.",
+        ));
+    }
+    policies?;
+    match accepts.is_none() && !is_declared {
+        true => Err(Finding::unknown(format!(
+            "the pod {name} may not listen on {port}/{protocol}, which could not be tried{hint}"
+        ))),
+        false => Ok(()),
+    }
+}
+
+async fn check_policies(
+    inquiry: &Inquiry,
+    pod: &Pod,
+    (protocol, port): (&str, u16),
+    source: ConnectionSource<'_>,
+) -> Outcome {
+    let mut namespaces = vec![&pod.metadata.namespace];
+    if let ConnectionSource::Pod(client) = source {
+        namespaces.push(&client.metadata.namespace);
+    }
+    namespaces.dedup();
+    let mut policies: Vec<PolicyView> = Vec::new();
+    for namespace in &namespaces {
+        policies.extend(
+            inquiry
+                .list(
+                    resource("networking.k8s.io", "networkpolicies"),
+                    namespace,
+                    "",
+                )
+                .await?,
+        );
+    }
+    if policies.is_empty() {
+        return Ok(());
+    }
+    let mut labels = HashMap::new();
+    for namespace in namespaces {
+        let found: Option<Metadata> = inquiry.get(known::namespaces(), "", namespace).await?;
+        labels.insert(namespace.clone(), found.unwrap_or_default().metadata.labels);
+    }
+    let destination: Option<PodView> = inquiry
+        .get(known::pods(), &pod.metadata.namespace, &pod.metadata.name)
+        .await?;
+    let destination = destination.unwrap_or_default();
+    let connection = PodConnection {
+        source,
+        destination: &destination,
+        protocol,
+        port,
+        namespaces: &labels,
+    };
+    let names = |found: Vec<&PolicyView>| {
+        Some(Vec::from_iter(found.iter().map(|p| p.metadata.key())).join(", "))
+            .filter(|names| !names.is_empty())
+    };
+    let target = format!(
+        "the port {port}/{protocol} of the pod {}",
+        pod.metadata.name
+    );
+    let (client, peer) = match source {
+        ConnectionSource::Pod(client) => {
+            (format!("the pod {}", client.metadata.name), "the client")
+        }
+        ConnectionSource::Gateway => (
+            "the gateway of other nodes".to_owned(),
+            "the namespace gateway.kontiki.dev",
+        ),
+        ConnectionSource::Any => ("every pod".to_owned(), "its clients"),
+    };
+    if let Some(names) = names(connection.dropped_at_egress(&policies)) {
+        let message = format!(
+            "the NetworkPolicy {names} drops connections that leave {client} for {target}: no egress rule allows them"
+        );
+        return Err(Finding::cause(
+            message,
+            "Add an egress rule for that pod and port.",
+        ));
+    }
+    if let Some(names) = names(connection.dropped_at_ingress(&policies)) {
+        let message = format!(
+            "the NetworkPolicy {names} drops connections from {client} to {target}: no ingress rule allows them"
+        );
+        return Err(Finding::cause(
+            message,
+            format!(
+                "Add an ingress rule for {peer}. Its ports are those of the pod, and a peer of another namespace needs a namespaceSelector."
+            ),
+        ));
+    }
+    let stranger = PodView::default();
+    let of_stranger = PodConnection {
+        source: ConnectionSource::Pod(&stranger),
+        ..connection
+    };
+    let is_egress = |p: &PolicyView| p.spec.policy_types.iter().any(|t| t == "Egress");
+    let mut restricting = of_stranger.dropped_at_ingress(&policies);
+    restricting.extend(policies.iter().filter(|p| is_egress(p)));
+    restricting.dedup_by_key(|p| &p.metadata.uid);
+    match names(restricting).filter(|_| matches!(source, ConnectionSource::Any)) {
+        Some(names) => Err(Finding::unknown(format!(
+            "it depends on the client, because of the NetworkPolicy {names}"
+        ))
+        .with_remedy("Name the client with --from POD.")),
+        None => Ok(()),
+    }
+}
