@@ -4,8 +4,12 @@
 //! `lab heal` removes the faults of one node or of all nodes, and starts killed nodes. The `vote`
 //! of a node is its Raft role.
 
+mod alerts;
+mod dashboard;
 // ClusterConfig, Machine, Addon and Revocation.
 mod declared;
+// `kontiki why`, `doctor` and `support-bundle`.
+mod diagnosis;
 // A lab whose kubelets have an in-memory container runtime.
 mod fake_nodes;
 // A long-running test: workloads of every kind while the leader is killed.
@@ -348,7 +352,9 @@ fn heal_does_not_wait_for_a_removed_master_and_it_can_join_again() -> Result<()>
     };
     lab.run_subcommand(
         "exec",
-        &[&leader, "--", "kontiki", "members", "remove", removed],
+        &[
+            &leader, "--", "kontiki", "members", "remove", "--yes", removed,
+        ],
     )?;
     lab.run_subcommand("heal", &[])?;
     let node = lab.node(removed)?;

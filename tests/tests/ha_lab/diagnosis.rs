@@ -1,0 +1,209 @@
+//! `kontiki why`, `doctor` and `support-bundle`, in a lab with broken objects and broken machines.
+
+use anyhow::{Context, Result, ensure};
+use kontiki_schema::yaml;
+use kontiki_tests::lab::TestLab;
+use kontiki_tests::lifecycle::Administrator;
+use kontiki_tests::{process, wait};
+use serde_json::Value;
+
+const DEADLINE: std::time::Duration = std::time::Duration::from_secs(90);
+
+/// The exit code and the output of a command.
+fn run(lab: &TestLab, line: &str) -> Result<(Option<i32>, String)> {
+    let kubeconfig = format!("--kubeconfig={}", lab.lab().kubeconfig().display());
+    let output = process::output(
+        &lab.program().to_string_lossy(),
+        &Vec::from_iter(line.split(' ').chain([&*kubeconfig])),
+    )?;
+    Ok((
+        output.status.code(),
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+    ))
+}
+
+fn wait_for(lab: &TestLab, line: &str, code: i32, text: &str) -> Result<()> {
+    wait::until(line, DEADLINE, || {
+        let found = run(lab, line)?;
+        ensure!(
+            found.0 == Some(code) && found.1.contains(text),
+            "expected {text:?}: {found:?}"
+        );
+        Ok(())
+    })
+}
+
+fn complete(mut object: Value) -> Value {
+    object["apiVersion"] = object.get("apiVersion").cloned().unwrap_or("v1".into());
+    let path = if object["kind"] == "Pod" {
+        "/spec"
+    } else {
+        "/spec/template/spec"
+    };
+    if let Some(pod) = object.pointer_mut(path) {
+        pod["terminationGracePeriodSeconds"] = 1.into();
+        for (_, containers) in pod
+            .as_object_mut()
+            .into_iter()
+            .flatten()
+            .filter(|(field, _)| field.ends_with("ontainers"))
+        {
+            for container in containers
+                .as_array_mut()
+                .into_iter()
+                .flatten()
+                .filter(|c| c["image"].is_null())
+            {
+                container["image"] = "nginx:stable".into();
+            }
+        }
+    }
+    object
+}
+
+#[test]
+fn causes_are_named_and_a_support_bundle_has_no_secret() -> Result<()> {
+    let lab = TestLab::start_with_masters(1, &["--workers", "2"])?;
+    let admin = Administrator::new(&lab)?;
+    admin.kontiki(&format!("image push {}", xtask::artefacts::web_image()?))?;
+    let objects: Vec<Value> = yaml::parse_documents(include_str!("broken.yaml"))
+        .map(|o| o.map(complete))
+        .collect::<Result<_, _>>()?;
+    admin.apply(
+        &objects
+            .iter()
+            .map(|object| format!("{object}\n"))
+            .collect::<String>(),
+    )?;
+    admin.kubectl("delete namespace ending --wait=false")?;
+    for object in &objects {
+        let text = |path: &[&str]| kontiki_api::object::text(object, path);
+        let [expected, from] = ["why", "from"].map(|key| text(&["metadata", "annotations", key]));
+        if !expected.is_empty() {
+            let line = format!(
+                "why {}/{} --from={from}",
+                text(&["kind"]),
+                text(&["metadata", "name"])
+            );
+            wait_for(
+                &lab,
+                &line,
+                if expected == "No fault" { 0 } else { 3 },
+                expected,
+            )?;
+        }
+    }
+    admin.kubectl("set image statefulset/repaired a=nginx:stable")?;
+    wait_for(
+        &lab,
+        "why sts/repaired",
+        3,
+        "kubectl delete pod -n default repaired-0",
+    )?;
+    // Many pods have asked for the pushed image at once.
+    let events = admin.kubectl("get events")?;
+    ensure!(!events.contains("cannot get the pushed image"), "{events}");
+    wait_for(&lab, "why pod/absent", 1, "not found")?;
+
+    wait_for(&lab, "why pod/planted", 3, "probe with PLANTED")?;
+    let token = admin.kontiki("token create")?;
+    let bundle = lab.path().join("bundle.tar.gz").display().to_string();
+    admin.kontiki(&format!("support-bundle {bundle}"))?;
+    let (names, content) = (
+        process::run("tar", &["-tzf", &bundle])?,
+        process::run("tar", &["-xzOf", &bundle])?,
+    );
+    for file in [
+        "master-1/kontiki.log",
+        "master-1/metrics.txt",
+        "worker-2/kontiki.log",
+        "worker-2/options.yaml",
+        "clusterconfigs.json",
+        "doctor.txt",
+    ] {
+        ensure!(names.contains(file), "{file} is not in {names}");
+    }
+    ensure!(
+        content.contains("Readiness probe failed: (removed)")
+            && content.contains("the API is ready")
+            && !content.contains("missing: ")
+    );
+    for secret in ["PLANTED", "PRIVATE KEY", &token.trim()[7..]] {
+        content
+            .lines()
+            .find(|line| line.contains(secret))
+            .map_or(Ok(()), |line| Err(anyhow::anyhow!("the bundle has {line}")))?;
+    }
+    broken_machines_are_found(&lab)
+}
+
+fn broken_machines_are_found(lab: &TestLab) -> Result<()> {
+    let in_worker =
+        |script: &str| lab.run_subcommand("exec", &["worker-2", "--", "sh", "-ec", script]);
+    let drop_packets = |rule: &str| {
+        in_worker(&format!(
+            "nft 'add table inet fault; flush table inet fault; add chain inet fault in {{ type filter hook input priority 0; }}; add rule inet fault in {rule} drop'"
+        ))
+    };
+    wait_for(
+        lab,
+        "doctor",
+        0,
+        "1 other nodes answer through the pod network",
+    )?;
+    drop_packets("udp dport 8473 udp length gt 1200")?;
+    wait_for(lab, "doctor", 3, "large packets to worker-2 are lost")?;
+    drop_packets("udp dport 8473")?;
+    wait_for(
+        lab,
+        "doctor",
+        3,
+        "no answer from worker-1 through the pod network",
+    )?;
+    in_worker(
+        "nft 'add chain inet fault forward { type filter hook forward priority 0; policy drop; }'",
+    )?;
+    let before_installation = in_worker(
+        "/proc/1/exe doctor --host worker --data-dir /tmp/new --config-dir /tmp/new -o json || true",
+    )?;
+    let checks: Value = serde_json::from_str(&before_installation)?;
+    let failed = checks["worker-2"]
+        .as_array()
+        .context("no checks")?
+        .iter()
+        .filter(|check| check["result"] == "failed");
+    let failed = Vec::from_iter(failed.filter_map(|check| check["name"].as_str()));
+    ensure!(failed == ["ports", "firewall"], "{checks}");
+    lab.run_subcommand("kill", &["master-1"])?;
+    wait_for(lab, "status", 4, "no master answers")
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn no_request_fails_in_the_demo() -> Result<()> {
+        let (program, dir) = (process::kontiki_path()?, tempfile::tempdir()?);
+        let lab = |command| {
+            process::run(
+                &program.to_string_lossy(),
+                &[
+                    "lab",
+                    command,
+                    "--dir",
+                    &dir.path().join("lab").to_string_lossy(),
+                ],
+            )
+        };
+        let output = lab("demo");
+        lab("down")?;
+        let output = output?;
+        ensure!(
+            output.contains("has lost its power")
+                && output.contains("\n0 of ")
+                && output.contains("/dashboard/#"),
+            "{output}"
+        );
+        Ok(())
+    }
+}
