@@ -9,6 +9,7 @@
 //! starts is stopped, by process id.
 
 pub mod bench;
+pub mod browser;
 pub mod conformance;
 pub mod faults;
 // The calls, responses and watch events that clients record during faults, and their consistency

@@ -16,6 +16,7 @@ use kontiki_tests::bench::{
     network_policies, node, pod_network, restart, scale, server, service_proxy, services, store,
     store_child, worker_join,
 };
+use kontiki_tests::browser;
 
 /// The same allocator as in `kontiki`.
 #[global_allocator]
@@ -39,6 +40,7 @@ const PARTS: &[&str] = &[
     "scale",
     "gateway",
     "lifecycle",
+    "dashboard",
 ];
 /// The parts of `make bench-ha`.
 const HA_PARTS: &[&str] = &["store", "catch-up", "restart", "join", "failover"];
@@ -148,6 +150,7 @@ fn measure(part: &str, o: &Options) -> Result<()> {
         "scale" => scale::run(&o.kontiki, &o.steps, o.nodes, o.measurement_duration, print),
         "gateway" => run_example("gateway_bench"),
         "lifecycle" => lifecycle::run(&o.kontiki, print),
+        "dashboard" => browser::run(&browser::start_lab(&o.kontiki, 1)?, "figures.mjs"),
         "node" => node::run(&o.kontiki, print),
         "worker" => worker_join::run(&o.kontiki, print),
         "kubelet" => kubelet::run(&o.kontiki, print),

@@ -1,45 +1,13 @@
-//! The dashboard in Chromium. The tests are in `src/master/dashboard/ui/test`.
+//! The dashboard in Chromium.
 
-use std::process::Command;
+use anyhow::Result;
+use kontiki_tests::{browser, process};
 
-use anyhow::{Result, ensure};
-use kontiki_tests::lab::TestLab;
-use kontiki_tests::lifecycle::Administrator;
-
-/// Runs a file of tests in the network of a worker, which has no route out of the lab.
 fn run_in_browser(file: &str, masters: usize) -> Result<()> {
-    let lab = TestLab::start_with_masters(
-        masters,
-        &["--workers", "1", "--api-virtual-ip", "192.0.2.100"],
-    )?;
-    let admin = Administrator::new(&lab)?;
-    admin.kontiki(&format!("image push {}", xtask::artefacts::web_image()?))?;
-    let server = regex::Regex::new(r"https://[\d.:]+")?;
-    let kubeconfig = std::fs::read_to_string(admin.kubeconfig())?;
-    std::fs::write(
-        admin.kubeconfig(),
-        &*server.replace_all(&kubeconfig, "https://192.0.2.100:6443"),
-    )?;
-    let status = Command::new("nsenter")
-        .args([
-            "-t",
-            &lab.lab().init_pid_on_host("worker-1")?.to_string(),
-            "-n",
-            "node",
-            file,
-        ])
-        .current_dir(concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../src/master/dashboard/ui/test"
-        ))
-        .env("KUBECONFIG", admin.kubeconfig())
-        .env("KONTIKI", lab.program())
-        .env("KONTIKI_LAB_DIR", lab.path())
-        .env("no_proxy", "*")
-        .env("NO_PROXY", "*")
-        .status()?;
-    ensure!(status.success(), "{file} has failed");
-    Ok(())
+    browser::run(
+        &browser::start_lab(&process::kontiki_path()?, masters)?,
+        file,
+    )
 }
 
 #[test]

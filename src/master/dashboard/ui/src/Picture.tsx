@@ -6,7 +6,7 @@ import { Card, type Tone } from "./parts";
 import { listPath, objectHref, selectorText, type Resource } from "./resources";
 
 const BOXES_MAX = 8;
-const [WIDTH, HEIGHT, GAP_X, GAP_Y] = [186, 48, 40, 12];
+const [WIDTH, HEIGHT, GAP_X, GAP_Y] = [180, 48, 30, 12];
 
 interface Box {
   id: string;
@@ -19,7 +19,7 @@ interface Box {
 
 const owns = (owner: KubeObject, object: KubeObject) => !!object.metadata.ownerReferences?.some((o) => o.uid === owner.metadata.uid);
 const isReady = (pod: KubeObject) => !!pod.status?.conditions?.some((c: Condition) => c.type === "Ready" && c.status === "True");
-const shorten = (name: string) => (name.length > 23 ? `${name.slice(0, 11)}…${name.slice(-11)}` : name);
+const shorten = (name: string) => (name.length > 21 ? `${name.slice(0, 11)}…${name.slice(-8)}` : name);
 
 function selects(service: KubeObject, labels: Record<string, string> = {}) {
   const selector = Object.entries(service.spec.selector ?? {});

@@ -1,4 +1,4 @@
-// What the tests share. tests/tests/ha_lab/dashboard.rs starts their lab, and sets the environment.
+// What the tests share. tests/src/browser.rs starts their lab, and sets the environment.
 // With SCREENSHOTS=DIR they also save the pages that they check.
 
 import assert from "node:assert/strict";
@@ -41,8 +41,10 @@ export const go = (page, path) => page.evaluate((path) => (location.hash = path)
 export const see = (page, text) => page.getByText(text).first().waitFor();
 export const press = (scope, name) => scope.getByRole("button", { name, exact: true }).click();
 
+export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+
 export async function until(what, condition) {
-  for (const start = Date.now(); !(await condition()); await new Promise((resolve) => setTimeout(resolve, 200))) {
+  for (const start = Date.now(); !(await condition()); await sleep(200)) {
     assert.ok(Date.now() - start < TIMEOUT_MS, what);
   }
 }
