@@ -103,6 +103,7 @@ fn causes_are_named_and_a_support_bundle_has_no_secret() -> Result<()> {
     // Many pods have asked for the pushed image at once.
     let events = admin.kubectl("get events")?;
     ensure!(!events.contains("cannot get the pushed image"), "{events}");
+    wait_for(&lab, "why machine master-1", 0, "No fault")?;
     wait_for(&lab, "why pod/absent", 1, "not found")?;
 
     wait_for(&lab, "why pod/planted", 3, "probe with PLANTED")?;

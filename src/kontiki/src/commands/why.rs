@@ -14,8 +14,8 @@ use super::output;
 #[derive(Debug, clap::Args)]
 pub(crate) struct WhyArgs {
     /// A workload, pod, Service, Ingress, HTTPRoute, claim, node or namespace, as in deploy/web
-    #[arg(value_name = "KIND/NAME")]
-    object: String,
+    #[arg(value_name = "KIND/NAME", num_args = 1..=2, required = true)]
+    object: Vec<String>,
     /// Its namespace [default: that of the kubeconfig, else default]
     #[arg(long, short, value_name = "NAME")]
     namespace: Option<String>,
@@ -68,8 +68,12 @@ fn describe(explanation: &Explanation) -> String {
 pub(super) async fn run(args: &WhyArgs) -> Result<()> {
     let ReportArgs { access, format } = &args.report;
     let namespace = access.namespace(args.namespace.as_deref());
-    let [object, namespace, from] = [Some(&args.object), namespace.as_ref(), args.from.as_ref()]
-        .map(|v| percent_encode(v.map_or("", String::as_str)));
+    let [object, namespace, from] = [
+        Some(&args.object.join("/")),
+        namespace.as_ref(),
+        args.from.as_ref(),
+    ]
+    .map(|v| percent_encode(v.map_or("", String::as_str)));
     let path = format!("/kontiki/v1/why?object={object}&namespace={namespace}&from={from}");
     let answer = access
         .connect()?

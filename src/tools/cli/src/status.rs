@@ -172,6 +172,8 @@ async fn read(client: &RestClient, checks: StatusChecks, out: &mut Lines) -> Res
     if checks.nodes
         && let Err(e) = check_nodes(&api, out).await
     {
+        // A list that was refused says nothing about the nodes.
+        anyhow::ensure!(!e.is::<CallError>(), e);
         problems.push(format!("{e:#}"));
     }
     ProblemFound::check(&problems)

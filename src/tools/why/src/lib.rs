@@ -30,7 +30,10 @@ use serde_json::Value;
 pub use inquiry::{ChainLink, Explanation, Finding, Verdict};
 use inquiry::{Inquiry, Outcome};
 
-const SHORT_NAMES: [(&str, &str); 12] = [
+const SHORT_NAMES: [(&str, &str); 15] = [
+    ("cm", "configmaps"),
+    ("sa", "serviceaccounts"),
+    ("pv", "persistentvolumes"),
     ("po", "pods"),
     ("deploy", "deployments"),
     ("rs", "replicasets"),
@@ -67,12 +70,13 @@ fn parse_object(text: &str) -> Result<(&'static Resource, &str), ApiError> {
         "HTTPRoute",
         true,
     );
+    let machines = interned::custom_resource("kontiki.dev/v1", "machines", "Machine", false);
     let is_meant = |r: &&Resource| {
         (r.plural == word || r.kind.eq_ignore_ascii_case(word))
             && group.is_none_or(|g| g == r.group)
     };
-    let resource = catalogue::all().iter().chain([routes]).find(is_meant).ok_or_else(|| {
-        ApiError::bad_request(format!("there are no rules for {kind:?}, only for the kinds of Kubernetes itself and HTTPRoute"))
+    let resource = catalogue::all().iter().chain([routes, machines]).find(is_meant).ok_or_else(|| {
+        ApiError::bad_request(format!("{kind:?} is no built-in kind; of the custom resources, only HTTPRoute and Machine are explained"))
     })?;
     Ok((resource, name))
 }
@@ -157,6 +161,7 @@ async fn explain(
             Ok(())
         }
         "Node" => node::explain(inquiry, &inquiry::view(object)?, true),
+        "Machine" => node::explain_machine(inquiry, &inquiry::view(object)?),
         "Namespace" => namespace::explain(inquiry, &inquiry::view(object)?).await,
         kind => {
             let other: views::Object<(), ()> = inquiry::view(&Value::from_iter([(

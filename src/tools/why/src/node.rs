@@ -83,3 +83,33 @@ pub(crate) fn explain(inquiry: &mut Inquiry, node: &Node, is_subject: bool) -> O
         ))),
     }
 }
+
+/// The leader has written what is wrong into the conditions.
+pub(crate) fn explain_machine(inquiry: &mut Inquiry, machine: &Node) -> Outcome {
+    let state = if is_ready(machine) {
+        "is ready"
+    } else {
+        "is not ready"
+    };
+    let finalizer = inquiry.enter("Machine", &machine.metadata, state);
+    match machine
+        .status
+        .conditions
+        .iter()
+        .find(|c| c.status != "True")
+    {
+        Some(c)
+            if matches!(
+                &*c.reason,
+                "Staging" | "Pending" | "Draining" | "Changing" | "Removing"
+            ) =>
+        {
+            Err(Finding::waiting(c.message.clone()))
+        }
+        Some(c) => Err(Finding::cause(
+            c.message.clone(),
+            "`kontiki doctor` checks the machine, and `journalctl -u kontiki` there has its log.",
+        )),
+        None => finalizer,
+    }
+}

@@ -305,7 +305,7 @@ async fn check_connection(
     policies?;
     match accepts.is_none() && !is_declared {
         true => Err(Finding::unknown(format!(
-            "the pod {name} may not listen on {port}/{protocol}, which could not be tried{hint}"
+            "the pod {name} may not listen on {port}/{protocol}, which is tried only for TCP, and with the right to get pods/proxy{hint}"
         ))),
         false => Ok(()),
     }

@@ -112,7 +112,10 @@ function actionsFor(resource: Resource, object: KubeObject): Action[] {
     resource.verbs.includes("delete") &&
       may("delete", id) && {
         title: "Delete",
-        effect: "This cannot be undone. What it owns or contains is deleted too.",
+        effect:
+          id === "machines.kontiki.dev"
+            ? "The machine is drained, leaves the cluster and is revoked. A master no longer counts for the quorum."
+            : "This cannot be undone. What it owns or contains is deleted too.",
         run: () =>
           call(path, { method: "DELETE", body: { propagationPolicy: "Background", preconditions: { uid } } }).then(() =>
             navigate({ path: [id] }),

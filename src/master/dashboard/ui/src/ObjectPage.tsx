@@ -2,7 +2,7 @@
 
 import { Actions } from "./Actions";
 import { withQuery, type Condition, type KubeObject } from "./api";
-import { useList, usePoll } from "./live";
+import { useList, usePoll, type Column } from "./live";
 import { Logs } from "./Logs";
 import { age, Badge, Card, Events, lazy, ObjectLink, Problem, Prose, Table, type Tone } from "./parts";
 import { Picture } from "./Picture";
@@ -23,6 +23,7 @@ const EXPLAINED = [
   "persistentvolumeclaims",
   "nodes",
   "namespaces",
+  "machines.kontiki.dev",
 ];
 const VERDICTS: Record<string, [string, Tone]> = {
   NoFault: ["No fault", "good"],
@@ -38,6 +39,8 @@ interface Explanation {
   remedy: string;
   notes: string[];
 }
+
+const nameSelector = (name: string) => `metadata.name=${name.replace(/[\\,=]/g, "\\$&")}`;
 
 /** The answer of `kontiki why`. */
 function Why({ resource, object: { metadata } }: { resource: Resource; object: KubeObject }) {
@@ -97,13 +100,19 @@ function Summary({ resource, object }: { resource: Resource; object: KubeObject 
         ? selectorText(spec.selector)
         : "";
   const podFilter = resource.id === "nodes" ? metadata.name : selector;
+  const table = useList(apiPath(resource, metadata.namespace), { fieldSelector: nameSelector(metadata.name) }, true);
+  const isFact = ({ name, priority }: Column) => !priority && name !== "Name" && name !== "Age";
+  const cells = table.columns.flatMap((column, index) =>
+    isFact(column) ? [[column.name, String(table.items[0]?.cells[index] ?? "")]] : [],
+  );
   const facts = {
     Namespace: metadata.namespace,
+    ...(Object.fromEntries(cells) as object),
     Created: `${age(metadata.creationTimestamp)} ago`,
     Deleted: metadata.deletionTimestamp,
     Owner: metadata.ownerReferences?.map((owner) => <ObjectLink to={{ ...owner, namespace: metadata.namespace }} />),
     Node: resource.id === "pods" && spec.nodeName && <a href={objectHref("nodes", { name: spec.nodeName })}>{spec.nodeName}</a>,
-    Address: ["pods", "services"].includes(resource.id) && (status?.podIP ?? spec.clusterIP),
+    Address: resource.id === "pods" && status?.podIP,
     Pods: podFilter && <a href={href({ path: ["pods"], query: { q: podFilter, ns: metadata.namespace ?? "" } })}>{podFilter}</a>,
     Labels:
       metadata.labels &&
@@ -144,7 +153,7 @@ function Summary({ resource, object }: { resource: Resource; object: KubeObject 
 
 export function ObjectPage({ resource, namespace, name }: { resource: Resource; namespace: string; name: string }) {
   const { items, isLoaded, error } = useList(apiPath(resource, namespace), {
-    fieldSelector: `metadata.name=${name.replace(/[\\,=]/g, "\\$&")}`,
+    fieldSelector: nameSelector(name),
   });
   const object = items[0] && { ...items[0], apiVersion: resource.apiVersion, kind: resource.kind };
   const isPod = resource.id === "pods";
@@ -175,7 +184,7 @@ export function ObjectPage({ resource, namespace, name }: { resource: Resource; 
             )}
           </nav>
           {tab === "summary" && <Summary resource={resource} object={object} />}
-          {tab === "yaml" && <YamlEditor object={object} />}
+          {tab === "yaml" && <YamlEditor object={object} mayWrite={may("patch", resource.id)} />}
           {tab === "logs" && isPod && <Logs pod={object} />}
           {tab === "shell" && isPod && <Terminal pod={object} />}
         </>

@@ -7,6 +7,7 @@ import { useList, usePoll } from "./live";
 import { age, Badge, Card, Events, Prose, Table, toneOf, type Tone } from "./parts";
 import { listPath, may, objectHref } from "./resources";
 import { href, namespace } from "./router";
+import { isOffline } from "./session";
 
 const ROWS_MAX = 10;
 const GIB = 2 ** 30;
@@ -14,7 +15,7 @@ const EXPIRY_WARNING_MS = 30 * 86400 * 1000;
 const UNITS: Record<string, number> = { m: 1e-3, Ki: 2 ** 10, Mi: 2 ** 20, Gi: GIB, Ti: 2 ** 40 };
 /** What to do about a condition of the ClusterConfig that is false, by its reason. */
 const REMEDIES: Record<string, string> = {
-  Unhealthy: "Start the machine, or delete its Machine if it is lost. `kontiki doctor` checks all of them.",
+  Unhealthy: "`kontiki doctor` checks all machines.",
   TooFewMasters: "`kontiki token create --role server --print-join-command` prints the command for another master.",
   MastersDown: "Bring the others back before you restart one.",
   Failing: "Correct `spec.backups` of the ClusterConfig.",
@@ -210,7 +211,11 @@ export function Overview() {
   const isAllowed = may("list", "pods") || may("list", "clusterconfigs.kontiki.dev");
   return (
     <>
-      {config?.status ? <Health config={config} problems={problems} /> : <h1>{namespace() ? `Namespace ${namespace()}` : "Overview"}</h1>}
+      {config?.status && !isOffline.value ? (
+        <Health config={config} problems={problems} />
+      ) : (
+        <h1>{namespace() ? `Namespace ${namespace()}` : "Overview"}</h1>
+      )}
       {!config &&
         problems.map((text) => (
           <p class="problem" role="alert">

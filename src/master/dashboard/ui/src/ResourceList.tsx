@@ -29,8 +29,13 @@ export function ResourceList({ resource }: { resource: Resource }) {
     );
     // The cells of the server are as old as the last change.
     for (const field of all.filter((f) => f.name === "Age")) field.text = (row) => row.metadata.creationTimestamp ?? "";
-    if (all.length && !all.some((f) => f.name === "Name")) all.push({ name: "Name", text: (row) => row.metadata.name });
-    if (resource.namespaced && !namespace()) all.splice(1, 0, { name: "Namespace", text: (row) => row.metadata.namespace! });
+    if (all.length && resource.kind !== "Event" && !all.some((f) => f.name === "Name"))
+      all.push({ name: "Name", text: (row) => row.metadata.name });
+    if (resource.namespaced && !namespace())
+      all.splice(matchMedia("(max-width: 800px)").matches ? all.length : 1, 0, {
+        name: "Namespace",
+        text: (row) => row.metadata.namespace!,
+      });
     return all;
   }, [columns]);
   const rows = useMemo(() => {
@@ -48,7 +53,12 @@ export function ResourceList({ resource }: { resource: Resource }) {
   const widths = useMemo(
     () =>
       fields.map((f) =>
-        f.name === "Age" ? 8 : Math.min(70, items.reduce((most, row) => Math.max(most, f.text(row).length), f.name.length) + 6),
+        f.name === "Age"
+          ? 8
+          : Math.min(
+              f.name === "Message" ? 120 : Math.min(40, innerWidth / 18),
+              items.reduce((most, row) => Math.max(most, f.text(row).length), f.name.length) + 6,
+            ),
       ),
     [items, fields],
   );
@@ -60,7 +70,7 @@ export function ResourceList({ resource }: { resource: Resource }) {
   const shown = rows.slice(first, top + Math.ceil(screen.height / ROW_PX) + SPARE_ROWS);
   const spacer = (count: number) => count > 0 && <tr aria-hidden="true" style={{ height: `${count * ROW_PX}px` }} />;
   const cell = (row: KubeObject, { name, text }: Field) => {
-    if (name === "Name") return <a href={objectHref(resource.id, row.metadata)}>{row.metadata.name}</a>;
+    if (name === (resource.kind === "Event" ? "Reason" : "Name")) return <a href={objectHref(resource.id, row.metadata)}>{text(row)}</a>;
     if (name === "Age") return age(text(row));
     return /^(Status|Ready|Type)$/.test(name) && toneOf(text(row)) ? <Badge tone={toneOf(text(row))}>{text(row)}</Badge> : text(row);
   };
@@ -108,7 +118,7 @@ export function ResourceList({ resource }: { resource: Resource }) {
             {shown.map((row, index) => (
               <tr key={row.metadata.uid} aria-rowindex={first + index + 2}>
                 {fields.map((field) => (
-                  <td>{cell(row, field)}</td>
+                  <td title={field.text(row)}>{cell(row, field)}</td>
                 ))}
               </tr>
             ))}

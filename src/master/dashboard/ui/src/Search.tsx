@@ -82,6 +82,7 @@ export function Search({ onClose }: { onClose: () => void }) {
           </li>
         ))}
       </ul>
+      {!found.length && <p class="quiet">No kind, workload, pod, Service, Ingress, claim or node has this name.</p>}
     </Dialog>
   );
 }

@@ -53,7 +53,7 @@ function Navigation() {
       {Object.entries(SECTIONS).map(section)}
       <span class="section">More</span>
       {link("kinds", "All kinds")}
-      {link("create", "Create")}
+      {resources.value.some((r) => may("patch", r.id)) && link("create", "Create")}
     </nav>
   );
 }
@@ -105,7 +105,7 @@ function Page() {
     return (
       <>
         <h1>Create</h1>
-        <YamlEditor />
+        <YamlEditor mayWrite />
       </>
     );
   if (!resource) return <h1>The cluster has no resource {id}</h1>;
@@ -119,11 +119,9 @@ function OfflineNotice() {
   return (
     <div class="offline" role="alert">
       The master does not answer, so this page may be out of date. It goes on by itself when a master has this address. Or continue at
-      {session
-        .value!.masters.filter((address) => address !== location.host)
-        .map((address) => (
-          <button onClick={() => open(address)}>{address}</button>
-        ))}
+      {session.value!.masters.map((address) => (
+        <button onClick={() => open(address)}>{address}</button>
+      ))}
     </div>
   );
 }
@@ -144,12 +142,18 @@ export function Shell() {
       (error) => setState({ error: error.message }),
     );
   }, [selected, connectionEpoch.value, route.value.path[0] === "kinds"]);
+  // A link from a user who sees all namespaces selects none.
+  const { path } = route.value;
+  useEffect(() => {
+    if (state.namespace === "" && path.length === 3 && !may("list", path[0])) navigate({ query: { ns: path[1] } }, true);
+  }, [state, path]);
   useEffect(() => {
     const onKey = (event: KeyboardEvent) => {
-      if ((event.target as Element).closest("input, select, textarea, [contenteditable]")) return;
+      const isSlash = event.key === "/" && !(event.target as Element).closest("input, select, textarea, [contenteditable]");
+      const isShortcut = event.key === "k" && (event.ctrlKey || event.metaKey) && !(event.target as Element).closest(".console");
       const filter = document.querySelector<HTMLElement>("main input[type=search]");
-      if (event.key === "/" && filter) filter.focus();
-      else if (event.key === "/" || (event.key === "k" && (event.ctrlKey || event.metaKey))) setSearching(true);
+      if (isSlash && filter) filter.focus();
+      else if (isSlash || isShortcut) setSearching(true);
       else return;
       event.preventDefault();
     };

@@ -17,7 +17,7 @@ const createElement = document.createElement.bind(document);
 document.createElement = (name: string) => Object.assign(createElement(name), name === "style" && { nonce });
 
 /** Returns the function that ends it. */
-function connect(element: HTMLElement, { metadata }: KubeObject, container: string, onEnd: (problem: string) => void) {
+function connect(element: HTMLElement, { metadata }: KubeObject, container: string, command: string, onEnd: (problem: string) => void) {
   const terminal = new Xterm({ fontSize: 13, screenReaderMode: true, theme: { background: "#0d1117" } });
   const fit = new FitAddon();
   terminal.loadAddon(fit);
@@ -27,7 +27,7 @@ function connect(element: HTMLElement, { metadata }: KubeObject, container: stri
     ["stdin", "true"],
     ["stdout", "true"],
     ["tty", "true"],
-    ...SHELL.map((word) => ["command", word]),
+    ...(command ? command.split(/ +/) : SHELL).map((word) => ["command", word]),
   ]);
   const encodedToken = btoa(token.value!).replace(/=/g, "").replace(/\+/g, "-").replace(/\//g, "_");
   const socket = new WebSocket(`wss://${location.host}${apiPath(byId("pods")!, metadata.namespace, metadata.name)}/exec?${query}`, [
@@ -69,15 +69,22 @@ export default function Terminal({ pod }: { pod: KubeObject }) {
   const container = selectedContainer(pod);
   // A link must not run anything in a container, so the shell opens at a click.
   const [attempt, setAttempt] = useState(0);
+  const [command, setCommand] = useState("");
   const [problem, setProblem] = useState("");
   useEffect(() => {
     setProblem("");
-    return attempt ? connect(element.current!, pod, container, setProblem) : undefined;
+    return attempt ? connect(element.current!, pod, container, command.trim(), setProblem) : undefined;
   }, [container, attempt]);
   return (
     <>
       <div class="title">
         <ContainerPicker pod={pod} />
+        <input
+          aria-label="Command"
+          placeholder="bash, else sh"
+          value={command}
+          onInput={(event) => setCommand(event.currentTarget.value)}
+        />
         <button class="primary" onClick={() => setAttempt(attempt + 1)}>
           {attempt ? "New shell" : "Open a shell"}
         </button>

@@ -23,12 +23,11 @@ const colours = HighlightStyle.define([
 ]);
 
 interface Change {
-  path: string;
-  href: string;
-  body: KubeObject;
   before: string;
   after: string;
-  force: boolean;
+  /** What the diff does not show. */
+  notice: string;
+  save: () => Promise<unknown>;
 }
 
 /** The object without the fields that the server writes. Its uid keeps an apply from creating it anew. */
@@ -37,19 +36,46 @@ function editable({ apiVersion, kind, metadata, status: _, ...rest }: KubeObject
   return stringify({ apiVersion, kind, metadata: own, ...rest }, YAML);
 }
 
-const apply = ({ path, body, force }: Pick<Change, "path" | "body" | "force">, dryRun = "") =>
-  patch(withQuery(path, { fieldManager: "kontiki-dashboard", fieldValidation: "Strict", force, dryRun }), body, "apply");
+const parseText = (text: string) =>
+  parse(text, { ...YAML, customTags: (all) => all.filter((tag) => !(tag as { tag: string }).tag.endsWith(":timestamp")) });
 
-async function preview(text: string, force: boolean): Promise<Change> {
-  const body = parse(text, { ...YAML, customTags: (all) => all.filter((tag) => !(tag as { tag: string }).tag.endsWith(":timestamp")) });
+/** The paths of all fields. An item of a list is known by its name, else by its place. */
+function pathsOf(value: any, path = ""): string[] {
+  const children = typeof value === "object" ? Object.entries<any>(value ?? {}) : [];
+  return [path, ...children.flatMap(([key, child]) => pathsOf(child, `${path}.${(Array.isArray(value) && child?.name) || key}`))];
+}
+
+/** `original` is the text that the editor has begun with, if it was that of an object. */
+async function preview(text: string, original?: string): Promise<Change> {
+  const body = parseText(text);
   const resource = byKind(String(body?.apiVersion), body?.kind);
   if (!resource || !body.metadata?.name)
     throw new Error("The text has to be one object with apiVersion, kind and metadata.name, of a kind that the cluster serves.");
   const target = { namespace: body.metadata.namespace ?? (namespace() || "default"), name: body.metadata.name };
   const path = apiPath({ ...resource, apiVersion: body.apiVersion }, target.namespace, target.name);
-  const after = await apply({ path, body, force }, "All");
-  const before = await call(path).then(editable, (error) => (error.code === 404 ? "" : Promise.reject(error)));
-  return { path, body, force, before, after: editable(after), href: objectHref(resource.id, target) };
+  const url = (dryRun: string, force = false) =>
+    withQuery(path, { fieldManager: "kontiki-dashboard", fieldValidation: "Strict", force, dryRun });
+  const live: KubeObject | undefined = await call(path).catch((error) => (error.code === 404 ? undefined : Promise.reject(error)));
+  let notice = live && !original ? "This object exists already. " : "";
+  let write = (dryRun = "") => patch(url(dryRun), body, "apply");
+  let after = await write("All").catch((error) => {
+    if (!(error instanceof ApiError && error.message.startsWith("Apply failed with"))) throw error;
+    notice += `This takes fields over from another manager, which may set them back: ${error.message.replace(/^Apply failed with [^:]*: /, "")}`;
+    write = (dryRun = "") => patch(url(dryRun, true), body, "apply");
+    return write("All");
+  });
+  const [wanted, remaining] = [body, after].map((object) => new Set(pathsOf(object)));
+  if (live && original && pathsOf(parseText(original)).some((field) => !wanted.has(field) && remaining.has(field))) {
+    notice = "An apply would keep fields that you have deleted, so this replaces the object. Those with a default return.";
+    write = (dryRun = "") =>
+      call(url(dryRun), {
+        method: "PUT",
+        body: { ...body, metadata: { ...body.metadata, resourceVersion: live.metadata.resourceVersion } },
+      });
+    after = await write("All");
+  }
+  const save = () => write().then(() => (location.hash = objectHref(resource.id, target)));
+  return { before: live ? editable(live) : "", after: editable(after), notice, save };
 }
 
 /** With `original`, the differences to it. */
@@ -75,42 +101,33 @@ function Code({ text, original, onChange }: { text: string; original?: string; o
   return <div class="code" ref={element} />;
 }
 
-export default function YamlEditor({ object }: { object?: KubeObject }) {
-  const [text, setText] = useState(() => (object ? editable(object) : SAMPLE));
+export default function YamlEditor({ object, mayWrite }: { object?: KubeObject; mayWrite: boolean }) {
+  const [original] = useState(() => object && editable(object));
+  const [text, setText] = useState(original ?? SAMPLE);
   const [change, setChange] = useState<Change>();
   const [error, setError] = useState<Error>();
-  const review = (force: boolean) => {
+  const review = () => {
     setError(undefined);
-    preview(text, force).then(setChange, setError);
+    preview(text, original).then(setChange, setError);
   };
   return (
     <>
-      <div class="title">
+      <div class="title" hidden={!mayWrite}>
         {change ? (
           <>
             <button onClick={() => setChange(undefined)}>Back to the editor</button>
-            <button
-              class="primary"
-              disabled={change.before === change.after}
-              onClick={() => apply(change).then(() => (location.hash = change.href), setError)}
-            >
+            <button class="primary" disabled={change.before === change.after} onClick={() => change.save().catch(setError)}>
               Apply
             </button>
-            {change.before === change.after && (
-              <span role="status">Nothing would change. An apply does not remove the fields of other managers.</span>
-            )}
+            {change.before === change.after && <span role="status">Nothing would change.</span>}
           </>
         ) : (
-          <button class="primary" onClick={() => review(false)}>
+          <button class="primary" onClick={review}>
             Review changes
           </button>
         )}
-        {error instanceof ApiError && error.message.includes("conflict") && (
-          <button class="danger" onClick={() => review(true)}>
-            Take these fields over
-          </button>
-        )}
       </div>
+      {change?.notice && <p class="health warn">{change.notice}</p>}
       <Problem text={error?.message} />
       {change ? <Code key={change} text={change.after} original={change.before} /> : <Code key="editor" text={text} onChange={setText} />}
       {object?.status && !change && (

@@ -45,9 +45,10 @@ export async function checkSession() {
     if (isOffline.value) connectionEpoch.value++;
     isOffline.value = false;
   } catch (error) {
-    isOffline.value = !(error instanceof ApiError && error.code === 401);
+    isOffline.value = !(error instanceof ApiError && [401, 404].includes(error.code));
     if (isOffline.value) return;
-    loginProblem.value = "The session has ended, or the token is not valid.";
+    loginProblem.value =
+      (error as ApiError).code === 404 ? (error as ApiError).message : "The session has ended, or the token is not valid.";
     session.value = null;
     setToken(null);
   }

@@ -82,7 +82,7 @@ await runAll({
     await page.getByRole("textbox", { name: "YAML" }).getByText("apple").click();
     for (const key of ["End", "ArrowLeft", "Backspace", "2"]) await page.keyboard.press(key);
     await press(page, "Review changes");
-    await press(page, "Take these fields over");
+    await see(page, "takes fields over");
     await page.locator(".cm-deletedChunk").getByText('apple: "1"').waitFor();
     await inspect(page, "diff");
     const data = () => kubectl("-n shop get configmap prices -o jsonpath={.data}");
@@ -90,6 +90,13 @@ await runAll({
     await press(page, "Apply");
     await see(page, "Details");
     assert.equal(await data(), '{"apple":"2","fresh":"yes"}');
+    await go(page, "/configmaps/shop/prices?tab=yaml");
+    await page.getByRole("textbox", { name: "YAML" }).getByText("fresh").click();
+    for (const key of ["End", "Shift+Home", "Backspace"]) await page.keyboard.press(key);
+    await press(page, "Review changes");
+    await press(page, "Apply");
+    await see(page, "Details");
+    assert.equal(await data(), '{"apple":"2"}');
     await act("Delete");
     await until("it is deleted", async () => !(await kubectl("-n shop get configmaps")).includes("prices"));
   },
@@ -127,8 +134,10 @@ await runAll({
     await see(viewer, "Namespace shop");
     await see(viewer, "CreateContainerConfigError");
     assert.doesNotMatch(await viewer.locator("body").innerText(), /outsider|master-1|Nodes|Machines|Secrets|CPU/);
-    await go(viewer, "/deployments.apps/shop/checkout?ns=shop");
+    await go(viewer, "/deployments.apps/shop/checkout");
     await viewer.getByLabel("Explanation").getByText('"payment" not found').waitFor();
+    await see(viewer, "Related objects");
+    await viewer.getByRole("link", { name: "Services" }).waitFor();
     assert.equal(await viewer.locator("main button").count(), 0);
     await kontiki(`why namespace/shop --kubeconfig ${dir}/viewer`);
     const send = (path, method) =>

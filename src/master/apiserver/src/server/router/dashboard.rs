@@ -257,7 +257,7 @@ impl Router {
         Ok(json!({"link": self.sessions.create_link(&user.name, &credential).await?}))
     }
 
-    /// The endpoints of the Service `kubernetes`, as in `192.0.2.1:6443`.
+    /// The other endpoints of the Service `kubernetes`, as in `192.0.2.1:6443`.
     fn master_addresses(&self) -> Vec<String> {
         let engine = &*self.dispatcher.engine;
         let slice = ObjectReader::get(
@@ -276,6 +276,7 @@ impl Router {
         list(&slice, &["endpoints"])
             .iter()
             .filter_map(address)
+            .filter(|address| *address != self.address)
             .collect()
     }
 }
