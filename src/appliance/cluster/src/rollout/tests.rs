@@ -220,9 +220,9 @@ fn no_machine_changes_before_all_have_the_release() {
         is_retried: true,
     };
     c.observed("w1").stage_failure = Some(failure.clone());
-    let (outcome, _) = c.run();
+    c.step();
     assert_eq!(
-        outcome,
+        c.step(),
         Outcome::Waiting("staging 2.0.0 on w1 (no room)".into())
     );
     failure.is_retried = false;
