@@ -126,7 +126,10 @@ fn restart_and_fail_to_restart(machine: &DebianVm<'_>) -> Result<()> {
     machine.run("sh /mnt/release/install.sh /mnt/release")?;
     let has_restarted = format!("test $({main_pid}) != {before}");
     machine.run_until(&format!("{has_restarted}systemctl is-active kontiki"))?;
-    let error = refusal(machine, "kontiki up --scheduler-config missing.yaml");
+    // An option of the machine that only the service reads. One of the cluster would be ignored.
+    let option = "--image-credential-provider";
+    let failing_start = format!("kontiki up {option}-config missing.yaml {option}-bin-dir /bin");
+    let error = refusal(machine, &failing_start);
     assert!(error.contains("did not start") && error.contains("/missing.yaml"));
     assert!(refusal(machine, "kontiki server").contains("runs `kontiki up`"));
     assert!(refusal(machine, "kontiki up --config-dir /srv").contains("runs `kontiki up`"));
@@ -136,7 +139,7 @@ fn restart_and_fail_to_restart(machine: &DebianVm<'_>) -> Result<()> {
     );
     machine.run_until("systemctl is-active kontiki")?;
     machine.run("systemctl stop kontiki")?;
-    refusal(machine, "kontiki up --scheduler-config missing.yaml");
+    refusal(machine, &failing_start);
     machine.run("test $(systemctl is-active kontiki) != activating; kontiki up")?;
     assert_eq!(machine.run(CONTAINERS)?, containers);
     Ok(())
