@@ -369,6 +369,49 @@ fn a_deleted_namespace_is_exported_from_a_snapshot_and_applied_again() -> Result
 }
 
 #[test]
+fn a_master_starts_without_the_credentials_of_its_bucket_and_uses_them_later() -> Result<()> {
+    let program = process::kontiki_path()?;
+    let _host = TestHost::enter_new_network_namespace()?;
+    let bucket = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let (dir, endpoint) = (tempfile::tempdir()?, bucket.local_addr()?);
+    let credentials = dir.path().join("credentials");
+    let mut master = TestMaster::new(&program, 1)?;
+    let provide = || {
+        std::fs::write(
+            &credentials,
+            "[default]\naws_access_key_id = a\naws_secret_access_key = b\n",
+        )
+    };
+    let line = format!(
+        "server --snapshot-interval 1s --snapshot-destination s3://a/b --snapshot-s3-endpoint http://{endpoint} --snapshot-s3-credentials-file {}",
+        credentials.display()
+    );
+    let arguments = Vec::from_iter(line.split(' '));
+    let deadline = std::time::Duration::from_secs(60);
+    let wait_for = |master: &TestMaster, object: &str, text: &str| {
+        kontiki_tests::wait::until(text, deadline, || {
+            let found = master.kubectl(&["get", object, "-o", "json"])?;
+            ensure!(found.contains(text), "{found}");
+            Ok(())
+        })
+    };
+    provide()?;
+    master.start(&arguments)?;
+    wait_for(&master, "machine/m1", "UpToDate")?;
+    master.stop()?;
+    bucket.set_nonblocking(true)?;
+    while bucket.accept().is_ok() {}
+
+    std::fs::remove_file(&credentials)?;
+    master.start(&arguments)?;
+    wait_for(&master, "clusterconfig/cluster", "credentials in")?;
+    provide()?;
+    kontiki_tests::wait::until("a request to the bucket", deadline, || {
+        Ok(bucket.accept().map(drop)?)
+    })
+}
+
+#[test]
 fn snapshots_are_taken_on_schedule_and_old_ones_are_deleted() -> Result<()> {
     let program = process::kontiki_path()?;
     let _host = TestHost::enter_new_network_namespace()?;

@@ -4,8 +4,11 @@ use std::io::Read;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use kontiki_client::Kubeconfig;
+use kontiki_pki::CertificateSummary;
 use kontiki_tests::lab::TestLab;
 use kontiki_tests::lifecycle::Administrator;
+use kontiki_tests::process;
 use serde_json::json;
 
 pub(super) const CONFIG: &str = "clusterconfig/cluster";
@@ -100,6 +103,12 @@ fn settings_reach_all_masters_and_a_deleted_machine_is_removed() -> Result<()> {
     addons_are_applied_in_order_and_pruned(&lab, &admin)?;
     a_revocation_ends_a_watch(&lab, &admin)?;
 
+    refused(
+        admin.kontiki("certs revoke system:node:worker-1"),
+        "is a machine",
+    )?;
+    a_renewal_keeps_the_lifetime(&lab, &admin)?;
+
     // A report that cannot be decoded does not save a node from its removal.
     lab.run_subcommand("pause", &["worker-1"])?;
     admin.kubectl(r#"patch machine worker-1 --subresource=status --type=merge -p {"status":{"observed":{"clients":[{"lastSeen":"9999-12-31T23:59:59Z"}]}}}"#,
@@ -169,6 +178,15 @@ fn addons_are_applied_in_order_and_pruned(lab: &TestLab, admin: &Administrator<'
     admin.kubectl("delete addon second")?;
     has_only("b")?;
 
+    // A Namespace stays with an object that stays in it.
+    let mut kept = map("kept");
+    kept["metadata"] = json!({"name": "kept", "namespace": "attic", "annotations": {"kontiki.dev/prune": "false"}});
+    let attic = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "attic"}});
+    apply_as("attic", format!("{attic}\n---\n{kept}"))?;
+    admin.wait_for("-n attic get configmaps", "kept")?;
+    admin.kubectl("delete addon attic")?;
+    ensure!(admin.kubectl("get namespace attic")?.contains("Active"));
+
     // An object after one that fails was never the Addon's.
     let lost = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a", "namespace": "missing"}});
     apply(format!("{namespace}\n---\n{lost}\n---\n{}", map("d")))?;
@@ -177,7 +195,8 @@ fn addons_are_applied_in_order_and_pruned(lab: &TestLab, admin: &Administrator<'
     apply(namespace.to_string())?;
     has_only("d")?;
     admin.kubectl("delete addon shop --cascade=orphan")?;
-    admin.wait_for("get namespace shop", "Active").map(drop)
+    ensure!(admin.kubectl("get namespace shop")?.contains("Active"));
+    Ok(())
 }
 
 fn a_revocation_ends_a_watch(lab: &TestLab, admin: &Administrator<'_>) -> Result<()> {
@@ -209,5 +228,30 @@ fn a_revocation_ends_a_watch(lab: &TestLab, admin: &Administrator<'_>) -> Result
     ensure!(!kubectl("get configmaps")?.wait()?.success());
     create()?;
     ensure!(kubectl("get configmaps")?.wait()?.success());
+    Ok(())
+}
+
+fn a_renewal_keeps_the_lifetime(lab: &TestLab, admin: &Administrator<'_>) -> Result<()> {
+    let path = lab.path().join("deputy");
+    let create = "kubeconfig create deputy --role cluster-admin --ttl 1h";
+    std::fs::write(&path, admin.kontiki(create)?)?;
+    let renew = [
+        "kubeconfig",
+        "renew",
+        "--kubeconfig",
+        &path.to_string_lossy(),
+    ];
+    process::run(&lab.program().to_string_lossy(), &renew)?;
+    let identity = Kubeconfig::read(&path)?
+        .identity
+        .context("no certificate")?;
+    let renewed = CertificateSummary::from_pem(&identity.cert_pem).context("not a certificate")?;
+    ensure!(
+        renewed
+            .not_after
+            .duration_since(jiff::Timestamp::now())
+            .as_hours()
+            <= 1
+    );
     Ok(())
 }

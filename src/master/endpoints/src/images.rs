@@ -425,6 +425,9 @@ fn parameter<T: std::str::FromStr>(call: &EndpointRequest, name: &str) -> Result
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use futures::StreamExt;
+    use kontiki_apiserver::server::custom_endpoints::EndpointContent;
+
     use super::*;
 
     pub(crate) fn without_blobs() -> Arc<PushedImages> {
@@ -460,5 +463,22 @@ pub(crate) mod tests {
         unread.clear();
         others.clear();
         assert!(serve().await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_download_goes_on_at_its_offset() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let blobs = BlobDir {
+            path: dir.path().into(),
+            eviction_bytes: 0,
+        };
+        let blob = Blob::read(&b"abc"[..]).expect("read");
+        blobs.write(&blob, 0, b"abc").expect("written");
+        let images = PushedImages::new(Arc::new(kontiki_raft::memory()), 1, blobs);
+        let response = images.serve_blob(blob.digest, 2, "a").await;
+        let EndpointContent::Stream(mut chunks) = response.expect("served").content else {
+            panic!("no stream");
+        };
+        assert_eq!(chunks.next().await.expect("a chunk").expect("read"), "c");
     }
 }
