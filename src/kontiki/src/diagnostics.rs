@@ -75,8 +75,13 @@ pub(crate) struct MachineDiagnostics {
 
 #[async_trait]
 impl kontiki_kubelet::config::Diagnostics for MachineDiagnostics {
-    /// `checks` is a list of [`Check`]; `files` has the texts for a support bundle by their names.
+    /// `checks` is a list of [`Check`]; `files` has the texts for a support bundle by their names;
+    /// `traffic-to-NODE` is the problem of the pod network's path to that node, or null.
     async fn part(&self, name: &str) -> Result<Value, ApiError> {
+        if let Some(node) = name.strip_prefix("traffic-to-") {
+            let found = peers::traffic(&self.config, &self.masters, Some(node)).await;
+            return Ok(json!(found.err().map(|(_, problem)| problem)));
+        }
         match name {
             "checks" => {
                 let (own, with_others) = tokio::join!(

@@ -100,6 +100,13 @@ kind: StatefulSet
 metadata: {name: repaired, annotations: {why: "does not get the image"}}
 spec: {selector: {matchLabels: {app: repaired}}, template: {metadata: {labels: {app: repaired}}, spec: {containers: [{name: a, image: "absent:1", imagePullPolicy: Never}]}}}
 ---
+# For faults between the nodes.
+{kind: Pod, metadata: {name: near}, spec: {nodeName: worker-1, containers: [{name: a}]}}
+---
+{kind: Pod, metadata: {name: far, labels: {app: far}}, spec: {nodeName: worker-2, containers: [{name: a}]}}
+---
+{kind: Service, metadata: {name: far}, spec: {selector: {app: far}, ports: [{port: 80}]}}
+---
 # What a support bundle must not have.
 {kind: Secret, metadata: {name: planted}, stringData: {password: PLANTED-in-a-secret}}
 ---

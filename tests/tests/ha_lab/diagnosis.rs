@@ -105,6 +105,20 @@ fn causes_are_named_and_a_support_bundle_has_no_secret() -> Result<()> {
     ensure!(!events.contains("cannot get the pushed image"), "{events}");
     wait_for(&lab, "why machine master-1", 0, "No fault")?;
     wait_for(&lab, "why pod/absent", 1, "not found")?;
+    // A user who may not list nodes learns of no problem with them.
+    let viewer = lab.path().join("viewer");
+    std::fs::write(
+        &viewer,
+        admin.kontiki("kubeconfig create viewer --role view -n default")?,
+    )?;
+    let status = [
+        "status",
+        "--ignore-other-masters",
+        "--kubeconfig",
+        &viewer.to_string_lossy(),
+    ];
+    let output = process::output(&lab.program().to_string_lossy(), &status)?;
+    ensure!(output.status.code() == Some(1), "{output:?}");
 
     wait_for(&lab, "why pod/planted", 3, "probe with PLANTED")?;
     let token = admin.kontiki("token create")?;
@@ -152,6 +166,7 @@ fn broken_machines_are_found(lab: &TestLab) -> Result<()> {
         0,
         "1 other nodes answer through the pod network",
     )?;
+    wait_for(lab, "why service/far --from=near", 0, "No fault")?;
     drop_packets("udp dport 8473 udp length gt 1200")?;
     wait_for(lab, "doctor", 3, "large packets to worker-2 are lost")?;
     drop_packets("udp dport 8473")?;
@@ -160,6 +175,12 @@ fn broken_machines_are_found(lab: &TestLab) -> Result<()> {
         "doctor",
         3,
         "no answer from worker-1 through the pod network",
+    )?;
+    wait_for(
+        lab,
+        "why service/far --from=near",
+        3,
+        "node worker-1 reports: no answer from worker-2",
     )?;
     in_worker(
         "nft 'add chain inet fault forward { type filter hook forward priority 0; policy drop; }'",
@@ -175,6 +196,15 @@ fn broken_machines_are_found(lab: &TestLab) -> Result<()> {
         .filter(|check| check["result"] == "failed");
     let failed = Vec::from_iter(failed.filter_map(|check| check["name"].as_str()));
     ensure!(failed == ["ports", "firewall"], "{checks}");
+    // The cluster takes the node for ready for a while yet.
+    lab.run_subcommand("kill", &["worker-2"])?;
+    for object in ["pod/far", "node/worker-2"] {
+        let (_, text) = run(lab, &format!("why {object}"))?;
+        ensure!(
+            text.contains("may be down") || text.contains("does not report"),
+            "{text}"
+        );
+    }
     lab.run_subcommand("kill", &["master-1"])?;
     wait_for(lab, "status", 4, "no master answers")
 }

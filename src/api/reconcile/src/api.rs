@@ -224,6 +224,14 @@ pub trait Api: Send + Sync + 'static {
         )))
     }
 
+    /// The response of a node's kubelet to a GET of a path such as `/healthz`. It needs the right
+    /// to get `nodes/proxy`, and the in-process API of a master.
+    async fn get_from_kubelet(&self, _node: &str, _path: &str) -> Result<Bytes, CallError> {
+        Err(CallError::Refused(ApiError::bad_request(
+            "this client connects to no kubelets",
+        )))
+    }
+
     /// The resources of extension API servers. Only the in-process API of a master returns any.
     fn extension_resources(&self) -> ExtensionResources {
         ExtensionResources::default()

@@ -34,7 +34,7 @@ pub(super) async fn check(
 ) -> Vec<Check> {
     let mut checks = vec![Check::new("clock skew", clock_skew(masters).await)];
     if role.runs_pods() {
-        let (dns, traffic) = tokio::join!(cluster_dns(config), traffic(config, masters));
+        let (dns, traffic) = tokio::join!(cluster_dns(config), traffic(config, masters, None));
         checks.extend([
             Check::new("cluster DNS", dns),
             Check::new("traffic", traffic),
@@ -91,16 +91,21 @@ async fn cluster_dns(config: &KontikiConfig) -> Found {
     }
 }
 
-/// Pings the other nodes in each family: through the tunnel if there is one, and with the MTU of
-/// pods.
-async fn traffic(config: &KontikiConfig, masters: &RestClient) -> Found {
+/// Pings the other nodes, or `only` one, in each family: through the tunnel if there is one, and
+/// with the MTU of pods.
+pub(super) async fn traffic(
+    config: &KontikiConfig,
+    masters: &RestClient,
+    only: Option<&str>,
+) -> Found {
     let nodes = Client::new(Arc::new(masters.clone()), "kontiki")
         .list::<NodeView>(known::nodes(), ListParams::default())
         .await;
     let nodes = nodes.map_err(|e| (Failed, format!("the nodes cannot be listed: {e}")))?;
-    let (own, others): (Vec<_>, Vec<_>) = nodes
+    let (own, mut others): (Vec<_>, Vec<_>) = nodes
         .into_iter()
         .partition(|node| node.metadata.name == config.node_name);
+    others.retain(|node| only.is_none_or(|name| name == node.metadata.name));
     let mtu = |node: &NodeView| {
         node.metadata
             .annotations
@@ -127,9 +132,9 @@ async fn traffic(config: &KontikiConfig, masters: &RestClient) -> Found {
         targets.extend(address.map(|address| (node.metadata.name.clone(), address, bytes)));
     }
     let results = futures::stream::iter(targets).map(|(name, address, bytes)| async move {
-        match ping(address, bytes).await {
-            Ok(true) => None,
-            _ => Some((name, ping(address, 0).await.unwrap_or_default())),
+        match tokio::join!(ping(address, bytes), ping(address, 0)) {
+            (Ok(true), _) => None,
+            (_, small) => Some((name, small.unwrap_or_default())),
         }
     });
     let problems: Vec<_> = results

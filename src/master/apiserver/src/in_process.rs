@@ -11,6 +11,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::StreamExt;
 use http::{Method, StatusCode};
+use kontiki_api::catalogue::known;
 use kontiki_api::{ApiError, Reason, Resource, UserInfo};
 use kontiki_raft::ObserverRegistration;
 use kontiki_reconcile::{
@@ -125,23 +126,22 @@ impl InProcessApi {
         Ok((result.map_err(call_error)?, audit))
     }
 
-    /// Authorizes a request for a subresource of a pod, and returns the server that answers it.
+    /// Authorizes a request that a node answers, and returns the server there.
     async fn locate(
         &self,
-        (namespace, pod): (&str, &str),
-        subresource: &'static str,
+        path: &ResourcePath,
         query: Vec<(&'static str, String)>,
     ) -> Result<StreamUpstream, CallError> {
-        let path = ResourcePath::new(
-            kontiki_api::catalogue::known::pods(),
-            namespace.into(),
-            pod.into(),
-            subresource,
-        );
-        match self.read(&path, &RequestQuery::from_pairs(query)).await? {
+        match self.read(path, &RequestQuery::from_pairs(query)).await? {
             (Reply::Forward(upstream), _) => Ok(upstream),
             _ => Err(call_error(method_not_allowed())),
         }
+    }
+
+    async fn scrape(&self, kubelet: StreamUpstream) -> Result<Bytes, CallError> {
+        let connections = KubeletConnections::new(self.dispatcher.streams.clone());
+        let body = connections.scrape(kubelet).await;
+        body.map_err(|e| call_error(ApiError::new(Reason::ServiceUnavailable, e)))
     }
 
     /// Reads a collection.
@@ -198,7 +198,7 @@ fn selectors(label_selector: String, field_selector: String) -> Vec<(&'static st
 impl Api for InProcessApi {
     async fn tail_log(
         &self,
-        pod: (&str, &str),
+        (namespace, pod): (&str, &str),
         container: &str,
         is_previous: bool,
         lines: usize,
@@ -210,14 +210,17 @@ impl Api for InProcessApi {
             ("tailLines", lines.to_string()),
             ("limitBytes", BYTES_MAX.to_string()),
         ];
-        let kubelet = self.locate(pod, "log", query).await?;
-        let log = KubeletConnections::new(self.dispatcher.streams.clone())
-            .scrape(kubelet)
-            .await;
-        Ok(
-            String::from_utf8_lossy(&log.map_err(|e| call_error(ApiError::internal(e)))?)
-                .into_owned(),
-        )
+        let path = ResourcePath::new(known::pods(), namespace.into(), pod.into(), "log");
+        let log = self.scrape(self.locate(&path, query).await?).await?;
+        Ok(String::from_utf8_lossy(&log).into_owned())
+    }
+
+    async fn get_from_kubelet(&self, node: &str, path: &str) -> Result<Bytes, CallError> {
+        let path = ResourcePath {
+            trailing_path: path.into(),
+            ..ResourcePath::new(known::nodes(), String::new(), node.into(), "proxy")
+        };
+        self.scrape(self.locate(&path, Vec::new()).await?).await
     }
 
     async fn accepts_connections(
@@ -226,14 +229,17 @@ impl Api for InProcessApi {
         port: u16,
     ) -> Result<bool, CallError> {
         const TIME_MAX: std::time::Duration = std::time::Duration::from_secs(1);
-        let upstream = self
-            .locate((namespace, &format!("{pod}:{port}")), "proxy", Vec::new())
-            .await?;
+        let name = format!("{pod}:{port}");
+        let path = ResourcePath::new(known::pods(), namespace.into(), name, "proxy");
+        let upstream = self.locate(&path, Vec::new()).await?;
         match tokio::time::timeout(TIME_MAX, self.dispatcher.streams.connect(&upstream)).await {
             Ok(Ok(_)) => Ok(true),
             // The error has come through the node's tunnel, as text.
             Ok(Err(e)) if e.to_string().contains("Connection refused") => Ok(false),
-            _ => Err(call_error(ApiError::internal("the pod cannot be reached"))),
+            _ => Err(call_error(ApiError::new(
+                Reason::ServiceUnavailable,
+                "the pod cannot be reached",
+            ))),
         }
     }
 

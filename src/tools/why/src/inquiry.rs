@@ -1,23 +1,26 @@
 //! [`Inquiry`]: reads objects for the rules, and records the chain that they follow.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::{self, known};
-use kontiki_api::{ApiError, ObjectMeta, Resource};
+use kontiki_api::{ApiError, ObjectMeta, Reason, Resource};
 use kontiki_reconcile::{Api, CallError, Client, ListParams};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::views::Event;
+use crate::views::{Event, Pod};
 
 /// Warnings of this age are shown if no cause is found.
 const RECENT: SignedDuration = SignedDuration::from_mins(10);
 /// No further object is read after this time, as users choose how many there are.
 const TIME_MAX: Duration = Duration::from_secs(4);
 const NOTES_MAX: usize = 5;
+/// So many nodes are asked whether they are still there.
+const NODES_MAX: usize = 8;
 /// The finalizers that Kubernetes removes by itself, when other objects are gone.
 const OWN_FINALIZERS: [&str; 4] = [
     "kubernetes.io/pvc-protection",
@@ -120,6 +123,12 @@ pub(crate) fn view<T: DeserializeOwned>(object: &Value) -> Outcome<T> {
         .map_err(|e| Finding::unknown(format!("the object cannot be decoded: {e}")))
 }
 
+/// The error of a request that the master has allowed, and the node has not answered.
+pub(crate) fn silence<T>(result: &Result<T, CallError>) -> Option<&ApiError> {
+    let error = result.as_ref().err()?.api_error();
+    error.filter(|e| e.reason() == Reason::ServiceUnavailable)
+}
+
 /// A built-in resource in the version `v1`.
 pub(crate) fn resource(group: &str, plural: &str) -> &'static Resource {
     catalogue::by_name(group, "v1", plural).expect("it is in the catalogue")
@@ -148,6 +157,8 @@ pub(crate) struct Inquiry {
     pub(crate) notes: Vec<String>,
     /// How many connections to pods were checked.
     pub(crate) connections: usize,
+    /// A ready pod of each node on which the verdict relies.
+    ready_pods: BTreeMap<String, Pod>,
     started_at: Instant,
 }
 
@@ -158,6 +169,7 @@ impl Inquiry {
             chain: Vec::new(),
             notes: Vec::new(),
             connections: 0,
+            ready_pods: BTreeMap::new(),
             started_at: Instant::now(),
         }
     }
@@ -273,12 +285,55 @@ impl Inquiry {
         Ok(events)
     }
 
+    /// Notes that the verdict relies on a pod's status, if that is ready.
+    pub(crate) fn rely_on(&mut self, pod: &Pod) {
+        if pod.is_ready() && self.ready_pods.len() < NODES_MAX {
+            let node = pod.spec.node_name.clone();
+            self.ready_pods.entry(node).or_insert_with(|| pod.clone());
+        }
+    }
+
+    /// The nodes of the ready pods that were seen.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = &str> {
+        self.ready_pods.keys().map(String::as_str)
+    }
+
+    /// The pods of a lost node look ready for most of a minute, so their nodes are asked. The log
+    /// is what a user of one namespace may ask for.
+    pub(crate) async fn confirm_ready_pods(&mut self) -> Outcome {
+        for (node, Pod { metadata, spec, .. }) in std::mem::take(&mut self.ready_pods) {
+            let container = spec.containers.first().map_or("", |c| &c.name);
+            let key = (&*metadata.namespace, &*metadata.name);
+            if let Some(error) =
+                silence(&self.client.api().tail_log(key, container, false, 0).await)
+            {
+                return Err(Finding::unknown(format!(
+                    "the pod {} looks ready, but its node {node} does not confirm that and may be down: {error}",
+                    metadata.name
+                ))
+                .with_remedy(format!("`kontiki why node/{node}`")));
+            }
+        }
+        Ok(())
+    }
+
     pub(crate) async fn conclude(mut self, outcome: Outcome) -> Explanation {
         let no_fault = Finding {
             verdict: Verdict::NoFault,
-            ..Finding::cause("all checks have passed", "")
+            ..Finding::cause(
+                "the checks have found nothing; they do not cover what programs do and answer",
+                "",
+            )
         };
-        let finding = outcome.err().unwrap_or(no_fault);
+        let finding = match outcome {
+            Err(finding) if finding.verdict == Verdict::Cause => finding,
+            _ => self
+                .confirm_ready_pods()
+                .await
+                .and(outcome)
+                .err()
+                .unwrap_or(no_fault),
+        };
         if let Some(last) = self
             .chain
             .last()

@@ -160,8 +160,14 @@ async fn explain(
             }
             Ok(())
         }
-        "Node" => node::explain(inquiry, &inquiry::view(object)?, true),
-        "Machine" => node::explain_machine(inquiry, &inquiry::view(object)?),
+        "Node" => {
+            node::explain(inquiry, &inquiry::view(object)?, true)?;
+            node::confirm(inquiry, kontiki_api::object::name(object)).await
+        }
+        "Machine" => {
+            node::explain_machine(inquiry, &inquiry::view(object)?)?;
+            node::confirm(inquiry, kontiki_api::object::name(object)).await
+        }
         "Namespace" => namespace::explain(inquiry, &inquiry::view(object)?).await,
         kind => {
             let other: views::Object<(), ()> = inquiry::view(&Value::from_iter([(

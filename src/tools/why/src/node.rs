@@ -3,7 +3,7 @@
 use kontiki_api::conditions;
 use kontiki_reconcile::COMPONENT_FAILED;
 
-use crate::inquiry::{Finding, Inquiry, Outcome};
+use crate::inquiry::{self, Finding, Inquiry, Outcome};
 use crate::views::Node;
 
 pub(crate) fn is_ready(node: &Node) -> bool {
@@ -81,6 +81,22 @@ pub(crate) fn explain(inquiry: &mut Inquiry, node: &Node, is_subject: bool) -> O
             "the node works, but takes only pods that tolerate {}",
             taints.join(", ")
         ))),
+    }
+}
+
+/// A lost node looks ready for most of a minute.
+pub(crate) async fn confirm(inquiry: &Inquiry, name: &str) -> Outcome {
+    let health = inquiry
+        .client
+        .api()
+        .get_from_kubelet(name, "/healthz")
+        .await;
+    match inquiry::silence(&health) {
+        Some(error) => Err(Finding::unknown(format!(
+            "the node {name} looks ready, but does not answer the master and may be down: {error}"
+        ))
+        .with_remedy("Check its machine and its network, or ask again in a minute.")),
+        None => Ok(()),
     }
 }
 

@@ -23,6 +23,7 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
         phase => format!("is {phase}"),
     };
     inquiry.enter("Pod", metadata, state)?;
+    inquiry.rely_on(pod);
     if !pod.has_ended() && !pod.spec.node_name.is_empty() {
         check_node(inquiry, pod).await?;
     }
@@ -447,6 +448,7 @@ async fn explain_end(
 /// Explains pods until one has a cause; without one, returns the first other finding.
 pub(crate) async fn explain_any(inquiry: &mut Inquiry, pods: &[Pod]) -> Outcome {
     const PODS_MAX: usize = 8;
+    pods.iter().for_each(|pod| inquiry.rely_on(pod));
     let restarts = |pod: &Pod| {
         pod.status
             .container_statuses
@@ -504,9 +506,25 @@ pub(crate) async fn explain_client(inquiry: &mut Inquiry, client: &Pod, uses_dns
             format!("Give it dnsPolicy: {policy}."),
         ));
     }
-    inquiry.notes.push(
-        "no packet was sent from the client; `kontiki doctor` tries the paths between the nodes"
-            .into(),
-    );
+    let from = &spec.node_name;
+    let others = Vec::from_iter(inquiry.nodes().filter(|n| n != from).map(str::to_owned));
+    inquiry.rely_on(client);
+    inquiry.confirm_ready_pods().await?;
+    for to in others {
+        let path = format!("/diagnostics/traffic-to-{to}");
+        let answer = inquiry.client.api().get_from_kubelet(from, &path).await;
+        let answer = answer.map_err(|e| {
+            Finding::unknown(format!(
+                "the objects are right; the path from the client's node {from} to {to} was not tried: {e}"
+            ))
+        })?;
+        // A firewall may drop only pings, so this is no proof.
+        if let Ok(problem) = serde_json::from_slice::<String>(&answer) {
+            return Err(Finding::unknown(format!(
+                "the objects are right, but the client's node {from} reports: {problem}"
+            ))
+            .with_remedy("`kontiki doctor` tries the paths between all nodes."));
+        }
+    }
     Ok(())
 }

@@ -286,15 +286,18 @@ async fn check_connection(
     } else {
         format!("; it declares {}", declared.join(", "))
     };
-    let accepts = match protocol {
-        "TCP" => inquiry
-            .client
-            .api()
-            .accepts_connections((namespace, name), port)
-            .await
-            .ok(),
+    let tried = match protocol {
+        "TCP" => Some(
+            inquiry
+                .client
+                .api()
+                .accepts_connections((namespace, name), port)
+                .await,
+        ),
         _ => None,
     };
+    let is_silent = tried.as_ref().and_then(inquiry::silence).is_some();
+    let accepts = tried.and_then(Result::ok);
     if accepts == Some(false) {
         inquiry.enter("Pod", &pod.metadata, "is ready")?;
         return Err(Finding::cause(
@@ -303,6 +306,11 @@ async fn check_connection(
         ));
     }
     policies?;
+    if is_silent {
+        return Err(Finding::unknown(format!(
+            "the pod {name} neither accepts nor refuses connections to its port {port}"
+        )));
+    }
     match accepts.is_none() && !is_declared {
         true => Err(Finding::unknown(format!(
             "the pod {name} may not listen on {port}/{protocol}, which is tried only for TCP, and with the right to get pods/proxy{hint}"
