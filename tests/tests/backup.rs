@@ -383,7 +383,7 @@ fn a_master_starts_without_the_credentials_of_its_bucket_and_uses_them_later() -
         )
     };
     let line = format!(
-        "server --snapshot-interval 1s --snapshot-destination s3://a/b --snapshot-s3-endpoint http://{endpoint} --snapshot-s3-credentials-file {}",
+        "server --controllers * --snapshot-interval 1s --snapshot-destination s3://a/b --snapshot-s3-endpoint http://{endpoint} --snapshot-s3-credentials-file {}",
         credentials.display()
     );
     let arguments = Vec::from_iter(line.split(' '));

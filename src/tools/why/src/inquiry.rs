@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::{self, known};
-use kontiki_api::{ApiError, ObjectMeta, Reason, Resource};
+use kontiki_api::{ApiError, ObjectMeta, Resource};
 use kontiki_reconcile::{Api, CallError, Client, ListParams};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -124,9 +124,11 @@ pub(crate) fn view<T: DeserializeOwned>(object: &Value) -> Outcome<T> {
 }
 
 /// The error of a request that the master has allowed, and the node has not answered.
-pub(crate) fn silence<T>(result: &Result<T, CallError>) -> Option<&ApiError> {
-    let error = result.as_ref().err()?.api_error();
-    error.filter(|e| e.reason() == Reason::ServiceUnavailable)
+pub(crate) fn silence<T>(result: &Result<T, CallError>) -> Option<&str> {
+    match result {
+        Err(CallError::Unavailable { reason, .. }) => Some(reason),
+        _ => None,
+    }
 }
 
 /// A built-in resource in the version `v1`.
