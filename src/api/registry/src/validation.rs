@@ -2,8 +2,11 @@
 //! I/O.
 
 pub(crate) mod conditions;
+pub(crate) mod labels;
+pub(crate) mod network;
 pub(crate) mod node_labels;
 pub(crate) mod pvc_spec;
+pub(crate) mod values;
 pub(crate) mod workload;
 
 use std::net::IpAddr;

@@ -9,6 +9,7 @@ mod lint;
 mod nextest;
 mod scenarios;
 mod tools;
+mod upstream;
 
 use std::process::ExitCode;
 
@@ -31,6 +32,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND; `make help` lists the targets t
   crdcheck KONTIKI DIR         installs and uses published CRDs
   go-operator KONTIKI PATH     runs an operator on client-go through the loss of leaders
   csi-sidecars KONTIKI DIR     runs Kubernetes' CSI sidecars
+  upstream PATH                rewrites the API's facts from a source tree of Kubernetes
 Paths are relative to the root of the repository.";
 
 fn run(arguments: &[&str]) -> Result<()> {
@@ -59,6 +61,7 @@ fn run(arguments: &[&str]) -> Result<()> {
         ["crdcheck", kontiki, dir] => crdcheck::run(kontiki, dir),
         ["go-operator", kontiki, operator] => go_operator::run(kontiki, operator),
         ["csi-sidecars", kontiki, dir] => csi_sidecars::run(kontiki, dir),
+        ["upstream", tree] => upstream::run(tree),
         _ => bail!(USAGE),
     }
 }

@@ -1,0 +1,39 @@
+//! Typed access to the fields of the built-in kinds. The compiler checks names, types and enum
+//! values, and every field knows its path for error messages.
+//!
+//! Entry points: each struct of upstream has a type in the module of its API group. `of` and
+//! `of_mut` give a [`Field`] or a [`FieldMut`] for a JSON value, and these have a method for each
+//! field. [`Report`] adds errors of fields to a list.
+//!
+//! ```
+//! use kontiki_model::Report;
+//! use kontiki_model::core_v1::{Pod, RestartPolicy};
+//!
+//! let mut object = serde_json::json!({"spec": {"containers": [{"name": "web"}]}});
+//! Pod::of_mut(&mut object).spec().restart_policy().default_to(RestartPolicy::Always);
+//!
+//! let spec = Pod::of(&object).spec();
+//! assert!(spec.restart_policy().is(RestartPolicy::Always));
+//! let mut errors = Vec::new();
+//! for container in spec.containers().iter().filter(|c| c.image().is_empty()) {
+//!     errors.required(container.image(), "");
+//! }
+//! assert_eq!(errors[0].field, "spec.containers[0].image");
+//! ```
+//!
+//! Invariants: the object stays JSON, so a field that the model does not know is kept. Reading
+//! neither allocates nor fails: a field that is missing, null or of another type has Go's zero
+//! value. The types are generated from `facts/`, which `cargo xtask upstream` writes.
+
+mod field;
+mod field_mut;
+mod generated;
+mod report;
+mod trail;
+mod types;
+
+pub use field::Field;
+pub use field_mut::FieldMut;
+pub use generated::*;
+pub use report::Report;
+pub use types::{Bytes, Enum, FieldType, IntOrString, Json, List, Map, Quantity, Text, Time};
