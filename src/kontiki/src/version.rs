@@ -2,12 +2,13 @@
 
 use std::sync::LazyLock;
 
+use kontiki_api::KUBERNETES_VERSION;
 use kontiki_apiserver::BuildInfo;
 use kontiki_machine::release::program_version;
 
 /// The version of Kubernetes whose API is served, with Kontiki's own version as build metadata.
 pub(crate) static VERSION: LazyLock<&str> =
-    LazyLock::new(|| format!("v1.36.2+kontiki{}", program_version()).leak());
+    LazyLock::new(|| format!("{KUBERNETES_VERSION}+kontiki{}", program_version()).leak());
 
 /// The sources of this program, as `build.rs` has found them.
 pub(crate) const BUILD: BuildInfo = BuildInfo {

@@ -52,6 +52,17 @@ pub use reader::{FakeObjectReader, ObjectReader};
 pub use status::{ApiError, Cause, Reason, Status};
 pub use user::UserInfo;
 
+/// The release of Kubernetes whose API is served.
+pub const KUBERNETES_VERSION: &str = "v1.36.2";
+
+/// The minor number of [`KUBERNETES_VERSION`].
+pub fn kubernetes_minor() -> u32 {
+    let minor = KUBERNETES_VERSION.split('.').nth(1);
+    minor
+        .and_then(|minor| minor.parse().ok())
+        .expect("it has three numbers")
+}
+
 /// The header with the ID of a cluster. Requests name the cluster that they are meant for, if the
 /// client knows it; responses name the cluster of the server.
 pub const CLUSTER_HEADER: &str = "kontiki-cluster";

@@ -19,6 +19,21 @@ pub struct Field<'a, T: ?Sized> {
     ty: PhantomData<T>,
 }
 
+fn is_same(a: &Value, b: &Value) -> bool {
+    match (a, b) {
+        (Value::Array(a), Value::Array(b)) => {
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_same(a, b))
+        }
+        (Value::Object(fields), Value::Object(others)) => {
+            fields.iter().all(|(key, value)| is_same(value, &b[key]))
+                && others
+                    .iter()
+                    .all(|(key, value)| value.is_null() || fields.contains_key(key))
+        }
+        _ => a == b,
+    }
+}
+
 impl<T: ?Sized> Clone for Field<'_, T> {
     fn clone(&self) -> Self {
         *self
@@ -85,7 +100,8 @@ impl<'a, T: ?Sized> Field<'a, T> {
         self.value.map(|_| self)
     }
 
-    /// Whether two fields have the same value. Missing and empty values are the same.
+    /// Whether two fields have the same value. Missing and empty values are the same, and so are
+    /// missing and null fields within them, which earlier versions have stored in either way.
     pub fn equals(&self, other: Field<'_, T>) -> bool {
         let has_content = |value: &&Value| match value {
             Value::Array(items) => !items.is_empty(),
@@ -93,7 +109,8 @@ impl<'a, T: ?Sized> Field<'a, T> {
             Value::String(text) => !text.is_empty(),
             _ => true,
         };
-        self.value.filter(has_content) == other.value.filter(has_content)
+        let [a, b] = [self.value, other.value].map(|value| value.filter(has_content));
+        is_same(a.unwrap_or(&Value::Null), b.unwrap_or(&Value::Null))
     }
 
     /// The path in error messages, as in `spec.containers[0].image`.
@@ -333,5 +350,16 @@ mod tests {
         let selector = terms.item(0).pod_affinity_term().label_selector();
         let value = selector.match_expressions().item(0).values().item(2);
         assert!(value.error_path().as_str().ends_with("[0].values[2]"));
+    }
+
+    #[test]
+    fn null_fields_equal_missing_ones() {
+        let equals = |a, b| Pod::of(&a).equals(Pod::of(&b));
+        assert!(equals(
+            json!({"a": [{"b": null}]}),
+            json!({"a": [{}], "c": null})
+        ));
+        assert!(!equals(json!({"a": [{}]}), json!({"a": [{"b": false}]})));
+        assert!(!equals(json!({"a": [{"b": {}}]}), json!({"a": [{}]})));
     }
 }

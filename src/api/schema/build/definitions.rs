@@ -91,22 +91,9 @@ fn correct_required(name: &str, definition: &mut Value, facts: &Facts) {
     let Some(properties) = definition.get("properties").and_then(Value::as_object) else {
         return;
     };
-    let generated: Vec<String> = definition
-        .get("required")
-        .and_then(Value::as_array)
-        .map(|a| {
-            a.iter()
-                .filter_map(|v| v.as_str().map(str::to_owned))
-                .collect()
-        })
-        .unwrap_or_default();
     let mut required: Vec<String> = properties
         .keys()
-        .filter(|p| match facts.go_field_facts(name, p).required.as_str() {
-            "yes" => true,
-            "no" => false,
-            _ => generated.contains(p) && *p != "metadata",
-        })
+        .filter(|p| facts.go_field_facts(name, p).is_required)
         .cloned()
         .collect();
     required.sort_by_key(|p| facts.field_order(name, p));

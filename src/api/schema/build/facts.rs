@@ -1,5 +1,5 @@
 //! Parses the TSV files under `facts/` at build time. A *fact* is one row: a detail of the upstream
-//! API that `k8s-openapi` lacks.
+//! API that `k8s-openapi` lacks. `cargo xtask upstream` writes them.
 
 use std::collections::HashMap;
 
@@ -13,14 +13,14 @@ pub(crate) struct ListFact {
     pub(crate) merge_key: String,
 }
 
-/// A row of `go-fields.tsv`: a property whose Go encoding differs from the one that `table.rs`
-/// predicts from its schema.
-#[derive(Clone, Default)]
+/// A row of `go-fields.tsv`: what follows from the Go type and the markers of a property.
 pub(crate) struct GoFact {
-    /// How Go encodes the field: `pointer`, `value`, `always`, or empty for the predicted way.
-    pub(crate) encoding: String,
-    /// `yes` or `no` overrides whether the schema requires the property; empty does not.
-    pub(crate) required: String,
+    /// How Go encodes the empty field: `a` always writes it, `v` omits the zero value, and `p` (a
+    /// pointer) omits only null.
+    pub(crate) omit: String,
+    /// The JSON that `a` writes.
+    pub(crate) empty: String,
+    pub(crate) is_required: bool,
     pub(crate) default: String,
     pub(crate) enum_values: String,
 }
@@ -66,10 +66,11 @@ impl Facts {
         });
         let go = rows("facts/go-fields.tsv").into_iter().map(|r| {
             let fact = GoFact {
-                encoding: r[2].clone(),
-                required: r[3].clone(),
-                default: r[4].clone(),
-                enum_values: r[5].clone(),
+                omit: r[2].clone(),
+                empty: r[3].clone(),
+                is_required: !r[4].is_empty(),
+                default: r[5].clone(),
+                enum_values: r[6].clone(),
             };
             ((r[0].clone(), r[1].clone()), fact)
         });
@@ -100,16 +101,14 @@ impl Facts {
         }
     }
 
-    /// The `go-fields.tsv` row of a property. Older API versions without a row use the row of `v1`.
-    pub(crate) fn go_field_facts(&self, definition: &str, property: &str) -> GoFact {
-        let get = |d: &str| {
-            self.go_field_facts
-                .get(&(d.to_owned(), property.to_owned()))
-                .cloned()
-        };
-        get(definition)
-            .or_else(|| get(&v1_name(definition)?))
-            .unwrap_or_default()
+    /// The `go-fields.tsv` row of a property.
+    pub(crate) fn go_field_facts(&self, definition: &str, property: &str) -> &GoFact {
+        let key = (definition.to_owned(), property.to_owned());
+        self.go_field_facts.get(&key).unwrap_or_else(|| {
+            panic!(
+                "no facts for {key:?}: k8s-openapi and `cargo xtask upstream` need the same version"
+            )
+        })
     }
 
     /// The `list-facts.tsv` row of a property.
@@ -130,15 +129,4 @@ impl Facts {
             .copied()
             .unwrap_or(usize::MAX)
     }
-}
-
-/// The name of the `v1` definition for an alpha or beta definition.
-fn v1_name(definition: &str) -> Option<String> {
-    let mut parts: Vec<&str> = definition.split('.').collect();
-    let at = parts.len().checked_sub(2)?;
-    if !parts[at].contains("alpha") && !parts[at].contains("beta") {
-        return None;
-    }
-    parts[at] = "v1";
-    Some(parts.join("."))
 }

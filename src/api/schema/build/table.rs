@@ -15,7 +15,7 @@ use std::fmt::Write;
 
 use serde_json::Value;
 
-use crate::facts::{Facts, GoFact, ListFact};
+use crate::facts::{Facts, ListFact};
 
 /// The files that are compiled into the crate.
 #[derive(Default)]
@@ -26,7 +26,6 @@ pub(crate) struct SchemaTableFiles {
 }
 
 struct SchemaTableWriter<'a> {
-    definitions: &'a BTreeMap<String, Value>,
     definition_indices: BTreeMap<&'a str, usize>,
     facts: &'a Facts,
     descriptions: String,
@@ -41,7 +40,6 @@ pub(crate) fn write(all: &BTreeMap<String, Value>, facts: &Facts) -> SchemaTable
         .map(|(i, n)| (n.as_str(), i))
         .collect();
     let mut w = SchemaTableWriter {
-        definitions: all,
         definition_indices: numbers,
         facts,
         descriptions: String::new(),
@@ -102,21 +100,8 @@ impl SchemaTableWriter<'_> {
             self.facts.go_field_facts(name, property_name),
             self.facts.list_fact(name, property_name),
         );
-        let shape = self.shape(schema);
-        let default = match go.default.as_str() {
-            "" => predicted_default(shape, property_name, required_index.is_some()).to_owned(),
-            "none" => String::new(),
-            given => given.to_owned(),
-        };
-        let (omit, empty) = omission(
-            shape,
-            required_index.is_some(),
-            &default,
-            &go,
-            name,
-            property_name,
-        );
-        let mut flags = String::from(omit);
+        let (default, empty) = (&go.default, &go.empty);
+        let mut flags = go.omit.clone();
         if let Some(n) = required_index {
             write!(flags, "r{n}").expect("writing to a string succeeds");
         }
@@ -162,30 +147,6 @@ impl SchemaTableWriter<'_> {
         }
     }
 
-    fn shape(&self, schema: &Value) -> Shape {
-        if let Some(r) = reference(schema) {
-            if r.ends_with(".MicroTime") || r.ends_with("v1.Time") {
-                return Shape::Time;
-            }
-            if r.ends_with(".Quantity") {
-                return Shape::Quantity;
-            }
-            let structured = self.definitions[r].get("properties").is_some();
-            return if structured {
-                Shape::Struct
-            } else {
-                Shape::Opaque
-            };
-        }
-        match (schema["type"].as_str(), schema["format"].as_str()) {
-            (Some("string"), Some("byte")) | (Some("array" | "object"), _) => Shape::Collection,
-            (Some("string"), _) => Shape::Text,
-            (Some("integer" | "number"), _) => Shape::Number,
-            (Some("boolean"), _) => Shape::Boolean,
-            _ => Shape::Opaque,
-        }
-    }
-
     /// Adds the description to the text of descriptions, without duplicates.
     fn intern_description(&mut self, schema: &Value) -> String {
         let Some(text) = schema["description"].as_str().filter(|t| !t.is_empty()) else {
@@ -202,18 +163,6 @@ impl SchemaTableWriter<'_> {
         };
         format!("{at}:{}", text.len())
     }
-}
-
-#[derive(Clone, Copy, PartialEq)]
-enum Shape {
-    Struct,
-    Time,
-    Quantity,
-    Opaque,
-    Collection,
-    Text,
-    Number,
-    Boolean,
 }
 
 fn reference(schema: &Value) -> Option<&str> {
@@ -247,60 +196,4 @@ fn custom_json_type(name: &str) -> Option<&'static str> {
         }
         _ => return None,
     })
-}
-
-/// Upstream's generator adds the zero value as the default of struct fields and of scalars without
-/// `omitempty`.
-fn predicted_default(shape: Shape, property: &str, required: bool) -> &'static str {
-    match shape {
-        Shape::Struct if required || matches!(property, "metadata" | "spec" | "status") => "{}",
-        Shape::Text if required => "\"\"",
-        Shape::Number if required => "0",
-        Shape::Boolean if required => "false",
-        _ => "",
-    }
-}
-
-/// How Go encodes the empty field: `a` always writes it (as `empty`), `v` omits the zero
-/// value, `p` (a pointer) omits only null.
-fn omission(
-    shape: Shape,
-    required: bool,
-    default: &str,
-    go: &GoFact,
-    definition: &str,
-    property: &str,
-) -> (&'static str, &'static str) {
-    let empty = match shape {
-        Shape::Struct if default == "{}" => "{}",
-        Shape::Text => "\"\"",
-        Shape::Number => "0",
-        Shape::Boolean => "false",
-        Shape::Quantity => "\"0\"",
-        Shape::Opaque if property == "targetPort" || property == "port" => "0",
-        _ => "null",
-    };
-    match go.encoding.as_str() {
-        "pointer" => return ("p", ""),
-        "value" => return ("v", ""),
-        "always" if default.is_empty() && shape == Shape::Text => return ("a", "null"),
-        "always" => return ("a", empty),
-        "" => {}
-        other => panic!("go-fields.tsv: {definition} {property}: no such kind of field: {other}"),
-    }
-    match shape {
-        Shape::Struct if default == "{}" => ("a", empty),
-        Shape::Struct if required => ("a", "null"),
-        Shape::Struct => ("p", ""),
-        Shape::Time => ("a", "null"),
-        Shape::Quantity | Shape::Opaque | Shape::Collection if required => ("a", empty),
-        Shape::Quantity | Shape::Opaque => ("p", ""),
-        Shape::Collection => ("v", ""),
-        Shape::Text | Shape::Number | Shape::Boolean if required && !default.is_empty() => {
-            ("a", empty)
-        }
-        Shape::Text | Shape::Boolean => ("v", ""),
-        Shape::Number if required => ("v", ""),
-        Shape::Number => ("p", ""),
-    }
 }

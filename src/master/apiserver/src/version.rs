@@ -1,22 +1,19 @@
 //! The served Kubernetes version and the build information, for `/version` and the metric
 //! `kubernetes_build_info`. No I/O.
 
+use kontiki_api::{KUBERNETES_VERSION, kubernetes_minor};
 use kontiki_base::Metrics;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use serde_json::{Value, json};
 
-/// The Kubernetes version that is served.
-pub(crate) const KUBERNETES: &str = "v1.36.2";
-
 const COMPILER: &str = "rustc";
 const MAJOR: &str = "1";
-const MINOR: &str = "36";
 
 /// Whether a minor version of Kubernetes is newer than the one that is served.
 pub(crate) fn is_newer_than_served(minor: u32) -> bool {
-    MINOR.parse().is_ok_and(|served: u32| minor > served)
+    minor > kubernetes_minor()
 }
 
 /// The sources that the program was built from.
@@ -34,7 +31,7 @@ pub struct BuildInfo {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct BuildLabels {
     major: &'static str,
-    minor: &'static str,
+    minor: u32,
     git_version: String,
     git_commit: &'static str,
     git_tree_state: &'static str,
@@ -53,7 +50,7 @@ pub fn register_build_info(metrics: &Metrics, build: BuildInfo) {
     );
     let labels = BuildLabels {
         major: MAJOR,
-        minor: MINOR,
+        minor: kubernetes_minor(),
         git_version: git_version(),
         git_commit: build.commit,
         git_tree_state: build.tree_state,
@@ -69,11 +66,11 @@ pub fn register_build_info(metrics: &Metrics, build: BuildInfo) {
 pub(crate) fn info(build: BuildInfo) -> Value {
     json!({
         "major": MAJOR,
-        "minor": MINOR,
+        "minor": kubernetes_minor().to_string(),
         "emulationMajor": "1",
-        "emulationMinor": "36",
+        "emulationMinor": kubernetes_minor().to_string(),
         "minCompatibilityMajor": "1",
-        "minCompatibilityMinor": "35",
+        "minCompatibilityMinor": (kubernetes_minor() - 1).to_string(),
         "gitVersion": git_version(),
         "gitCommit": build.commit,
         "gitTreeState": build.tree_state,
@@ -90,7 +87,7 @@ fn platform() -> String {
 
 /// The Kubernetes version with Kontiki's version appended, as in `v1.36.2+kontiki0.1.0`.
 pub(crate) fn git_version() -> String {
-    format!("{KUBERNETES}+kontiki{}", env!("CARGO_PKG_VERSION"))
+    format!("{KUBERNETES_VERSION}+kontiki{}", env!("CARGO_PKG_VERSION"))
 }
 
 /// The architecture as Go names it.

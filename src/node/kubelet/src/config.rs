@@ -199,7 +199,11 @@ impl KubeletConfig {
             shutdown_groups: ShutdownGroups::new(),
             listen: SocketAddr::from(([0, 0, 0, 0], 10250)),
             tls,
-            version: concat!("v1.36.0+kontiki", env!("CARGO_PKG_VERSION")).to_owned(),
+            version: format!(
+                "{}+kontiki{}",
+                kontiki_api::KUBERNETES_VERSION,
+                env!("CARGO_PKG_VERSION")
+            ),
             log_bytes_max: 10 << 20,
             log_files_max: 5,
             lease_renew_interval: Duration::from_secs(10),

@@ -1,23 +1,160 @@
-//! `cargo xtask upstream PATH`: rewrites the tables of API facts from a source tree of Kubernetes.
+//! `cargo xtask upstream PATH`: rewrites the tables of API facts from a source tree of Kubernetes,
+//! and prints what is new, changed and gone.
 
+mod feature_gates;
 mod go;
 mod model;
+mod protobuf;
+mod schema;
 mod source;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
+
+use source::Source;
+
+/// A TSV file of the repository.
+struct Table {
+    path: &'static str,
+    header: &'static str,
+    /// So many columns identify a row.
+    key_columns: usize,
+    rows: Vec<String>,
+}
 
 pub(crate) fn run(tree: &str) -> Result<()> {
-    let source = source::Source::read(Path::new(tree))?;
+    let source = Source::read(Path::new(tree))?;
     let [fields, enums] = model::tables(&source)?;
-    std::fs::write(
-        "src/api/model/facts/fields.tsv",
-        format!("struct\tfield\ttype\n{}\n", fields.join("\n")),
-    )?;
-    std::fs::write(
-        "src/api/model/facts/enums.tsv",
-        format!("enum\tvalue\n{}\n", enums.join("\n")),
-    )?;
-    Ok(())
+    let schema = schema::tables(&source)?;
+    let table = |path, header, key_columns, rows| Table {
+        path,
+        header,
+        key_columns,
+        rows,
+    };
+    let tables = [
+        table(
+            "src/api/api/resources.tsv",
+            "group version resource subresource kind namespaced verbs",
+            4,
+            resources(&source),
+        ),
+        table(
+            "src/api/model/facts/fields.tsv",
+            "struct field type",
+            2,
+            fields,
+        ),
+        table("src/api/model/facts/enums.tsv", "enum value", 2, enums),
+        table(
+            "src/api/schema/facts/go-fields.tsv",
+            "definition property omit empty required default enum",
+            2,
+            schema.fields,
+        ),
+        table(
+            "src/api/schema/facts/list-facts.tsv",
+            "definition property list_or_map_type list_map_keys patch_strategy patch_merge_key",
+            2,
+            schema.lists,
+        ),
+        table(
+            "src/api/schema/facts/unions.tsv",
+            "definition discriminator fields",
+            1,
+            schema.unions,
+        ),
+        table(
+            "src/api/schema/facts/protobuf-fields.tsv",
+            "message field number label type",
+            2,
+            protobuf::table(&source)?,
+        ),
+    ];
+    let gates = feature_gates::updated_page(&source.root)?;
+    for Table {
+        path,
+        header,
+        key_columns,
+        rows,
+    } in tables
+    {
+        let old = std::fs::read_to_string(path).context(path)?;
+        let new = format!("{}\n{}\n", header.replace(' ', "\t"), rows.join("\n"));
+        replace(path, &old, &new, ('\t', key_columns))?;
+    }
+    replace(feature_gates::PAGE, &gates.0, &gates.1, ('|', 2))
+}
+
+/// Writes a file, and prints how its rows have changed.
+fn replace(path: &str, old: &str, new: &str, key: (char, usize)) -> Result<()> {
+    let changes = changes(old, new, key);
+    if !changes.is_empty() {
+        println!("{path}\n  {}", changes.join("\n  ").replace('\t', " "));
+    }
+    std::fs::write(path, new).with_context(|| format!("cannot write {path}"))
+}
+
+/// A row is known by so many columns between separators.
+fn changes(old: &str, new: &str, (separator, columns): (char, usize)) -> Vec<String> {
+    let key = |row| Vec::from_iter(str::split(row, separator).take(columns));
+    let [old, new] = [old, new].map(|text| BTreeMap::from_iter(text.lines().map(|r| (key(r), r))));
+    let present = new.iter().filter_map(|(key, row)| match old.get(key) {
+        None => Some(format!("new      {row}")),
+        Some(before) if before != row => Some(format!("changed  {row}\n    from   {before}")),
+        Some(_) => None,
+    });
+    let gone = old.iter().filter(|(key, _)| !new.contains_key(*key));
+    present
+        .chain(gone.map(|(_, row)| format!("gone     {row}")))
+        .collect()
+}
+
+/// The rows of `resources.tsv`.
+fn resources(source: &Source) -> Vec<String> {
+    let text = |value: &serde_json::Value| value.as_str().unwrap_or_default().to_owned();
+    let mut rows = Vec::new();
+    for document in &source.discovery {
+        let group_version = text(&document["groupVersion"]);
+        let (group, version) = group_version
+            .split_once('/')
+            .unwrap_or(("", &group_version));
+        for resource in document["resources"].as_array().into_iter().flatten() {
+            let name = text(&resource["name"]);
+            let (plural, subresource) = name.split_once('/').unwrap_or((&name, ""));
+            let verbs = resource["verbs"].as_array().into_iter().flatten().map(text);
+            let (mut kind, mut verbs) = (text(&resource["kind"]), Vec::from_iter(verbs).join(","));
+            if kind.ends_with("Options") {
+                verbs = "connect".into();
+            }
+            if !subresource.is_empty() {
+                let own = |key, default| resource[key].as_str().unwrap_or(default);
+                kind = format!("{}/{}/{kind}", own("group", group), own("version", version));
+            }
+            let namespaced = &resource["namespaced"];
+            rows.push(format!(
+                "{group}\t{version}\t{plural}\t{subresource}\t{kind}\t{namespaced}\t{verbs}"
+            ));
+        }
+    }
+    rows.sort();
+    rows
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rows_are_new_changed_or_gone() {
+        let found = changes("a,1\nb,1\nc,1", "a,1\nb,2\nd,1", (',', 1));
+        let expected = [
+            "changed  b,2\n    from   b,1",
+            "new      d,1",
+            "gone     c,1",
+        ];
+        assert_eq!(found, expected);
+    }
 }

@@ -22,7 +22,6 @@ use crate::kinds::kind::Kind;
 use crate::kinds::served_kinds::ServedKinds;
 use crate::server::body::Body;
 use crate::server::respond;
-use crate::version;
 
 /// The media types of version 2 as protobuf. The first is a misspelling that clients still use.
 const PROTOBUF_V2: [&str; 2] = [
@@ -80,7 +79,7 @@ impl Documents {
             deletion_returns_object: |r| {
                 strategy(r.group, r.plural).options().returns_deleted_object
             },
-            version: version::KUBERNETES,
+            version: kontiki_api::KUBERNETES_VERSION,
         }
     }
 

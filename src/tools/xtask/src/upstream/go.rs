@@ -67,11 +67,18 @@ pub(super) struct Declaration {
     pub(super) markers: Markers,
 }
 
+/// A constant with a declared type.
+pub(super) struct Constant {
+    pub(super) name: String,
+    pub(super) ty: String,
+    /// The expression: text in quotes, or the name of another constant.
+    pub(super) value: String,
+}
+
 #[derive(Default)]
 pub(super) struct Package {
     pub(super) types: BTreeMap<String, Declaration>,
-    /// The name, the name of the type and the value of each typed string constant.
-    pub(super) constants: Vec<(String, String, String)>,
+    pub(super) constants: Vec<Constant>,
 }
 
 impl Package {
@@ -147,26 +154,27 @@ impl Package {
                     self.types
                         .insert((*name).into(), Declaration { body, markers });
                 }
-                (_, ["const", name, ty, "=", value] | [name, ty, "=", value])
-                    if value.starts_with('"') && *name != "const" =>
-                {
-                    let value = value.trim_matches('"');
-                    self.constants
-                        .push(((*name).into(), (*ty).into(), value.into()));
-                }
-                // As in `PathTypeExact = PathType("Exact")`.
-                (_, ["const", name, "=", call] | [name, "=", call]) => {
-                    if let Some((ty, value)) =
-                        call.strip_suffix("\")").and_then(|c| c.split_once("(\""))
-                    {
-                        self.constants
-                            .push(((*name).into(), ty.into(), value.into()));
-                    }
+                (_, ["const", name, ..] | [name, ..]) => {
+                    self.constants.extend(parse_constant(name, before_comment));
                 }
                 _ => {}
             }
         }
     }
+}
+
+/// Reads `A Type = "a"`, `A = Type("a")` and `A = Type(package.B)`.
+fn parse_constant(name: &str, line: &str) -> Option<Constant> {
+    let (left, right) = line.split_once(" = ")?;
+    let (ty, value) = match right.trim().strip_suffix(')') {
+        Some(call) => call.split_once('(')?,
+        None => (left.split_whitespace().last()?, right.trim()),
+    };
+    (ty != name).then(|| Constant {
+        name: name.into(),
+        ty: ty.into(),
+        value: value.into(),
+    })
 }
 
 /// `imports` has the import path for each alias, and the package's own for the empty one.
@@ -205,7 +213,7 @@ import (
 type Color string
 
 const (
-	Red Color = "Red" // as a comment
+	Red Color = "dark red" // as a comment
 	Blue = Color("Blue")
 	Untyped = "x"
 )
@@ -219,8 +227,8 @@ type Shape struct {
 }
 "#;
         package.add_file(source, "own");
-        let values = Vec::from_iter(package.constants.iter().map(|c| c.2.as_str()));
-        assert_eq!(values, ["Red", "Blue"]);
+        let values = Vec::from_iter(package.constants.iter().map(|c| c.value.as_str()));
+        assert_eq!(values, [r#""dark red""#, r#""Blue""#]);
         assert_eq!(package.types["Color"].markers.get("enum"), Some(""));
         let Body::Struct(fields) = &package.types["Shape"].body else {
             panic!("no struct");

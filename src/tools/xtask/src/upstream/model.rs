@@ -8,13 +8,12 @@ use super::go::{Body, Type};
 use super::source::{META, Source};
 
 /// The types that have a JSON form of their own, by name, with their names in the model.
-const SCALARS: [(&str, &str); 10] = [
+const SCALARS: [(&str, &str); 9] = [
     ("Quantity", "Quantity"),
     ("IntOrString", "IntOrString"),
     ("Time", "Time"),
     ("MicroTime", "Time"),
     ("Duration", "str"),
-    ("UID", "str"),
     ("RawExtension", "Json"),
     ("FieldsV1", "Json"),
     ("JSON", "Json"),

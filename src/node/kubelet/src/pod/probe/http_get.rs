@@ -147,9 +147,10 @@ async fn get(
             request = request.header(&header.name, &header.value);
         }
     }
+    let user_agent = format!("kube-probe/1.{}", kontiki_api::kubernetes_minor());
     for (name, value) in [
         ("host", authority.as_str()),
-        ("user-agent", "kube-probe/1.36"),
+        ("user-agent", &user_agent),
         ("accept", "*/*"),
     ] {
         if !request.headers_ref().is_some_and(|h| h.contains_key(name)) {
