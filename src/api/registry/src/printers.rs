@@ -1,4 +1,6 @@
-//! Columns and cells of tables that several kinds share. Part of the API server; no I/O.
+//! Columns and cells of tables that several kinds share.
+
+pub(crate) mod cells;
 
 use std::borrow::Cow;
 
