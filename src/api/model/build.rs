@@ -5,7 +5,8 @@ use std::fmt::Write as _;
 
 const KEYWORDS: [&str; 5] = ["continue", "override", "ref", "self", "type"];
 /// Parts of names that the rule of `snake_case` would split.
-const WORDS: [(&str, &str); 4] = [
+const WORDS: [(&str, &str); 5] = [
+    ("WWNs", "Wwns"),
     ("IPs", "Ips"),
     ("IDs", "Ids"),
     ("CIDRs", "Cidrs"),

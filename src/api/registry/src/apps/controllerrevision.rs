@@ -1,16 +1,13 @@
-//! The API server's strategy for ControllerRevisions: validation and table columns. No I/O.
+//! The strategy for ControllerRevisions: validation and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{is_true, list, text};
+use kontiki_model::{Report, apps_v1};
 use serde_json::Value;
 
-use crate::fields::get_non_null;
-use crate::printers::{
-    AGE, Column, NAME, integer_cell, row_with_name_and_age, string_column, text_or_none_cell,
-};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, validate_immutable, validate_non_negative};
+use crate::validation::Errors;
+use crate::validation::values::validate_non_negative;
 
 pub(crate) struct ControllerRevision;
 
@@ -35,21 +32,23 @@ impl Strategy for ControllerRevision {
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        if get_non_null(object, "data").is_none() {
-            errors.push(Error::required(&Path::new("data"), "data is mandatory"));
+        let revision = apps_v1::ControllerRevision::of(object);
+        match revision.data().json() {
+            None => errors.required(revision.data(), "data is mandatory"),
+            Some(Value::Object(_)) => {}
+            Some(_) => errors.required(revision.data(), "data must be a valid JSON object"),
         }
-        validate_non_negative(&mut errors, &Path::root(), object, "revision");
+        validate_non_negative(&mut errors, revision.revision());
         errors
     }
 
-    fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
-        let mut errors = self.validate(cx, new);
-        validate_immutable(
-            &mut errors,
-            &Path::new("data"),
-            new.get("data"),
-            old.get("data"),
-        );
+    fn validate_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
+        let mut errors = Errors::new();
+        let [new, old] = [new, old].map(apps_v1::ControllerRevision::of);
+        validate_non_negative(&mut errors, new.revision());
+        if new.data().json() != old.data().json() {
+            errors.invalid(new.data(), "field is immutable");
+        }
         errors
     }
 
@@ -58,24 +57,16 @@ impl Strategy for ControllerRevision {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let owner = list(object, &["metadata", "ownerReferences"])
-            .iter()
-            .find(|o| is_true(o, &["controller"]));
-        let controller = owner.map_or(String::new(), |o| {
-            let kind = text(o, &["kind"]).to_lowercase();
-            match text(o, &["apiVersion"]).split_once('/') {
-                Some((group, _)) => format!("{kind}.{group}/{}", text(o, &["name"])),
-                None => format!("{kind}/{}", text(o, &["name"])),
+        let revision = apps_v1::ControllerRevision::of(object);
+        let owner = revision.metadata().owner_references().iter().find(|o| o.controller().get());
+        let controller = owner.map_or("<none>".into(), |owner| {
+            let kind = owner.kind().get().to_lowercase();
+            match owner.api_version().get().split_once('/') {
+                Some((group, _)) => format!("{kind}.{group}/{}", owner.name().get()),
+                None => format!("{kind}/{}", owner.name().get()),
             }
         });
-        row_with_name_and_age(
-            object,
-            now,
-            [
-                text_or_none_cell(&controller),
-                integer_cell(object, &["revision"]),
-            ],
-        )
+        row_with_name_and_age(object, now, [controller.into(), revision.revision().get().into()])
     }
 }
 
@@ -84,6 +75,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::cases::{assert_create_errors};
     use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
@@ -100,5 +92,10 @@ mod tests {
             error_paths(&ControllerRevision.validate_update(&empty_cluster_context(), &new, &old)),
             ["data"]
         );
+    }
+
+    #[test]
+    fn the_data_is_an_object() {
+assert_create_errors(&ControllerRevision, &json!({}), "", r#"{"data": 1} => data Required"#);
     }
 }

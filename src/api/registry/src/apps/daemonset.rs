@@ -1,29 +1,19 @@
-//! The API server's strategy for DaemonSets: defaults, validation, warnings and table columns. No
-//! I/O.
+//! The strategy for DaemonSets: defaults, validation, warnings and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, map_mut, name, text};
+use kontiki_api::field::ErrorKind;
+use kontiki_model::apps_v1::{self, DaemonSetUpdateStrategy, DaemonSetUpdateStrategyType as StrategyType};
+use kontiki_model::{Field, Report};
 use serde_json::{Value, json};
 
-use crate::fields::{
-    copy_field_from_old, default_if_empty, existing_object_mut, get_non_null, semantically_equal,
-    set_default_value,
-};
-use crate::pod_spec::{default_pod_template, template_warnings};
-use crate::printers::{
-    AGE, Column, NAME, age, container_and_image_cells, format_labels, integer_cell, integer_column,
-    selector_cell, string_column, wide_column,
-};
+use crate::pod_spec::defaults::default_pod_template;
+use crate::pod_spec::spec::validate_pod_template;
+use crate::pod_spec::warnings::template_warnings;
+use crate::printers::cells::{container_and_image_cells, labels_cell, selector_cell};
+use crate::printers::{AGE, Column, NAME, integer_column, row_with_name_and_age, string_column, wide_column};
 use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
-use crate::validation::workload::{
-    KindNamesInErrors, unsupported_update_strategy_error, validate_selector_and_template,
-    validate_selector_unchanged, validate_status_counts,
-};
-use crate::validation::{
-    Errors, int_or_percent_value, validate_at_most_100_percent, validate_int_or_percent,
-    validate_non_negative,
-};
+use crate::validation::values::{int_or_percent_value, validate_at_most_100_percent, validate_int_or_percent, validate_non_negative};
+use crate::validation::{Errors, workload};
 
 pub(crate) struct DaemonSet;
 
@@ -67,12 +57,6 @@ static COLUMNS: [Column; 11] = [
 
 /// The annotation that counts changes of the pod template.
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
-const REQUIRED_STATUS_COUNTS: [&str; 4] = [
-    "currentNumberScheduled",
-    "desiredNumberScheduled",
-    "numberMisscheduled",
-    "numberReady",
-];
 
 impl Strategy for DaemonSet {
     fn options(&self) -> KindOptions {
@@ -89,81 +73,53 @@ impl Strategy for DaemonSet {
     }
 
     fn default(&self, object: &mut Value) {
-        set_default_value(object, "spec", json!({}));
-        map_mut(object, &["metadata", "annotations"])
-            .entry(TEMPLATE_GENERATION)
-            .or_insert_with(|| "0".into());
-        let Some(spec) = existing_object_mut(object, "spec") else {
-            return;
-        };
-        set_default_value(spec, "revisionHistoryLimit", 10);
-        set_default_value(spec, "updateStrategy", json!({}));
-        if let Some(s) = existing_object_mut(spec, "updateStrategy") {
-            default_if_empty(s, "type", "RollingUpdate");
-            if text(s, &["type"]) == "RollingUpdate" {
-                set_default_value(s, "rollingUpdate", json!({}));
-                if let Some(r) = existing_object_mut(s, "rollingUpdate") {
-                    set_default_value(r, "maxUnavailable", 1);
-                    set_default_value(r, "maxSurge", 0);
-                }
-            }
+        let mut set = apps_v1::DaemonSet::of_mut(object);
+        if !set.read().metadata().annotations().entry(TEMPLATE_GENERATION).is_set() {
+            set.metadata().annotations().insert(TEMPLATE_GENERATION, "0");
         }
-        default_pod_template(spec);
+        let mut spec = set.spec();
+        spec.revision_history_limit().default_to(10);
+        let mut strategy = spec.update_strategy();
+        strategy.type_().default_zero_to(StrategyType::RollingUpdate);
+        if strategy.read().type_().is(StrategyType::RollingUpdate) {
+            strategy.rolling_update().max_unavailable().default_to_json(1);
+            strategy.rolling_update().max_surge().default_to_json(0);
+        }
+        default_pod_template(spec.template());
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        map_mut(object, &[]).insert(
-            "status".into(),
-            REQUIRED_STATUS_COUNTS
-                .iter()
-                .map(|k| ((*k).to_owned(), Value::from(0)))
-                .collect(),
-        );
-        map_mut(object, &["metadata", "annotations"])
-            .insert(TEMPLATE_GENERATION.into(), "1".into());
+        let status = json!({"currentNumberScheduled": 0, "desiredNumberScheduled": 0,
+            "numberMisscheduled": 0, "numberReady": 0});
+        workload::prepare_workload_for_create(object, status);
+        set_template_generation(object, template_generation(object).max(1));
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("spec");
-        let Some(spec) = object.get("spec") else {
-            return errors;
-        };
-        validate_selector_and_template(
-            &mut errors,
-            &at,
-            spec,
-            KindNamesInErrors {
-                selector: "daemonset",
-                template: "DaemonSet",
-            },
-        );
-        validate_non_negative(&mut errors, &at, spec, "minReadySeconds");
-        validate_update_strategy(
-            &mut errors,
-            &at.child("updateStrategy"),
-            spec.get("updateStrategy").unwrap_or(&Value::Null),
-        );
-        validate_non_negative(&mut errors, &at, spec, "revisionHistoryLimit");
+        let spec = apps_v1::DaemonSet::of(object).spec();
+        workload::validate_selector(&mut errors, spec.selector(), "daemonset");
+        if let Some(selector) = workload::parse_selector(spec.selector()) {
+            workload::validate_template_labels(&mut errors, spec.template(), &selector);
+        }
+        validate_pod_template(&mut errors, spec.template());
+        workload::validate_runs_forever(&mut errors, spec.template(), "DaemonSet");
+        validate_non_negative(&mut errors, spec.min_ready_seconds());
+        validate_update_strategy(&mut errors, spec.update_strategy());
+        validate_non_negative(&mut errors, spec.revision_history_limit());
         errors
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "status");
-        let count = text(old, &["metadata", "annotations", TEMPLATE_GENERATION])
-            .parse::<i64>()
-            .unwrap_or(1);
-        let template_of = |v| get(v, &["spec", "template"]);
-        let changed = i64::from(!semantically_equal(template_of(new), template_of(old)));
-        map_mut(new, &["metadata", "annotations"]).insert(
-            TEMPLATE_GENERATION.into(),
-            (count + changed).to_string().into(),
-        );
+        workload::prepare_workload_for_update(new, old);
+        let changes = i64::from(has_template_changed(new, old));
+        set_template_generation(new, template_generation(old).saturating_add(changes));
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
-        validate_selector_unchanged(&mut errors, new, old);
+        let [new, old] = [new, old].map(|set| apps_v1::DaemonSet::of(set).spec());
+        errors.check_immutable(new.selector(), old.selector());
         errors
     }
 
@@ -171,32 +127,29 @@ impl Strategy for DaemonSet {
         CLIENT_WRITABLE_METADATA_FIELDS
     }
 
-    fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
+    fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = Errors::new();
-        let optional_counts = [
-            "observedGeneration",
-            "updatedNumberScheduled",
-            "numberAvailable",
-            "numberUnavailable",
-            "collisionCount",
+        let [new, old] = [new, old].map(|set| apps_v1::DaemonSet::of(set).status());
+        let counts = [
+            new.current_number_scheduled(),
+            new.number_misscheduled(),
+            new.desired_number_scheduled(),
+            new.number_ready(),
+            new.observed_generation(),
+            new.updated_number_scheduled(),
+            new.number_available(),
+            new.number_unavailable(),
         ];
-        let keys: Vec<&str> = REQUIRED_STATUS_COUNTS
-            .into_iter()
-            .chain(optional_counts)
-            .collect();
-        // No count may be negative. The last argument is empty: no count is an upper bound of
-        // another.
-        validate_status_counts(
-            &mut errors,
-            new.get("status").unwrap_or(&Value::Null),
-            &keys,
-            &[],
-        );
+        workload::validate_all_non_negative(&mut errors, &counts);
+        workload::validate_collision_count(&mut errors, new.collision_count(), old.collision_count());
         errors
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        template_warnings(&["spec", "template"], new, old)
+        if old.is_some_and(|old| !has_template_changed(new, old)) {
+            return Vec::new();
+        }
+        template_warnings(apps_v1::DaemonSet::of(new).spec().template(), new, None)
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -204,61 +157,57 @@ impl Strategy for DaemonSet {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let status_count = |key| integer_cell(object, &["status", key]);
-        let [names, images] = container_and_image_cells(get(object, &["spec", "template"]));
-        vec![
-            name(object).into(),
-            status_count("desiredNumberScheduled"),
-            status_count("currentNumberScheduled"),
-            status_count("numberReady"),
-            status_count("updatedNumberScheduled"),
-            status_count("numberAvailable"),
-            format_labels(get(object, &["spec", "template", "spec", "nodeSelector"])),
-            age(object, now),
-            names,
-            images,
-            selector_cell(get(object, &["spec", "selector"])),
-        ]
+        let spec = apps_v1::DaemonSet::of(object).spec();
+        let status = apps_v1::DaemonSet::of(object).status();
+        let cells = [
+            status.desired_number_scheduled().get().into(),
+            status.current_number_scheduled().get().into(),
+            status.number_ready().get().into(),
+            status.updated_number_scheduled().get().into(),
+            status.number_available().get().into(),
+            labels_cell(spec.template().spec().node_selector()),
+        ];
+        let mut row = row_with_name_and_age(object, now, cells);
+        row.extend(container_and_image_cells(spec.template()));
+        row.push(selector_cell(spec.selector()));
+        row
     }
 }
 
-fn validate_update_strategy(errors: &mut Errors, at: &Path, strategy: &Value) {
-    match text(strategy, &["type"]) {
-        "OnDelete" => {}
-        "RollingUpdate" => match get_non_null(strategy, "rollingUpdate") {
-            None => errors.push(Error::required(&at.child("rollingUpdate"), "")),
-            Some(r) => validate_rolling_update(errors, &at.child("rollingUpdate"), r),
-        },
-        other => errors.push(unsupported_update_strategy_error(
-            at,
-            other,
-            "supported values: \"RollingUpdate\", \"OnDelete\"",
-        )),
-    }
+fn has_template_changed(new: &Value, old: &Value) -> bool {
+    let [new, old] = [new, old].map(|set| apps_v1::DaemonSet::of(set).spec());
+    !new.template().equals(old.template())
 }
 
-fn validate_rolling_update(errors: &mut Errors, at: &Path, rolling: &Value) {
-    let (unavailable, surge) = (rolling.get("maxUnavailable"), rolling.get("maxSurge"));
-    for (key, v) in [("maxUnavailable", unavailable), ("maxSurge", surge)] {
-        validate_int_or_percent(errors, &at.child(key), v);
-        validate_at_most_100_percent(errors, &at.child(key), v);
-    }
-    match (
-        int_or_percent_value(unavailable),
-        int_or_percent_value(surge),
-    ) {
-        (0, 0) => errors.push(Error::required(
-            &at.child("maxUnavailable"),
-            "cannot be 0 when maxSurge is 0",
-        )),
-        (u, s) if u != 0 && s != 0 => {
-            let why = "may not be set when maxUnavailable is non-zero";
-            errors.push(Error::invalid(
-                &at.child("maxSurge"),
-                surge.cloned().unwrap_or_default(),
-                why,
-            ));
+fn template_generation(set: &Value) -> i64 {
+    let annotations = apps_v1::DaemonSet::of(set).metadata().annotations();
+    annotations.entry(TEMPLATE_GENERATION).get().parse().unwrap_or(1)
+}
+
+fn set_template_generation(set: &mut Value, generation: i64) {
+    let mut set = apps_v1::DaemonSet::of_mut(set);
+    set.metadata().annotations().insert(TEMPLATE_GENERATION, generation.to_string());
+}
+
+fn validate_update_strategy(errors: &mut Errors, strategy: Field<'_, DaemonSetUpdateStrategy>) {
+    match strategy.type_().variant() {
+        Some(StrategyType::OnDelete) => return,
+        Some(StrategyType::RollingUpdate) => {}
+        None => {
+            let why = "supported values: \"RollingUpdate\", \"OnDelete\"";
+            let name = strategy.type_().get();
+            return errors.push(workload::unknown_strategy_error(ErrorKind::NotSupported, strategy, name, why));
         }
+    }
+    let unavailable = strategy.rolling_update().max_unavailable();
+    let surge = strategy.rolling_update().max_surge();
+    for amount in [unavailable, surge] {
+        validate_int_or_percent(errors, amount);
+        validate_at_most_100_percent(errors, amount);
+    }
+    match [unavailable, surge].map(|amount| int_or_percent_value(amount) == 0) {
+        [true, true] => errors.required(unavailable, "cannot be 0 when maxSurge is 0"),
+        [false, false] => errors.invalid(surge, "may not be set when maxUnavailable is non-zero"),
         _ => {}
     }
 }
@@ -266,6 +215,7 @@ fn validate_rolling_update(errors: &mut Errors, at: &Path, rolling: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::cases::{assert_status_errors};
     use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     fn minimal() -> Value {
@@ -301,5 +251,11 @@ mod tests {
         new["spec"]["template"]["spec"]["containers"][0]["image"] = "i:2".into();
         DaemonSet.prepare_for_update(&empty_cluster_context(), &mut new, &old);
         assert_eq!(new["metadata"]["annotations"][TEMPLATE_GENERATION], "2");
+    }
+
+    #[test]
+    fn collisions_are_not_forgotten() {
+let old = json!({"status": {"collisionCount": 1}});
+        assert_status_errors(&DaemonSet, &old, r#"{"collisionCount": null} => ~.collisionCount Invalid"#);
     }
 }

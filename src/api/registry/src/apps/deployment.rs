@@ -1,29 +1,19 @@
-//! The API server's strategy for Deployments: defaults, validation, warnings and table columns. No
-//! I/O.
+//! The strategy for Deployments: defaults, validation, warnings and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, int, map_mut, text};
+use kontiki_api::field::ErrorKind;
+use kontiki_model::apps_v1::{self, DeploymentStrategy, DeploymentStrategyType as StrategyType, RollingUpdateDeployment};
+use kontiki_model::{Field, Report};
 use serde_json::{Value, json};
 
-use crate::fields::{
-    copy_field_from_old, default_if_empty, existing_object_mut, get_non_null, semantically_equal,
-    set_default_value,
-};
-use crate::pod_spec::{default_pod_template, template_and_name_warnings};
-use crate::printers::{
-    AGE, Column, NAME, age, container_and_image_cells, integer_cell, selector_cell, string_column,
-    wide_column,
-};
+use crate::pod_spec::defaults::default_pod_template;
+use crate::pod_spec::warnings::template_and_name_warnings;
+use crate::printers::cells::{container_and_image_cells, selector_cell};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, wide_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::workload::{
-    REPLICATED_WORKLOAD_ERROR_WORDING, unsupported_update_strategy_error,
-    validate_selector_and_template, validate_selector_unchanged, validate_status_counts,
-};
-use crate::validation::{
-    Errors, int_or_percent_value, validate_at_most_100_percent, validate_int_or_percent,
-    validate_non_negative,
-};
+use crate::validation::checks::Checks;
+use crate::validation::values::{int_or_percent_value, validate_at_most_100_percent, validate_int_or_percent, validate_non_negative};
+use crate::validation::{Errors, workload};
 
 pub(crate) struct Deployment;
 
@@ -69,73 +59,54 @@ impl Strategy for Deployment {
     }
 
     fn other_fields_change_generation(&self, new: &Value, old: &Value) -> bool {
-        let annotations_of = |v| get(v, &["metadata", "annotations"]);
-        !semantically_equal(annotations_of(new), annotations_of(old))
+        let [new, old] = [new, old].map(|d| apps_v1::Deployment::of(d).metadata());
+        !new.annotations().equals(old.annotations())
     }
 
     fn default(&self, object: &mut Value) {
-        set_default_value(object, "spec", json!({}));
-        let Some(spec) = existing_object_mut(object, "spec") else {
-            return;
-        };
-        set_default_value(spec, "replicas", 1);
-        set_default_value(spec, "revisionHistoryLimit", 10);
-        set_default_value(spec, "progressDeadlineSeconds", 600);
-        set_default_value(spec, "strategy", json!({}));
-        if let Some(s) = existing_object_mut(spec, "strategy") {
-            default_if_empty(s, "type", "RollingUpdate");
-            if text(s, &["type"]) == "RollingUpdate" {
-                set_default_value(s, "rollingUpdate", json!({}));
-                if let Some(r) = existing_object_mut(s, "rollingUpdate") {
-                    set_default_value(r, "maxUnavailable", "25%");
-                    set_default_value(r, "maxSurge", "25%");
-                }
-            }
+        let mut deployment = apps_v1::Deployment::of_mut(object);
+        let mut spec = deployment.spec();
+        spec.replicas().default_to(1);
+        spec.revision_history_limit().default_to(10);
+        spec.progress_deadline_seconds().default_to(600);
+        let mut strategy = spec.strategy();
+        strategy.type_().default_zero_to(StrategyType::RollingUpdate);
+        if strategy.read().type_().is(StrategyType::RollingUpdate) {
+            strategy.rolling_update().max_unavailable().default_to_json("25%");
+            strategy.rolling_update().max_surge().default_to_json("25%");
         }
-        default_pod_template(spec);
+        default_pod_template(spec.template());
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        map_mut(object, &[]).insert("status".into(), json!({}));
+        workload::prepare_workload_for_create(object, json!({}));
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("spec");
-        let Some(spec) = object.get("spec") else {
-            return errors;
-        };
-        validate_non_negative(&mut errors, &at, spec, "replicas");
-        validate_selector_and_template(&mut errors, &at, spec, REPLICATED_WORKLOAD_ERROR_WORDING);
-        validate_strategy(
-            &mut errors,
-            &at.child("strategy"),
-            spec.get("strategy").unwrap_or(&Value::Null),
-        );
-        for key in [
-            "minReadySeconds",
-            "revisionHistoryLimit",
-            "progressDeadlineSeconds",
-        ] {
-            validate_non_negative(&mut errors, &at, spec, key);
+        let spec = apps_v1::Deployment::of(object).spec();
+        validate_non_negative(&mut errors, spec.replicas());
+        if workload::validate_selector_and_template(&mut errors, spec.selector(), spec.template(), "deployment") {
+            workload::validate_runs_forever(&mut errors, spec.template(), "ReplicaSet");
         }
-        let min_ready_seconds = int(spec, &["minReadySeconds"]).unwrap_or_default();
-        if let Some(n) = int(spec, &["progressDeadlineSeconds"])
-            && n <= min_ready_seconds
-        {
-            let why = "must be greater than minReadySeconds";
-            errors.push(Error::invalid(&at.child("progressDeadlineSeconds"), n, why));
+        validate_strategy(&mut errors, spec.strategy());
+        let deadline = spec.progress_deadline_seconds();
+        let numbers = [spec.min_ready_seconds(), spec.revision_history_limit(), deadline];
+        workload::validate_all_non_negative(&mut errors, &numbers);
+        if deadline.is_set() && deadline.get() <= spec.min_ready_seconds().get() {
+            errors.invalid(deadline, "must be greater than minReadySeconds");
         }
         errors
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "status");
+        workload::prepare_workload_for_update(new, old);
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
-        validate_selector_unchanged(&mut errors, new, old);
+        let [new, old] = [new, old].map(|d| apps_v1::Deployment::of(d).spec());
+        errors.check_immutable(new.selector(), old.selector());
         errors
     }
 
@@ -144,36 +115,15 @@ impl Strategy for Deployment {
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
-        let mut errors = Errors::new();
-        let status = new.get("status").unwrap_or(&Value::Null);
-        let keys = [
-            "observedGeneration",
-            "replicas",
-            "updatedReplicas",
-            "readyReplicas",
-            "availableReplicas",
-            "unavailableReplicas",
-            "collisionCount",
-        ];
-        let bounds = [
-            ("updatedReplicas", "replicas"),
-            ("readyReplicas", "replicas"),
-            ("availableReplicas", "replicas"),
-            ("availableReplicas", "readyReplicas"),
-        ];
-        validate_status_counts(&mut errors, status, &keys, &bounds);
-        let count = |v| int(v, &["status", "collisionCount"]);
-        if let Some(old_count) = count(old)
-            && count(new).is_none_or(|n| n < old_count)
-        {
-            let path = Path::new("status").child("collisionCount");
-            errors.push(Error::invalid(&path, count(new), "cannot be decremented"));
-        }
+        let [new, old] = [new, old].map(|d| apps_v1::Deployment::of(d).status());
+        let mut errors = workload::validate_replica_status(new.cast(), &[new.updated_replicas()]);
+        validate_non_negative(&mut errors, new.unavailable_replicas());
+        workload::validate_collision_count(&mut errors, new.collision_count(), old.collision_count());
         errors
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        template_and_name_warnings(&["spec", "template"], new, old)
+        template_and_name_warnings(apps_v1::Deployment::of(new).spec().template(), new, old)
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -181,68 +131,49 @@ impl Strategy for Deployment {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let count_at = |path: &[&str]| int(object, path).unwrap_or_default();
-        let [names, images] = container_and_image_cells(get(object, &["spec", "template"]));
-        vec![
-            kontiki_api::object::name(object).into(),
-            format!(
-                "{}/{}",
-                count_at(&["status", "readyReplicas"]),
-                count_at(&["spec", "replicas"])
-            )
-            .into(),
-            integer_cell(object, &["status", "updatedReplicas"]),
-            integer_cell(object, &["status", "availableReplicas"]),
-            age(object, now),
-            names,
-            images,
-            selector_cell(get(object, &["spec", "selector"])),
-        ]
+        let spec = apps_v1::Deployment::of(object).spec();
+        let status = apps_v1::Deployment::of(object).status();
+        let cells = [
+            format!("{}/{}", status.ready_replicas().get(), spec.replicas().get()).into(),
+            status.updated_replicas().get().into(),
+            status.available_replicas().get().into(),
+        ];
+        let mut row = row_with_name_and_age(object, now, cells);
+        row.extend(container_and_image_cells(spec.template()));
+        row.push(selector_cell(spec.selector()));
+        row
     }
 }
 
-fn validate_strategy(errors: &mut Errors, at: &Path, strategy: &Value) {
-    let rolling = get_non_null(strategy, "rollingUpdate");
-    match text(strategy, &["type"]) {
-        "Recreate" => {
-            if rolling.is_some() {
-                let why = "may not be specified when strategy `type` is 'Recreate'";
-                errors.push(Error::forbidden(&at.child("rollingUpdate"), why));
-            }
+fn validate_strategy(errors: &mut Errors, strategy: Field<'_, DeploymentStrategy>) {
+    match strategy.type_().variant() {
+        Some(StrategyType::Recreate) => {
+            let why = "may not be specified when strategy `type` is 'Recreate'";
+            errors.check_unset(strategy.rolling_update(), why);
         }
-        "RollingUpdate" => match rolling {
-            None => errors.push(Error::required(
-                &at.child("rollingUpdate"),
-                "this should be defaulted and never be nil",
-            )),
-            Some(r) => validate_rolling_update(errors, &at.child("rollingUpdate"), r),
-        },
-        other => errors.push(unsupported_update_strategy_error(
-            at,
-            other,
-            "supported values: \"Recreate\", \"RollingUpdate\"",
-        )),
+        Some(StrategyType::RollingUpdate) => validate_rolling_update(errors, strategy.rolling_update()),
+        None => {
+            let why = "supported values: \"Recreate\", \"RollingUpdate\"";
+            let name = strategy.type_().get();
+            errors.push(workload::unknown_strategy_error(ErrorKind::NotSupported, strategy, name, why));
+        }
     }
 }
 
-fn validate_rolling_update(errors: &mut Errors, at: &Path, rolling: &Value) {
-    let (unavailable, surge) = (rolling.get("maxUnavailable"), rolling.get("maxSurge"));
-    validate_int_or_percent(errors, &at.child("maxUnavailable"), unavailable);
-    validate_int_or_percent(errors, &at.child("maxSurge"), surge);
-    if int_or_percent_value(unavailable) == 0 && int_or_percent_value(surge) == 0 {
-        let value = unavailable.cloned().unwrap_or_default();
-        errors.push(Error::invalid(
-            &at.child("maxUnavailable"),
-            value,
-            "may not be 0 when `maxSurge` is 0",
-        ));
+fn validate_rolling_update(errors: &mut Errors, rolling: Field<'_, RollingUpdateDeployment>) {
+    let unavailable = rolling.max_unavailable();
+    validate_int_or_percent(errors, unavailable);
+    validate_int_or_percent(errors, rolling.max_surge());
+    if int_or_percent_value(unavailable) == 0 && int_or_percent_value(rolling.max_surge()) == 0 {
+        errors.invalid(unavailable, "may not be 0 when `maxSurge` is 0");
     }
-    validate_at_most_100_percent(errors, &at.child("maxUnavailable"), unavailable);
+    validate_at_most_100_percent(errors, unavailable);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+use crate::testing::cases::errors_at;
     use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     fn minimal() -> Value {
@@ -300,11 +231,7 @@ mod tests {
 
     #[test]
     fn rolling_updates_need_unavailable_or_surge_pods() {
-        let rolling_errors = |r: Value| {
-            let mut e = Errors::new();
-            validate_rolling_update(&mut e, &Path::new("r"), &r);
-            error_paths(&e)
-        };
+        let rolling_errors = |r: Value| error_paths(&errors_at("r", &r, validate_rolling_update));
         assert_eq!(
             rolling_errors(json!({"maxUnavailable": 0, "maxSurge": 0})),
             ["r.maxUnavailable"]

@@ -1,23 +1,15 @@
-//! The API server's strategy for ReplicaSets: defaults, validation, warnings and table columns. No
-//! I/O.
+//! The strategy for ReplicaSets: defaults, validation, warnings and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::Path;
-use kontiki_api::object::{get, map_mut, name};
+use kontiki_model::{Report, apps_v1};
 use serde_json::{Value, json};
 
-use crate::fields::{copy_field_from_old, existing_object_mut, set_default_value};
-use crate::pod_spec::{default_pod_template, template_and_name_warnings};
-use crate::printers::{
-    AGE, Column, NAME, age, container_and_image_cells, integer_cell, integer_column, selector_cell,
-    wide_column,
-};
+use crate::pod_spec::defaults::default_pod_template;
+use crate::pod_spec::warnings::template_and_name_warnings;
+use crate::printers::cells::{container_and_image_cells, selector_cell};
+use crate::printers::{AGE, Column, NAME, integer_column, row_with_name_and_age, wide_column};
 use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
-use crate::validation::workload::{
-    REPLICATED_WORKLOAD_ERROR_WORDING, validate_replica_status, validate_selector_and_template,
-    validate_selector_unchanged,
-};
-use crate::validation::{Errors, validate_non_negative};
+use crate::validation::{Errors, workload};
 
 pub(crate) struct ReplicaSet;
 
@@ -58,37 +50,33 @@ impl Strategy for ReplicaSet {
     }
 
     fn default(&self, object: &mut Value) {
-        set_default_value(object, "spec", json!({}));
-        let Some(spec) = existing_object_mut(object, "spec") else {
-            return;
-        };
-        set_default_value(spec, "replicas", 1);
-        default_pod_template(spec);
+        let mut set = apps_v1::ReplicaSet::of_mut(object);
+        set.spec().replicas().default_to(1);
+        default_pod_template(set.spec().template());
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        map_mut(object, &[]).insert("status".into(), json!({"replicas": 0}));
+        workload::prepare_workload_for_create(object, json!({"replicas": 0}));
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("spec");
-        let Some(spec) = object.get("spec") else {
-            return errors;
-        };
-        validate_non_negative(&mut errors, &at, spec, "replicas");
-        validate_non_negative(&mut errors, &at, spec, "minReadySeconds");
-        validate_selector_and_template(&mut errors, &at, spec, REPLICATED_WORKLOAD_ERROR_WORDING);
+        let spec = apps_v1::ReplicaSet::of(object).spec();
+        workload::validate_all_non_negative(&mut errors, &[spec.replicas(), spec.min_ready_seconds()]);
+        if workload::validate_selector_and_template(&mut errors, spec.selector(), spec.template(), "deployment") {
+            workload::validate_runs_forever(&mut errors, spec.template(), "ReplicaSet");
+        }
         errors
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "status");
+        workload::prepare_workload_for_update(new, old);
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
-        validate_selector_unchanged(&mut errors, new, old);
+        let [new, old] = [new, old].map(|set| apps_v1::ReplicaSet::of(set).spec());
+        errors.check_immutable(new.selector(), old.selector());
         errors
     }
 
@@ -97,11 +85,12 @@ impl Strategy for ReplicaSet {
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
-        validate_replica_status(new)
+        let status = apps_v1::ReplicaSet::of(new).status();
+        workload::validate_replica_status(status, &[status.fully_labeled_replicas()])
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        template_and_name_warnings(&["spec", "template"], new, old)
+        template_and_name_warnings(apps_v1::ReplicaSet::of(new).spec().template(), new, old)
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -109,23 +98,19 @@ impl Strategy for ReplicaSet {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let [names, images] = container_and_image_cells(get(object, &["spec", "template"]));
-        vec![
-            name(object).into(),
-            integer_cell(object, &["spec", "replicas"]),
-            integer_cell(object, &["status", "replicas"]),
-            integer_cell(object, &["status", "readyReplicas"]),
-            age(object, now),
-            names,
-            images,
-            selector_cell(get(object, &["spec", "selector"])),
-        ]
+        let set = apps_v1::ReplicaSet::of(object);
+        let counts = [set.spec().replicas(), set.status().replicas(), set.status().ready_replicas()];
+        let mut row = row_with_name_and_age(object, now, counts.map(|n| n.get().into()));
+        row.extend(container_and_image_cells(set.spec().template()));
+        row.push(selector_cell(set.spec().selector()));
+        row
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::cases::{assert_status_errors};
     use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
@@ -153,5 +138,11 @@ mod tests {
                 .len(),
             2
         );
+    }
+
+    #[test]
+    fn terminating_replicas_are_not_negative() {
+let case = r#"{"terminatingReplicas": -1} => ~.terminatingReplicas Invalid"#;
+assert_status_errors(&ReplicaSet, &json!({"status": {}}), case);
     }
 }

@@ -1,29 +1,29 @@
-//! The API server's strategy for StatefulSets: defaults, validation, warnings and table columns. No
-//! I/O.
+//! The strategy for StatefulSets: defaults, validation, warnings and table columns.
+
+use std::collections::BTreeSet;
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::names;
-use kontiki_api::object::{get, int, list, map_mut, name, text};
+use kontiki_api::field::ErrorKind;
+use kontiki_api::names::dns1123_label_errors;
+use kontiki_model::apps_v1::{
+    self, PersistentVolumeClaimRetentionPolicyType as Retention, PodManagementPolicyType,
+    StatefulSetSpec, StatefulSetUpdateStrategy, StatefulSetUpdateStrategyType as StrategyType,
+};
+use kontiki_model::core_v1::PodTemplateSpec;
+use kontiki_model::{Enum, Field, Report};
 use serde_json::{Value, json};
 
 use crate::core::persistentvolumeclaim::default_claim;
-use crate::fields::{
-    copy_field_from_old, default_if_empty, existing_object_mut, get_non_null, items_mut,
-    remove_field, semantically_equal, set_default_value,
-};
-use crate::pod_spec::{default_pod_template, template_warnings};
-use crate::printers::{
-    AGE, Column, NAME, age, container_and_image_cells, string_column, wide_column,
-};
+use crate::pod_spec::defaults::default_pod_template;
+use crate::pod_spec::warnings::template_warnings;
+use crate::printers::cells::container_and_image_cells;
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, wide_column};
 use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
-use crate::validation::pvc_spec::validate_claim_spec;
-use crate::validation::workload::{
-    KindNamesInErrors, validate_selector_and_template, validate_status_counts,
-};
-use crate::validation::{
-    Errors, add_invalid_per_message, invalid_with_go_value, validate_non_negative,
-};
+use crate::validation::checks::Checks;
+use crate::validation::pvc_spec::{add_claim_warnings, validate_claim_spec};
+use crate::validation::values::{int_or_percent_value, validate_at_most_100_percent, validate_int_or_percent, validate_non_negative};
+use crate::validation::warnings::Warn;
+use crate::validation::{Errors, workload};
 
 pub(crate) struct StatefulSet;
 
@@ -38,17 +38,6 @@ static COLUMNS: [Column; 5] = [
     ),
 ];
 
-/// The fields of the spec that may change.
-const MUTABLE_FIELDS: [&str; 7] = [
-    "replicas",
-    "ordinals",
-    "template",
-    "updateStrategy",
-    "revisionHistoryLimit",
-    "persistentVolumeClaimRetentionPolicy",
-    "minReadySeconds",
-];
-
 impl Strategy for StatefulSet {
     fn options(&self) -> KindOptions {
         KindOptions {
@@ -60,90 +49,62 @@ impl Strategy for StatefulSet {
     }
 
     fn validate_name(&self, name: &str, is_generate_name: bool) -> Vec<String> {
-        names::dns1123_label_errors(if is_generate_name {
-            name.trim_end_matches('-')
-        } else {
-            name
-        })
+        dns1123_label_errors(if is_generate_name { name.trim_end_matches('-') } else { name })
     }
 
     fn default(&self, object: &mut Value) {
-        set_default_value(object, "spec", json!({}));
-        let Some(spec) = existing_object_mut(object, "spec") else {
-            return;
-        };
-        set_default_value(spec, "replicas", 1);
-        set_default_value(spec, "revisionHistoryLimit", 10);
-        default_if_empty(spec, "podManagementPolicy", "OrderedReady");
-        set_default_value(spec, "updateStrategy", json!({}));
-        if let Some(s) = existing_object_mut(spec, "updateStrategy") {
-            default_if_empty(s, "type", "RollingUpdate");
-            if text(s, &["type"]) == "RollingUpdate" {
-                set_default_value(s, "rollingUpdate", json!({}));
-                if let Some(r) = existing_object_mut(s, "rollingUpdate") {
-                    set_default_value(r, "partition", 0);
-                }
-            }
+        let mut set = apps_v1::StatefulSet::of_mut(object);
+        let mut spec = set.spec();
+        spec.replicas().default_to(1);
+        spec.revision_history_limit().default_to(10);
+        spec.pod_management_policy().default_zero_to(PodManagementPolicyType::OrderedReady);
+        let mut strategy = spec.update_strategy();
+        strategy.type_().default_zero_to(StrategyType::RollingUpdate);
+        if strategy.read().type_().is(StrategyType::RollingUpdate) {
+            strategy.rolling_update().partition().default_to(0);
         }
-        set_default_value(spec, "persistentVolumeClaimRetentionPolicy", json!({}));
-        if let Some(p) = existing_object_mut(spec, "persistentVolumeClaimRetentionPolicy") {
-            default_if_empty(p, "whenDeleted", "Retain");
-            default_if_empty(p, "whenScaled", "Retain");
-        }
-        for claim in items_mut(spec, "volumeClaimTemplates") {
-            default_if_empty(claim, "apiVersion", "v1");
-            default_if_empty(claim, "kind", "PersistentVolumeClaim");
+        let mut retention = spec.persistent_volume_claim_retention_policy();
+        retention.when_deleted().default_zero_to(Retention::Retain);
+        retention.when_scaled().default_zero_to(Retention::Retain);
+        for mut claim in spec.volume_claim_templates().items() {
+            claim.api_version().set("v1");
+            claim.kind().set("PersistentVolumeClaim");
             default_claim(claim);
         }
-        default_pod_template(spec);
+        default_pod_template(spec.template());
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        map_mut(object, &[]).insert(
-            "status".into(),
-            json!({"replicas": 0, "availableReplicas": 0}),
-        );
+        workload::prepare_workload_for_create(object, json!({"replicas": 0, "availableReplicas": 0}));
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
-        let mut errors = validate_spec(object);
-        let at = Path::new("spec");
-        for (i, claim) in list(object, &["spec", "volumeClaimTemplates"])
-            .iter()
-            .enumerate()
-        {
-            let at = at.child("volumeClaimTemplates").index(i).child("spec");
-            validate_claim_spec(&mut errors, &at, &claim["spec"]);
+        let spec = apps_v1::StatefulSet::of(object).spec();
+        let mut errors = validate_spec(spec);
+        for claim in spec.volume_claim_templates().iter() {
+            validate_claim_spec(&mut errors, claim.spec());
         }
         // The name becomes the subdomain of the pods.
-        let service = text(object, &["spec", "serviceName"]);
-        if !service.is_empty() {
-            add_invalid_per_message(
-                &mut errors,
-                &at.child("serviceName"),
-                service,
-                names::dns1123_label_errors(service),
-            );
-        }
+        errors.check_text_unless_empty(spec.service_name(), dns1123_label_errors);
         errors
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "status");
+        workload::prepare_workload_for_update(new, old);
     }
 
     fn validate_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
+        let [new, old] = [new, old].map(|set| apps_v1::StatefulSet::of(set).spec());
         let mut errors = validate_spec(new);
-        let immutable_part = |v: &Value| {
-            let mut spec = v.get("spec").cloned().unwrap_or_default();
-            MUTABLE_FIELDS
-                .iter()
-                .for_each(|key| remove_field(&mut spec, key));
-            spec
-        };
-        if !semantically_equal(Some(&immutable_part(new)), Some(&immutable_part(old))) {
-            let why = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
-            errors.push(Error::forbidden(&Path::new("spec"), why));
+        let is_unchanged = new.selector().equals(old.selector())
+            && new.volume_claim_templates().equals(old.volume_claim_templates())
+            && new.service_name().equals(old.service_name())
+            && new.pod_management_policy().equals(old.pod_management_policy());
+        if !is_unchanged {
+            let why = "updates to statefulset spec for fields other than 'replicas', 'ordinals', \
+                       'template', 'updateStrategy', 'revisionHistoryLimit', \
+                       'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
+            errors.forbidden(new, why);
         }
         errors
     }
@@ -152,35 +113,30 @@ impl Strategy for StatefulSet {
         CLIENT_WRITABLE_METADATA_FIELDS
     }
 
-    fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
-        let mut errors = Errors::new();
-        let keys = [
-            "replicas",
-            "readyReplicas",
-            "currentReplicas",
-            "updatedReplicas",
-            "observedGeneration",
-            "collisionCount",
-            "availableReplicas",
-        ];
-        let bounds = [
-            ("readyReplicas", "replicas"),
-            ("currentReplicas", "replicas"),
-            ("updatedReplicas", "replicas"),
-            ("availableReplicas", "replicas"),
-            ("availableReplicas", "readyReplicas"),
-        ];
-        validate_status_counts(
-            &mut errors,
-            new.get("status").unwrap_or(&Value::Null),
-            &keys,
-            &bounds,
-        );
+    fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
+        let [new, old] = [new, old].map(|set| apps_v1::StatefulSet::of(set).status());
+        let counts = [new.current_replicas(), new.updated_replicas()];
+        let mut errors = workload::validate_replica_status(new.cast(), &counts);
+        workload::validate_collision_count(&mut errors, new.collision_count(), old.collision_count());
         errors
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        template_warnings(&["spec", "template"], new, old)
+        let spec = apps_v1::StatefulSet::of(new).spec();
+        let mut out = template_warnings(spec.template(), new, old);
+        for claim in spec.volume_claim_templates().iter() {
+            // Upstream's path lacks `spec` on creation, and capitalizes it on updates.
+            let path = match old {
+                None => claim.error_path(),
+                Some(_) => claim.error_path().child("Spec"),
+            };
+            add_claim_warnings(&mut out, claim.spec().reported_at(&path));
+        }
+        if spec.revision_history_limit().get() < 0 {
+            let why = "a negative value retains all historical revisions; a value >= 0 is recommended";
+            out.warn(spec.revision_history_limit(), why);
+        }
+        out
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -188,120 +144,71 @@ impl Strategy for StatefulSet {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let count_at = |path: &[&str]| int(object, path).unwrap_or_default();
-        let [names, images] = container_and_image_cells(get(object, &["spec", "template"]));
-        let ready = format!(
-            "{}/{}",
-            count_at(&["status", "readyReplicas"]),
-            count_at(&["spec", "replicas"])
-        );
-        vec![
-            name(object).into(),
-            ready.into(),
-            age(object, now),
-            names,
-            images,
-        ]
+        let set = apps_v1::StatefulSet::of(object);
+        let ready = format!("{}/{}", set.status().ready_replicas().get(), set.spec().replicas().get());
+        let mut row = row_with_name_and_age(object, now, [ready.into()]);
+        row.extend(container_and_image_cells(set.spec().template()));
+        row
     }
 }
 
 /// Validates the spec without `serviceName` and the claim templates, which an update could not
 /// correct.
-fn validate_spec(object: &Value) -> Errors {
+fn validate_spec(spec: Field<'_, StatefulSetSpec>) -> Errors {
     let mut errors = Errors::new();
-    let at = Path::new("spec");
-    let Some(spec) = object.get("spec") else {
-        return errors;
-    };
-    match text(spec, &["podManagementPolicy"]) {
-        "" => errors.push(Error::required(&at.child("podManagementPolicy"), "")),
-        "OrderedReady" | "Parallel" => {}
-        other => {
-            let why = "must be 'OrderedReady' or 'Parallel'";
-            errors.push(Error::invalid(&at.child("podManagementPolicy"), other, why));
-        }
+    let policy = spec.pod_management_policy();
+    if errors.check_not_empty(policy) && policy.variant().is_none() {
+        errors.invalid(policy, "must be 'OrderedReady' or 'Parallel'");
     }
-    validate_update_strategy(
-        &mut errors,
-        &at.child("updateStrategy"),
-        spec.get("updateStrategy").unwrap_or(&Value::Null),
-    );
-    for key in ["whenDeleted", "whenScaled"] {
-        let policy = text(spec, &["persistentVolumeClaimRetentionPolicy", key]);
-        if !["Delete", "Retain"].contains(&policy) {
-            let path = at.child("persistentVolumeClaimRetentionPolicy").child(key);
-            errors.push(Error::not_supported(&path, policy, &["Delete", "Retain"]));
-        }
-    }
-    for key in ["replicas", "minReadySeconds", "revisionHistoryLimit"] {
-        validate_non_negative(&mut errors, &at, spec, key);
-    }
-    if let Some(o) = get_non_null(spec, "ordinals") {
-        validate_non_negative(&mut errors, &at.child("ordinals"), o, "start");
-    }
-    validate_selector_and_template(
-        &mut errors,
-        &at,
-        &with_claim_volumes(spec),
-        KindNamesInErrors {
-            selector: "statefulset",
-            template: "StatefulSet",
-        },
-    );
+    validate_update_strategy(&mut errors, spec.update_strategy());
+    let retention = spec.persistent_volume_claim_retention_policy();
+    errors.check_one_of(retention.when_deleted(), Retention::ALL);
+    errors.check_one_of(retention.when_scaled(), Retention::ALL);
+    let numbers = [spec.replicas(), spec.min_ready_seconds(), spec.ordinals().start()];
+    workload::validate_all_non_negative(&mut errors, &numbers);
+    let template = template_of_pods(spec);
+    let template = PodTemplateSpec::of(&template).reported_as(spec.template());
+    workload::validate_selector_and_template(&mut errors, spec.selector(), template, "statefulset");
+    workload::validate_runs_forever(&mut errors, template, "StatefulSet");
     errors
 }
 
-/// The spec with the pod template as it is validated: volumes for the claims replace volumes of the
-/// same name, and `hostname` and `subdomain` are removed, because the controller sets them.
-fn with_claim_volumes(spec: &Value) -> Value {
-    let mut spec = spec.clone();
-    let volume = |claim: &Value| json!({"name": name(claim), "persistentVolumeClaim": {"claimName": name(claim)}});
-    let claims: Vec<Value> = list(&spec, &["volumeClaimTemplates"])
-        .iter()
-        .map(volume)
-        .collect();
-    let Some(pod) =
-        existing_object_mut(&mut spec, "template").and_then(|t| existing_object_mut(t, "spec"))
-    else {
-        return spec;
-    };
-    remove_field(pod, "hostname");
-    remove_field(pod, "subdomain");
-    let mut volumes = list(pod, &["volumes"]).to_vec();
-    for claim in claims {
-        match volumes.iter_mut().find(|v| v["name"] == claim["name"]) {
-            Some(v) => *v = claim,
-            None => volumes.push(claim),
-        }
-    }
-    map_mut(pod, &[]).insert("volumes".into(), volumes.into());
-    spec
+/// The pod template as it is validated: volumes for the claims come first and replace volumes of
+/// the same name, and `hostname` and `subdomain` are removed, because the controller sets them.
+fn template_of_pods(spec: Field<'_, StatefulSetSpec>) -> Value {
+    let claims = spec.volume_claim_templates().iter();
+    let claims = BTreeSet::from_iter(claims.map(|claim| claim.metadata().name().get()));
+    let of_claims = claims.iter().map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+    let own = spec.template().spec().volumes().iter().filter(|volume| !claims.contains(volume.name().get()));
+    let volumes = Value::from_iter(of_claims.chain(own.map(|volume| json!(volume.json()))));
+    let mut template = json!(spec.template().json());
+    let mut fields = PodTemplateSpec::of_mut(&mut template);
+    fields.spec().hostname().remove();
+    fields.spec().subdomain().remove();
+    fields.spec().volumes().set_json(volumes);
+    template
 }
 
-fn validate_update_strategy(errors: &mut Errors, at: &Path, strategy: &Value) {
-    let rolling = get_non_null(strategy, "rollingUpdate");
-    match text(strategy, &["type"]) {
-        "" => errors.push(Error::required(at, "")),
-        "OnDelete" => {
-            if let Some(r) = rolling {
-                let why = "only allowed for updateStrategy 'RollingUpdate'";
-                errors.push(Error::invalid(&at.child("rollingUpdate"), r.clone(), why));
+fn validate_update_strategy(errors: &mut Errors, strategy: Field<'_, StatefulSetUpdateStrategy>) {
+    let rolling = strategy.rolling_update();
+    match strategy.type_().variant() {
+        Some(StrategyType::OnDelete) if rolling.is_set() => {
+            errors.invalid(rolling, "only allowed for updateStrategy 'RollingUpdate'");
+        }
+        Some(_) => {
+            validate_non_negative(errors, rolling.partition());
+            if let Some(unavailable) = rolling.max_unavailable().present() {
+                validate_int_or_percent(errors, unavailable);
+                if int_or_percent_value(unavailable) == 0 {
+                    errors.invalid(unavailable, "cannot be 0");
+                }
+                validate_at_most_100_percent(errors, unavailable);
             }
         }
-        "RollingUpdate" => {
-            if let Some(r) = rolling {
-                validate_non_negative(errors, &at.child("rollingUpdate"), r, "partition");
-            }
-        }
-        other => {
-            // Upstream shows the whole strategy as the value, with the field names of its Go
-            // struct.
-            let go_json = format!("{{\"Type\":{},\"RollingUpdate\":null}}", Value::from(other));
-            errors.push(invalid_with_go_value(
-                at,
-                go_json,
-                "must be 'RollingUpdate' or 'OnDelete'",
-            ));
+        None => {
+            let why = "must be 'RollingUpdate' or 'OnDelete'";
+            let name = strategy.type_().get();
+            errors.push(workload::unknown_strategy_error(ErrorKind::Invalid, strategy, name, why));
         }
     }
 }
@@ -309,6 +216,7 @@ fn validate_update_strategy(errors: &mut Errors, at: &Path, strategy: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::cases::{assert_create_errors, assert_status_errors};
     use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     fn valid_statefulset() -> Value {
@@ -395,5 +303,16 @@ mod tests {
             StatefulSet.validate_update(&empty_cluster_context(), &set, &set),
             []
         );
+    }
+
+    #[test]
+    fn limits_and_collisions_are_validated() {
+        let cases = r#"{"revisionHistoryLimit": -1} => ;
+            {"updateStrategy": {"rollingUpdate": {"maxUnavailable": 0}}}
+                => ~.updateStrategy.rollingUpdate.maxUnavailable Invalid;
+        "#;
+        assert_create_errors(&StatefulSet, &valid_statefulset(), "/spec", cases);
+        let old = json!({"status": {"collisionCount": 1}});
+        assert_status_errors(&StatefulSet, &old, r#"{"collisionCount": 0} => ~.collisionCount Invalid"#);
     }
 }

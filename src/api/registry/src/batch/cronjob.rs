@@ -1,23 +1,19 @@
-//! The API server's strategy for CronJobs: defaults, validation, warnings and table columns. No
-//! I/O.
+//! The strategy for CronJobs: defaults, validation, warnings and table columns.
 
 use jiff::Timestamp;
 use kontiki_api::cron::Schedule;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, is_true, list, map_mut, name, text};
+use kontiki_model::batch_v1::{self, ConcurrencyPolicy};
+use kontiki_model::{Field, Report};
 use serde_json::{Value, json};
 
 use super::job;
-use crate::fields::{
-    copy_field_from_old, default_if_empty, existing_object_mut, get_non_null, set_default_value,
-};
-use crate::pod_spec::{default_pod_template, template_and_name_warnings};
-use crate::printers::{
-    AGE, Column, NAME, age, boolean_column, container_and_image_cells, format_time_since,
-    integer_column, selector_cell, string_column, wide_column,
-};
+use crate::pod_spec::disabled_fields::drop_disabled_fields;
+use crate::printers::cells::{container_and_image_cells, selector_cell, since_cell};
+use crate::printers::{AGE, Column, NAME, boolean_column, integer_column, row_with_name_and_age, string_column, wide_column};
 use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
-use crate::validation::{Errors, validate_non_negative};
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
+use crate::validation::workload::validate_all_non_negative;
 
 pub(crate) struct CronJob;
 
@@ -54,7 +50,8 @@ static COLUMNS: [Column; 10] = [
 
 /// The limit for names: Jobs append a timestamp of 11 characters.
 const NAME_BYTES_MAX: usize = 52;
-const CONCURRENCY_POLICIES: [&str; 3] = ["Allow", "Forbid", "Replace"];
+/// The limit for each part of the name of a time zone.
+const ZONE_PART_BYTES_MAX: usize = 14;
 
 impl Strategy for CronJob {
     fn options(&self) -> KindOptions {
@@ -67,77 +64,52 @@ impl Strategy for CronJob {
     }
 
     fn default(&self, object: &mut Value) {
-        set_default_value(object, "spec", json!({}));
-        let Some(spec) = existing_object_mut(object, "spec") else {
-            return;
-        };
-        default_if_empty(spec, "concurrencyPolicy", "Allow");
-        set_default_value(spec, "suspend", false);
-        set_default_value(spec, "successfulJobsHistoryLimit", 3);
-        set_default_value(spec, "failedJobsHistoryLimit", 1);
-        set_default_value(spec, "jobTemplate", json!({}));
-        let Some(template) = existing_object_mut(spec, "jobTemplate") else {
-            return;
-        };
-        set_default_value(template, "metadata", json!({}));
-        set_default_value(template, "spec", json!({}));
-        if let Some(s) = existing_object_mut(template, "spec") {
-            default_pod_template(s);
-        }
+        let mut cronjob = batch_v1::CronJob::of_mut(object);
+        let mut spec = cronjob.spec();
+        spec.concurrency_policy().default_zero_to(ConcurrencyPolicy::Allow);
+        spec.suspend().default_to(false);
+        spec.successful_jobs_history_limit().default_to(3);
+        spec.failed_jobs_history_limit().default_to(1);
+        spec.job_template().metadata().ensure();
+        job::default_job_template(spec.job_template().spec());
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        map_mut(object, &[]).insert("status".into(), json!({}));
+        let mut cronjob = batch_v1::CronJob::of_mut(object);
+        cronjob.status().set_json(json!({}));
+        drop_disabled_fields(cronjob.spec().job_template().spec().template().spec(), Field::unset());
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("spec");
-        let Some(spec) = object.get("spec") else {
-            return errors;
-        };
-        validate_schedule(&mut errors, &at, spec);
-        for key in [
-            "startingDeadlineSeconds",
-            "successfulJobsHistoryLimit",
-            "failedJobsHistoryLimit",
-        ] {
-            validate_non_negative(&mut errors, &at, spec, key);
+        let cronjob = batch_v1::CronJob::of(object);
+        let spec = cronjob.spec();
+        errors.check_required_text(spec.schedule(), schedule_errors);
+        errors.check_text_if_set(spec.time_zone(), time_zone_errors);
+        let numbers = [spec.starting_deadline_seconds(), spec.successful_jobs_history_limit(), spec.failed_jobs_history_limit()];
+        validate_all_non_negative(&mut errors, &numbers);
+        errors.check_required_known(spec.concurrency_policy());
+        let template = spec.job_template().spec();
+        job::validate_spec(&mut errors, template);
+        if template.selector().is_set() {
+            errors.invalid(template.selector(), "`selector` will be auto-generated");
         }
-        let policy = text(spec, &["concurrencyPolicy"]);
-        if policy.is_empty() {
-            errors.push(Error::required(&at.child("concurrencyPolicy"), ""));
-        } else if !CONCURRENCY_POLICIES.contains(&policy) {
-            errors.push(Error::not_supported(
-                &at.child("concurrencyPolicy"),
-                policy,
-                &CONCURRENCY_POLICIES,
-            ));
+        if template.manual_selector().get() {
+            errors.not_supported(template.manual_selector(), &["nil", "false"]);
         }
-        let template = get(spec, &["jobTemplate", "spec"]).unwrap_or(&Value::Null);
-        let path = at.child("jobTemplate").child("spec");
-        job::validate_spec(&mut errors, &path, template);
-        if is_true(template, &["manualSelector"]) {
-            errors.push(Error::not_supported(
-                &path.child("manualSelector"),
-                true,
-                &["nil", "false"],
-            ));
-        }
-        let cronjob_name = name(object);
-        if cronjob_name.len() > NAME_BYTES_MAX {
-            let why = format!("must be no more than {NAME_BYTES_MAX} characters");
-            errors.push(Error::invalid(
-                &Path::new("metadata").child("name"),
-                cronjob_name,
-                why,
-            ));
+        let name = cronjob.metadata().name();
+        if name.get().len() > NAME_BYTES_MAX {
+            errors.invalid(name, format!("must be no more than {NAME_BYTES_MAX} characters"));
         }
         errors
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "status");
+        let mut new = batch_v1::CronJob::of_mut(new);
+        let old = batch_v1::CronJob::of(old);
+        new.status().copy_from(old.status());
+        let old = old.spec().job_template().spec().template().spec();
+        drop_disabled_fields(new.spec().job_template().spec().template().spec(), old);
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
@@ -145,9 +117,7 @@ impl Strategy for CronJob {
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        // Warns about the pod template, and about the name of a new CronJob, which is the prefix of
-        // its pods' names.
-        template_and_name_warnings(&["spec", "jobTemplate", "spec", "template"], new, old)
+        job::spec_warnings(batch_v1::CronJob::of(new).spec().job_template().spec(), new, old)
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -155,73 +125,47 @@ impl Strategy for CronJob {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let [names, images] =
-            container_and_image_cells(get(object, &["spec", "jobTemplate", "spec", "template"]));
-        let last = text(object, &["status", "lastScheduleTime"]);
-        let zone = get(object, &["spec", "timeZone"])
-            .and_then(Value::as_str)
-            .unwrap_or("<none>");
-        vec![
-            name(object).into(),
-            text(object, &["spec", "schedule"]).into(),
-            zone.into(),
-            if is_true(object, &["spec", "suspend"]) {
-                "True"
-            } else {
-                "False"
-            }
-            .into(),
-            list(object, &["status", "active"]).len().into(),
-            if last.is_empty() {
-                "<none>".into()
-            } else {
-                format_time_since(last, now).into()
-            },
-            age(object, now),
-            names,
-            images,
-            selector_cell(get(object, &["spec", "jobTemplate", "spec", "selector"])),
-        ]
+        let spec = batch_v1::CronJob::of(object).spec();
+        let status = batch_v1::CronJob::of(object).status();
+        let last = status.last_schedule_time();
+        let cells = [
+            spec.schedule().get().into(),
+            spec.time_zone().opt().unwrap_or("<none>").into(),
+            if spec.suspend().get() { "True" } else { "False" }.into(),
+            status.active().len().into(),
+            if last.is_empty() { "<none>".into() } else { since_cell(last, now) },
+        ];
+        let mut row = row_with_name_and_age(object, now, cells);
+        row.extend(container_and_image_cells(spec.job_template().spec().template()));
+        row.push(selector_cell(spec.job_template().spec().selector()));
+        row
     }
 }
 
-fn validate_schedule(errors: &mut Errors, at: &Path, spec: &Value) {
-    let schedule = text(spec, &["schedule"]);
-    let path = at.child("schedule");
-    if schedule.is_empty() {
-        errors.push(Error::required(&path, ""));
-    } else if schedule.contains("TZ") {
-        errors.push(Error::invalid(
-            &path,
-            schedule,
-            "cannot use TZ or CRON_TZ in schedule, use timeZone field instead",
-        ));
-    } else if let Err(why) = Schedule::parse(schedule) {
-        errors.push(Error::invalid(&path, schedule, why));
+fn schedule_errors(schedule: &str) -> Vec<String> {
+    if schedule.contains("TZ") {
+        return vec!["cannot use TZ or CRON_TZ in schedule, use timeZone field instead".into()];
     }
-    let Some(zone) = get_non_null(spec, "timeZone").and_then(Value::as_str) else {
-        return;
+    Vec::from_iter(Schedule::parse(schedule).err())
+}
+
+fn time_zone_errors(zone: &str) -> Vec<String> {
+    // jiff ignores the case of names, and Go does not.
+    let is_known = || {
+        let found = jiff::tz::TimeZone::get(zone);
+        ["UTC", "Etc/UTC"].contains(&zone) || found.is_ok_and(|found| found.iana_name() == Some(zone))
     };
-    let path = at.child("timeZone");
-    if zone.is_empty() {
-        errors.push(Error::invalid(
-            &path,
-            zone,
-            "timeZone must be nil or non-empty string",
-        ));
+    let why = if zone.is_empty() {
+        "timeZone must be nil or non-empty string".into()
     } else if zone.eq_ignore_ascii_case("local") {
-        errors.push(Error::invalid(
-            &path,
-            zone,
-            "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones",
-        ));
-    } else if !["UTC", "Etc/UTC"].contains(&zone) && jiff::tz::TimeZone::get(zone).is_err() {
-        errors.push(Error::invalid(
-            &path,
-            zone,
-            format!("unknown time zone {zone}"),
-        ));
-    }
+        "timeZone must be an explicit time zone as defined in \
+         https://www.iana.org/time-zones".into()
+    } else if zone.split('/').any(|part| part.len() > ZONE_PART_BYTES_MAX) || !is_known() {
+        format!("unknown time zone {zone}")
+    } else {
+        return Vec::new();
+    };
+    vec![why]
 }
 
 #[cfg(test)]
@@ -256,5 +200,12 @@ mod tests {
             error_fields(json!({"concurrencyPolicy": "x"})),
             ["spec.concurrencyPolicy"]
         );
+    }
+
+    #[test]
+    fn the_selector_of_jobs_is_generated() {
+let pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]});
+let job = json!({"spec": {"selector": {}, "template": {"spec": pod}}});
+assert_eq!(error_fields(json!({"jobTemplate": job})), ["spec.jobTemplate.spec.selector"]);
     }
 }

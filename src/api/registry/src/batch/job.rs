@@ -1,29 +1,25 @@
-//! The API server's strategy for Jobs: defaults, validation, warnings, field selectors and table
-//! columns. No I/O.
+//! The strategy for Jobs: defaults, validation, warnings, field selectors and table columns.
 
-// Validates the success policy, the limits per index, and the pod conditions of the failure policy.
+mod indexes;
 mod policies;
+mod status;
 mod validation;
 
 use std::borrow::Cow;
 
 use jiff::Timestamp;
-use kontiki_api::object::{get, int, is_true, list, map_mut, name, text, uid};
+use kontiki_model::batch_v1::{self, CompletionMode, JobCondition, JobConditionType, JobSpec, JobStatus, PodReplacementPolicy};
+use kontiki_model::core_v1::ConditionStatus;
+use kontiki_model::{Enum, Field, FieldMut};
 use serde_json::{Value, json};
 
-use crate::fields::{
-    copy_field_from_old, default_if_empty, existing_object_mut, get_non_null, items_mut,
-    semantically_equal, set_default_value,
-};
-use crate::pod_spec::{default_pod_template, template_and_name_warnings};
-use crate::printers::{
-    AGE, Column, NAME, age, container_and_image_cells, human_duration, selector_cell,
-    string_column, wide_column,
-};
-use crate::strategy::{
-    CLIENT_WRITABLE_METADATA_FIELDS, Context, GarbageCollectionPolicy, KindOptions, Strategy,
-};
-use crate::validation::Errors;
+use crate::pod_spec::defaults::default_pod_template;
+use crate::pod_spec::warnings::{is_same_generation, template_and_name_warnings};
+use crate::printers::cells::{container_and_image_cells, selector_cell};
+use crate::printers::{AGE, Column, NAME, human_duration, row_with_name_and_age, string_column, wide_column};
+use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, GarbageCollectionPolicy, KindOptions, Strategy};
+use crate::validation::warnings::Warn;
+use crate::validation::{Errors, workload};
 
 pub(crate) use validation::validate_spec;
 
@@ -55,6 +51,10 @@ pub(crate) const CONTROLLER_UID_LABEL: &str = "batch.kubernetes.io/controller-ui
 const JOB_NAME_LABEL: &str = "batch.kubernetes.io/job-name";
 /// The default of `backoffLimit`.
 const BACKOFF_LIMIT_DEFAULT: i64 = 6;
+/// The limit for failed indexes, which the status lists. A Job with more completions is large.
+const INDEXES_MAX: i64 = 100_000;
+/// The limit for the failed indexes and for the parallelism of a large Job.
+const LARGE_JOB_INDEXES_MAX: i64 = 10_000;
 
 impl Strategy for Job {
     fn options(&self) -> KindOptions {
@@ -72,60 +72,47 @@ impl Strategy for Job {
     }
 
     fn default(&self, object: &mut Value) {
-        set_default_value(object, "spec", json!({}));
-        if let Some(spec) = existing_object_mut(object, "spec") {
-            default_spec(spec);
-        }
-        let labels = object.pointer("/spec/template/metadata/labels").cloned();
-        if let Some(labels) = labels.filter(|l| !semantically_equal(Some(l), None))
-            && semantically_equal(object.pointer("/metadata/labels"), None)
-        {
-            map_mut(object, &["metadata"]).insert("labels".into(), labels);
+        let mut job = batch_v1::Job::of_mut(object);
+        default_spec(job.spec());
+        let labels = job.read().spec().template().metadata().labels();
+        if !labels.is_empty() && job.read().metadata().labels().is_empty() {
+            let labels = labels.json().cloned();
+            job.metadata().labels().set_json(labels);
         }
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        map_mut(object, &[]).insert("status".into(), json!({}));
-        if !is_true(object, &["spec", "manualSelector"]) {
-            generate_selector(object);
+        workload::prepare_workload_for_create(object, json!({}));
+        if !batch_v1::Job::of(object).spec().manual_selector().get() {
+            generate_selector(batch_v1::Job::of_mut(object));
             // A Job without labels gets the labels of its pod template.
             self.default(object);
         }
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
-        validation::validate(object)
+        validation::validate(batch_v1::Job::of(object))
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "status");
+        workload::prepare_workload_for_update(new, old);
     }
 
     fn validate_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
-        validation::validate_update(new, old)
+        validation::validate_update(batch_v1::Job::of(new), batch_v1::Job::of(old))
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
         CLIENT_WRITABLE_METADATA_FIELDS
     }
 
-    fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
-        let mut errors = Errors::new();
-        let status = new.get("status").unwrap_or(&Value::Null);
-        let keys = ["active", "succeeded", "failed", "ready", "terminating"];
-        // The counts may not be negative. The empty list means that no count is an upper bound of
-        // another.
-        crate::validation::workload::validate_status_counts(&mut errors, status, &keys, &[]);
-        errors
+    fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
+        status::validate(batch_v1::Job::of(new), batch_v1::Job::of(old))
     }
 
     fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
-        let count = || {
-            int(object, &["status", "succeeded"])
-                .unwrap_or_default()
-                .to_string()
-        };
-        (field == "status.successful").then(|| count().into())
+        let succeeded = batch_v1::Job::of(object).status().succeeded();
+        (field == "status.successful").then(|| succeeded.get().to_string().into())
     }
 
     fn selectable_fields(&self) -> &'static [&'static str] {
@@ -133,7 +120,7 @@ impl Strategy for Job {
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        template_and_name_warnings(&["spec", "template"], new, old)
+        spec_warnings(batch_v1::Job::of(new).spec(), new, old)
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -141,113 +128,114 @@ impl Strategy for Job {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let [names, images] = container_and_image_cells(get(object, &["spec", "template"]));
-        vec![
-            name(object).into(),
-            status_cell(object).into(),
-            completions_cell(object).into(),
-            duration_cell(object, now).into(),
-            age(object, now),
-            names,
-            images,
-            selector_cell(get(object, &["spec", "selector"])),
-        ]
+        let job = batch_v1::Job::of(object);
+        let cells = [status_cell(job).into(), completions_cell(job).into(), duration_cell(job.status(), now).into()];
+        let mut row = row_with_name_and_age(object, now, cells);
+        row.extend(container_and_image_cells(job.spec().template()));
+        row.push(selector_cell(job.spec().selector()));
+        row
     }
 }
 
-pub(crate) fn default_spec(spec: &mut Value) {
+fn default_spec(mut spec: FieldMut<'_, JobSpec>) {
     // Without `completions` and `parallelism`, one pod runs once.
-    if get_non_null(spec, "completions").is_none() && get_non_null(spec, "parallelism").is_none() {
-        set_default_value(spec, "completions", 1);
+    if !spec.read().parallelism().is_set() {
+        spec.completions().default_to(1);
+        spec.parallelism().set(1);
     }
-    set_default_value(spec, "parallelism", 1);
-    let limit = if get_non_null(spec, "backoffLimitPerIndex").is_some() {
-        i64::from(i32::MAX)
-    } else {
-        BACKOFF_LIMIT_DEFAULT
+    let limit = match spec.read().backoff_limit_per_index().is_set() {
+        true => i32::MAX.into(),
+        false => BACKOFF_LIMIT_DEFAULT,
     };
-    set_default_value(spec, "backoffLimit", limit);
-    default_if_empty(spec, "completionMode", "NonIndexed");
-    set_default_value(spec, "suspend", false);
-    set_default_value(spec, "manualSelector", false);
-    let policy = if get_non_null(spec, "podFailurePolicy").is_some() {
-        "Failed"
-    } else {
-        "TerminatingOrFailed"
+    spec.backoff_limit().default_to(limit);
+    spec.completion_mode().default_to(CompletionMode::NonIndexed);
+    spec.suspend().default_to(false);
+    spec.manual_selector().default_to(false);
+    let policy = match spec.read().pod_failure_policy().is_set() {
+        true => PodReplacementPolicy::Failed,
+        false => PodReplacementPolicy::TerminatingOrFailed,
     };
-    default_if_empty(spec, "podReplacementPolicy", policy);
-    if let Some(p) = existing_object_mut(spec, "podFailurePolicy") {
-        for rule in items_mut(p, "rules") {
-            for condition in items_mut(rule, "onPodConditions") {
-                default_if_empty(condition, "status", "True");
-            }
+    spec.pod_replacement_policy().default_to(policy);
+    default_job_template(spec);
+}
+
+/// Sets the defaults that the template in a CronJob gets as well.
+pub(super) fn default_job_template(mut spec: FieldMut<'_, JobSpec>) {
+    for mut rule in spec.pod_failure_policy().rules().items() {
+        for mut pattern in rule.on_pod_conditions().items() {
+            pattern.status().default_zero_to(ConditionStatus::True);
         }
     }
-    default_pod_template(spec);
+    default_pod_template(spec.template());
 }
 
-/// Generates the selector, which matches the uid of the Job.
-fn generate_selector(object: &mut Value) {
-    let (job_name, job_uid) = (name(object).to_owned(), uid(object).to_owned());
-    let labels = map_mut(object, &["spec", "template", "metadata", "labels"]);
-    for (key, value) in [
-        ("controller-uid", &job_uid),
-        (CONTROLLER_UID_LABEL, &job_uid),
-        ("job-name", &job_name),
-        (JOB_NAME_LABEL, &job_name),
-    ] {
-        labels.insert(key.into(), value.as_str().into());
+/// The warnings for the Job or CronJob `new`, which has this spec.
+pub(super) fn spec_warnings(spec: Field<'_, JobSpec>, new: &Value, old: Option<&Value>) -> Vec<String> {
+    let mut out = template_and_name_warnings(spec.template(), new, old);
+    let is_large = spec.completions().get() > INDEXES_MAX && spec.parallelism().get() > LARGE_JOB_INDEXES_MAX;
+    if is_large && is_indexed(spec) && !is_same_generation(new, old) {
+        let why = "In Indexed Jobs with a number of completions higher than 10^5 and a parallelism \
+                   higher than 10^4, Kubernetes might not be able to track completedIndexes when a \
+                   big number of indexes fail";
+        out.warn(spec, why);
     }
-    let selected = map_mut(object, &["spec", "selector", "matchLabels"]);
-    selected
-        .entry(CONTROLLER_UID_LABEL)
-        .or_insert_with(|| job_uid.into());
+    out
 }
 
-fn true_condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
-    let all = list(object, &["status", "conditions"]).iter();
-    all.into_iter()
-        .find(|c| text(c, &["type"]) == kind && text(c, &["status"]) == "True")
+fn is_indexed(spec: Field<'_, JobSpec>) -> bool {
+    spec.completion_mode().is(CompletionMode::Indexed)
 }
 
-fn status_cell(object: &Value) -> &'static str {
-    if true_condition(object, "Complete").is_some() {
-        "Complete"
-    } else if true_condition(object, "Failed").is_some() {
-        "Failed"
-    } else if !text(object, &["metadata", "deletionTimestamp"]).is_empty() {
-        "Terminating"
-    } else if true_condition(object, "Suspended").is_some() {
-        "Suspended"
-    } else if true_condition(object, "FailureTarget").is_some() {
-        "FailureTarget"
-    } else if true_condition(object, "SuccessCriteriaMet").is_some() {
-        "SuccessCriteriaMet"
-    } else {
-        "Running"
+/// The labels of the pods of a Job whose selector is generated.
+fn generated_labels(job: Field<'_, batch_v1::Job>) -> [(&'static str, &str); 4] {
+    let name = job.metadata().name().get();
+    let uid = job.metadata().uid().get();
+    [("controller-uid", uid), ("job-name", name), (CONTROLLER_UID_LABEL, uid), (JOB_NAME_LABEL, name)]
+}
+
+/// Generates the selector, which matches the uid of the Job. Validation refuses other values of
+/// these labels.
+fn generate_selector(mut job: FieldMut<'_, batch_v1::Job>) {
+    for (key, value) in generated_labels(job.read()).map(|(key, value)| (key, value.to_owned())) {
+        let mut spec = job.spec();
+        if key == CONTROLLER_UID_LABEL && !spec.read().selector().match_labels().entry(key).is_set() {
+            spec.selector().match_labels().insert(key, value.as_str());
+        }
+        if !spec.read().template().metadata().labels().entry(key).is_set() {
+            spec.template().metadata().labels().insert(key, value);
+        }
     }
 }
 
-fn completions_cell(object: &Value) -> String {
-    let done = int(object, &["status", "succeeded"]).unwrap_or_default();
-    match (
-        int(object, &["spec", "completions"]),
-        int(object, &["spec", "parallelism"]).unwrap_or_default(),
-    ) {
+fn true_condition(status: Field<'_, JobStatus>, kind: JobConditionType) -> Option<Field<'_, JobCondition>> {
+    status.conditions().iter().find(|c| c.type_().is(kind) && c.status().is(ConditionStatus::True))
+}
+
+fn status_cell(job: Field<'_, batch_v1::Job>) -> &'static str {
+    use JobConditionType::{Complete, Failed, FailureTarget, SuccessCriteriaMet, Suspended};
+    let mut kinds = [Complete, Failed, Suspended, FailureTarget, SuccessCriteriaMet].into_iter();
+    match kinds.find(|kind| true_condition(job.status(), *kind).is_some()) {
+        Some(kind @ (Complete | Failed)) => kind.as_str(),
+        _ if !job.metadata().deletion_timestamp().is_empty() => "Terminating",
+        kind => kind.map_or("Running", Enum::as_str),
+    }
+}
+
+fn completions_cell(job: Field<'_, batch_v1::Job>) -> String {
+    let done = job.status().succeeded().get();
+    match (job.spec().completions().opt(), job.spec().parallelism().get()) {
         (Some(n), _) => format!("{done}/{n}"),
         (None, n) if n > 1 => format!("{done}/1 of {n}"),
         (None, _) => format!("{done}/1"),
     }
 }
 
-fn duration_cell(object: &Value, now: Timestamp) -> String {
-    let time = |key: &str| text(object, &["status", key]).parse::<Timestamp>().ok();
-    let Some(start) = time("startTime") else {
+fn duration_cell(status: Field<'_, JobStatus>, now: Timestamp) -> String {
+    let Some(start) = status.start_time().timestamp() else {
         return String::new();
     };
-    let ended = time("completionTime").or_else(|| {
-        true_condition(object, "Failed").and_then(|c| text(c, &["lastTransitionTime"]).parse().ok())
-    });
+    let failed = || true_condition(status, JobConditionType::Failed)?.last_transition_time().timestamp();
+    let ended = status.completion_time().timestamp().or_else(failed);
     human_duration(ended.unwrap_or(now).as_second() - start.as_second())
 }
 

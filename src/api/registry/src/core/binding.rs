@@ -1,5 +1,4 @@
-//! The API server's strategy for Bindings, which assign a pod to a node and are never stored. No
-//! I/O.
+//! The strategy for Bindings, which assign a pod to a node and are never stored.
 
 use crate::strategy::{KindOptions, Strategy};
 

@@ -1,28 +1,24 @@
-//! The API server's strategy for PersistentVolumes: defaults, validation, warnings and table
-//! columns. No I/O.
+//! The strategy for PersistentVolumes: defaults, validation, warnings and table columns.
 
+pub(crate) mod spec;
 mod update;
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, list, map_mut, name, text};
-use kontiki_api::{Quantity, names};
-use serde_json::{Value, json};
+use kontiki_model::core_v1::{self, PersistentVolumeMode, PersistentVolumePhase as Phase, PersistentVolumeReclaimPolicy as Reclaim};
+use kontiki_model::Report;
+use serde_json::Value;
 
-use super::persistentvolumeclaim::{class_annotation_warning, short_access_modes};
-use crate::fields::{
-    copy_field_from_old, default_if_empty, existing_object_mut, get_non_null, set_default_value,
-};
-use crate::pod_spec::affinity::validate_node_selector;
+use super::persistentvolumeclaim::{class_annotation_warning, phase_cell, short_access_modes};
 use crate::pod_spec::defaults::default_volume_source;
-use crate::pod_spec::volumes::validate_host_path;
-use crate::pod_spec::warnings::volume_type_removal_reason;
-use crate::printers::{AGE, Column, NAME, age, string_column, wide_column};
+use crate::pod_spec::resources::round_to_millis;
+use crate::pod_spec::warnings::add_removed_source_warnings;
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, wide_column};
 use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
 use crate::unsupported::{Unsupported, VOLUME_NOT_MOUNTED_WARNING};
-use crate::validation::node_labels::deprecated_label_warnings;
-use crate::validation::pvc_spec::{ACCESS_MODES, validate_volume_mode};
-use crate::validation::{Errors, add_invalid_per_message, validate_path_no_backsteps};
+use crate::validation::Errors;
+use crate::validation::node_labels::add_node_label_warning;
+use crate::validation::pvc_spec::storage;
+use crate::validation::warnings::Warn;
 
 pub(crate) struct PersistentVolume;
 
@@ -61,42 +57,8 @@ static COLUMNS: [Column; 11] = [
     ),
 ];
 
-const RECLAIM_POLICIES: [&str; 3] = ["Delete", "Recycle", "Retain"];
-/// The volume sources in upstream's order of validation.
-const VOLUME_SOURCES: [&str; 22] = [
-    "hostPath",
-    "gcePersistentDisk",
-    "awsElasticBlockStore",
-    "glusterfs",
-    "flocker",
-    "nfs",
-    "rbd",
-    "quobyte",
-    "cephfs",
-    "iscsi",
-    "cinder",
-    "fc",
-    "flexVolume",
-    "azureFile",
-    "vsphereVolume",
-    "photonPersistentDisk",
-    "portworxVolume",
-    "azureDisk",
-    "scaleIO",
-    "local",
-    "storageos",
-    "csi",
-];
+const MOUNT_OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
 
-/// The volume sources that cause a warning, because kubelets no longer mount them.
-const REMOVED_SOURCES: [&str; 6] = [
-    "cephfs",
-    "photonPersistentDisk",
-    "scaleIO",
-    "storageos",
-    "glusterfs",
-    "rbd",
-];
 
 impl Strategy for PersistentVolume {
     fn options(&self) -> KindOptions {
@@ -114,86 +76,43 @@ impl Strategy for PersistentVolume {
     }
 
     fn default(&self, object: &mut Value) {
-        set_default_value(object, "spec", json!({}));
-        if let Some(spec) = existing_object_mut(object, "spec") {
-            default_if_empty(spec, "persistentVolumeReclaimPolicy", "Retain");
-            set_default_value(spec, "volumeMode", "Filesystem");
-            default_volume_source(spec);
-        }
-        set_default_value(object, "status", json!({}));
-        if let Some(status) = existing_object_mut(object, "status") {
-            default_if_empty(status, "phase", "Pending");
-        }
+        let mut volume = core_v1::PersistentVolume::of_mut(object);
+        volume.spec().persistent_volume_reclaim_policy().default_zero_to(Reclaim::Retain);
+        volume.spec().volume_mode().default_to(PersistentVolumeMode::Filesystem);
+        round_to_millis(volume.spec().capacity());
+default_volume_source(volume.spec().cast());
+        volume.status().phase().default_zero_to(Phase::Pending);
     }
 
     fn prepare_for_create(&self, cx: &Context<'_>, object: &mut Value) {
-        let status = json!({"phase": "Pending", "lastPhaseTransitionTime": cx.now});
-        map_mut(object, &[]).insert("status".into(), status);
+        let mut volume = core_v1::PersistentVolume::of_mut(object);
+        volume.status().remove();
+        volume.status().phase().set(Phase::Pending);
+        volume.status().last_phase_transition_time().set(cx.now);
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("spec");
-        let Some(spec) = object.get("spec") else {
-            return errors;
-        };
-        let modes = list(spec, &["accessModes"]);
-        if modes.is_empty() {
-            errors.push(Error::required(&at.child("accessModes"), ""));
-        }
-        for mode in modes
-            .iter()
-            .filter_map(Value::as_str)
-            .filter(|m| !ACCESS_MODES.contains(m))
-        {
-            errors.push(Error::not_supported(
-                &at.child("accessModes"),
-                mode,
-                &ACCESS_MODES,
-            ));
-        }
-        validate_capacity(&mut errors, &at.child("capacity"), spec);
-        validate_volume_source(&mut errors, &at, spec);
-        let policy = text(spec, &["persistentVolumeReclaimPolicy"]);
-        if !RECLAIM_POLICIES.contains(&policy) {
-            errors.push(Error::not_supported(
-                &at.child("persistentVolumeReclaimPolicy"),
-                policy,
-                &RECLAIM_POLICIES,
-            ));
-        }
-        let class = text(spec, &["storageClassName"]);
-        if !class.is_empty() {
-            add_invalid_per_message(
-                &mut errors,
-                &at.child("storageClassName"),
-                class,
-                names::dns1123_subdomain_errors(class),
-            );
-        }
-        validate_volume_mode(&mut errors, &at, spec);
-        if let Some(selector) = get(spec, &["nodeAffinity", "required"]) {
-            validate_node_selector(
-                &mut errors,
-                &at.child("nodeAffinity").child("required"),
-                selector,
-            );
-        } else if get_non_null(spec, "local").is_some() {
-            errors.push(Error::required(
-                &at.child("nodeAffinity"),
-                "Local volume requires node affinity",
-            ));
+        let volume = core_v1::PersistentVolume::of(object);
+        spec::validate(&mut errors, volume.spec(), volume.metadata().name().get());
+        let annotations = volume.metadata().annotations();
+        if annotations.entry(MOUNT_OPTIONS_ANNOTATION).is_set() && !spec::takes_mount_annotation(volume.spec()) {
+            let path = annotations.error_path().child(MOUNT_OPTIONS_ANNOTATION);
+            let why = "may not specify mount options for this volume type";
+            errors.forbidden(annotations.reported_at(&path), why);
         }
         errors
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "status");
+        let old = core_v1::PersistentVolume::of(old);
+        core_v1::PersistentVolume::of_mut(new).status().copy_from(old.status());
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
-        update::validate(&mut errors, &new["spec"], &old["spec"]);
+        let [new, old] = [new, old].map(|volume| core_v1::PersistentVolume::of(volume).spec());
+        update::validate(&mut errors, new, old);
         errors
     }
 
@@ -202,33 +121,38 @@ impl Strategy for PersistentVolume {
     }
 
     fn prepare_for_status_update(&self, cx: &Context<'_>, new: &mut Value, old: &Value) {
-        if text(new, &["status", "phase"]) != text(old, &["status", "phase"]) {
-            map_mut(new, &["status"]).insert("lastPhaseTransitionTime".into(), cx.now.into());
-        } else if let Some(t) = get(old, &["status", "lastPhaseTransitionTime"]).cloned() {
-            map_mut(new, &["status"])
-                .entry("lastPhaseTransitionTime")
-                .or_insert(t);
+        let mut volume = core_v1::PersistentVolume::of_mut(new);
+        let old = core_v1::PersistentVolume::of(old).status();
+        let is_same_phase = volume.read().status().phase().equals(old.phase());
+        let mut status = volume.status();
+        let mut time = status.last_phase_transition_time();
+        // A time that the client has changed is kept.
+        if time.read().is_set() && !time.read().equals(old.last_phase_transition_time()) {
+            return;
+        }
+        match is_same_phase {
+            true => time.copy_from(old.last_phase_transition_time()),
+            false => time.set(cx.now),
         }
     }
 
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
-        let mut out = Vec::from_iter(class_annotation_warning(new));
-        if text(new, &["spec", "persistentVolumeReclaimPolicy"]) == "Recycle" {
-            let why = "The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic provisioning.";
-            out.push(format!("spec.persistentVolumeReclaimPolicy: {why}"));
+        let metadata = core_v1::PersistentVolume::of(new).metadata();
+        let spec = core_v1::PersistentVolume::of(new).spec();
+        let mut out = Vec::from_iter(class_annotation_warning(metadata));
+        if let Some(options) = metadata.annotations().entry(MOUNT_OPTIONS_ANNOTATION).present() {
+            out.warn(options, "deprecated since v1.31; use \"mountOptions\" attribute instead");
         }
-        let terms = ["nodeAffinity", "required", "nodeSelectorTerms"];
-        let at = terms
-            .iter()
-            .fold(Path::new("spec"), |at, key| at.child(key));
-        let terms = list(new, &[&["spec"], &terms[..]].concat());
-        out.extend(deprecated_label_warnings(&at, terms));
-        let removed = REMOVED_SOURCES
-            .iter()
-            .filter(|kind| get(new, &["spec", kind]).is_some_and(Value::is_object));
-        out.extend(
-            removed.map(|kind| format!("spec.{kind}: {}", volume_type_removal_reason(kind))),
-        );
+        if spec.persistent_volume_reclaim_policy().is(Reclaim::Recycle) {
+            let why = "The Recycle reclaim policy is deprecated. Instead, the recommended approach \
+                       is to use dynamic provisioning.";
+            out.warn(spec.persistent_volume_reclaim_policy(), why);
+        }
+        let terms = spec.node_affinity().required().node_selector_terms();
+        for expression in terms.iter().flat_map(|term| term.match_expressions().iter()) {
+            add_node_label_warning(&mut out, expression.key());
+        }
+        add_removed_source_warnings(&mut out, spec.cast());
         out
     }
 
@@ -237,104 +161,22 @@ impl Strategy for PersistentVolume {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let deleting = !text(object, &["metadata", "deletionTimestamp"]).is_empty();
-        let phase = if deleting {
-            "Terminating"
-        } else {
-            text(object, &["status", "phase"])
-        };
-        let claim = match get(object, &["spec", "claimRef"]) {
-            Some(c) => format!("{}/{}", text(c, &["namespace"]), text(c, &["name"])),
-            None => String::new(),
-        };
-        let spec = |key: &str| text(object, &["spec", key]);
-        let or_unset = |key: &str| {
-            get(object, &["spec", key])
-                .and_then(Value::as_str)
-                .unwrap_or("<unset>")
-                .into()
-        };
-        vec![
-            name(object).into(),
-            text(object, &["spec", "capacity", "storage"]).into(),
-            short_access_modes(list(object, &["spec", "accessModes"])).into(),
-            spec("persistentVolumeReclaimPolicy").into(),
-            phase.into(),
-            claim.into(),
-            spec("storageClassName").into(),
-            or_unset("volumeAttributesClassName"),
-            text(object, &["status", "reason"]).into(),
-            age(object, now),
-            or_unset("volumeMode"),
-        ]
-    }
-}
-
-fn validate_capacity(errors: &mut Errors, at: &Path, spec: &Value) {
-    let capacity = get(spec, &["capacity"])
-        .and_then(Value::as_object)
-        .filter(|m| !m.is_empty());
-    if capacity.is_none() {
-        errors.push(Error::required(at, ""));
-    }
-    if capacity.is_none_or(|m| !m.contains_key("storage") || m.len() > 1) {
-        let reported = capacity.map_or_else(|| json!({}), |m| Value::Object(m.clone()));
-        errors.push(Error::not_supported(at, reported, &["storage"]));
-    }
-    for (key, value) in capacity.into_iter().flatten() {
-        let q = value.as_str().and_then(|s| s.parse::<Quantity>().ok());
-        if q.is_some_and(|q| q.is_zero() || q.is_negative()) {
-            errors.push(Error::invalid(
-                &at.key(key),
-                value.clone(),
-                "must be greater than zero",
-            ));
-        }
-    }
-}
-
-fn validate_volume_source(errors: &mut Errors, at: &Path, spec: &Value) {
-    let mut found = 0;
-    for key in VOLUME_SOURCES {
-        let Some(source) = get_non_null(spec, key) else {
-            continue;
-        };
-        found += 1;
-        let path = at.child(key);
-        if found > 1 {
-            errors.push(Error::forbidden(
-                &path,
-                "may not specify more than 1 volume type",
-            ));
-            continue;
-        }
-        match key {
-            "hostPath" => validate_host_path(errors, &path, source),
-            "csi" => {
-                for key in ["driver", "volumeHandle"] {
-                    if text(source, &[key]).is_empty() {
-                        errors.push(Error::required(&path.child(key), ""));
-                    }
-                }
-            }
-            "nfs" => {
-                for key in ["server", "path"] {
-                    if text(source, &[key]).is_empty() {
-                        errors.push(Error::required(&path.child(key), ""));
-                    }
-                }
-            }
-            "local" if text(source, &["path"]).is_empty() => {
-                errors.push(Error::required(&path.child("path"), ""));
-            }
-            "local" => {
-                validate_path_no_backsteps(errors, &path.child("path"), text(source, &["path"]));
-            }
-            _ => {}
-        }
-    }
-    if found == 0 {
-        errors.push(Error::required(at, "must specify a volume type"));
+        let volume = core_v1::PersistentVolume::of(object);
+        let spec = volume.spec();
+        let claim = spec.claim_ref().present().map(|c| format!("{}/{}", c.namespace().get(), c.name().get()));
+        let cells = [
+            storage(spec.capacity()).cast::<str>().get().into(),
+            short_access_modes(spec.access_modes()).into(),
+            spec.persistent_volume_reclaim_policy().get().into(),
+            phase_cell(volume.metadata(), volume.status().phase().get()),
+            claim.unwrap_or_default().into(),
+            spec.storage_class_name().get().into(),
+            spec.volume_attributes_class_name().opt().unwrap_or("<unset>").into(),
+            volume.status().reason().get().into(),
+        ];
+        let mut row = row_with_name_and_age(object, now, cells);
+        row.push(spec.volume_mode().opt().unwrap_or("<unset>").into());
+        row
     }
 }
 

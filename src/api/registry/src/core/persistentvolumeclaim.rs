@@ -1,22 +1,26 @@
-//! The API server's strategy for PersistentVolumeClaims: defaults, validation, warnings and table
-//! columns. No I/O.
+//! The strategy for PersistentVolumeClaims: defaults, validation, warnings and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::Quantity;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, list, map_mut, name, text};
+use kontiki_api::names::qualified_name_errors;
 use kontiki_api::well_known::STORAGE_CLASS_ANNOTATION;
+use kontiki_model::core_v1::{
+    self, PersistentVolumeAccessMode as AccessMode, PersistentVolumeClaimPhase as Phase,
+    PersistentVolumeClaimSpec, ResourceName,
+};
+use kontiki_model::meta_v1::ObjectMeta;
+use kontiki_model::{Enum, Field, FieldMut, List, Quantity, Report};
 use serde_json::{Value, json};
 
-use crate::fields::{
-    copy_field_from_old, default_if_empty, existing_object_mut, remove_field, semantically_equal,
-    set_default_value,
-};
-use crate::pod_spec::warnings::add_fractional_byte_warnings;
-use crate::printers::{AGE, Column, NAME, age, string_column, wide_column};
+use crate::pod_spec::resources::{is_native_resource, round_to_millis};
+use crate::printers::cells::joined;
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, wide_column};
 use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
 use crate::validation::Errors;
-use crate::validation::pvc_spec::{data_source, validate_claim_spec};
+use crate::validation::checks::Checks;
+use crate::validation::warnings::warning;
+use crate::validation::pvc_spec::{add_claim_warnings, data_source, default_claim_spec, storage, validate_claim_spec};
+
+type Claim<'a> = Field<'a, core_v1::PersistentVolumeClaim>;
 
 pub(crate) struct PersistentVolumeClaim;
 
@@ -48,28 +52,17 @@ static COLUMNS: [Column; 9] = [
 ];
 
 /// Sets the defaults of a claim, or of a claim template.
-pub(crate) fn default_claim(claim: &mut Value) {
-    set_default_value(claim, "spec", json!({}));
-    if let Some(spec) = existing_object_mut(claim, "spec") {
-        set_default_value(spec, "resources", json!({}));
-        set_default_value(spec, "volumeMode", "Filesystem");
-    }
-    set_default_value(claim, "status", json!({}));
-    if let Some(status) = existing_object_mut(claim, "status") {
-        default_if_empty(status, "phase", "Pending");
-    }
+pub(crate) fn default_claim(mut claim: FieldMut<'_, core_v1::PersistentVolumeClaim>) {
+    default_claim_spec(claim.spec());
+    claim.status().phase().default_zero_to(Phase::Pending);
+    round_to_millis(claim.status().capacity());
+    round_to_millis(claim.status().allocated_resources());
 }
 
 /// The warning for claims and volumes that set their StorageClass by the deprecated annotation.
-pub(super) fn class_annotation_warning(object: &Value) -> Option<String> {
-    get(
-        object,
-        &["metadata", "annotations", STORAGE_CLASS_ANNOTATION],
-    )?;
-    let why = "deprecated since v1.8; use \"storageClassName\" attribute instead";
-    Some(format!(
-        "metadata.annotations[{STORAGE_CLASS_ANNOTATION}]: {why}"
-    ))
+pub(super) fn class_annotation_warning(metadata: Field<'_, ObjectMeta>) -> Option<String> {
+    let annotation = metadata.annotations().entry(STORAGE_CLASS_ANNOTATION).present()?;
+    Some(warning(annotation, "deprecated since v1.8; use \"storageClassName\" attribute instead"))
 }
 
 impl Strategy for PersistentVolumeClaim {
@@ -84,76 +77,31 @@ impl Strategy for PersistentVolumeClaim {
     }
 
     fn default(&self, object: &mut Value) {
-        default_claim(object);
+        default_claim(core_v1::PersistentVolumeClaim::of_mut(object));
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        map_mut(object, &[]).insert("status".into(), json!({"phase": "Pending"}));
-        data_source::normalize(object, None);
+        let mut claim = core_v1::PersistentVolumeClaim::of_mut(object);
+        claim.status().remove();
+        claim.status().phase().set(Phase::Pending);
+        data_source::normalize(claim.spec(), Field::unset());
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("spec");
-        let Some(spec) = object.get("spec") else {
-            return errors;
-        };
-        validate_claim_spec(&mut errors, &at, spec);
+        validate_claim_spec(&mut errors, Claim::root(object).spec());
         errors
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "status");
-        data_source::normalize(new, Some(old));
+        let mut new = core_v1::PersistentVolumeClaim::of_mut(new);
+        new.status().copy_from(Claim::root(old).status());
+        data_source::normalize(new.spec(), Claim::root(old).spec());
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
-        let at = Path::new("spec");
-        let (mut spec, mut old_spec) = (new["spec"].clone(), old["spec"].clone());
-        data_source::fill_missing_source_field(&mut old_spec);
-        if text(old, &["status", "phase"]) == "Bound" {
-            for v in [&mut spec, &mut old_spec] {
-                remove_field(v, "volumeAttributesClassName");
-                if get(v, &["resources", "requests"]).is_some() {
-                    map_mut(v, &["resources", "requests"]).remove("storage");
-                }
-            }
-        }
-        if text(&old_spec, &["volumeName"]).is_empty() {
-            remove_field(&mut spec, "volumeName");
-        }
-        if old_spec.get("storageClassName").is_none() {
-            remove_field(&mut spec, "storageClassName");
-        }
-        if !semantically_equal(Some(&spec), Some(&old_spec)) {
-            let why = "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
-            errors.push(Error::forbidden(&at, why));
-        }
-        let size = |v: &Value, field_path: &[&str]| text(v, field_path).parse::<Quantity>().ok();
-        let requested = ["spec", "resources", "requests", "storage"];
-        let new_size = size(new, &requested);
-        // A claim whose expansion failed can lower its request again, but only to more than its
-        // current capacity.
-        if new_size < size(old, &requested)
-            && new_size <= size(old, &["status", "capacity", "storage"])
-        {
-            errors.push(Error::forbidden(
-                &at.child("resources").child("requests").child("storage"),
-                "field can not be less than status.capacity",
-            ));
-        }
-        let class = ["spec", "volumeAttributesClassName"];
-        if get(old, &["status", "currentVolumeAttributesClassName"]).is_some()
-            && text(new, &class).is_empty()
-            && get(new, &class) != get(old, &class)
-        {
-            let to = get(new, &class).map_or("nil", |_| "empty string");
-            errors.push(Error::forbidden(
-                &at.child(class[1]),
-                format!("update to {to} is forbidden when status.currentVolumeAttributesClassName is not nil"),
-            ));
-        }
+        validate_changes(&mut errors, Claim::root(new), Claim::root(old));
         errors
     }
 
@@ -161,13 +109,29 @@ impl Strategy for PersistentVolumeClaim {
         CLIENT_WRITABLE_METADATA_FIELDS
     }
 
-    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
-        let mut out = Vec::from_iter(class_annotation_warning(new));
-        for side in ["requests", "limits"] {
-            let at = Path::new("spec").child("resources").child(side);
-            let amounts = get(new, &["spec", "resources", side]);
-            add_fractional_byte_warnings(&mut out, &at, amounts, &["storage"]);
+    fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
+        let mut errors = Errors::new();
+        let status = Claim::root(new).status();
+        for (_, amount) in status.capacity().iter() {
+            validate_amount(&mut errors, amount);
         }
+        let statuses = status.allocated_resource_statuses();
+        for (key, value) in statuses.iter() {
+            validate_resource_key(&mut errors, statuses, key);
+            errors.check_known(value.reported_as(statuses));
+        }
+        for (key, amount) in status.allocated_resources().iter() {
+            if validate_resource_key(&mut errors, status.allocated_resources(), key) {
+                validate_amount(&mut errors, amount);
+            }
+        }
+        errors
+    }
+
+    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
+        let claim = Claim::root(new);
+        let mut out = Vec::from_iter(class_annotation_warning(claim.metadata()));
+        add_claim_warnings(&mut out, claim.spec());
         out
     }
 
@@ -176,59 +140,116 @@ impl Strategy for PersistentVolumeClaim {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let deleting = !text(object, &["metadata", "deletionTimestamp"]).is_empty();
-        let phase = if deleting {
-            "Terminating"
-        } else {
-            text(object, &["status", "phase"])
-        };
-        let volume = text(object, &["spec", "volumeName"]);
-        let (modes, capacity) = if volume.is_empty() {
-            (String::new(), "")
-        } else {
-            (
-                short_access_modes(list(object, &["status", "accessModes"])),
-                text(object, &["status", "capacity", "storage"]),
-            )
-        };
-        let attributes =
-            get(object, &["spec", "volumeAttributesClassName"]).and_then(Value::as_str);
-        vec![
-            name(object).into(),
-            phase.into(),
-            volume.into(),
-            capacity.into(),
-            modes.into(),
-            text(object, &["spec", "storageClassName"]).into(),
-            attributes.unwrap_or("<unset>").into(),
-            age(object, now),
-            get(object, &["spec", "volumeMode"])
-                .and_then(Value::as_str)
-                .unwrap_or("<unset>")
-                .into(),
-        ]
+        let claim = Claim::root(object);
+        let spec = claim.spec();
+        let bound = if spec.volume_name().is_empty() { Field::unset() } else { claim.status() };
+        let cells = [
+            phase_cell(claim.metadata(), claim.status().phase().get()),
+            spec.volume_name().get().into(),
+            storage(bound.capacity()).cast::<str>().get().into(),
+            short_access_modes(bound.access_modes()).into(),
+            spec.storage_class_name().get().into(),
+            spec.volume_attributes_class_name().opt().unwrap_or("<unset>").into(),
+        ];
+        let mut row = row_with_name_and_age(object, now, cells);
+        row.push(spec.volume_mode().opt().unwrap_or("<unset>").into());
+        row
     }
 }
 
+fn validate_changes(errors: &mut Errors, new: Claim<'_>, old: Claim<'_>) {
+    let class = new.spec().storage_class_name();
+    let annotation = new.metadata().annotations().entry(STORAGE_CLASS_ANNOTATION);
+    let old_annotation = old.metadata().annotations().entry(STORAGE_CLASS_ANNOTATION);
+    // A claim without a class can get one, but only that of its annotation if it has that.
+    let gets_class = class.is_set()
+        && !old.spec().storage_class_name().is_set()
+        && old_annotation.opt().is_none_or(|name| name == class.get());
+    let replaces_annotation = gets_class && !annotation.is_set();
+    if !replaces_annotation && !annotation.equals(old_annotation) {
+        let path = new.metadata().annotations().error_path().child(STORAGE_CLASS_ANNOTATION);
+        errors.invalid(annotation.reported_at(&path), "field is immutable");
+    }
+    if immutable_part(new, old, gets_class) != immutable_part(old, old, gets_class) {
+        let why = "spec is immutable after creation except resources.requests and \
+                   volumeAttributesClassName for bound claims";
+        errors.forbidden(new.spec(), why);
+    }
+    // A claim whose expansion failed can lower its request again, but only to more than its
+    // current capacity.
+    let requests = new.spec().resources().requests();
+    let size = storage(requests).get();
+    if size < storage(old.spec().resources().requests()).get() && size <= storage(old.status().capacity()).get() {
+        let path = requests.error_path().child(ResourceName::Storage.as_str());
+        errors.forbidden(requests.reported_at(&path), "field can not be less than status.capacity");
+    }
+    errors.check_immutable(new.spec().reported_as(new).volume_mode(), old.spec().volume_mode());
+    let attributes = new.spec().volume_attributes_class_name();
+    let is_changed = attributes.opt() != old.spec().volume_attributes_class_name().opt();
+    if is_changed && attributes.is_empty() && old.status().current_volume_attributes_class_name().is_set() {
+        let to = if attributes.is_set() { "empty string" } else { "nil" };
+        let why = "is forbidden when status.currentVolumeAttributesClassName is not nil";
+        errors.forbidden(attributes, format!("update to {to} {why}"));
+    }
+}
+
+/// The spec of a claim without the fields that an update of `old` may change.
+fn immutable_part(claim: Claim<'_>, old: Claim<'_>, gets_class: bool) -> Value {
+    let mut copy = json!(claim.spec().json());
+    let mut spec = PersistentVolumeClaimSpec::of_mut(&mut copy);
+    data_source::fill_missing_source_field(spec.cast());
+    if old.status().phase().is(Phase::Bound) {
+        spec.volume_attributes_class_name().remove();
+        spec.resources().requests().remove_key(ResourceName::Storage.as_str());
+    }
+    if old.spec().volume_name().is_empty() {
+        spec.volume_name().remove();
+    }
+    if gets_class {
+        spec.storage_class_name().remove();
+    }
+    copy
+}
+
+fn validate_amount(errors: &mut Errors, amount: Field<'_, Quantity>) {
+    if amount.get().is_negative() {
+        errors.invalid(amount, "must be a valid resource quantity");
+    }
+}
+
+/// Validates a key of a map of resources in the status, and returns whether it is valid.
+fn validate_resource_key<T>(errors: &mut Errors, map: Field<'_, T>, key: &str) -> bool {
+    let earlier_errors = errors.len();
+    let key = Value::from(key);
+    let key = Field::<ResourceName>::root(&key).reported_as(map);
+    errors.check_text(key, qualified_name_errors);
+    if errors.len() == earlier_errors && is_native_resource(key.get()) {
+        errors.check_one_of(key, &[ResourceName::Storage]);
+    }
+    errors.len() == earlier_errors
+}
+
+/// The phase of a claim or volume, or `Terminating`.
+pub(super) fn phase_cell(metadata: Field<'_, ObjectMeta>, phase: &str) -> Value {
+    if metadata.deletion_timestamp().is_empty() { phase } else { "Terminating" }.into()
+}
+
 /// Access modes in their short form, as in `RWO,RWX`.
-pub(crate) fn short_access_modes(modes: &[Value]) -> String {
+pub(super) fn short_access_modes(modes: Field<'_, List<AccessMode>>) -> String {
     let known = [
-        ("ReadWriteOnce", "RWO"),
-        ("ReadOnlyMany", "ROX"),
-        ("ReadWriteMany", "RWX"),
-        ("ReadWriteOncePod", "RWOP"),
+        (AccessMode::ReadWriteOnce, "RWO"),
+        (AccessMode::ReadOnlyMany, "ROX"),
+        (AccessMode::ReadWriteMany, "RWX"),
+        (AccessMode::ReadWriteOncePod, "RWOP"),
     ];
-    let short_names: Vec<&str> = known
-        .iter()
-        .filter(|(mode, _)| modes.iter().any(|m| m == mode))
-        .map(|(_, s)| *s)
-        .collect();
-    short_names.join(",")
+    let present = known.into_iter().filter(|(mode, _)| modes.contains(mode.as_str()));
+    joined(present.map(|(_, short)| short))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::cases::{assert_create_errors, assert_status_errors, assert_update_errors};
     use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     fn claim() -> Value {
@@ -306,5 +327,29 @@ mod tests {
                 .validate_update(&empty_cluster_context(), &named, &claim())
                 .is_empty()
         );
+    }
+
+    #[test]
+    fn classes_and_statuses_are_validated() {
+        let cases = r#"{"volumeAttributesClassName": "A"} => ~.volumeAttributesClassName Invalid;
+        "#;
+        assert_create_errors(&PersistentVolumeClaim, &claim(), "/spec", cases);
+        let mut old = claim();
+        old["metadata"] = json!({"annotations": {STORAGE_CLASS_ANNOTATION: "a"}});
+        let cases = r#"
+            {"metadata": null, "spec": {"storageClassName": "a"}} => ;
+            {"spec": {"storageClassName": "b"}} => spec Forbidden;
+            {"spec": {"volumeMode": "Block"}} => spec Forbidden, volumeMode Invalid;
+            {"metadata": null}
+                => metadata.annotations.volume.beta.kubernetes.io/storage-class Invalid;
+        "#;
+        assert_update_errors(&PersistentVolumeClaim, &old, "", cases);
+        let cases = r#"
+            {"capacity": {"storage": "-1"}} => ~.capacity[storage] Invalid;
+            {"allocatedResources": {"cpu": "1"}} => ~.allocatedResources NotSupported;
+            {"allocatedResourceStatuses": {"storage": "x"}}
+                => ~.allocatedResourceStatuses NotSupported;
+        "#;
+        assert_status_errors(&PersistentVolumeClaim, &old, cases);
     }
 }

@@ -1,32 +1,29 @@
-//! The API server's strategy for Pods: defaults, validation, warnings, field selectors and table
-//! columns. No I/O.
+//! The strategy for Pods: defaults, validation, warnings, field selectors and table columns.
 
+mod label_keys;
 mod resize;
+mod status;
 mod table;
 mod update;
 
 use std::borrow::Cow;
 
 use jiff::Timestamp;
-use kontiki_api::Quantity;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, int, is_true, list, map_mut, text};
+use kontiki_model::core_v1::{self, PodPhase, PodQOSClass, PodSpec, PodStatus, ResourceRequirements};
+use kontiki_model::{Enum, Field, FieldMut, Quantity, Report};
 use serde_json::{Value, json};
 
-use crate::fields::{copy_field_from_old, existing_object_mut, remove_field, set_default_value};
-use crate::pod_spec::volumes::ephemeral::validate_ephemeral_pvc_names;
-use crate::pod_spec::{
-    default_pod_spec, defaults, pod_warnings, validate_annotations, validate_pod_spec,
-};
+use crate::pod_spec::disabled_fields::drop_disabled_fields;
+use crate::pod_spec::resources::CPU_AND_MEMORY;
+use crate::pod_spec::spec::validate_pod;
+use crate::pod_spec::warnings::pod_warnings;
+use crate::pod_spec::{annotations, defaults, lasting_containers};
 use crate::printers::Column;
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::unsupported::{Unsupported, VOLUME_NOT_MOUNTED_WARNING};
 use crate::validation::Errors;
 
 pub(crate) struct Pod;
-
-/// The default of `terminationGracePeriodSeconds`.
-const GRACE_SECONDS_DEFAULT: i64 = 30;
 
 impl Strategy for Pod {
     fn options(&self) -> KindOptions {
@@ -58,55 +55,55 @@ impl Strategy for Pod {
     }
 
     fn default(&self, object: &mut Value) {
-        set_default_value(object, "spec", json!({"containers": null}));
-        if let Some(spec) = existing_object_mut(object, "spec") {
-            default_pod_spec(spec);
-            defaults::default_pod_only_fields(spec);
-        }
-        if let Some(status) = existing_object_mut(object, "status") {
-            sync_pod_ips(status);
-        }
+        let mut pod = core_v1::Pod::of_mut(object);
+        defaults::default_pod_template(pod.cast());
+        defaults::default_pod_only_fields(pod.spec().ensure());
+        sync_pod_ips(pod.status());
     }
 
     fn prepare_for_create(&self, cx: &Context<'_>, object: &mut Value) {
-        let mut status = json!({"phase": "Pending", "qosClass": qos_class(object)});
-        if !list(object, &["spec", "schedulingGates"]).is_empty() {
-            status["conditions"] = json!([{
+        let mut pod = core_v1::Pod::of_mut(object);
+        let class = qos_class(pod.read().spec());
+        pod.status().remove();
+        pod.status().phase().set(PodPhase::Pending);
+        pod.status().qos_class().set(class);
+        if !pod.read().spec().scheduling_gates().is_empty() {
+            pod.status().conditions().push_json(json!({
                 "type": "PodScheduled", "status": "False", "reason": "SchedulingGated",
                 "message": "Scheduling is blocked due to non-empty scheduling gates",
                 "lastProbeTime": null, "lastTransitionTime": cx.now,
-            }]);
+            }));
         }
-        map_mut(object, &[]).insert("status".into(), status);
-        clamp_grace_period(object);
+        prepare_spec(pod.spec(), Field::unset());
+        label_keys::add_to_selectors(&mut pod);
+        annotations::apply_app_armor_annotations(&mut pod);
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let spec = object.get("spec").unwrap_or(&Value::Null);
-        let annotations = Path::new("metadata").child("annotations");
-        validate_annotations(&mut errors, &annotations, object);
-        validate_pod_spec(&mut errors, &Path::new("spec"), spec);
-        validate_ephemeral_pvc_names(&mut errors, object);
-        if !list(spec, &["ephemeralContainers"]).is_empty() {
-            errors.push(Error::forbidden(
-                &Path::new("spec").child("ephemeralContainers"),
-                "cannot be set on create",
-            ));
+        let pod = core_v1::Pod::of(object);
+        let spec = pod.spec();
+        validate_pod(&mut errors, pod);
+        if !spec.ephemeral_containers().is_empty() {
+            errors.forbidden(spec.ephemeral_containers(), "cannot be set on create");
         }
-        if !text(spec, &["nodeName"]).is_empty() && !list(spec, &["schedulingGates"]).is_empty() {
+        if !spec.node_name().is_empty() && !spec.scheduling_gates().is_empty() {
             let why = "cannot be set until all schedulingGates have been cleared";
-            errors.push(Error::forbidden(&Path::new("spec").child("nodeName"), why));
+            errors.forbidden(spec.node_name(), why);
         }
+        annotations::validate_profiles_agree(&mut errors, pod.metadata().annotations(), spec);
         errors
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "status");
-        clamp_grace_period(new);
+        let mut new = core_v1::Pod::of_mut(new);
+        let old = core_v1::Pod::of(old);
+        new.status().copy_from(old.status());
+        prepare_spec(new.spec(), old.spec());
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
+        let [new, old] = [new, old].map(core_v1::Pod::of);
         match cx.subresource {
             "resize" => resize::validate(new, old),
             "ephemeralcontainers" => update::validate_ephemeral_containers(new, old),
@@ -120,26 +117,21 @@ impl Strategy for Pod {
     }
 
     fn prepare_for_status_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        if let Some(qos) = get(old, &["status", "qosClass"]).cloned()
-            && text(new, &["status", "qosClass"]).is_empty()
-        {
-            map_mut(new, &["status"]).insert("qosClass".into(), qos);
-        }
+        status::prepare(core_v1::Pod::of_mut(new).status(), core_v1::Pod::of(old).status());
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
-        update::validate_status(new, old)
+        status::validate(core_v1::Pod::of(new), core_v1::Pod::of(old))
     }
 
     fn deletion_grace_seconds(&self, object: &Value, requested: Option<i64>) -> Option<i64> {
-        let seconds = requested
-            .or_else(|| int(object, &["spec", "terminationGracePeriodSeconds"]))
-            .unwrap_or(GRACE_SECONDS_DEFAULT);
+        let pod = core_v1::Pod::of(object);
         // No kubelet has to stop an unscheduled or finished pod.
-        let is_unscheduled = text(object, &["spec", "nodeName"]).is_empty();
-        if is_unscheduled || matches!(text(object, &["status", "phase"]), "Succeeded" | "Failed") {
+        if pod.spec().node_name().is_empty() || is_finished(pod.status()) {
             return Some(0);
         }
+        let seconds = requested.or(pod.spec().termination_grace_period_seconds().opt());
+        let seconds = seconds.unwrap_or(defaults::GRACE_SECONDS);
         Some(if seconds < 0 { 1 } else { seconds })
     }
 
@@ -148,23 +140,20 @@ impl Strategy for Pod {
     }
 
     fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
-        Some(match field {
-            "spec.nodeName" => text(object, &["spec", "nodeName"]).into(),
-            "spec.restartPolicy" => text(object, &["spec", "restartPolicy"]).into(),
-            "spec.schedulerName" => text(object, &["spec", "schedulerName"]).into(),
-            "spec.serviceAccountName" => text(object, &["spec", "serviceAccountName"]).into(),
-            "spec.hostNetwork" => if is_true(object, &["spec", "hostNetwork"]) {
-                "true"
-            } else {
-                "false"
-            }
-            .into(),
-            "status.phase" => text(object, &["status", "phase"]).into(),
-            "status.podIP" => text(object, &["status", "podIP"]).into(),
-            "status.podIPs" => "".into(),
-            "status.nominatedNodeName" => text(object, &["status", "nominatedNodeName"]).into(),
+        let pod = core_v1::Pod::of(object);
+        Some(Cow::Borrowed(match field {
+            "spec.nodeName" => pod.spec().node_name().get(),
+            "spec.restartPolicy" => pod.spec().restart_policy().get(),
+            "spec.schedulerName" => pod.spec().scheduler_name().get(),
+            "spec.serviceAccountName" => pod.spec().service_account_name().get(),
+            "spec.hostNetwork" if pod.spec().host_network().get() => "true",
+            "spec.hostNetwork" => "false",
+            "status.phase" => pod.status().phase().get(),
+            "status.podIP" => pod.status().pod_ip().get(),
+            "status.podIPs" => "",
+            "status.nominatedNodeName" => pod.status().nominated_node_name().get(),
             _ => return None,
-        })
+        }))
     }
 
     fn selectable_fields(&self) -> &'static [&'static str] {
@@ -183,7 +172,7 @@ impl Strategy for Pod {
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
         match old {
-            None => pod_warnings(new),
+            None => pod_warnings(core_v1::Pod::of(new)),
             Some(_) => Vec::new(),
         }
     }
@@ -193,11 +182,13 @@ impl Strategy for Pod {
     }
 
     fn row_conditions(&self, object: &Value) -> Vec<Value> {
-        let (reason, message) = match text(object, &["status", "phase"]) {
-            "Succeeded" => ("Succeeded", "The pod has completed successfully."),
-            "Failed" => ("Failed", "The pod failed."),
+        let phase = core_v1::Pod::of(object).status().phase();
+        let message = match phase.variant() {
+            Some(PodPhase::Succeeded) => "The pod has completed successfully.",
+            Some(PodPhase::Failed) => "The pod failed.",
             _ => return Vec::new(),
         };
+        let reason = phase.get();
         vec![json!({"type": "Completed", "status": "True", "reason": reason, "message": message})]
     }
 
@@ -206,67 +197,54 @@ impl Strategy for Pod {
     }
 }
 
-/// Makes `podIP` and the first of `podIPs` equal; `podIP` wins.
-fn sync_pod_ips(status: &mut Value) {
-    let ip = text(status, &["podIP"]);
-    let first = list(status, &["podIPs"])
-        .first()
-        .map_or("", |a| text(a, &["ip"]));
-    if ip == first {
-        return;
-    }
-    let (key, value) = if ip.is_empty() {
-        ("podIP", first.into())
-    } else {
-        ("podIPs", json!([{"ip": ip}]))
-    };
-    map_mut(status, &[]).insert(key.into(), value);
+fn is_finished(status: Field<'_, PodStatus>) -> bool {
+    status.phase().is(PodPhase::Succeeded) || status.phase().is(PodPhase::Failed)
 }
 
-/// Replaces a negative grace period by one second.
-fn clamp_grace_period(object: &mut Value) {
-    if int(object, &["spec", "terminationGracePeriodSeconds"]).is_some_and(|n| n < 0) {
-        map_mut(object, &["spec"]).insert("terminationGracePeriodSeconds".into(), 1.into());
+/// Makes `podIP` and the first of `podIPs` equal; `podIP` wins.
+fn sync_pod_ips(mut status: FieldMut<'_, PodStatus>) {
+    let first = status.read().pod_ips().item(0).ip().get();
+    match status.read().pod_ip().get() {
+        ip if ip == first => {}
+        "" => {
+            let first = first.to_owned();
+            status.pod_ip().set(&first);
+        }
+        ip => {
+            let ips = json!([{"ip": ip}]);
+            status.pod_ips().set_json(ips);
+        }
     }
+}
+
+fn prepare_spec(mut spec: FieldMut<'_, PodSpec>, old: Field<'_, PodSpec>) {
+    if spec.read().termination_grace_period_seconds().get() < 0 {
+        spec.termination_grace_period_seconds().set(1);
+    }
+    drop_disabled_fields(spec, old);
 }
 
 /// The QoS class, which follows from requests and limits.
-fn qos_class(pod: &Value) -> &'static str {
-    let (mut has_resources, mut requests_equal_limits) = (false, true);
-    let mut count = |resources: &Value| {
-        let quantity_of = |part: &str, name: &str| {
-            let q = get(resources, &[part, name])
-                .and_then(Value::as_str)
-                .and_then(|s| s.parse::<Quantity>().ok());
-            q.filter(|q| !q.is_zero() && !q.is_negative())
-        };
-        for name in ["cpu", "memory"] {
-            let (request, limit) = (quantity_of("requests", name), quantity_of("limits", name));
+fn qos_class(spec: Field<'_, PodSpec>) -> PodQOSClass {
+    let mut has_resources = false;
+    let mut requests_equal_limits = true;
+    let mut count = |resources: Field<'_, ResourceRequirements>| {
+        for name in CPU_AND_MEMORY {
+            let [request, limit] = [resources.requests(), resources.limits()]
+                .map(|amounts| amounts.entry(name.as_str()).opt().filter(|q| *q > Quantity::ZERO));
             has_resources |= request.is_some() || limit.is_some();
             requests_equal_limits &= limit.is_some() && request == limit;
         }
     };
-    if let Some(pod_resources) = get(pod, &["spec", "resources"]) {
-        // Pod-level resources take precedence over container resources.
-        count(pod_resources);
-    } else {
-        for key in defaults::NON_EPHEMERAL_CONTAINER_FIELDS {
-            for c in list(pod, &["spec", key]) {
-                count(c.get("resources").unwrap_or(&Value::Null));
-            }
-        }
+    // Pod-level resources take precedence over container resources.
+    match spec.resources().present() {
+        Some(resources) => count(resources),
+        None => lasting_containers(spec).for_each(|container| count(container.resources())),
     }
     match (has_resources, requests_equal_limits) {
-        (false, _) => "BestEffort",
-        (true, true) => "Guaranteed",
-        (true, false) => "Burstable",
-    }
-}
-
-/// Removes mutable fields from a spec before it is compared.
-fn remove_fields(spec: &mut Value, keys: &[&str]) {
-    for key in keys {
-        remove_field(spec, key);
+        (false, _) => PodQOSClass::BestEffort,
+        (true, true) => PodQOSClass::Guaranteed,
+        (true, false) => PodQOSClass::Burstable,
     }
 }
 
@@ -277,7 +255,8 @@ mod tests {
 
     #[test]
     fn the_qos_class_follows_from_requests_and_limits() {
-        let class_of = |r: Value| qos_class(&json!({"spec": {"containers": [{"resources": r}]}}));
+        let qos_class = |pod: &Value| qos_class(core_v1::Pod::of(pod).spec()).as_str();
+let class_of = |r: Value| qos_class(&json!({"spec": {"containers": [{"resources": r}]}}));
         assert_eq!(class_of(json!({})), "BestEffort");
         assert_eq!(class_of(json!({"requests": {"cpu": "1"}})), "Burstable");
         let all = json!({"cpu": "1", "memory": "1Gi"});

@@ -1,15 +1,15 @@
-//! The API server's strategy for PodTemplates: defaults, validation, warnings and table columns. No
-//! I/O.
+//! The strategy for PodTemplates: defaults, validation, warnings and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::Path;
-use kontiki_api::object::{get, name};
+use kontiki_model::{Field, core_v1};
 use serde_json::Value;
 
-use crate::pod_spec::{
-    PodTemplateRules, default_pod_template, template_warnings, validate_pod_template,
-};
-use crate::printers::{Column, NAME, container_and_image_cells, format_labels, string_column};
+use crate::pod_spec::defaults::default_pod_template;
+use crate::pod_spec::disabled_fields::drop_disabled_fields;
+use crate::pod_spec::spec::validate_pod_template;
+use crate::pod_spec::warnings::template_warnings;
+use crate::printers::cells::{container_and_image_cells, labels_cell};
+use crate::printers::{Column, NAME, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 
@@ -35,26 +35,26 @@ impl Strategy for PodTemplate {
     }
 
     fn default(&self, object: &mut Value) {
-        default_pod_template(object);
+        default_pod_template(core_v1::PodTemplate::of_mut(object).template());
+    }
+
+    fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
+        drop_disabled_fields(core_v1::PodTemplate::of_mut(object).template().spec(), Field::unset());
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let template = object.get("template").unwrap_or(&Value::Null);
-        validate_pod_template(
-            &mut errors,
-            &Path::new("template"),
-            template,
-            PodTemplateRules {
-                // An empty list allows every policy.
-                restart_policies: &[],
-            },
-        );
+        validate_pod_template(&mut errors, core_v1::PodTemplate::of(object).template());
         errors
     }
 
+    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
+        let old = core_v1::PodTemplate::of(old).template().spec();
+        drop_disabled_fields(core_v1::PodTemplate::of_mut(new).template().spec(), old);
+    }
+
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        template_warnings(&["template"], new, old)
+        template_warnings(core_v1::PodTemplate::of(new).template(), new, old)
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -62,13 +62,10 @@ impl Strategy for PodTemplate {
     }
 
     fn row(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
-        let [names, images] = container_and_image_cells(get(object, &["template"]));
-        vec![
-            name(object).into(),
-            names,
-            images,
-            format_labels(get(object, &["template", "metadata", "labels"])),
-        ]
+        let object = core_v1::PodTemplate::of(object);
+        let [names, images] = container_and_image_cells(object.template());
+        let labels = labels_cell(object.template().metadata().labels());
+        vec![object.metadata().name().get().into(), names, images, labels]
     }
 }
 

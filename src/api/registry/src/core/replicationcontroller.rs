@@ -1,29 +1,22 @@
-//! The API server's strategy for ReplicationControllers: defaults, validation, warnings, field
-//! selectors and table columns. No I/O.
+//! The strategy for ReplicationControllers: defaults, validation, warnings, field selectors and
+//! table columns.
 
 use std::borrow::Cow;
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
 use kontiki_api::labels::Selector;
-use kontiki_api::object::{get, int, map_mut, name};
-use serde_json::{Map, Value, json};
+use kontiki_model::{Report, core_v1};
+use serde_json::{Value, json};
 
-use crate::fields::{
-    copy_field_from_old, existing_object_mut, semantically_equal, set_default_value,
-};
-use crate::pod_spec::{default_pod_template, template_and_name_warnings};
-use crate::printers::{
-    AGE, Column, NAME, age, container_and_image_cells, format_labels, integer_cell, integer_column,
-    wide_column,
-};
-use crate::strategy::{
-    CLIENT_WRITABLE_METADATA_FIELDS, Context, GarbageCollectionPolicy, KindOptions, Strategy,
-};
-use crate::validation::workload::{
-    REPLICATED_WORKLOAD_ERROR_WORDING, validate_replica_status, validate_workload_template,
-};
-use crate::validation::{Errors, validate_non_negative};
+use crate::pod_spec::defaults::default_pod_template;
+use crate::pod_spec::spec::validate_pod_template;
+use crate::pod_spec::warnings::template_and_name_warnings;
+use crate::printers::cells::{container_and_image_cells, labels_cell};
+use crate::printers::{AGE, Column, NAME, integer_column, row_with_name_and_age, wide_column};
+use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, GarbageCollectionPolicy, KindOptions, Strategy};
+use crate::validation::Errors;
+use crate::validation::values::validate_non_negative;
+use crate::validation::workload;
 
 pub(crate) struct ReplicationController;
 
@@ -65,53 +58,48 @@ impl Strategy for ReplicationController {
     }
 
     fn default(&self, object: &mut Value) {
-        set_default_value(object, "spec", json!({}));
-        let labels = object.pointer("/spec/template/metadata/labels").cloned();
-        if let Some(labels) = labels.filter(|l| !semantically_equal(Some(l), None)) {
-            if semantically_equal(object.pointer("/spec/selector"), None) {
-                map_mut(object, &["spec"]).insert("selector".into(), labels.clone());
+        let mut controller = core_v1::ReplicationController::of_mut(object);
+        let labels = controller.read().spec().template().metadata().labels();
+        if let Some(labels) = labels.json().filter(|_| !labels.is_empty()).cloned() {
+            if controller.read().spec().selector().is_empty() {
+                controller.spec().selector().set_json(labels.clone());
             }
-            if semantically_equal(object.pointer("/metadata/labels"), None) {
-                map_mut(object, &["metadata"]).insert("labels".into(), labels);
+            if controller.read().metadata().labels().is_empty() {
+                controller.metadata().labels().set_json(labels);
             }
         }
-        let Some(spec) = existing_object_mut(object, "spec") else {
-            return;
-        };
-        set_default_value(spec, "replicas", 1);
-        default_pod_template(spec);
+        controller.spec().replicas().default_to(1);
+        if let Some(template) = controller.spec().template().present() {
+            default_pod_template(template);
+        }
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        map_mut(object, &[]).insert("status".into(), json!({"replicas": 0}));
+        workload::prepare_workload_for_create(object, json!({"replicas": 0}));
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("spec");
-        let Some(spec) = object.get("spec") else {
-            return errors;
-        };
-        validate_non_negative(&mut errors, &at, spec, "minReadySeconds");
-        let selector = get(spec, &["selector"])
-            .and_then(Value::as_object)
-            .filter(|m| !m.is_empty());
-        if selector.is_none() {
-            errors.push(Error::required(&at.child("selector"), ""));
+        let spec = core_v1::ReplicationController::of(object).spec();
+        validate_non_negative(&mut errors, spec.min_ready_seconds());
+        if spec.selector().is_empty() {
+            errors.required(spec.selector(), "");
         }
-        validate_non_negative(&mut errors, &at, spec, "replicas");
-        validate_workload_template(
-            &mut errors,
-            &at,
-            spec,
-            &to_selector(selector),
-            REPLICATED_WORKLOAD_ERROR_WORDING,
-        );
+        validate_non_negative(&mut errors, spec.replicas());
+        let template = spec.template();
+        if !template.is_set() {
+            errors.required(template, "");
+            return errors;
+        }
+        let labels = spec.selector().iter().map(|(key, value)| (key.into(), value.get().into()));
+        workload::validate_template_labels(&mut errors, template, &Selector::from_map(&labels.collect()));
+        validate_pod_template(&mut errors, template);
+        workload::validate_runs_forever(&mut errors, template, "ReplicationController");
         errors
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "status");
+        workload::prepare_workload_for_update(new, old);
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
@@ -119,16 +107,13 @@ impl Strategy for ReplicationController {
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
-        validate_replica_status(new)
+        let status = core_v1::ReplicationController::of(new).status();
+        workload::validate_replica_status(status.cast(), &[status.fully_labeled_replicas()])
     }
 
     fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
-        let replicas = || {
-            int(object, &["status", "replicas"])
-                .unwrap_or_default()
-                .to_string()
-        };
-        (field == "status.replicas").then(|| replicas().into())
+        let replicas = core_v1::ReplicationController::of(object).status().replicas();
+        (field == "status.replicas").then(|| replicas.get().to_string().into())
     }
 
     fn selectable_fields(&self) -> &'static [&'static str] {
@@ -136,7 +121,7 @@ impl Strategy for ReplicationController {
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        template_and_name_warnings(&["spec", "template"], new, old)
+        template_and_name_warnings(core_v1::ReplicationController::of(new).spec().template(), new, old)
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -144,33 +129,20 @@ impl Strategy for ReplicationController {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let [names, images] = container_and_image_cells(get(object, &["spec", "template"]));
-        vec![
-            name(object).into(),
-            integer_cell(object, &["spec", "replicas"]),
-            integer_cell(object, &["status", "replicas"]),
-            integer_cell(object, &["status", "readyReplicas"]),
-            age(object, now),
-            names,
-            images,
-            format_labels(get(object, &["spec", "selector"])),
-        ]
+        let controller = core_v1::ReplicationController::of(object);
+        let spec = controller.spec();
+        let counts = [spec.replicas(), controller.status().replicas(), controller.status().ready_replicas()];
+        let mut row = row_with_name_and_age(object, now, counts.map(|n| n.get().into()));
+        row.extend(container_and_image_cells(spec.template()));
+        row.push(labels_cell(spec.selector()));
+        row
     }
-}
-
-/// The label selector that is equivalent to a map of labels.
-fn to_selector(selector: Option<&Map<String, Value>>) -> Selector {
-    let pairs = selector.into_iter().flatten();
-    Selector::from_map(
-        &pairs
-            .map(|(k, v)| (k.clone(), v.as_str().unwrap_or_default().to_owned()))
-            .collect(),
-    )
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::cases::{assert_create_errors};
     use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
@@ -195,5 +167,11 @@ mod tests {
             error_paths(&ReplicationController.validate(&empty_cluster_context(), &o)),
             ["spec.replicas", "spec.template.metadata.labels"]
         );
+    }
+
+    #[test]
+    fn the_template_is_required() {
+let case = r#"{"spec": {"selector": {"a": "b"}}} => spec.template Required"#;
+assert_create_errors(&ReplicationController, &json!({}), "", case);
     }
 }

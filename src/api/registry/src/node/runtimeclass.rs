@@ -1,16 +1,20 @@
-//! The API server's strategy for RuntimeClasses: validation and table columns. No I/O.
+//! The strategy for RuntimeClasses: validation, warnings and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::names;
-use kontiki_api::object::{get, list, text};
+use kontiki_api::names::dns1123_label_errors;
+use kontiki_model::{Report, node_v1};
 use serde_json::Value;
 
-use crate::pod_spec::resources;
-use crate::pod_spec::scheduling::validate_tolerations;
+use crate::pod_spec::resources::validate_overhead;
+use crate::pod_spec::scheduling::{toleration_identity, validate_tolerations};
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid_per_message, validate_immutable, validate_labels};
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
+use crate::validation::warnings::warning;
+use crate::validation::labels::validate_labels;
+use crate::validation::node_labels::node_label_deprecation;
+use crate::validation::seen::Seen;
 
 pub(crate) struct RuntimeClass;
 
@@ -29,45 +33,30 @@ impl Strategy for RuntimeClass {
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        match text(object, &["handler"]) {
-            "" => errors.push(Error::required(&Path::new("handler"), "")),
-            h => add_invalid_per_message(
-                &mut errors,
-                &Path::new("handler"),
-                h,
-                names::dns1123_label_errors(h),
-            ),
+        let class = node_v1::RuntimeClass::of(object);
+        errors.check_required_text(class.handler(), dns1123_label_errors);
+        validate_overhead(&mut errors, class.overhead().pod_fixed().reported_as(class.overhead()));
+        validate_labels(&mut errors, class.scheduling().node_selector());
+        let tolerations = class.scheduling().tolerations();
+        validate_tolerations(&mut errors, tolerations);
+        let mut seen = Seen::new();
+        for toleration in tolerations.iter().filter(|t| !seen.insert(toleration_identity(*t))) {
+            errors.duplicate(toleration);
         }
-        let fixed = get(object, &["overhead", "podFixed"]).and_then(Value::as_object);
-        let at = Path::new("overhead").child("podFixed");
-        for (key, value) in fixed.into_iter().flatten() {
-            resources::validate_resource_name(&mut errors, &at.key(key), key);
-            resources::validate_quantity(&mut errors, &at.key(key), key, value);
-        }
-        let at = Path::new("scheduling");
-        validate_labels(
-            &mut errors,
-            &at.child("nodeSelector"),
-            get(object, &["scheduling", "nodeSelector"]),
-        );
-        validate_tolerations(
-            &mut errors,
-            &at.child("tolerations"),
-            list(object, &["scheduling", "tolerations"]),
-        );
         errors
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
-        let mut errors = Errors::new();
-        validate_immutable(
-            &mut errors,
-            &Path::new("handler"),
-            new.get("handler"),
-            old.get("handler"),
-        );
-        errors.extend(self.validate(cx, new));
+        let mut errors = self.validate(cx, new);
+        let [new, old] = [new, old].map(node_v1::RuntimeClass::of);
+        errors.check_immutable(new.handler(), old.handler());
         errors
+    }
+
+    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
+        let selector = node_v1::RuntimeClass::of(new).scheduling().node_selector();
+        let reasons = selector.keys().filter_map(node_label_deprecation);
+        reasons.map(|why| warning(selector, why)).collect()
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -75,7 +64,8 @@ impl Strategy for RuntimeClass {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        row_with_name_and_age(object, now, [text(object, &["handler"]).into()])
+        let handler = node_v1::RuntimeClass::of(object).handler();
+        row_with_name_and_age(object, now, [handler.get().into()])
     }
 }
 
@@ -84,6 +74,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::cases::{assert_create_errors};
     use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
@@ -107,5 +98,15 @@ mod tests {
             )),
             ["handler"]
         );
+    }
+
+    #[test]
+    fn overhead_and_tolerations_are_validated() {
+let cases = r#"
+            {"overhead": {"podFixed": {"pods": "1"}}} => overhead.limits[pods] Invalid;
+            {"scheduling": {"tolerations": [{"key": "a"}, {"key": "a"}]}}
+                => scheduling.tolerations[1] Duplicate;
+        "#;
+assert_create_errors(&RuntimeClass, &json!({"handler": "h"}), "", cases);
     }
 }

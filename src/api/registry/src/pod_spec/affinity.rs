@@ -1,159 +1,152 @@
-//! Validation of node affinity, pod affinity and pod anti-affinity. Part of the API server; no I/O.
+//! Validation of node affinity, pod affinity and pod anti-affinity.
 
-use kontiki_api::field::{Error, Path};
-use kontiki_api::names;
-use kontiki_api::object::{int, list, text};
-use serde_json::Value;
+use std::collections::HashMap;
 
-use crate::fields::get_non_null;
-use crate::validation::{Errors, add_invalid_per_message, validate_label_selector};
+use kontiki_api::names::{dns1123_label_errors, dns1123_subdomain_errors, label_value_errors, qualified_name_errors};
+use kontiki_model::core_v1::{
+    Affinity, NodeSelector, NodeSelectorOperator as Operator, NodeSelectorRequirement,
+    NodeSelectorTerm, PodAffinity, PodAffinityTerm,
+};
+use kontiki_model::{Field, List, Report};
 
-const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
-const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
+use crate::validation::labels::validate_label_selector;
+use crate::validation::seen::Seen;
 
-pub(super) fn validate_affinity(errors: &mut Errors, at: &Path, affinity: &Value) {
-    if let Some(node) = get_non_null(affinity, "nodeAffinity") {
-        let at = at.child("nodeAffinity");
-        if let Some(selector) = get_non_null(node, REQUIRED) {
-            validate_node_selector(errors, &at.child(REQUIRED), selector);
-        }
-        for (i, p) in list(node, &[PREFERRED]).iter().enumerate() {
-            let at = at.child(PREFERRED).index(i);
-            validate_weight(errors, &at, p);
-            if let Some(term) = get_non_null(p, "preference") {
-                validate_node_selector_term(errors, &at.child("preference"), term);
-            }
-        }
+const BAD_OPERATOR_MESSAGE: &str = "not a valid selector operator";
+
+/// The pod affinity and the anti-affinity, which have the same fields.
+pub(super) fn pod_affinities(affinity: Field<'_, Affinity>) -> [Field<'_, PodAffinity>; 2] {
+    [affinity.pod_affinity(), affinity.pod_anti_affinity().cast()]
+}
+
+pub(super) fn validate_affinity(errors: &mut Errors, affinity: Field<'_, Affinity>) {
+    let node = affinity.node_affinity();
+    if let Some(selector) = node.required_during_scheduling_ignored_during_execution().present() {
+        validate_node_selector(errors, selector);
     }
-    for key in ["podAffinity", "podAntiAffinity"] {
-        let Some(pod) = get_non_null(affinity, key) else {
-            continue;
-        };
-        let at = at.child(key);
-        for (i, t) in list(pod, &[REQUIRED]).iter().enumerate() {
-            validate_pod_affinity_term(errors, &at.child(REQUIRED).index(i), t);
+    for term in node.preferred_during_scheduling_ignored_during_execution().iter() {
+        validate_weight(errors, term.weight());
+        validate_node_selector_term(errors, term.preference());
+    }
+    for pod in pod_affinities(affinity) {
+        for term in pod.required_during_scheduling_ignored_during_execution().iter() {
+            validate_pod_affinity_term(errors, term);
         }
-        for (i, p) in list(pod, &[PREFERRED]).iter().enumerate() {
-            let at = at.child(PREFERRED).index(i);
-            validate_weight(errors, &at, p);
-            if let Some(term) = get_non_null(p, "podAffinityTerm") {
-                validate_pod_affinity_term(errors, &at.child("podAffinityTerm"), term);
-            }
+        for term in pod.preferred_during_scheduling_ignored_during_execution().iter() {
+            validate_weight(errors, term.weight());
+            validate_pod_affinity_term(errors, term.pod_affinity_term());
         }
     }
 }
 
-/// Validates a node selector of a pod or of a PersistentVolume.
-pub(crate) fn validate_node_selector(errors: &mut Errors, at: &Path, selector: &Value) {
-    let terms = list(selector, &["nodeSelectorTerms"]);
+/// Validates a required node selector, such as that of a pod or of a PersistentVolume.
+pub(crate) fn validate_node_selector(errors: &mut Errors, selector: Field<'_, NodeSelector>) {
+    let terms = selector.node_selector_terms();
     if terms.is_empty() {
-        let why = "must have at least one node selector term";
-        return errors.push(Error::required(&at.child("nodeSelectorTerms"), why));
+        errors.required(terms, "must have at least one node selector term");
     }
-    for (i, term) in terms.iter().enumerate() {
-        validate_node_selector_term(errors, &at.child("nodeSelectorTerms").index(i), term);
-    }
-}
-
-fn validate_node_selector_term(errors: &mut Errors, at: &Path, term: &Value) {
-    for (i, e) in list(term, &["matchExpressions"]).iter().enumerate() {
-        validate_node_selector_requirement(errors, &at.child("matchExpressions").index(i), e);
-    }
-    for (i, field) in list(term, &["matchFields"]).iter().enumerate() {
-        let at = at.child("matchFields").index(i);
-        let values = list(field, &["values"]);
-        match text(field, &["operator"]) {
-            "In" | "NotIn" if values.len() != 1 => {
-                errors.push(Error::required(&at.child("values"), "must be only one value when `operator` is 'In' or 'NotIn' for node field selector"));
-            }
-            "In" | "NotIn" => {}
-            other => errors.push(Error::invalid(
-                &at.child("operator"),
-                other,
-                "not a valid selector operator",
-            )),
-        }
-        let key = text(field, &["key"]);
-        if key != "metadata.name" {
-            errors.push(Error::invalid(
-                &at.child("key"),
-                key,
-                "not a valid field selector key",
-            ));
+    for term in terms.iter() {
+        validate_node_selector_term(errors, term);
+        // In preferred terms, malformed values cause only a warning.
+        for value in term.match_expressions().iter().flat_map(|e| e.values().iter()) {
+            errors.check_text(value, label_value_errors);
         }
     }
 }
 
-fn validate_node_selector_requirement(errors: &mut Errors, at: &Path, requirement: &Value) {
-    let values = list(requirement, &["values"]);
-    let path = at.child("values");
-    match text(requirement, &["operator"]) {
-        "In" | "NotIn" if values.is_empty() => {
-            errors.push(Error::required(
-                &path,
-                "must be specified when `operator` is 'In' or 'NotIn'",
-            ));
-        }
-        "Exists" | "DoesNotExist" if !values.is_empty() => {
-            errors.push(Error::forbidden(
-                &path,
-                "may not be specified when `operator` is 'Exists' or 'DoesNotExist'",
-            ));
-        }
-        "Gt" | "Lt" if values.len() != 1 => {
-            errors.push(Error::required(
-                &path,
-                "must be specified single value when `operator` is 'Lt' or 'Gt'",
-            ));
-        }
-        "In" | "NotIn" | "Exists" | "DoesNotExist" | "Gt" | "Lt" => {}
-        other => errors.push(Error::invalid(
-            &at.child("operator"),
-            other,
-            "not a valid selector operator",
-        )),
+fn validate_node_selector_term(errors: &mut Errors, term: Field<'_, NodeSelectorTerm>) {
+    for expression in term.match_expressions().iter() {
+        validate_node_selector_requirement(errors, expression);
     }
-    let key = text(requirement, &["key"]);
-    add_invalid_per_message(
-        errors,
-        &at.child("key"),
-        key,
-        names::qualified_name_errors(key),
-    );
-}
-
-fn validate_weight(errors: &mut Errors, at: &Path, preference: &Value) {
-    let n = int(preference, &["weight"]).unwrap_or_default();
-    if !(1..=100).contains(&n) {
-        errors.push(Error::invalid(
-            &at.child("weight"),
-            n,
-            "must be in the range 1-100",
-        ));
+    for field in term.match_fields().iter() {
+        if !matches!(field.operator().variant(), Some(Operator::In | Operator::NotIn)) {
+            errors.invalid(field.operator(), BAD_OPERATOR_MESSAGE);
+        } else if field.values().len() != 1 {
+            let why = "must be only one value when `operator` is 'In' or 'NotIn' for node field \
+                       selector";
+            errors.required(field.values(), why);
+        }
+        if field.key().get() != "metadata.name" {
+            errors.invalid(field.key(), "not a valid field selector key");
+            continue;
+        }
+        for value in field.values().iter() {
+            errors.check_text(value, dns1123_subdomain_errors);
+        }
     }
 }
 
-fn validate_pod_affinity_term(errors: &mut Errors, at: &Path, term: &Value) {
-    for key in ["labelSelector", "namespaceSelector"] {
-        if let Some(s) = get_non_null(term, key) {
-            validate_label_selector(errors, &at.child(key), s);
+fn validate_node_selector_requirement(errors: &mut Errors, requirement: Field<'_, NodeSelectorRequirement>) {
+    let values = requirement.values();
+    match requirement.operator().variant() {
+        Some(Operator::In | Operator::NotIn) if values.is_empty() => {
+            errors.required(values, "must be specified when `operator` is 'In' or 'NotIn'");
         }
+        Some(Operator::Exists | Operator::DoesNotExist) if !values.is_empty() => {
+            let why = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
+            errors.forbidden(values, why);
+        }
+        Some(Operator::Gt | Operator::Lt) if values.len() != 1 => {
+            let why = "must be specified single value when `operator` is 'Lt' or 'Gt'";
+            errors.required(values, why);
+        }
+        Some(_) => {}
+        None => errors.invalid(requirement.operator(), BAD_OPERATOR_MESSAGE),
     }
-    for ns in list(term, &["namespaces"]).iter().filter_map(Value::as_str) {
+    errors.check_text(requirement.key(), qualified_name_errors);
+}
+
+fn validate_weight(errors: &mut Errors, weight: Field<'_, i64>) {
+    if !(1..=100).contains(&weight.get()) {
+        errors.invalid(weight, "must be in the range 1-100");
+    }
+}
+
+fn validate_pod_affinity_term(errors: &mut Errors, term: Field<'_, PodAffinityTerm>) {
+    validate_label_selector(errors, term.label_selector());
+    validate_label_selector(errors, term.namespace_selector());
+    for namespace in term.namespaces().iter() {
         // Upstream reports `namespace`, without an index.
-        add_invalid_per_message(
-            errors,
-            &at.child("namespace"),
-            ns,
-            names::dns1123_label_errors(ns),
-        );
+        for why in dns1123_label_errors(namespace.get()) {
+            errors.invalid(namespace.reported_at(&term.error_path().child("namespace")), why);
+        }
     }
-    let key = text(term, &["topologyKey"]);
-    let at = at.child("topologyKey");
-    if key.is_empty() {
-        errors.push(Error::required(&at, "can not be empty"));
+    validate_label_keys(errors, term);
+    if term.topology_key().is_empty() {
+        errors.required(term.topology_key(), "can not be empty");
     }
-    add_invalid_per_message(errors, &at, key, names::qualified_name_errors(key));
+    errors.check_text(term.topology_key(), qualified_name_errors);
+}
+
+/// Validates `matchLabelKeys` and `mismatchLabelKeys`, also of a topology spread constraint.
+pub(super) fn validate_label_keys(errors: &mut Errors, term: Field<'_, PodAffinityTerm>) {
+    let selector = term.label_selector();
+    let matched = term.match_label_keys();
+    for keys in [matched, term.mismatch_label_keys()] {
+        if selector.is_set() {
+            keys.iter().for_each(|key| errors.check_text(key, qualified_name_errors));
+        } else if !keys.is_empty() {
+            errors.forbidden(keys, "must not be specified when labelSelector is not set");
+        }
+    }
+    if matched.is_empty() {
+        return;
+    }
+    // The creation of a pod adds a requirement for each key, so only a second one is a conflict.
+    let indexes: HashMap<&str, usize> = matched.texts().zip(0..).collect();
+    let mut selected = Seen::from_iter(selector.match_labels().keys());
+    for key in selector.match_expressions().iter().map(|e| e.key().get()) {
+        if let (false, Some(index)) = (selected.insert(key), indexes.get(key)) {
+            let at = term.cast::<List<str>>().item(*index);
+            errors.invalid_showing(at, key, "exists in both matchLabelKeys and labelSelector");
+        }
+    }
+    let mismatched = Seen::from_iter(term.mismatch_label_keys().texts());
+    for key in matched.iter().filter(|key| mismatched.contains(key.get())) {
+        errors.invalid(key, "exists in both matchLabelKeys and mismatchLabelKeys");
+    }
 }
 
 #[cfg(test)]
@@ -161,17 +154,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+use crate::testing::cases::errors_at;
     use crate::testing::error_paths;
+
+const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
     #[test]
     fn terms_and_weights_are_validated() {
-        let mut e = Errors::new();
         let a = json!({
             "nodeAffinity": {REQUIRED: {"nodeSelectorTerms": [{"matchExpressions": [{"key": "a", "operator": "Is"},
                 {"key": "a", "operator": "Gt", "values": ["1"]}]}]}, PREFERRED: [{"weight": 0, "preference": {}}]},
             "podAntiAffinity": {REQUIRED: [{"labelSelector": {}, "topologyKey": "a b"}]},
         });
-        validate_affinity(&mut e, &Path::new("a"), &a);
+        let e = errors_at("a", &a, validate_affinity);
         assert_eq!(
             error_paths(&e),
             [

@@ -1,91 +1,169 @@
-//! Validation of the well-known annotations of pods and pod templates: mirror pod, deletion cost,
-//! seccomp and AppArmor. Part of the API server; no I/O.
+//! Validation of the well-known annotations of pods and pod templates: mirror pod, tolerations,
+//! deletion cost, seccomp and AppArmor.
 
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, list, text};
+use std::collections::HashMap;
+
 use kontiki_api::well_known::{
     APP_ARMOR_ANNOTATION_PREFIX, CONTAINER_SECCOMP_ANNOTATION_PREFIX, MIRROR_POD_ANNOTATION,
     POD_DELETION_COST_ANNOTATION, POD_SECCOMP_ANNOTATION,
 };
-use serde_json::{Map, Value};
+use kontiki_model::core_v1::{
+    AppArmorProfile, AppArmorProfileType as ProfileType, OSName, Pod, PodSpec,
+};
+use kontiki_model::{Enum, Field, FieldMut, Map, Report};
+use serde_json::{Value, json};
 
-use crate::validation::{Errors, validate_local_descending_path};
+use super::scheduling::validate_tolerations;
+use super::security::validate_app_armor_profile;
+use super::{all_containers, change_all_containers};
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
+use crate::validation::seen::Seen;
+use crate::validation::values::validate_local_descending_path;
 
-fn annotations(pod: &Value) -> impl Iterator<Item = (&String, &str)> {
-    let all = get(pod, &["metadata", "annotations"]).and_then(Value::as_object);
-    let all = all.into_iter().flat_map(Map::iter);
-    all.filter_map(|(key, v)| Some((key, v.as_str()?)))
-}
+const TOLERATIONS_ANNOTATION: &str = "scheduler.alpha.kubernetes.io/tolerations";
+/// The former name of `runtime/default`, for seccomp only.
+const DOCKER_DEFAULT: &str = "docker/default";
 
-/// Validates the annotations of a pod or of a pod template; `at` is their path.
-pub(crate) fn validate_annotations(errors: &mut Errors, at: &Path, pod: &Value) {
-    for (key, value) in annotations(pod) {
-        let path = at.key(key);
-        if key == MIRROR_POD_ANNOTATION && text(pod, &["spec", "nodeName"]).is_empty() {
-            let why = "must set spec.nodeName if mirror pod annotation is set";
-            errors.push(Error::invalid(&path, value, why));
+type Annotations<'a> = Field<'a, Map<str>>;
+
+pub(crate) fn validate_annotations(errors: &mut Errors, annotations: Annotations<'_>, spec: Field<'_, PodSpec>) {
+    let mut containers = None;
+    for (key, field) in annotations.iter() {
+        let value = field.get();
+        if key == MIRROR_POD_ANNOTATION && spec.node_name().is_empty() {
+            errors.invalid(field, "must set spec.nodeName if mirror pod annotation is set");
+        } else if key == TOLERATIONS_ANNOTATION && !value.is_empty() {
+            validate_tolerations_annotation(errors, annotations, value);
         } else if key == POD_DELETION_COST_ANNOTATION && !is_valid_deletion_cost(value) {
-            errors.push(Error::invalid(&path, value, "must be a 32bit integer"));
-        } else if key == POD_SECCOMP_ANNOTATION
-            || key.starts_with(CONTAINER_SECCOMP_ANNOTATION_PREFIX)
-        {
-            validate_seccomp(errors, &at.child(key), value);
-        } else if let Some(container) = key.strip_prefix(APP_ARMOR_ANNOTATION_PREFIX) {
-            let kinds = ["containers", "initContainers", "ephemeralContainers"].iter();
-            let mut containers = kinds.flat_map(|kind| list(pod, &["spec", kind]));
-            if !containers.any(|c| text(c, &["name"]) == container) {
-                errors.push(Error::invalid(&path, container, "container not found"));
+            errors.invalid(field, "must be a 32bit integer");
+        } else if key == POD_SECCOMP_ANNOTATION || key.starts_with(CONTAINER_SECCOMP_ANNOTATION_PREFIX) {
+            let path = annotations.error_path().child(key);
+            if let Some(file) = value.strip_prefix("localhost/") {
+                validate_local_descending_path(errors, Field::root(&file.into()).reported_at(&path));
+            } else if value != DOCKER_DEFAULT && parse_profile(value).is_none() {
+                errors.invalid(field.reported_at(&path), "must be a valid seccomp profile");
             }
-            let is_known = matches!(value, "" | "runtime/default" | "unconfined");
-            if !is_known && !value.starts_with("localhost/") {
-                let why = format!("invalid AppArmor profile name: {value:?}");
-                errors.push(Error::invalid(&path, value, why));
+        } else if let Some(container) = key.strip_prefix(APP_ARMOR_ANNOTATION_PREFIX) {
+            let names = || Seen::from_iter(all_containers(spec).map(|c| c.name().get()));
+            if !containers.get_or_insert_with(names).contains(container) {
+                errors.invalid_showing(field, container, "container not found");
+            }
+            if !value.is_empty() && parse_profile(value).is_none() {
+                errors.invalid(field, format!("invalid AppArmor profile name: {value:?}"));
             }
         }
     }
 }
 
-/// Whether a deletion cost is an integer in the canonical form of Go's `strconv`.
-fn is_valid_deletion_cost(value: &str) -> bool {
-    value.parse::<i32>().is_ok_and(|n| n.to_string() == value)
+fn validate_tolerations_annotation(errors: &mut Errors, annotations: Annotations<'_>, text: &str) {
+    match serde_json::from_str::<Option<Vec<Option<serde_json::Map<String, Value>>>>>(text) {
+        Ok(tolerations) => {
+            let path = annotations.error_path().child(TOLERATIONS_ANNOTATION);
+            validate_tolerations(errors, Field::root(&json!(tolerations)).reported_at(&path));
+        }
+        Err(why) => errors.invalid_showing(annotations, TOLERATIONS_ANNOTATION, why.to_string()),
+    }
 }
 
-fn validate_seccomp(errors: &mut Errors, at: &Path, value: &str) {
-    if let Some(path) = value.strip_prefix("localhost/") {
-        validate_local_descending_path(errors, at, path);
-    } else if !matches!(value, "runtime/default" | "docker/default" | "unconfined") {
-        errors.push(Error::invalid(at, value, "must be a valid seccomp profile"));
+fn is_valid_deletion_cost(value: &str) -> bool {
+    value == "0" || (!value.starts_with(['+', '0']) && value.parse::<i32>().is_ok())
+}
+
+/// The type of a seccomp or AppArmor profile in an annotation, and the name of a local one.
+fn parse_profile(annotation: &str) -> Option<(ProfileType, Option<&str>)> {
+    match annotation {
+        "unconfined" => Some((ProfileType::Unconfined, None)),
+        "runtime/default" => Some((ProfileType::RuntimeDefault, None)),
+        _ => Some((ProfileType::Localhost, Some(annotation.strip_prefix("localhost/")?))),
     }
+}
+
+/// The field that an AppArmor annotation stands for.
+pub(super) fn app_armor_field(annotation: &str) -> Option<Value> {
+    Some(match parse_profile(annotation)? {
+        (kind, None) => json!({"type": kind.as_str()}),
+        (kind, Some(name)) => json!({"type": kind.as_str(), "localhostProfile": name}),
+    })
+}
+
+/// Validates that profiles in annotations are the same as those in security contexts.
+pub(crate) fn validate_profiles_agree(errors: &mut Errors, annotations: Annotations<'_>, spec: Field<'_, PodSpec>) {
+    if !annotations.keys().any(|key| key.contains(".security.")) {
+        return;
+    }
+    let mut compare = |noun: &str, key: &str, profile: Field<'_, AppArmorProfile>| {
+        let (Some(kind), Some(annotation)) = (profile.type_().variant(), annotations.entry(key).opt()) else {
+            return;
+        };
+        let is_alias = noun == "seccomp" && annotation == DOCKER_DEFAULT;
+        let annotated = parse_profile(if is_alias { "runtime/default" } else { annotation });
+        let name = profile.localhost_profile();
+        let (field, part) = match annotated.filter(|(annotated, _)| *annotated == kind) {
+            None => (profile.type_().cast(), "type"),
+            Some((_, Some(annotated))) if name.opt() != Some(annotated) => (name, "profile"),
+            Some(_) => return,
+        };
+        errors.forbidden(field, format!("{noun} {part} in annotation and field must match"));
+    };
+    let of_pod = spec.security_context();
+    compare("seccomp", POD_SECCOMP_ANNOTATION, of_pod.seccomp_profile().cast());
+    for container in all_containers(spec) {
+        let name = container.name().get();
+        let context = container.security_context();
+        let key = format!("{CONTAINER_SECCOMP_ANNOTATION_PREFIX}{name}");
+        compare("seccomp", &key, context.seccomp_profile().cast());
+        if !spec.os().name().is(OSName::Windows) {
+            let own = context.app_armor_profile();
+            let profile = own.present().unwrap_or(of_pod.app_armor_profile().reported_as(own));
+            compare("apparmor", &format!("{APP_ARMOR_ANNOTATION_PREFIX}{name}"), profile);
+        }
+    }
+}
+
+/// Gives the containers of a new pod the AppArmor profiles of their annotations.
+pub(crate) fn apply_app_armor_annotations(pod: &mut FieldMut<'_, Pod>) {
+    let annotations = pod.read().metadata().annotations().iter();
+    let profiles = HashMap::<String, Value>::from_iter(annotations.filter_map(|(key, value)| {
+        let container = key.strip_prefix(APP_ARMOR_ANNOTATION_PREFIX)?;
+        let profile = app_armor_field(value.get())?;
+        let mut errors = Errors::new();
+        validate_app_armor_profile(&mut errors, Field::root(&profile));
+        let of_pod = pod.read().spec().security_context().app_armor_profile();
+        (errors.is_empty() && of_pod.json() != Some(&profile)).then(|| (container.into(), profile))
+    }));
+    if profiles.is_empty() || pod.read().spec().os().name().is(OSName::Windows) {
+        return;
+    }
+    change_all_containers(&mut pod.spec(), |mut container| {
+        if let Some(profile) = profiles.get(container.read().name().get()) {
+            container.security_context().app_armor_profile().default_to_json(profile.clone());
+        }
+    });
 }
 
 /// An update of a pod may not turn it into a mirror pod or back, nor change its AppArmor profiles.
-pub(crate) fn validate_annotation_changes(errors: &mut Errors, new: &Value, old: &Value) {
-    let at = Path::new("metadata").child("annotations");
-    let protected_kind = |key: &str| match key {
+pub(crate) fn validate_annotation_changes(errors: &mut Errors, new: Field<'_, Pod>, old: Field<'_, Pod>) {
+    let noun_of = |key: &str| match key {
         MIRROR_POD_ANNOTATION => Some("mirror pod annotation"),
-        key if key.starts_with(APP_ARMOR_ANNOTATION_PREFIX) => Some("AppArmor annotations"),
-        _ => None,
+        _ => key.starts_with(APP_ARMOR_ANNOTATION_PREFIX).then_some("AppArmor annotations"),
     };
-    let annotation_of =
-        |pod: &'_ Value, key: &str| get(pod, &["metadata", "annotations", key]).cloned();
-    for (key, _) in
-        annotations(old).filter(|(key, _)| annotation_of(old, key) != annotation_of(new, key))
-    {
-        let forbidden = protected_kind(key)
-            .map(|protected_kind| format!("may not remove or update {protected_kind}"));
-        errors.extend(forbidden.map(|why| Error::forbidden(&at.key(key), why)));
+    let new = new.metadata().annotations();
+    let old = old.metadata().annotations();
+    for (key, value) in old.iter() {
+        if let Some(noun) = noun_of(key).filter(|_| new.entry(key).opt() != value.opt()) {
+            errors.forbidden(value, format!("may not remove or update {noun}"));
+        }
     }
-    for (key, _) in annotations(new).filter(|(key, _)| annotation_of(old, key).is_none()) {
-        let forbidden =
-            protected_kind(key).map(|protected_kind| format!("may not add {protected_kind}"));
-        errors.extend(forbidden.map(|why| Error::forbidden(&at.key(key), why)));
+    for (key, value) in new.iter() {
+        if let Some(noun) = noun_of(key).filter(|_| !old.entry(key).is_set()) {
+            errors.forbidden(value, format!("may not add {noun}"));
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     fn pod(key: &str, value: &str) -> Value {
@@ -118,7 +196,9 @@ mod tests {
             ),
         ] {
             let mut errors = Errors::new();
-            validate_annotations(&mut errors, &Path::new("a"), &pod(key, value));
+            let pod = pod(key, value);
+let pod = Pod::of(&pod);
+validate_annotations(&mut errors, pod.metadata().annotations(), pod.spec());
             assert_eq!(errors.is_empty(), is_valid, "{key}={value}: {errors:?}");
         }
     }
@@ -127,7 +207,7 @@ mod tests {
     fn pods_do_not_become_mirror_pods() {
         let update_errors = |new: &Value, old: &Value| {
             let mut errors = Errors::new();
-            validate_annotation_changes(&mut errors, new, old);
+            validate_annotation_changes(&mut errors, Pod::of(new), Pod::of(old));
             let all = errors.iter().map(|e| e.detail.clone());
             all.collect::<Vec<String>>()
         };

@@ -1,354 +1,165 @@
-//! Validation of containers, their ports and their mounts. Part of the API server; no I/O.
+//! Validation of regular, init and ephemeral containers, and of their ports.
 
-use std::collections::{HashMap, HashSet};
-
-use kontiki_api::field::{Error, Path};
-use kontiki_api::names;
-use kontiki_api::object::{get, int, is_true, list, text};
-use serde_json::Value;
-
-use super::env::{validate_env, validate_env_from, validate_file_key_ref_volumes};
-use super::probes::{ProbeRole, validate_lifecycle, validate_probe};
-use super::{resources, restart_rules, security};
-use crate::fields::get_non_null;
-use crate::validation::{
-    Errors, PORT_RANGE_MESSAGE, add_invalid_per_message, is_valid_port,
-    not_supported_in_given_order, port_name_errors, validate_local_descending_path,
+use kontiki_api::field::Error;
+use kontiki_api::names::dns1123_label_errors;
+use kontiki_model::core_v1::{
+    Container, ContainerPort, ContainerRestartPolicy, PodSpec,
+    ResourceResizeRestartPolicy, RestartPolicy, TerminationMessagePolicy,
 };
+use kontiki_model::{Enum, Field, Json, List, Report};
 
-mod ephemeral;
+use super::volumes::VolumeNames;
+use super::{env, mounts, probes, resources, restart_rules, security};
+use crate::validation::checks::Checks;
+use crate::validation::network::validate_port;
+use crate::validation::seen::Seen;
+use crate::validation::{Errors, port_name_errors};
 
-const PULL_POLICIES: [&str; 3] = ["Always", "IfNotPresent", "Never"];
-const PROTOCOLS: [&str; 3] = ["TCP", "UDP", "SCTP"];
-const PROPAGATIONS: [&str; 3] = ["Bidirectional", "HostToContainer", "None"];
-
-/// The properties of the pod that the validation of a container needs.
-pub(super) struct PodContext<'a> {
-    pub(super) spec: &'a Value,
-    /// The names of the pod's valid volumes.
-    pub(super) volume_names: HashSet<&'a str>,
-}
-
-pub(super) fn validate_containers(errors: &mut Errors, at: &Path, pod: &PodContext<'_>) {
-    let containers = list(pod.spec, &["containers"]);
-    let path = at.child("containers");
-    if containers.is_empty() {
-        errors.push(Error::required(&path, ""));
+pub(super) fn validate_containers(errors: &mut Errors, spec: Field<'_, PodSpec>, volumes: &VolumeNames<'_>) {
+    if spec.containers().is_empty() {
+        errors.required(spec.containers(), "");
     }
-    let mut seen = HashSet::new();
-    for (i, c) in containers.iter().enumerate() {
-        let at = path.index(i);
-        validate_container(errors, &at, c, pod);
-        validate_unique_name(errors, &at, c, &mut seen);
-        restart_rules::validate(errors, &at, c);
-        validate_probes_and_lifecycle(errors, &at, c);
-    }
-    validate_host_ports(errors, &path, containers);
-    let path = at.child("initContainers");
-    for (i, c) in list(pod.spec, &["initContainers"]).iter().enumerate() {
-        let at = path.index(i);
-        validate_container(errors, &at, c, pod);
-        validate_unique_name(errors, &at, c, &mut seen);
-        restart_rules::validate(errors, &at, c);
-        match text(c, &["restartPolicy"]) {
-            "Always" => validate_probes_and_lifecycle(errors, &at, c),
-            _ => validate_init_container(errors, &at, c),
+    let grace_seconds = spec.termination_grace_period_seconds().opt();
+    let mut names = Seen::new();
+    for container in spec.containers().iter() {
+        validate_container(errors, container, spec, volumes);
+        if !names.insert(container.name().get()) {
+            errors.duplicate(container.name());
         }
-        validate_host_ports(errors, &path, std::slice::from_ref(c));
+        probes::validate_probes_and_lifecycle(errors, container, grace_seconds);
+        restart_rules::validate(errors, container);
     }
-    ephemeral::validate(errors, at, pod, &seen);
+    validate_host_ports(errors, spec.containers().iter());
+    for container in spec.init_containers().iter() {
+        validate_container(errors, container, spec, volumes);
+        restart_rules::validate(errors, container);
+        let name = container.name();
+        if names.contains(name.get()) {
+            errors.duplicate(name);
+        } else if !name.is_empty() {
+            names.insert(name.get());
+        }
+        // Upstream checks each init container as a list of one.
+        let alone = container.reported_as(spec.init_containers().item(0));
+        validate_host_ports(errors, std::iter::once(alone));
+        if container.restart_policy().is(ContainerRestartPolicy::Always) {
+            probes::validate_probes_and_lifecycle(errors, container, grace_seconds);
+        } else {
+            validate_init_container(errors, container);
+        }
+    }
+    let mut ephemeral_names = Seen::new();
+    for container in spec.ephemeral_containers().iter() {
+        validate_container(errors, container.cast(), spec, volumes);
+        let name = container.name();
+        if names.contains(name.get()) || !ephemeral_names.insert(name.get()) {
+            errors.duplicate(name);
+        }
+        let target = container.target_container_name();
+        if !target.is_empty() && !names.contains(target.get()) {
+            errors.not_found(target);
+        }
+        validate_ephemeral_container(errors, container.cast());
+    }
 }
 
-fn validate_unique_name<'a>(
+fn probes_and_lifecycle(container: Field<'_, Container>) -> [Field<'_, Json>; 4] {
+    [
+        container.lifecycle().cast(),
+        container.liveness_probe().cast(),
+        container.readiness_probe().cast(),
+        container.startup_probe().cast(),
+    ]
+}
+
+/// The rules for init containers that run to completion.
+fn validate_init_container(errors: &mut Errors, container: Field<'_, Container>) {
+    for field in probes_and_lifecycle(container) {
+        errors.check_unset(field, "may not be set for init containers without restartPolicy=Always");
+    }
+    for policy in container.resize_policy().iter().map(|p| p.restart_policy()) {
+        if policy.is(ResourceResizeRestartPolicy::RestartContainer) {
+            let why = "must not be set to 'RestartContainer' for non-sidecar initContainers";
+            errors.invalid(policy, why);
+        }
+    }
+}
+
+fn validate_ephemeral_container(errors: &mut Errors, container: Field<'_, Container>) {
+    const WHY: &str = "cannot be set for an Ephemeral Container";
+    let collections: [Field<'_, Json>; 4] = [
+        container.ports().cast(),
+        container.resources().cast(),
+        container.resize_policy().cast(),
+        container.restart_policy_rules().cast(),
+    ];
+    for field in collections.into_iter().filter(|f| !f.equals(Field::unset())) {
+        errors.forbidden(field, WHY);
+    }
+    errors.check_unset(container.restart_policy(), WHY);
+    for field in probes_and_lifecycle(container) {
+        errors.check_unset(field, WHY);
+    }
+    let paths = (container.volume_mounts().iter()).flat_map(|m| [m.sub_path(), m.sub_path_expr()]);
+    for path in paths.filter(|path| !path.is_empty()) {
+        errors.forbidden(path, WHY);
+    }
+}
+
+fn validate_container(
     errors: &mut Errors,
-    at: &Path,
-    container: &'a Value,
-    seen: &mut HashSet<&'a str>,
+    container: Field<'_, Container>,
+    spec: Field<'_, PodSpec>,
+    volumes: &VolumeNames<'_>,
 ) {
-    let name = text(container, &["name"]);
-    if !name.is_empty() && !seen.insert(name) {
-        errors.push(Error::duplicate(&at.child("name"), name));
+    errors.check_required_text(container.name(), dns1123_label_errors);
+    errors.check_not_empty(container.image());
+    errors.check_required_enum(container.termination_message_policy(), TerminationMessagePolicy::ALL);
+    validate_ports(errors, container.ports());
+    env::validate_env(errors, container.env());
+    env::validate_env_from(errors, container.env_from());
+    mounts::validate_mounts(errors, container, volumes);
+    mounts::validate_devices(errors, container, volumes);
+    errors.check_required_known(container.image_pull_policy());
+    resources::validate_container_resources(errors, container.resources());
+    let never_restarts = spec.restart_policy().is(RestartPolicy::Never);
+    resources::validate_resize_policy(errors, container.resize_policy(), never_restarts);
+    if let Some(context) = container.security_context().present() {
+        security::validate_security_context(errors, context, spec.host_users().opt());
     }
 }
 
-/// Init containers that run to completion have no probes and lifecycle handlers.
-fn validate_init_container(errors: &mut Errors, at: &Path, container: &Value) {
-    for key in [
-        "lifecycle",
-        "livenessProbe",
-        "readinessProbe",
-        "startupProbe",
-    ] {
-        if get_non_null(container, key).is_some() {
-            errors.push(Error::forbidden(
-                &at.child(key),
-                "may not be set for init containers without restartPolicy=Always",
-            ));
-        }
-    }
-}
-
-fn validate_probes_and_lifecycle(errors: &mut Errors, at: &Path, container: &Value) {
-    if let Some(l) = get_non_null(container, "lifecycle") {
-        validate_lifecycle(errors, &at.child("lifecycle"), l);
-    }
-    for (key, role) in [
-        ("livenessProbe", ProbeRole::Liveness),
-        ("readinessProbe", ProbeRole::Readiness),
-        ("startupProbe", ProbeRole::Startup),
-    ] {
-        if let Some(p) = get_non_null(container, key) {
-            validate_probe(errors, &at.child(key), p, role);
-        }
-    }
-}
-
-fn validate_container(errors: &mut Errors, at: &Path, container: &Value, pod: &PodContext<'_>) {
-    let name = text(container, &["name"]);
-    if name.is_empty() {
-        errors.push(Error::required(&at.child("name"), ""));
-    } else {
-        add_invalid_per_message(
-            errors,
-            &at.child("name"),
-            name,
-            names::dns1123_label_errors(name),
-        );
-    }
-    let image = text(container, &["image"]);
-    if image.is_empty() {
-        errors.push(Error::required(&at.child("image"), ""));
-    } else if image.trim() != image {
-        errors.push(Error::invalid(
-            &at.child("image"),
-            image,
-            "must not have leading or trailing whitespace",
-        ));
-    }
-    let policy = text(container, &["terminationMessagePolicy"]);
-    if policy.is_empty() {
-        errors.push(Error::required(&at.child("terminationMessagePolicy"), ""));
-    } else if !["File", "FallbackToLogsOnError"].contains(&policy) {
-        let supported = ["File", "FallbackToLogsOnError"];
-        errors.push(not_supported_in_given_order(
-            &at.child("terminationMessagePolicy"),
-            policy,
-            &supported,
-        ));
-    }
-    validate_ports(
-        errors,
-        &at.child("ports"),
-        list(container, &["ports"]),
-        is_true(pod.spec, &["hostNetwork"]),
-    );
-    validate_env(errors, &at.child("env"), list(container, &["env"]));
-    validate_env_from(errors, &at.child("envFrom"), list(container, &["envFrom"]));
-    validate_file_key_ref_volumes(
-        errors,
-        &at.child("env"),
-        list(container, &["env"]),
-        pod.spec,
-    );
-    let host_users = get(pod.spec, &["hostUsers"]).and_then(Value::as_bool);
-    // Block devices cannot be ID-mapped into a user namespace.
-    if host_users == Some(false) && !list(container, &["volumeDevices"]).is_empty() {
-        let why = "when `hostUsers` is false";
-        errors.push(Error::forbidden(&at.child("volumeDevices"), why));
-    }
-    validate_volume_mounts(
-        errors,
-        &at.child("volumeMounts"),
-        container,
-        &pod.volume_names,
-    );
-    let pull = text(container, &["imagePullPolicy"]);
-    if pull.is_empty() {
-        errors.push(Error::required(&at.child("imagePullPolicy"), ""));
-    } else if !PULL_POLICIES.contains(&pull) {
-        errors.push(Error::not_supported(
-            &at.child("imagePullPolicy"),
-            pull,
-            &PULL_POLICIES,
-        ));
-    }
-    if let Some(r) = get_non_null(container, "resources") {
-        resources::validate_resource_requirements(errors, &at.child("resources"), r);
-    }
-    let never_restarts = text(pod.spec, &["restartPolicy"]) == "Never";
-    resources::validate_resize_policy(
-        errors,
-        &at.child("resizePolicy"),
-        list(container, &["resizePolicy"]),
-        never_restarts,
-    );
-    if let Some(sc) = get_non_null(container, "securityContext") {
-        security::validate_security_context(errors, &at.child("securityContext"), sc, host_users);
-    }
-}
-
-fn validate_ports(errors: &mut Errors, at: &Path, ports: &[Value], host_network: bool) {
-    let mut names = HashSet::new();
-    for (i, entry) in ports.iter().enumerate() {
-        let at = at.index(i);
-        let name = text(entry, &["name"]);
+fn validate_ports(errors: &mut Errors, ports: Field<'_, List<ContainerPort>>) {
+    let mut names = Seen::new();
+    for port in ports.iter() {
+        let name = port.name();
         if !name.is_empty() {
-            let messages = port_name_errors(name);
-            if messages.is_empty() && !names.insert(name) {
-                errors.push(Error::duplicate(&at.child("name"), name));
+            let messages = port_name_errors(name.get());
+            if messages.is_empty() && !names.insert(name.get()) {
+                errors.duplicate(name);
             }
-            add_invalid_per_message(errors, &at.child("name"), name, messages);
+            errors.invalid_each(name, messages);
         }
-        let (port, host_port) = (
-            int(entry, &["containerPort"]).unwrap_or(0),
-            int(entry, &["hostPort"]).unwrap_or(0),
-        );
-        if port == 0 {
-            errors.push(Error::required(&at.child("containerPort"), ""));
-        } else if !is_valid_port(port) {
-            errors.push(Error::invalid(
-                &at.child("containerPort"),
-                port,
-                PORT_RANGE_MESSAGE,
-            ));
+        match port.container_port().get() {
+            0 => errors.required(port.container_port(), ""),
+            _ => validate_port(errors, port.container_port()),
         }
-        if host_port != 0 && !is_valid_port(host_port) {
-            errors.push(Error::invalid(
-                &at.child("hostPort"),
-                host_port,
-                PORT_RANGE_MESSAGE,
-            ));
+        if port.host_port().get() != 0 {
+            validate_port(errors, port.host_port());
         }
-        let protocol = text(entry, &["protocol"]);
-        if protocol.is_empty() {
-            errors.push(Error::required(&at.child("protocol"), ""));
-        } else if !PROTOCOLS.contains(&protocol) {
-            errors.push(Error::not_supported(
-                &at.child("protocol"),
-                protocol,
-                &PROTOCOLS,
-            ));
-        }
-        if host_network && host_port != 0 && host_port != port {
-            let why = "must match `hostPort` when `hostNetwork` is true";
-            errors.push(Error::invalid(&at.child("containerPort"), port, why));
-        }
+        errors.check_required_known(port.protocol());
     }
 }
 
-/// Containers of a pod cannot share a host port.
-fn validate_host_ports(errors: &mut Errors, at: &Path, containers: &[Value]) {
-    let mut seen = HashSet::new();
-    for (i, c) in containers.iter().enumerate() {
-        for (j, p) in list(c, &["ports"]).iter().enumerate() {
-            let Some(host_port) = int(p, &["hostPort"]).filter(|n| *n != 0) else {
-                continue;
-            };
-            let key = (text(p, &["protocol"]), text(p, &["hostIP"]), host_port);
-            if !seen.insert(key) {
-                let reported = format!("{}/{}/{host_port}", key.0, key.1);
-                errors.push(Error::duplicate(
-                    &at.index(i).child("ports").index(j).child("hostPort"),
-                    reported,
-                ));
-            }
-        }
-    }
-}
-
-fn validate_volume_mounts(
-    errors: &mut Errors,
-    at: &Path,
-    container: &Value,
-    volumes: &HashSet<&str>,
-) {
-    let mut paths = HashMap::new();
-    for (i, mount) in list(container, &["volumeMounts"]).iter().enumerate() {
-        let at = at.index(i);
-        let name = text(mount, &["name"]);
-        if name.is_empty() {
-            errors.push(Error::required(&at.child("name"), ""));
-        } else if !volumes.contains(name) {
-            errors.push(Error::not_found(&at.child("name"), name));
-        }
-        let path = text(mount, &["mountPath"]);
-        if path.is_empty() {
-            errors.push(Error::required(&at.child("mountPath"), ""));
-        } else if *paths.entry(path).or_insert(i) != i {
-            errors.push(Error::invalid(
-                &at.child("mountPath"),
-                path,
-                "must be unique",
-            ));
-        }
-        let (sub, expr) = (text(mount, &["subPath"]), text(mount, &["subPathExpr"]));
-        if !sub.is_empty() {
-            validate_local_descending_path(errors, &at.child("subPath"), sub);
-        }
-        if !expr.is_empty() {
-            if !sub.is_empty() {
-                let why = "subPathExpr and subPath are mutually exclusive";
-                errors.push(Error::invalid(&at.child("subPathExpr"), expr, why));
-            }
-            validate_local_descending_path(errors, &at.child("subPathExpr"), expr);
-        }
-        validate_mount_propagation(errors, &at, mount, container);
-        validate_recursive_read_only(errors, &at.child("recursiveReadOnly"), mount);
-    }
-    validate_volume_devices(errors, at, container, &paths);
-}
-
-fn validate_mount_propagation(errors: &mut Errors, at: &Path, mount: &Value, container: &Value) {
-    let Some(mode) = get_non_null(mount, "mountPropagation").and_then(Value::as_str) else {
-        return;
-    };
-    if !PROPAGATIONS.contains(&mode) {
-        errors.push(Error::not_supported(
-            &at.child("mountPropagation"),
-            mode,
-            &PROPAGATIONS,
-        ));
-    } else if mode == "Bidirectional" && !is_true(container, &["securityContext", "privileged"]) {
-        let why = "Bidirectional mount propagation is available only to privileged containers";
-        errors.push(Error::forbidden(&at.child("mountPropagation"), why));
-    }
-}
-
-fn validate_recursive_read_only(errors: &mut Errors, at: &Path, mount: &Value) {
-    match get_non_null(mount, "recursiveReadOnly").and_then(Value::as_str) {
-        None | Some("Disabled") => {}
-        Some("Enabled" | "IfPossible") => {
-            if !is_true(mount, &["readOnly"]) {
-                let why = "may only be specified when readOnly is true";
-                errors.push(Error::forbidden(at, why));
-            }
-            if !matches!(text(mount, &["mountPropagation"]), "" | "None") {
-                let why = "may only be specified when mountPropagation is None or not specified";
-                errors.push(Error::forbidden(at, why));
-            }
-        }
-        Some(other) => {
-            let supported = ["Disabled", "Enabled", "IfPossible"];
-            errors.push(not_supported_in_given_order(at, other, &supported));
-        }
-    }
-}
-
-fn validate_volume_devices(
-    errors: &mut Errors,
-    mounts_at: &Path,
-    container: &Value,
-    mounts: &HashMap<&str, usize>,
-) {
-    for d in list(container, &["volumeDevices"]) {
-        let path = text(d, &["devicePath"]);
-        if let Some(i) = mounts.get(path) {
-            let why = "must not already exist in volumeDevices";
-            errors.push(Error::invalid(
-                &mounts_at.index(*i).child("mountPath"),
-                path,
-                why,
-            ));
+/// Containers that run at the same time cannot share a host port.
+fn validate_host_ports<'a>(errors: &mut Errors, containers: impl Iterator<Item = Field<'a, Container>>) {
+    let mut seen = Seen::new();
+    for port in containers.flat_map(|container| container.ports().iter()) {
+        let number = port.host_port().get();
+        let key = (port.protocol().get(), port.host_ip().get(), number);
+        if number != 0 && !seen.insert(key) {
+            let shown = format!("{}/{}/{number}", key.0, key.1);
+            errors.push(Error::duplicate(&port.host_port().error_path(), shown));
         }
     }
 }
@@ -358,20 +169,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+use crate::testing::cases::errors_at;
+use serde_json::Value;
+use crate::pod_spec::defaults::default_pod_spec;
     use crate::testing::error_paths;
 
     fn error_fields(mut spec: Value) -> Vec<String> {
-        super::super::default_pod_spec(&mut spec);
-        let mut e = Errors::new();
-        validate_containers(
-            &mut e,
-            &Path::new("s"),
-            &PodContext {
-                spec: &spec,
-                volume_names: HashSet::from(["v"]),
-            },
-        );
-        error_paths(&e)
+        default_pod_spec(PodSpec::of_mut(&mut spec));
+let volumes = VolumeNames { valid: Seen::from_iter(["v"]), claims: Seen::new() };
+error_paths(&errors_at("s", &spec, |e, spec| validate_containers(e, spec, &volumes)))
     }
 
     #[test]
@@ -417,27 +223,7 @@ mod tests {
             [
                 "s.containers[0].volumeMounts[1].name",
                 "s.containers[0].volumeMounts[1].mountPath",
-                "s.containers[0].volumeMounts[1].subPath"
-            ]
-        );
-    }
-
-    #[test]
-    fn fields_that_the_kubelet_cannot_fulfil_are_refused() {
-        let file = |volume: &str, path: &str| json!({"name": "A", "valueFrom": {"fileKeyRef": {"volumeName": volume, "path": path, "key": "A"}}});
-        let c = json!({
-            "name": "a", "image": "i", "env": [file("v", "../x"), file("w", "x")],
-            "volumeDevices": [{"name": "v", "devicePath": "/dev/x"}],
-            "volumeMounts": [{"name": "v", "mountPath": "/a", "recursiveReadOnly": "Enabled"}],
-        });
-        let volumes = json!([{"name": "v", "emptyDir": {}}]);
-        assert_eq!(
-            error_fields(json!({"hostUsers": false, "volumes": volumes, "containers": [c]})),
-            [
-                "s.containers[0].env[0].valueFrom.fileKeyRef.path",
-                "s.containers[0].env[1].valueFrom.fileKeyRef.volumeName",
-                "s.containers[0].volumeDevices",
-                "s.containers[0].volumeMounts[0].recursiveReadOnly"
+                "s.containers[0].volumeMounts.subPath"
             ]
         );
     }

@@ -1,301 +1,291 @@
 //! Defaults of pod specs (upstream's `SetDefaults_PodSpec`, `SetDefaults_Container`,
-//! `SetDefaults_Volume` and others). Part of the API server; no I/O.
-//!
-//! A default is set if the field is missing or null. The helpers for strings and integers also
-//! replace `""` and 0.
+//! `SetDefaults_Volume` and others).
 
-use kontiki_api::object::{get, is_true, text};
+use kontiki_api::names::dns1123_label_errors;
+use kontiki_api::resource_list::ResourceField;
+use kontiki_model::core_v1::{
+    AzureDataDiskCachingMode, AzureDataDiskKind, Container, DNSPolicy, EnvVarSource, HTTPGetAction,
+    HostPathType, PodSpec, PodTemplateSpec, Probe, Protocol, PullPolicy, ResourceRequirements,
+    RestartPolicy, TerminationMessagePolicy, URIScheme, Volume, VolumeSource,
+};
+use kontiki_model::{FieldMut, Json, Map, Quantity};
 use serde_json::{Value, json};
 
-use super::resources::total_container_requests;
-use crate::fields::{
-    default_if_empty, default_if_unset_or_zero, existing_object_mut, get_non_null, items_mut,
-    remove_field, set_default_value,
-};
+use super::resources::{container_totals, is_cpu_or_memory, is_huge_pages, is_pod_level_resource, round_to_millis};
+use super::{change_all_containers, change_lasting_containers};
+use crate::validation::pvc_spec::default_claim_spec;
 
 /// The default mode of projected files.
 const FILE_MODE: i64 = 0o644;
 /// The default lifetime of projected service account tokens.
 const TOKEN_SECONDS: i64 = 3600;
-/// The fields of a pod spec with containers.
-const CONTAINER_LIST_FIELDS: [&str; 3] = ["containers", "initContainers", "ephemeralContainers"];
-/// The fields of a pod spec whose containers can have resources and ports.
-pub(crate) const NON_EPHEMERAL_CONTAINER_FIELDS: [&str; 2] = ["containers", "initContainers"];
-
-/// Sets the defaults of the pod template in the field `template` of a workload's spec.
-pub(crate) fn default_pod_template(spec: &mut Value) {
-    set_default_value(spec, "template", json!({}));
-    let Some(template) = existing_object_mut(spec, "template") else {
-        return;
-    };
-    set_default_value(template, "metadata", json!({}));
-    set_default_value(template, "spec", json!({"containers": null}));
-    if let Some(pod) = existing_object_mut(template, "spec") {
-        default_pod_spec(pod);
-    }
-}
+/// The default of `terminationGracePeriodSeconds`.
+pub(crate) const GRACE_SECONDS: i64 = 30;
+const IMAGE_NAME_BYTES_MAX: usize = 255;
+/// Upstream removes these, because old kubelets took init containers from them.
+const INIT_CONTAINER_ANNOTATIONS: [&str; 4] = [
+    "pod.beta.kubernetes.io/init-containers",
+    "pod.alpha.kubernetes.io/init-containers",
+    "pod.beta.kubernetes.io/init-container-statuses",
+    "pod.alpha.kubernetes.io/init-container-statuses",
+];
 
 /// Sets the defaults that pods and pod templates get.
-pub(crate) fn default_pod_spec(spec: &mut Value) {
-    default_if_empty(spec, "dnsPolicy", "ClusterFirst");
-    default_if_empty(spec, "restartPolicy", "Always");
-    default_if_empty(spec, "schedulerName", "default-scheduler");
-    set_default_value(spec, "terminationGracePeriodSeconds", 30);
-    set_default_value(spec, "securityContext", json!({}));
-    default_service_account(spec);
-    for key in CONTAINER_LIST_FIELDS {
-        for c in items_mut(spec, key) {
-            default_container(c);
+pub(crate) fn default_pod_template(template: FieldMut<'_, PodTemplateSpec>) {
+    let mut template = template.ensure();
+    let mut metadata = template.metadata().ensure();
+    for key in INIT_CONTAINER_ANNOTATIONS {
+        if metadata.annotations().remove_key(key).is_some() && metadata.read().annotations().is_empty() {
+            metadata.annotations().remove();
         }
     }
-    for v in items_mut(spec, "volumes") {
-        default_volume(v);
+    if !template.read().spec().is_set() {
+        template.spec().containers().set_json(Value::Null);
     }
+    default_pod_spec(template.spec().ensure());
+}
+
+pub(crate) fn default_pod_spec(mut spec: FieldMut<'_, PodSpec>) {
+    spec.dns_policy().default_zero_to(DNSPolicy::ClusterFirst);
+    spec.restart_policy().default_zero_to(RestartPolicy::Always);
+    spec.scheduler_name().default_zero_to("default-scheduler");
+    spec.termination_grace_period_seconds().default_to(GRACE_SECONDS);
+    spec.security_context().default_to_json(json!({}));
+    // The deprecated `serviceAccount` equals `serviceAccountName`, which wins.
+    let names = [spec.read().service_account_name(), spec.read().service_account()];
+    if names[0].get() != names[1].get() {
+        let name = names[usize::from(names[0].is_empty())].get().to_owned();
+        spec.service_account_name().set(&name);
+        spec.service_account().set(&name);
+    }
+    change_all_containers(&mut spec, default_container);
+    spec.volumes().items().for_each(default_volume);
+    round_to_millis(spec.overhead());
+    round_resources(spec.resources());
+}
+
+fn round_resources(mut resources: FieldMut<'_, ResourceRequirements>) {
+    round_to_millis(resources.limits());
+    round_to_millis(resources.requests());
 }
 
 /// Sets the defaults that only pods get.
-pub(crate) fn default_pod_only_fields(spec: &mut Value) {
-    for key in NON_EPHEMERAL_CONTAINER_FIELDS {
-        items_mut(spec, key).iter_mut().for_each(default_requests);
-    }
-    default_pod_level_requests(spec);
-    set_default_value(spec, "enableServiceLinks", true);
-    let host_network = is_true(spec, &["hostNetwork"]);
-    for key in NON_EPHEMERAL_CONTAINER_FIELDS {
-        for c in items_mut(spec, key) {
-            for port in items_mut(c, "ports").iter_mut().filter(|_| host_network) {
-                if let Some(n) = port
-                    .get("containerPort")
-                    .and_then(Value::as_i64)
-                    .filter(|n| *n != 0)
-                {
-                    default_if_unset_or_zero(port, "hostPort", n);
-                }
+pub(crate) fn default_pod_only_fields(mut spec: FieldMut<'_, PodSpec>) {
+    let is_host_network = spec.read().host_network().get();
+    change_lasting_containers(&mut spec, |mut container| {
+        default_requests_to_limits(container.resources(), |_| true);
+        for mut port in container.ports().items().filter(|_| is_host_network) {
+            let number = port.read().container_port().get();
+            if number != 0 {
+                port.host_port().default_zero_to(number);
             }
         }
+    });
+    default_pod_level_resources(&mut spec);
+    spec.enable_service_links().default_to(true);
+}
+
+fn default_requests_to_limits(mut resources: FieldMut<'_, ResourceRequirements>, applies: fn(&str) -> bool) {
+    let requests = resources.read().requests();
+    let limits = resources.read().limits().iter();
+    let missing = limits.filter(|(name, _)| applies(name) && !requests.entry(name).is_set());
+    let missing = Vec::from_iter(missing.map(|(name, limit)| (name.to_owned(), limit.json().cloned())));
+    for (name, limit) in missing {
+        resources.requests().insert(&name, limit);
     }
 }
 
 /// Pod-level requests default to the sum of the containers' requests, or else to the pod-level
-/// limits.
-fn default_pod_level_requests(spec: &mut Value) {
-    let limits = get(spec, &["resources", "limits"]).and_then(Value::as_object);
-    let Some(limits) = limits.filter(|l| !l.is_empty()).cloned() else {
-        return;
+/// limits. Huge pages default to the sum of the containers' limits.
+fn default_pod_level_resources(spec: &mut FieldMut<'_, PodSpec>) {
+    let add = |mut amounts: FieldMut<'_, Map<Quantity>>, name: &str, total: Quantity| {
+        if !amounts.read().entry(name).is_set() {
+            amounts.insert(name, total.to_string());
+        }
     };
-    let container_totals = total_container_requests(spec);
-    let Some(resources) = existing_object_mut(spec, "resources") else {
+    let resources = spec.read().resources();
+    if resources.limits().is_empty() && resources.requests().is_empty() {
         return;
-    };
-    set_default_value(resources, "requests", json!({}));
-    let Some(requests) = existing_object_mut(resources, "requests") else {
-        return;
-    };
-    for name in ["cpu", "memory"] {
-        if let Some(q) = container_totals.get(name) {
-            set_default_value(requests, name, q.to_string());
+    }
+    for (name, total) in container_totals(spec.read(), ResourceField::Limits) {
+        if is_huge_pages(&name) && !spec.read().resources().requests().entry(&name).is_set() {
+            add(spec.resources().limits(), &name, total);
         }
     }
-    for (name, limit) in limits {
-        set_default_value(requests, &name, limit);
+    if spec.read().resources().limits().is_empty() {
+        return;
+    }
+    for (name, total) in container_totals(spec.read(), ResourceField::Requests) {
+        if is_cpu_or_memory(&name) {
+            add(spec.resources().requests(), &name, total);
+        }
+    }
+    default_requests_to_limits(spec.resources(), is_pod_level_resource);
+}
+
+fn default_container(mut container: FieldMut<'_, Container>) {
+    container.resources().default_to_json(json!({}));
+    round_resources(container.resources());
+    container.termination_message_path().default_zero_to("/dev/termination-log");
+    container.termination_message_policy().default_zero_to(TerminationMessagePolicy::File);
+    if container.read().image_pull_policy().is_empty() {
+        let policy = default_pull_policy(container.read().image().get());
+        container.image_pull_policy().set(policy);
+    }
+    for mut port in container.ports().items() {
+        port.protocol().default_zero_to(Protocol::TCP);
+    }
+    for mut variable in container.env().items() {
+        default_references(variable.value_from());
+    }
+    default_probe(container.liveness_probe());
+    default_probe(container.readiness_probe());
+    default_probe(container.startup_probe());
+    default_http_get(container.lifecycle().post_start().http_get());
+    default_http_get(container.lifecycle().pre_stop().http_get());
+}
+
+/// `Always` for well-formed images without a tag or with `latest`, `IfNotPresent` for all others.
+fn default_pull_policy(image: &str) -> PullPolicy {
+    let (tagged, digest) = image.split_once('@').map_or((image, None), |(t, d)| (t, Some(d)));
+    let (name, is_latest) = match tagged.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')) {
+        Some((name, tag)) => (name, tag == "latest"),
+        None => (tagged, digest.is_none()),
+    };
+    match is_latest && is_image_name(name) {
+        true => PullPolicy::Always,
+        false => PullPolicy::IfNotPresent,
     }
 }
 
-/// Makes the deprecated `serviceAccount` equal to `serviceAccountName`.
-fn default_service_account(spec: &mut Value) {
-    let name = match text(spec, &["serviceAccountName"]) {
-        "" => text(spec, &["serviceAccount"]),
-        name => name,
+/// Whether this is a repository, with or without a registry.
+fn is_image_name(name: &str) -> bool {
+    let is_alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    let is_separator = |s: &str| matches!(s, "." | "_" | "__") || s.bytes().all(|c| c == b'-');
+    let is_component = |part: &str| {
+        part.starts_with(is_alphanumeric) && part.ends_with(is_alphanumeric) && part.split(is_alphanumeric).all(is_separator)
     };
-    if name.is_empty() {
-        return;
+    let is_registry = |host: &str| {
+        let (host, port) = host.rsplit_once(':').unwrap_or((host, "0"));
+        let is_label = |label: &str| dns1123_label_errors(&label.to_ascii_lowercase()).is_empty();
+        port.parse::<u64>().is_ok() && (host.starts_with('[') || host.split('.').all(is_label))
+    };
+    let path = name.split_once('/').filter(|(host, _)| is_registry(host)).map_or(name, |(_, path)| path);
+    path.len() <= IMAGE_NAME_BYTES_MAX && path.split('/').all(is_component)
+}
+
+/// Sets the defaults of the source of a variable, or of a file of the downward API.
+fn default_references(mut source: FieldMut<'_, EnvVarSource>) {
+    if let Some(mut reference) = source.field_ref().present() {
+        reference.api_version().default_zero_to("v1");
     }
-    let name = Value::from(name);
-    if let Some(m) = spec.as_object_mut() {
-        m.insert("serviceAccount".into(), name.clone());
-        m.insert("serviceAccountName".into(), name);
+    if let Some(mut reference) = source.resource_field_ref().present() {
+        reference.divisor().default_to_json("0");
+    }
+    if let Some(mut reference) = source.file_key_ref().present() {
+        reference.optional().default_to(false);
     }
 }
 
-/// Requests default to the limits.
-fn default_requests(container: &mut Value) {
-    let Some(resources) = existing_object_mut(container, "resources") else {
+fn default_probe(probe: FieldMut<'_, Probe>) {
+    let Some(mut probe) = probe.present() else {
         return;
     };
-    let Some(limits) =
-        get_non_null(resources, "limits").filter(|l| l.as_object().is_some_and(|m| !m.is_empty()))
-    else {
-        return;
-    };
-    let limits = limits.clone();
-    set_default_value(resources, "requests", json!({}));
-    let Some(requests) = existing_object_mut(resources, "requests") else {
-        return;
-    };
-    for (key, value) in limits.as_object().into_iter().flatten() {
-        set_default_value(requests, key, value.clone());
+    probe.timeout_seconds().default_zero_to(1);
+    probe.period_seconds().default_zero_to(10);
+    probe.success_threshold().default_zero_to(1);
+    probe.failure_threshold().default_zero_to(3);
+    default_http_get(probe.http_get());
+    if let Some(mut grpc) = probe.grpc().present() {
+        grpc.service().default_to("");
     }
 }
 
-fn default_container(container: &mut Value) {
-    set_default_value(container, "resources", json!({}));
-    default_if_empty(container, "terminationMessagePath", "/dev/termination-log");
-    default_if_empty(container, "terminationMessagePolicy", "File");
-    let policy = default_pull_policy(text(container, &["image"]));
-    default_if_empty(container, "imagePullPolicy", policy);
-    for port in items_mut(container, "ports") {
-        default_if_empty(port, "protocol", "TCP");
+fn default_http_get(get: FieldMut<'_, HTTPGetAction>) {
+    if let Some(mut get) = get.present() {
+        get.path().default_zero_to("/");
+        get.scheme().default_zero_to(URIScheme::HTTP);
     }
-    for e in items_mut(container, "env") {
-        if let Some(from) = existing_object_mut(e, "valueFrom") {
-            default_field_refs(from);
-        }
+}
+
+fn default_volume(mut volume: FieldMut<'_, Volume>) {
+    let fields = volume.read().cast::<Map<Json>>();
+    if fields.iter().filter(|(_, field)| field.is_set()).count() == usize::from(volume.read().name().is_set()) {
+        volume.empty_dir().set_json(json!({}));
     }
-    for key in ["livenessProbe", "readinessProbe", "startupProbe"] {
-        if let Some(p) = existing_object_mut(container, key) {
-            default_probe(p);
-        }
+    if volume.read().empty_dir().medium().opt() == Some("") {
+        volume.empty_dir().medium().remove();
     }
-    if let Some(lifecycle) = existing_object_mut(container, "lifecycle") {
-        for key in ["postStart", "preStop"] {
-            if let Some(h) =
-                existing_object_mut(lifecycle, key).and_then(|h| existing_object_mut(h, "httpGet"))
-            {
-                default_http_get(h);
+    if let Some(mut source) = volume.secret().present() {
+        source.default_mode().default_to(FILE_MODE);
+    }
+    if let Some(mut source) = volume.config_map().present() {
+        source.default_mode().default_to(FILE_MODE);
+    }
+    if let Some(mut source) = volume.downward_api().present() {
+        source.default_mode().default_to(FILE_MODE);
+        source.items().items().for_each(|mut file| default_references(file.cast()));
+    }
+    if let Some(mut projected) = volume.projected().present() {
+        projected.default_mode().default_to(FILE_MODE);
+        for mut source in projected.sources().items() {
+            if let Some(mut token) = source.service_account_token().present() {
+                token.expiration_seconds().default_to(TOKEN_SECONDS);
+            }
+            for mut file in source.downward_api().items().items() {
+                default_references(file.cast());
             }
         }
     }
-}
-
-/// `Always` for images without a tag or with `latest`, `IfNotPresent` for all others.
-fn default_pull_policy(image: &str) -> &'static str {
-    let (name, has_digest) = image
-        .split_once('@')
-        .map_or((image, false), |(n, _)| (n, true));
-    let last = name.rsplit('/').next().unwrap_or_default();
-    match last.split_once(':') {
-        Some((_, "latest")) => "Always",
-        None if !has_digest => "Always",
-        _ => "IfNotPresent",
+    if let Some(mut image) = volume.image().present() {
+        let policy = default_pull_policy(image.read().reference().get());
+        image.pull_policy().default_zero_to(policy);
     }
-}
-
-/// Sets the defaults of `fieldRef` and `resourceFieldRef`.
-fn default_field_refs(from: &mut Value) {
-    if let Some(f) = existing_object_mut(from, "fieldRef") {
-        default_if_empty(f, "apiVersion", "v1");
+    if let Some(mut claim) = volume.ephemeral().volume_claim_template().present() {
+        claim.metadata().ensure();
+        default_claim_spec(claim.spec());
     }
-    if let Some(f) = existing_object_mut(from, "resourceFieldRef") {
-        set_default_value(f, "divisor", "0");
-    }
-}
-
-fn default_probe(probe: &mut Value) {
-    default_if_unset_or_zero(probe, "timeoutSeconds", 1);
-    default_if_unset_or_zero(probe, "periodSeconds", 10);
-    default_if_unset_or_zero(probe, "successThreshold", 1);
-    default_if_unset_or_zero(probe, "failureThreshold", 3);
-    if let Some(h) = existing_object_mut(probe, "httpGet") {
-        default_http_get(h);
-    }
-    if let Some(g) = existing_object_mut(probe, "grpc") {
-        set_default_value(g, "service", "");
-    }
-}
-
-fn default_http_get(h: &mut Value) {
-    default_if_empty(h, "path", "/");
-    default_if_empty(h, "scheme", "HTTP");
-}
-
-fn default_volume(volume: &mut Value) {
-    let Some(m) = volume.as_object_mut() else {
-        return;
-    };
-    if !m
-        .iter()
-        .any(|(key, value)| key != "name" && !value.is_null())
-    {
-        m.insert("emptyDir".into(), json!({}));
-    }
-    for key in ["secret", "configMap", "downwardAPI", "projected"] {
-        if let Some(s) = existing_object_mut(volume, key) {
-            set_default_value(s, "defaultMode", FILE_MODE);
-        }
-    }
-    if let Some(d) = existing_object_mut(volume, "downwardAPI") {
-        items_mut(d, "items")
-            .iter_mut()
-            .for_each(default_field_refs);
-    }
-    if let Some(p) = existing_object_mut(volume, "projected") {
-        for source in items_mut(p, "sources") {
-            if let Some(t) = existing_object_mut(source, "serviceAccountToken") {
-                set_default_value(t, "expirationSeconds", TOKEN_SECONDS);
-            }
-            if let Some(d) = existing_object_mut(source, "downwardAPI") {
-                items_mut(d, "items")
-                    .iter_mut()
-                    .for_each(default_field_refs);
-            }
-        }
-    }
-    default_volume_source(volume);
-    if let Some(image) = existing_object_mut(volume, "image") {
-        let policy = default_pull_policy(text(image, &["reference"]));
-        default_if_empty(image, "pullPolicy", policy);
-    }
-    if let Some(claim) = existing_object_mut(volume, "ephemeral")
-        .and_then(|e| existing_object_mut(e, "volumeClaimTemplate"))
-    {
-        set_default_value(claim, "metadata", json!({}));
-        if let Some(spec) = existing_object_mut(claim, "spec") {
-            set_default_value(spec, "resources", json!({}));
-            set_default_value(spec, "volumeMode", "Filesystem");
-        }
-    }
+    default_volume_source(volume.volume_source());
 }
 
 /// Sets the defaults of the sources that pods and PersistentVolumes have in common.
-pub(crate) fn default_volume_source(volume: &mut Value) {
-    if let Some(h) = existing_object_mut(volume, "hostPath") {
-        set_default_value(h, "type", "");
+pub(crate) fn default_volume_source(mut volume: FieldMut<'_, VolumeSource>) {
+    if let Some(mut source) = volume.host_path().present() {
+        source.type_().default_to(HostPathType::Empty);
     }
-    if let Some(i) = existing_object_mut(volume, "iscsi") {
-        default_if_empty(i, "iscsiInterface", "default");
+    if let Some(mut source) = volume.iscsi().present() {
+        source.iscsi_interface().default_zero_to("default");
     }
-    if let Some(r) = existing_object_mut(volume, "rbd") {
-        default_if_empty(r, "pool", "rbd");
-        default_if_empty(r, "user", "admin");
-        default_if_empty(r, "keyring", "/etc/ceph/keyring");
+    if let Some(mut source) = volume.rbd().present() {
+        source.pool().default_zero_to("rbd");
+        source.user().default_zero_to("admin");
+        source.keyring().default_zero_to("/etc/ceph/keyring");
     }
-    if let Some(a) = existing_object_mut(volume, "azureDisk") {
-        set_default_value(a, "cachingMode", "ReadWrite");
-        set_default_value(a, "kind", "Shared");
-        set_default_value(a, "fsType", "ext4");
-        set_default_value(a, "readOnly", false);
+    if let Some(mut source) = volume.azure_disk().present() {
+        source.caching_mode().default_to(AzureDataDiskCachingMode::ReadWrite);
+        source.kind().default_to(AzureDataDiskKind::Shared);
+        source.fs_type().default_to("ext4");
+        source.read_only().default_to(false);
     }
-    if let Some(s) = existing_object_mut(volume, "scaleIO") {
-        default_if_empty(s, "storageMode", "ThinProvisioned");
-        default_if_empty(s, "fsType", "xfs");
-    }
-    if volume
-        .get("emptyDir")
-        .is_some_and(|e| text(e, &["medium"]).is_empty())
-        && let Some(e) = existing_object_mut(volume, "emptyDir")
-    {
-        remove_field(e, "medium");
+    if let Some(mut source) = volume.scale_io().present() {
+        source.storage_mode().default_zero_to("ThinProvisioned");
+        source.fs_type().default_zero_to("xfs");
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+use kontiki_model::Enum;
+use kontiki_model::core_v1::PodTemplate;
 
     #[test]
     fn images_without_a_fixed_tag_are_always_pulled() {
         for (image, policy) in [
             ("nginx", "Always"),
+("", "IfNotPresent"),
+("Nginx", "IfNotPresent"),
+("a..b/c", "IfNotPresent"),
             ("nginx:latest", "Always"),
             ("nginx:1", "IfNotPresent"),
             ("host:5000/nginx", "Always"),
@@ -303,7 +293,7 @@ mod tests {
             ("nginx@sha256:0123", "IfNotPresent"),
             ("nginx:latest@sha256:0123", "Always"),
         ] {
-            assert_eq!(default_pull_policy(image), policy, "{image}");
+            assert_eq!(default_pull_policy(image).as_str(), policy, "{image}");
         }
     }
 
@@ -318,11 +308,11 @@ mod tests {
                 {"sources": [{"serviceAccountToken": {"path": "t"}}]}}],
             "hostNetwork": true, "serviceAccount": "sa",
         });
-        default_pod_spec(&mut spec);
-        default_pod_only_fields(&mut spec);
+        default_pod_spec(PodSpec::of_mut(&mut spec));
+        default_pod_only_fields(PodSpec::of_mut(&mut spec));
         let once = spec.clone();
-        default_pod_spec(&mut spec);
-        default_pod_only_fields(&mut spec);
+        default_pod_spec(PodSpec::of_mut(&mut spec));
+        default_pod_only_fields(PodSpec::of_mut(&mut spec));
         assert_eq!(spec, once);
         let c = &spec["containers"][0];
         assert_eq!(
@@ -350,7 +340,7 @@ mod tests {
         let c = json!({"name": "c", "resources": {"requests": {"cpu": "250m"}}});
         let limits = json!({"cpu": "1", "memory": "1Gi"});
         let mut spec = json!({"resources": {"limits": limits}, "containers": [c, c]});
-        default_pod_only_fields(&mut spec);
+        default_pod_only_fields(PodSpec::of_mut(&mut spec));
         let requests = json!({"cpu": "500m", "memory": "1Gi"});
         assert_eq!(spec["resources"]["requests"], requests);
     }
@@ -358,7 +348,7 @@ mod tests {
     #[test]
     fn missing_templates_get_defaults() {
         let mut spec = json!({});
-        default_pod_template(&mut spec);
+        default_pod_template(PodTemplate::of_mut(&mut spec).template());
         assert_eq!(spec["template"]["spec"]["restartPolicy"], "Always");
     }
 }

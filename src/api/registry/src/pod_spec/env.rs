@@ -1,16 +1,15 @@
 //! Validation of the environment variables of containers (`env` and `envFrom`), and of their
-//! references to fields and resources. Part of the API server; no I/O.
+//! references to fields and resources.
 
-use kontiki_api::Quantity;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{list, text};
-use serde_json::Value;
+use kontiki_api::names::{dns1123_label_errors, dns1123_subdomain_errors, qualified_name_errors};
+use kontiki_model::core_v1::{EnvFromSource, EnvVar, ObjectFieldSelector, PodSpec, ResourceFieldSelector};
+use kontiki_model::{Field, List, Report};
 
-use crate::fields::get_non_null;
-use crate::validation::{
-    Errors, add_invalid_per_message, config_key_errors, not_supported_in_given_order,
-    validate_path_no_backsteps,
-};
+use super::all_containers;
+use crate::validation::checks::Checks;
+use crate::validation::seen::Seen;
+use crate::validation::values::validate_path_no_backsteps;
+use crate::validation::{Errors, config_key_errors};
 
 /// The fields of a pod that variables can refer to.
 const ENV_FIELD_PATHS: [&str; 9] = [
@@ -41,269 +40,164 @@ const RESOURCES: [&str; 6] = [
     "requests.ephemeral-storage",
     "requests.memory",
 ];
-
-pub(super) fn validate_env(errors: &mut Errors, at: &Path, variables: &[Value]) {
-    for (i, variable) in variables.iter().enumerate() {
-        let name = text(variable, &["name"]);
-        if name.is_empty() {
-            errors.push(Error::required(&at.index(i).child("name"), ""));
-        } else {
-            add_invalid_per_message(
-                errors,
-                &at.index(i).child("name"),
-                name,
-                variable_name_errors(name),
-            );
-        }
-        if let Some(from) = get_non_null(variable, "valueFrom") {
-            validate_value_from(
-                errors,
-                &at.index(i).child("valueFrom"),
-                from,
-                text(variable, &["value"]),
-            );
-        }
-    }
-}
-
-pub(super) fn validate_env_from(errors: &mut Errors, at: &Path, sources: &[Value]) {
-    for (i, source) in sources.iter().enumerate() {
-        let at = at.index(i);
-        let prefix = text(source, &["prefix"]);
-        if !prefix.is_empty() {
-            add_invalid_per_message(
-                errors,
-                &at.child("prefix"),
-                prefix,
-                variable_name_errors(prefix),
-            );
-        }
-        let mut found = 0;
-        for key in ["configMapRef", "secretRef"] {
-            let Some(v) = get_non_null(source, key) else {
-                continue;
-            };
-            found += 1;
-            if text(v, &["name"]).is_empty() {
-                errors.push(Error::required(&at.child(key).child("name"), ""));
-            }
-        }
-        match found {
-            0 => errors.push(Error::invalid(
-                &at,
-                "",
-                "must specify one of: `configMapRef` or `secretRef`",
-            )),
-            1 => {}
-            _ => errors.push(Error::invalid(&at, "", MORE_THAN_ONE_MESSAGE)),
-        }
-    }
-}
-
+const BYTE_DIVISORS: &str = "1, 1k, 1M, 1G, 1T, 1P, 1E, 1Ki, 1Mi, 1Gi, 1Ti, 1Pi, 1Ei";
 const MORE_THAN_ONE_MESSAGE: &str = "may not have more than one field specified at a time";
 
+pub(super) fn validate_env(errors: &mut Errors, variables: Field<'_, List<EnvVar>>) {
+    for variable in variables.iter() {
+        errors.check_required_text(variable.name(), variable_name_errors);
+        if variable.value_from().is_set() {
+            validate_value_from(errors, variable);
+        }
+    }
+}
+
+pub(super) fn validate_env_from(errors: &mut Errors, sources: Field<'_, List<EnvFromSource>>) {
+    for source in sources.iter() {
+        errors.check_text_unless_empty(source.prefix(), variable_name_errors);
+        let references = [
+            source.config_map_ref().local_object_reference(),
+            source.secret_ref().local_object_reference(),
+        ];
+        for reference in references.iter().filter(|r| r.is_set()) {
+            errors.check_required_text(reference.name(), name_prefix_errors);
+        }
+        let why = match references.map(|r| r.is_set()) {
+            [false, false] => "must specify one of: `configMapRef` or `secretRef`",
+            [true, true] => MORE_THAN_ONE_MESSAGE,
+            _ => continue,
+        };
+        errors.invalid_showing(sources, "", why);
+    }
+}
+
+/// Upstream checks these names like a `generateName`, which may end with a dash.
+fn name_prefix_errors(name: &str) -> Vec<String> {
+    match name.strip_suffix('-').filter(|rest| !rest.is_empty()) {
+        Some(rest) => dns1123_subdomain_errors(&format!("{rest}a")),
+        None => dns1123_subdomain_errors(name),
+    }
+}
+
 fn variable_name_errors(name: &str) -> Vec<String> {
-    let ok = name.bytes().all(|c| matches!(c, b' '..=b'~') && c != b'=');
-    if ok && !name.is_empty() {
+    if name.bytes().all(|c| matches!(c, b' '..=b'~') && c != b'=') {
         return Vec::new();
     }
-    vec!["a valid environment variable name must consist only of printable ASCII characters other than '='".into()]
+    let why = "a valid environment variable name must consist only of printable ASCII characters \
+               other than '='";
+    vec![why.into()]
 }
 
-fn validate_value_from(errors: &mut Errors, at: &Path, from: &Value, value: &str) {
-    let mut found = 0;
-    for key in [
-        "fieldRef",
-        "resourceFieldRef",
-        "configMapKeyRef",
-        "secretKeyRef",
-        "fileKeyRef",
-    ] {
-        let Some(reference) = get_non_null(from, key) else {
-            continue;
-        };
-        found += 1;
-        let at = at.child(key);
-        match key {
-            "fieldRef" => validate_field_ref(errors, &at, reference, &ENV_FIELD_PATHS),
-            "resourceFieldRef" => validate_resource_field_ref(errors, &at, reference),
-            "fileKeyRef" => validate_file_key_ref(errors, &at, reference),
-            _ => {
-                if text(reference, &["name"]).is_empty() {
-                    errors.push(Error::required(&at.child("name"), ""));
-                }
-                match text(reference, &["key"]) {
-                    "" => errors.push(Error::required(&at.child("key"), "")),
-                    k => add_invalid_per_message(errors, &at.child("key"), k, config_key_errors(k)),
-                }
-            }
+fn validate_value_from(errors: &mut Errors, variable: Field<'_, EnvVar>) {
+    let from = variable.value_from();
+    let mut sources = 0;
+    if let Some(reference) = from.field_ref().present() {
+        sources += 1;
+        validate_field_ref(errors, reference, &ENV_FIELD_PATHS);
+    }
+    if let Some(reference) = from.resource_field_ref().present() {
+        sources += 1;
+        validate_resource_field_ref(errors, reference, false);
+    }
+    for reference in [from.config_map_key_ref(), from.secret_key_ref().cast()] {
+        if reference.is_set() {
+            sources += 1;
+            errors.check_text(reference.name(), dns1123_subdomain_errors);
+            errors.check_required_text(reference.key(), config_key_errors);
         }
     }
-    if found == 0 {
-        let why = "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef` or `secretKeyRef`";
-        errors.push(Error::invalid(at, "", why));
-    } else if !value.is_empty() {
-        errors.push(Error::invalid(
-            at,
-            "",
-            "may not be specified when `value` is not empty",
-        ));
-    } else if found > 1 {
-        errors.push(Error::invalid(at, "", MORE_THAN_ONE_MESSAGE));
+    if let Some(reference) = from.file_key_ref().present() {
+        sources += 1;
+        errors.check_required_text(reference.key(), variable_name_errors);
+        errors.check_required_text(reference.volume_name(), dns1123_label_errors);
+        errors.check_not_empty(reference.path());
+        validate_path_no_backsteps(errors, reference.path());
     }
-}
-
-fn validate_file_key_ref(errors: &mut Errors, at: &Path, reference: &Value) {
-    for field in ["key", "volumeName", "path"] {
-        match (field, text(reference, &[field]), &at.child(field)) {
-            (_, "", at) => errors.push(Error::required(at, "")),
-            ("key", key, at) => add_invalid_per_message(errors, at, key, variable_name_errors(key)),
-            ("path", path, at) => validate_path_no_backsteps(errors, at, path),
-            _ => {}
-        }
-    }
+    let why = match sources {
+        0 => "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, \
+              `secretKeyRef` or `fileKeyRef`",
+        _ if !variable.value().is_empty() => "may not be specified when `value` is not empty",
+        1 => return,
+        _ => MORE_THAN_ONE_MESSAGE,
+    };
+    errors.invalid_showing(from, "", why);
 }
 
 /// Validates that each `fileKeyRef` refers to an `emptyDir` volume of the pod.
-pub(super) fn validate_file_key_ref_volumes(
-    errors: &mut Errors,
-    at: &Path,
-    env: &[Value],
-    spec: &Value,
-) {
-    for (i, e) in env.iter().enumerate() {
-        let name = text(e, &["valueFrom", "fileKeyRef", "volumeName"]);
-        if name.is_empty() {
-            continue;
-        }
-        let at = at.index(i).child("valueFrom").child("fileKeyRef");
-        let at = at.child("volumeName");
-        let mut volumes = list(spec, &["volumes"]).iter();
-        match volumes.find(|v| text(v, &["name"]) == name) {
-            None => errors.push(Error::not_found(&at, name)),
-            Some(v) if get_non_null(v, "emptyDir").is_none() => {
-                let why = "referenced volume must be of type emptyDir";
-                errors.push(Error::invalid(&at, name, why));
-            }
-            Some(_) => {}
+pub(super) fn validate_file_key_ref_volumes(errors: &mut Errors, spec: Field<'_, PodSpec>) {
+    let variables = all_containers(spec).flat_map(|container| container.env().iter());
+    let mut references = variables.filter_map(|v| v.value_from().file_key_ref().present()).peekable();
+    if references.peek().is_none() {
+        return;
+    }
+    let volumes = Seen::from_iter(spec.volumes().iter().map(|v| (v.name().get(), v.empty_dir().is_set())));
+    for name in references.map(|reference| reference.volume_name()) {
+        if volumes.contains((name.get(), false)) {
+            errors.invalid(name, "referenced volume must be of type emptyDir");
+        } else if !volumes.contains((name.get(), true)) {
+            errors.not_found(name);
         }
     }
 }
 
 /// Validates a `fieldRef`. `allowed` are the field paths that can be used in this place.
-pub(super) fn validate_field_ref(
-    errors: &mut Errors,
-    at: &Path,
-    reference: &Value,
-    allowed: &[&str],
-) {
-    if text(reference, &["apiVersion"]).is_empty() {
-        return errors.push(Error::required(&at.child("apiVersion"), ""));
-    }
-    let path = text(reference, &["fieldPath"]);
-    let at = at.child("fieldPath");
-    if path.is_empty() {
-        return errors.push(Error::required(&at, ""));
-    }
-    if let Some((field, key)) = path.strip_suffix("']").and_then(|p| p.split_once("['")) {
-        match field {
-            "metadata.annotations" => {
-                add_invalid_per_message(
-                    errors,
-                    &at,
-                    key,
-                    kontiki_api::names::qualified_name_errors(&key.to_lowercase()),
-                );
-            }
-            "metadata.labels" => {
-                add_invalid_per_message(
-                    errors,
-                    &at,
-                    key,
-                    kontiki_api::names::qualified_name_errors(key),
-                );
-            }
-            _ => errors.push(Error::invalid(
-                &at,
-                path,
-                format!(
-                    "error converting fieldPath: field label does not support subscript: {path}"
-                ),
-            )),
-        }
-    } else if !ENV_FIELD_PATHS.contains(&path) && !OTHER_FIELD_PATHS.contains(&path) {
-        let why = format!("error converting fieldPath: field label not supported: {path}");
-        errors.push(Error::invalid(&at, path, why));
-    } else if !allowed.contains(&path) {
-        errors.push(not_supported_in_given_order(&at, path, allowed));
-    }
-}
-
-/// Validates a `resourceFieldRef` in a volume, where it has to name the container.
-pub(super) fn validate_volume_resource_field_ref(
-    errors: &mut Errors,
-    at: &Path,
-    reference: &Value,
-) {
-    if text(reference, &["containerName"]).is_empty() {
-        return errors.push(Error::required(&at.child("containerName"), ""));
-    }
-    validate_resource_field_ref(errors, at, reference);
-}
-
-fn validate_resource_field_ref(errors: &mut Errors, at: &Path, reference: &Value) {
-    let resource = text(reference, &["resource"]);
-    if resource.is_empty() {
-        return errors.push(Error::required(&at.child("resource"), ""));
-    }
-    let is_huge_pages = ["limits.hugepages-", "requests.hugepages-"]
-        .iter()
-        .any(|p| resource.starts_with(p));
-    if !RESOURCES.contains(&resource) && !is_huge_pages {
-        return errors.push(not_supported_in_given_order(
-            &at.child("resource"),
-            resource,
-            &RESOURCES,
-        ));
-    }
-    let divisor = text(reference, &["divisor"]);
-    let Ok(quantity) = divisor.parse::<Quantity>() else {
+pub(super) fn validate_field_ref(errors: &mut Errors, reference: Field<'_, ObjectFieldSelector>, allowed: &[&str]) {
+    let field = reference.field_path();
+    if !errors.check_not_empty(reference.api_version()) || !errors.check_not_empty(field) {
         return;
-    };
-    let name = resource.split_once('.').map_or("", |(_, n)| n);
-    let (resource_kind, units): (&str, &[&str]) = match name {
-        "cpu" => ("cpu", &["1m", "1"]),
-        "memory" => (
-            "memory",
-            &[
-                "1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei",
-            ],
-        ),
-        "ephemeral-storage" => (
-            "local ephemeral storage",
-            &[
-                "1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei",
-            ],
-        ),
-        _ => return,
-    };
-    if !quantity.is_zero()
-        && !units
-            .iter()
-            .any(|u| u.parse::<Quantity>().is_ok_and(|u| u == quantity))
-    {
-        let why = format!(
-            "only divisor's values {} are supported with the {resource_kind} resource",
-            unit_list(units)
-        );
-        errors.push(Error::invalid(&at.child("divisor"), divisor, why));
     }
+    let version = reference.api_version().get();
+    // Upstream still accepts the former name of `spec.nodeName`.
+    let path = Some(field.get()).filter(|path| *path != "spec.host").unwrap_or("spec.nodeName");
+    let subscripted = path.strip_suffix("']").and_then(|p| p.split_once("['"));
+    let why = match subscripted {
+        _ if version != "v1" => format!("unsupported pod version: {version}"),
+        Some(("metadata.annotations" | "metadata.labels", key)) => {
+            let is_label = path.starts_with("metadata.labels");
+            let key = if is_label { key.to_owned() } else { key.to_lowercase() };
+            for why in qualified_name_errors(&key) {
+                errors.invalid_showing(reference, &key, why);
+            }
+            return;
+        }
+        Some(_) => format!("field label does not support subscript: {path}"),
+        None if allowed.contains(&path) => return,
+        None if ENV_FIELD_PATHS.contains(&path) || OTHER_FIELD_PATHS.contains(&path) => {
+            return errors.not_supported(field, allowed);
+        }
+        None => format!("field label not supported: {path}"),
+    };
+    errors.invalid(field, format!("error converting fieldPath: {why}"));
 }
 
-fn unit_list(units: &[&str]) -> String {
-    match units {
-        [a, b] => format!("{a} and {b}"),
-        all => all.join(", "),
+/// Validates a `resourceFieldRef`. In a volume, it has to name the container.
+pub(super) fn validate_resource_field_ref(
+    errors: &mut Errors,
+    reference: Field<'_, ResourceFieldSelector>,
+    is_in_volume: bool,
+) {
+    let resource = reference.resource();
+    let known = match resource.get().split_once('.') {
+        Some(("limits" | "requests", name)) => match name {
+            "cpu" => Some(("cpu", "1m and 1")),
+            "memory" => Some(("memory", BYTE_DIVISORS)),
+            "ephemeral-storage" => Some(("local ephemeral storage", BYTE_DIVISORS)),
+            _ => name.starts_with("hugepages-").then_some(("hugepages", BYTE_DIVISORS)),
+        },
+        _ => None,
+    };
+    if is_in_volume && reference.container_name().is_empty() {
+        errors.required(reference.container_name(), "");
+    } else if errors.check_not_empty(resource) && known.is_none() {
+        errors.not_supported(resource, &RESOURCES);
+    }
+    let divisor = reference.divisor().get();
+    if let Some((noun, divisors)) = known.filter(|_| !divisor.is_zero()) {
+        let divisor = divisor.to_string();
+        if !divisors.split([',', ' ']).any(|unit| unit == divisor) {
+            let why = format!("only divisor's values {divisors} are supported with the {noun} resource");
+            errors.invalid_showing(reference.divisor(), resource.get(), why);
+        }
     }
 }
 
@@ -312,12 +206,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+use crate::testing::cases::errors_at;
+use serde_json::Value;
     use crate::testing::error_paths;
 
     fn error_fields(e: Value) -> Vec<String> {
-        let mut errors = Errors::new();
-        validate_env(&mut errors, &Path::new("env"), &[e]);
-        error_paths(&errors)
+        error_paths(&errors_at("env", &json!([e]), validate_env))
     }
 
     #[test]

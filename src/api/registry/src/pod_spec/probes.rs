@@ -1,153 +1,105 @@
-//! Validation of probes and lifecycle handlers. Part of the API server; no I/O.
+//! Validation of probes and lifecycle handlers.
 
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{int, list, text};
-use serde_json::Value;
+use kontiki_api::field::Error;
+use kontiki_api::names;
+use kontiki_model::core_v1::{Container, HTTPGetAction, LifecycleHandler, Probe, ProbeHandler, URIScheme};
+use kontiki_model::{Enum, Field, Report};
 
-use crate::fields::get_non_null;
-use crate::validation::{
-    Errors, NOT_NEGATIVE_MESSAGE, PORT_RANGE_MESSAGE, add_invalid_per_message, is_valid_port,
-    not_supported_in_given_order, port_name_errors, validate_non_negative,
-};
+use crate::validation::Errors;
+use crate::validation::checks::{Checks, OneOf};
+use crate::validation::network::{validate_port, validate_port_or_name};
+use crate::validation::values::validate_non_negative;
 
-/// The types of handlers.
-const LIFECYCLE_HANDLERS: [&str; 4] = ["exec", "httpGet", "tcpSocket", "sleep"];
-
-/// The purpose of a probe, which decides the fields that it may set.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ProbeRole {
-    Liveness,
-    Readiness,
-    Startup,
+/// `grace_seconds` is the pod's grace period, which limits a handler that sleeps.
+pub(super) fn validate_probes_and_lifecycle(
+    errors: &mut Errors,
+    container: Field<'_, Container>,
+    grace_seconds: Option<i64>,
+) {
+    let lifecycle = container.lifecycle();
+    for handler in [lifecycle.post_start(), lifecycle.pre_stop()] {
+        if handler.is_set() {
+            validate_lifecycle_handler(errors, handler, grace_seconds);
+        }
+    }
+    validate_liveness_probe(errors, container.liveness_probe());
+    if let Some(probe) = container.readiness_probe().present() {
+        validate_probe(errors, probe);
+        if let Some(seconds) = probe.termination_grace_period_seconds().present() {
+            errors.invalid(seconds, "must not be set for readinessProbes");
+        }
+    }
+    validate_liveness_probe(errors, container.startup_probe());
 }
 
-pub(super) fn validate_probe(errors: &mut Errors, at: &Path, probe: &Value, role: ProbeRole) {
-    validate_handler(errors, at, probe, &["exec", "httpGet", "tcpSocket", "grpc"]);
-    for key in [
-        "initialDelaySeconds",
-        "timeoutSeconds",
-        "periodSeconds",
-        "successThreshold",
-        "failureThreshold",
+/// Startup probes have the same rules.
+fn validate_liveness_probe(errors: &mut Errors, probe: Field<'_, Probe>) {
+    if probe.is_set() {
+        validate_probe(errors, probe);
+    }
+    if probe.success_threshold().opt().is_some_and(|n| n != 1) {
+        errors.invalid(probe.success_threshold(), "must be 1");
+    }
+}
+
+fn validate_probe(errors: &mut Errors, probe: Field<'_, Probe>) {
+    let mut handlers = common_handlers(errors, probe.probe_handler());
+    handlers.check(probe.grpc(), |errors, grpc| validate_port(errors, grpc.port()));
+    handlers.finish(probe);
+    for number in [
+        probe.initial_delay_seconds(),
+        probe.timeout_seconds(),
+        probe.period_seconds(),
+        probe.success_threshold(),
+        probe.failure_threshold(),
     ] {
-        validate_non_negative(errors, at, probe, key);
+        validate_non_negative(errors, number);
     }
-    if let Some(n) = int(probe, &["terminationGracePeriodSeconds"]) {
-        let path = at.child("terminationGracePeriodSeconds");
-        if role == ProbeRole::Readiness {
-            errors.push(Error::invalid(
-                &path,
-                n,
-                "must not be set for readinessProbes",
-            ));
-        } else if n <= 0 {
-            errors.push(Error::invalid(&path, n, "must be greater than 0"));
-        }
-    }
-    let successes = int(probe, &["successThreshold"]).unwrap_or(1);
-    if role != ProbeRole::Readiness && successes != 1 {
-        errors.push(Error::invalid(
-            &at.child("successThreshold"),
-            successes,
-            "must be 1",
-        ));
+    let grace_seconds = probe.termination_grace_period_seconds();
+    if grace_seconds.opt().is_some_and(|n| n <= 0) {
+        errors.invalid(grace_seconds, "must be greater than 0");
     }
 }
 
-pub(super) fn validate_lifecycle(errors: &mut Errors, at: &Path, lifecycle: &Value) {
-    for key in ["postStart", "preStop"] {
-        if let Some(h) = get_non_null(lifecycle, key) {
-            validate_handler(errors, &at.child(key), h, &LIFECYCLE_HANDLERS);
+fn validate_lifecycle_handler(
+    errors: &mut Errors,
+    handler: Field<'_, LifecycleHandler>,
+    grace_seconds: Option<i64>,
+) {
+    let mut handlers = common_handlers(errors, handler.cast());
+    handlers.check(handler.sleep(), |errors, sleep| {
+        let seconds = sleep.seconds().get();
+        if let Some(max) = grace_seconds.filter(|max| !(0..=*max).contains(&seconds)) {
+            let why = format!("must be non-negative and less than terminationGracePeriodSeconds ({max})");
+            errors.push(Error::invalid(&sleep.error_path(), seconds, why));
         }
-    }
+    });
+    handlers.finish(handler);
 }
 
-/// Exactly one of the allowed handlers has to be set.
-fn validate_handler(errors: &mut Errors, at: &Path, handler: &Value, allowed: &[&str]) {
-    let mut found = 0;
-    for key in allowed {
-        let Some(action) = get_non_null(handler, key) else {
-            continue;
-        };
-        found += 1;
-        if found > 1 {
-            errors.push(Error::forbidden(
-                &at.child(key),
-                "may not specify more than 1 handler type",
-            ));
-            continue;
+/// Checks the types of handlers that both probes and lifecycles have.
+fn common_handlers<'e>(errors: &'e mut Errors, handler: Field<'_, ProbeHandler>) -> OneOf<'e> {
+    let mut handlers = OneOf::new(errors, "handler");
+    handlers.check(handler.exec(), |errors, exec| {
+        if exec.command().is_empty() {
+            errors.required(exec.command(), "");
         }
-        let at = at.child(key);
-        match *key {
-            "exec" if list(action, &["command"]).is_empty() => {
-                errors.push(Error::required(&at.child("command"), ""));
-            }
-            "httpGet" => validate_http_get(errors, &at, action),
-            "tcpSocket" => validate_port(errors, &at.child("port"), action.get("port")),
-            "grpc" => validate_port_number(
-                errors,
-                &at.child("port"),
-                int(action, &["port"]).unwrap_or_default(),
-            ),
-            "sleep" if int(action, &["seconds"]).unwrap_or_default() < 0 => {
-                let n = int(action, &["seconds"]).unwrap_or_default();
-                errors.push(Error::invalid(&at, n, NOT_NEGATIVE_MESSAGE));
-            }
-            _ => {}
-        }
-    }
-    if found == 0 {
-        errors.push(Error::required(at, "must specify a handler type"));
-    }
+    });
+    handlers.check(handler.http_get(), validate_http_get);
+    handlers.check(handler.tcp_socket(), |errors, tcp| validate_port_or_name(errors, tcp.port()));
+    handlers
 }
 
-fn validate_http_get(errors: &mut Errors, at: &Path, http_get: &Value) {
-    if text(http_get, &["path"]).is_empty() {
-        errors.push(Error::required(&at.child("path"), ""));
-    }
-    validate_port(errors, &at.child("port"), http_get.get("port"));
-    let scheme = text(http_get, &["scheme"]);
-    if !["HTTP", "HTTPS"].contains(&scheme) {
-        errors.push(not_supported_in_given_order(
-            &at.child("scheme"),
-            scheme,
-            &["HTTP", "HTTPS"],
-        ));
-    }
-    for (i, header) in list(http_get, &["httpHeaders"]).iter().enumerate() {
-        let name = text(header, &["name"]);
+fn validate_http_get(errors: &mut Errors, get: Field<'_, HTTPGetAction>) {
+    errors.check_not_empty(get.path());
+    validate_port_or_name(errors, get.port());
+    errors.check_one_of(get.scheme(), URIScheme::ALL);
+    for name in get.http_headers().iter().map(|header| header.name().get()) {
         if name.is_empty() || !name.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-') {
-            let why = kontiki_api::names::regex_error(
-                "a valid HTTP header must consist of alphanumeric characters or '-'",
-                "[-A-Za-z0-9]+",
-                &["X-Header-Name"],
-            );
-            errors.push(Error::invalid(
-                &at.child("httpHeaders").index(i).child("name"),
-                name,
-                why,
-            ));
+            let why = "a valid HTTP header must consist of alphanumeric characters or '-'";
+            let why = names::regex_error(why, "[-A-Za-z0-9]+", &["X-Header-Name"]);
+            errors.invalid_showing(get.http_headers(), name, why);
         }
-    }
-}
-
-/// Validates a port number or the name of a port.
-fn validate_port(errors: &mut Errors, at: &Path, port: Option<&Value>) {
-    match port {
-        Some(Value::String(name)) => {
-            add_invalid_per_message(errors, at, name, port_name_errors(name));
-        }
-        other => validate_port_number(
-            errors,
-            at,
-            other.and_then(Value::as_i64).unwrap_or_default(),
-        ),
-    }
-}
-
-fn validate_port_number(errors: &mut Errors, at: &Path, n: i64) {
-    if !is_valid_port(n) {
-        errors.push(Error::invalid(at, n, PORT_RANGE_MESSAGE));
     }
 }
 
@@ -156,12 +108,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+use crate::testing::cases::errors_at;
+use serde_json::Value;
     use crate::testing::error_paths;
 
     fn error_fields(p: Value) -> Vec<String> {
-        let mut e = Errors::new();
-        validate_probe(&mut e, &Path::new("p"), &p, ProbeRole::Liveness);
-        error_paths(&e)
+        error_paths(&errors_at("p", &p, validate_liveness_probe))
     }
 
     #[test]

@@ -1,139 +1,139 @@
 //! Validation of a pod's ResourceClaims: `spec.resourceClaims`, the references of containers to
-//! them, and their statuses. Part of the API server; no I/O.
+//! them, and their statuses.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_api::field::{Error, Path};
-use kontiki_api::names;
-use kontiki_api::object::{list, text};
-use serde_json::Value;
+use kontiki_api::names::{dns1123_label_errors, dns1123_subdomain_errors};
+use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
+use kontiki_model::core_v1::{Pod, PodSpec, ResourceClaim};
+use kontiki_model::meta_v1::ObjectMeta;
+use kontiki_model::{Field, List, Report};
 
-use crate::fields::get_non_null;
-use crate::validation::{Errors, add_invalid_per_message};
+use super::{all_containers, lasting_containers};
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
+use crate::validation::seen::Seen;
 
-const SOURCES: [&str; 2] = ["resourceClaimName", "resourceClaimTemplateName"];
 /// The maximum number of names in an error message.
 const NAMES_SHOWN_MAX: usize = 32;
 
-fn validate_sources(errors: &mut Errors, at: &Path, entry: &Value) {
-    for key in SOURCES
-        .into_iter()
-        .filter(|k| get_non_null(entry, k).is_some())
-    {
-        let name = text(entry, &[key]);
-        add_invalid_per_message(
-            errors,
-            &at.child(key),
-            name,
-            names::dns1123_subdomain_errors(name),
-        );
-    }
-}
-
-/// Validates `resourceClaims` of a pod's spec, and `resources.claims` of its containers.
-pub(super) fn validate_resource_claims(errors: &mut Errors, at: &Path, spec: &Value) {
-    let mut claim_names = BTreeSet::new();
-    for (i, entry) in list(spec, &["resourceClaims"]).iter().enumerate() {
-        let at = at.child("resourceClaims").index(i);
-        match text(entry, &["name"]) {
-            "" => errors.push(Error::required(&at.child("name"), "")),
-            name if !claim_names.insert(name) => {
-                errors.push(Error::duplicate(&at.child("name"), name));
-            }
-            name => add_invalid_per_message(
-                errors,
-                &at.child("name"),
-                name,
-                names::dns1123_label_errors(name),
-            ),
-        }
-        let why = match SOURCES.map(|k| get_non_null(entry, k).is_some()) {
-            [true, true] => Some(
-                "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified",
-            ),
-            [false, false] => {
-                Some("must specify one of: `resourceClaimName`, `resourceClaimTemplateName`")
-            }
-            _ => None,
-        };
-        errors.extend(why.map(|why| Error::invalid(&at, entry.clone(), why)));
-        validate_sources(errors, &at, entry);
-    }
-    for key in ["containers", "initContainers"] {
-        for (i, container) in list(spec, &[key]).iter().enumerate() {
-            let claims = list(container, &["resources", "claims"]);
-            if !claims.is_empty() {
-                let at = at.child(key).index(i).child("resources").child("claims");
-                validate_references(errors, &at, claims, &claim_names);
-            }
-        }
-    }
-}
-
-fn validate_references(
+/// Validates `resourceClaims` of a spec, and `resources.claims` of its containers.
+pub(super) fn validate_resource_claims(
     errors: &mut Errors,
-    at: &Path,
-    claims: &[Value],
-    claim_names: &BTreeSet<&str>,
+    spec: Field<'_, PodSpec>,
+    pod: Option<Field<'_, ObjectMeta>>,
 ) {
-    let (mut seen, mut seen_names) = (HashSet::new(), HashSet::new());
-    for (i, claim) in claims.iter().enumerate() {
-        let (at, name, request) = (
-            at.index(i),
-            text(claim, &["name"]),
-            text(claim, &["request"]),
-        );
-        if name.is_empty() {
-            errors.push(Error::required(&at, ""));
+    let mut names = BTreeSet::new();
+    for claim in spec.resource_claims().iter() {
+        let name = claim.name();
+        let is_repeated = !name.is_empty() && !names.insert(name.get());
+        if pod.is_some_and(|pod| pod.annotations().entry(MIRROR_POD_ANNOTATION).is_set()) {
+            let why = "static pods do not support resource claims";
+            errors.push(Error::forbidden(&Path::new(""), why));
             continue;
         }
-        if !request.is_empty() {
-            add_invalid_per_message(
-                errors,
-                &at.child("request"),
-                request,
-                names::dns1123_label_errors(request),
-            );
+        match is_repeated {
+            true => errors.duplicate(name),
+            false => errors.check_required_text(name, dns1123_label_errors),
         }
+        let sources = [claim.resource_claim_name(), claim.resource_claim_template_name()];
+        if sources.iter().all(Field::is_set) {
+            let why = "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be \
+                       specified";
+            errors.invalid(claim, why);
+        } else if !sources.iter().any(Field::is_set) {
+            let why = "must specify one of: `resourceClaimName`, `resourceClaimTemplateName`";
+            errors.invalid(claim, why);
+        }
+        for source in sources {
+            errors.check_text_if_set(source, dns1123_subdomain_errors);
+        }
+    }
+    let resources = all_containers(spec).map(|c| c.resources()).chain([spec.resources()]);
+    for claims in resources.map(|r| r.claims()).filter(|claims| !claims.is_empty()) {
+        validate_references(errors, claims, &names);
+    }
+}
+
+fn validate_references(errors: &mut Errors, claims: Field<'_, List<ResourceClaim>>, names: &BTreeSet<&str>) {
+    let mut seen = Seen::new();
+    let mut seen_names = Seen::new();
+    for claim in claims.iter() {
+        let field = claim.name().reported_as(claim);
+        if !errors.check_not_empty(field) {
+            continue;
+        }
+        let name = field.get();
+        let request = claim.request().get();
+        errors.check_text_unless_empty(claim.request(), dns1123_label_errors);
         // A reference without a request covers all requests of its claim.
-        let is_repeated =
-            !seen_names.insert(name) && (request.is_empty() || seen.contains(&(name, "")));
-        if !seen.insert((name, request)) || is_repeated {
-            errors.push(Error::duplicate(&at, name));
+        let is_covered = !seen_names.insert(name) && (request.is_empty() || seen.contains((name, "")));
+        if !seen.insert((name, request)) || is_covered {
+            errors.duplicate(field);
         }
-        if !claim_names.contains(name) {
-            let listed: Vec<&str> = claim_names.iter().copied().take(NAMES_SHOWN_MAX).collect();
+        if !names.contains(name) {
+            let listed = Vec::from_iter(names.iter().copied().take(NAMES_SHOWN_MAX));
             let suffix = match listed[..] {
                 [] => " which is empty".to_owned(),
                 _ => format!(": {}", listed.join(", ")),
             };
             errors.push(Error {
                 detail: format!("must be one of the names in pod.spec.resourceClaims{suffix}"),
-                ..Error::not_found(&at, name)
+                ..Error::not_found(&claim.error_path(), name)
             });
         }
     }
 }
 
-/// Validates `status.resourceClaimStatuses` of a pod.
-pub(crate) fn validate_resource_claim_statuses(errors: &mut Errors, pod: &Value) {
-    let entries = list(pod, &["spec", "resourceClaims"]).iter();
-    let claim_names: HashSet<&str> = entries.map(|e| text(e, &["name"])).collect();
-    let mut seen = HashSet::new();
-    for (i, status) in list(pod, &["status", "resourceClaimStatuses"])
-        .iter()
-        .enumerate()
-    {
-        let at = Path::new("status").child("resourceClaimStatuses").index(i);
-        let name = text(status, &["name"]);
-        if !claim_names.contains(name) {
-            let why = "must match the name of an entry in `spec.resourceClaims`";
-            errors.push(Error::invalid(&at.child("name"), name, why));
-        } else if !seen.insert(name) {
-            errors.push(Error::duplicate(&at.child("name"), name));
+/// Validates `resourceClaimStatuses` and `extendedResourceClaimStatus` of a pod.
+pub(crate) fn validate_resource_claim_statuses(errors: &mut Errors, pod: Field<'_, Pod>) {
+    let names = Seen::from_iter(pod.spec().resource_claims().iter().map(|c| c.name().get()));
+    let mut seen = Seen::new();
+    for status in pod.status().resource_claim_statuses().iter() {
+        let name = status.name();
+        if !names.contains(name.get()) {
+            errors.invalid(name, "must match the name of an entry in `spec.resourceClaims`");
         }
-        validate_sources(errors, &at, status);
+        if !seen.insert(name.get()) {
+            errors.duplicate(name);
+        }
+        errors.check_text_if_set(status.resource_claim_name(), dns1123_subdomain_errors);
     }
+    if pod.status().extended_resource_claim_status().is_set() {
+        validate_extended_resource_status(errors, pod);
+    }
+}
+
+fn validate_extended_resource_status(errors: &mut Errors, pod: Field<'_, Pod>) {
+    let status = pod.status().extended_resource_claim_status();
+    if status.request_mappings().is_empty() {
+        errors.required(status.request_mappings(), "at least one request mapping is required");
+    }
+    let containers = BTreeMap::from_iter(lasting_containers(pod.spec()).map(|c| (c.name().get(), c)));
+    let mut seen = Seen::new();
+    for mapping in status.request_mappings().iter() {
+        let resource = mapping.resource_name();
+        match containers.get(mapping.container_name().get()) {
+            Some(container) if container.resources().requests().entry(resource.get()).is_set() => {}
+            Some(_) => {
+                let why = "must match the extended resource name of an entry in \
+                    spec.initContainers.resources.requests or spec.containers.resources.requests";
+                errors.invalid(resource, why);
+            }
+            None => {
+                let why = "must match the name of an entry in spec.initContainers.name or \
+                           spec.containers.name";
+                errors.invalid(mapping.container_name(), why);
+            }
+        }
+        errors.check_text(mapping.reported_as(status).request_name(), dns1123_label_errors);
+        let key = [mapping.container_name(), resource, mapping.request_name()];
+        if !seen.insert(key.map(|field| field.get())) {
+            key.into_iter().for_each(|field| errors.duplicate(field));
+        }
+    }
+    errors.check_required_text(status.resource_claim_name(), dns1123_subdomain_errors);
 }
 
 #[cfg(test)]
@@ -141,6 +141,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+use crate::testing::cases::errors_at;
     use crate::testing::error_paths;
 
     #[test]
@@ -150,11 +151,10 @@ mod tests {
             "resourceClaims": [{"name": "a", "resourceClaimName": "c"}, {"name": "b"}, {"name": "a", "resourceClaimTemplateName": "T"}],
             "containers": [{"resources": {"claims": claims}}],
         });
-        let mut errors = Errors::new();
-        validate_resource_claims(&mut errors, &Path::new("spec"), &spec);
+        let mut errors = errors_at("spec", &spec, |e, s| validate_resource_claims(e, s, None));
         let statuses = json!([{"name": "a"}, {"name": "z"}]);
         let pod = json!({"spec": spec, "status": {"resourceClaimStatuses": statuses}});
-        validate_resource_claim_statuses(&mut errors, &pod);
+        validate_resource_claim_statuses(&mut errors, Pod::of(&pod));
         assert_eq!(
             error_paths(&errors),
             [

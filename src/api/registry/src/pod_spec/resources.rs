@@ -1,278 +1,247 @@
-//! Validation of resource requests and limits. Part of the API server; no I/O.
+//! Validation of resource requests and limits.
 
-use std::collections::HashSet;
-
-use kontiki_api::Quantity;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::names;
-use kontiki_api::object::{get, list, text};
+use kontiki_api::names::qualified_name_errors;
 use kontiki_api::resource_list::{self, ResourceField, ResourceList};
-use serde_json::{Map, Value, json};
-
-use crate::fields::get_non_null;
-use crate::validation::{
-    Errors, NOT_NEGATIVE_MESSAGE, add_invalid_per_message, not_supported_in_given_order,
+use kontiki_model::core_v1::{
+    ContainerResizePolicy, OSName, PodSpec, ResourceName, ResourceRequirements,
+    ResourceResizeRestartPolicy as ResizeRestart,
 };
+use kontiki_model::{Enum, Field, FieldMut, List, Map, Quantity, Report};
+use serde_json::json;
 
-/// Resource names that need no domain.
-const STANDARD_RESOURCES: [&str; 20] = [
-    "cpu",
-    "memory",
-    "ephemeral-storage",
-    "requests.cpu",
-    "requests.memory",
-    "requests.ephemeral-storage",
-    "requests.storage",
-    "limits.cpu",
-    "limits.memory",
-    "limits.ephemeral-storage",
-    "pods",
-    "resourcequotas",
-    "services",
-    "replicationcontrollers",
-    "secrets",
-    "configmaps",
-    "persistentvolumeclaims",
-    "storage",
-    "services.nodeports",
-    "services.loadbalancers",
-];
-/// Resource names of containers that need no domain.
-const CONTAINER_RESOURCES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
+use crate::validation::checks::Checks;
+use crate::validation::seen::Seen;
+use crate::validation::{Errors, NOT_NEGATIVE_MESSAGE};
+
 const HUGE_PAGES: &str = "hugepages-";
+/// The resources that decide the QoS class, and that can be resized.
+pub(crate) const CPU_AND_MEMORY: [ResourceName; 2] = [ResourceName::Cpu, ResourceName::Memory];
+
+/// Validates the name of a resource, which is the key of the amount.
+type NameRule = fn(&mut Errors, Field<'_, Quantity>, &str);
+
+pub(crate) fn is_cpu_or_memory(name: &str) -> bool {
+    CPU_AND_MEMORY.iter().any(|known| known.as_str() == name)
+}
+
+pub(super) fn is_huge_pages(name: &str) -> bool {
+    name.starts_with(HUGE_PAGES)
+}
 
 /// Whether this is a known resource name without a domain.
 pub(crate) fn is_standard_resource(name: &str) -> bool {
-    STANDARD_RESOURCES.contains(&name)
-        || name.starts_with(HUGE_PAGES)
-        || name.starts_with("requests.hugepages-")
+    ResourceName::parse(name).is_some() || is_huge_pages(name.strip_prefix("requests.").unwrap_or(name))
 }
 
-/// Validates the name of a resource. Returns whether it is a qualified name, even if no such
-/// resource is known.
-pub(crate) fn validate_resource_name(errors: &mut Errors, at: &Path, name: &str) -> bool {
-    let messages = names::qualified_name_errors(name);
-    let ok = messages.is_empty();
-    add_invalid_per_message(errors, at, name, messages);
-    if ok && !name.contains('/') && !is_standard_resource(name) {
-        errors.push(Error::invalid(
-            at,
-            name,
-            "must be a standard resource type or fully qualified",
-        ));
-    }
-    ok
+/// Whether a name has no domain, or one of Kubernetes.
+pub(crate) fn is_native_resource(name: &str) -> bool {
+    !name.contains('/') || name.contains("kubernetes.io/")
 }
 
-/// Validates that a quantity is not negative, and is an integer if the resource is indivisible.
-pub(crate) fn validate_quantity(
-    errors: &mut Errors,
-    at: &Path,
-    name: &str,
-    value: &Value,
-) -> Option<Quantity> {
-    let text = quantity_text(value);
-    let q: Quantity = text.parse().ok()?;
-    if q.is_negative() {
-        errors.push(Error::invalid(at, text.as_str(), NOT_NEGATIVE_MESSAGE));
-    }
-    if is_integer_resource(name) && !q.is_integer() {
-        errors.push(Error::invalid(at, text.as_str(), "must be an integer"));
-    }
-    Some(q)
-}
-
-fn quantity_text(value: &Value) -> String {
-    value
-        .as_str()
-        .map_or_else(|| value.to_string(), str::to_owned)
+/// Whether a name is that of an extended resource, for which a quota can have a name as well.
+pub(crate) fn is_extended_resource(name: &str) -> bool {
+    !is_native_resource(name)
+        && !name.starts_with("requests.")
+        && qualified_name_errors(&format!("requests.{name}")).is_empty()
 }
 
 /// Whether quantities of the resource have to be integers.
 fn is_integer_resource(name: &str) -> bool {
-    is_extended_resource(name) || name.starts_with(HUGE_PAGES)
-}
-
-/// Whether a name is an extended resource, which has a domain other than `kubernetes.io`.
-pub(crate) fn is_extended_resource(name: &str) -> bool {
-    name.split_once('/')
-        .is_some_and(|(domain, _)| domain != "kubernetes.io" && !domain.ends_with(".kubernetes.io"))
-}
-
-pub(super) fn validate_resource_requirements(errors: &mut Errors, at: &Path, resources: &Value) {
-    let map = |key| get_non_null(resources, key).and_then(Value::as_object);
-    let (limits, requests) = (map("limits"), map("requests"));
-    if limits.is_none() && requests.is_none() {
-        return;
-    }
-    for (name, value) in limits.into_iter().flatten() {
-        validate_amount(errors, &at.child("limits").key(name), name, value);
-    }
-    for (name, value) in requests.into_iter().flatten() {
-        validate_amount(errors, &at.child("requests").key(name), name, value);
-        validate_request_within_limit(errors, at, name, value, limits);
+    use ResourceName as R;
+    match R::parse(name) {
+        Some(R::Pods | R::Resourcequotas | R::Replicationcontrollers) => true,
+        Some(R::Services | R::ServicesNodeports | R::ServicesLoadbalancers) => true,
+        Some(R::Secrets | R::Configmaps | R::Persistentvolumeclaims) => true,
+        Some(_) => false,
+        None => is_extended_resource(name),
     }
 }
 
-/// Validates pod-level requests and limits.
-pub(super) fn validate_pod_resources(
-    errors: &mut Errors,
-    at: &Path,
-    resources: &Value,
-    spec: &Value,
-) {
-    if !list(resources, &["claims"]).is_empty() {
-        let why = "claims may not be set for Resources at pod-level";
-        errors.push(Error::forbidden(&at.child("claims"), why));
+/// Validates the name of a resource, with the path of `at`. Returns whether it is valid.
+pub(crate) fn validate_resource_name<T: ?Sized>(errors: &mut Errors, at: Field<'_, T>, name: &str) -> bool {
+    if ResourceName::parse(name).is_some() {
+        return true;
     }
-    for part in ["limits", "requests"] {
-        let amounts = get_non_null(resources, part).and_then(Value::as_object);
-        for name in amounts.into_iter().flatten().map(|(name, _)| name) {
-            if !is_pod_level_resource(name) {
-                errors.push(not_supported_in_given_order(
-                    &at.child(part).key(name),
-                    name.as_str(),
-                    &["cpu", "memory"],
-                ));
+    let mut messages = qualified_name_errors(name);
+    if messages.is_empty() && !name.contains('/') && !is_standard_resource(name) {
+        messages.push("must be a standard resource type or fully qualified".into());
+    }
+    let is_valid = messages.is_empty();
+    for why in messages {
+        errors.invalid_showing(at, name, why);
+    }
+    is_valid
+}
+
+/// Validates that an amount is not negative, and is an integer if the resource is indivisible.
+pub(crate) fn validate_quantity(errors: &mut Errors, amount: Field<'_, Quantity>, name: &str) {
+    let quantity = amount.get();
+    if quantity.is_negative() {
+        errors.invalid(amount, NOT_NEGATIVE_MESSAGE);
+    }
+    if !quantity.is_integer() && is_integer_resource(name) {
+        errors.invalid(amount, "must be an integer");
+    }
+}
+
+/// Rounds amounts away from zero to thousandths, as upstream does for every list of resources.
+pub(crate) fn round_to_millis(amounts: FieldMut<'_, Map<Quantity>>) {
+    for (_, mut amount) in amounts.entries() {
+        // Only these canonical forms can be finer.
+        let text = amount.read().cast::<str>().get();
+        if text.ends_with(['n', 'u']) || text.contains("e-") {
+            let exact = amount.read().get();
+            let rounded = match exact.is_negative() {
+                true => Quantity::from_millis(-(Quantity::ZERO - exact).millis()),
+                false => Quantity::from_millis(exact.millis()),
+            };
+            if rounded != exact {
+                amount.set_json(rounded.to_string());
             }
         }
     }
-    validate_resource_requirements(errors, at, resources);
-    let amount = |part: &str, name: &str| {
-        let value = get_non_null(get_non_null(resources, part)?, name)?;
-        Some((
-            quantity_text(value),
-            quantity_text(value).parse::<Quantity>().ok()?,
-        ))
-    };
-    for (name, needed) in total_container_requests(spec) {
-        if let Some((text, pod_amount)) = amount("requests", &name)
-            && needed > pod_amount
-        {
-            let why = format!(
-                "must be greater than or equal to aggregate container requests of {needed}"
-            );
-            errors.push(Error::invalid(&at.child("requests").key(&name), text, why));
-        }
+}
+
+pub(super) fn validate_container_resources(errors: &mut Errors, resources: Field<'_, ResourceRequirements>) {
+    validate_requirements(errors, resources, resources.limits(), validate_container_resource_name);
+}
+
+/// Validates the overhead of a pod or of a RuntimeClass, which upstream reports as limits.
+pub(crate) fn validate_overhead(errors: &mut Errors, overhead: Field<'_, Map<Quantity>>) {
+    let resources = Field::<ResourceRequirements>::unset().reported_as(overhead);
+    let limits = overhead.reported_as(resources.limits());
+    validate_requirements(errors, resources, limits, validate_container_resource_name);
+}
+
+pub(crate) fn validate_container_resource_name<T: ?Sized>(errors: &mut Errors, amount: Field<'_, T>, name: &str) {
+    validate_resource_name(errors, amount, name);
+    let is_standard = is_pod_level_resource(name) || name == ResourceName::EphemeralStorage.as_str();
+    if !name.contains('/') && !is_standard {
+        errors.invalid_showing(amount, name, "must be a standard resource for containers");
+    } else if !is_native_resource(name) && !is_extended_resource(name) {
+        errors.invalid_showing(amount, name, "doesn't follow extended resource name standard");
     }
-    for (i, c) in list(spec, &["containers"]).iter().enumerate() {
-        let limits = get(c, &["resources", "limits"]).and_then(Value::as_object);
-        for (name, value) in limits.into_iter().flatten() {
-            if let Some((text, pod_amount)) = amount("limits", name)
-                && quantity_text(value)
-                    .parse::<Quantity>()
-                    .is_ok_and(|l| l > pod_amount)
-            {
-                let at = at.child("containers").index(i).key(name).child("limits");
-                let why = format!("must be less than or equal to pod limits of {text}");
-                errors.push(Error::invalid(&at, quantity_text(value), why));
-            }
-        }
+}
+
+fn validate_pod_resource_name(errors: &mut Errors, amount: Field<'_, Quantity>, name: &str) {
+    if validate_resource_name(errors, amount, name) && !is_pod_level_resource(name) {
+        let supported = ["cpu", HUGE_PAGES, "memory"];
+        errors.not_supported(Field::<str>::root(&name.into()).reported_as(amount), &supported);
     }
 }
 
 /// Whether pod-level requests can name the resource.
-fn is_pod_level_resource(name: &str) -> bool {
-    matches!(name, "cpu" | "memory") || name.starts_with(HUGE_PAGES)
+pub(super) fn is_pod_level_resource(name: &str) -> bool {
+    is_cpu_or_memory(name) || is_huge_pages(name)
 }
 
-/// The sum of the requests of all containers.
-pub(super) fn total_container_requests(spec: &Value) -> ResourceList {
-    let pod = json!({"spec": spec});
-    resource_list::containers_total(&pod, ResourceField::Requests)
+fn validate_requirements<'a>(
+    errors: &mut Errors,
+    resources: Field<'a, ResourceRequirements>,
+    limits: Field<'a, Map<Quantity>>,
+    validate_name: NameRule,
+) {
+    let requests = resources.requests();
+    let mut has_huge_pages = false;
+    let mut has_cpu_or_memory = false;
+    for (name, amount) in limits.iter().chain(requests.iter()) {
+        validate_name(errors, amount, name);
+        validate_quantity(errors, amount, name);
+        has_cpu_or_memory |= is_cpu_or_memory(name);
+        if let Some(size) = name.strip_prefix(HUGE_PAGES) {
+            has_huge_pages = true;
+            let size = size.parse().ok().filter(|size: &Quantity| size.is_integer() && *size > Quantity::ZERO);
+            let quantity = amount.get();
+            if size.is_none_or(|size| quantity.to_int_rounded_up() % size.to_int_rounded_up() != 0) {
+                errors.invalid(amount, format!("{quantity} is not positive integer multiple of {name}"));
+            }
+        }
+    }
+    for (name, request) in requests.iter() {
+        let can_overcommit = is_native_resource(name) && !is_huge_pages(name);
+        let (relation, limit) = match limits.entry(name).opt() {
+            Some(limit) if !can_overcommit && request.get() != limit => ("equal to", limit),
+            Some(limit) if request.get() > limit => ("less than or equal to", limit),
+            None if !can_overcommit => {
+                errors.required(limits, "Limit must be set for non overcommitable resources");
+                continue;
+            }
+            _ => continue,
+        };
+        errors.invalid(request.reported_as(requests), format!("must be {relation} {name} limit of {limit}"));
+    }
+    if has_huge_pages && !has_cpu_or_memory {
+        errors.forbidden(resources, "HugePages require cpu or memory");
+    }
+}
+
+/// Validates pod-level requests and limits.
+pub(super) fn validate_pod_resources(errors: &mut Errors, spec: Field<'_, PodSpec>) {
+    let Some(resources) = spec.resources().present() else {
+        return;
+    };
+    if spec.os().name().is(OSName::Windows) {
+        return errors.forbidden(resources, "may not be set for a windows pod");
+    }
+    errors.check_unset(resources.claims(), "claims may not be set for Resources at pod-level");
+    validate_requirements(errors, resources, resources.limits(), validate_pod_resource_name);
+    for (field, amounts, noun) in [
+        (ResourceField::Requests, resources.requests(), "requests"),
+        (ResourceField::Limits, resources.limits(), "limits"),
+    ] {
+        for (name, total) in container_totals(spec, field) {
+            // The limits of the containers may exceed that of the pod, except for huge pages.
+            let is_bounded = field == ResourceField::Requests || is_huge_pages(&name);
+            let amount = amounts.entry(&name);
+            if is_bounded && amount.opt().is_some_and(|amount| total > amount) {
+                let why = format!("must be greater than or equal to aggregate container {noun} of {total}");
+                errors.invalid(amount, why);
+            }
+        }
+    }
+    for (index, container) in spec.containers().iter().enumerate() {
+        for (name, limit) in container.resources().limits().iter() {
+            if let Some(max) = resources.limits().entry(name).opt().filter(|max| limit.get() > *max) {
+                let path = resources.error_path().child("containers").index(index);
+                let why = format!("must be less than or equal to pod limits of {max}");
+                errors.invalid(limit.reported_at(&path.key(name).child("limits")), why);
+            }
+        }
+    }
+}
+
+/// The requests or limits of the containers that run at the same time.
+pub(super) fn container_totals(spec: Field<'_, PodSpec>, field: ResourceField) -> ResourceList {
+    resource_list::containers_total(&json!({"spec": spec.json()}), field)
 }
 
 pub(super) fn validate_resize_policy(
     errors: &mut Errors,
-    at: &Path,
-    policies: &[Value],
+    policies: Field<'_, List<ContainerResizePolicy>>,
     never_restarts: bool,
 ) {
-    const RESOURCES: [&str; 2] = ["cpu", "memory"];
-    const POLICIES: [&str; 2] = ["NotRequired", "RestartContainer"];
-    let mut seen = HashSet::new();
-    for (i, p) in policies.iter().enumerate() {
-        let (resource, policy) = (text(p, &["resourceName"]), text(p, &["restartPolicy"]));
-        if !seen.insert(resource) {
-            errors.push(Error::duplicate(&at.index(i), resource));
+    let mut seen = Seen::new();
+    for policy in policies.iter() {
+        if !seen.insert(policy.resource_name().get()) {
+            errors.duplicate(policy.resource_name().reported_as(policy));
         }
-        for (value, supported) in [(resource, RESOURCES), (policy, POLICIES)] {
-            if value.is_empty() {
-                errors.push(Error::required(at, ""));
-            } else if !supported.contains(&value) {
-                errors.push(Error::not_supported(at, value, &supported));
-            }
+        errors.check_required_enum(policy.resource_name().reported_as(policies), &CPU_AND_MEMORY);
+        let restart = policy.restart_policy().reported_as(policies);
+        errors.check_required_known(restart);
+        if never_restarts && !restart.is(ResizeRestart::NotRequired) {
+            errors.invalid(restart, "must be 'NotRequired' when pod `restartPolicy` is 'Never'");
         }
-        if never_restarts && policy != "NotRequired" {
-            let why = "must be 'NotRequired' when pod `restartPolicy` is 'Never'";
-            errors.push(Error::invalid(at, policy, why));
-        }
-    }
-}
-
-fn validate_amount(errors: &mut Errors, at: &Path, name: &str, value: &Value) {
-    let ok = validate_resource_name(errors, at, name);
-    if ok
-        && !name.contains('/')
-        && !CONTAINER_RESOURCES.contains(&name)
-        && !name.starts_with(HUGE_PAGES)
-    {
-        errors.push(Error::invalid(
-            at,
-            name,
-            "must be a standard resource for containers",
-        ));
-    }
-    validate_quantity(errors, at, name, value);
-}
-
-/// A request may not exceed its limit, and has to equal it if the resource cannot be overcommitted.
-fn validate_request_within_limit(
-    errors: &mut Errors,
-    at: &Path,
-    name: &str,
-    request: &Value,
-    limits: Option<&Map<String, Value>>,
-) {
-    let must_equal_limit = is_integer_resource(name);
-    let Some(limit) = limits.and_then(|limit_text| limit_text.get(name)) else {
-        if must_equal_limit {
-            errors.push(Error::required(
-                &at.child("limits"),
-                "Limit must be set for non overcommitable resources",
-            ));
-        }
-        return;
-    };
-    let (request_text, limit_text) = (quantity_text(request), quantity_text(limit));
-    let (Ok(request), Ok(limit)) = (
-        request_text.parse::<Quantity>(),
-        limit_text.parse::<Quantity>(),
-    ) else {
-        return;
-    };
-    if must_equal_limit && request != limit {
-        errors.push(Error::invalid(
-            &at.child("requests"),
-            request_text,
-            format!("must be equal to {name} limit of {limit_text}"),
-        ));
-    } else if request > limit {
-        errors.push(Error::invalid(
-            &at.child("requests"),
-            request_text,
-            format!("must be less than or equal to {name} limit of {limit_text}"),
-        ));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+use crate::testing::cases::errors_at;
+use serde_json::Value;
 
     fn error_fields(r: Value) -> Vec<String> {
-        let mut e = Errors::new();
-        validate_resource_requirements(&mut e, &Path::new("r"), &r);
+        let e = errors_at("r", &r, validate_container_resources);
         e.iter().map(ToString::to_string).collect()
     }
 
@@ -298,17 +267,16 @@ mod tests {
     fn pod_level_requests_cover_those_of_containers() {
         let resources = json!({"requests": {"cpu": "1"}, "limits": {"cpu": "1", "x.io/gpu": "1"}});
         let c = json!({"resources": {"requests": {"cpu": "600m"}, "limits": {"cpu": "2"}}});
-        let mut errors = Errors::new();
-        let spec = json!({"containers": [c, c]});
-        validate_pod_resources(&mut errors, &Path::new("r"), &resources, &spec);
+        let spec = json!({"containers": [c, c], "resources": resources});
+let errors = errors_at("", &spec, validate_pod_resources);
         let fields = crate::testing::error_paths(&errors);
         assert_eq!(
             fields,
             [
-                "r.limits[x.io/gpu]",
-                "r.requests[cpu]",
-                "r.containers[0][cpu].limits",
-                "r.containers[1][cpu].limits"
+                "resources.limits[x.io/gpu]",
+                "resources.requests[cpu]",
+                "resources.containers[0][cpu].limits",
+                "resources.containers[1][cpu].limits"
             ]
         );
     }
@@ -316,10 +284,7 @@ mod tests {
     #[test]
     fn resize_policies_name_known_resources() {
         let resize_errors = |all: Value, never_restarts| {
-            let mut e = Errors::new();
-            let all = all.as_array().expect("a list").clone();
-            validate_resize_policy(&mut e, &Path::new("r"), &all, never_restarts);
-            e.len()
+            errors_at("r", &all, |e, all| validate_resize_policy(e, all, never_restarts)).len()
         };
         let cpu = |policy: &str| json!({"resourceName": "cpu", "restartPolicy": policy});
         assert_eq!(resize_errors(json!([cpu("NotRequired")]), true), 0);

@@ -1,59 +1,34 @@
-//! Validation of a container's own `restartPolicy` and its `restartPolicyRules`. Part of the API
-//! server; no I/O.
+//! Validation of a container's own `restartPolicy` and its `restartPolicyRules`.
 
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{list, text};
-use serde_json::Value;
+use kontiki_model::core_v1::{
+    Container, ContainerRestartRuleAction,
+    ContainerRestartRuleOnExitCodesOperator as Operator,
+};
+use kontiki_model::{Enum, Field, Report};
 
-use crate::fields::get_non_null;
-use crate::validation::{Errors, not_supported_in_given_order};
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
 
-const POLICIES: [&str; 3] = ["Always", "Never", "OnFailure"];
-const ACTIONS: [&str; 2] = ["Restart", "RestartAllContainers"];
-const OPERATORS: [&str; 2] = ["In", "NotIn"];
 const RULES_MAX: usize = 20;
 const EXIT_CODES_MAX: usize = 255;
 
-pub(super) fn validate(errors: &mut Errors, at: &Path, container: &Value) {
-    let rules = list(container, &["restartPolicyRules"]);
-    let path = at.child("restartPolicy");
-    match get_non_null(container, "restartPolicy").and_then(Value::as_str) {
-        None if rules.is_empty() => {}
-        None => {
-            let why = "must specify restartPolicy when restart rules are used";
-            errors.push(Error::required(&path, why));
-        }
-        Some(policy) => validate_one_of(errors, &path, policy, &POLICIES),
+pub(super) fn validate(errors: &mut Errors, container: Field<'_, Container>) {
+    let rules = container.restart_policy_rules();
+    let policy = container.restart_policy();
+    errors.check_known_if_set(policy);
+    if !policy.is_set() && !rules.is_empty() {
+        errors.required(policy, "must specify restartPolicy when restart rules are used");
     }
-    let path = at.child("restartPolicyRules");
-    if rules.len() > RULES_MAX {
-        errors.push(Error::too_many(&path, rules.len(), RULES_MAX));
-    }
-    for (i, rule) in rules.iter().enumerate() {
-        let at = path.index(i);
-        validate_one_of(
-            errors,
-            &at.child("action"),
-            text(rule, &["action"]),
-            &ACTIONS,
-        );
-        let at = at.child("exitCodes");
-        let Some(codes) = get_non_null(rule, "exitCodes") else {
-            errors.push(Error::required(&at, "must be specified"));
+errors.check_items(rules, RULES_MAX);
+    for rule in rules.iter() {
+        errors.check_one_of(rule.action(), ContainerRestartRuleAction::ALL);
+        let codes = rule.exit_codes();
+        if !codes.is_set() {
+            errors.required(codes, "must be specified");
             continue;
-        };
-        let operator = text(codes, &["operator"]);
-        validate_one_of(errors, &at.child("operator"), operator, &OPERATORS);
-        let count = list(codes, &["values"]).len();
-        if count > EXIT_CODES_MAX {
-            errors.push(Error::too_many(&at.child("values"), count, EXIT_CODES_MAX));
         }
-    }
-}
-
-fn validate_one_of(errors: &mut Errors, at: &Path, value: &str, supported: &[&str]) {
-    if !supported.contains(&value) {
-        errors.push(not_supported_in_given_order(at, value, supported));
+        errors.check_one_of(codes.operator(), Operator::ALL);
+errors.check_items(codes.values(), EXIT_CODES_MAX);
     }
 }
 
@@ -62,12 +37,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+use crate::testing::cases::errors_at;
+use serde_json::Value;
     use crate::testing::error_paths;
 
     fn error_fields(container: &Value) -> Vec<String> {
-        let mut errors = Errors::new();
-        validate(&mut errors, &Path::new("c"), container);
-        error_paths(&errors)
+        error_paths(&errors_at("c", container, validate))
     }
 
     #[test]

@@ -1,160 +1,99 @@
-//! Validation of tolerations, topology spread constraints and scheduling gates. Part of the API
-//! server; no I/O.
+//! Validation of tolerations, topology spread constraints and scheduling gates.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
-use kontiki_api::field::{Error, Path};
-use kontiki_api::names;
-use kontiki_api::object::{int, text};
-use serde_json::Value;
-
-use crate::fields::get_non_null;
-use crate::validation::{
-    Errors, add_invalid_per_message, not_supported_in_given_order, validate_label_selector,
+use kontiki_api::field::Error;
+use kontiki_api::names::{label_value_errors, qualified_name_errors};
+use kontiki_model::core_v1::{
+    PodSchedulingGate, TaintEffect, Toleration,
+    TolerationOperator as Operator, TopologySpreadConstraint, UnsatisfiableConstraintAction as Action,
 };
+use kontiki_model::{Enum, Field, List, Report};
 
-pub(crate) const TAINT_EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
+use super::affinity::validate_label_keys;
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
+use crate::validation::labels::validate_label_selector;
+use crate::validation::seen::Seen;
 
-pub(crate) fn validate_tolerations(errors: &mut Errors, at: &Path, tolerations: &[Value]) {
-    for (i, toleration) in tolerations.iter().enumerate() {
-        let at = at.index(i);
-        let (key, operator) = (text(toleration, &["key"]), text(toleration, &["operator"]));
-        let (value, effect) = (text(toleration, &["value"]), text(toleration, &["effect"]));
-        if !key.is_empty() {
-            add_invalid_per_message(
-                errors,
-                &at.child("key"),
-                key,
-                names::qualified_name_errors(key),
-            );
+const NOT_POSITIVE_MESSAGE: &str = "must be greater than zero";
+
+/// The fields of a toleration other than `tolerationSeconds`.
+pub(crate) fn toleration_identity(toleration: Field<'_, Toleration>) -> [&str; 4] {
+    [toleration.key().get(), toleration.operator().get(), toleration.value().get(), toleration.effect().get()]
+}
+
+pub(crate) fn validate_tolerations(errors: &mut Errors, tolerations: Field<'_, List<Toleration>>) {
+    for toleration in tolerations.iter() {
+        let operator = toleration.operator();
+        let effect = toleration.effect();
+        errors.check_text_unless_empty(toleration.key(), qualified_name_errors);
+        if toleration.key().is_empty() && !operator.is(Operator::Exists) {
+            let why = "operator must be Exists when `key` is empty, which means \"match all values \
+                       and all keys\"";
+            errors.invalid(operator, why);
         }
-        if key.is_empty() && operator != "Exists" {
-            let why = "operator must be Exists when `key` is empty, which means \"match all values and all keys\"";
-            errors.push(Error::invalid(&at.child("operator"), operator, why));
+        if toleration.toleration_seconds().is_set() && !effect.is(TaintEffect::NoExecute) {
+            errors.invalid(effect, "effect must be 'NoExecute' when `tolerationSeconds` is set");
         }
-        if get_non_null(toleration, "tolerationSeconds").is_some() && effect != "NoExecute" {
-            let why = "effect must be 'NoExecute' when `tolerationSeconds` is set";
-            errors.push(Error::invalid(&at.child("effect"), effect, why));
-        }
-        match operator {
-            "" | "Equal" => add_invalid_per_message(
-                errors,
-                &at.child("operator"),
-                value,
-                names::label_value_errors(value),
-            ),
-            "Exists" if !value.is_empty() => {
-                let why = "value must be empty when `operator` is 'Exists'";
-                errors.push(Error::invalid(&at.child("operator"), value, why));
+        let value = toleration.value().reported_as(operator);
+        if operator.is_empty() || operator.is(Operator::Equal) {
+            let messages = label_value_errors(value.get());
+            if !messages.is_empty() {
+                errors.invalid(value, messages.join(";"));
             }
-            "Exists" => {}
-            other => errors.push(not_supported_in_given_order(
-                &at.child("operator"),
-                other,
-                &["Equal", "Exists"],
-            )),
+        } else if errors.check_one_of(operator, &[Operator::Equal, Operator::Exists]).is_some() && !value.is_empty() {
+            errors.invalid(value, "value must be empty when `operator` is 'Exists'");
         }
-        if !effect.is_empty() && !TAINT_EFFECTS.contains(&effect) {
-            errors.push(not_supported_in_given_order(
-                &at.child("effect"),
-                effect,
-                &TAINT_EFFECTS,
-            ));
+        if !effect.is_empty() {
+            errors.check_one_of(effect, TaintEffect::ALL);
         }
     }
 }
 
-pub(super) fn validate_topology_spread_constraints(
+pub(super) fn validate_topology_spread_constraints<'a>(
     errors: &mut Errors,
-    at: &Path,
-    constraints: &[Value],
+    constraints: Field<'a, List<TopologySpreadConstraint>>,
 ) {
-    const ACTIONS: [&str; 2] = ["DoNotSchedule", "ScheduleAnyway"];
-    let mut seen = HashSet::new();
-    for (i, constraint) in constraints.iter().enumerate() {
-        let at = at.index(i);
-        let skew = int(constraint, &["maxSkew"]).unwrap_or_default();
-        if skew <= 0 {
-            errors.push(Error::invalid(
-                &at.child("maxSkew"),
-                skew,
-                "must be greater than zero",
-            ));
+    let identity = |c: Field<'a, TopologySpreadConstraint>| (c.topology_key().get(), c.when_unsatisfiable().get());
+    // Upstream reports each constraint that a later one repeats.
+    let last_indexes: HashMap<_, usize> = constraints.iter().map(identity).zip(0..).collect();
+    for (index, constraint) in constraints.iter().enumerate() {
+        if constraint.max_skew().get() <= 0 {
+            errors.invalid(constraint.max_skew(), NOT_POSITIVE_MESSAGE);
         }
-        let key = text(constraint, &["topologyKey"]);
+        let (key, action) = identity(constraint);
         if key.is_empty() {
-            errors.push(Error::required(
-                &at.child("topologyKey"),
-                "can not be empty",
-            ));
-        } else {
-            add_invalid_per_message(
-                errors,
-                &at.child("topologyKey"),
-                key,
-                names::qualified_name_errors(key),
-            );
+            errors.required(constraint.topology_key(), "can not be empty");
         }
-        let action = text(constraint, &["whenUnsatisfiable"]);
-        if !ACTIONS.contains(&action) {
-            errors.push(Error::not_supported(
-                &at.child("whenUnsatisfiable"),
-                action,
-                &ACTIONS,
-            ));
+        errors.check_one_of(constraint.when_unsatisfiable(), Action::ALL);
+        if last_indexes.get(&(key, action)) != Some(&index) {
+            let path = constraint.error_path().child("{topologyKey, whenUnsatisfiable}");
+            errors.push(Error::duplicate(&path, format!("{{{key}, {action}}}")));
         }
-        if !seen.insert((key, action)) {
-            let why = format!("{{{key}, {action}}}");
-            errors.push(Error::duplicate(
-                &at.child("{topologyKey, whenUnsatisfiable}"),
-                why,
-            ));
-        }
-        if let Some(n) = int(constraint, &["minDomains"]) {
-            if n <= 0 {
-                errors.push(Error::invalid(
-                    &at.child("minDomains"),
-                    n,
-                    "must be greater than 0",
-                ));
+        if let Some(domains) = constraint.min_domains().present() {
+            if domains.get() <= 0 {
+                errors.invalid(domains, NOT_POSITIVE_MESSAGE);
             }
-            if action != "DoNotSchedule" {
-                let why = format!(
-                    "can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {action}"
-                );
-                errors.push(Error::invalid(&at.child("minDomains"), n, why));
+            if !constraint.when_unsatisfiable().is(Action::DoNotSchedule) {
+                let why = "can only use minDomains if whenUnsatisfiable=DoNotSchedule";
+                errors.invalid(domains, format!("{why}, not {action}"));
             }
         }
-        for key in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
-            if let Some(p) = get_non_null(constraint, key).and_then(Value::as_str)
-                && !["Honor", "Ignore"].contains(&p)
-            {
-                errors.push(Error::not_supported(
-                    &at.child(key),
-                    p,
-                    &["Honor", "Ignore"],
-                ));
-            }
+        for policy in [constraint.node_affinity_policy(), constraint.node_taints_policy()] {
+            errors.check_known_if_set(policy);
         }
-        if let Some(s) = get_non_null(constraint, "labelSelector") {
-            validate_label_selector(errors, &at.child("labelSelector"), s);
-        }
+        validate_label_keys(errors, constraint.cast());
+        validate_label_selector(errors, constraint.label_selector());
     }
 }
 
-pub(super) fn validate_scheduling_gates(errors: &mut Errors, at: &Path, gates: &[Value]) {
-    let mut names = HashSet::new();
-    for (i, g) in gates.iter().enumerate() {
-        let name = text(g, &["name"]);
-        // Upstream reports the item, not its field.
-        add_invalid_per_message(
-            errors,
-            &at.index(i),
-            name,
-            names::qualified_name_errors(name),
-        );
-        if !names.insert(name) {
-            errors.push(Error::duplicate(&at.index(i).child("name"), name));
+pub(super) fn validate_scheduling_gates(errors: &mut Errors, gates: Field<'_, List<PodSchedulingGate>>) {
+    let mut names = Seen::new();
+    for name in gates.iter().map(|gate| gate.name().reported_as(gate)) {
+        errors.check_text(name, qualified_name_errors);
+        if !names.insert(name.get()) {
+            errors.duplicate(name);
         }
     }
 }
@@ -164,14 +103,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+use crate::testing::cases::errors_at;
     use crate::testing::error_paths;
 
     #[test]
     fn tolerations_match_their_operator() {
-        let mut e = Errors::new();
         let all = json!([{"key": "a", "operator": "Exists", "value": "x"}, {"operator": "Equal"},
             {"key": "a", "operator": "Exists", "effect": "x"}, {"key": "a", "effect": "NoSchedule", "tolerationSeconds": 1}]);
-        validate_tolerations(&mut e, &Path::new("t"), all.as_array().expect("a list"));
+        let e = errors_at("t", &all, validate_tolerations);
         assert_eq!(
             error_paths(&e),
             [
@@ -185,17 +124,12 @@ mod tests {
 
     #[test]
     fn topology_keys_are_unique() {
-        let mut e = Errors::new();
         let c = json!({"maxSkew": 1, "topologyKey": "z", "whenUnsatisfiable": "DoNotSchedule"});
-        validate_topology_spread_constraints(
-            &mut e,
-            &Path::new("s"),
-            &[c.clone(), c, json!({"maxSkew": 0})],
-        );
+        let e = errors_at("s", &json!([c, c, {"maxSkew": 0}]), validate_topology_spread_constraints);
         assert_eq!(
             error_paths(&e),
             [
-                "s[1].{topologyKey, whenUnsatisfiable}",
+                "s[0].{topologyKey, whenUnsatisfiable}",
                 "s[2].maxSkew",
                 "s[2].topologyKey",
                 "s[2].whenUnsatisfiable"

@@ -1,214 +1,187 @@
-//! Validation of the security contexts of pods and containers. Part of the API server; no I/O.
+//! Validation of the security contexts of pods and containers.
 
-use std::collections::HashSet;
-
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, is_true, list, text};
+use kontiki_model::core_v1::{
+    AppArmorProfile, AppArmorProfileType as AppArmor,
+    PodSELinuxChangePolicy, PodSecurityContext, PodSpec, ProcMountType, SeccompProfile,
+    SeccompProfileType as Seccomp, SecurityContext, Sysctl,
+};
+use kontiki_model::{Field, Json, List, Report};
 use serde_json::Value;
 
-use crate::fields::get_non_null;
-use crate::validation::{
-    Errors, invalid_with_go_value, not_supported_in_given_order, validate_local_descending_path,
-};
+use super::operating_system::validate_windows_options;
+use crate::validation::checks::Checks;
+use crate::validation::seen::Seen;
+use crate::validation::values::validate_local_descending_path;
+use crate::validation::{Errors, invalid_with_go_value};
 
-const ID_RANGE: &str = "must be between 0 and 2147483647, inclusive";
-const PROFILE_TYPES: [&str; 3] = ["Localhost", "RuntimeDefault", "Unconfined"];
+const SYSCTL_BYTES_MAX: usize = 253;
+/// `PATH_MAX` without the final zero byte.
+const APP_ARMOR_PROFILE_BYTES_MAX: usize = 4095;
 
-fn is_valid_user_or_group_id(n: i64) -> bool {
-    (0..=i64::from(i32::MAX)).contains(&n)
-}
-
-fn validate_id(errors: &mut Errors, at: &Path, v: &Value, key: &str) {
-    if let Some(n) = v.get(key).and_then(Value::as_i64)
-        && !is_valid_user_or_group_id(n)
-    {
-        errors.push(Error::invalid(&at.child(key), n, ID_RANGE));
-    }
+/// Validates the ID of a user or group.
+pub(crate) fn validate_id(errors: &mut Errors, id: Field<'_, i64>) {
+    errors.check_between(id, 0..=i32::MAX.into());
 }
 
 pub(super) fn validate_pod_security_context(
     errors: &mut Errors,
-    at: &Path,
-    context: &Value,
-    spec: &Value,
+    context: Field<'_, PodSecurityContext>,
+    spec: Field<'_, PodSpec>,
 ) {
-    for key in ["fsGroup", "runAsUser", "runAsGroup"] {
-        validate_id(errors, at, context, key);
+    let ids = [context.fs_group(), context.run_as_user(), context.run_as_group()];
+    for id in ids.into_iter().chain(context.supplemental_groups().iter()) {
+        validate_id(errors, id);
     }
-    for (i, n) in list(context, &["supplementalGroups"])
-        .iter()
-        .filter_map(Value::as_i64)
-        .enumerate()
-    {
-        if !is_valid_user_or_group_id(n) {
-            errors.push(Error::invalid(
-                &at.child("supplementalGroups").index(i),
-                n,
-                ID_RANGE,
-            ));
-        }
-    }
-    if is_true(spec, &["shareProcessNamespace"]) && is_true(spec, &["hostPID"]) {
+    if spec.share_process_namespace().get() && spec.host_pid().get() {
         let why = "ShareProcessNamespace and HostPID cannot both be enabled";
-        errors.push(Error::invalid(
-            &at.child("shareProcessNamespace"),
-            true,
-            why,
-        ));
+        errors.invalid(spec.reported_as(context).share_process_namespace(), why);
     }
-    let mut seen = HashSet::new();
-    for (i, s) in list(context, &["sysctls"]).iter().enumerate() {
-        validate_sysctl(errors, &at.child("sysctls").index(i), s, &mut seen);
-    }
-    let policy = text(context, &["fsGroupChangePolicy"]);
-    if !policy.is_empty() && !["Always", "OnRootMismatch"].contains(&policy) {
-        errors.push(not_supported_in_given_order(
-            &at.child("fsGroupChangePolicy"),
-            policy,
-            &["Always", "OnRootMismatch"],
-        ));
-    }
-    let policy = text(context, &["supplementalGroupsPolicy"]);
-    if !matches!(policy, "" | "Merge" | "Strict") {
-        let at = at.child("supplementalGroupsPolicy");
-        errors.push(not_supported_in_given_order(
-            &at,
-            policy,
-            &["Merge", "Strict"],
-        ));
-    }
-    validate_profiles(errors, at, context);
+    validate_sysctls(errors, context.sysctls(), spec);
+    errors.check_known_if_set(context.fs_group_change_policy());
+    validate_seccomp_profile(errors, context.seccomp_profile());
+    validate_windows_options(errors, context.windows_options());
+    validate_app_armor_profile(errors, context.app_armor_profile());
+    errors.check_known_if_set(context.supplemental_groups_policy());
+    // `MountOption` needs the feature gate `SELinuxMount`, which is off.
+    errors.check_enum_if_set(context.se_linux_change_policy(), &[PodSELinuxChangePolicy::Recursive]);
 }
 
-fn validate_sysctl<'a>(errors: &mut Errors, at: &Path, s: &'a Value, seen: &mut HashSet<&'a str>) {
-    let name = text(s, &["name"]);
-    let segment = |s: &str| {
-        let is_alphanumeric =
-            |c: Option<char>| c.is_some_and(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
-        is_alphanumeric(s.chars().next())
-            && is_alphanumeric(s.chars().next_back())
-            && s.bytes()
-                .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-' || c == b'_')
+fn validate_sysctls(errors: &mut Errors, sysctls: Field<'_, List<Sysctl>>, spec: Field<'_, PodSpec>) {
+    let is_alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    let is_segment = |s: &str| {
+        s.starts_with(is_alphanumeric)
+            && s.ends_with(is_alphanumeric)
+            && s.chars().all(|c| is_alphanumeric(c) || c == '-' || c == '_')
     };
-    if name.is_empty() {
-        errors.push(Error::required(&at.child("name"), ""));
-    } else if name.len() > 253 || !name.split(['.', '/']).all(segment) {
-        let why = "must have at most 253 characters and match regex ^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$";
-        errors.push(Error::invalid(&at.child("name"), name, why));
-    } else if !seen.insert(name) {
-        errors.push(Error::duplicate(&at.child("name"), name));
-    }
-}
-
-/// Validates seccomp and AppArmor profiles.
-fn validate_profiles(errors: &mut Errors, at: &Path, context: &Value) {
-    for key in ["seccompProfile", "appArmorProfile"] {
-        let Some(p) = get_non_null(context, key) else {
-            continue;
-        };
-        let at = at.child(key);
-        let kind = text(p, &["type"]);
-        let local = get_non_null(p, "localhostProfile").and_then(Value::as_str);
-        match kind {
-            "" => errors.push(Error::required(
-                &at.child("type"),
-                format!("type is required when {key} is set"),
-            )),
-            "Localhost" if local.is_none_or(str::is_empty) => {
-                let why = "must be set when seccomp type is Localhost";
-                errors.push(Error::required(&at.child("localhostProfile"), why));
+    let mut seen = Seen::new();
+    for field in sysctls.iter().map(|sysctl| sysctl.name()) {
+        let name = field.get();
+        if name.is_empty() {
+            errors.required(field, "");
+        } else if name.len() > SYSCTL_BYTES_MAX || !name.split(['.', '/']).all(is_segment) {
+            let segment = "[a-z0-9]([-_a-z0-9]*[a-z0-9])?";
+            let pattern = format!("^({segment}[\\./])*{segment}$");
+            let why = format!("must have at most {SYSCTL_BYTES_MAX} characters and match regex {pattern}");
+            errors.invalid(field, why);
+        } else if !seen.insert(name) {
+            errors.duplicate(field);
+        }
+        // Such a pod would change the settings of the host.
+        match name.split_once(['.', '/']) {
+            Some(("net", _)) if spec.host_network().get() => {
+                errors.invalid(field, "may not be specified when 'hostNetwork' is true");
             }
-            // Otherwise a pod could name a profile that it has written to one of its volumes.
-            "Localhost" if key == "seccompProfile" => {
-                let at = at.child("localhostProfile");
-                validate_local_descending_path(errors, &at, local.unwrap_or_default());
-            }
-            "RuntimeDefault" | "Unconfined" if local.is_some() => {
-                let why = "can only be set when seccomp type is Localhost";
-                errors.push(Error::invalid(
-                    &at.child("localhostProfile"),
-                    local.unwrap_or_default(),
-                    why,
-                ));
-            }
-            k if !PROFILE_TYPES.contains(&k) => {
-                errors.push(not_supported_in_given_order(
-                    &at.child("type"),
-                    k,
-                    &PROFILE_TYPES,
-                ));
+            Some((group, rest)) if spec.host_ipc().get() && is_ipc_sysctl(group, rest) => {
+                errors.invalid(field, "may not be specified when 'hostIPC' is true");
             }
             _ => {}
         }
     }
 }
 
-pub(super) fn validate_security_context(
-    errors: &mut Errors,
-    at: &Path,
-    context: &Value,
-    host_users: Option<bool>,
-) {
-    validate_id(errors, at, context, "runAsUser");
-    validate_id(errors, at, context, "runAsGroup");
-    let mount = text(context, &["procMount"]);
-    if !mount.is_empty() && !["Default", "Unmasked"].contains(&mount) {
-        errors.push(not_supported_in_given_order(
-            &at.child("procMount"),
-            mount,
-            &["Default", "Unmasked"],
-        ));
-    }
-    if mount == "Unmasked" && host_users != Some(false) {
-        let why = "`hostUsers` must be false to use `Unmasked`";
-        errors.push(Error::invalid(&at.child("procMount"), mount, why));
-    }
-    validate_profiles(errors, at, context);
-    if context.get("allowPrivilegeEscalation") != Some(&Value::Bool(false)) {
-        return;
-    }
-    if is_true(context, &["privileged"]) {
-        let why = "cannot set `allowPrivilegeEscalation` to false and `privileged` to true";
-        errors.push(invalid_with_go_value(at, go_struct_text(context), why));
-    }
-    // Upstream accepts the usual spelling `SYS_ADMIN`, and manifests rely on that.
-    if list(context, &["capabilities", "add"])
-        .iter()
-        .any(|c| c == "CAP_SYS_ADMIN")
-    {
-        let why =
-            "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN";
-        errors.push(invalid_with_go_value(at, go_struct_text(context), why));
+fn is_ipc_sysctl(group: &str, name: &str) -> bool {
+    match group {
+        "fs" => name.starts_with("mqueue.") || name.starts_with("mqueue/"),
+        "kernel" => {
+            matches!(name, "sem" | "msg" | "msgmax" | "msgmnb" | "msgmni")
+                || matches!(name, "shm" | "shmall" | "shmmax" | "shmmni" | "shm_rmid_forced")
+        }
+        _ => false,
     }
 }
 
-/// A security context as upstream prints its Go struct in errors, with every field.
-fn go_struct_text(context: &Value) -> String {
-    const FIELDS: [(&str, &str); 12] = [
-        ("Capabilities", "capabilities"),
-        ("Privileged", "privileged"),
-        ("SELinuxOptions", "seLinuxOptions"),
-        ("WindowsOptions", "windowsOptions"),
-        ("RunAsUser", "runAsUser"),
-        ("RunAsGroup", "runAsGroup"),
-        ("RunAsNonRoot", "runAsNonRoot"),
-        ("ReadOnlyRootFilesystem", "readOnlyRootFilesystem"),
-        ("AllowPrivilegeEscalation", "allowPrivilegeEscalation"),
-        ("ProcMount", "procMount"),
-        ("SeccompProfile", "seccompProfile"),
-        ("AppArmorProfile", "appArmorProfile"),
-    ];
-    let field = |(go, json): (&str, &str)| {
-        let value = match json {
-            "capabilities" if context.get(json).is_some() => {
-                let part = |k| get(context, &[json, k]).unwrap_or(&Value::Null);
-                format!("{{\"Add\":{},\"Drop\":{}}}", part("add"), part("drop"))
+fn validate_seccomp_profile(errors: &mut Errors, profile: Field<'_, SeccompProfile>) {
+    let kind = profile.type_();
+    let file = profile.localhost_profile();
+    if !kind.is_empty() {
+        errors.check_one_of(kind, &[Seccomp::Localhost, Seccomp::RuntimeDefault, Seccomp::Unconfined]);
+    } else if profile.is_set() {
+        errors.required(kind, "type is required when seccompProfile is set");
+    }
+    match (kind.is(Seccomp::Localhost), file.is_set()) {
+        // Otherwise a pod could name a profile that it has written to one of its volumes.
+        (true, true) => validate_local_descending_path(errors, file),
+        (true, false) => errors.required(file, "must be set when seccomp type is Localhost"),
+        (false, true) => errors.invalid(file, "can only be set when seccomp type is Localhost"),
+        (false, false) => {}
+    }
+}
+
+pub(super) fn validate_app_armor_profile(errors: &mut Errors, profile: Field<'_, AppArmorProfile>) {
+    let kind = profile.type_();
+    let name = profile.localhost_profile();
+    if kind.is_empty() {
+        if profile.is_set() {
+            errors.required(kind, "type is required when appArmorProfile is set");
+        }
+        return;
+    }
+    match errors.check_one_of(kind, &[AppArmor::Localhost, AppArmor::RuntimeDefault, AppArmor::Unconfined]) {
+        Some(AppArmor::Localhost) => {
+            if name.is_empty() {
+                errors.required(name, "must be set when AppArmor type is Localhost");
+            } else if name.get().trim() != name.get() {
+                errors.invalid(name, "must not be padded with whitespace");
             }
-            _ => context.get(json).unwrap_or(&Value::Null).to_string(),
-        };
-        format!("\"{go}\":{value}")
-    };
-    format!("{{{}}}", FIELDS.map(field).join(","))
+            if name.get().len() > APP_ARMOR_PROFILE_BYTES_MAX {
+                errors.too_long(name, APP_ARMOR_PROFILE_BYTES_MAX);
+            }
+        }
+        Some(_) if name.is_set() => errors.invalid(name, "can only be set when AppArmor type is Localhost"),
+        _ => {}
+    }
+}
+
+pub(super) fn validate_security_context(
+    errors: &mut Errors,
+    context: Field<'_, SecurityContext>,
+    host_users: Option<bool>,
+) {
+    validate_id(errors, context.run_as_user());
+    validate_id(errors, context.run_as_group());
+    errors.check_known_if_set(context.proc_mount());
+    if context.proc_mount().is(ProcMountType::Unmasked) && host_users != Some(false) {
+        errors.invalid(context.proc_mount(), "`hostUsers` must be false to use `Unmasked`");
+    }
+    validate_seccomp_profile(errors, context.seccomp_profile());
+    if context.allow_privilege_escalation().opt() == Some(false) {
+        // Upstream accepts the usual spelling `SYS_ADMIN`, and manifests rely on that.
+        let is_admin = context.capabilities().add().contains("CAP_SYS_ADMIN");
+        for (is_set, setting) in [
+            (context.privileged().get(), "`privileged` to true"),
+            (is_admin, "`capabilities.Add` CAP_SYS_ADMIN"),
+        ] {
+            if is_set {
+                let why = format!("cannot set `allowPrivilegeEscalation` to false and {setting}");
+                errors.push(invalid_with_go_value(&context.error_path(), go_struct_text(context), why));
+            }
+        }
+    }
+    validate_windows_options(errors, context.windows_options());
+    validate_app_armor_profile(errors, context.app_armor_profile());
+}
+
+/// A security context as upstream prints its Go struct in errors, with every field.
+fn go_struct_text(context: Field<'_, SecurityContext>) -> String {
+    let text = |field: Field<'_, Json>| field.json().unwrap_or(&Value::Null).to_string();
+    let capabilities = context.capabilities().present().map_or("null".into(), |c| {
+        format!("{{\"Add\":{},\"Drop\":{}}}", text(c.add().cast()), text(c.drop().cast()))
+    });
+    let fields = [
+        ("Privileged", context.privileged().cast()),
+        ("SELinuxOptions", context.se_linux_options().cast()),
+        ("WindowsOptions", context.windows_options().cast()),
+        ("RunAsUser", context.run_as_user().cast()),
+        ("RunAsGroup", context.run_as_group().cast()),
+        ("RunAsNonRoot", context.run_as_non_root().cast()),
+        ("ReadOnlyRootFilesystem", context.read_only_root_filesystem().cast()),
+        ("AllowPrivilegeEscalation", context.allow_privilege_escalation().cast()),
+        ("ProcMount", context.proc_mount().cast()),
+        ("SeccompProfile", context.seccomp_profile().cast()),
+        ("AppArmorProfile", context.app_armor_profile().cast()),
+    ];
+    let fields = fields.map(|(name, field)| format!("\"{name}\":{}", text(field)));
+    format!("{{\"Capabilities\":{capabilities},{}}}", fields.join(","))
 }
 
 #[cfg(test)]
@@ -216,34 +189,27 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+use crate::testing::cases::errors_at;
     use crate::testing::error_paths;
 
     #[test]
     fn privileged_containers_allow_privilege_escalation() {
-        let mut e = Errors::new();
-        validate_security_context(
-            &mut e,
-            &Path::new("sc"),
-            &json!({"privileged": true, "allowPrivilegeEscalation": false}),
-            None,
-        );
+        let errors_of = |context: Value| errors_at("sc", &context, |e, c| validate_security_context(e, c, None));
+let e = errors_of(json!({"privileged": true, "allowPrivilegeEscalation": false}));
         assert_eq!(error_paths(&e), ["sc"]);
         assert!(
             e[0].value
                 .as_ref()
                 .is_some_and(|v| v.starts_with("{\"Capabilities\":null,\"Privileged\":true,"))
         );
-        e.clear();
-        validate_security_context(&mut e, &Path::new("sc"), &json!({"privileged": true}), None);
-        assert!(e.is_empty());
+        assert!(errors_of(json!({"privileged": true})).is_empty());
     }
 
     #[test]
     fn ids_and_profiles_are_validated() {
-        let mut e = Errors::new();
         let context = json!({"runAsUser": -1, "supplementalGroups": [1, -2], "seccompProfile": {"type": "Localhost"},
             "sysctls": [{"name": "net.core.somaxconn"}, {"name": "A"}]});
-        validate_pod_security_context(&mut e, &Path::new("sc"), &context, &json!({}));
+        let e = errors_at("sc", &context, |e, c| validate_pod_security_context(e, c, Field::unset()));
         assert_eq!(
             error_paths(&e),
             [
@@ -259,8 +225,7 @@ mod tests {
     fn sys_admin_can_be_added_without_privilege_escalation() {
         for (capability, refusals) in [("SYS_ADMIN", 0), ("CAP_SYS_ADMIN", 1)] {
             let context = serde_json::json!({"allowPrivilegeEscalation": false, "capabilities": {"add": [capability]}});
-            let mut errors = Errors::new();
-            validate_security_context(&mut errors, &Path::new("c"), &context, None);
+            let errors = errors_at("c", &context, |e, c| validate_security_context(e, c, None));
             assert_eq!(errors.len(), refusals, "{capability}");
         }
     }
@@ -268,8 +233,7 @@ mod tests {
     #[test]
     fn a_sysctl_can_be_set_only_once() {
         let context = json!({"sysctls": [{"name": "kernel.msgmax"}, {"name": "kernel.sem"}, {"name": "kernel.msgmax"}]});
-        let mut errors = Errors::new();
-        validate_pod_security_context(&mut errors, &Path::new("sc"), &context, &json!({}));
+        let errors = errors_at("sc", &context, |e, c| validate_pod_security_context(e, c, Field::unset()));
         assert_eq!(error_paths(&errors), ["sc.sysctls[2].name"]);
     }
 }

@@ -1,19 +1,23 @@
 //! Validation of the spec of pods and pod templates: the entry points, and pod-level fields such as
-//! policies, names and DNS. Part of the API server; no I/O.
+//! policies, names and DNS.
 
-use kontiki_api::field::{Error, Path};
-use kontiki_api::names;
-use kontiki_api::object::{get, int, is_true, list, text};
-use serde_json::Value;
-
-use super::affinity::validate_affinity;
-use super::annotations::validate_annotations;
-use super::{containers, resources, scheduling, security, volumes};
-use crate::fields::get_non_null;
-use crate::validation::{
-    Errors, add_invalid_per_message, not_supported_in_given_order, validate_ip, validate_labels,
-    validate_template_metadata,
+use kontiki_api::field::Error;
+use kontiki_api::names::{
+    dns1123_label_errors, dns1123_subdomain_errors, dns1123_subdomain_with_underscores,
+    qualified_name_errors,
 };
+use kontiki_model::core_v1::{DNSPolicy, Pod, PodSpec, PodTemplateSpec, PreemptionPolicy, RestartPolicy};
+use kontiki_model::meta_v1::ObjectMeta;
+use kontiki_model::{Enum, Field, Report};
+
+use super::{
+    affinity, all_containers, annotations, containers, env, operating_system, resource_claims,
+    resources, scheduling, security, volumes,
+};
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
+use crate::validation::labels::{validate_labels, validate_template_metadata};
+use crate::validation::network::validate_ip;
 
 const NAMESERVERS_MAX: usize = 3;
 const SEARCHES_MAX: usize = 32;
@@ -21,291 +25,164 @@ const HOSTNAME_BYTES_MAX: usize = 64;
 /// The limit for all search domains together.
 const SEARCH_BYTES_MAX: usize = 2048;
 
-/// Additional rules for pods of a workload.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct PodTemplateRules<'a> {
-    /// The restart policies that the workload allows; empty for any.
-    pub(crate) restart_policies: &'a [&'a str],
-}
-
-const RESTART_POLICIES: [&str; 3] = ["Always", "OnFailure", "Never"];
-
-pub(crate) fn validate_pod_template(
-    errors: &mut Errors,
-    at: &Path,
-    template: &Value,
-    rules: PodTemplateRules<'_>,
-) {
-    // Upstream reports the labels as fields of the template.
-    validate_template_metadata(errors, at, template.get("metadata"));
-    let spec = template.get("spec").unwrap_or(&Value::Null);
-    validate_annotations(errors, &at.child("annotations"), template);
-    validate_pod_spec(errors, &at.child("spec"), spec);
-    let at = at.child("spec");
-    if !list(spec, &["ephemeralContainers"]).is_empty() {
-        errors.push(Error::forbidden(
-            &at.child("ephemeralContainers"),
-            "ephemeral containers not allowed in pod template",
-        ));
-    }
-    let policy = text(spec, &["restartPolicy"]);
-    if !rules.restart_policies.is_empty()
-        && RESTART_POLICIES.contains(&policy)
-        && !rules.restart_policies.contains(&policy)
-    {
-        errors.push(not_supported_in_given_order(
-            &at.child("restartPolicy"),
-            policy,
-            rules.restart_policies,
-        ));
+pub(crate) fn validate_pod_template(errors: &mut Errors, template: Field<'_, PodTemplateSpec>) {
+    // Upstream reports labels and annotations as fields of the template.
+    let metadata = template.metadata().reported_as(template);
+    let spec = template.spec();
+    validate_template_metadata(errors, metadata);
+    annotations::validate_annotations(errors, metadata.annotations(), spec);
+    validate_pod_spec(errors, spec, None);
+    annotations::validate_profiles_agree(errors, metadata.annotations(), spec);
+    if !spec.ephemeral_containers().is_empty() {
+        let why = "ephemeral containers not allowed in pod template";
+        errors.forbidden(spec.ephemeral_containers(), why);
     }
 }
 
-pub(crate) fn validate_pod_spec(errors: &mut Errors, at: &Path, spec: &Value) {
-    let volumes = volumes::validate_volumes(errors, &at.child("volumes"), list(spec, &["volumes"]));
-    containers::validate_containers(
-        errors,
-        at,
-        &containers::PodContext {
-            spec,
-            volume_names: volumes,
-        },
-    );
-    if let Some(r) = get_non_null(spec, "resources") {
-        resources::validate_pod_resources(errors, &at.child("resources"), r, spec);
-    }
-    super::resource_claims::validate_resource_claims(errors, at, spec);
-    validate_policies(errors, at, spec);
-    validate_labels(errors, &at.child("nodeSelector"), spec.get("nodeSelector"));
-    if let Some(sc) = get_non_null(spec, "securityContext") {
-        security::validate_pod_security_context(errors, &at.child("securityContext"), sc, spec);
-    }
-    if let Some(a) = get_non_null(spec, "affinity") {
-        validate_affinity(errors, &at.child("affinity"), a);
-    }
-    validate_dns(errors, at, spec);
-    for (i, g) in list(spec, &["readinessGates"]).iter().enumerate() {
-        let kind = text(g, &["conditionType"]);
-        let at = at.child("readinessGates").index(i).child("conditionType");
-        add_invalid_per_message(errors, &at, kind, names::qualified_name_errors(kind));
-    }
-    scheduling::validate_scheduling_gates(
-        errors,
-        &at.child("schedulingGates"),
-        list(spec, &["schedulingGates"]),
-    );
-    scheduling::validate_topology_spread_constraints(
-        errors,
-        &at.child("topologySpreadConstraints"),
-        list(spec, &["topologySpreadConstraints"]),
-    );
-    validate_names(errors, at, spec);
-    validate_hostname_override(errors, &at.child("hostnameOverride"), spec);
-    if let Some(n) = int(spec, &["activeDeadlineSeconds"])
-        && !(1..=i64::from(i32::MAX)).contains(&n)
-    {
-        let why = "must be between 1 and 2147483647, inclusive";
-        errors.push(Error::invalid(&at.child("activeDeadlineSeconds"), n, why));
-    }
-    scheduling::validate_tolerations(
-        errors,
-        &at.child("tolerations"),
-        list(spec, &["tolerations"]),
-    );
-    for (i, a) in list(spec, &["hostAliases"]).iter().enumerate() {
-        let at = at.child("hostAliases").index(i);
-        validate_ip(errors, &at.child("ip"), text(a, &["ip"]));
-        for name in list(a, &["hostnames"]).iter().filter_map(Value::as_str) {
-            add_invalid_per_message(
-                errors,
-                &at.child("hostnames"),
-                name,
-                names::dns1123_subdomain_errors(name),
-            );
+/// The rules for both the creation and the updates of a pod.
+pub(crate) fn validate_pod(errors: &mut Errors, pod: Field<'_, Pod>) {
+    let spec = pod.spec();
+    annotations::validate_annotations(errors, pod.metadata().annotations(), spec);
+    validate_pod_spec(errors, spec, Some(pod.metadata()));
+    if spec.service_account_name().is_empty() {
+        for source in spec.volumes().iter().flat_map(|v| v.projected().sources().iter()) {
+            let why = "must not be specified when serviceAccountName is not set";
+            errors.check_unset(source.service_account_token(), why);
         }
     }
-    validate_preemption_policy(errors, at, spec);
-}
-
-fn validate_policies(errors: &mut Errors, at: &Path, spec: &Value) {
-    let restart = text(spec, &["restartPolicy"]);
-    if restart.is_empty() {
-        errors.push(Error::required(&at.child("restartPolicy"), ""));
-    } else if !RESTART_POLICIES.contains(&restart) {
-        errors.push(not_supported_in_given_order(
-            &at.child("restartPolicy"),
-            restart,
-            &RESTART_POLICIES,
-        ));
-    }
-    let supported = ["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"];
-    match text(spec, &["dnsPolicy"]) {
-        "" => errors.push(Error::required(&at.child("dnsPolicy"), "")),
-        p if !supported.contains(&p) => {
-            errors.push(not_supported_in_given_order(
-                &at.child("dnsPolicy"),
-                p,
-                &supported,
-            ));
-        }
-        _ => {}
-    }
-    if let Some(os) = get_non_null(spec, "os") {
-        match text(os, &["name"]) {
-            "" => errors.push(Error::required(
-                &at.child("os").child("name"),
-                "cannot be empty",
-            )),
-            "linux" | "windows" => {}
-            other => errors.push(not_supported_in_given_order(
-                &at.child("os").child("name"),
-                other,
-                &["linux", "windows"],
-            )),
-        }
-    }
-    if spec.get("hostUsers") == Some(&Value::Bool(false)) {
-        for key in ["hostNetwork", "hostPID", "hostIPC"] {
-            if is_true(spec, &[key]) {
-                errors.push(Error::forbidden(
-                    &at.child(key),
-                    "when `hostUsers` is false",
-                ));
-            }
+    // Templates may have a blank image, which admission replaces.
+    for image in all_containers(spec).map(|container| container.image()) {
+        if image.get().trim() != image.get() {
+            errors.invalid(image, "must not have leading or trailing whitespace");
         }
     }
 }
 
-fn validate_names(errors: &mut Errors, at: &Path, spec: &Value) {
-    for key in [
-        "serviceAccountName",
-        "nodeName",
-        "priorityClassName",
-        "runtimeClassName",
+/// `pod` is the metadata of a pod, and `None` for a template.
+fn validate_pod_spec(errors: &mut Errors, spec: Field<'_, PodSpec>, pod: Option<Field<'_, ObjectMeta>>) {
+    let volumes = volumes::validate_volumes(errors, spec.volumes(), pod);
+    containers::validate_containers(errors, spec, &volumes);
+    resources::validate_pod_resources(errors, spec);
+    resource_claims::validate_resource_claims(errors, spec, pod);
+    validate_host_network_ports(errors, spec, pod.is_some());
+    errors.check_required_enum(spec.restart_policy(), RestartPolicy::ALL);
+    errors.check_required_enum(spec.dns_policy(), DNSPolicy::ALL);
+    validate_labels(errors, spec.node_selector());
+    security::validate_pod_security_context(errors, spec.security_context(), spec);
+    affinity::validate_affinity(errors, spec.affinity());
+    validate_dns(errors, spec);
+    for gate in spec.readiness_gates().iter() {
+        errors.check_text(gate.condition_type(), qualified_name_errors);
+    }
+    scheduling::validate_scheduling_gates(errors, spec.scheduling_gates());
+    scheduling::validate_topology_spread_constraints(errors, spec.topology_spread_constraints());
+    validate_host_users(errors, spec);
+    validate_hostname_override(errors, spec);
+    errors.check_text_unless_empty(spec.service_account_name(), dns1123_subdomain_errors);
+    errors.check_text_unless_empty(spec.node_name(), dns1123_subdomain_errors);
+    errors.check_between(spec.active_deadline_seconds(), 1..=i32::MAX.into());
+    errors.check_text_unless_empty(spec.hostname(), dns1123_label_errors);
+    errors.check_text_unless_empty(spec.subdomain(), dns1123_label_errors);
+    scheduling::validate_tolerations(errors, spec.tolerations());
+    for alias in spec.host_aliases().iter() {
+        validate_ip(errors, alias.ip());
+        for name in alias.hostnames().iter() {
+            errors.check_text(name, dns1123_subdomain_errors);
+        }
+    }
+    errors.check_text_unless_empty(spec.priority_class_name(), dns1123_subdomain_errors);
+    errors.check_text_if_set(spec.runtime_class_name(), dns1123_subdomain_errors);
+    if let Some(policy) = spec.preemption_policy().present() {
+        errors.check_required_enum(policy, PreemptionPolicy::ALL);
+    }
+    resources::validate_overhead(errors, spec.overhead());
+    operating_system::validate(errors, spec);
+    env::validate_file_key_ref_volumes(errors, spec);
+}
+
+fn validate_host_network_ports(errors: &mut Errors, spec: Field<'_, PodSpec>, is_pod: bool) {
+    if !spec.host_network().get() {
+        return;
+    }
+    for port in spec.containers().iter().flat_map(|c| c.ports().iter()) {
+        // Only pods get a default for the host port.
+        let host_port = port.host_port().get();
+        if (is_pod || host_port != 0) && host_port != port.container_port().get() {
+            let why = "must match `containerPort` when `hostNetwork` is true";
+            errors.invalid(port.host_port(), why);
+        }
+    }
+}
+
+fn validate_host_users(errors: &mut Errors, spec: Field<'_, PodSpec>) {
+    const WHY: &str = "when `hostUsers` is false";
+    if spec.host_users().opt() != Some(false) {
+        return;
+    }
+    // Upstream capitalizes two of the names.
+    for (is_shared, name) in [
+        (spec.host_network(), "hostNetwork"),
+        (spec.host_pid(), "HostPID"),
+        (spec.host_ipc(), "HostIPC"),
     ] {
-        let name = text(spec, &[key]);
-        if !name.is_empty() {
-            add_invalid_per_message(
-                errors,
-                &at.child(key),
-                name,
-                names::dns1123_subdomain_errors(name),
-            );
+        if is_shared.get() {
+            errors.push(Error::forbidden(&spec.error_path().child(name), WHY));
         }
     }
-    for key in ["hostname", "subdomain"] {
-        let name = text(spec, &[key]);
-        if !name.is_empty() {
-            add_invalid_per_message(
-                errors,
-                &at.child(key),
-                name,
-                names::dns1123_label_errors(name),
-            );
-        }
+    // Block devices cannot be ID-mapped into a user namespace.
+    for container in all_containers(spec).filter(|c| !c.volume_devices().is_empty()) {
+        errors.forbidden(container.volume_devices(), WHY);
     }
 }
 
-fn validate_hostname_override(errors: &mut Errors, at: &Path, spec: &Value) {
-    let Some(name) = get_non_null(spec, "hostnameOverride").and_then(Value::as_str) else {
+fn validate_hostname_override(errors: &mut Errors, spec: Field<'_, PodSpec>) {
+    let Some(name) = spec.hostname_override().present() else {
         return;
     };
-    for key in ["setHostnameAsFQDN", "hostNetwork"] {
-        if is_true(spec, &[key]) {
-            let why = format!("may not be specified when {key} is true");
-            errors.push(Error::forbidden(at, why));
-        }
+    if spec.set_hostname_as_fqdn().get() {
+        errors.forbidden(name, "may not be specified when setHostnameAsFQDN is true");
     }
-    if name.len() > HOSTNAME_BYTES_MAX {
-        errors.push(Error::too_long(at, HOSTNAME_BYTES_MAX));
+    if spec.host_network().get() {
+        errors.forbidden(name, "may not be specified when hostNetwork is true");
     }
-    add_invalid_per_message(errors, at, name, names::dns1123_subdomain_errors(name));
+    if name.get().len() > HOSTNAME_BYTES_MAX {
+        errors.too_long(name, HOSTNAME_BYTES_MAX);
+    }
+    errors.check_text(name, dns1123_subdomain_errors);
 }
 
-fn validate_preemption_policy(errors: &mut Errors, at: &Path, spec: &Value) {
-    if let Some(p) = get(spec, &["preemptionPolicy"]).and_then(Value::as_str)
-        && !["PreemptLowerPriority", "Never"].contains(&p)
-    {
-        let supported = ["PreemptLowerPriority", "Never"];
-        errors.push(Error::not_supported(
-            &at.child("preemptionPolicy"),
-            p,
-            &supported,
-        ));
-    }
-}
-
-fn validate_dns(errors: &mut Errors, at: &Path, spec: &Value) {
-    let is_policy_none = text(spec, &["dnsPolicy"]) == "None";
-    let at = at.child("dnsConfig");
-    let Some(config) = get_non_null(spec, "dnsConfig") else {
-        if is_policy_none {
-            errors.push(Error::required(
-                &at,
-                "must provide `dnsConfig` when `dnsPolicy` is None",
-            ));
+fn validate_dns(errors: &mut Errors, spec: Field<'_, PodSpec>) {
+    let config = spec.dns_config();
+    let servers = config.nameservers();
+    if spec.dns_policy().is(DNSPolicy::None) && servers.is_empty() {
+        if !config.is_set() {
+            return errors.required(config, "must provide `dnsConfig` when `dnsPolicy` is None");
         }
-        return;
-    };
-    let servers = list(config, &["nameservers"]);
-    if is_policy_none && servers.is_empty() {
         let why = "must provide at least one DNS nameserver when `dnsPolicy` is None";
-        errors.push(Error::required(&at.child("nameservers"), why));
+        return errors.required(servers, why);
     }
     if servers.len() > NAMESERVERS_MAX {
-        let why = format!("must not have more than {NAMESERVERS_MAX} nameservers");
-        errors.push(Error::invalid(
-            &at.child("nameservers"),
-            servers.to_vec(),
-            why,
-        ));
+        errors.invalid(servers, format!("must not have more than {NAMESERVERS_MAX} nameservers"));
     }
-    for (i, s) in servers.iter().filter_map(Value::as_str).enumerate() {
-        validate_ip(errors, &at.child("nameservers").index(i), s);
+    for server in servers.iter() {
+        validate_ip(errors, server);
     }
-    let searches = list(config, &["searches"]);
+    let searches = config.searches();
     if searches.len() > SEARCHES_MAX {
-        let why = format!("must not have more than {SEARCHES_MAX} search paths");
-        errors.push(Error::invalid(
-            &at.child("searches"),
-            searches.to_vec(),
-            why,
-        ));
+        errors.invalid(searches, format!("must not have more than {SEARCHES_MAX} search paths"));
     }
-    let bytes: usize = searches
-        .iter()
-        .filter_map(Value::as_str)
-        .map(|s| s.len() + 1)
-        .sum();
-    if bytes > SEARCH_BYTES_MAX + 1 {
-        let why = format!(
-            "must not have more than {SEARCH_BYTES_MAX} characters (including spaces) in the search list"
-        );
-        errors.push(Error::invalid(
-            &at.child("searches"),
-            searches.to_vec(),
-            why,
-        ));
+    if searches.texts().map(|s| s.len() + 1).sum::<usize>() > SEARCH_BYTES_MAX + 1 {
+        let why = "characters (including spaces) in the search list";
+        errors.invalid(searches, format!("must not have more than {SEARCH_BYTES_MAX} {why}"));
     }
-    for (i, s) in searches.iter().filter_map(Value::as_str).enumerate() {
-        if s != "." {
-            let domain = s.strip_suffix('.').unwrap_or(s);
-            add_invalid_per_message(
-                errors,
-                &at.child("searches").index(i),
-                domain,
-                names::dns1123_subdomain_with_underscores(domain),
-            );
+    for search in searches.iter().filter(|search| search.get() != ".") {
+        let domain = search.get().strip_suffix('.').unwrap_or(search.get());
+        for why in dns1123_subdomain_with_underscores(domain) {
+            errors.invalid_showing(search, domain, why);
         }
     }
-    for (i, o) in list(config, &["options"]).iter().enumerate() {
-        if text(o, &["name"]).is_empty() {
-            // Upstream reports the item of the list, although the error is about the option.
-            errors.push(Error::required(
-                &at.child("options").index(i),
-                "must not be empty",
-            ));
-        }
+    for option in config.options().iter().filter(|o| o.name().is_empty()) {
+        errors.required(option, "must not be empty");
     }
 }
 
@@ -314,14 +191,16 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+use crate::testing::cases::errors_at;
+use serde_json::Value;
+use crate::pod_spec::defaults::default_pod_spec;
+use crate::validation::workload::validate_runs_forever;
     use crate::testing::error_paths;
 
     fn error_fields(mut spec: Value) -> Vec<String> {
         spec["containers"] = json!([{"name": "c", "image": "i"}]);
-        super::super::default_pod_spec(&mut spec);
-        let mut e = Errors::new();
-        validate_pod_spec(&mut e, &Path::new("spec"), &spec);
-        error_paths(&e)
+        default_pod_spec(PodSpec::of_mut(&mut spec));
+error_paths(&errors_at("spec", &spec, |e, spec| validate_pod_spec(e, spec, None)))
     }
 
     #[test]
@@ -392,16 +271,8 @@ mod tests {
     #[test]
     fn the_workload_limits_the_restart_policy() {
         let mut t = json!({"spec": {"containers": [{"name": "c", "image": "i"}], "restartPolicy": "Never"}});
-        super::super::default_pod_spec(&mut t["spec"]);
-        let mut e = Errors::new();
-        validate_pod_template(
-            &mut e,
-            &Path::new("t"),
-            &t,
-            PodTemplateRules {
-                restart_policies: &["Always"],
-            },
-        );
+        default_pod_spec(PodSpec::of_mut(&mut t["spec"]));
+let e = errors_at("t", &t, |e, t| { validate_pod_template(e, t); validate_runs_forever(e, t, "ReplicaSet"); });
         assert_eq!(error_paths(&e), ["t.spec.restartPolicy"]);
     }
 }

@@ -1,277 +1,149 @@
-//! Validation of the volumes in a pod spec. Part of the API server; no I/O.
+//! Validation of the volumes in a pod spec.
 
-pub(crate) mod ephemeral;
-pub(crate) mod projected;
+pub(crate) mod files;
+pub(crate) mod storage;
 
 use std::collections::HashSet;
 
-use kontiki_api::field::{Error, Path};
-use kontiki_api::names;
-use kontiki_api::object::{int, list, text};
-use serde_json::Value;
+use kontiki_api::names::{dns1123_label_errors, dns1123_subdomain_errors};
+use kontiki_model::core_v1::{CSIVolumeSource, PersistentVolumeClaimTemplate, Volume};
+use kontiki_model::meta_v1::ObjectMeta;
+use kontiki_model::{Field, Json, List, Map, Report};
 
-use super::env::{validate_field_ref, validate_volume_resource_field_ref};
-use crate::fields::get_non_null;
-use crate::validation::{
-    Errors, add_invalid_per_message, not_supported_in_given_order, validate_local_descending_path,
-    validate_path_no_backsteps,
-};
+use crate::validation::Errors;
+use crate::validation::checks::{Checks, OneOf};
+use crate::validation::labels::validate_template_metadata;
+use crate::validation::pvc_spec::validate_claim_spec;
+use crate::validation::seen::Seen;
+use crate::validation::values::validate_local_descending_path;
 
-/// The volume sources in upstream's order of validation.
-const SOURCES: [&str; 30] = [
-    "emptyDir",
-    "hostPath",
-    "gitRepo",
-    "gcePersistentDisk",
-    "awsElasticBlockStore",
-    "secret",
-    "nfs",
-    "iscsi",
-    "glusterfs",
-    "flocker",
-    "persistentVolumeClaim",
-    "rbd",
-    "cinder",
-    "cephfs",
-    "quobyte",
-    "downwardAPI",
-    "fc",
-    "flexVolume",
-    "configMap",
-    "azureFile",
-    "vsphereVolume",
-    "photonPersistentDisk",
-    "portworxVolume",
-    "azureDisk",
-    "storageos",
-    "projected",
-    "scaleIO",
-    "csi",
-    "ephemeral",
-    "image",
-];
-const HOST_PATH_TYPES: [&str; 8] = [
-    "",
-    "BlockDevice",
-    "CharDevice",
-    "Directory",
-    "DirectoryOrCreate",
-    "File",
-    "FileOrCreate",
-    "Socket",
-];
-/// The fields of a pod that downward API volumes can project.
-const DOWNWARD_API_FIELDS: [&str; 5] = [
-    "metadata.annotations",
-    "metadata.labels",
-    "metadata.name",
-    "metadata.namespace",
-    "metadata.uid",
-];
-const MODE_RANGE_MESSAGE: &str = "must be a number between 0 and 0777 (octal), both inclusive";
+/// The names of the volumes that containers can refer to.
+pub(super) struct VolumeNames<'a> {
+    pub(super) valid: Seen<&'a str>,
+    /// The valid volumes that can be block devices.
+    pub(super) claims: Seen<&'a str>,
+}
 
-/// Validates the volumes of a pod, and returns the names of the valid ones, which mounts may refer
-/// to.
+/// `pod` is the metadata of a pod, and `None` for a template.
 pub(super) fn validate_volumes<'a>(
     errors: &mut Errors,
-    at: &Path,
-    volumes: &'a [Value],
-) -> HashSet<&'a str> {
-    let mut seen = HashSet::with_capacity(volumes.len());
-    for (i, volume) in volumes.iter().enumerate() {
-        let at = at.index(i);
+    volumes: Field<'a, List<Volume>>,
+    pod: Option<Field<'_, ObjectMeta>>,
+) -> VolumeNames<'a> {
+    let mut names = VolumeNames { valid: Seen::new(), claims: Seen::new() };
+    let pod_name = pod.map_or("", |pod| pod.name().get());
+    let mut created_claims = HashSet::new();
+    for volume in volumes.iter() {
         let earlier_errors = errors.len();
-        validate_volume(errors, &at, volume);
-        let name = text(volume, &["name"]);
-        if name.is_empty() {
-            errors.push(Error::required(&at.child("name"), ""));
-        } else {
-            add_invalid_per_message(
-                errors,
-                &at.child("name"),
-                name,
-                names::dns1123_label_errors(name),
-            );
+        validate_source(errors, volume, pod.is_some());
+        let name = volume.name();
+        if volume.ephemeral().is_set() && !pod_name.is_empty() && !name.is_empty() {
+            let claim = format!("{pod_name}-{}", name.get());
+            for why in dns1123_subdomain_errors(&claim) {
+                errors.invalid(name, format!("PVC name {claim:?}: {why}"));
+            }
+            created_claims.insert(claim);
         }
-        if seen.contains(name) {
-            errors.push(Error::duplicate(&at.child("name"), name));
+        errors.check_required_text(name, dns1123_label_errors);
+        if names.valid.contains(name.get()) {
+            errors.duplicate(name);
         }
         if errors.len() == earlier_errors {
-            seen.insert(name);
-        }
-    }
-    seen
-}
-
-fn validate_volume(errors: &mut Errors, at: &Path, volume: &Value) {
-    let mut found = 0;
-    for key in SOURCES {
-        let Some(s) = get_non_null(volume, key) else {
-            continue;
-        };
-        found += 1;
-        let at = at.child(key);
-        if found > 1 {
-            errors.push(Error::forbidden(
-                &at,
-                "may not specify more than 1 volume type",
-            ));
-            continue;
-        }
-        validate_volume_source(errors, &at, key, s);
-    }
-    if found == 0 {
-        errors.push(Error::required(at, "must specify a volume type"));
-    }
-}
-
-fn validate_volume_source(errors: &mut Errors, at: &Path, key: &str, source: &Value) {
-    let mut require = |keys: &[&str]| {
-        errors.extend(
-            keys.iter()
-                .filter(|k| text(source, &[k]).is_empty())
-                .map(|k| Error::required(&at.child(k), "")),
-        );
-    };
-    match key {
-        "hostPath" => validate_host_path(errors, at, source),
-        "secret" => {
-            require(&["secretName"]);
-            validate_key_to_path(errors, at, source);
-        }
-        "configMap" => {
-            require(&["name"]);
-            validate_key_to_path(errors, at, source);
-        }
-        "persistentVolumeClaim" => require(&["claimName"]),
-        "nfs" => {
-            require(&["server", "path"]);
-            let path = text(source, &["path"]);
-            if !path.is_empty() && !path.starts_with('/') {
-                errors.push(Error::invalid(
-                    &at.child("path"),
-                    path,
-                    "must be an absolute path",
-                ));
+            names.valid.insert(name.get());
+            if volume.persistent_volume_claim().is_set() || volume.ephemeral().is_set() {
+                names.claims.insert(name.get());
             }
         }
-        "iscsi" => validate_iscsi(errors, at, source),
-        "downwardAPI" => {
-            validate_file_mode(errors, at, source, "defaultMode");
-            validate_downward_api(errors, &at.child("items"), list(source, &["items"]));
+    }
+    for claim in volumes.iter().map(|v| v.persistent_volume_claim().claim_name()) {
+        if created_claims.contains(claim.get()) {
+            let why = "must not reference a PVC that gets created for an ephemeral volume";
+            errors.invalid(claim, why);
         }
-        "projected" => projected::validate(errors, at, source),
-        "csi" => require(&["driver"]),
-        "ephemeral" => ephemeral::validate(errors, at, source),
-        _ => {}
     }
+    names
 }
 
-/// Validates a `hostPath` of a pod or of a PersistentVolume.
-pub(crate) fn validate_host_path(errors: &mut Errors, at: &Path, source: &Value) {
-    let path = text(source, &["path"]);
-    if path.is_empty() {
-        return errors.push(Error::required(&at.child("path"), ""));
-    }
-    validate_path_no_backsteps(errors, &at.child("path"), path);
-    let kind = text(source, &["type"]);
-    if !HOST_PATH_TYPES.contains(&kind) {
-        errors.push(not_supported_in_given_order(
-            &at.child("type"),
-            kind,
-            &HOST_PATH_TYPES,
-        ));
-    }
-}
-
-fn validate_iscsi(errors: &mut Errors, at: &Path, source: &Value) {
-    if text(source, &["targetPortal"]).is_empty() {
-        errors.push(Error::required(&at.child("targetPortal"), ""));
-    }
-    let iqn = text(source, &["iqn"]);
-    if iqn.is_empty() {
-        errors.push(Error::required(&at.child("iqn"), ""));
-    } else if !["iqn", "eui", "naa"].iter().any(|p| iqn.starts_with(p)) {
-        errors.push(Error::invalid(
-            &at.child("iqn"),
-            iqn,
-            "must be valid format starting with iqn, eui, or naa",
-        ));
-    }
-    let lun = int(source, &["lun"]).unwrap_or_default();
-    if !(0..=255).contains(&lun) {
-        errors.push(Error::invalid(
-            &at.child("lun"),
-            lun,
-            "must be between 0 and 255, inclusive",
-        ));
-    }
-}
-
-fn validate_file_mode(errors: &mut Errors, at: &Path, source: &Value, key: &str) {
-    if let Some(n) = int(source, &[key])
-        && !(0..=0o777).contains(&n)
-    {
-        errors.push(Error::invalid(&at.child(key), n, MODE_RANGE_MESSAGE));
-    }
-}
-
-/// Validates the mapping of keys of a ConfigMap or Secret to files.
-fn validate_key_to_path(errors: &mut Errors, at: &Path, source: &Value) {
-    validate_file_mode(errors, at, source, "defaultMode");
-    for (i, item) in list(source, &["items"]).iter().enumerate() {
-        let at = at.child("items").index(i);
-        if text(item, &["key"]).is_empty() {
-            errors.push(Error::required(&at.child("key"), ""));
+/// Checks the sources in upstream's order, which decides the one that is refused.
+fn validate_source(errors: &mut Errors, volume: Field<'_, Volume>, is_pod: bool) {
+    let mut sources = OneOf::new(errors, "volume");
+    sources.check(volume.empty_dir(), |errors, source| {
+        if source.size_limit().get().is_negative() {
+            let why = "SizeLimit field must be a valid resource quantity";
+            errors.forbidden(source.size_limit(), why);
         }
-        validate_file_path(errors, &at, item);
-        validate_file_mode(errors, &at, item, "mode");
-    }
-}
-
-fn validate_file_path(errors: &mut Errors, at: &Path, item: &Value) {
-    let path = text(item, &["path"]);
-    if path.is_empty() {
-        return errors.push(Error::required(&at.child("path"), ""));
-    }
-    validate_local_descending_path(errors, &at.child("path"), path);
-    if path.starts_with("..") && path.split('/').next() != Some("..") {
-        errors.push(Error::invalid(
-            &at.child("path"),
-            path,
-            "must not start with '..'",
-        ));
-    }
-}
-
-fn validate_downward_api(errors: &mut Errors, at: &Path, items: &[Value]) {
-    for (i, item) in items.iter().enumerate() {
-        let at = at.index(i);
-        validate_file_path(errors, &at, item);
-        match (
-            get_non_null(item, "fieldRef"),
-            get_non_null(item, "resourceFieldRef"),
-        ) {
-            (Some(f), other) => {
-                validate_field_ref(errors, &at.child("fieldRef"), f, &DOWNWARD_API_FIELDS);
-                if other.is_some() {
-                    errors.push(Error::invalid(
-                        &at,
-                        "resource",
-                        "fieldRef and resourceFieldRef can not be specified simultaneously",
-                    ));
-                }
-            }
-            (None, Some(r)) => {
-                validate_volume_resource_field_ref(errors, &at.child("resourceFieldRef"), r);
-            }
-            (None, None) => errors.push(Error::required(
-                &at.child("fieldRef"),
-                "one of fieldRef and resourceFieldRef is required",
-            )),
+    });
+    sources.check(volume.host_path(), storage::validate_host_path);
+    sources.check(volume.git_repo(), |errors, source| {
+        errors.check_not_empty(source.repository());
+        validate_local_descending_path(errors, source.directory());
+    });
+    sources.check(volume.gce_persistent_disk(), |errors, _| storage::validate_gce_disk(errors, volume.cast()));
+    sources.check(volume.aws_elastic_block_store(), storage::validate_aws_disk);
+    sources.check(volume.secret(), |errors, source| {
+        errors.check_not_empty(source.secret_name());
+        files::validate_keys(errors, source.default_mode(), source.items());
+    });
+    sources.check(volume.nfs(), storage::validate_nfs);
+    sources.check(volume.iscsi(), storage::validate_iscsi);
+    sources.check(volume.glusterfs(), storage::validate_glusterfs);
+    sources.check(volume.flocker(), storage::validate_flocker);
+    sources.check(volume.persistent_volume_claim(), |errors, source| {
+        errors.check_not_empty(source.claim_name());
+    });
+    sources.check(volume.rbd(), storage::validate_rbd);
+    sources.check(volume.cinder(), storage::validate_cinder);
+    sources.check_misnamed(volume.cephfs(), (volume, "cephFS"), storage::validate_cephfs);
+    sources.check(volume.quobyte(), storage::validate_quobyte);
+    sources.check_misnamed(volume.downward_api(), (volume, "downwarAPI"), files::validate_downward_api);
+    sources.check(volume.fc(), storage::validate_fibre_channel);
+    sources.check(volume.flex_volume(), storage::validate_flex_volume);
+    sources.check(volume.config_map(), |errors, source| {
+        errors.check_not_empty(source.name());
+        files::validate_keys(errors, source.default_mode(), source.items());
+    });
+    sources.check(volume.azure_file(), storage::validate_azure_file);
+    storage::check_cloud_disks(&mut sources, volume.volume_source());
+    sources.check(volume.storageos(), storage::validate_storageos);
+    sources.check(volume.projected(), files::validate_projected);
+    sources.check(volume.scale_io(), storage::validate_scale_io);
+    sources.check(volume.csi(), validate_csi);
+    sources.check(volume.ephemeral(), |errors, source| validate_claim_template(errors, source.volume_claim_template()));
+    sources.check(volume.image(), |errors, source| {
+        if is_pod {
+            errors.check_not_empty(source.reference());
         }
-        validate_file_mode(errors, &at, item, "mode");
+        errors.check_required_known(source.pull_policy());
+    });
+    sources.finish(volume);
+    storage::validate_iscsi_name_length(errors, volume.iscsi(), volume.name().get(), volume.name());
+}
+
+fn validate_csi(errors: &mut Errors, source: Field<'_, CSIVolumeSource>) {
+    storage::validate_csi_driver_name(errors, source.driver());
+    let secret = source.node_publish_secret_ref();
+    if secret.is_set() && errors.check_not_empty(secret.name()) {
+        errors.check_text(secret.reported_as(source).name(), dns1123_subdomain_errors);
     }
+}
+
+/// Validates the claim of an ephemeral volume, whose metadata can have only labels and annotations.
+fn validate_claim_template(errors: &mut Errors, template: Field<'_, PersistentVolumeClaimTemplate>) {
+    if !template.is_set() {
+        return errors.required(template, "");
+    }
+    let metadata = template.metadata();
+    validate_template_metadata(errors, metadata);
+    for (key, field) in metadata.cast::<Map<Json>>().iter() {
+        // Go clients send zero values, such as `creationTimestamp: null`.
+        let is_zero = field.equals(Field::unset()) || (key == "generation" && metadata.generation().get() == 0);
+        if !is_zero && !matches!(key, "labels" | "annotations") {
+            // Upstream derives the name from that of the Go field.
+            let path = metadata.error_path().child(if key == "uid" { "uID" } else { key });
+            errors.forbidden(field.reported_at(&path), "cannot be set");
+        }
+    }
+    validate_claim_spec(errors, template.spec());
 }
 
 #[cfg(test)]
@@ -279,20 +151,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+use crate::testing::cases::errors_at;
+use serde_json::Value;
     use crate::testing::error_paths;
 
     fn error_fields(volumes: Value) -> Vec<String> {
-        let mut e = Errors::new();
-        validate_volumes(&mut e, &Path::new("v"), volumes.as_array().expect("a list"));
-        error_paths(&e)
+        error_paths(&errors_at("v", &volumes, |e, v| { validate_volumes(e, v, None); }))
     }
 
     #[test]
     fn invalid_volumes_cannot_be_mounted() {
         let volumes = json!([{"name": "a", "emptyDir": {}}, {"name": "b", "emptyDir": {}, "hostPath": {"path": "/"}}]);
-        let mut e = Errors::new();
-        let names = validate_volumes(&mut e, &Path::new("v"), volumes.as_array().expect("a list"));
-        assert_eq!(names, HashSet::from(["a"]));
+        let e = errors_at("v", &volumes, |e, volumes| { let names = validate_volumes(e, volumes, None); assert!(names.valid.contains("a") && !names.valid.contains("b")); });
         assert_eq!(error_paths(&e), ["v[1].hostPath"]);
     }
 

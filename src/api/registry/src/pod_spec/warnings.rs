@@ -1,22 +1,27 @@
-//! Warnings for pods and pod templates that are valid but probably contain a mistake. Part of the
-//! API server; no I/O.
+//! Warnings for pods and pod templates that are valid but probably contain a mistake.
 
-use std::collections::HashSet;
-
-use kontiki_api::field::Path;
-use kontiki_api::object::{get, int, list, name, text};
-use kontiki_api::{Quantity, names};
-use serde_json::Value;
-
-use crate::validation::node_labels::{deprecated_label_warnings, node_label_deprecation};
-
+mod overlaps;
 mod ports;
 
-const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
-const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
+use kontiki_api::names::{dns1123_label_errors, label_value_errors};
+use kontiki_api::well_known::{
+    APP_ARMOR_ANNOTATION_PREFIX, CONTAINER_SECCOMP_ANNOTATION_PREFIX, POD_SECCOMP_ANNOTATION,
+};
+use kontiki_model::core_v1::{EnvVar, OSName, Pod, PodSpec, PodTemplateSpec, ResourceName, VolumeSource};
+use kontiki_model::meta_v1::ObjectMeta;
+use kontiki_model::{Enum, Field, Json, List, Map, Quantity};
+use serde_json::Value;
+
+use super::affinity::pod_affinities;
+use super::all_containers;
+use super::annotations::app_armor_field;
+use crate::validation::network::ip_warning;
+use crate::validation::node_labels::{add_node_label_warning, node_label_deprecation};
+use crate::validation::pvc_spec::add_claim_warnings;
+use crate::validation::seen::Seen;
+use crate::validation::warnings::{Warn, add_fractional_byte_warning};
+
 const NO_SELECTOR: &str = "a null labelSelector results in matching no pod";
-const DNS_LABEL: &str = "which can result in surprising behavior; a DNS label is recommended";
-const CONTAINER_LIST_FIELDS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
 /// Annotations without an effect.
 const NON_FUNCTIONAL_ANNOTATIONS: [(&str, &str); 3] = [
@@ -34,278 +39,207 @@ const NON_FUNCTIONAL_ANNOTATIONS: [(&str, &str); 3] = [
     ),
 ];
 
-/// Types of volumes that no kubelet mounts any more.
-const REMOVED_VOLUME_TYPES: [(&str, &str); 9] = [
-    (
-        "photonPersistentDisk",
-        "deprecated in v1.11, non-functional in v1.16+",
-    ),
-    (
-        "gitRepo",
-        "deprecated in v1.11, and disabled by default in v1.33+",
-    ),
-    ("scaleIO", "deprecated in v1.16, non-functional in v1.22+"),
-    ("flocker", "deprecated in v1.22, non-functional in v1.25+"),
-    ("storageos", "deprecated in v1.22, non-functional in v1.25+"),
-    ("quobyte", "deprecated in v1.22, non-functional in v1.25+"),
-    ("glusterfs", "deprecated in v1.25, non-functional in v1.26+"),
-    ("cephfs", "deprecated in v1.28, non-functional in v1.31+"),
-    ("rbd", "deprecated in v1.28, non-functional in v1.31+"),
-];
-
-/// The reason why a volume type is no longer supported; empty if it is supported.
-pub(crate) fn volume_type_removal_reason(kind: &str) -> &'static str {
-    let found = REMOVED_VOLUME_TYPES
-        .iter()
-        .find(|(removed, _)| *removed == kind);
-    found.map_or("", |(_, why)| why)
-}
-
 /// The warnings for a new pod.
-pub(crate) fn pod_warnings(pod: &Value) -> Vec<String> {
-    let mut out = name_warnings(pod, "the Pod's hostname");
-    out.extend(spec_and_annotation_warnings(&Path::root(), pod));
+pub(crate) fn pod_warnings(pod: Field<'_, Pod>) -> Vec<String> {
+    let mut out = name_warnings(pod.metadata(), "the Pod's hostname");
+    add_warnings(&mut out, pod.cast(), true);
     out
 }
 
-/// The warnings for a workload with a pod template at this path. An update that does not change the
-/// spec has no warnings.
-pub(crate) fn template_warnings(at: &[&str], new: &Value, old: Option<&Value>) -> Vec<String> {
-    let generation = |o: &Value| int(o, &["metadata", "generation"]);
-    let is_unchanged = old.is_some_and(|old| generation(old) == generation(new));
-    let Some(template) = get(new, at).filter(|t| t.is_object() && !is_unchanged) else {
-        return Vec::new();
-    };
-    let path = at.iter().fold(Path::root(), |path, key| path.child(key));
-    spec_and_annotation_warnings(&path, template)
+/// Whether an update leaves the spec of a workload as it is. It has no warnings then.
+pub(crate) fn is_same_generation(new: &Value, old: Option<&Value>) -> bool {
+    let generation = |object| PodTemplateSpec::of(object).metadata().generation().opt();
+    old.is_some_and(|old| generation(old) == generation(new))
+}
+
+/// The warnings for the pod template of the workload `new`.
+pub(crate) fn template_warnings(template: Field<'_, PodTemplateSpec>, new: &Value, old: Option<&Value>) -> Vec<String> {
+    let mut out = Vec::new();
+    if !is_same_generation(new, old) {
+        add_warnings(&mut out, template, false);
+    }
+    out
 }
 
 /// Like [`template_warnings`], and also warns about the workload's name, which is the prefix of its
 /// pods' names.
 pub(crate) fn template_and_name_warnings(
-    at: &[&str],
+    template: Field<'_, PodTemplateSpec>,
     new: &Value,
     old: Option<&Value>,
 ) -> Vec<String> {
     let mut out = match old {
-        None => name_warnings(new, "Pod names and hostnames"),
+        None => name_warnings(PodTemplateSpec::of(new).metadata(), "Pod names and hostnames"),
         Some(_) => Vec::new(),
     };
-    out.extend(template_warnings(at, new, old));
+    out.extend(template_warnings(template, new, old));
     out
 }
 
-fn name_warnings(object: &Value, used_in: &str) -> Vec<String> {
-    let errors = names::dns1123_label_errors(name(object));
-    let errors = (!errors.is_empty()).then(|| errors.join(" "));
-    let warning =
-        errors.map(|e| format!("metadata.name: this is used in {used_in}, {DNS_LABEL}: [{e}]"));
-    warning.into_iter().collect()
-}
-
-fn spec_and_annotation_warnings(at: &Path, pod: &Value) -> Vec<String> {
+fn name_warnings(metadata: Field<'_, ObjectMeta>, used_in: &str) -> Vec<String> {
     let mut out = Vec::new();
-    let spec = pod.get("spec").unwrap_or(&Value::Null);
-    let path = at.child("spec");
-    let selector = get(spec, &["nodeSelector"]).and_then(Value::as_object);
-    for key in selector.into_iter().flat_map(|s| s.keys()) {
-        let at = path.child("nodeSelector").key(key);
-        out.extend(node_label_deprecation(key).map(|why| format!("{}: {why}", at.as_str())));
-    }
-    add_affinity_warnings(&mut out, &path.child("affinity"), spec);
-    for (i, constraint) in list(spec, &["topologySpreadConstraints"])
-        .iter()
-        .enumerate()
-    {
-        let at = path.child("topologySpreadConstraints").index(i);
-        let key = text(constraint, &["topologyKey"]);
-        let key_at = at.child("topologyKey");
-        out.extend(
-            node_label_deprecation(key).map(|why| format!("{}: {key} is {why}", key_at.as_str())),
-        );
-        if is_missing(constraint, "labelSelector") {
-            out.push(format!(
-                "{}: {NO_SELECTOR}",
-                at.child("labelSelector").as_str()
-            ));
-        }
-    }
-    add_annotation_warnings(&mut out, &at.child("metadata").child("annotations"), pod);
-    for (i, volume) in list(spec, &["volumes"]).iter().enumerate() {
-        let at = path.child("volumes").index(i);
-        for (kind, why) in REMOVED_VOLUME_TYPES
-            .iter()
-            .filter(|(kind, _)| !is_missing(volume, kind))
-        {
-            out.push(format!("{}: {why}", at.child(kind).as_str()));
-        }
-    }
-    add_duplicate_warnings(
-        &mut out,
-        &path.child("hostAliases"),
-        spec,
-        "hostAliases",
-        "ip",
-    );
-    add_duplicate_warnings(
-        &mut out,
-        &path.child("imagePullSecrets"),
-        spec,
-        "imagePullSecrets",
-        "name",
-    );
-    for (i, secret) in list(spec, &["imagePullSecrets"]).iter().enumerate() {
-        if text(secret, &["name"]).is_empty() {
-            let at = path.child("imagePullSecrets").index(i).child("name");
-            out.push(format!("{}: invalid empty name \"\"", at.as_str()));
-        }
-    }
-    let bytes = ["memory", "ephemeral-storage"];
-    let overhead = path.child("overhead");
-    add_fractional_byte_warnings(&mut out, &overhead, spec.get("overhead"), &bytes);
-    for key in CONTAINER_LIST_FIELDS {
-        for (i, c) in list(spec, &[key]).iter().enumerate() {
-            let at = path.child(key).index(i);
-            for side in ["limits", "requests"] {
-                let amounts = get(c, &["resources", side]);
-                let at = at.child("resources").child(side);
-                add_fractional_byte_warnings(&mut out, &at, amounts, &bytes);
-            }
-            add_env_warnings(&mut out, &at.child("env"), list(c, &["env"]));
-        }
-    }
-    ports::add_warnings(&mut out, &path, spec);
-    if int(spec, &["terminationGracePeriodSeconds"]).is_some_and(|n| n < 0) {
-        let at = path.child("terminationGracePeriodSeconds");
-        let why = "must be >= 0; negative values are invalid and will be treated as 1";
-        out.push(format!("{}: {why}", at.as_str()));
+    let errors = dns1123_label_errors(metadata.name().get()).join(" ");
+    if !errors.is_empty() {
+        let advice = "which can result in surprising behavior; a DNS label is recommended";
+        out.warn(metadata.name(), format!("this is used in {used_in}, {advice}: [{errors}]"));
     }
     out
 }
 
-fn is_missing(v: &Value, key: &str) -> bool {
-    v.get(key).is_none_or(Value::is_null)
+fn add_warnings(out: &mut Vec<String>, template: Field<'_, PodTemplateSpec>, is_pod: bool) {
+    let spec = template.spec();
+    add_scheduling_warnings(out, spec);
+    add_annotation_warnings(out, template, is_pod);
+    for volume in spec.volumes().iter() {
+        if volume.git_repo().is_set() {
+            out.warn(volume.git_repo(), "deprecated in v1.11");
+        }
+        for source in [volume.flocker().cast::<Json>(), volume.quobyte().cast()] {
+            if source.is_set() {
+                out.warn(source, "deprecated in v1.22, non-functional in v1.25+");
+            }
+        }
+        add_removed_source_warnings(out, volume.volume_source());
+        add_claim_warnings(out, volume.ephemeral().volume_claim_template().spec());
+        overlaps::add_warnings(out, volume);
+    }
+    add_duplicate_warnings(out, "ip", spec.host_aliases().iter().map(|alias| alias.ip()));
+    let secrets = spec.image_pull_secrets().iter().map(|secret| secret.name());
+    add_duplicate_warnings(out, "name", secrets.clone());
+    for name in secrets.filter(|name| name.is_empty()) {
+        out.warn(name, "invalid empty name \"\"");
+    }
+    add_byte_warnings(out, spec.overhead());
+    for container in all_containers(spec) {
+        add_byte_warnings(out, container.resources().limits());
+        add_byte_warnings(out, container.resources().requests());
+        add_env_warnings(out, container.env());
+    }
+    ports::add_warnings(out, spec);
+    if spec.termination_grace_period_seconds().get() < 0 {
+        let why = "must be >= 0; negative values are invalid and will be treated as 1";
+        out.warn(spec.termination_grace_period_seconds(), why);
+    }
+    let aliases = spec.host_aliases().iter().map(|alias| alias.ip());
+    out.extend(spec.dns_config().nameservers().iter().chain(aliases).filter_map(ip_warning));
 }
 
-fn add_affinity_warnings(out: &mut Vec<String>, at: &Path, spec: &Value) {
-    let node_terms = |key: &[&str]| list(spec, &[&["affinity", "nodeAffinity"], key].concat());
-    let path = at.child("nodeAffinity");
-    let terms = node_terms(&[REQUIRED, "nodeSelectorTerms"]);
-    let required = path.child(REQUIRED).child("nodeSelectorTerms");
-    out.extend(deprecated_label_warnings(&required, terms));
-    for (i, term) in node_terms(&[PREFERRED]).iter().enumerate() {
-        for (j, e) in list(term, &["preference", "matchExpressions"])
-            .iter()
-            .enumerate()
-        {
-            let key = text(e, &["key"]);
-            let at = path.child(PREFERRED).index(i).child("preference");
-            let at = at.child("matchExpressions").index(j).child("key");
-            out.extend(
-                node_label_deprecation(key).map(|why| format!("{}: {key} is {why}", at.as_str())),
-            );
+/// Adds warnings for the sources of pods and PersistentVolumes that no kubelet mounts any more.
+pub(crate) fn add_removed_source_warnings(out: &mut Vec<String>, volume: Field<'_, VolumeSource>) {
+    for (is_set, name, deprecated, removed) in [
+        (volume.cephfs().is_set(), "cephfs", 28, 31),
+        (volume.photon_persistent_disk().is_set(), "photonPersistentDisk", 11, 16),
+        (volume.scale_io().is_set(), "scaleIO", 16, 22),
+        (volume.storageos().is_set(), "storageOS", 22, 25),
+        (volume.glusterfs().is_set(), "glusterfs", 25, 26),
+        (volume.rbd().is_set(), "rbd", 28, 31),
+    ] {
+        if is_set {
+            let why = format!("deprecated in v1.{deprecated}, non-functional in v1.{removed}+");
+            out.warn(volume.reported_at(&volume.error_path().child(name)), why);
         }
     }
-    for kind in ["podAffinity", "podAntiAffinity"] {
-        for rule in [REQUIRED, PREFERRED] {
-            for (i, term) in list(spec, &["affinity", kind, rule]).iter().enumerate() {
-                let at = at.child(kind).child(rule).index(i);
-                let (at, term) = match term.get("podAffinityTerm") {
-                    Some(inner) => (at.child("podAffinityTerm"), inner),
-                    None => (at, term),
-                };
-                if is_missing(term, "labelSelector") {
-                    out.push(format!(
-                        "{}: {NO_SELECTOR}",
-                        at.child("labelSelector").as_str()
-                    ));
-                }
+}
+
+fn add_scheduling_warnings(out: &mut Vec<String>, spec: Field<'_, PodSpec>) {
+    for (key, label) in spec.node_selector().iter() {
+        if let Some(why) = node_label_deprecation(key) {
+            out.warn(label, why);
+        }
+    }
+    let node = spec.affinity().node_affinity();
+    let required = node.required_during_scheduling_ignored_during_execution().node_selector_terms();
+    for expression in required.iter().flat_map(|term| term.match_expressions().iter()) {
+        add_node_label_warning(out, expression.key());
+    }
+    let preferred = node.preferred_during_scheduling_ignored_during_execution().iter();
+    for expression in preferred.flat_map(|term| term.preference().match_expressions().iter()) {
+        add_node_label_warning(out, expression.key());
+        for value in expression.values().iter() {
+            for why in label_value_errors(value.get()) {
+                out.warn(value, format!("{} is invalid, {why}", value.get()));
             }
         }
     }
+    for pod in pod_affinities(spec.affinity()) {
+        let required = pod.required_during_scheduling_ignored_during_execution().iter();
+        let preferred = pod.preferred_during_scheduling_ignored_during_execution().iter();
+        for term in required.chain(preferred.map(|term| term.pod_affinity_term())) {
+            if !term.label_selector().is_set() {
+                out.warn(term.label_selector(), NO_SELECTOR);
+            }
+        }
+    }
+    for constraint in spec.topology_spread_constraints().iter() {
+        add_node_label_warning(out, constraint.topology_key());
+        if !constraint.label_selector().is_set() {
+            out.warn(constraint.label_selector(), NO_SELECTOR);
+        }
+    }
 }
 
-fn add_annotation_warnings(out: &mut Vec<String>, at: &Path, pod: &Value) {
+fn add_annotation_warnings(out: &mut Vec<String>, template: Field<'_, PodTemplateSpec>, is_pod: bool) {
     const SECCOMP: &str = "non-functional in v1.27+; use the \"seccompProfile\" field instead";
-    let has_annotation = |key: &str| get(pod, &["metadata", "annotations", key]).is_some();
-    let mut add = |key: &str, why: &str| out.push(format!("{}: {why}", at.key(key).as_str()));
-    for (key, why) in NON_FUNCTIONAL_ANNOTATIONS
-        .iter()
-        .filter(|(key, _)| has_annotation(key))
-    {
-        add(key, why);
+    let annotations = template.metadata().annotations();
+    if annotations.is_empty() {
+        return;
     }
-    let has_profile =
-        |v: &Value| get(v, &["securityContext", "seccompProfile"]).is_some_and(Value::is_object);
-    let pod_annotation = "seccomp.security.alpha.kubernetes.io/pod";
-    if has_annotation(pod_annotation) && !pod.get("spec").is_some_and(has_profile) {
-        add(pod_annotation, SECCOMP);
+    let mut warn_if_set = |key: &str, why: &str| {
+        if let Some(annotation) = annotations.entry(key).present() {
+            out.warn(annotation, why);
+        }
+    };
+    for (key, why) in NON_FUNCTIONAL_ANNOTATIONS {
+        warn_if_set(key, why);
     }
-    let containers = CONTAINER_LIST_FIELDS
-        .iter()
-        .flat_map(|key| list(pod, &["spec", key]));
-    for c in containers.filter(|c| !has_profile(c)) {
-        let key = format!(
-            "container.seccomp.security.alpha.kubernetes.io/{}",
-            text(c, &["name"])
-        );
-        if has_annotation(&key) {
-            add(&key, SECCOMP);
+    let spec = template.spec();
+    if !spec.security_context().seccomp_profile().is_set() {
+        warn_if_set(POD_SECCOMP_ANNOTATION, SECCOMP);
+    }
+    for container in all_containers(spec) {
+        let name = container.name().get();
+        let context = container.security_context();
+        if !context.seccomp_profile().is_set() {
+            warn_if_set(&format!("{CONTAINER_SECCOMP_ANNOTATION_PREFIX}{name}"), SECCOMP);
+        }
+        let key = format!("{APP_ARMOR_ANNOTATION_PREFIX}{name}");
+        let of_pod = spec.security_context().app_armor_profile().json();
+        let is_inherited = of_pod.is_some() && of_pod == app_armor_field(annotations.entry(&key).get()).as_ref();
+        // The creation of a pod has copied the annotation to the field by now.
+        let is_needed = match is_pod {
+            true => !spec.os().name().is(OSName::Windows),
+            false => !context.app_armor_profile().is_set(),
+        };
+        if is_needed && !is_inherited {
+            warn_if_set(&key, "deprecated since v1.30; use the \"appArmorProfile\" field instead");
         }
     }
 }
 
-/// Adds a warning for each list item that has the same value for `key` as an earlier item.
-fn add_duplicate_warnings(out: &mut Vec<String>, at: &Path, spec: &Value, items: &str, key: &str) {
-    let mut seen = HashSet::new();
-    for (i, item) in list(spec, &[items]).iter().enumerate() {
-        let value = text(item, &[key]);
-        if !seen.insert(value) {
-            out.push(format!(
-                "{}: duplicate {key} {value:?}",
-                at.index(i).child(key).as_str()
-            ));
-        }
+fn add_duplicate_warnings<'a>(out: &mut Vec<String>, noun: &str, fields: impl Iterator<Item = Field<'a, str>>) {
+    let mut seen = Seen::new();
+    for field in fields.filter(|field| !seen.insert(field.get())) {
+        out.warn(field, format!("duplicate {noun} {:?}", field.get()));
     }
 }
 
-/// Adds a warning for each of these byte quantities that is not a whole number.
-pub(crate) fn add_fractional_byte_warnings(
-    out: &mut Vec<String>,
-    at: &Path,
-    amounts: Option<&Value>,
-    resources: &[&str],
-) {
-    for key in resources {
-        let amount = amounts.and_then(|a| a.get(*key)?.as_str()?.parse::<Quantity>().ok());
-        if let Some(q) = amount.filter(|q| !q.is_integer()) {
-            let why = "is invalid, must be an integer";
-            out.push(format!(
-                "{}: fractional byte value \"{q}\" {why}",
-                at.key(key).as_str()
-            ));
-        }
+fn add_byte_warnings(out: &mut Vec<String>, amounts: Field<'_, Map<Quantity>>) {
+    for resource in [ResourceName::Memory, ResourceName::EphemeralStorage] {
+        add_fractional_byte_warning(out, amounts.entry(resource.as_str()));
     }
 }
 
 /// Adds a warning for each environment variable that overrides an earlier definition without
 /// referring to it.
-fn add_env_warnings(out: &mut Vec<String>, at: &Path, env: &[Value]) {
-    let mut seen = HashSet::new();
-    for (i, variable) in env.iter().enumerate() {
-        let name = text(variable, &["name"]);
-        if seen.insert(name) {
-            continue;
-        }
-        let (value, earlier) = (text(variable, &["value"]), format!("$({name})"));
-        let extends =
-            is_missing(variable, "valueFrom") && value != earlier && value.contains(&earlier);
-        if !extends {
+fn add_env_warnings(out: &mut Vec<String>, env: Field<'_, List<EnvVar>>) {
+    let mut seen = Seen::new();
+    for variable in env.iter().filter(|variable| !seen.insert(variable.name().get())) {
+        let name = variable.name().get();
+        let value = variable.value().get();
+        let earlier = format!("$({name})");
+        if variable.value_from().is_set() || value == earlier || !value.contains(&earlier) {
             let why = "which may be dropped when using apply";
-            out.push(format!(
-                "{}: hides previous definition of {name:?}, {why}",
-                at.index(i).as_str()
-            ));
+            out.warn(variable, format!("hides previous definition of {name:?}, {why}"));
         }
     }
 }
@@ -315,6 +249,9 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+use kontiki_model::apps_v1::Deployment;
+
+const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
     #[test]
     fn probable_mistakes_are_named_with_their_field() {
@@ -327,7 +264,7 @@ mod tests {
             "containers": [container], "imagePullSecrets": [{"name": "s"}, {"name": "s"}],
             "affinity": {"podAntiAffinity": {REQUIRED: rule}}, "volumes": [{"name": "v", "rbd": {}}],
         }});
-        let found = pod_warnings(&pod);
+        let found = pod_warnings(Pod::of(&pod));
         let fields: Vec<&str> = found.iter().filter_map(|w| w.split(": ").next()).collect();
         assert_eq!(
             fields,
@@ -351,7 +288,8 @@ mod tests {
             json!({"metadata": {"name": "d", "generation": generation}, "spec": {"template": template}})
         };
         let warnings_of = |old: Option<&Value>| {
-            template_and_name_warnings(&["spec", "template"], &deployment(2), old)
+            let new = deployment(2);
+template_and_name_warnings(Deployment::of(&new).spec().template(), &new, old)
         };
         let warning = "spec.template.spec.nodeSelector[beta.kubernetes.io/os]: deprecated since v1.14; use \"kubernetes.io/os\" instead";
         assert_eq!(warnings_of(None), [warning]);

@@ -1,18 +1,18 @@
-//! The API server's strategy for PodDisruptionBudgets: validation and table columns. No I/O.
+//! The strategy for PodDisruptionBudgets: validation and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, map_mut, text};
+use kontiki_model::policy_v1;
 use serde_json::{Value, json};
 
-use crate::fields::{copy_field_from_old, get_non_null};
-use crate::printers::{AGE, Column, NAME, integer_cell, row_with_name_and_age, string_column};
+use crate::printers::cells::int_or_string_cell;
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
-use crate::validation::workload::validate_status_counts;
-use crate::validation::{
-    Errors, invalid_with_go_value, validate_at_most_100_percent, validate_int_or_percent,
-    validate_label_selector,
-};
+use crate::validation::checks::Checks;
+use crate::validation::conditions::validate_conditions;
+use crate::validation::labels::validate_label_selector;
+use crate::validation::values::{validate_at_most_100_percent, validate_int_or_percent};
+use crate::validation::workload::validate_all_non_negative;
+use crate::validation::{Errors, invalid_with_go_value};
 
 pub(crate) struct PodDisruptionBudget;
 
@@ -33,14 +33,6 @@ static COLUMNS: [Column; 5] = [
     AGE,
 ];
 
-const STATUS_COUNTS: [&str; 4] = [
-    "currentHealthy",
-    "desiredHealthy",
-    "disruptionsAllowed",
-    "expectedPods",
-];
-const POLICIES: [&str; 2] = ["AlwaysAllow", "IfHealthyBudget"];
-
 impl Strategy for PodDisruptionBudget {
     fn options(&self) -> KindOptions {
         KindOptions {
@@ -59,57 +51,37 @@ impl Strategy for PodDisruptionBudget {
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        let status: Value = STATUS_COUNTS
-            .iter()
-            .map(|k| ((*k).to_owned(), Value::from(0)))
-            .collect();
-        map_mut(object, &[]).insert("status".into(), status);
+        let status = json!({"currentHealthy": 0, "desiredHealthy": 0, "disruptionsAllowed": 0,
+            "expectedPods": 0});
+        policy_v1::PodDisruptionBudget::of_mut(object).status().set_json(status);
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("spec");
-        let Some(spec) = object.get("spec") else {
-            return errors;
-        };
-        let (min, max) = (
-            get_non_null(spec, "minAvailable"),
-            get_non_null(spec, "maxUnavailable"),
-        );
-        if let (Some(min), Some(max)) = (min, max) {
-            let selector = spec.get("selector").unwrap_or(&Value::Null);
-            let policy = spec
-                .get("unhealthyPodEvictionPolicy")
-                .unwrap_or(&Value::Null);
+        let spec = policy_v1::PodDisruptionBudget::of(object).spec();
+        let policy = spec.unhealthy_pod_eviction_policy();
+        if let (Some(min), Some(max)) = (spec.min_available().json(), spec.max_unavailable().json()) {
+            let selector = json!(spec.selector().json());
+            let policy = json!(policy.json());
             let go_json = format!(
-                "{{\"MinAvailable\":{min},\"Selector\":{selector},\"MaxUnavailable\":{max},\"UnhealthyPodEvictionPolicy\":{policy}}}"
+                "{{\"MinAvailable\":{min},\"Selector\":{selector},\"MaxUnavailable\":{max},\
+                 \"UnhealthyPodEvictionPolicy\":{policy}}}"
             );
-            errors.push(invalid_with_go_value(
-                &at,
-                go_json,
-                "minAvailable and maxUnavailable cannot be both set",
-            ));
+            let why = "minAvailable and maxUnavailable cannot be both set";
+            errors.push(invalid_with_go_value(&spec.error_path(), go_json, why));
         }
-        for key in ["minAvailable", "maxUnavailable"] {
-            validate_int_or_percent(&mut errors, &at.child(key), spec.get(key));
-            validate_at_most_100_percent(&mut errors, &at.child(key), spec.get(key));
+        for amount in [spec.min_available(), spec.max_unavailable()] {
+            validate_int_or_percent(&mut errors, amount);
+            validate_at_most_100_percent(&mut errors, amount);
         }
-        if let Some(s) = get_non_null(spec, "selector") {
-            validate_label_selector(&mut errors, &at.child("selector"), s);
-        }
-        let policy = text(spec, &["unhealthyPodEvictionPolicy"]);
-        if !policy.is_empty() && !POLICIES.contains(&policy) {
-            errors.push(Error::not_supported(
-                &at.child("unhealthyPodEvictionPolicy"),
-                policy,
-                &POLICIES,
-            ));
-        }
+        validate_label_selector(&mut errors, spec.selector());
+        errors.check_known_if_set(policy);
         errors
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "status");
+        let old = policy_v1::PodDisruptionBudget::of(old);
+        policy_v1::PodDisruptionBudget::of_mut(new).status().copy_from(old.status());
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
@@ -118,14 +90,10 @@ impl Strategy for PodDisruptionBudget {
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
         let mut errors = Errors::new();
-        // No count may be negative. The empty list means that no count is an upper bound of
-        // another.
-        validate_status_counts(
-            &mut errors,
-            new.get("status").unwrap_or(&json!({})),
-            &STATUS_COUNTS,
-            &[],
-        );
+        let status = policy_v1::PodDisruptionBudget::of(new).status();
+        validate_conditions(&mut errors, status.conditions());
+        let counts = [status.disruptions_allowed(), status.current_healthy(), status.desired_healthy(), status.expected_pods()];
+        validate_all_non_negative(&mut errors, &counts);
         errors
     }
 
@@ -134,23 +102,20 @@ impl Strategy for PodDisruptionBudget {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let cell = |key: &str| match get(object, &["spec", key]) {
-            Some(Value::String(s)) => Value::from(s.as_str()),
-            Some(Value::Number(n)) => n.to_string().into(),
-            _ => "N/A".into(),
-        };
-        let allowed = integer_cell(object, &["status", "disruptionsAllowed"]);
-        row_with_name_and_age(
-            object,
-            now,
-            [cell("minAvailable"), cell("maxUnavailable"), allowed],
-        )
+        let budget = policy_v1::PodDisruptionBudget::of(object);
+        let cells = [
+            int_or_string_cell(budget.spec().min_available(), "N/A"),
+            int_or_string_cell(budget.spec().max_unavailable(), "N/A"),
+            budget.status().disruptions_allowed().get().into(),
+        ];
+        row_with_name_and_age(object, now, cells)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::cases::{assert_status_errors};
     use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
@@ -173,5 +138,12 @@ mod tests {
             error_fields(json!({"unhealthyPodEvictionPolicy": "x"})),
             ["spec.unhealthyPodEvictionPolicy"]
         );
+    }
+
+    #[test]
+    fn conditions_are_validated() {
+let case = r#"{"conditions": [{"type": "A", "status": "True", "reason": "B"}]}
+            => ~.conditions[0].lastTransitionTime Required"#;
+assert_status_errors(&PodDisruptionBudget, &json!({"status": {}}), case);
     }
 }

@@ -1,8 +1,8 @@
-//! Warnings for the use of deprecated node labels. Part of the API server; no I/O.
+//! Warnings for the use of deprecated node labels.
 
-use kontiki_api::field::Path;
-use kontiki_api::object::{list, text};
-use serde_json::Value;
+use kontiki_model::Field;
+
+use super::warnings::Warn;
 
 /// The warning text for a label; `None` if the label is not deprecated.
 pub(crate) fn node_label_deprecation(label: &str) -> Option<&'static str> {
@@ -27,17 +27,9 @@ pub(crate) fn node_label_deprecation(label: &str) -> Option<&'static str> {
     })
 }
 
-/// Warnings for the terms of a node selector.
-pub(crate) fn deprecated_label_warnings(at: &Path, terms: &[Value]) -> Vec<String> {
-    let mut out = Vec::new();
-    for (i, term) in terms.iter().enumerate() {
-        for (j, expression) in list(term, &["matchExpressions"]).iter().enumerate() {
-            let key = text(expression, &["key"]);
-            let at = at.index(i).child("matchExpressions").index(j).child("key");
-            out.extend(
-                node_label_deprecation(key).map(|why| format!("{}: {key} is {why}", at.as_str())),
-            );
-        }
+/// Adds a warning if a field holds the key of a deprecated label.
+pub(crate) fn add_node_label_warning(out: &mut Vec<String>, key: Field<'_, str>) {
+    if let Some(why) = node_label_deprecation(key.get()) {
+        out.warn(key, format!("{} is {why}", key.get()));
     }
-    out
 }

@@ -1,81 +1,65 @@
-//! Validates the spec of a PersistentVolumeClaim, which is also part of StatefulSets and of the
-//! ephemeral volumes of pods. No I/O.
+//! Defaults, validation and warnings for the spec of a PersistentVolumeClaim, which is also part of
+//! StatefulSets and of the ephemeral volumes of pods.
 
 pub(crate) mod data_source;
 
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, list, text};
-use kontiki_api::{Quantity, names};
-use serde_json::Value;
+use kontiki_api::names::dns1123_subdomain_errors;
+use kontiki_model::core_v1::{
+    PersistentVolumeAccessMode as AccessMode, PersistentVolumeClaimSpec, PersistentVolumeMode, ResourceName,
+};
+use kontiki_model::{Enum, Field, FieldMut, List, Map, Quantity, Report};
 
-use crate::fields::get_non_null;
-use crate::validation::{Errors, add_invalid_per_message, validate_label_selector};
+use super::Errors;
+use super::checks::Checks;
+use super::labels::validate_label_selector;
+use super::warnings::add_fractional_byte_warning;
+use crate::pod_spec::resources::round_to_millis;
 
-pub(crate) const ACCESS_MODES: [&str; 4] = [
-    "ReadOnlyMany",
-    "ReadWriteMany",
-    "ReadWriteOnce",
-    "ReadWriteOncePod",
-];
-pub(crate) const VOLUME_MODES: [&str; 2] = ["Block", "Filesystem"];
-
-/// Validates the spec of a claim, or of a claim template.
-pub(crate) fn validate_claim_spec(errors: &mut Errors, at: &Path, spec: &Value) {
-    validate_access_modes(errors, at, spec);
-    if let Some(s) = get_non_null(spec, "selector") {
-        validate_label_selector(errors, &at.child("selector"), s);
-    }
-    let path = at.child("resources").key("storage");
-    match get(spec, &["resources", "requests", "storage"]).and_then(Value::as_str) {
-        None => errors.push(Error::required(&path, "")),
-        Some(s)
-            if s.parse::<Quantity>()
-                .is_ok_and(|q| q.is_zero() || q.is_negative()) =>
-        {
-            errors.push(Error::invalid(&path, s, "must be greater than zero"));
-        }
-        Some(_) => {}
-    }
-    let class = text(spec, &["storageClassName"]);
-    if !class.is_empty() {
-        add_invalid_per_message(
-            errors,
-            &at.child("storageClassName"),
-            class,
-            names::dns1123_subdomain_errors(class),
-        );
-    }
-    validate_volume_mode(errors, at, spec);
-    data_source::validate(errors, at, spec);
+/// The storage in a list of resources.
+pub(crate) fn storage(amounts: Field<'_, Map<Quantity>>) -> Field<'_, Quantity> {
+    amounts.entry(ResourceName::Storage.as_str())
 }
 
-fn validate_access_modes(errors: &mut Errors, at: &Path, spec: &Value) {
-    let modes = list(spec, &["accessModes"]);
-    let path = at.child("accessModes");
-    if modes.is_empty() {
-        errors.push(Error::required(&path, "at least 1 access mode is required"));
+pub(crate) fn default_claim_spec(spec: FieldMut<'_, PersistentVolumeClaimSpec>) {
+    let mut spec = spec.ensure();
+    spec.volume_mode().default_to(PersistentVolumeMode::Filesystem);
+    let mut resources = spec.resources().ensure();
+    round_to_millis(resources.requests());
+    round_to_millis(resources.limits());
+}
+
+pub(crate) fn validate_claim_spec(errors: &mut Errors, spec: Field<'_, PersistentVolumeClaimSpec>) {
+    if spec.access_modes().is_empty() {
+        errors.required(spec.access_modes(), "at least 1 access mode is required");
     }
-    for mode in modes.iter().filter_map(Value::as_str) {
-        if !ACCESS_MODES.contains(&mode) {
-            errors.push(Error::not_supported(&path, mode, &ACCESS_MODES));
-        }
+    validate_label_selector(errors, spec.selector());
+    validate_access_modes(errors, spec.access_modes());
+    let size = storage(spec.resources().requests().reported_as(spec.resources()));
+    if !size.is_set() {
+        errors.required(size, "");
+    } else if size.get() <= Quantity::ZERO {
+        errors.invalid(size, "must be greater than zero");
     }
-    if modes.len() > 1 && modes.iter().any(|m| m == "ReadWriteOncePod") {
-        errors.push(Error::forbidden(
-            &path,
-            "may not use ReadWriteOncePod with other access modes",
-        ));
+    errors.check_text_unless_empty(spec.storage_class_name(), dns1123_subdomain_errors);
+    errors.check_known_if_set(spec.volume_mode());
+    data_source::validate(errors, spec);
+    errors.check_text_unless_empty(spec.volume_attributes_class_name(), dns1123_subdomain_errors);
+}
+
+pub(crate) fn validate_access_modes(errors: &mut Errors, modes: Field<'_, List<AccessMode>>) {
+    use AccessMode::{ReadOnlyMany, ReadWriteMany, ReadWriteOnce, ReadWriteOncePod};
+    let supported = [ReadOnlyMany, ReadWriteMany, ReadWriteOnce, ReadWriteOncePod];
+    let mut has_other = false;
+    for mode in modes.iter() {
+        let mode = errors.check_one_of(mode.reported_as(modes), &supported);
+        has_other |= mode.is_some_and(|mode| mode != ReadWriteOncePod);
+    }
+    if has_other && modes.contains(ReadWriteOncePod.as_str()) {
+        errors.forbidden(modes, "may not use ReadWriteOncePod with other access modes");
     }
 }
 
-pub(crate) fn validate_volume_mode(errors: &mut Errors, at: &Path, spec: &Value) {
-    if let Some(mode) = get_non_null(spec, "volumeMode").and_then(Value::as_str)
-        && !VOLUME_MODES.contains(&mode)
-    {
-        errors.push(Error::not_supported(
-            &at.child("volumeMode"),
-            mode,
-            &VOLUME_MODES,
-        ));
-    }
+pub(crate) fn add_claim_warnings(out: &mut Vec<String>, spec: Field<'_, PersistentVolumeClaimSpec>) {
+    add_fractional_byte_warning(out, storage(spec.resources().requests()));
+    add_fractional_byte_warning(out, storage(spec.resources().limits()));
 }

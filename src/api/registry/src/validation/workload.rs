@@ -1,195 +1,123 @@
-//! Validation that all workload kinds share: selectors, pod templates and status counts. Part of
-//! the API server; no I/O.
+//! Rules that all workload kinds share: selectors, pod templates and status counts.
 
-use kontiki_api::field::{Error, ErrorKind, Path};
-use kontiki_api::labels::LabelSelector;
-use kontiki_api::object::{get, int};
+use kontiki_api::field::{Error, ErrorKind};
+use kontiki_api::labels::{self, Selector};
+use kontiki_model::apps_v1::{ReplicaSet, ReplicaSetStatus};
+use kontiki_model::core_v1::{PodTemplateSpec, RestartPolicy};
+use kontiki_model::meta_v1::LabelSelector;
+use kontiki_model::{Field, Report};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::fields::get_non_null;
-use crate::pod_spec::{PodTemplateRules, validate_pod_template};
-use crate::validation::{
-    Errors, invalid_with_go_value, selector_is_empty, validate_immutable, validate_label_selector,
-    validate_non_negative,
-};
+use super::checks::Checks;
+use super::labels::{selector_is_empty, validate_label_selector};
+use super::values::validate_non_negative;
+use super::{Errors, invalid_with_go_value};
+use crate::fields::copy_field_from_old;
+use crate::pod_spec::disabled_fields::drop_disabled_fields;
+use crate::pod_spec::spec::validate_pod_template;
 
-/// The names of a kind in upstream's error messages.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct KindNamesInErrors {
-    /// The name in errors of the selector.
-    pub(crate) selector: &'static str,
-    /// The name in errors of the pod template.
-    pub(crate) template: &'static str,
+/// Prepares the creation of a kind with a `spec.template`.
+pub(crate) fn prepare_workload_for_create(object: &mut Value, status: Value) {
+    let mut workload = ReplicaSet::of_mut(object);
+    workload.status().set_json(status);
+    drop_disabled_fields(workload.spec().template().spec(), Field::unset());
 }
 
-/// Deployments, ReplicaSets and ReplicationControllers share their messages.
-pub(crate) const REPLICATED_WORKLOAD_ERROR_WORDING: KindNamesInErrors = KindNamesInErrors {
-    selector: "deployment",
-    template: "ReplicaSet",
-};
+/// Prepares an update of a kind with a `spec.template`.
+pub(crate) fn prepare_workload_for_update(new: &mut Value, old: &Value) {
+    copy_field_from_old(new, old, "status");
+    let old = ReplicaSet::of(old).spec().template().spec();
+    drop_disabled_fields(ReplicaSet::of_mut(new).spec().template().spec(), old);
+}
 
+/// `None` for a malformed selector. A missing one matches nothing.
+pub(crate) fn parse_selector(selector: Field<'_, LabelSelector>) -> Option<Selector> {
+    match selector.json() {
+        Some(json) => labels::LabelSelector::deserialize(json).ok()?.to_selector().ok(),
+        None => Some(Selector::nothing()),
+    }
+}
+
+/// Validates a selector that is set. `kind` is the name of the kind in upstream's message.
+pub(crate) fn validate_selector(errors: &mut Errors, selector: Field<'_, LabelSelector>, kind: &str) {
+    validate_label_selector(errors, selector);
+    if selector.is_set() && selector_is_empty(selector) {
+        errors.invalid(selector, format!("empty selector is invalid for {kind}"));
+    }
+}
+
+/// Validates a required selector, and, unless it is malformed, the template. Returns whether it
+/// has validated the template.
 pub(crate) fn validate_selector_and_template(
     errors: &mut Errors,
-    at: &Path,
-    spec: &Value,
-    names: KindNamesInErrors,
-) {
-    let Some(parsed) = validate_selector(errors, at, spec, names) else {
-        return;
+    selector: Field<'_, LabelSelector>,
+    template: Field<'_, PodTemplateSpec>,
+    kind: &str,
+) -> bool {
+    if !selector.is_set() {
+        errors.required(selector, "");
+    }
+    validate_selector(errors, selector, kind);
+    let Some(parsed) = parse_selector(selector) else {
+        errors.invalid(selector, "invalid label selector");
+        return false;
     };
-    validate_workload_template(errors, at, spec, &parsed, names);
+    validate_template_labels(errors, template, &parsed);
+    validate_pod_template(errors, template);
+    true
 }
 
-/// Validates the selector. Returns the parsed selector, or `None` if it is invalid.
-pub(crate) fn validate_selector(
-    errors: &mut Errors,
-    at: &Path,
-    spec: &Value,
-    names: KindNamesInErrors,
-) -> Option<kontiki_api::labels::Selector> {
-    let path = at.child("selector");
-    let Some(selector) = get_non_null(spec, "selector") else {
-        errors.push(Error::required(&path, ""));
-        return Some(kontiki_api::labels::Selector::nothing());
-    };
-    validate_label_selector(errors, &path, selector);
-    if selector_is_empty(selector) {
-        errors.push(Error::invalid(
-            &path,
-            selector.clone(),
-            format!("empty selector is invalid for {}", names.selector),
-        ));
-    }
-    let parsed = LabelSelector::deserialize(selector)
-        .map_err(|e| e.to_string())
-        .and_then(|selector| selector.to_selector());
-    if parsed.is_err() {
-        errors.push(Error::invalid(
-            &path,
-            selector.clone(),
-            "invalid label selector",
-        ));
-    }
-    parsed.ok()
-}
-
-/// Validates that the selector matches the template's labels, and that the restart policy is
-/// `Always`.
-pub(crate) fn validate_workload_template(
-    errors: &mut Errors,
-    at: &Path,
-    spec: &Value,
-    selector: &kontiki_api::labels::Selector,
-    names: KindNamesInErrors,
-) {
-    let at = at.child("template");
-    let Some(template) = get_non_null(spec, "template") else {
-        return errors.push(Error::required(&at, ""));
-    };
-    validate_template_labels(errors, &at, template, selector);
-    validate_pod_template(
-        errors,
-        &at,
-        template,
-        PodTemplateRules {
-            restart_policies: &["Always"],
-        },
-    );
-    if int(template, &["spec", "activeDeadlineSeconds"]).is_some() {
-        let why = format!(
-            "activeDeadlineSeconds in {} is not Supported",
-            names.template
-        );
-        errors.push(Error::forbidden(
-            &at.child("spec").child("activeDeadlineSeconds"),
-            why,
-        ));
+pub(crate) fn validate_template_labels(errors: &mut Errors, template: Field<'_, PodTemplateSpec>, selector: &Selector) {
+    let labels = template.metadata().labels();
+    if !selector.matches(labels.json().unwrap_or(&Value::Null)) {
+        errors.invalid(labels, "`selector` does not match template `labels`");
     }
 }
 
-pub(crate) fn validate_template_labels(
-    errors: &mut Errors,
-    at: &Path,
-    template: &Value,
-    selector: &kontiki_api::labels::Selector,
-) {
-    let labels = template.pointer("/metadata/labels").unwrap_or(&Value::Null);
-    if !selector.is_everything() && !selector.matches(labels) {
-        let why = "`selector` does not match template `labels`";
-        errors.push(Error::invalid(
-            &at.child("metadata").child("labels"),
-            labels.clone(),
-            why,
-        ));
+/// Validates that the pods of a kind do not end by themselves.
+pub(crate) fn validate_runs_forever(errors: &mut Errors, template: Field<'_, PodTemplateSpec>, kind: &str) {
+    errors.check_one_of(template.spec().restart_policy(), &[RestartPolicy::Always]);
+    let why = format!("activeDeadlineSeconds in {kind} is not Supported");
+    errors.check_unset(template.spec().active_deadline_seconds(), &why);
+}
+
+pub(crate) fn validate_all_non_negative(errors: &mut Errors, numbers: &[Field<'_, i64>]) {
+    for number in numbers {
+        validate_non_negative(errors, *number);
     }
 }
 
-/// Validates that the fields `keys` are not negative, and that the first of each pair in `bounds`
-/// does not exceed the second.
-pub(crate) fn validate_status_counts(
-    errors: &mut Errors,
-    status: &Value,
-    keys: &[&str],
-    bounds: &[(&str, &str)],
-) {
-    let at = Path::new("status");
-    for key in keys {
-        validate_non_negative(errors, &at, status, key);
-    }
-    for (key, bound) in bounds {
-        let status_count = |k: &str| int(status, &[k]).unwrap_or_default();
-        if status_count(key) > status_count(bound) {
-            let bound_name = if *bound == "replicas" {
-                "status.replicas"
-            } else {
-                bound
-            };
-            errors.push(Error::invalid(
-                &at.child(key),
-                status_count(key),
-                format!("cannot be greater than {bound_name}"),
-            ));
+/// Validates the counts in the status of ReplicaSets, and of the kinds that have the same fields.
+/// `others` are further counts that may not exceed `replicas`.
+pub(crate) fn validate_replica_status(status: Field<'_, ReplicaSetStatus>, others: &[Field<'_, i64>]) -> Errors {
+    let mut errors = Errors::new();
+    let ready = status.ready_replicas();
+    let available = status.available_replicas();
+    let totals = [status.observed_generation(), status.replicas(), status.terminating_replicas()];
+    validate_all_non_negative(&mut errors, &totals);
+    for count in others.iter().copied().chain([ready, available]) {
+        validate_non_negative(&mut errors, count);
+        if count.get() > status.replicas().get() {
+            errors.invalid(count, "cannot be greater than status.replicas");
         }
     }
-}
-
-/// The errors of the status of ReplicaSets and ReplicationControllers.
-pub(crate) fn validate_replica_status(new: &Value) -> Errors {
-    let mut errors = Errors::new();
-    let keys = [
-        "replicas",
-        "fullyLabeledReplicas",
-        "readyReplicas",
-        "availableReplicas",
-        "observedGeneration",
-    ];
-    let bounds = [
-        ("fullyLabeledReplicas", "replicas"),
-        ("readyReplicas", "replicas"),
-        ("availableReplicas", "replicas"),
-        ("availableReplicas", "readyReplicas"),
-    ];
-    validate_status_counts(
-        &mut errors,
-        new.get("status").unwrap_or(&Value::Null),
-        &keys,
-        &bounds,
-    );
+    if available.get() > ready.get() {
+        errors.invalid(available, "cannot be greater than readyReplicas");
+    }
     errors
 }
 
-pub(crate) fn validate_selector_unchanged(errors: &mut Errors, new: &Value, old: &Value) {
-    let selector_of = |v| get(v, &["spec", "selector"]);
-    let at = Path::new("spec").child("selector");
-    validate_immutable(errors, &at, selector_of(new), selector_of(old));
+pub(crate) fn validate_collision_count(errors: &mut Errors, new: Field<'_, i64>, old: Field<'_, i64>) {
+    validate_non_negative(errors, new);
+    if new.opt() < old.opt() {
+        errors.invalid(new, "cannot be decremented");
+    }
 }
 
 /// The error for an unknown type of an update strategy; upstream shows the whole strategy as the
 /// value, with the field names of its Go struct.
-pub(crate) fn unsupported_update_strategy_error(at: &Path, kind: &str, supported: &str) -> Error {
-    let go_json = format!("{{\"Type\":{},\"RollingUpdate\":null}}", Value::from(kind));
-    let mut e = invalid_with_go_value(at, go_json, supported);
-    e.kind = ErrorKind::NotSupported;
-    e
+pub(crate) fn unknown_strategy_error<T>(kind: ErrorKind, strategy: Field<'_, T>, name: &str, detail: &str) -> Error {
+    let go_json = format!("{{\"Type\":{},\"RollingUpdate\":null}}", Value::from(name));
+    Error { kind, ..invalid_with_go_value(&strategy.error_path(), go_json, detail) }
 }

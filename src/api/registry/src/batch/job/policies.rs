@@ -1,190 +1,158 @@
-//! Validation of a Job's success policy, of its limits per index, and of the pod conditions in its
-//! failure policy. No I/O.
+//! Validation of a Job's failure policy, of its success policy, and of its limits per index.
 
-use kontiki_api::field::{Error, Path};
-use kontiki_api::names;
-use kontiki_api::object::{int, list, text};
-use serde_json::Value;
+use kontiki_api::names::qualified_name_errors;
+use kontiki_model::batch_v1::{
+    CompletionMode, JobSpec, PodFailurePolicyAction as Action, PodFailurePolicyOnExitCodesOperator as Operator,
+    PodFailurePolicyOnExitCodesRequirement, SuccessPolicyRule,
+};
+use kontiki_model::{Field, Report};
 
-use crate::fields::get_non_null;
-use crate::validation::{Errors, add_invalid_per_message, validate_non_negative};
+use super::indexes::count_indexes;
+use super::{INDEXES_MAX, LARGE_JOB_INDEXES_MAX, is_indexed};
+use crate::pod_spec::lasting_containers;
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
+use crate::validation::seen::Seen;
+use crate::validation::values::validate_non_negative;
 
 /// The limit for the rules of a policy, and for the pod conditions of a rule.
 const RULES_MAX: usize = 20;
+const EXIT_CODES_MAX: usize = 255;
 const SUCCEEDED_INDEXES_BYTES_MAX: usize = 64 * 1024;
-/// The limit for failed indexes, which the status lists.
-const FAILED_INDEXES_MAX: i64 = 100_000;
-/// The limit for failed indexes and for the parallelism of a Job with more completions than
-/// [`FAILED_INDEXES_MAX`].
-const LARGE_JOB_INDEXES_MAX: i64 = 10_000;
 const NEEDS_INDEXED_MODE_MESSAGE: &str = "requires indexed completion mode";
 
-fn is_indexed(spec: &Value) -> bool {
-    text(spec, &["completionMode"]) == "Indexed"
+fn validate_at_most(errors: &mut Errors, number: Field<'_, i64>, max: i64, reason: &str) {
+    if number.opt() > Some(max) {
+        errors.invalid(number, format!("must be less than or equal to {max}{reason}"));
+    }
 }
 
-/// Returns the items of a list of rules, and reports a list that is too long.
-pub(super) fn list_reporting_too_many<'a>(
-    errors: &mut Errors,
-    at: &Path,
-    parent: &'a Value,
-    key: &str,
-) -> &'a [Value] {
-    let items = list(parent, &[key]);
-    if items.len() > RULES_MAX {
-        errors.push(Error::too_many(&at.child(key), items.len(), RULES_MAX));
+/// Validates the numbers that depend on the completion mode.
+pub(super) fn validate_index_limits(errors: &mut Errors, spec: Field<'_, JobSpec>) {
+    let per_index = spec.backoff_limit_per_index();
+    let failed = spec.max_failed_indexes();
+    if failed.is_set() && !per_index.is_set() {
+        errors.required(per_index, "when maxFailedIndexes is specified");
     }
-    items
-}
-
-/// Validates `backoffLimitPerIndex` and `maxFailedIndexes`.
-pub(super) fn validate_index_limits(errors: &mut Errors, at: &Path, spec: &Value) {
-    let (per_index, failed) = ("backoffLimitPerIndex", "maxFailedIndexes");
-    let number = |key| int(spec, &[key]);
-    if number(failed).is_some() && number(per_index).is_none() {
-        let why = "when maxFailedIndexes is specified";
-        errors.push(Error::required(&at.child(per_index), why));
-    }
-    if matches!(text(spec, &["completionMode"]), "" | "NonIndexed") {
-        for key in [per_index, failed] {
-            errors.extend(
-                number(key).map(|n| Error::invalid(&at.child(key), n, NEEDS_INDEXED_MODE_MESSAGE)),
-            );
+    if !spec.completion_mode().is_set() || spec.completion_mode().is(CompletionMode::NonIndexed) {
+        for limit in [per_index, failed].into_iter().filter(Field::is_set) {
+            errors.invalid(limit, NEEDS_INDEXED_MODE_MESSAGE);
         }
+    }
+    if !is_indexed(spec) {
         return;
     }
-    let error_if_above = |key, max: i64, max_text: String| {
-        let why = format!("must be less than or equal to {max_text}");
-        number(key)
-            .filter(|n| *n > max)
-            .map(|n| Error::invalid(&at.child(key), n, why))
-    };
-    let completions = number("completions");
-    errors.extend(completions.and_then(|max| error_if_above(failed, max, "completions".into())));
-    errors.extend(error_if_above(
-        failed,
-        FAILED_INDEXES_MAX,
-        FAILED_INDEXES_MAX.to_string(),
-    ));
-    if completions > Some(FAILED_INDEXES_MAX) && number(per_index).is_some() {
-        if number(failed).is_none() {
-            let why = format!("must be specified when completions is above {FAILED_INDEXES_MAX}");
-            errors.push(Error::required(&at.child(failed), why));
+    let completions = spec.completions();
+    if !completions.is_set() {
+        errors.required(completions, "when completion mode is Indexed");
+    } else if failed.opt() > completions.opt() {
+        errors.invalid(failed, "must be less than or equal to completions");
+    }
+    validate_at_most(errors, spec.parallelism(), INDEXES_MAX, " when completion mode is Indexed");
+    validate_at_most(errors, failed, INDEXES_MAX, "");
+    if completions.get() > INDEXES_MAX && per_index.is_set() {
+        if !failed.is_set() {
+            errors.required(failed, format!("must be specified when completions is above {INDEXES_MAX}"));
         }
-        for key in ["parallelism", failed] {
-            let max_text = format!(
-                "{LARGE_JOB_INDEXES_MAX} when completions are above {FAILED_INDEXES_MAX} and used with backoff limit per index"
-            );
-            errors.extend(error_if_above(key, LARGE_JOB_INDEXES_MAX, max_text));
+        let reason = format!(" when completions are above {INDEXES_MAX} and used with backoff limit per index");
+        for number in [spec.parallelism(), failed] {
+            validate_at_most(errors, number, LARGE_JOB_INDEXES_MAX, &reason);
         }
     }
 }
 
-/// Validates `onPodConditions` of a rule of the failure policy.
-pub(super) fn validate_pod_conditions(errors: &mut Errors, at: &Path, rule: &Value) {
-    for (i, pattern) in list_reporting_too_many(errors, at, rule, "onPodConditions")
-        .iter()
-        .enumerate()
-    {
-        let at = at.child("onPodConditions").index(i);
-        let (condition, status) = (text(pattern, &["type"]), text(pattern, &["status"]));
-        add_invalid_per_message(
-            errors,
-            &at.child("type"),
-            condition,
-            names::qualified_name_errors(condition),
-        );
-        // The pod failure policy of a CronJob's template gets no defaults.
-        let statuses = ["False", "True", "Unknown"];
-        if !status.is_empty() && !statuses.contains(&status) {
-            errors.push(Error::not_supported(&at.child("status"), status, &statuses));
+pub(super) fn validate_failure_policy(errors: &mut Errors, spec: Field<'_, JobSpec>) {
+    let rules = spec.pod_failure_policy().rules();
+    errors.check_items(rules, RULES_MAX);
+    let containers = Seen::from_iter(lasting_containers(spec.template().spec()).map(|c| c.name().get()));
+    for rule in rules.iter() {
+        let action = rule.action();
+        if action.is_empty() {
+            errors.required(action, r#"valid values: ["Count" "FailIndex" "FailJob" "Ignore"]"#);
+        } else if errors.check_known(action) == Some(Action::FailIndex) && !spec.backoff_limit_per_index().is_set() {
+            errors.invalid(action, "requires the backoffLimitPerIndex to be set");
         }
+        if let Some(codes) = rule.on_exit_codes().present() {
+            validate_exit_codes(errors, codes);
+            let name = codes.container_name();
+            if name.is_set() && !containers.contains(name.get()) {
+                let why = "must be one of the container or initContainer names in the pod template";
+                errors.invalid(name, why);
+            }
+        }
+        let patterns = rule.on_pod_conditions();
+        errors.check_items(patterns, RULES_MAX);
+        for pattern in patterns.iter() {
+            errors.check_text(pattern.type_(), qualified_name_errors);
+            errors.check_required_known(pattern.status());
+        }
+        let why = match (rule.on_exit_codes().is_set(), patterns.is_empty()) {
+            (false, true) => "specifying one of OnExitCodes and OnPodConditions is required",
+            (true, false) => "specifying both OnExitCodes and OnPodConditions is not supported",
+            _ => continue,
+        };
+        errors.invalid_without_value(rule, why);
     }
 }
 
-pub(super) fn validate_success_policy(errors: &mut Errors, at: &Path, spec: &Value) {
-    let Some(policy) = get_non_null(spec, "successPolicy") else {
+fn validate_exit_codes(errors: &mut Errors, codes: Field<'_, PodFailurePolicyOnExitCodesRequirement>) {
+    if codes.operator().is_empty() {
+        errors.required(codes.operator(), r#"valid values: ["In" "NotIn"]"#);
+    } else {
+        errors.check_known(codes.operator());
+    }
+    let values = codes.values();
+    if values.is_empty() {
+        errors.invalid(values, "at least one value is required");
+    }
+    errors.check_items(values, EXIT_CODES_MAX);
+    let mut seen = Seen::new();
+    for code in values.iter() {
+        if code.get() == 0 && codes.operator().is(Operator::In) {
+            errors.invalid(code, "must not be 0 for the In operator");
+        }
+        if !seen.insert(code.get()) {
+            errors.duplicate(code);
+        }
+    }
+    if !values.iter().is_sorted_by_key(|code| code.get()) {
+        errors.invalid(values, "must be ordered");
+    }
+}
+
+pub(super) fn validate_success_policy(errors: &mut Errors, spec: Field<'_, JobSpec>) {
+    let Some(policy) = spec.success_policy().present() else {
         return;
     };
     if !is_indexed(spec) {
-        return errors.push(Error::invalid(
-            at,
-            policy.clone(),
-            NEEDS_INDEXED_MODE_MESSAGE,
-        ));
+        return errors.invalid(policy, NEEDS_INDEXED_MODE_MESSAGE);
     }
-    let rules = list_reporting_too_many(errors, at, policy, "rules");
-    if rules.is_empty() {
+    if policy.rules().is_empty() {
         let why = "at least one rules must be specified when the successPolicy is specified";
-        errors.push(Error::required(&at.child("rules"), why));
+        errors.required(policy.rules(), why);
     }
-    let completions = int(spec, &["completions"]).unwrap_or_default();
-    for (i, rule) in rules.iter().enumerate() {
-        validate_success_rule(errors, &at.child("rules").index(i), rule, completions);
+    errors.check_items(policy.rules(), RULES_MAX);
+    for rule in policy.rules().iter() {
+        validate_success_rule(errors, rule, spec.completions().get());
     }
 }
 
-fn validate_success_rule(errors: &mut Errors, at: &Path, rule: &Value, completions: i64) {
-    let count = int(rule, &["succeededCount"]);
-    let indexes = get_non_null(rule, "succeededIndexes").and_then(Value::as_str);
-    if count.is_none() && indexes.is_none() {
+fn validate_success_rule(errors: &mut Errors, rule: Field<'_, SuccessPolicyRule>, completions: i64) {
+    let count = rule.succeeded_count();
+    let indexes = rule.succeeded_indexes();
+    if !count.is_set() && !indexes.is_set() {
         let why = "at least one of succeededCount or succeededIndexes must be specified";
-        errors.push(Error::required(at, why));
+        errors.required(rule, why);
     }
-    let mut count_max = (completions, "specified completions");
-    if let Some(indexes) = indexes {
-        let at = at.child("succeededIndexes");
-        if indexes.len() > SUCCEEDED_INDEXES_BYTES_MAX {
-            return errors.push(Error::too_long(&at, SUCCEEDED_INDEXES_BYTES_MAX));
-        }
-        if let Some(total) = count_indexes(indexes, completions) {
-            count_max = (total, "indexes in the specified succeededIndexes field");
-        } else {
-            let why =
-                "must be increasing indexes or intervals below completions, such as \"1,3-5\"";
-            errors.push(Error::invalid(&at, indexes, why));
-        }
-    }
-    validate_non_negative(errors, at, rule, "succeededCount");
-    let (max, counted) = count_max;
-    if count > Some(max) {
-        let why = format!("must be less than or equal to {max} (the number of {counted})");
-        errors.push(Error::invalid(&at.child("succeededCount"), count, why));
-    }
-}
-
-/// The number of indexes in a text such as `1,3-5`; `None` unless they increase and stay below
-/// `completions`.
-fn count_indexes(indexes: &str, completions: i64) -> Option<i64> {
-    if indexes.is_empty() {
-        return Some(0);
-    }
-    let (mut total, mut previous) = (0, -1);
-    for interval in indexes.split(',') {
-        let (first, last): (i64, i64) = match interval.split_once('-') {
-            Some((first, last)) => {
-                Some((first.parse().ok()?, last.parse().ok()?)).filter(|(a, b)| a < b)?
-            }
-            None => interval.parse().ok().map(|index| (index, index))?,
-        };
-        if first <= previous || last >= completions {
-            return None;
-        }
-        total += last - first + 1;
-        previous = last;
-    }
-    Some(total)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn indexes_increase_and_stay_below_the_completions() {
-        assert_eq!(count_indexes("0,2-4,9", 10), Some(5));
-        for malformed in ["10", "1,1", "3-3", "4-2", "1-3,2", "-1", "1-2-3", "1,", "x"] {
-            assert_eq!(count_indexes(malformed, 10), None, "{malformed}");
-        }
+    validate_non_negative(errors, count);
+    validate_at_most(errors, count, completions, " (the number of specified completions)");
+    if indexes.is_set() {
+        errors.check_bytes(indexes, SUCCEEDED_INDEXES_BYTES_MAX);
+        let total = count_indexes(indexes.get(), completions).unwrap_or_else(|why| {
+            errors.invalid(indexes, format!("error parsing succeededIndexes: {why}"));
+            0
+        });
+        let reason = " (the number of indexes in the specified succeededIndexes field)";
+        validate_at_most(errors, count, total, reason);
     }
 }

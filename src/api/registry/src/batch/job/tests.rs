@@ -1,6 +1,7 @@
 //! Unit tests of the API server's defaults, validation and table row of Jobs.
 
 use super::*;
+use crate::testing::cases::{assert_create_errors, assert_status_errors, assert_update_errors};
 use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
 fn job(spec: Value) -> Value {
@@ -148,4 +149,53 @@ fn a_suspended_job_without_pods_can_change_its_node_selector_and_resources() {
     assert_eq!(error_fields(suspended(0), "i:1"), [""; 0]);
     assert_eq!(error_fields(suspended(0), "i:2"), ["spec.template.spec"]);
     assert_eq!(error_fields(suspended(1), "i:1"), ["spec.template"]);
+}
+
+#[test]
+fn labels_managers_and_exit_codes_are_validated() {
+    let cases = r#"
+        {"managedBy": "a"} => ~.managedBy Invalid;
+        {"completionMode": ""} => ~.completionMode NotSupported;
+        {"template": {"metadata": {"labels": {"job-name": "x"}}}}
+            => ~.template.metadata.labels[job-name] Invalid;
+        {"podReplacementPolicy": "Failed", "podFailurePolicy": {"rules": [{"action": "Count",
+            "onExitCodes": {"values": [2, 1]}}]}}
+            => ~.podFailurePolicy.rules[0].onExitCodes.operator Required,
+            ~.podFailurePolicy.rules[0].onExitCodes.values Invalid;
+    "#;
+    assert_create_errors(&Job, &job(json!({})), "/spec", cases);
+    let cases = r#"{"affinity": {"nodeAffinity": {}}} => ;
+        {"affinity": {"podAffinity": {}}} => ~ Invalid;
+    "#;
+    assert_update_errors(&Job, &job(json!({"suspend": true})), "/spec/template/spec", cases);
+}
+
+#[test]
+fn a_status_is_consistent_and_only_advances() {
+    let mut old = job(json!({"completionMode": "Indexed", "completions": 5, "backoffLimitPerIndex": 1}));
+    old["status"] = json!({"startTime": crate::testing::NOW, "succeeded": 1, "failed": 1});
+    let cases = r#"
+        {"succeeded": 0, "failed": 0, "ready": 1}
+            => ~.succeeded Invalid, ~.failed Invalid, ~.ready Invalid;
+        {"uncountedTerminatedPods": {"succeeded": ["", "a"], "failed": ["a"]}}
+            => ~.uncountedTerminatedPods.succeeded[0] Invalid,
+            ~.uncountedTerminatedPods.failed[0] Duplicate;
+        {"startTime": null} => ~.startTime Invalid;
+        {"completionTime": "2027-01-01T00:00:00Z"} => ~.completionTime Invalid;
+        {"completedIndexes": "5"} => ~.completedIndexes Invalid;
+        {"completedIndexes": "0,2-3", "failedIndexes": "1,4"} => ;
+        {"completedIndexes": "0,2-3", "failedIndexes": "1,3"} => ~.failedIndexes Invalid;
+        {"conditions": [{"type": "Complete", "status": "True"}], "active": 1, "terminating": 1}
+            => ~.conditions Invalid, ~.completionTime Required, ~.active Invalid,
+            ~.terminating Invalid;
+        {"conditions": [{"type": "FailureTarget", "status": "True"},
+            {"type": "SuccessCriteriaMet", "status": "True"}]} => ~.conditions Invalid;
+    "#;
+    assert_status_errors(&Job, &old, cases);
+    old["status"] = json!({"conditions": [{"type": "FailureTarget", "status": "True"}]});
+    let cases = r#"{"conditions": []} => ~.conditions Invalid;
+        {"conditions": [{"type": "FailureTarget", "status": "True"},
+            {"type": "Failed", "status": "True"}]} => ~.startTime Required;
+    "#;
+    assert_status_errors(&Job, &old, cases);
 }

@@ -1,6 +1,9 @@
 //! Unit tests of the API server's validation and warnings for PersistentVolumes.
 
+use serde_json::json;
+
 use super::*;
+use crate::testing::cases::{assert_create_errors, errors_at};
 use crate::core::persistentvolumeclaim::PersistentVolumeClaim;
 use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
@@ -54,12 +57,8 @@ fn the_source_is_immutable() {
 
 #[test]
 fn a_local_path_has_no_backsteps() {
-    let mut errors = Errors::new();
-    validate_volume_source(
-        &mut errors,
-        &Path::new("spec"),
-        &json!({"local": {"path": "/mnt/../etc"}}),
-    );
+    let local = json!({"local": {"path": "/mnt/../etc"}, "nodeAffinity": {}});
+let errors = errors_at("spec", &local, |e, s| spec::validate_source(e, s, ""));
     assert_eq!(error_paths(&errors), ["spec.local.path"]);
 }
 
@@ -102,9 +101,11 @@ fn an_expansion_secret_and_an_attributes_class_can_be_added_but_not_removed() {
     with["csi"]["controllerExpandSecretRef"] = json!({"namespace": "ns", "name": "s"});
     with["volumeAttributesClassName"] = "fast".into();
     let mut errors = Errors::new();
-    update::validate(&mut errors, &with, &without);
+    let [with, without] = [&with, &without].map(core_v1::PersistentVolumeSpec::of);
+let at = kontiki_api::field::Path::new("spec");
+update::validate(&mut errors, with, without);
     assert!(errors.is_empty());
-    update::validate(&mut errors, &without, &with);
+    update::validate(&mut errors, without.reported_at(&at), with);
     assert_eq!(
         error_paths(&errors),
         [
@@ -112,4 +113,30 @@ fn an_expansion_secret_and_an_attributes_class_can_be_added_but_not_removed() {
             "spec.volumeAttributesClassName"
         ]
     );
+}
+
+#[test]
+fn specs_are_validated() {
+    let cases = r#"
+        {"hostPath": {"path": "/./"}, "persistentVolumeReclaimPolicy": "Recycle"}
+            => ~.persistentVolumeReclaimPolicy Forbidden;
+        {"accessModes": ["ReadWriteOnce", "ReadWriteOncePod"]} => ~.accessModes Forbidden;
+        {"nodeAffinity": {}} => ~.nodeAffinity.required Required;
+        {"volumeAttributesClassName": ""} => ~.volumeAttributesClassName Required, ~.csi Required;
+        {"hostPath": null, "nfs": {"server": "s", "path": "p"}} => ~.nfs.path Invalid;
+        {"hostPath": null, "csi": {"driver": "-", "volumeHandle": "h",
+            "nodeExpandSecretRef": {"name": "A"}}} => ~.csi.driver Invalid,
+            ~.csi.nodeExpandSecretRef.name Invalid, ~.csi.nodeExpandSecretRef.namespace Required;
+        {"hostPath": null, "glusterfs": {"endpoints": "e", "path": "p", "endpointsNamespace": ""}}
+            => ~.glusterfs.endpointsNamespace Invalid;
+        {"hostPath": null, "cinder": {"volumeID": "v", "secretRef": {"name": "n"}}}
+            => ~.cinder.secretRef.namespace Required;
+        {"hostPath": null, "iscsi": {"targetPortal": "t", "secretRef": {}}}
+            => ~.iscsi.iqn Required, ~.iscsi.secretRef.name Required;
+    "#;
+    assert_create_errors(&PersistentVolume, &volume(), "/spec", cases);
+    let cases = r#"{"metadata": {"annotations": {"volume.beta.kubernetes.io/mount-options": ""}}}
+        => metadata.annotations.volume.beta.kubernetes.io/mount-options Forbidden;
+    "#;
+    assert_create_errors(&PersistentVolume, &volume(), "", cases);
 }

@@ -1,16 +1,14 @@
-//! Validation of updates of a PersistentVolume (upstream's `ValidatePersistentVolumeUpdate`). Part
-//! of the API server; no I/O.
+//! Validation of updates of a PersistentVolume (upstream's `ValidatePersistentVolumeUpdate`).
 
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{list, text};
-use serde_json::Value;
+use kontiki_api::field::Error;
+use kontiki_model::core_v1::{NodeSelectorRequirement, PersistentVolumeSpec, VolumeNodeAffinity};
+use kontiki_model::{Field, Json, List, Report};
+use serde_json::{Value, json};
 
-use super::VOLUME_SOURCES;
-use crate::fields::{existing_object_mut, get_non_null, remove_field, semantically_equal};
-use crate::validation::{Errors, validate_immutable};
+use crate::validation::Errors;
 
-const EXPAND_SECRET: &str = "controllerExpandSecretRef";
-const ATTRIBUTES_CLASS: &str = "volumeAttributesClassName";
+type Spec<'a> = Field<'a, PersistentVolumeSpec>;
+
 /// The deprecated node labels, each with the label that may replace it in a node affinity.
 const BETA_TO_GA_LABELS: [(&str, &str); 5] = [
     (
@@ -30,72 +28,58 @@ const BETA_TO_GA_LABELS: [(&str, &str); 5] = [
 ];
 
 /// Refuses changes of the immutable parts of the spec.
-pub(super) fn validate(errors: &mut Errors, spec: &Value, old: &Value) {
-    let at = Path::new("spec");
-    if has_source_changed(spec, old) {
+pub(super) fn validate(errors: &mut Errors, spec: Spec<'_>, old: Spec<'_>) {
+    if source_of(spec, old) != source_of(old, old) {
         let why = "spec.persistentvolumesource is immutable after creation";
-        errors.push(Error::forbidden(&at.child("persistentvolumesource"), why));
+        errors.push(Error::forbidden(&spec.error_path().child("persistentvolumesource"), why));
     }
-    validate_immutable(
-        errors,
-        &at.child("volumeMode"),
-        spec.get("volumeMode"),
-        old.get("volumeMode"),
-    );
+    // Upstream reports two fields without `spec`.
+    let top = spec.reported_as(Field::<Json>::unset());
+    errors.check_immutable(top.volume_mode(), old.volume_mode());
     // Upstream's feature gate `MutablePVNodeAffinity` is alpha, and off by default.
-    if let Some(old_affinity) = get_non_null(old, "nodeAffinity")
-        && !is_same_affinity(&spec["nodeAffinity"], old_affinity)
-    {
+    if old.node_affinity().is_set() && !is_same_affinity(spec.node_affinity(), old.node_affinity()) {
         let why = "field is immutable, except for updating from beta label to GA";
-        errors.push(Error::invalid(
-            &Path::new("nodeAffinity"),
-            spec["nodeAffinity"].clone(),
-            why,
-        ));
+        errors.invalid(top.node_affinity(), why);
     }
-    if get_non_null(old, ATTRIBUTES_CLASS).is_some()
-        && get_non_null(spec, ATTRIBUTES_CLASS).is_none()
-    {
-        let why = "update from non-nil value to nil is forbidden";
-        errors.push(Error::forbidden(&at.child(ATTRIBUTES_CLASS), why));
+    let class = spec.volume_attributes_class_name();
+    if old.volume_attributes_class_name().is_set() && !class.is_set() {
+        errors.forbidden(class, "update from non-nil value to nil is forbidden");
     }
 }
 
-/// Whether the source differs. A CSI volume without a secret for expansion can get one.
-fn has_source_changed(spec: &Value, old: &Value) -> bool {
-    let mut spec = spec.clone();
-    if get_non_null(&old["csi"], EXPAND_SECRET).is_none()
-        && let Some(csi) = existing_object_mut(&mut spec, "csi")
-    {
-        remove_field(csi, EXPAND_SECRET);
+/// The spec with only its source. A CSI volume without a secret for expansion can get one.
+fn source_of(spec: Spec<'_>, old: Spec<'_>) -> Value {
+    let mut copy = json!(spec.json());
+    let mut spec = PersistentVolumeSpec::of_mut(&mut copy);
+    spec.capacity().remove();
+    spec.access_modes().remove();
+    spec.claim_ref().remove();
+    spec.persistent_volume_reclaim_policy().remove();
+    spec.storage_class_name().remove();
+    spec.mount_options().remove();
+    spec.volume_mode().remove();
+    spec.node_affinity().remove();
+    spec.volume_attributes_class_name().remove();
+    if !old.csi().controller_expand_secret_ref().is_set() {
+        spec.csi().controller_expand_secret_ref().remove();
     }
-    VOLUME_SOURCES.iter().any(|key| {
-        !semantically_equal(spec.get(key), old.get(key))
-            || spec.get(key).is_some() != old.get(key).is_some()
+    copy
+}
+
+fn is_same_affinity(new: Field<'_, VolumeNodeAffinity>, old: Field<'_, VolumeNodeAffinity>) -> bool {
+    is_same_list(new.required().node_selector_terms(), old.required().node_selector_terms(), |new, old| {
+        is_same_list(new.match_expressions(), old.match_expressions(), is_same_requirement)
+            && is_same_list(new.match_fields(), old.match_fields(), is_same_requirement)
     })
 }
 
-fn is_same_affinity(new: &Value, old: &Value) -> bool {
-    is_same_list(new, old, &["required", "nodeSelectorTerms"], |new, old| {
-        ["matchExpressions", "matchFields"]
-            .iter()
-            .all(|key| is_same_list(new, old, &[key], is_same_requirement))
-    })
+fn is_same_list<T>(new: Field<'_, List<T>>, old: Field<'_, List<T>>, is_same: fn(Field<'_, T>, Field<'_, T>) -> bool) -> bool {
+    new.len() == old.len() && new.iter().zip(old.iter()).all(|(new, old)| is_same(new, old))
 }
 
-fn is_same_list(
-    new: &Value,
-    old: &Value,
-    path: &[&str],
-    is_same: fn(&Value, &Value) -> bool,
-) -> bool {
-    let (new, old) = (list(new, path), list(old, path));
-    new.len() == old.len() && new.iter().zip(old).all(|(new, old)| is_same(new, old))
-}
-
-fn is_same_requirement(new: &Value, old: &Value) -> bool {
-    let (key, old_key) = (text(new, &["key"]), text(old, &["key"]));
-    (key == old_key || BETA_TO_GA_LABELS.contains(&(old_key, key)))
-        && new["operator"] == old["operator"]
-        && list(new, &["values"]) == list(old, &["values"])
+fn is_same_requirement(new: Field<'_, NodeSelectorRequirement>, old: Field<'_, NodeSelectorRequirement>) -> bool {
+    let keys = (old.key().get(), new.key().get());
+    (keys.0 == keys.1 || BETA_TO_GA_LABELS.contains(&keys))
+        && new.operator().equals(old.operator())
+        && new.values().equals(old.values())
 }

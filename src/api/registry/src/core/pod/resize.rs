@@ -1,166 +1,121 @@
 //! Validates the in-place resize of a pod: changes of its CPU and memory (upstream's
-//! `ValidatePodResize`). Part of the API server; no I/O.
+//! `ValidatePodResize`).
 
 use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, list, text};
 use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
-use serde_json::{Map, Value};
+use kontiki_model::core_v1::{
+    Container, ContainerRestartPolicy, OSName, Pod, PodSpec, ResourceRequirements, ResourceResizeRestartPolicy,
+};
+use kontiki_model::{Field, Map, Quantity, Report};
 
-use crate::pod_spec::validate_pod_spec;
+use super::qos_class;
+use crate::pod_spec::resources::is_cpu_or_memory;
+use crate::pod_spec::spec::validate_pod;
 use crate::validation::Errors;
 
-/// The resources that can be resized.
-const RESIZABLE: [&str; 2] = ["cpu", "memory"];
-const REQUESTS_AND_LIMITS: [&str; 2] = ["requests", "limits"];
-const ONLY_CPU_AND_MEMORY_MESSAGE: &str = "only cpu and memory resources are mutable";
+type Resources<'a> = Field<'a, ResourceRequirements>;
 
-/// The errors of a resize.
-pub(super) fn validate(new: &Value, old: &Value) -> Errors {
-    let at = Path::new("spec");
-    let root = Path::new("");
-    if !text(old, &["metadata", "annotations", MIRROR_POD_ANNOTATION]).is_empty() {
-        return vec![Error::forbidden(&root, "static pods cannot be resized")];
+pub(super) fn validate(pod: Field<'_, Pod>, old_pod: Field<'_, Pod>) -> Errors {
+    let new = pod.spec();
+    let old = old_pod.spec();
+    if old_pod.metadata().annotations().entry(MIRROR_POD_ANNOTATION).is_set() {
+        return vec![Error::forbidden(&Path::new(""), "static pods cannot be resized")];
     }
-    if text(old, &["spec", "os", "name"]) == "windows" {
-        return vec![Error::forbidden(&root, "windows pods cannot be resized")];
+    if old.os().name().is(OSName::Windows) {
+        return vec![Error::forbidden(&Path::new(""), "windows pods cannot be resized")];
     }
     let mut errors = Errors::new();
-    validate_pod_spec(&mut errors, &at, new.get("spec").unwrap_or(&Value::Null));
-    let (class, previous) = (super::qos_class(new), text(old, &["status", "qosClass"]));
-    if !previous.is_empty() && class != previous {
-        let why = "Pod QOS Class may not change as a result of resizing";
-        errors.push(Error::invalid(&at, previous, why));
+    validate_pod(&mut errors, pod);
+    let class = old_pod.status().qos_class();
+    if !class.is_empty() && !class.is(qos_class(new)) {
+        errors.invalid(class.reported_as(new), "Pod QOS Class may not change as a result of resizing");
     }
     // A kubelet that reports no resources of running containers does not support resizing.
-    let statuses = list(old, &["status", "containerStatuses"]).iter();
-    let mut running = statuses.filter(|s| get(s, &["state", "running"]).is_some());
-    if running
-        .next()
-        .is_some_and(|s| get(s, &["resources"]).is_none())
-    {
-        let why = "Pod running on node without support for resize";
-        errors.push(Error::forbidden(&at, why));
+    let running = old_pod.status().container_statuses().iter().find(|s| s.state().running().is_set());
+    if running.is_some_and(|status| !status.resources().is_set()) {
+        errors.forbidden(new, "Pod running on node without support for resize");
     }
-    let other_containers = validate_same_containers(&at, new, old);
-    if !other_containers.is_empty() {
-        return [errors, other_containers].concat();
+    validate_pod_resources(&mut errors, new, old);
+    if !validate_same_containers(&mut errors, new, old) {
+        return errors;
     }
-    validate_pod_resources(&mut errors, &at, new, old);
-    for key in ["initContainers", "containers"] {
-        let (containers, old_containers) = (list(new, &["spec", key]), list(old, &["spec", key]));
-        for (i, (c, previous)) in containers.iter().zip(old_containers).enumerate() {
-            let at = at.child(key).index(i);
-            validate_container_resources(&mut errors, &at, c, previous, key == "initContainers");
+    for (container, previous) in new.init_containers().iter().zip(old.init_containers().iter()) {
+        if !validate_container(&mut errors, container, previous) {
+            let why = "only cpu and memory resources for init or sidecar containers are mutable";
+            errors.forbidden(container, why);
+        }
+        let mut policies = container.resize_policy().iter();
+        if !container.restart_policy().is(ContainerRestartPolicy::Always)
+            && !container.equals(previous)
+            && policies.any(|p| p.restart_policy().is(ResourceResizeRestartPolicy::RestartContainer))
+        {
+            let why = "non-sidecar init containers with a resize policy of RestartContainer cannot \
+                       be resized";
+            errors.forbidden(container, why);
+        }
+    }
+    for (container, previous) in new.containers().iter().zip(old.containers().iter()) {
+        if !validate_container(&mut errors, container, previous) {
+            errors.forbidden(new, "only cpu and memory resources are mutable");
         }
     }
     errors
 }
 
-fn validate_same_containers(at: &Path, new: &Value, old: &Value) -> Errors {
-    let mut errors = Errors::new();
-    for key in ["containers", "initContainers"] {
-        let (containers, old_containers) = (list(new, &["spec", key]), list(old, &["spec", key]));
-        if containers.len() != old_containers.len() {
-            let why = format!("{key} may not be added or removed on resize");
-            errors.push(Error::forbidden(&at.child(key), why));
+/// Returns whether the containers are the same.
+fn validate_same_containers(errors: &mut Errors, new: Field<'_, PodSpec>, old: Field<'_, PodSpec>) -> bool {
+    let earlier_errors = errors.len();
+    for (noun, new, old) in [
+        ("containers", new.containers(), old.containers()),
+        ("initContainers", new.init_containers(), old.init_containers()),
+    ] {
+        if new.len() != old.len() {
+            errors.forbidden(new, format!("{noun} may not be added or removed on resize"));
             continue;
         }
-        for (i, (c, previous)) in containers.iter().zip(old_containers).enumerate() {
-            if text(c, &["name"]) != text(previous, &["name"]) {
-                let why = format!("{key} may not be renamed or reordered on resize");
-                errors.push(Error::forbidden(&at.child(key).index(i).child("name"), why));
+        for (new, old) in new.iter().zip(old.iter()) {
+            if !new.name().equals(old.name()) {
+                errors.forbidden(new.name(), format!("{noun} may not be renamed or reordered on resize"));
             }
         }
     }
-    errors
+    errors.len() == earlier_errors
 }
 
-fn validate_pod_resources(errors: &mut Errors, at: &Path, new: &Value, old: &Value) {
-    let at = at.child("resources");
-    let none = Value::Null;
-    let resources_of = |v| get(v, &["spec", "resources"]);
-    match (resources_of(new), resources_of(old)) {
-        (None, Some(_)) => {
-            let why = "pod-level resources cannot be removed";
-            errors.push(Error::forbidden(&at, why));
-        }
-        (Some(resources), previous) => {
-            let previous = previous.unwrap_or(&none);
-            validate_not_removed(errors, &at, resources, previous, "pod-level resource");
-            if non_resizable_resources(resources) != non_resizable_resources(previous) {
-                errors.push(Error::forbidden(
-                    &at,
-                    format!("{ONLY_CPU_AND_MEMORY_MESSAGE} at pod-level"),
-                ));
-            }
-        }
-        (None, None) => {}
+fn validate_pod_resources(errors: &mut Errors, new: Field<'_, PodSpec>, old: Field<'_, PodSpec>) {
+    let previous = old.resources();
+    if !new.resources().is_set() && !previous.equals(Field::unset()) {
+        return errors.forbidden(new.resources(), "pod-level resources cannot be removed");
+    }
+    validate_not_removed(errors, new.resources(), previous, "pod-level resource");
+    if !is_resize(new.resources(), previous) {
+        errors.forbidden(new, "only cpu and memory resources are mutable at pod-level");
     }
 }
 
-fn validate_container_resources(
-    errors: &mut Errors,
-    at: &Path,
-    new: &Value,
-    old: &Value,
-    is_init: bool,
-) {
-    let none = Value::Null;
-    let resources_of = |v| get(v, &["resources"]).unwrap_or(&none);
-    let (resources, previous) = (resources_of(new), resources_of(old));
-    validate_not_removed(
-        errors,
-        &at.child("resources"),
-        resources,
-        previous,
-        "resource",
-    );
-    if non_resizable_resources(resources) != non_resizable_resources(previous)
-        || list(new, &["resizePolicy"]) != list(old, &["resizePolicy"])
-    {
-        errors.push(Error::forbidden(at, ONLY_CPU_AND_MEMORY_MESSAGE));
-    }
-    let restarts = |p: &Value| text(p, &["restartPolicy"]) == "RestartContainer";
-    if is_init
-        && text(new, &["restartPolicy"]) != "Always"
-        && resources != previous
-        && list(new, &["resizePolicy"]).iter().any(restarts)
-    {
-        let why = "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
-        errors.push(Error::forbidden(at, why));
-    }
-}
-
-fn resource_map<'a>(resources: &'a Value, part: &str) -> Option<&'a Map<String, Value>> {
-    get(resources, &[part]).and_then(Value::as_object)
+/// Returns whether nothing but CPU and memory has changed.
+fn validate_container(errors: &mut Errors, new: Field<'_, Container>, old: Field<'_, Container>) -> bool {
+    validate_not_removed(errors, new.resources(), old.resources(), "resource");
+    is_resize(new.resources(), old.resources()) && new.resize_policy().equals(old.resize_policy())
 }
 
 /// Requests and limits can change, but not be removed.
-fn validate_not_removed(errors: &mut Errors, at: &Path, new: &Value, old: &Value, noun: &str) {
-    for part in REQUESTS_AND_LIMITS {
-        let amounts = resource_map(new, part);
-        let kept = |name: &String| amounts.is_some_and(|m| m.contains_key(name));
-        if !resource_map(old, part)
-            .into_iter()
-            .flatten()
-            .all(|(n, _)| kept(n))
-        {
-            let why = format!("{noun} {part} cannot be removed");
-            errors.push(Error::forbidden(&at.child(part), why));
+fn validate_not_removed(errors: &mut Errors, new: Resources<'_>, old: Resources<'_>, noun: &str) {
+    for (part, new, old) in [("requests", new.requests(), old.requests()), ("limits", new.limits(), old.limits())] {
+        if !old.keys().all(|name| new.entry(name).is_set()) {
+            errors.forbidden(new, format!("{noun} {part} cannot be removed"));
         }
     }
 }
 
-/// The resources that cannot be resized, and the claims.
-fn non_resizable_resources(resources: &Value) -> (Vec<(&str, &String, &Value)>, &[Value]) {
-    let all = REQUESTS_AND_LIMITS.iter().flat_map(|part| {
-        resource_map(resources, part)
-            .into_iter()
-            .flatten()
-            .map(move |(n, v)| (*part, n, v))
-    });
-    let fixed = all.filter(|(_, name, _)| !RESIZABLE.contains(&name.as_str()));
-    (fixed.collect(), list(resources, &["claims"]))
+fn is_resize(new: Resources<'_>, old: Resources<'_>) -> bool {
+    fn fixed(amounts: Field<'_, Map<Quantity>>) -> impl Iterator<Item = (&str, Quantity)> {
+        let others = amounts.iter().filter(|(name, _)| !is_cpu_or_memory(name));
+        others.map(|(name, amount)| (name, amount.get()))
+    }
+    fixed(new.requests()).eq(fixed(old.requests()))
+        && fixed(new.limits()).eq(fixed(old.limits()))
+        && new.claims().equals(old.claims())
 }
 
 #[cfg(test)]
@@ -168,15 +123,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::pod_spec::default_pod_spec;
+use crate::pod_spec::defaults::default_pod_spec;
+use kontiki_model::Enum;
+use serde_json::Value;
+
+fn validate(new: &Value, old: &Value) -> Errors { super::validate(Pod::of(new), Pod::of(old)) }
 
     fn pod(resources: Value) -> Value {
         let mut p = json!({
             "spec": {"containers": [{"name": "c", "image": "i", "resources": resources}]},
             "status": {"containerStatuses": [{"state": {"running": {}}, "resources": {}}]},
         });
-        default_pod_spec(&mut p["spec"]);
-        let class = super::super::qos_class(&p);
+        default_pod_spec(Pod::of_mut(&mut p).spec());
+        let class = qos_class(Pod::of(&p).spec()).as_str();
         p["status"]["qosClass"] = class.into();
         p
     }
@@ -215,7 +174,7 @@ mod tests {
         let mut other = small.clone();
         other["requests"]["x.io/gpu"] = "2".into();
         other["limits"]["x.io/gpu"] = "2".into();
-        let mutable = "spec.containers[0]: Forbidden: only cpu and memory resources are mutable";
+        let mutable = "spec: Forbidden: only cpu and memory resources are mutable";
         assert_eq!(resize_errors(small, other), [mutable]);
     }
 

@@ -1,14 +1,16 @@
-//! Builds the table that `kubectl get pods` shows: its columns, and the row of a pod with
-//! readiness, status and restarts. Part of the API server; no I/O.
+//! The table that `kubectl get pods` shows: its columns, and the row of a pod with readiness,
+//! status and restarts.
 
 use jiff::Timestamp;
-use kontiki_api::conditions;
-use kontiki_api::object::{get, int, list, name, text};
+use kontiki_model::core_v1::{
+    ConditionStatus, ContainerRestartPolicy, ContainerStateTerminated, ContainerStatus, Pod, PodConditionType,
+};
+use kontiki_model::{Enum, Field};
 use serde_json::Value;
 
-use crate::printers::{
-    AGE, Column, NAME, age, human_duration, string_column, text_or_none_cell, wide_column,
-};
+use super::is_finished;
+use crate::printers::{AGE, Column, NAME, human_duration, row_with_name_and_age, string_column, text_or_none_cell, wide_column};
+use crate::validation::seen::Seen;
 
 pub(super) static COLUMNS: [Column; 9] = [
     NAME,
@@ -58,183 +60,116 @@ struct Restarts {
 }
 
 impl Restarts {
-    fn add(&mut self, status: &Value) {
-        self.count += int(status, &["restartCount"]).unwrap_or_default();
-        let ended = text(status, &["lastState", "terminated", "finishedAt"])
-            .parse()
-            .ok();
-        self.last = self.last.max(ended);
+    fn add(&mut self, status: Field<'_, ContainerStatus>) {
+        self.count = self.count.saturating_add(status.restart_count().get());
+        self.last = self.last.max(status.last_state().terminated().finished_at().timestamp());
     }
 }
 
-pub(super) fn row(pod: &Value, now: Timestamp) -> Vec<Value> {
-    let init = list(pod, &["spec", "initContainers"]);
-    let total =
-        list(pod, &["spec", "containers"]).len() + init.iter().filter(|c| is_sidecar(c)).count();
-    let pod_summary = summary(pod, init);
-    let restarts = match pod_summary.restarts.last {
-        Some(t) => format!(
-            "{} ({} ago)",
-            pod_summary.restarts.count,
-            human_duration(now.as_second() - t.as_second())
-        ),
-        None => pod_summary.restarts.count.to_string(),
+pub(super) fn row(object: &Value, now: Timestamp) -> Vec<Value> {
+    let pod = Pod::of(object);
+    let conditions = pod.status().conditions().iter().filter(|c| c.status().is(ConditionStatus::True));
+    let true_conditions = Seen::from_iter(conditions.map(|c| c.type_().get()));
+    let total = pod.spec().containers().len() + sidecar_names(pod).count();
+    let Summary { reason, ready, restarts } = summary(pod, &true_conditions);
+    let restarts = match restarts.last {
+        Some(time) => {
+            let ago = human_duration(now.as_second() - time.as_second());
+            format!("{} ({ago} ago)", restarts.count)
+        }
+        None => restarts.count.to_string(),
     };
-    vec![
-        name(pod).into(),
-        format!("{}/{total}", pod_summary.ready).into(),
-        pod_summary.reason.into(),
-        restarts.into(),
-        age(pod, now),
-        text_or_none_cell(text(pod, &["status", "podIP"])),
-        text_or_none_cell(text(pod, &["spec", "nodeName"])),
-        text_or_none_cell(text(pod, &["status", "nominatedNodeName"])),
-        readiness_gates_cell(pod),
-    ]
+    let cells = [format!("{ready}/{total}"), reason, restarts];
+    let mut row = row_with_name_and_age(object, now, cells.map(Value::from));
+    let texts = [pod.status().pod_ip(), pod.spec().node_name(), pod.status().nominated_node_name()];
+    row.extend(texts.map(|text| text_or_none_cell(text.get())));
+    let gates = pod.spec().readiness_gates();
+    let met = gates.iter().filter(|gate| true_conditions.contains(gate.condition_type().get()));
+    row.push(match gates.len() {
+        0 => "<none>".into(),
+        all => format!("{}/{all}", met.count()).into(),
+    });
+    row
 }
 
-fn is_sidecar(c: &Value) -> bool {
-    text(c, &["restartPolicy"]) == "Always"
+fn sidecar_names(pod: Field<'_, Pod>) -> impl Iterator<Item = &str> {
+    let containers = pod.spec().init_containers().iter();
+    let sidecars = containers.filter(|c| c.restart_policy().is(ContainerRestartPolicy::Always));
+    sidecars.map(|c| c.name().get())
 }
 
-fn readiness_gates_cell(pod: &Value) -> Value {
-    let readiness_gates = list(pod, &["spec", "readinessGates"]);
-    if readiness_gates.is_empty() {
-        return "<none>".into();
-    }
-    let met = readiness_gates
-        .iter()
-        .filter(|g| conditions::is_true(conditions::of(pod), text(g, &["conditionType"])))
-        .count();
-    format!("{met}/{}", readiness_gates.len()).into()
-}
-
-fn summary(pod: &Value, init: &[Value]) -> Summary {
-    let status_reason = text(pod, &["status", "reason"]);
-    let phase = text(pod, &["status", "phase"]);
-    let mut reason = if status_reason.is_empty() {
-        phase
-    } else {
-        status_reason
-    }
-    .to_owned();
-    if conditions::find(conditions::of(pod), "PodScheduled")
-        .is_some_and(|c| text(c, &["reason"]) == "SchedulingGated")
-    {
-        reason = "SchedulingGated".into();
-    }
-    let (mut total_restarts, mut sidecar_restarts, mut ready) =
-        (Restarts::default(), Restarts::default(), 0);
-    let mut initializing = None;
-    for (i, status) in list(pod, &["status", "initContainerStatuses"])
-        .iter()
-        .enumerate()
-    {
-        total_restarts.add(status);
-        let sidecar = init
-            .iter()
-            .any(|c| text(c, &["name"]) == text(status, &["name"]) && is_sidecar(c));
-        if sidecar {
-            sidecar_restarts.add(status);
+fn summary(pod: Field<'_, Pod>, true_conditions: &Seen<&str>) -> Summary {
+    let status = pod.status();
+    let mut conditions = status.conditions().iter();
+    let scheduled = conditions.find(|c| c.type_().is(PodConditionType::PodScheduled));
+    let mut reason = match (scheduled.map(|c| c.reason().get()), status.reason().get()) {
+        (Some(gated @ "SchedulingGated"), _) => gated.to_owned(),
+        (_, "") => status.phase().get().to_owned(),
+        (_, reason) => reason.to_owned(),
+    };
+    let mut restarts = Restarts::default();
+    let mut sidecar_restarts = Restarts::default();
+    let mut ready = 0;
+    let mut is_initializing = false;
+    let sidecars = Seen::from_iter(sidecar_names(pod));
+    for (index, container) in status.init_container_statuses().iter().enumerate() {
+        restarts.add(container);
+        let is_sidecar = sidecars.contains(container.name().get());
+        if is_sidecar {
+            sidecar_restarts.add(container);
         }
-        match init_state(status, i, init.len(), sidecar) {
-            InitContainerState::Done => {}
-            InitContainerState::Running { is_ready } => ready += usize::from(is_ready),
-            InitContainerState::Waiting(r) => {
-                initializing = Some(r);
-                break;
+        let ended = container.state().terminated().present();
+        if ended.is_some_and(|ended| ended.exit_code().get() == 0) {
+            continue;
+        }
+        if is_sidecar && container.started().get() {
+            ready += usize::from(container.ready().get());
+            continue;
+        }
+        reason = match (ended, container.state().waiting().reason().get()) {
+            (Some(ended), _) => format!("Init:{}", exit_reason(ended)),
+            (None, "" | "PodInitializing") => format!("Init:{index}/{}", pod.spec().init_containers().len()),
+            (None, waiting) => format!("Init:{waiting}"),
+        };
+        is_initializing = true;
+        break;
+    }
+    if !is_initializing || true_conditions.contains(PodConditionType::Initialized.as_str()) {
+        restarts = sidecar_restarts;
+        let mut is_running = false;
+        for container in status.container_statuses().iter().rev() {
+            restarts.add(container);
+            let state = container.state();
+            if !state.waiting().reason().is_empty() {
+                reason = state.waiting().reason().get().into();
+            } else if state.terminated().is_set() {
+                reason = exit_reason(state.terminated());
+            } else if container.ready().get() && state.running().is_set() {
+                is_running = true;
+                ready += 1;
             }
         }
-    }
-    let is_initializing = initializing.is_some();
-    if let Some(r) = initializing {
-        reason = r;
-    }
-    if !is_initializing || conditions::is_true(conditions::of(pod), "Initialized") {
-        total_restarts = sidecar_restarts;
-        let mut running = false;
-        for status in list(pod, &["status", "containerStatuses"]).iter().rev() {
-            total_restarts.add(status);
-            match container_reason(status) {
-                Some(r) => reason = r,
-                None if status.get("ready") == Some(&Value::Bool(true))
-                    && get(status, &["state", "running"]).is_some() =>
-                {
-                    running = true;
-                    ready += 1;
-                }
-                None => {}
-            }
-        }
-        if reason == "Completed" && running {
+        if reason == "Completed" && is_running {
             // One container has terminated, another still runs.
-            reason = if conditions::is_true(conditions::of(pod), "Ready") {
-                "Running"
-            } else {
-                "NotReady"
-            }
-            .into();
+            let is_ready = true_conditions.contains(PodConditionType::Ready.as_str());
+            reason = if is_ready { "Running" } else { "NotReady" }.into();
         }
     }
-    if get(pod, &["metadata", "deletionTimestamp"]).is_some() {
-        if status_reason == "NodeLost" {
+    if pod.metadata().deletion_timestamp().is_set() {
+        if status.reason().get() == "NodeLost" {
             reason = "Unknown".into();
-        } else if !matches!(phase, "Succeeded" | "Failed") {
+        } else if !is_finished(status) {
             reason = "Terminating".into();
         }
     }
-    Summary {
-        reason,
-        ready,
-        restarts: total_restarts,
-    }
+    Summary { reason, ready, restarts }
 }
 
-/// The state of an init container, as in `Init:1/2`.
-enum InitContainerState {
-    Done,
-    Running { is_ready: bool },
-    Waiting(String),
-}
-
-fn init_state(status: &Value, index: usize, total: usize, sidecar: bool) -> InitContainerState {
-    let ended = get(status, &["state", "terminated"]);
-    if ended.is_some_and(|t| int(t, &["exitCode"]).unwrap_or_default() == 0) {
-        return InitContainerState::Done;
-    }
-    if sidecar && status.get("started") == Some(&Value::Bool(true)) {
-        return InitContainerState::Running {
-            is_ready: status.get("ready") == Some(&Value::Bool(true)),
-        };
-    }
-    let waiting = text(status, &["state", "waiting", "reason"]);
-    InitContainerState::Waiting(match ended {
-        Some(t) => format!("Init:{}", exit_reason(t)),
-        None if !waiting.is_empty() && waiting != "PodInitializing" => format!("Init:{waiting}"),
-        None => format!("Init:{index}/{total}"),
-    })
-}
-
-/// Why a container is waiting or has terminated.
-fn container_reason(status: &Value) -> Option<String> {
-    let waiting = text(status, &["state", "waiting", "reason"]);
-    if !waiting.is_empty() {
-        return Some(waiting.to_owned());
-    }
-    get(status, &["state", "terminated"]).map(exit_reason)
-}
-
-fn exit_reason(terminated: &Value) -> String {
-    let reason = text(terminated, &["reason"]);
-    if !reason.is_empty() {
-        return reason.to_owned();
-    }
-    match int(terminated, &["signal"]).unwrap_or_default() {
-        0 => format!(
-            "ExitCode:{}",
-            int(terminated, &["exitCode"]).unwrap_or_default()
-        ),
-        signal => format!("Signal:{signal}"),
+fn exit_reason(ended: Field<'_, ContainerStateTerminated>) -> String {
+    match (ended.reason().get(), ended.signal().get()) {
+        ("", 0) => format!("ExitCode:{}", ended.exit_code().get()),
+        ("", signal) => format!("Signal:{signal}"),
+        (reason, _) => reason.to_owned(),
     }
 }
 

@@ -1,96 +1,63 @@
-//! Computes the API server's warnings for container ports of a pod that collide in number or name.
-//! No I/O.
+//! Warnings for container ports of a pod that collide in number or name.
 
 use std::collections::HashMap;
 
-use kontiki_api::field::Path;
-use kontiki_api::object::{int, list, text};
-use serde_json::Value;
+use kontiki_model::Field;
+use kontiki_model::core_v1::{ContainerPort, PodSpec};
 
-use super::CONTAINER_LIST_FIELDS;
+use crate::pod_spec::all_containers;
+use crate::validation::warnings::Warn;
 
 /// How many earlier definitions of the same port a port is compared with.
 const COMPARED_MAX: usize = 16;
 
-struct Port<'a> {
-    at: Path,
-    host_ip: &'a str,
-    host_port: i64,
-}
-
-impl Port<'_> {
-    /// Describes the collision of this port with an earlier port, if there is one.
-    fn collision(&self, other: &Port<'_>) -> Option<&'static str> {
-        if self.host_ip == other.host_ip && self.host_port == other.host_port {
-            Some("duplicate")
-        } else if self.host_port == 0 || other.host_port == 0 {
-            Some("overlapping")
-        } else if self.host_port == other.host_port
-            && self.host_ip.is_empty() != other.host_ip.is_empty()
-        {
-            Some("dangerously ambiguous")
-        } else {
-            None
-        }
+/// Describes the collision of two definitions of a container port, if there is one.
+fn collision(port: Field<'_, ContainerPort>, other: Field<'_, ContainerPort>) -> Option<&'static str> {
+    let numbers = [port, other].map(|port| port.host_port().get());
+    let ips = [port, other].map(|port| port.host_ip().get());
+    if numbers[0] == numbers[1] && ips[0] == ips[1] {
+        Some("duplicate")
+    } else if numbers.contains(&0) {
+        Some("overlapping")
+    } else {
+        (numbers[0] == numbers[1] && ips.contains(&"")).then_some("dangerously ambiguous")
     }
 }
 
-pub(super) fn add_warnings(out: &mut Vec<String>, at: &Path, spec: &Value) {
-    let containers = CONTAINER_LIST_FIELDS.iter().flat_map(|key| {
-        let all = list(spec, &[key]).iter().enumerate();
-        all.map(|(i, c)| (at.child(key).index(i).child("ports"), c))
-    });
-    let ports: Vec<(Path, &Value)> = containers
-        .flat_map(|(at, c)| {
-            let all = list(c, &["ports"]).iter().enumerate();
-            all.map(move |(i, port)| (at.index(i), port))
-        })
-        .collect();
-    let mut earlier_ports: HashMap<(i64, &str), Vec<Port<'_>>> = HashMap::new();
-    for (at, port) in &ports {
-        let number = |key: &str| int(port, &[key]).unwrap_or(0);
-        let protocol = text(port, &["protocol"]);
-        let this = Port {
-            at: at.clone(),
-            host_ip: text(port, &["hostIP"]),
-            host_port: number("hostPort"),
-        };
-        if !this.host_ip.is_empty() && this.host_port == 0 {
-            out.push(format!(
-                "{}: hostIP set without hostPort: {{Name:{} HostPort:0 ContainerPort:{} Protocol:{protocol} HostIP:{}}}",
-                at.as_str(),
-                text(port, &["name"]),
-                number("containerPort"),
-                this.host_ip
-            ));
+pub(super) fn add_warnings(out: &mut Vec<String>, spec: Field<'_, PodSpec>) {
+    let ports = || all_containers(spec).flat_map(|container| container.ports().iter());
+    let mut earlier_ports = HashMap::<_, Vec<_>>::new();
+    for port in ports() {
+        let number = port.container_port().get();
+        let protocol = port.protocol().get();
+        if !port.host_ip().is_empty() && port.host_port().get() == 0 {
+            let shown = format!(
+                "Name:{} HostPort:0 ContainerPort:{number} Protocol:{protocol} HostIP:{}",
+                port.name().get(),
+                port.host_ip().get()
+            );
+            out.warn(port, format!("hostIP set without hostPort: {{{shown}}}"));
         }
-        let others = earlier_ports
-            .entry((number("containerPort"), protocol))
-            .or_default();
+        let others = earlier_ports.entry((number, protocol)).or_default();
         for other in others.iter() {
-            if let Some(collision) = this.collision(other) {
-                let (at, other) = (at.as_str(), other.at.as_str());
-                out.push(format!("{at}: {collision} port definition with {other}"));
+            if let Some(collision) = collision(port, *other) {
+                out.warn(port, format!("{collision} port definition with {}", other.error_path().as_str()));
             }
         }
         if others.len() < COMPARED_MAX {
-            others.push(this);
+            others.push(port);
         }
     }
-    let mut names: HashMap<&str, &Path> = HashMap::new();
-    for (at, port) in &ports {
-        let name = text(port, &["name"]);
-        if name.is_empty() {
+    let mut names = HashMap::<_, Field<'_, ContainerPort>>::new();
+    for port in ports().filter(|port| !port.name().is_empty()) {
+        let name = port.name().get();
+        let Some(first) = names.get(name).map(Field::error_path) else {
+            names.insert(name, port);
             continue;
-        }
-        if let Some(first) = names.get(name) {
-            let (at, first) = (at.as_str(), first.as_str());
-            out.push(format!(
-                "{at}: duplicate port name {name:?} with {first}, services and probes that select ports by name will use {first}"
-            ));
-        } else {
-            names.insert(name, at);
-        }
+        };
+        let first = first.as_str();
+        let effect = format!("services and probes that select ports by name will use {first}");
+        out.warn(port, format!("duplicate port name {name:?} with {first}, {effect}"));
     }
 }
 
@@ -99,6 +66,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+use kontiki_model::core_v1::Pod;
+use serde_json::Value;
 
     #[test]
     fn ports_collide_across_containers() {
@@ -106,7 +75,7 @@ mod tests {
         let warnings_of = |a: Value, b: Value| {
             let mut out = Vec::new();
             let spec = json!({"containers": [{"ports": [a]}, {"ports": [b]}]});
-            add_warnings(&mut out, &Path::new("spec"), &spec);
+            add_warnings(&mut out, Pod::of(&json!({"spec": spec})).spec());
             out
         };
         let start = "spec.containers[1].ports[0]: ";

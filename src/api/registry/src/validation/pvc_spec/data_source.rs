@@ -1,99 +1,69 @@
 //! Normalizes and validates `spec.dataSource` and `spec.dataSourceRef` of a PersistentVolumeClaim,
-//! which must name the same object (upstream's `pkg/api/persistentvolumeclaim`). Part of the API
-//! server; no I/O.
+//! which must name the same object (upstream's `pkg/api/persistentvolumeclaim`).
 
-use kontiki_api::field::{Error, Path};
 use kontiki_api::local_volumes::SNAPSHOT_GROUP;
-use kontiki_api::names;
-use kontiki_api::object::text;
-use serde_json::Value;
+use kontiki_api::names::{dns1123_label_errors, dns1123_subdomain_errors};
+use kontiki_model::core_v1::{PersistentVolumeClaimSpec, TypedLocalObjectReference, TypedObjectReference};
+use kontiki_model::{Field, FieldMut};
 
-use crate::fields::{existing_object_mut, get_non_null, remove_field};
-use crate::validation::{Errors, add_invalid_per_message};
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
 
-const DATA_SOURCE: &str = "dataSource";
-const DATA_SOURCE_REF: &str = "dataSourceRef";
 const CLAIM_KIND: &str = "PersistentVolumeClaim";
 
-/// The API group, kind and name.
-fn identity(source: &Value) -> [&str; 3] {
-    ["apiGroup", "kind", "name"].map(|field| text(source, &[field]))
+fn identity(source: Field<'_, TypedLocalObjectReference>) -> (Option<&str>, &str, &str) {
+    (source.api_group().opt(), source.kind().get(), source.name().get())
 }
 
-/// Drops data sources that have no effect, and sets both fields to the remaining source.
-pub(crate) fn normalize(claim: &mut Value, old: Option<&Value>) {
-    let old_has = |field: &str| old.is_some_and(|old| get_non_null(&old["spec"], field).is_some());
-    let Some(spec) = existing_object_mut(claim, "spec") else {
-        return;
-    };
-    if !old_has(DATA_SOURCE_REF) && !text(spec, &[DATA_SOURCE_REF, "namespace"]).is_empty() {
-        remove_field(spec, DATA_SOURCE_REF);
+/// Drops data sources that have no effect, and sets both fields to the remaining source. `old` is
+/// not set for a new claim.
+pub(crate) fn normalize(mut spec: FieldMut<'_, PersistentVolumeClaimSpec>, old: Field<'_, PersistentVolumeClaimSpec>) {
+    if !old.data_source_ref().is_set() && !spec.read().data_source_ref().namespace().is_empty() {
+        spec.data_source_ref().remove();
     }
     let is_known = matches!(
-        identity(&spec[DATA_SOURCE]),
-        ["", CLAIM_KIND, _] | [SNAPSHOT_GROUP, "VolumeSnapshot", _]
+        identity(spec.read().data_source()),
+        (None | Some(""), CLAIM_KIND, _) | (Some(SNAPSHOT_GROUP), "VolumeSnapshot", _)
     );
-    if !is_known
-        && get_non_null(spec, DATA_SOURCE_REF).is_none()
-        && !old_has(DATA_SOURCE)
-        && !old_has(DATA_SOURCE_REF)
-    {
-        remove_field(spec, DATA_SOURCE);
+    let was_used = old.data_source().is_set() || old.data_source_ref().is_set();
+    if !is_known && !was_used && !spec.read().data_source_ref().is_set() {
+        spec.data_source().remove();
     }
     fill_missing_source_field(spec);
 }
 
 /// Copies `dataSource` to `dataSourceRef`, or the reverse, if one of them is missing.
-pub(crate) fn fill_missing_source_field(spec: &mut Value) {
-    match (
-        get_non_null(spec, DATA_SOURCE).cloned(),
-        get_non_null(spec, DATA_SOURCE_REF).cloned(),
-    ) {
-        (Some(source), None) => spec[DATA_SOURCE_REF] = source,
-        (None, Some(mut reference)) if text(&reference, &["namespace"]).is_empty() => {
-            remove_field(&mut reference, "namespace");
-            spec[DATA_SOURCE] = reference;
+pub(crate) fn fill_missing_source_field(mut spec: FieldMut<'_, PersistentVolumeClaimSpec>) {
+    let reference = spec.read().data_source_ref();
+    match (spec.read().data_source().json().cloned(), reference.json().cloned()) {
+        (Some(source), None) => spec.data_source_ref().set_json(source),
+        (None, Some(mut source)) if reference.namespace().is_empty() => {
+            TypedObjectReference::of_mut(&mut source).namespace().remove();
+            spec.data_source().set_json(source);
         }
         _ => {}
     }
 }
 
-/// Validates both fields of the spec at a path.
-pub(super) fn validate(errors: &mut Errors, at: &Path, spec: &Value) {
-    for field in [DATA_SOURCE, DATA_SOURCE_REF] {
-        let Some([group, kind, name]) = get_non_null(spec, field).map(identity) else {
-            continue;
-        };
-        let at = at.child(field);
-        for (part, value) in [("name", name), ("kind", kind)] {
-            if value.is_empty() {
-                errors.push(Error::required(&at.child(part), ""));
-            }
-        }
-        if !group.is_empty() {
-            add_invalid_per_message(
-                errors,
-                &at.child("apiGroup"),
-                group,
-                names::dns1123_subdomain_errors(group),
-            );
-        } else if kind != CLAIM_KIND {
+pub(super) fn validate(errors: &mut Errors, spec: Field<'_, PersistentVolumeClaimSpec>) {
+    let sources = [spec.data_source(), spec.data_source_ref().cast()];
+    for source in sources.into_iter().filter(Field::is_set) {
+        errors.check_not_empty(source.name());
+        errors.check_not_empty(source.kind());
+        errors.check_text_unless_empty(source.api_group(), dns1123_subdomain_errors);
+        if source.api_group().is_empty() && source.kind().get() != CLAIM_KIND {
             let why = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
-            errors.push(Error::invalid(&at, kind, why));
+            errors.invalid_showing(source, source.kind().get(), why);
         }
     }
-    if let (Some(source), Some(reference)) = (
-        get_non_null(spec, DATA_SOURCE),
-        get_non_null(spec, DATA_SOURCE_REF),
-    ) && identity(source) != identity(reference)
-    {
-        let source = at.child(DATA_SOURCE);
-        errors.push(Error::invalid(
-            at,
-            source.as_str(),
-            "must match dataSourceRef",
-        ));
-    }
+    let namespace = spec.data_source_ref().namespace();
+    errors.check_text_unless_empty(namespace, dns1123_label_errors);
+    let why = match sources.iter().all(Field::is_set) {
+        true if !namespace.is_empty() => "may not be specified when dataSourceRef.namespace is specified",
+        true if identity(sources[0]) != identity(sources[1]) => "must match dataSourceRef",
+        _ => return,
+    };
+    errors.invalid_showing(spec, sources[0].error_path().as_str(), why);
 }
 
 #[cfg(test)]
@@ -101,6 +71,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+use crate::testing::cases::errors_at;
+use serde_json::Value;
+
+const DATA_SOURCE: &str = "dataSource";
+const DATA_SOURCE_REF: &str = "dataSourceRef";
 
     #[test]
     fn both_fields_name_the_same_source() {
@@ -115,14 +90,10 @@ mod tests {
             (json!({DATA_SOURCE_REF: foreign}), json!({})),
         ] {
             let mut claim = json!({ "spec": spec });
-            normalize(&mut claim, None);
+            normalize(FieldMut::root(&mut claim["spec"]), Field::unset());
             assert_eq!(claim["spec"], want);
         }
-        let error_count = |spec: Value| {
-            let mut errors = Errors::new();
-            validate(&mut errors, &Path::new("spec"), &spec);
-            errors.len()
-        };
+        let error_count = |spec: Value| errors_at("spec", &spec, validate).len();
         assert_eq!(error_count(both(&custom)), 0);
         assert_eq!(
             error_count(json!({DATA_SOURCE: clone, DATA_SOURCE_REF: custom})),
