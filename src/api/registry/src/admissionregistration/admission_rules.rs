@@ -1,127 +1,92 @@
 //! Defaults and validation of the match criteria (rules, selectors and match conditions) of webhook
-//! configurations and admission policies. Part of the API server; no I/O.
+//! configurations and admission policies.
 
-use std::collections::HashSet;
-
-use kontiki_api::field::{Error, Path};
+use kontiki_api::field::Error;
 use kontiki_api::names;
-use kontiki_api::object::{list, text};
-use serde_json::{Value, json};
-
-use crate::fields::{default_if_empty, get_non_null, items_mut, set_default_value};
-use crate::validation::{
-    Errors, add_invalid_per_message, not_supported_in_given_order, validate_label_selector,
+use kontiki_model::admissionregistration_v1::{
+    MatchCondition, MatchPolicyType, MatchResources, RuleWithOperations, ScopeType,
 };
+use kontiki_model::{Field, FieldMut, List, Report};
+use serde_json::json;
 
-const SCOPES: [&str; 3] = ["*", "Cluster", "Namespaced"];
-const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
-pub(crate) const FAILURE_POLICIES: [&str; 2] = ["Fail", "Ignore"];
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
+use crate::validation::labels::validate_label_selector;
+use crate::validation::seen::Seen;
+
 /// The maximum number of match conditions of a webhook or policy.
 const MATCH_CONDITIONS_MAX: usize = 64;
-const MATCH_POLICIES: [&str; 2] = ["Equivalent", "Exact"];
 
-/// Sets the defaults of match criteria; `rules` are the fields with rules.
-pub(crate) fn default_match_criteria(criteria: &mut Value, rules: &[&str]) {
-    default_if_empty(criteria, "matchPolicy", "Equivalent");
-    set_default_value(criteria, "namespaceSelector", json!({}));
-    set_default_value(criteria, "objectSelector", json!({}));
-    for key in rules {
-        for rule in items_mut(criteria, key) {
-            default_if_empty(rule, "scope", "*");
-        }
-    }
+/// Sets the defaults of match criteria. A webhook has the same fields, with its rules in `rules`.
+pub(crate) fn default_match_criteria(mut criteria: FieldMut<'_, MatchResources>) {
+    criteria
+        .match_policy()
+        .default_to(MatchPolicyType::Equivalent);
+    criteria.namespace_selector().default_to_json(json!({}));
+    criteria.object_selector().default_to_json(json!({}));
+    default_scopes(criteria.resource_rules().cast());
+    default_scopes(criteria.exclude_resource_rules().cast());
 }
 
 /// Validates the match policy and the selectors.
 pub(crate) fn validate_match_policy_and_selectors(
     errors: &mut Errors,
-    at: &Path,
-    criteria: &Value,
+    criteria: Field<'_, MatchResources>,
 ) {
-    validate_enum(errors, at, criteria, "matchPolicy", &MATCH_POLICIES);
-    for key in ["namespaceSelector", "objectSelector"] {
-        if let Some(s) = get_non_null(criteria, key) {
-            validate_label_selector(errors, &at.child(key), s);
-        }
-    }
+    errors.check_known_if_set(criteria.match_policy());
+    validate_label_selector(errors, criteria.namespace_selector());
+    validate_label_selector(errors, criteria.object_selector());
 }
 
-/// Validates that the field, if set, has one of the known values.
-pub(crate) fn validate_enum(
-    errors: &mut Errors,
-    at: &Path,
-    parent: &Value,
-    key: &str,
-    known: &[&str],
-) {
-    let value = text(parent, &[key]);
-    if !value.is_empty() && !known.contains(&value) {
-        errors.push(not_supported_in_given_order(&at.child(key), value, known));
+pub(crate) fn validate_rule(errors: &mut Errors, rule: Field<'_, RuleWithOperations>) {
+    validate_wildcard_list(errors, rule.operations().cast(), "operations");
+    for operation in rule.operations().iter() {
+        errors.check_known(operation);
     }
+    validate_wildcard_list(errors, rule.api_groups(), "API groups");
+    validate_wildcard_list(errors, rule.api_versions(), "API versions");
+    for version in rule.api_versions().iter() {
+        errors.check_not_empty(version);
+    }
+    validate_resources(errors, rule.resources());
+    errors.check_known_if_set(rule.scope());
 }
 
-pub(crate) fn validate_rule(errors: &mut Errors, at: &Path, rule: &Value) {
-    let operations = validate_wildcard_list(errors, at, rule, "operations", "operations");
-    for (i, operation) in operations.iter().enumerate() {
-        let operation = operation.as_str().unwrap_or_default();
-        if !OPERATIONS.contains(&operation) {
-            errors.push(not_supported_in_given_order(
-                &at.child("operations").index(i),
-                operation,
-                &OPERATIONS,
-            ));
-        }
-    }
-    validate_wildcard_list(errors, at, rule, "apiGroups", "API groups");
-    let versions = validate_wildcard_list(errors, at, rule, "apiVersions", "API versions");
-    let versions = versions.iter().enumerate();
-    let empty = versions.filter(|(_, v)| *v == "");
-    errors.extend(empty.map(|(i, _)| Error::required(&at.child("apiVersions").index(i), "")));
-    validate_resources(errors, &at.child("resources"), list(rule, &["resources"]));
-    validate_enum(errors, at, rule, "scope", &SCOPES);
-}
-
-/// Validates that a list is not empty, and has no other items if it has `*`. Returns the items.
-fn validate_wildcard_list<'a>(
-    errors: &mut Errors,
-    at: &Path,
-    rule: &'a Value,
-    key: &str,
-    plural_noun: &str,
-) -> &'a [Value] {
-    let (choices, at) = (list(rule, &[key]), at.child(key));
+/// Validates that a list is not empty, and has no other items if it has `*`.
+fn validate_wildcard_list(errors: &mut Errors, choices: Field<'_, List<str>>, plural_noun: &str) {
     if choices.is_empty() {
-        errors.push(Error::required(&at, ""));
+        errors.required(choices, "");
     }
-    if choices.len() > 1 && choices.iter().any(|v| v == "*") {
+    if choices.len() > 1 && choices.contains("*") {
         let why = format!("if '*' is present, must not specify other {plural_noun}");
-        errors.push(Error::invalid(&at, choices.to_vec(), why));
+        errors.invalid(choices, why);
     }
-    choices
 }
 
 /// Validates resources with their subresources: `x`, `x/y`, `x/*`, `*/y`, `*` and `*/*`. No entry
 /// may be covered by an earlier entry.
-fn validate_resources(errors: &mut Errors, at: &Path, resources: &[Value]) {
+fn validate_resources(errors: &mut Errors, resources: Field<'_, List<str>>) {
     if resources.is_empty() {
-        errors.push(Error::required(at, ""));
+        errors.required(resources, "");
     }
-    let (mut with_all_subresources, mut wildcard_subresources) = (HashSet::new(), HashSet::new());
+    let mut with_all_subresources = Seen::new();
+    let mut wildcard_subresources = Seen::new();
     let mut last_is_named_resource = false;
-    for (i, resource) in resources.iter().enumerate() {
-        let (at, resource) = (at.index(i), resource.as_str().unwrap_or_default());
-        if resource.is_empty() {
-            errors.push(Error::required(&at, ""));
+    for field in resources.iter() {
+        if !errors.check_not_empty(field) {
             continue;
         }
+        let resource = field.get();
         let Some((name, subresource)) = resource.split_once('/') else {
             // As upstream, only the last entry without a subresource counts.
             last_is_named_resource = resource != "*";
             continue;
         };
         let mut report_covered_by = |by: String| {
-            let why = format!("if '{by}' is present, must not specify {resource}");
-            errors.push(Error::invalid(&at, resource, why));
+            errors.invalid(
+                field,
+                format!("if '{by}' is present, must not specify {resource}"),
+            );
         };
         if with_all_subresources.contains(name) {
             report_covered_by(format!("{name}/*"));
@@ -136,58 +101,43 @@ fn validate_resources(errors: &mut Errors, at: &Path, resources: &[Value]) {
             wildcard_subresources.insert(subresource);
         }
     }
-    if resources.len() > 1 && resources.iter().any(|r| r == "*/*") {
-        let why = "if '*/*' is present, must not specify other resources";
-        errors.push(Error::invalid(at, resources.to_vec(), why));
+    if resources.len() > 1 && resources.contains("*/*") {
+        errors.invalid(
+            resources,
+            "if '*/*' is present, must not specify other resources",
+        );
     }
-    if last_is_named_resource && resources.iter().any(|r| r == "*") {
+    if last_is_named_resource && resources.contains("*") {
         let why = "if '*' is present, must not specify other resources without subresources";
-        errors.push(Error::invalid(at, resources.to_vec(), why));
+        errors.invalid(resources, why);
     }
 }
 
 /// Validates the match conditions. `check` returns the error of an expression, if it has one.
 pub(crate) fn validate_match_conditions(
     errors: &mut Errors,
-    at: &Path,
-    parent: &Value,
-    mut check: impl FnMut(&Path, &str) -> Option<Error>,
+    conditions: Field<'_, List<MatchCondition>>,
+    mut check: impl FnMut(Field<'_, str>) -> Option<Error>,
 ) {
-    let mut seen = HashSet::new();
-    let (conditions, at) = (
-        list(parent, &["matchConditions"]),
-        at.child("matchConditions"),
-    );
-    if conditions.len() > MATCH_CONDITIONS_MAX {
-        let (count, max) = (conditions.len(), MATCH_CONDITIONS_MAX);
-        errors.push(Error::too_many(&at, count, max));
-    }
+    errors.check_items(conditions, MATCH_CONDITIONS_MAX);
+    let mut seen = Seen::new();
     for (i, condition) in conditions.iter().enumerate() {
-        let at = at.index(i);
-        let (expression, path) = (
-            text(condition, &["expression"]).trim(),
-            at.child("expression"),
-        );
-        if expression.is_empty() {
-            errors.push(Error::required(&path, ""));
+        if condition.expression().get().trim().is_empty() {
+            errors.required(condition.expression(), "");
         } else if i < MATCH_CONDITIONS_MAX {
             // Conditions beyond the limit are not compiled, because such a list is refused as a
             // whole.
-            errors.extend(check(&path, expression));
+            errors.extend(check(condition.expression()));
         }
-        let name = text(condition, &["name"]);
-        if name.is_empty() {
-            errors.push(Error::required(&at.child("name"), ""));
-            continue;
+        if errors.check_not_empty(condition.name()) {
+            errors.check_text(condition.name(), names::qualified_name_errors);
+            errors.check_unique(condition.name(), &mut seen);
         }
-        add_invalid_per_message(
-            errors,
-            &at.child("name"),
-            name,
-            names::qualified_name_errors(name),
-        );
-        if !seen.insert(name) {
-            errors.push(Error::duplicate(&at.child("name"), name));
-        }
+    }
+}
+
+pub(crate) fn default_scopes(rules: FieldMut<'_, List<RuleWithOperations>>) {
+    for mut rule in rules.items() {
+        rule.scope().default_to(ScopeType::Wildcard);
     }
 }

@@ -1,24 +1,23 @@
 //! The strategy of ValidatingAdmissionPolicies and MutatingAdmissionPolicies: defaults, validation
-//! and table columns. Part of the API server; no I/O.
+//! and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, list, text};
+use kontiki_model::Report;
+use kontiki_model::admissionregistration_v1::{
+    FailurePolicyType, MutatingAdmissionPolicy, ValidatingAdmissionPolicy as Policy,
+};
 use serde_json::{Value, json};
 
-use super::admission_rules::{
-    FAILURE_POLICIES, default_match_criteria, validate_enum, validate_match_conditions,
-};
+use super::admission_rules::{default_match_criteria, validate_match_conditions};
 use super::policy_expressions::PolicyExpressions;
 use super::policy_validation::{
-    RESOURCE_RULE_FIELDS, validate_audit_annotations, validate_match_resources,
-    validate_mutating_operations, validate_mutations, validate_param_kind, validate_validations,
-    validate_variables,
+    validate_audit_annotations, validate_match_resources, validate_mutating_operations,
+    validate_mutations, validate_param_kind, validate_validations, validate_variables,
 };
-use crate::fields::{copy_field_from_old, default_if_empty, existing_object_mut, get_non_null};
 use crate::printers::{AGE, Column, NAME, integer_column, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
+use crate::validation::checks::Checks;
 use crate::validation::conditions::validate_conditions;
 
 pub(crate) struct AdmissionPolicy {
@@ -49,19 +48,7 @@ static VALIDATING_COLUMNS: [Column; 4] = [
     AGE,
 ];
 
-const REINVOCATIONS: [&str; 2] = ["IfNeeded", "Never"];
 pub(super) const UNSET_CELL_TEXT: &str = "<unset>";
-
-impl AdmissionPolicy {
-    /// The field of the spec that lists what the policy does with a request.
-    fn expressions_field(&self) -> &'static str {
-        if self.mutating {
-            "mutations"
-        } else {
-            "validations"
-        }
-    }
-}
 
 impl Strategy for AdmissionPolicy {
     fn options(&self) -> KindOptions {
@@ -78,86 +65,73 @@ impl Strategy for AdmissionPolicy {
     }
 
     fn default(&self, object: &mut Value) {
-        let Some(spec) = existing_object_mut(object, "spec") else {
-            return;
-        };
-        default_if_empty(spec, "failurePolicy", "Fail");
-        if let Some(m) = existing_object_mut(spec, "matchConstraints") {
-            default_match_criteria(m, &RESOURCE_RULE_FIELDS);
+        let mut policy = Policy::of_mut(object);
+        let mut spec = policy.spec();
+        spec.failure_policy().default_to(FailurePolicyType::Fail);
+        if let Some(criteria) = spec.match_constraints().present() {
+            default_match_criteria(criteria);
         }
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
         if !self.mutating {
-            object["status"] = json!({});
+            Policy::of_mut(object).status().set_json(json!({}));
         }
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
-        let (_, mut compile_errors) = PolicyExpressions::compile_with_errors(object);
-        let compile_errors = &mut compile_errors;
-        let errors = &mut Errors::new();
-        let at = Path::new("spec");
-        let spec = object.get("spec").unwrap_or(&Value::Null);
-        validate_enum(errors, &at, spec, "failurePolicy", &FAILURE_POLICIES);
-        if let Some(kind) = get_non_null(spec, "paramKind") {
-            validate_param_kind(errors, &at.child("paramKind"), kind);
+        let mut errors = Errors::new();
+        let (_, mut compiled) = PolicyExpressions::compile_with_errors(object);
+        let spec = Policy::of(object).spec();
+        errors.check_known_if_set(spec.failure_policy());
+        if spec.param_kind().is_set() {
+            validate_param_kind(&mut errors, spec.param_kind());
         }
-        let criteria_at = at.child("matchConstraints");
-        match get_non_null(spec, "matchConstraints") {
-            None => errors.push(Error::required(&criteria_at, "")),
-            Some(criteria) => {
-                validate_match_resources(errors, &criteria_at, criteria);
-                if list(criteria, &["resourceRules"]).is_empty() {
-                    errors.push(Error::required(&criteria_at.child("resourceRules"), ""));
-                }
-                if self.mutating {
-                    validate_mutating_operations(errors, &criteria_at, criteria);
-                }
-            }
+        let criteria = spec.match_constraints();
+        validate_match_resources(&mut errors, criteria);
+        if !criteria.is_set() {
+            errors.required(criteria, "");
+        } else if criteria.resource_rules().is_empty() {
+            errors.required(criteria.resource_rules(), "");
         }
-        validate_match_conditions(errors, &at, spec, |at, _| compile_errors.take(at));
-        let variables = list(spec, &["variables"]);
-        validate_variables(errors, &at.child("variables"), variables, compile_errors);
-        let expressions = list(spec, &[self.expressions_field()]);
-        let expressions_at = at.child(self.expressions_field());
         if self.mutating {
-            validate_mutations(errors, &expressions_at, expressions, compile_errors);
-            let policies_at = at.child("reinvocationPolicy");
-            if text(spec, &["reinvocationPolicy"]).is_empty() {
-                errors.push(Error::required(&policies_at, ""));
-            }
-            validate_enum(errors, &at, spec, "reinvocationPolicy", &REINVOCATIONS);
-        } else if expressions.is_empty() && list(spec, &["auditAnnotations"]).is_empty() {
-            let why = "validations or auditAnnotations must contain at least one item";
-            errors.push(Error::required(&expressions_at, why));
-            errors.push(Error::required(&at.child("auditAnnotations"), why));
-        } else {
-            validate_validations(errors, &expressions_at, expressions, compile_errors);
-            validate_audit_annotations(errors, object, compile_errors);
+            validate_mutating_operations(&mut errors, criteria);
         }
-        std::mem::take(errors)
+        validate_match_conditions(&mut errors, spec.match_conditions(), |at| compiled.take(at));
+        validate_variables(&mut errors, spec.variables(), &mut compiled);
+        if self.mutating {
+            let spec = MutatingAdmissionPolicy::of(object).spec();
+            validate_mutations(&mut errors, spec.mutations(), &mut compiled);
+            errors.check_required_known(spec.reinvocation_policy());
+        } else if spec.validations().is_empty() && spec.audit_annotations().is_empty() {
+            let why = "validations or auditAnnotations must contain at least one item";
+            errors.required(spec.validations(), why);
+            errors.required(spec.audit_annotations(), why);
+        } else {
+            validate_validations(&mut errors, spec.validations(), &mut compiled);
+            validate_audit_annotations(&mut errors, Policy::of(object), &mut compiled);
+        }
+        errors
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
         if !self.mutating {
-            copy_field_from_old(new, old, "status");
+            Policy::of_mut(new)
+                .status()
+                .copy_from(Policy::of(old).status());
         }
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("status");
-        let warnings = list(new, &["status", "typeChecking", "expressionWarnings"]);
-        let warnings_at = at.child("typeChecking").child("expressionWarnings");
-        for (i, warning) in warnings.iter().enumerate() {
-            let at = warnings_at.index(i);
-            let is_missing = |key: &&str| text(warning, &[key]).trim().is_empty();
-            let missing = ["warning", "fieldRef"].into_iter().filter(is_missing);
-            errors.extend(missing.map(|key| Error::required(&at.child(key), "")));
+        let status = Policy::of(new).status();
+        for warning in status.type_checking().expression_warnings().iter() {
+            errors.check_not_empty(warning.warning());
+            if warning.field_ref().get().trim().is_empty() {
+                errors.required(warning.field_ref(), "");
+            }
         }
-        let conditions = list(new, &["status", "conditions"]);
-        validate_conditions(&mut errors, &at.child("conditions"), conditions);
+        validate_conditions(&mut errors, status.conditions());
         errors
     }
 
@@ -170,12 +144,19 @@ impl Strategy for AdmissionPolicy {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let param = get(object, &["spec", "paramKind"]).filter(|p| !p.is_null());
-        let param_kind = param.map_or(UNSET_CELL_TEXT.to_owned(), |p| {
-            format!("{}/{}", text(p, &["apiVersion"]), text(p, &["kind"]))
-        });
-        let expression_count = list(object, &["spec", self.expressions_field()]).len();
-        row_with_name_and_age(object, now, [expression_count.into(), param_kind.into()])
+        let spec = Policy::of(object).spec();
+        let param_kind = spec
+            .param_kind()
+            .present()
+            .map_or(UNSET_CELL_TEXT.to_owned(), |p| {
+                format!("{}/{}", p.api_version().get(), p.kind().get())
+            });
+        let count = if self.mutating {
+            MutatingAdmissionPolicy::of(object).spec().mutations().len()
+        } else {
+            spec.validations().len()
+        };
+        row_with_name_and_age(object, now, [count.into(), param_kind.into()])
     }
 }
 

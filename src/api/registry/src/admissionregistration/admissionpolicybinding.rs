@@ -1,25 +1,24 @@
 //! The strategy of ValidatingAdmissionPolicyBindings and MutatingAdmissionPolicyBindings, which set
-//! the parameters and the scope of a policy: validation and table columns. Part of the API server;
-//! no I/O.
-
-use std::collections::HashSet;
+//! the parameters and the scope of a policy: validation and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
-use kontiki_api::object::{get, list, text};
+use kontiki_model::admissionregistration_v1::{
+    ValidatingAdmissionPolicyBinding as Binding, ValidationAction,
+};
+use kontiki_model::{Enum, Field, List, Report};
 use serde_json::Value;
 
 use super::admission_rules::default_match_criteria;
 use super::admissionpolicy::UNSET_CELL_TEXT;
 use super::policy_validation::{
-    RESOURCE_RULE_FIELDS, validate_match_resources, validate_mutating_operations,
-    validate_param_ref,
+    validate_match_resources, validate_mutating_operations, validate_param_ref,
 };
-use crate::fields::{existing_object_mut, get_non_null};
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid_per_message, not_supported_in_given_order};
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
+use crate::validation::seen::Seen;
 
 pub(crate) struct AdmissionPolicyBinding {
     /// Whether the kind is MutatingAdmissionPolicyBinding.
@@ -52,40 +51,23 @@ impl Strategy for AdmissionPolicyBinding {
     }
 
     fn default(&self, object: &mut Value) {
-        if let Some(m) = existing_object_mut(object, "spec")
-            .and_then(|s| existing_object_mut(s, "matchResources"))
-        {
-            default_match_criteria(m, &RESOURCE_RULE_FIELDS);
+        if let Some(criteria) = Binding::of_mut(object).spec().match_resources().present() {
+            default_match_criteria(criteria);
         }
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("spec");
-        let spec = object.get("spec").unwrap_or(&Value::Null);
-        let policy = text(spec, &["policyName"]);
-        if policy.is_empty() {
-            errors.push(Error::required(&at.child("policyName"), ""));
+        let spec = Binding::of(object).spec();
+        errors.check_required_text(spec.policy_name(), names::dns1123_subdomain_errors);
+        if spec.param_ref().is_set() {
+            validate_param_ref(&mut errors, spec.param_ref());
+        }
+        validate_match_resources(&mut errors, spec.match_resources());
+        if self.mutating {
+            validate_mutating_operations(&mut errors, spec.match_resources());
         } else {
-            let messages = names::dns1123_subdomain_errors(policy);
-            add_invalid_per_message(&mut errors, &at.child("policyName"), policy, messages);
-        }
-        if let Some(reference) = get_non_null(spec, "paramRef") {
-            validate_param_ref(&mut errors, &at.child("paramRef"), reference);
-        }
-        if let Some(m) = get_non_null(spec, "matchResources") {
-            let at = at.child("matchResources");
-            validate_match_resources(&mut errors, &at, m);
-            if self.mutating {
-                validate_mutating_operations(&mut errors, &at, m);
-            }
-        }
-        if !self.mutating {
-            validate_actions(
-                &mut errors,
-                &at.child("validationActions"),
-                list(spec, &["validationActions"]),
-            );
+            validate_actions(&mut errors, spec.validation_actions());
         }
         errors
     }
@@ -95,45 +77,37 @@ impl Strategy for AdmissionPolicyBinding {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let param = get(object, &["spec", "paramRef"]).filter(|p| !p.is_null());
-        let param_ref = param.map_or(UNSET_CELL_TEXT.to_owned(), |p| {
-            match text(p, &["namespace"]) {
-                "" => text(p, &["name"]).to_owned(),
-                ns => format!("{ns}/{}", text(p, &["name"])),
-            }
-        });
+        let spec = Binding::of(object).spec();
+        let param_ref = spec
+            .param_ref()
+            .present()
+            .map_or(UNSET_CELL_TEXT.to_owned(), |p| match p.namespace().get() {
+                "" => p.name().get().to_owned(),
+                ns => format!("{ns}/{}", p.name().get()),
+            });
         row_with_name_and_age(
             object,
             now,
-            [
-                text(object, &["spec", "policyName"]).into(),
-                param_ref.into(),
-            ],
+            [spec.policy_name().get().into(), param_ref.into()],
         )
     }
 }
 
-fn validate_actions(errors: &mut Errors, at: &Path, actions: &[Value]) {
-    const KNOWN: [&str; 3] = ["Audit", "Deny", "Warn"];
+fn validate_actions(errors: &mut Errors, actions: Field<'_, List<ValidationAction>>) {
     if actions.is_empty() {
-        errors.push(Error::required(
-            at,
-            "at least one validation action is required",
-        ));
+        errors.required(actions, "at least one validation action is required");
     }
-    let mut seen = HashSet::new();
-    for (i, a) in actions.iter().enumerate() {
-        let action = a.as_str().unwrap_or_default();
-        if !KNOWN.contains(&action) {
-            errors.push(not_supported_in_given_order(&at.index(i), action, &KNOWN));
-        }
-        if !seen.insert(a) {
-            errors.push(Error::duplicate(&at.index(i), action));
-        }
+    let mut seen = Seen::new();
+    for action in actions.iter() {
+        errors.check_known(action);
+        errors.check_unique(action, &mut seen);
     }
-    if actions.iter().any(|a| a == "Deny") && actions.iter().any(|a| a == "Warn") {
-        let why = "must not contain both Deny and Warn (repeating the same validation failure information in the API response and headers serves no purpose)";
-        errors.push(Error::invalid(at, actions.to_vec(), why));
+    if seen.contains(ValidationAction::Deny.as_str())
+        && seen.contains(ValidationAction::Warn.as_str())
+    {
+        let why = "must not contain both Deny and Warn (repeating the same validation failure \
+            information in the API response and headers serves no purpose)";
+        errors.invalid(actions, why);
     }
 }
 

@@ -1,13 +1,14 @@
 //! Compiles and evaluates match conditions: CEL expressions that decide whether a webhook is called
-//! for a request (upstream's `webhook/matchconditions`). Part of the API server; no I/O.
+//! for a request (upstream's `webhook/matchconditions`).
 
 use std::sync::LazyLock;
 
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{list, text};
+use kontiki_api::field::Error;
 use kontiki_cel::{
     AuthorizationCheck, Authorize, Declaration, Environment, Program, Type, Value as CelValue,
 };
+use kontiki_model::Field;
+use kontiki_model::admissionregistration_v1::ValidatingWebhook;
 use serde_json::Value;
 
 /// The cost limit of all conditions of a webhook together (upstream's
@@ -43,9 +44,10 @@ fn compile(expression: &str) -> Result<Program, String> {
 }
 
 /// The error of a condition's expression.
-pub(super) fn compile_error(at: &Path, expression: &str) -> Option<Error> {
-    let why = compile(expression).err()?;
-    Some(Error::invalid(at, expression, why))
+pub(super) fn compile_error(expression: Field<'_, str>) -> Option<Error> {
+    let source = expression.get().trim();
+    let why = compile(source).err()?;
+    Some(Error::invalid(&expression.error_path(), source, why))
 }
 
 /// The compiled match conditions of a webhook.
@@ -76,8 +78,8 @@ pub struct ConditionVariables<'a> {
 impl MatchConditions {
     /// The conditions of a webhook.
     pub fn new(webhook: &Value) -> MatchConditions {
-        let conditions = list(webhook, &["matchConditions"]).iter();
-        let expressions = conditions.map(|c| text(c, &["expression"]).trim().to_owned());
+        let conditions = ValidatingWebhook::of(webhook).match_conditions().iter();
+        let expressions = conditions.map(|c| c.expression().get().trim().to_owned());
         let conditions = expressions.map(|expression| Condition {
             program: compile(&expression),
             expression,

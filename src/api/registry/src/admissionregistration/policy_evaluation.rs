@@ -1,5 +1,5 @@
 //! Evaluates the compiled CEL expressions of an admission policy for a request, within cost limits.
-//! Returns refusals, audit annotations or patches. Part of the API server; no I/O.
+//! Returns refusals, audit annotations or patches.
 
 use std::collections::BTreeSet;
 

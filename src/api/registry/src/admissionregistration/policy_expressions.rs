@@ -1,11 +1,14 @@
 //! Compiles the CEL expressions of admission policies: for validation when a policy is written, and
-//! for evaluation when it is loaded. Part of the API server; no I/O.
+//! for evaluation when it is loaded.
 
 use std::collections::BTreeMap;
 
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{list, text};
+use kontiki_api::field::Error;
 use kontiki_cel::{Declaration, Environment, Program, Type};
+use kontiki_model::Field;
+use kontiki_model::admissionregistration_v1::{
+    FailurePolicyType, MutatingAdmissionPolicy, PatchType, ValidatingAdmissionPolicy,
+};
 use serde_json::Value;
 
 use super::policy_variables::{
@@ -59,8 +62,8 @@ pub(super) struct ExpressionErrors(BTreeMap<String, Error>);
 
 impl ExpressionErrors {
     /// The error of the expression in this field.
-    pub(super) fn take(&mut self, at: &Path) -> Option<Error> {
-        self.0.remove(at.as_str())
+    pub(super) fn take(&mut self, field: Field<'_, str>) -> Option<Error> {
+        self.0.remove(field.error_path().as_str())
     }
 }
 
@@ -76,7 +79,7 @@ impl PolicyCompiler {
     fn compile(
         &mut self,
         environment: &Environment,
-        (source, at): (&str, Path),
+        (source, field): (&str, Field<'_, str>),
         result_types: &[Type],
     ) -> PolicyExpression {
         let program = match Program::compile(environment, source) {
@@ -89,6 +92,7 @@ impl PolicyCompiler {
             Err(errors) => Err(format!("compilation failed: {errors}")),
         };
         if let Err(why) = &program {
+            let at = field.error_path();
             let error = Error::invalid(&at, source, why.as_str());
             self.errors.insert(at.as_str().to_owned(), error);
         }
@@ -131,15 +135,7 @@ impl PolicyExpressions {
 
     /// Compiles the expressions of a policy, and reports their errors as upstream does.
     pub(super) fn compile_with_errors(policy: &Value) -> (PolicyExpressions, ExpressionErrors) {
-        let spec = policy.get("spec").unwrap_or(&Value::Null);
-        // Upstream trims some expressions in its errors.
-        let source_at = |item, key: &str, at: &Path| (text(item, &[key]), at.child(key));
-        let trimmed = |item, key: &str, at: &Path| (text(item, &[key]).trim(), at.child(key));
-        let items = |key: &'static str| {
-            let at = Path::new("spec").child(key);
-            let items = list(spec, &[key]).iter().enumerate();
-            items.map(move |(i, item)| (item, at.index(i)))
-        };
+        let spec = ValidatingAdmissionPolicy::of(policy).spec();
         let mut compiler = PolicyCompiler {
             variable_indexes: BTreeMap::new(),
             errors: BTreeMap::new(),
@@ -152,16 +148,17 @@ impl PolicyExpressions {
         let mut for_messages = with_variables_object(for_messages, spec);
         // The steps are the variables, validations, audit annotations and mutations.
         let mut for_steps = with_variables_object(for_conditions.clone(), spec);
-        let conditions = items("matchConditions").map(|(condition, at)| {
-            let source_at = trimmed(condition, "expression", &at);
-            compiler.compile(&for_conditions, source_at, &[Type::Bool])
-        });
-        let conditions = conditions.collect();
+        let conditions = spec
+            .match_conditions()
+            .iter()
+            .map(|c| trimmed(c.expression()));
+        let conditions = conditions
+            .map(|source| compiler.compile(&for_conditions, source, &[Type::Bool]))
+            .collect();
         let mut variables = Vec::new();
-        for (variable, at) in items("variables") {
-            let expression =
-                compiler.compile(&for_steps, source_at(variable, "expression", &at), &[]);
-            let name = format!("variables.{}", text(variable, &["name"]));
+        for variable in spec.variables().iter() {
+            let expression = compiler.compile(&for_steps, verbatim(variable.expression()), &[]);
+            let name = format!("variables.{}", variable.name().get());
             for environment in [&mut for_steps, &mut for_messages] {
                 declare_policy_variable(environment, &name, expression.program.as_ref().ok());
             }
@@ -169,49 +166,52 @@ impl PolicyExpressions {
             variables.push(expression);
         }
         let mut validations = Vec::new();
-        for (validation, at) in items("validations") {
-            let source_at = |key| source_at(validation, key, &at);
-            let has_message = !text(validation, &["messageExpression"]).trim().is_empty();
+        for validation in spec.validations().iter() {
+            let message = validation.message_expression();
             validations.push(Validation {
-                expression: compiler.compile(&for_steps, source_at("expression"), &[Type::Bool]),
-                message: text(validation, &["message"]).trim().to_owned(),
-                message_expression: has_message.then(|| {
-                    compiler.compile(
-                        &for_messages,
-                        source_at("messageExpression"),
-                        &[Type::String],
-                    )
-                }),
-                reason: text(validation, &["reason"]).to_owned(),
+                expression: compiler.compile(
+                    &for_steps,
+                    verbatim(validation.expression()),
+                    &[Type::Bool],
+                ),
+                message: validation.message().get().trim().to_owned(),
+                message_expression: (!message.get().trim().is_empty())
+                    .then(|| compiler.compile(&for_messages, verbatim(message), &[Type::String])),
+                reason: validation.reason().get().to_owned(),
             });
         }
-        let annotations = items("auditAnnotations").map(|(annotation, at)| Annotation {
-            key: text(annotation, &["key"]).to_owned(),
-            expression: compiler.compile(
-                &for_steps,
-                trimmed(annotation, "valueExpression", &at),
-                &[Type::String, Type::Null],
-            ),
-        });
+        let annotations = spec
+            .audit_annotations()
+            .iter()
+            .map(|annotation| Annotation {
+                key: annotation.key().get().to_owned(),
+                expression: compiler.compile(
+                    &for_steps,
+                    trimmed(annotation.value_expression()),
+                    &[Type::String, Type::Null],
+                ),
+            });
         let annotations = annotations.collect();
         let for_mutations = for_steps.with_patch_types();
-        let mutations = items("mutations").map(|(mutation, at)| {
-            let is_json_patch = text(mutation, &["patchType"]) == "JSONPatch";
-            let (key, kind) = if is_json_patch {
-                ("jsonPatch", Type::json_patch())
+        let mutations = MutatingAdmissionPolicy::of(policy).spec().mutations();
+        let mutations = mutations.iter().map(|mutation| {
+            let is_json_patch = mutation.patch_type().is(PatchType::JSONPatch);
+            let (source, kind) = if is_json_patch {
+                (mutation.json_patch().expression(), Type::json_patch())
             } else {
-                ("applyConfiguration", Type::apply_configuration())
+                (
+                    mutation.apply_configuration().expression(),
+                    Type::apply_configuration(),
+                )
             };
-            let patch = mutation.get(key).unwrap_or(&Value::Null);
-            let source_at = trimmed(patch, "expression", &at.child(key));
             Mutation {
                 is_json_patch,
-                expression: compiler.compile(&for_mutations, source_at, &[kind]),
+                expression: compiler.compile(&for_mutations, trimmed(source), &[kind]),
             }
         });
         let mutations = mutations.collect();
         let expressions = PolicyExpressions {
-            ignores_failures: text(spec, &["failurePolicy"]) == "Ignore",
+            ignores_failures: spec.failure_policy().is(FailurePolicyType::Ignore),
             variables,
             variable_indexes: compiler.variable_indexes,
             conditions,
@@ -221,6 +221,15 @@ impl PolicyExpressions {
         };
         (expressions, ExpressionErrors(compiler.errors))
     }
+}
+
+fn verbatim(expression: Field<'_, str>) -> (&str, Field<'_, str>) {
+    (expression.get(), expression)
+}
+
+/// Upstream trims some expressions in its errors.
+fn trimmed(expression: Field<'_, str>) -> (&str, Field<'_, str>) {
+    (expression.get().trim(), expression)
 }
 
 #[cfg(test)]

@@ -1,11 +1,14 @@
 //! Declares the CEL variables that the expressions of admission policies can read, and resolves
-//! their values for a request. Part of the API server; no I/O.
+//! their values for a request.
 
 use std::sync::LazyLock;
 
-use kontiki_api::object::{get, list};
 use kontiki_cel::{
     AuthorizationCheck, Authorize, Declaration, Environment, EvaluationError, Value as CelValue,
+};
+use kontiki_model::Field;
+use kontiki_model::admissionregistration_v1::{
+    MutatingAdmissionPolicySpec, ValidatingAdmissionPolicySpec,
 };
 use serde_json::{Value, json};
 
@@ -86,8 +89,8 @@ pub(super) struct ObjectTypes {
 
 impl ObjectTypes {
     /// Types that are known only at run time.
-    pub(super) fn dynamic(spec: &Value) -> ObjectTypes {
-        let has_params = get(spec, &["paramKind"]).is_some_and(Value::is_object);
+    pub(super) fn dynamic(spec: Field<'_, ValidatingAdmissionPolicySpec>) -> ObjectTypes {
+        let has_params = spec.param_kind().is_set();
         ObjectTypes {
             object: Declaration::dynamic(),
             params: has_params.then(Declaration::dynamic),
@@ -117,9 +120,12 @@ pub(super) fn with_authorizer(environment: Environment) -> Environment {
 
 /// Adds the variable `variables`, whose fields are the policy's own variables, if the policy can
 /// have any.
-pub(super) fn with_variables_object(environment: Environment, spec: &Value) -> Environment {
-    let is_empty = |key| list(spec, &[key]).is_empty();
-    if is_empty("variables") && is_empty("mutations") {
+pub(super) fn with_variables_object(
+    environment: Environment,
+    spec: Field<'_, ValidatingAdmissionPolicySpec>,
+) -> Environment {
+    let mutations = spec.cast::<MutatingAdmissionPolicySpec>().mutations();
+    if spec.variables().is_empty() && mutations.is_empty() {
         return environment;
     }
     environment.with_variable(

@@ -1,16 +1,18 @@
 //! Type-checks the CEL expressions of ValidatingAdmissionPolicies against the kinds that their
 //! rules match (upstream's `validating/typechecking.go`). The results are warnings for the status;
-//! they do not affect evaluation. Part of the API server; no I/O.
+//! they do not affect evaluation.
 
 use std::collections::BTreeSet;
 
 use kontiki_api::catalogue;
-use kontiki_api::field::Path;
-use kontiki_api::object::{list, text};
 use kontiki_apiextensions::Definition;
 use kontiki_cel::{Declaration, Environment, Program};
+use kontiki_model::Field;
+use kontiki_model::admissionregistration_v1::{
+    ValidatingAdmissionPolicy, ValidatingAdmissionPolicySpec,
+};
 use kontiki_schema::{Schema, SchemaType, Schemas};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::policy_expressions::declare_policy_variable;
 use super::policy_variables::{
@@ -34,11 +36,18 @@ type KindName = (String, String, String);
 
 /// The groups of the kinds that a policy is checked with.
 pub fn type_checked_api_groups(policy: &Value) -> BTreeSet<&str> {
-    let rules = list(policy, &["spec", "matchConstraints", "resourceRules"]);
-    let groups = rules.iter().flat_map(|rule| list(rule, &["apiGroups"]));
-    let param = text(policy, &["spec", "paramKind", "apiVersion"]);
-    let param = param.split_once('/').map_or("", |(group, _)| group);
-    groups.filter_map(Value::as_str).chain([param]).collect()
+    let spec = ValidatingAdmissionPolicy::of(policy).spec();
+    let rules = spec.match_constraints().resource_rules().iter();
+    let (param, _) = spec
+        .param_kind()
+        .api_version()
+        .get()
+        .split_once('/')
+        .unwrap_or_default();
+    rules
+        .flat_map(|rule| rule.api_groups().texts())
+        .chain([param])
+        .collect()
 }
 
 /// Checks the expressions of a policy. `definitions` are the CustomResourceDefinitions of its
@@ -46,10 +55,9 @@ pub fn type_checked_api_groups(policy: &Value) -> BTreeSet<&str> {
 pub fn check_policy_types(policy: &Value, definitions: &[Value]) -> Vec<ExpressionWarning> {
     let definitions = definitions.iter().map(Definition::parse);
     let definitions: Vec<Definition> = definitions.filter_map(Result::ok).collect();
-    let spec = policy.get("spec").unwrap_or(&Value::Null);
-    let param = &spec["paramKind"];
-    let (group, version) = split_version(text(param, &["apiVersion"]));
-    let param = (group, version, text(param, &["kind"]).to_owned());
+    let spec = ValidatingAdmissionPolicy::of(policy).spec();
+    let (group, version) = split_version(spec.param_kind().api_version().get());
+    let param = (group, version, spec.param_kind().kind().get().to_owned());
     let kinds: Vec<(KindName, Environment)> = kinds_of_rules(spec, &definitions)
         .into_iter()
         .filter_map(|kind| {
@@ -62,10 +70,9 @@ pub fn check_policy_types(policy: &Value, definitions: &[Value]) -> Vec<Expressi
         })
         .collect();
     let mut warnings = Vec::new();
-    let at = Path::new("spec").child("validations");
-    for (i, validation) in list(spec, &["validations"]).iter().enumerate() {
-        for key in ["expression", "messageExpression"] {
-            let source = text(validation, &[key]);
+    for validation in spec.validations().iter() {
+        for field in [validation.expression(), validation.message_expression()] {
+            let source = field.get();
             let type_errors = kinds
                 .iter()
                 .filter_map(|((group, version, kind), environment)| {
@@ -75,7 +82,7 @@ pub fn check_policy_types(policy: &Value, definitions: &[Value]) -> Vec<Expressi
             let type_errors: Vec<String> = type_errors.filter(|_| !source.is_empty()).collect();
             if !type_errors.is_empty() {
                 warnings.push(ExpressionWarning {
-                    field: at.index(i).child(key).to_string(),
+                    field: field.error_path().to_string(),
                     warning: type_errors.join("\n"),
                 });
             }
@@ -90,11 +97,14 @@ fn split_version(api_version: &str) -> (String, String) {
 }
 
 /// The environment of the validations, with the variables of the policy.
-fn environment_of(spec: &Value, types: ObjectTypes) -> Environment {
+fn environment_of(
+    spec: Field<'_, ValidatingAdmissionPolicySpec>,
+    types: ObjectTypes,
+) -> Environment {
     let mut environment = with_variables_object(with_authorizer(base_environment(types)), spec);
-    for variable in list(spec, &["variables"]) {
-        let program = Program::compile(&environment, text(variable, &["expression"])).ok();
-        let name = format!("variables.{}", text(variable, &["name"]));
+    for variable in spec.variables().iter() {
+        let program = Program::compile(&environment, variable.expression().get()).ok();
+        let name = format!("variables.{}", variable.name().get());
         declare_policy_variable(&mut environment, &name, program.as_ref());
     }
     environment
@@ -102,19 +112,23 @@ fn environment_of(spec: &Value, types: ObjectTypes) -> Environment {
 
 /// The kinds that the rules match, sorted. Rules with wildcards and rules for subresources are
 /// skipped.
-fn kinds_of_rules(spec: &Value, definitions: &[Definition]) -> BTreeSet<KindName> {
+fn kinds_of_rules(
+    spec: Field<'_, ValidatingAdmissionPolicySpec>,
+    definitions: &[Definition],
+) -> BTreeSet<KindName> {
     let mut kinds = BTreeSet::new();
-    for rule in list(spec, &["matchConstraints", "resourceRules"]) {
-        let texts = |key| list(rule, &[key]).iter().filter_map(Value::as_str);
-        if texts("apiGroups")
-            .chain(texts("apiVersions"))
+    for rule in spec.match_constraints().resource_rules().iter() {
+        if rule
+            .api_groups()
+            .texts()
+            .chain(rule.api_versions().texts())
             .any(|t| t.contains('*'))
         {
             continue;
         }
-        for group in texts("apiGroups") {
-            for version in texts("apiVersions") {
-                for plural in texts("resources").filter(|r| !r.contains(['*', '/'])) {
+        for group in rule.api_groups().texts() {
+            for version in rule.api_versions().texts() {
+                for plural in rule.resources().texts().filter(|r| !r.contains(['*', '/'])) {
                     if kinds.len() == KINDS_MAX {
                         return kinds;
                     }
@@ -177,7 +191,7 @@ fn to_structural_schema<'a>(schema: &'a Schema, enclosing: &mut Vec<&'a str>) ->
                         to_structural_schema(&p.schema, enclosing),
                     )
                 });
-                shape["properties"] = Value::Object(properties.collect::<Map<_, _>>());
+                shape["properties"] = Value::Object(properties.collect());
             }
             if let Some(values) = &schema.additional_properties {
                 shape["additionalProperties"] = to_structural_schema(values, enclosing);

@@ -1,25 +1,25 @@
 //! The API server's strategy for MutatingWebhookConfigurations and ValidatingWebhookConfigurations:
-//! defaults, validation and table columns. No I/O.
-
-use std::collections::HashSet;
+//! defaults, validation and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
-use kontiki_api::object::{int, list, text};
+use kontiki_model::admissionregistration_v1::{
+    FailurePolicyType, MutatingWebhook, MutatingWebhookConfiguration, ReinvocationPolicyType,
+    SideEffectClass, WebhookClientConfig,
+};
+use kontiki_model::{Field, Report};
 use serde_json::Value;
 
 use super::admission_rules::{
-    FAILURE_POLICIES, default_match_criteria, validate_enum, validate_match_conditions,
+    default_match_criteria, default_scopes, validate_match_conditions,
     validate_match_policy_and_selectors, validate_rule,
 };
 use super::match_conditions;
-use crate::fields::{
-    default_if_empty, default_if_unset_or_zero, existing_object_mut, get_non_null, items_mut,
-};
 use crate::printers::{AGE, Column, NAME, integer_column, row_with_name_and_age};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, PORT_RANGE_MESSAGE, add_invalid_per_message, is_valid_port};
+use crate::validation::checks::Checks;
+use crate::validation::seen::Seen;
+use crate::validation::{Errors, PORT_RANGE_MESSAGE, is_valid_port};
 
 pub(crate) struct WebhookConfiguration {
     /// Whether these are mutating webhooks.
@@ -50,55 +50,34 @@ impl Strategy for WebhookConfiguration {
     }
 
     fn default(&self, object: &mut Value) {
-        for hook in items_mut(object, "webhooks") {
-            default_if_empty(hook, "failurePolicy", "Fail");
-            // The match criteria are `matchPolicy`, the namespace and object selectors, and the
-            // rules in the listed fields.
-            default_match_criteria(hook, &["rules"]);
-            default_if_unset_or_zero(hook, "timeoutSeconds", TIMEOUT_DEFAULT_SECONDS);
+        // The fields of validating webhooks are a subset of those of mutating ones.
+        for mut hook in MutatingWebhookConfiguration::of_mut(object)
+            .webhooks()
+            .items()
+        {
+            hook.failure_policy().default_to(FailurePolicyType::Fail);
+            default_match_criteria(hook.cast());
+            default_scopes(hook.rules());
+            hook.timeout_seconds().default_to(TIMEOUT_DEFAULT_SECONDS);
             if self.mutating {
-                default_if_empty(hook, "reinvocationPolicy", "Never");
+                hook.reinvocation_policy()
+                    .default_to(ReinvocationPolicyType::Never);
             }
-            if let Some(s) = existing_object_mut(hook, "clientConfig")
-                .and_then(|c| existing_object_mut(c, "service"))
-            {
-                default_if_unset_or_zero(s, "port", 443);
+            if let Some(mut service) = hook.client_config().service().present() {
+                service.port().default_to(443);
             }
         }
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let mut names = HashSet::new();
-        for (i, webhook) in list(object, &["webhooks"]).iter().enumerate() {
-            let at = Path::new("webhooks").index(i);
-            let name = text(webhook, &["name"]);
-            if name.split('.').count() < 3 && !name.is_empty() {
-                let why = "should be a domain with at least three segments separated by dots";
-                errors.push(Error::invalid(&at.child("name"), name, why));
-            } else if name.is_empty() {
-                errors.push(Error::required(&at.child("name"), ""));
-            } else {
-                add_invalid_per_message(
-                    &mut errors,
-                    &at.child("name"),
-                    name,
-                    names::dns1123_subdomain_errors(name),
-                );
+        let mut seen = Seen::new();
+        for webhook in MutatingWebhookConfiguration::of(object).webhooks().iter() {
+            if errors.check_not_empty(webhook.name()) {
+                errors.check_text(webhook.name(), name_errors);
+                errors.check_unique(webhook.name(), &mut seen);
             }
-            if !names.insert(name) {
-                errors.push(Error::duplicate(&at.child("name"), name));
-            }
-            validate_webhook(&mut errors, &at, webhook);
-            if self.mutating {
-                validate_enum(
-                    &mut errors,
-                    &at,
-                    webhook,
-                    "reinvocationPolicy",
-                    &["IfNeeded", "Never"],
-                );
-            }
+            validate_webhook(&mut errors, webhook);
         }
         errors
     }
@@ -108,125 +87,147 @@ impl Strategy for WebhookConfiguration {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        row_with_name_and_age(object, now, [list(object, &["webhooks"]).len().into()])
+        let count = MutatingWebhookConfiguration::of(object).webhooks().len();
+        row_with_name_and_age(object, now, [count.into()])
     }
 }
 
-fn validate_webhook(errors: &mut Errors, at: &Path, webhook: &Value) {
-    for (i, r) in list(webhook, &["rules"]).iter().enumerate() {
-        validate_rule(errors, &at.child("rules").index(i), r);
+fn validate_webhook(errors: &mut Errors, webhook: Field<'_, MutatingWebhook>) {
+    for rule in webhook.rules().iter() {
+        validate_rule(errors, rule);
     }
-    validate_enum(errors, at, webhook, "failurePolicy", &FAILURE_POLICIES);
-    validate_match_policy_and_selectors(errors, at, webhook);
-    if !matches!(text(webhook, &["sideEffects"]), "None" | "NoneOnDryRun") {
-        let why = "must specify one of None, NoneOnDryRun";
-        errors.push(Error::required(&at.child("sideEffects"), why));
+    errors.check_known_if_set(webhook.failure_policy());
+    validate_match_policy_and_selectors(errors, webhook.cast());
+    if webhook.side_effects().is_set() {
+        errors.check_one_of(
+            webhook.side_effects(),
+            &[SideEffectClass::None, SideEffectClass::NoneOnDryRun],
+        );
+    } else {
+        errors.required(
+            webhook.side_effects(),
+            "must specify one of None, NoneOnDryRun",
+        );
     }
-    if let Some(t) =
-        int(webhook, &["timeoutSeconds"]).filter(|t| !(1..=TIMEOUT_MAX_SECONDS).contains(t))
+    let timeout = webhook.timeout_seconds();
+    if timeout
+        .opt()
+        .is_some_and(|t| !(1..=TIMEOUT_MAX_SECONDS).contains(&t))
     {
         let why = format!("the timeout value must be between 1 and {TIMEOUT_MAX_SECONDS} seconds");
-        errors.push(Error::invalid(&at.child("timeoutSeconds"), t, why));
+        errors.invalid(timeout, why);
     }
-    let versions = list(webhook, &["admissionReviewVersions"]);
-    let path = at.child("admissionReviewVersions");
+    let versions = webhook.admission_review_versions();
+    let mut seen = Seen::new();
+    for version in versions.iter() {
+        if seen.insert(version.get()) {
+            errors.check_text(version, names::dns1035_label_errors);
+        } else {
+            errors.invalid(version, "duplicate version");
+        }
+    }
     if versions.is_empty() {
-        let why = "must specify one of v1, v1beta1";
-        errors.push(Error::required(&path, why));
-    } else if !versions
+        errors.required(versions, "must specify one of v1, v1beta1");
+    } else if !REVIEW_VERSIONS
         .iter()
-        .any(|v| v.as_str().is_some_and(|v| REVIEW_VERSIONS.contains(&v)))
+        .any(|version| seen.contains(*version))
     {
-        let why = "must include at least one of v1, v1beta1";
-        errors.push(Error::invalid(&path, versions.to_vec(), why));
+        errors.invalid(versions, "must include at least one of v1, v1beta1");
     }
-    validate_match_conditions(errors, at, webhook, match_conditions::compile_error);
-    validate_client_config(
+    validate_match_conditions(
         errors,
-        &at.child("clientConfig"),
-        webhook.get("clientConfig").unwrap_or(&Value::Null),
+        webhook.match_conditions(),
+        match_conditions::compile_error,
     );
+    validate_client_config(errors, webhook.client_config());
+    errors.check_known_if_set(webhook.reinvocation_policy());
 }
 
 /// Validates the `clientConfig` of a webhook, which has either a URL or a Service.
-pub(crate) fn validate_client_config(errors: &mut Errors, at: &Path, config: &Value) {
-    let (url, service) = (get_non_null(config, "url"), get_non_null(config, "service"));
-    if url.is_some() == service.is_some() {
-        let why = "exactly one of url or service is required";
-        errors.push(Error::required(at, why));
+fn validate_client_config(errors: &mut Errors, config: Field<'_, WebhookClientConfig>) {
+    let service = config.service();
+    if config.url().is_set() == service.is_set() {
+        return errors.required(config, "exactly one of url or service is required");
     }
-    if let (Some(url), None) = (url.and_then(Value::as_str), service) {
-        let form = "desired format: https://host[/path]";
-        let at = at.child("url");
-        match url.split_once("://") {
-            Some(("https", rest)) if rest.is_empty() || rest.starts_with('/') => {
-                let why = format!("host must be specified; {form}");
-                errors.push(Error::invalid(&at, "", why));
-            }
-            Some(("https", rest)) => validate_url_parts(errors, &at, rest),
-            scheme => {
-                let why = format!("'https' is the only allowed URL scheme; {form}");
-                errors.push(Error::invalid(&at, scheme.map_or("", |s| s.0), why));
-            }
-        }
+    if config.url().is_set() {
+        return validate_url(errors, config.url());
     }
-    if let (Some(s), None) = (service, url) {
-        let at = at.child("service");
-        for key in ["name", "namespace"] {
-            if text(s, &[key]).is_empty() {
-                errors.push(Error::required(&at.child(key), ""));
-            }
-        }
-        if let Some(p) = int(s, &["port"]).filter(|p| !is_valid_port(*p)) {
-            errors.push(Error::invalid(&at.child("port"), p, PORT_RANGE_MESSAGE));
-        }
-        validate_service_path(errors, &at.child("path"), text(s, &["path"]));
+    // Upstream confuses the two fields.
+    errors.check_not_empty(service.namespace().reported_as(service.name()));
+    errors.check_not_empty(service.name().reported_as(service.namespace()));
+    if service
+        .port()
+        .opt()
+        .is_some_and(|port| !is_valid_port(port))
+    {
+        errors.invalid(
+            service.port(),
+            format!("port is not valid: {PORT_RANGE_MESSAGE}"),
+        );
     }
-}
-
-/// Refuses user information, a fragment and a query in a URL, which is given without its scheme.
-fn validate_url_parts(errors: &mut Errors, at: &Path, url: &str) {
-    let (url, fragment) = url.split_once('#').unwrap_or((url, ""));
-    let (url, query) = url.split_once('?').unwrap_or((url, ""));
-    let authority = url.split('/').next().unwrap_or_default();
-    if let Some((user, _)) = authority.rsplit_once('@') {
-        errors.push(Error::invalid(
-            at,
-            user,
-            "user information is not permitted in the URL",
-        ));
-    }
-    for (part, what) in [(fragment, "fragments"), (query, "query parameters")] {
-        if !part.is_empty() {
-            errors.push(Error::invalid(
-                at,
-                part,
-                format!("{what} are not permitted in the URL"),
-            ));
-        }
-    }
+    validate_service_path(errors, service.path());
 }
 
 /// Validates that a path is absolute and that its segments are DNS subdomains.
-fn validate_service_path(errors: &mut Errors, at: &Path, path: &str) {
-    if matches!(path, "" | "/") {
+fn validate_service_path(errors: &mut Errors, path: Field<'_, str>) {
+    if matches!(path.get(), "" | "/") {
         return;
     }
-    let Some(segments) = path.strip_prefix('/') else {
-        return errors.push(Error::invalid(at, path, "must start with a '/'"));
+    let Some(segments) = path.get().strip_prefix('/') else {
+        return errors.invalid(path, "must start with a '/'");
     };
     let segments = segments.strip_suffix('/').unwrap_or(segments);
     for (i, segment) in segments.split('/').enumerate() {
         if segment.is_empty() {
-            errors.push(Error::invalid(
-                at,
-                path,
-                format!("segment[{i}] may not be empty"),
-            ));
-            continue;
+            return errors.invalid(path, format!("segment[{i}] may not be empty"));
         }
-        for why in names::dns1123_subdomain_errors(segment) {
-            errors.push(Error::invalid(at, path, format!("segment[{i}]: {why}")));
+        // One segment is enough, because each error repeats the path.
+        if let Some(why) = names::dns1123_subdomain_errors(segment).first() {
+            return errors.invalid(path, format!("segment[{i}]: {why}"));
+        }
+    }
+}
+
+fn name_errors(name: &str) -> Vec<String> {
+    match names::dns1123_subdomain_errors(name).join(",") {
+        why if !why.is_empty() => vec![why],
+        _ if name.split('.').count() >= 3 => Vec::new(),
+        _ => vec!["should be a domain with at least three segments separated by dots".into()],
+    }
+}
+
+fn validate_url(errors: &mut Errors, field: Field<'_, str>) {
+    let form = "desired format: https://host[/path]";
+    let (url, fragment) = field.get().split_once('#').unwrap_or((field.get(), ""));
+    let (url, query) = url.split_once('?').unwrap_or((url, ""));
+    let (scheme, rest) = url.split_once("://").unwrap_or_default();
+    let authority = rest.split('/').next().unwrap_or_default();
+    let host = authority.rsplit('@').next().unwrap_or_default();
+    let port = host.rsplit_once(':').map_or("", |(_, port)| port);
+    let has_bad_port = !port.ends_with(']') && !port.bytes().all(|c| c.is_ascii_digit());
+    if has_bad_port
+        || host.contains(' ')
+        || url.starts_with(':')
+        || url.contains(|c: char| c.is_ascii_control())
+    {
+        return errors.required(field, format!("url must be a valid URL; {form}"));
+    }
+    if scheme != "https" {
+        errors.invalid_showing(
+            field,
+            scheme,
+            format!("'https' is the only allowed URL scheme; {form}"),
+        );
+    }
+    if host.is_empty() {
+        errors.invalid_showing(field, "", format!("host must be specified; {form}"));
+    }
+    if let Some((user, _)) = authority.rsplit_once('@') {
+        errors.invalid_showing(field, user, "user information is not permitted in the URL");
+    }
+    for (part, what) in [(fragment, "fragments"), (query, "query parameters")] {
+        if !part.is_empty() {
+            errors.invalid_showing(field, part, format!("{what} are not permitted in the URL"));
         }
     }
 }
@@ -236,6 +237,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::cases::assert_create_errors;
     use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
@@ -268,7 +270,7 @@ mod tests {
     fn urls_and_service_paths_have_no_user_query_fragment_or_backsteps() {
         let count = |config: Value| {
             let mut errors = Errors::new();
-            validate_client_config(&mut errors, &Path::new("c"), &config);
+            validate_client_config(&mut errors, Field::root(&config));
             errors.len()
         };
         for (url, expected) in [
@@ -290,5 +292,25 @@ mod tests {
             let service = json!({"namespace": "ns", "name": "s", "path": path});
             assert_eq!(count(json!({"service": service})), expected, "{path}");
         }
+    }
+
+    #[test]
+    fn rules_follow_upstream() {
+        let kind = &WebhookConfiguration { mutating: true };
+        let base = defaulted(
+            kind,
+            json!({"webhooks": [{"name": "a.b.c", "sideEffects": "None",
+            "admissionReviewVersions": ["v1"], "clientConfig": {"url": "https://h"}}]}),
+        );
+        let cases = r#"
+            {"sideEffects": "Some"} => ~.sideEffects NotSupported;
+            {"timeoutSeconds": 0} => ~.timeoutSeconds Invalid;
+            {"failurePolicy": ""} => ~.failurePolicy NotSupported;
+            {"admissionReviewVersions": ["v1", "v1", "V"]} =>
+                ~.admissionReviewVersions[1] Invalid, ~.admissionReviewVersions[2] Invalid;
+            {"clientConfig": {"url": "https://h:x"}} => ~.clientConfig.url Required;
+            {"clientConfig": {"url": "https://u@"}} => ~.clientConfig.url Invalid;
+        "#;
+        assert_create_errors(kind, &base, "/webhooks/0", cases);
     }
 }

@@ -1,11 +1,10 @@
-//! The API server's strategy for CustomResourceDefinitions: defaults, validation and warnings. No
-//! I/O.
+//! The API server's strategy for CustomResourceDefinitions: defaults, validation and warnings.
 
 use kontiki_api::field::Error;
 use kontiki_apiextensions::{definition, names};
+use kontiki_model::apiextensions_v1::CustomResourceDefinition as Definition;
 use serde_json::{Value, json};
 
-use crate::fields::copy_field_from_old;
 use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
 
 pub(crate) struct CustomResourceDefinition;
@@ -35,8 +34,8 @@ impl Strategy for CustomResourceDefinition {
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
         let names = json!({"plural": "", "kind": ""});
-        object["status"] =
-            json!({"acceptedNames": names, "conditions": null, "storedVersions": null});
+        let status = json!({"acceptedNames": names, "conditions": null, "storedVersions": null});
+        Definition::of_mut(object).status().set_json(status);
         definition::record_storage_version(object);
     }
 
@@ -45,7 +44,9 @@ impl Strategy for CustomResourceDefinition {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "status");
+        Definition::of_mut(new)
+            .status()
+            .copy_from(Definition::of(old).status());
         definition::record_storage_version(new);
     }
 

@@ -1,16 +1,14 @@
-//! The API server's strategy for APIServices: defaults, validation and table columns. No I/O.
+//! The API server's strategy for APIServices: defaults, validation and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
-use kontiki_api::object::{int, is_true, list, name, text};
+use kontiki_model::apiregistration_v1::{APIService, APIServiceConditionType, ConditionStatus};
+use kontiki_model::{Enum, Report};
 use serde_json::{Value, json};
 
-use crate::fields::{
-    copy_field_from_old, default_if_unset_or_zero, existing_object_mut, get_non_null, remove_field,
-};
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
+use crate::validation::checks::Checks;
 use crate::validation::{Errors, PORT_RANGE_MESSAGE, is_valid_port};
 
 pub(crate) struct ApiService;
@@ -27,7 +25,6 @@ static COLUMNS: [Column; 4] = [
 
 const GROUP_PRIORITY_MAX: i64 = 20000;
 const VERSION_PRIORITY_MAX: i64 = 1000;
-const CONDITION_STATUSES: [&str; 3] = ["False", "True", "Unknown"];
 
 impl Strategy for ApiService {
     fn options(&self) -> KindOptions {
@@ -45,19 +42,14 @@ impl Strategy for ApiService {
     }
 
     fn default(&self, object: &mut Value) {
-        if let Some(s) =
-            existing_object_mut(object, "spec").and_then(|s| existing_object_mut(s, "service"))
-        {
-            default_if_unset_or_zero(s, "port", 443);
+        if let Some(mut service) = APIService::of_mut(object).spec().service().present() {
+            service.port().default_to(443);
         }
     }
 
     fn prepare_for_create(&self, cx: &Context<'_>, object: &mut Value) {
-        remove_field(object, "status");
-        let local = object
-            .get("spec")
-            .is_none_or(|s| get_non_null(s, "service").is_none());
-        object["status"] = if local {
+        let is_local = !APIService::of(object).spec().service().is_set();
+        let status = if is_local {
             // APIServices without a service are served by this server, and always available.
             json!({"conditions": [{
                 "type": "Available", "status": "True", "lastTransitionTime": cx.now,
@@ -66,105 +58,82 @@ impl Strategy for ApiService {
         } else {
             json!({})
         };
+        APIService::of_mut(object).status().set_json(status);
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("spec");
-        let spec_text = |key: &str| text(object, &["spec", key]);
-        let wanted = format!("{}.{}", spec_text("version"), spec_text("group"));
-        if name(object) != wanted {
-            let why = format!("must be `spec.version+\".\"+spec.group`: {wanted:?}");
-            errors.push(Error::invalid(
-                &Path::new("metadata").child("name"),
-                name(object),
-                why,
-            ));
+        let spec = APIService::of(object).spec();
+        let name = APIService::of(object).metadata().name();
+        let wanted = format!("{}.{}", spec.version().get(), spec.group().get());
+        if name.get() != wanted {
+            errors.invalid(
+                name,
+                format!("must be `spec.version+\".\"+spec.group`: {wanted:?}"),
+            );
         }
-        if !spec_text("group").is_empty() {
-            for why in names::dns1123_subdomain_errors(spec_text("group")) {
-                errors.push(Error::invalid(&at.child("group"), spec_text("group"), why));
-            }
-        } else if spec_text("version") != "v1" {
-            let why = "only v1 may have an empty group and it better be legacy kube";
-            errors.push(Error::required(&at.child("group"), why));
+        if spec.group().is_empty() && spec.version().get() != "v1" {
+            errors.required(
+                spec.group(),
+                "only v1 may have an empty group and it better be legacy kube",
+            );
         }
-        for why in names::dns1035_label_errors(spec_text("version")) {
-            errors.push(Error::invalid(
-                &at.child("version"),
-                spec_text("version"),
-                why,
-            ));
-        }
-        for (key, max) in [
-            ("groupPriorityMinimum", GROUP_PRIORITY_MAX),
-            ("versionPriority", VERSION_PRIORITY_MAX),
+        errors.check_text_unless_empty(spec.group(), names::dns1123_subdomain_errors);
+        errors.check_text(spec.version(), names::dns1035_label_errors);
+        for (priority, max) in [
+            (spec.group_priority_minimum(), GROUP_PRIORITY_MAX),
+            (spec.version_priority(), VERSION_PRIORITY_MAX),
         ] {
-            let n = int(object, &["spec", key]).unwrap_or(0);
-            if n <= 0 || n > max {
-                let why = format!("must be positive and less than {max}");
-                errors.push(Error::invalid(&at.child(key), n, why));
+            if !(1..=max).contains(&priority.get()) {
+                errors.invalid(priority, format!("must be positive and less than {max}"));
             }
         }
-        let insecure = is_true(object, &["spec", "insecureSkipTLSVerify"]);
-        let has_ca_bundle = !spec_text("caBundle").is_empty();
-        match object.get("spec").and_then(|s| get_non_null(s, "service")) {
-            None => {
-                if has_ca_bundle {
-                    let why = "local APIServices may not have a caBundle";
-                    errors.push(Error::invalid(
-                        &at.child("caBundle"),
-                        spec_text("caBundle"),
-                        why,
-                    ));
-                }
-                if insecure {
-                    let why = "local APIServices may not have insecureSkipTLSVerify";
-                    errors.push(Error::invalid(
-                        &at.child("insecureSkipTLSVerify"),
-                        true,
-                        why,
-                    ));
-                }
+        let insecure = spec.insecure_skip_tls_verify();
+        let Some(service) = spec.service().present() else {
+            if !spec.ca_bundle().is_empty() {
+                errors.invalid(
+                    spec.ca_bundle(),
+                    "local APIServices may not have a caBundle",
+                );
             }
-            Some(s) => {
-                let at = at.child("service");
-                for key in ["namespace", "name"] {
-                    if text(s, &[key]).is_empty() {
-                        errors.push(Error::required(&at.child(key), ""));
-                    }
-                }
-                if let Some(p) = int(s, &["port"]).filter(|p| !is_valid_port(*p)) {
-                    errors.push(Error::invalid(&at.child("port"), p, PORT_RANGE_MESSAGE));
-                }
-                if insecure && has_ca_bundle {
-                    let why = "may not be true if caBundle is present";
-                    errors.push(Error::invalid(
-                        &Path::new("spec").child("insecureSkipTLSVerify"),
-                        true,
-                        why,
-                    ));
-                }
+            if insecure.get() {
+                errors.invalid(
+                    insecure,
+                    "local APIServices may not have insecureSkipTLSVerify",
+                );
             }
+            return errors;
+        };
+        errors.check_not_empty(service.namespace());
+        errors.check_not_empty(service.name());
+        if service
+            .port()
+            .opt()
+            .is_some_and(|port| !is_valid_port(port))
+        {
+            errors.invalid(
+                service.port(),
+                format!("port is not valid: {PORT_RANGE_MESSAGE}"),
+            );
+        }
+        if insecure.get() && !spec.ca_bundle().is_empty() {
+            errors.invalid(insecure, "may not be true if caBundle is present");
         }
         errors
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "status");
+        APIService::of_mut(new)
+            .status()
+            .copy_from(APIService::of(old).status());
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
-        let at = Path::new("status").child("conditions");
-        let conditions = list(new, &["status", "conditions"]).iter().enumerate();
-        let status = conditions.map(|(i, c)| (i, text(c, &["status"])));
-        let invalid = status.filter(|(_, status)| !CONDITION_STATUSES.contains(status));
-        invalid
-            .map(|(i, status)| {
-                let at = at.index(i).child("status");
-                Error::not_supported(&at, status, &CONDITION_STATUSES)
-            })
-            .collect()
+        let mut errors = Errors::new();
+        for condition in APIService::of(new).status().conditions().iter() {
+            errors.check_one_of(condition.status(), ConditionStatus::ALL);
+        }
+        errors
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -172,18 +141,21 @@ impl Strategy for ApiService {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let service = object.get("spec").and_then(|s| get_non_null(s, "service"));
-        let service_cell = service.map_or("Local".into(), |s| {
-            format!("{}/{}", text(s, &["namespace"]), text(s, &["name"]))
+        let api = APIService::of(object);
+        let service = api.spec().service().present().map_or("Local".into(), |s| {
+            format!("{}/{}", s.namespace().get(), s.name().get())
         });
-        let condition = list(object, &["status", "conditions"])
+        let available = match api
+            .status()
+            .conditions()
             .iter()
-            .find(|c| text(c, &["type"]) == "Available");
-        let available = condition.map_or("Unknown".into(), |c| match text(c, &["status"]) {
-            "True" => "True".to_owned(),
-            other => format!("{other} ({})", text(c, &["reason"])),
-        });
-        row_with_name_and_age(object, now, [service_cell.into(), available.into()])
+            .find(|c| c.type_().is(APIServiceConditionType::Available))
+        {
+            None => "Unknown".into(),
+            Some(c) if c.status().is(ConditionStatus::True) => "True".into(),
+            Some(c) => format!("{} ({})", c.status().get(), c.reason().get()),
+        };
+        row_with_name_and_age(object, now, [service.into(), available.into()])
     }
 }
 

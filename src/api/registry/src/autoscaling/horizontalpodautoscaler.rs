@@ -1,6 +1,5 @@
 //! The API server's strategy for HorizontalPodAutoscalers: defaults, validation and table columns.
 //! Objects are stored as `autoscaling/v2`, and the strategy's methods receive them in that version.
-//! No I/O.
 
 mod conversion;
 mod targets;
@@ -8,22 +7,25 @@ mod targets;
 use std::sync::LazyLock;
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, int, list, map_mut, text};
+use kontiki_api::object::map_mut;
 use kontiki_api::{GroupVersion, Quantity, names};
-use serde_json::{Map, Value, json};
-
-use crate::fields::{
-    copy_field_from_old, default_if_empty, default_if_unset_or_zero, existing_object_mut,
-    get_non_null, set_default_value,
+use kontiki_model::autoscaling_v2::{
+    ContainerResourceMetricSource, CrossVersionObjectReference, HPAScalingRules,
+    HorizontalPodAutoscaler as Autoscaler, MetricSourceType, MetricSpec, MetricTarget,
+    ObjectMetricSource, ScalingPolicySelect,
 };
+use kontiki_model::{Field, FieldMut, Report};
+use serde_json::{Value, json};
+use targets::targets_cell;
+
 use crate::printers::{
-    AGE, Column, NAME, field_description_in_version, integer_cell, row_with_name_and_age,
-    string_column,
+    AGE, Column, NAME, field_description_in_version, row_with_name_and_age, string_column,
 };
 use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid_per_message, not_supported_in_given_order};
-use targets::targets_cell;
+use crate::tmp::validate_container_resource_name;
+use crate::validation::checks::Checks;
+use crate::validation::values::validate_non_negative;
+use crate::validation::{Errors, NOT_NEGATIVE_MESSAGE};
 
 pub(crate) struct HorizontalPodAutoscaler;
 
@@ -53,13 +55,6 @@ static COLUMNS: LazyLock<[Column; 7]> = LazyLock::new(|| {
 const CPU_PERCENT_DEFAULT: i64 = 80;
 const STABILIZATION_WINDOW_MAX_SECONDS: i64 = 3600;
 const PERIOD_MAX_SECONDS: i64 = 1800;
-const METRIC_SOURCE_TYPES: [&str; 5] = [
-    "ContainerResource",
-    "External",
-    "Object",
-    "Pods",
-    "Resource",
-];
 
 impl Strategy for HorizontalPodAutoscaler {
     fn options(&self) -> KindOptions {
@@ -77,7 +72,12 @@ impl Strategy for HorizontalPodAutoscaler {
         }
     }
 
-    fn convert(&self, object: &mut Map<String, Value>, _from: GroupVersion, to: GroupVersion) {
+    fn convert(
+        &self,
+        object: &mut serde_json::Map<String, Value>,
+        _from: GroupVersion,
+        to: GroupVersion,
+    ) {
         let mut autoscaler = Value::Object(std::mem::take(object));
         match to.version {
             "v2" => conversion::to_v2(&mut autoscaler),
@@ -94,75 +94,84 @@ impl Strategy for HorizontalPodAutoscaler {
 
     fn default(&self, object: &mut Value) {
         conversion::remove_v1_annotations(object);
-        let Some(spec) = existing_object_mut(object, "spec") else {
-            return;
-        };
-        set_default_value(spec, "minReplicas", 1);
-        if list(spec, &["metrics"]).is_empty() {
+        let mut autoscaler = Autoscaler::of_mut(object);
+        let mut spec = autoscaler.spec();
+        spec.min_replicas().default_to(1);
+        if spec.read().metrics().is_empty() {
             let target = json!({"type": "Utilization", "averageUtilization": CPU_PERCENT_DEFAULT});
-            spec["metrics"] =
-                json!([{"type": "Resource", "resource": {"name": "cpu", "target": target}}]);
+            let resource = json!({"name": "cpu", "target": target});
+            spec.metrics()
+                .push_json(json!({"type": "Resource", "resource": resource}));
         }
-        if let Some(behavior) = existing_object_mut(spec, "behavior") {
+        if let Some(mut behavior) = spec.behavior().present() {
             let percent = json!({"type": "Percent", "value": 100, "periodSeconds": 15});
             let pods = json!({"type": "Pods", "value": 4, "periodSeconds": 15});
-            default_scaling_rules(behavior, "scaleUp", json!([pods, percent]));
-            default_scaling_rules(behavior, "scaleDown", json!([percent]));
-            if let Some(up) = existing_object_mut(behavior, "scaleUp") {
-                default_if_unset_or_zero(up, "stabilizationWindowSeconds", 0);
-            }
+            default_scaling_rules(behavior.scale_up(), json!([pods, percent]));
+            default_scaling_rules(behavior.scale_down(), json!([percent]));
+            behavior
+                .scale_up()
+                .stabilization_window_seconds()
+                .default_to(0);
         }
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        object["status"] = json!({"currentMetrics": null, "desiredReplicas": 0});
+        Autoscaler::of_mut(object)
+            .status()
+            .set_json(json!({"currentMetrics": null, "desiredReplicas": 0}));
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("spec");
-        let spec = object.get("spec").unwrap_or(&Value::Null);
-        let (min, max) = (
-            int(spec, &["minReplicas"]).unwrap_or(1),
-            int(spec, &["maxReplicas"]).unwrap_or(0),
+        let spec = Autoscaler::of(object).spec();
+        let (min, max) = (spec.min_replicas(), spec.max_replicas());
+        errors.check_minimum(min, 1, "must be greater than or equal to 1");
+        match max.get() {
+            0 => errors.required(max, "must be set and greater than 0"),
+            ..0 => errors.invalid(max, "must be greater than or equal to 1"),
+            _ => {}
+        }
+        if max.get() < min.opt().unwrap_or(1) {
+            errors.invalid(max, "must be greater than or equal to `minReplicas`");
+        }
+        let target = spec.scale_target_ref();
+        validate_reference(
+            &mut errors,
+            target,
+            target.kind().get() != "ReplicationController",
         );
-        if min < 1 {
-            let why = "must be greater than or equal to 1";
-            errors.push(Error::invalid(&at.child("minReplicas"), min, why));
+        for metric in spec.metrics().iter() {
+            validate_metric(&mut errors, metric);
         }
-        if max < 1 {
-            let why = "must be greater than 0";
-            errors.push(Error::invalid(&at.child("maxReplicas"), max, why));
+        let can_scale_from_zero = spec.metrics().iter().any(|m| {
+            m.type_().is(MetricSourceType::Object) || m.type_().is(MetricSourceType::External)
+        });
+        if min.opt() == Some(0) && !can_scale_from_zero {
+            let why = "must specify at least one Object or External metric to support scaling to \
+                zero replicas";
+            errors.forbidden(spec.metrics(), why);
         }
-        if max < min {
-            let why = "must be greater than or equal to `minReplicas`";
-            errors.push(Error::invalid(&at.child("maxReplicas"), max, why));
-        }
-        validate_scale_target(&mut errors, &at.child("scaleTargetRef"), spec);
-        let metrics = list(spec, &["metrics"]);
-        for (i, m) in metrics.iter().enumerate() {
-            validate_metric(&mut errors, &at.child("metrics").index(i), m);
-        }
-        let can_scale_from_zero = metrics
-            .iter()
-            .any(|m| matches!(text(m, &["type"]), "Object" | "External"));
-        if min == 0 && !can_scale_from_zero {
-            let why = "must specify at least one Object or External metric to support scaling to zero replicas";
-            errors.push(Error::forbidden(&at.child("metrics"), why));
-        }
-        for key in ["scaleUp", "scaleDown"] {
-            let rules = get(spec, &["behavior", key]).unwrap_or(&Value::Null);
-            validate_behavior(&mut errors, &at.child("behavior").child(key), rules);
-        }
+        validate_behavior(&mut errors, spec.behavior().scale_up());
+        validate_behavior(&mut errors, spec.behavior().scale_down());
         errors
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "status");
+        Autoscaler::of_mut(new)
+            .status()
+            .copy_from(Autoscaler::of(old).status());
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
         CLIENT_WRITABLE_METADATA_FIELDS
+    }
+
+    fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
+        let mut errors = Errors::new();
+        let status = Autoscaler::of(new).status();
+        validate_non_negative(&mut errors, status.current_replicas());
+        validate_non_negative(&mut errors, status.desired_replicas());
+        errors
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -170,221 +179,212 @@ impl Strategy for HorizontalPodAutoscaler {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let target_field = |key| text(object, &["spec", "scaleTargetRef", key]);
-        let min = int(object, &["spec", "minReplicas"]);
+        let autoscaler = Autoscaler::of(object);
+        let spec = autoscaler.spec();
+        let target = spec.scale_target_ref();
         row_with_name_and_age(
             object,
             now,
             [
-                format!("{}/{}", target_field("kind"), target_field("name")).into(),
+                format!("{}/{}", target.kind().get(), target.name().get()).into(),
                 targets_cell(object).into(),
-                min.map_or("<unset>".into(), |m| m.to_string()).into(),
-                integer_cell(object, &["spec", "maxReplicas"]),
-                integer_cell(object, &["status", "currentReplicas"]),
+                spec.min_replicas()
+                    .opt()
+                    .map_or("<unset>".into(), |m| m.to_string())
+                    .into(),
+                spec.max_replicas().get().into(),
+                autoscaler.status().current_replicas().get().into(),
             ],
         )
     }
 }
 
-fn default_scaling_rules(behavior: &mut Value, key: &str, policies: Value) {
-    if behavior.get(key).is_none_or(Value::is_null) {
-        behavior[key] = json!({});
-    }
-    let Some(rules) = existing_object_mut(behavior, key) else {
-        return;
-    };
-    default_if_empty(rules, "selectPolicy", "Max");
-    if list(rules, &["policies"]).is_empty() {
-        rules["policies"] = policies;
+fn default_scaling_rules(mut rules: FieldMut<'_, HPAScalingRules>, policies: Value) {
+    rules.select_policy().default_to(ScalingPolicySelect::Max);
+    if rules.read().policies().is_empty() {
+        rules.policies().set_json(policies);
     }
 }
 
-fn validate_scale_target(errors: &mut Errors, at: &Path, spec: &Value) {
-    let target = &spec["scaleTargetRef"];
-    for key in ["kind", "name"] {
-        validate_path_segment(errors, at, target, key);
+fn validate_metric(errors: &mut Errors, metric: Field<'_, MetricSpec>) {
+    if metric.type_().is_empty() {
+        errors.required(metric.type_(), "must specify a metric source type");
     }
-    let version = text(target, &["apiVersion"]);
-    if !version.contains('/') && target["kind"] != "ReplicationController" {
-        let why = "apiVersion must specify API group";
-        errors.push(Error::invalid(&at.child("apiVersion"), version, why));
+    // Upstream reports an unknown type twice: for the type, and for its missing source.
+    if errors.check_known(metric.type_()).is_none() {
+        errors.check_known(metric.type_());
     }
-}
-
-/// Validates a required name that the controller puts into the path of a request.
-fn validate_path_segment(errors: &mut Errors, at: &Path, parent: &Value, key: &str) {
-    match text(parent, &[key]) {
-        "" => errors.push(Error::required(&at.child(key), "")),
-        name => add_invalid_per_message(
-            errors,
-            &at.child(key),
-            name,
-            names::path_segment_errors(name),
-        ),
+    let present = Vec::from_iter(
+        sources(metric)
+            .into_iter()
+            .filter(|(_, source)| source.is_set()),
+    );
+    if let Some(&(kind, source)) = present.first() {
+        validate_source(errors, kind, source);
+        validate_target(errors, kind, source.target());
     }
-}
-
-/// Validates the names that identify the metric of a source.
-fn validate_metric_names(errors: &mut Errors, at: &Path, key: &str, source: &Value) {
-    let required: &[&str] = match key {
-        "resource" => &["name"],
-        "containerResource" => &["name", "container"],
-        _ => &[],
-    };
-    for field in required
-        .iter()
-        .filter(|field| text(source, &[field]).is_empty())
-    {
-        errors.push(Error::required(&at.child(field), ""));
-    }
-    if key == "object" {
-        for field in ["kind", "name"] {
-            validate_path_segment(
-                errors,
-                &at.child("describedObject"),
-                &source["describedObject"],
-                field,
-            );
+    for (kind, source) in sources(metric) {
+        match (metric.type_().is(kind), source.is_set()) {
+            (true, false) => errors.required(
+                source,
+                "must populate information for the given metric source",
+            ),
+            (false, true) if present.len() > 1 => {
+                errors.forbidden(source, "must populate the given metric source only")
+            }
+            _ => {}
         }
     }
-    if required.is_empty() {
-        validate_path_segment(errors, &at.child("metric"), &source["metric"], "name");
-    }
 }
 
-/// Validates that the values of a target are positive, because the controller divides by them.
-fn validate_target_values(errors: &mut Errors, at: &Path, target: &Value) {
-    for key in ["value", "averageValue"] {
-        let value = text(target, &[key]);
-        if value
-            .parse::<Quantity>()
-            .is_ok_and(|q| q.is_zero() || q.is_negative())
-        {
-            errors.push(Error::invalid(&at.child(key), value, "must be positive"));
+fn validate_behavior(errors: &mut Errors, rules: Field<'_, HPAScalingRules>) {
+    let window = rules.stabilization_window_seconds();
+    let check_maximum = |errors: &mut Errors, seconds: Field<'_, i64>, max: i64| {
+        if seconds.get() > max {
+            errors.invalid(seconds, format!("must be less than or equal to {max}"));
         }
-    }
-    if let Some(percent) = int(target, &["averageUtilization"]).filter(|n| *n < 1) {
-        errors.push(Error::invalid(
-            &at.child("averageUtilization"),
-            percent,
-            "must be greater than 0",
-        ));
-    }
-}
-
-/// The field that describes a metric of this type.
-fn source_key_for_metric_type(kind: &str) -> &'static str {
-    match kind {
-        "ContainerResource" => "containerResource",
-        "External" => "external",
-        "Object" => "object",
-        "Pods" => "pods",
-        _ => "resource",
-    }
-}
-
-fn validate_metric(errors: &mut Errors, at: &Path, metric: &Value) {
-    let kind = text(metric, &["type"]);
-    if kind.is_empty() {
-        let why = "must specify a metric source type";
-        errors.push(Error::required(&at.child("type"), why));
-    } else if !METRIC_SOURCE_TYPES.contains(&kind) {
-        // Upstream reports an unknown type twice: for the type, and for its missing source.
-        errors.push(not_supported_in_given_order(
-            &at.child("type"),
-            kind,
-            &METRIC_SOURCE_TYPES,
-        ));
-        errors.push(not_supported_in_given_order(
-            &at.child("type"),
-            kind,
-            &METRIC_SOURCE_TYPES,
-        ));
-        return;
-    }
-    let key = source_key_for_metric_type(kind);
-    let Some(source) = get_non_null(metric, key) else {
-        let why = "must populate information for the given metric source";
-        errors.push(Error::required(&at.child(key), why));
-        return;
     };
-    validate_metric_names(errors, &at.child(key), key, source);
-    let at = at.child(key).child("target");
-    let target = source.get("target").unwrap_or(&Value::Null);
-    let target_type = text(target, &["type"]);
-    if target_type.is_empty() {
-        let why = "must specify a metric target type";
-        errors.push(Error::required(&at.child("type"), why));
-    }
-    if !matches!(target_type, "Utilization" | "Value" | "AverageValue") {
-        let why = "must be either Utilization, Value, or AverageValue";
-        errors.push(Error::invalid(&at.child("type"), target_type, why));
-    }
-    validate_target_values(errors, &at, target);
-    let is_set = |key| get_non_null(target, key).is_some();
-    if key.to_lowercase().ends_with("resource")
-        && !is_set("averageUtilization")
-        && !is_set("averageValue")
-    {
-        let why = "must set either a target raw value or a target utilization";
-        errors.push(Error::required(&at.child("averageUtilization"), why));
-    }
-    if key == "pods" && !is_set("averageValue") {
-        let why = "must specify a positive target averageValue";
-        errors.push(Error::required(&at.child("averageValue"), why));
-    }
-    if matches!(key, "object" | "external") && !is_set("value") && !is_set("averageValue") {
-        let why = "must set either a target value for metric or a per-pod target";
-        errors.push(Error::required(&at.child("averageValue"), why));
-    }
-}
-
-fn validate_behavior(errors: &mut Errors, at: &Path, rules: &Value) {
-    if rules.is_null() {
-        return;
-    }
-    let window = int(rules, &["stabilizationWindowSeconds"]).unwrap_or(0);
-    let path = at.child("stabilizationWindowSeconds");
-    if window < 0 {
-        let why = "must be greater than or equal to zero";
-        errors.push(Error::invalid(&path, window, why));
-    }
-    if window > STABILIZATION_WINDOW_MAX_SECONDS {
-        let why = format!("must be less than or equal to {STABILIZATION_WINDOW_MAX_SECONDS}");
-        errors.push(Error::invalid(&path, window, why));
-    }
-    let policy = text(rules, &["selectPolicy"]);
-    if !matches!(policy, "Max" | "Min" | "Disabled") {
-        let known = ["Disabled", "Max", "Min"];
-        errors.push(not_supported_in_given_order(
-            &at.child("selectPolicy"),
-            policy,
-            &known,
-        ));
-    }
-    for (i, p) in list(rules, &["policies"]).iter().enumerate() {
-        let at = at.child("policies").index(i);
-        let kind = text(p, &["type"]);
-        if !matches!(kind, "Pods" | "Percent") {
-            errors.push(not_supported_in_given_order(
-                &at.child("type"),
-                kind,
-                &["Percent", "Pods"],
-            ));
-        }
-        for key in ["value", "periodSeconds"] {
-            let n = int(p, &[key]).unwrap_or(0);
-            if n <= 0 {
-                errors.push(Error::invalid(
-                    &at.child(key),
-                    n,
-                    "must be greater than zero",
-                ));
-            } else if key == "periodSeconds" && n > PERIOD_MAX_SECONDS {
-                let why = format!("must be less than or equal to {PERIOD_MAX_SECONDS}");
-                errors.push(Error::invalid(&at.child(key), n, why));
+    errors.check_minimum(window, 0, "must be greater than or equal to zero");
+    check_maximum(errors, window, STABILIZATION_WINDOW_MAX_SECONDS);
+    errors.check_known_if_set(rules.select_policy());
+    for policy in rules.policies().iter() {
+        errors.check_known(policy.type_());
+        for number in [policy.value(), policy.period_seconds()] {
+            if number.get() <= 0 {
+                errors.invalid(number, "must be greater than zero");
             }
         }
+        check_maximum(errors, policy.period_seconds(), PERIOD_MAX_SECONDS);
+    }
+    if rules.tolerance().get().is_negative() {
+        errors.invalid(rules.tolerance(), NOT_NEGATIVE_MESSAGE);
+    }
+}
+
+/// The controller puts the parts of a reference into the path of a request.
+fn validate_reference(
+    errors: &mut Errors,
+    reference: Field<'_, CrossVersionObjectReference>,
+    needs_group: bool,
+) {
+    errors.check_required_text(reference.kind(), names::path_segment_errors);
+    errors.check_required_text(reference.name(), names::path_segment_errors);
+    let version = reference.api_version();
+    let (group, rest) = version.get().split_once('/').unwrap_or_default();
+    if rest.contains('/') {
+        errors.invalid(
+            version,
+            format!("unexpected GroupVersion string: {}", version.get()),
+        );
+    } else if needs_group && group.is_empty() {
+        errors.invalid(version, "apiVersion must specify API group");
+    }
+}
+
+/// The sources in the order in which upstream looks at them. All have a `target`.
+fn sources(
+    metric: Field<'_, MetricSpec>,
+) -> [(MetricSourceType, Field<'_, ObjectMetricSource>); 5] {
+    [
+        (MetricSourceType::Object, metric.object()),
+        (MetricSourceType::External, metric.external().cast()),
+        (MetricSourceType::Pods, metric.pods().cast()),
+        (MetricSourceType::Resource, metric.resource().cast()),
+        (
+            MetricSourceType::ContainerResource,
+            metric.container_resource().cast(),
+        ),
+    ]
+}
+
+fn validate_source(
+    errors: &mut Errors,
+    kind: MetricSourceType,
+    source: Field<'_, ObjectMetricSource>,
+) {
+    if kind == MetricSourceType::Object {
+        validate_reference(errors, source.described_object(), false);
+    }
+    if !matches!(
+        kind,
+        MetricSourceType::Resource | MetricSourceType::ContainerResource
+    ) {
+        let name = source.metric().name();
+        if name.is_empty() {
+            errors.required(name, "must specify a metric name");
+        }
+        return errors.check_text(name, names::path_segment_errors);
+    }
+    let source = source.cast::<ContainerResourceMetricSource>();
+    if source.name().is_empty() {
+        errors.required(source.name(), "must specify a resource name");
+    }
+    if kind == MetricSourceType::ContainerResource {
+        if !source.name().is_empty() {
+            validate_container_resource_name(errors, source.name(), source.name().get());
+        }
+        if source.container().is_empty() {
+            errors.required(source.container(), "must specify a container");
+        }
+        errors.check_text_unless_empty(source.container(), names::dns1123_label_errors);
+    }
+}
+
+fn validate_target(errors: &mut Errors, kind: MetricSourceType, target: Field<'_, MetricTarget>) {
+    if target.type_().is_empty() {
+        errors.required(target.type_(), "must specify a metric target type");
+    }
+    if target.type_().variant().is_none() {
+        errors.invalid(
+            target.type_(),
+            "must be either Utilization, Value, or AverageValue",
+        );
+    }
+    let (value, average, percent) = (
+        target.value(),
+        target.average_value(),
+        target.average_utilization(),
+    );
+    // The controller divides by these values.
+    for amount in [value, average] {
+        if amount.opt().is_some_and(|q| q <= Quantity::ZERO) {
+            errors.invalid(amount, "must be positive");
+        }
+    }
+    errors.check_minimum(percent, 1, "must be greater than 0");
+    let is_resource = matches!(
+        kind,
+        MetricSourceType::Resource | MetricSourceType::ContainerResource
+    );
+    let has_other = if is_resource {
+        percent.is_set()
+    } else {
+        value.is_set()
+    };
+    match (kind, has_other, average.is_set()) {
+        (MetricSourceType::Pods, _, false) => {
+            errors.required(average, "must specify a positive target averageValue")
+        }
+        (MetricSourceType::Object, false, false) => {
+            errors.required(average, "must set either a target value or averageValue")
+        }
+        (MetricSourceType::External, false, false) => errors.required(
+            average,
+            "must set either a target value for metric or a per-pod target",
+        ),
+        (MetricSourceType::External, true, true) => errors.forbidden(
+            value,
+            "may not set both a target value for metric and a per-pod target",
+        ),
+        (_, false, false) => errors.required(
+            percent,
+            "must set either a target raw value or a target utilization",
+        ),
+        (_, true, true) if is_resource => errors.forbidden(
+            average,
+            "may not set both a target raw value and a target utilization",
+        ),
+        _ => {}
     }
 }
 

@@ -1,8 +1,7 @@
-//! The table columns of `Scale`, the subresource of workloads. `Scale` objects are not stored. Part
-//! of the API server; no I/O.
+//! The table columns of `Scale`, the subresource of workloads. `Scale` objects are not stored.
 
 use jiff::Timestamp;
-use kontiki_api::object::int;
+use kontiki_model::autoscaling_v1;
 use serde_json::Value;
 
 use crate::printers::{
@@ -36,8 +35,11 @@ impl Strategy for Scale {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let replicas =
-            |section: &str| Value::from(int(object, &[section, "replicas"]).unwrap_or(0));
-        row_with_name_and_age(object, now, ["spec", "status"].map(replicas))
+        let scale = autoscaling_v1::Scale::of(object);
+        row_with_name_and_age(
+            object,
+            now,
+            [scale.spec().replicas(), scale.status().replicas()].map(|n| n.get().into()),
+        )
     }
 }

@@ -1,20 +1,21 @@
 //! The API server's strategy for CertificateSigningRequests: validation and table columns. It
-//! records the requesting user, and lets each subresource change only its own fields. No I/O.
+//! records the requesting user, and lets each subresource change only its own fields.
+
+mod spec;
+mod status;
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
 
 use jiff::Timestamp;
-use kontiki_api::object::{int, list, map_mut, name, text};
+use kontiki_api::object::name;
+use kontiki_model::certificates_v1::{CertificateSigningRequest as Request, RequestConditionType};
+use kontiki_model::{Enum, authentication_v1};
 use serde_json::{Value, json};
 
-use crate::fields::copy_field_from_old;
 use crate::printers::{AGE, Column, NAME, age, field_description, human_duration, string_column};
 use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
 use crate::validation::Errors;
-
-mod spec;
-mod status;
 
 pub use spec::parse_request;
 
@@ -65,14 +66,15 @@ impl Strategy for CertificateSigningRequest {
     }
 
     fn prepare_for_create(&self, cx: &Context<'_>, object: &mut Value) {
-        let spec = map_mut(object, &["spec"]);
-        for key in ["username", "uid", "groups", "extra"] {
-            spec.remove(key);
-        }
-        if let Value::Object(user) = cx.user.to_value() {
-            spec.extend(user);
-        }
-        object["status"] = json!({});
+        let mut request = Request::of_mut(object);
+        request.status().set_json(json!({}));
+        let user = cx.user.to_value();
+        let user = authentication_v1::UserInfo::of(&user);
+        let mut spec = request.spec();
+        spec.username().copy_from(user.username());
+        spec.uid().copy_from(user.uid());
+        spec.groups().copy_from(user.groups());
+        spec.extra().copy_from(user.extra());
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
@@ -80,8 +82,9 @@ impl Strategy for CertificateSigningRequest {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "spec");
-        copy_field_from_old(new, old, "status");
+        let mut request = Request::of_mut(new);
+        request.spec().copy_from(Request::of(old).spec());
+        request.status().copy_from(Request::of(old).status());
     }
 
     /// Spec and status are immutable here, and were validated when they were written.
@@ -94,12 +97,10 @@ impl Strategy for CertificateSigningRequest {
     }
 
     fn prepare_for_status_update(&self, cx: &Context<'_>, new: &mut Value, old: &Value) {
-        let none = json!({});
-        let old_status = old.get("status").unwrap_or(&none);
         if cx.subresource != APPROVAL {
-            status::restore_approval_conditions(new, old_status);
+            status::restore_approval_conditions(new, old);
         }
-        status::default_condition_times(new, old_status, cx.now);
+        status::default_condition_times(new, old, cx.now);
     }
 
     fn validate_status_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
@@ -111,7 +112,7 @@ impl Strategy for CertificateSigningRequest {
     }
 
     fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
-        (field == "spec.signerName").then(|| text(object, &["spec", "signerName"]).into())
+        (field == "spec.signerName").then(|| Request::of(object).spec().signer_name().get().into())
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -119,15 +120,17 @@ impl Strategy for CertificateSigningRequest {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let lifetime_seconds = int(object, &["spec", "expirationSeconds"]);
+        let spec = Request::of(object).spec();
+        let lifetime = spec
+            .expiration_seconds()
+            .opt()
+            .map_or("<none>".into(), human_duration);
         vec![
             name(object).into(),
             age(object, now),
-            text(object, &["spec", "signerName"]).into(),
-            text(object, &["spec", "username"]).into(),
-            lifetime_seconds
-                .map_or("<none>".into(), human_duration)
-                .into(),
+            spec.signer_name().get().into(),
+            spec.username().get().into(),
+            lifetime.into(),
             condition_summary(object).into(),
         ]
     }
@@ -135,23 +138,21 @@ impl Strategy for CertificateSigningRequest {
 
 /// The conditions of a request, as in `Approved,Issued`.
 fn condition_summary(object: &Value) -> String {
-    let conditions = list(object, &["status", "conditions"]);
-    let has_condition = |kind| conditions.iter().any(|c| text(c, &["type"]) == kind);
-    let decision = if has_condition("Denied") {
-        "Denied"
-    } else if has_condition("Approved") {
-        "Approved"
-    } else {
-        "Pending"
-    };
-    let failed = if has_condition("Failed") {
+    let status = Request::of(object).status();
+    let has = |kind: &RequestConditionType| status.conditions().iter().any(|c| c.type_().is(*kind));
+    let decision = [RequestConditionType::Denied, RequestConditionType::Approved]
+        .into_iter()
+        .find(has)
+        .map_or("Pending", Enum::as_str);
+    let failed = if has(&RequestConditionType::Failed) {
         ",Failed"
     } else {
         ""
     };
-    let issued = match text(object, &["status", "certificate"]) {
-        "" => "",
-        _ => ",Issued",
+    let issued = if status.certificate().is_empty() {
+        ""
+    } else {
+        ",Issued"
     };
     format!("{decision}{failed}{issued}")
 }
@@ -213,7 +214,7 @@ mod tests {
         }
         let (_, errors) =
             update_status("approval", &with_conditions(&["Approved", "Denied"]), &new);
-        assert_eq!(errors, ["status.conditions[1].type"]);
+        assert_eq!(errors, ["status.conditions"]);
         let mut other = new.clone();
         other["status"]["conditions"][0]["message"] = "because".into();
         assert_eq!(update_status("status", &other, &new).0, new);

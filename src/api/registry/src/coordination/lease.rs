@@ -1,13 +1,13 @@
-//! The API server's strategy for Leases: validation and table columns. No I/O.
+//! The API server's strategy for Leases: validation and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{int, text};
+use kontiki_model::{Report, coordination_v1};
 use serde_json::Value;
 
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, validate_non_negative};
+use crate::validation::Errors;
+use crate::validation::values::validate_non_negative;
 
 pub(crate) struct Lease;
 
@@ -31,20 +31,27 @@ impl Strategy for Lease {
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let spec = Path::new("spec");
-        if let Some(n) = int(object, &["spec", "leaseDurationSeconds"])
-            && n <= 0
+        let spec = coordination_v1::Lease::of(object).spec();
+        if spec
+            .lease_duration_seconds()
+            .opt()
+            .is_some_and(|seconds| seconds <= 0)
         {
-            errors.push(Error::invalid(
-                &spec.child("leaseDurationSeconds"),
-                n,
-                "must be greater than 0",
-            ));
+            errors.invalid(spec.lease_duration_seconds(), "must be greater than 0");
         }
-        if let Some(s) = object.get("spec") {
-            validate_non_negative(&mut errors, &spec, s, "leaseTransitions");
-        }
+        validate_non_negative(&mut errors, spec.lease_transitions());
         errors
+    }
+
+    fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
+        // The feature gate `CoordinatedLeaderElection` is off.
+        let mut lease = coordination_v1::Lease::of_mut(object);
+        lease.spec().strategy().remove();
+        lease.spec().preferred_holder().remove();
+    }
+
+    fn prepare_for_update(&self, cx: &Context<'_>, new: &mut Value, _old: &Value) {
+        self.prepare_for_create(cx, new);
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -55,7 +62,11 @@ impl Strategy for Lease {
         row_with_name_and_age(
             object,
             now,
-            [text(object, &["spec", "holderIdentity"]).into()],
+            [coordination_v1::Lease::of(object)
+                .spec()
+                .holder_identity()
+                .get()
+                .into()],
         )
     }
 }
@@ -65,6 +76,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::defaulted;
     use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
@@ -82,5 +94,17 @@ mod tests {
                 )
                 .is_empty()
         );
+    }
+
+    #[test]
+    fn the_fields_of_coordinated_elections_are_dropped() {
+        let kind = &Lease;
+        let base = defaulted(
+            kind,
+            json!({"spec": {"strategy": "a", "preferredHolder": "b"}}),
+        );
+        let mut lease = base;
+        kind.prepare_for_create(&empty_cluster_context(), &mut lease);
+        assert_eq!(lease["spec"], json!({}));
     }
 }

@@ -1,7 +1,9 @@
 //! The API server's strategy for ComponentStatuses, which are deprecated and never stored.
 
 use jiff::Timestamp;
-use kontiki_api::object::{list, name, text};
+use kontiki_api::object::name;
+use kontiki_model::core_v1;
+use kontiki_model::core_v1::ConditionStatus;
 use serde_json::Value;
 
 use crate::printers::{Column, NAME, string_column};
@@ -30,14 +32,19 @@ impl Strategy for ComponentStatus {
     }
 
     fn row(&self, object: &Value, _now: Timestamp) -> Vec<Value> {
-        let condition = list(object, &["conditions"]).first();
-        let field = |name| condition.map_or("", |condition| text(condition, &[name]));
-        let status = match field("status") {
-            "" => "Unknown",
-            "True" => "Healthy",
+        let condition = core_v1::ComponentStatus::of(object).conditions().item(0);
+        let status = match condition.status() {
+            s if s.is_empty() => "Unknown",
+            s if s.is(ConditionStatus::True) => "Healthy",
             _ => "Unhealthy",
         };
-        let cells = [name(object), status, field("message"), field("error")];
-        cells.map(Value::from).into()
+        [
+            name(object),
+            status,
+            condition.message().get(),
+            condition.error().get(),
+        ]
+        .map(Value::from)
+        .into()
     }
 }

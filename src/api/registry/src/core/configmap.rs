@@ -1,13 +1,12 @@
-//! The API server's strategy for ConfigMaps: validation and table columns. No I/O.
+//! The API server's strategy for ConfigMaps: validation and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::is_true;
-use serde_json::{Map, Value};
+use kontiki_model::{Bytes, Field, Map, Report, core_v1};
+use serde_json::Value;
 
-use crate::fields::semantically_equal;
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
+use crate::validation::checks::Checks;
 use crate::validation::{Errors, add_invalid_per_message, config_key_errors};
 
 /// The limit for all values of a ConfigMap or Secret together.
@@ -36,49 +35,34 @@ impl Strategy for ConfigMap {
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let (data, binary) = (map(object, "data"), map(object, "binaryData"));
-        let mut bytes = 0;
-        for (key, value) in data.into_iter().flatten() {
+        let map = core_v1::ConfigMap::of(object);
+        let mut bytes = validate_binary_data(&mut errors, map.binary_data());
+        for (key, value) in map.data().iter() {
             add_invalid_per_message(
                 &mut errors,
-                &Path::new("data").key(key),
+                &value.error_path(),
                 key,
                 config_key_errors(key),
             );
-            if binary.is_some_and(|b| b.contains_key(key)) {
-                let why = "duplicate of key present in binaryData";
-                errors.push(Error::invalid(
-                    &Path::new("data").key(key),
-                    key.as_str(),
-                    why,
-                ));
+            if map.binary_data().entry(key).is_set() {
+                errors.invalid_showing(value, key, "duplicate of key present in binaryData");
             }
-            bytes += value.as_str().map_or(0, str::len);
-        }
-        for (key, value) in binary.into_iter().flatten() {
-            add_invalid_per_message(
-                &mut errors,
-                &Path::new("binaryData").key(key),
-                key,
-                config_key_errors(key),
-            );
-            bytes += base64_decoded_len(value);
+            bytes += value.get().len();
         }
         if bytes > DATA_BYTES_MAX {
-            errors.push(Error::too_long(&Path::root(), DATA_BYTES_MAX));
+            errors.too_long(map, DATA_BYTES_MAX);
         }
         errors
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = Errors::new();
-        if is_true(old, &["immutable"]) {
-            let why = "field is immutable when `immutable` is set";
-            for key in ["immutable", "data", "binaryData"] {
-                if !semantically_equal(new.get(key), old.get(key)) {
-                    errors.push(Error::forbidden(&Path::new(key), why));
-                }
-            }
+        let map = core_v1::ConfigMap::of(new);
+        let old = core_v1::ConfigMap::of(old);
+        if old.immutable().get() {
+            forbid_change(&mut errors, map.immutable(), old.immutable());
+            forbid_change(&mut errors, map.data(), old.data());
+            forbid_change(&mut errors, map.binary_data(), old.binary_data());
         }
         errors.extend(self.validate(cx, new));
         errors
@@ -89,19 +73,29 @@ impl Strategy for ConfigMap {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let count = |key| map(object, key).map_or(0, Map::len);
-        row_with_name_and_age(object, now, [(count("data") + count("binaryData")).into()])
+        let map = core_v1::ConfigMap::of(object);
+        row_with_name_and_age(
+            object,
+            now,
+            [(map.data().len() + map.binary_data().len()).into()],
+        )
     }
 }
 
-fn map<'a>(object: &'a Value, key: &str) -> Option<&'a Map<String, Value>> {
-    object.get(key).and_then(Value::as_object)
+/// Validates the keys, and returns the size of the decoded values in bytes.
+pub(super) fn validate_binary_data(errors: &mut Errors, data: Field<'_, Map<Bytes>>) -> usize {
+    let mut bytes = 0;
+    for (key, value) in data.iter() {
+        add_invalid_per_message(errors, &value.error_path(), key, config_key_errors(key));
+        bytes += value.get().trim_end_matches('=').len() * 3 / 4;
+    }
+    bytes
 }
 
-/// The length of decoded base64 text, in bytes.
-pub(crate) fn base64_decoded_len(value: &Value) -> usize {
-    let text = value.as_str().unwrap_or_default();
-    (text.len() / 4 * 3).saturating_sub(text.bytes().rev().take_while(|c| *c == b'=').count())
+pub(super) fn forbid_change<T: ?Sized>(errors: &mut Errors, new: Field<'_, T>, old: Field<'_, T>) {
+    if !new.equals(old) {
+        errors.forbidden(new, "field is immutable when `immutable` is set");
+    }
 }
 
 #[cfg(test)]

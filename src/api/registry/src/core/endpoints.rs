@@ -1,18 +1,16 @@
-//! The API server's strategy for Endpoints: defaults, validation and table columns. No I/O.
+//! The API server's strategy for Endpoints: defaults, validation and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
-use kontiki_api::object::{int, list, text};
+use kontiki_model::core_v1::{EndpointAddress, EndpointSubset, Protocol};
+use kontiki_model::{Field, Report, core_v1};
 use serde_json::Value;
 
-use crate::fields::{default_if_empty, items_mut};
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, text_or_none_cell};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{
-    Errors, PORT_RANGE_MESSAGE, add_invalid_per_message, is_valid_port,
-    not_supported_in_given_order, validate_endpoint_ip, validate_ip,
-};
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
+use crate::validation::network::{ip_warning, validate_endpoint_ip, validate_ip, validate_port};
 
 pub(crate) struct Endpoints;
 
@@ -27,7 +25,6 @@ static COLUMNS: [Column; 3] = [
 
 /// The number of endpoints in a table row.
 const SHOWN_MAX: usize = 3;
-pub(crate) const PROTOCOLS: [&str; 3] = ["SCTP", "TCP", "UDP"];
 
 impl Strategy for Endpoints {
     fn options(&self) -> KindOptions {
@@ -44,38 +41,46 @@ impl Strategy for Endpoints {
     }
 
     fn default(&self, object: &mut Value) {
-        for subset in items_mut(object, "subsets") {
-            for port in items_mut(subset, "ports") {
-                default_if_empty(port, "protocol", "TCP");
+        for mut subset in core_v1::Endpoints::of_mut(object).subsets().items() {
+            for mut port in subset.ports().items() {
+                port.protocol().default_zero_to(Protocol::TCP);
             }
         }
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        for (i, subset) in list(object, &["subsets"]).iter().enumerate() {
-            let at = Path::new("subsets").index(i);
-            let (ready, not_ready) = (
-                list(subset, &["addresses"]),
-                list(subset, &["notReadyAddresses"]),
-            );
-            if ready.is_empty() && not_ready.is_empty() {
-                errors.push(Error::required(
-                    &at,
-                    "must specify `addresses` or `notReadyAddresses`",
-                ));
+        for subset in core_v1::Endpoints::of(object).subsets().iter() {
+            if all_addresses(subset).next().is_none() {
+                errors.required(subset, "must specify `addresses` or `notReadyAddresses`");
             }
-            for (key, addresses) in [("addresses", ready), ("notReadyAddresses", not_ready)] {
-                for (j, a) in addresses.iter().enumerate() {
-                    validate_address(&mut errors, &at.child(key).index(j), a);
+            for address in all_addresses(subset) {
+                validate_ip(&mut errors, address.ip());
+                validate_endpoint_ip(&mut errors, address.ip());
+                errors.check_text_unless_empty(address.hostname(), names::dns1123_label_errors);
+                errors.check_text_if_set(address.node_name(), names::dns1123_subdomain_errors);
+            }
+            for port in subset.ports().iter() {
+                if subset.ports().len() > 1 {
+                    errors.check_not_empty(port.name());
                 }
-            }
-            let ports = list(subset, &["ports"]);
-            for (j, p) in ports.iter().enumerate() {
-                validate_port(&mut errors, &at.child("ports").index(j), p, ports.len() > 1);
+                errors.check_text_unless_empty(port.name(), names::dns1123_label_errors);
+                validate_port(&mut errors, port.port());
+                errors.check_required_known(port.protocol());
+                errors.check_text_if_set(port.app_protocol(), names::qualified_name_errors);
             }
         }
         errors
+    }
+
+    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
+        let addresses = core_v1::Endpoints::of(new)
+            .subsets()
+            .iter()
+            .flat_map(all_addresses);
+        addresses
+            .filter_map(|address| ip_warning(address.ip()))
+            .collect()
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -87,122 +92,37 @@ impl Strategy for Endpoints {
     }
 }
 
-fn validate_address(errors: &mut Errors, at: &Path, address: &Value) {
-    let path = at.child("ip");
-    let value = text(address, &["ip"]);
-    match validate_ip(errors, &path, value) {
-        Some(ip) => validate_endpoint_ip(errors, &path, ip),
-        // Upstream validates the field twice, with two messages.
-        None => errors.push(Error::invalid(&path, value, "must be a valid IP address")),
-    }
-    let hostname = text(address, &["hostname"]);
-    if !hostname.is_empty() {
-        add_invalid_per_message(
-            errors,
-            &at.child("hostname"),
-            hostname,
-            names::dns1123_label_errors(hostname),
-        );
-    }
-    let node = text(address, &["nodeName"]);
-    if !node.is_empty() {
-        add_invalid_per_message(
-            errors,
-            &at.child("nodeName"),
-            node,
-            names::dns1123_subdomain_errors(node),
-        );
-    }
-}
-
-fn validate_port(errors: &mut Errors, at: &Path, port: &Value, needs_name: bool) {
-    let name = text(port, &["name"]);
-    if name.is_empty() {
-        if needs_name {
-            errors.push(Error::required(&at.child("name"), ""));
-        }
-    } else {
-        add_invalid_per_message(
-            errors,
-            &at.child("name"),
-            name,
-            names::dns1123_label_errors(name),
-        );
-    }
-    let number = int(port, &["port"]).unwrap_or_default();
-    if !is_valid_port(number) {
-        errors.push(Error::invalid(
-            &at.child("port"),
-            number,
-            PORT_RANGE_MESSAGE,
-        ));
-    }
-    let protocol = text(port, &["protocol"]);
-    if protocol.is_empty() {
-        errors.push(Error::required(&at.child("protocol"), ""));
-    } else if !PROTOCOLS.contains(&protocol) {
-        errors.push(not_supported_in_given_order(
-            &at.child("protocol"),
-            protocol,
-            &PROTOCOLS,
-        ));
-    }
-    let app = text(port, &["appProtocol"]);
-    if !app.is_empty() {
-        add_invalid_per_message(
-            errors,
-            &at.child("appProtocol"),
-            app,
-            names::qualified_name_errors(app),
-        );
-    }
-}
-
 /// The first endpoints and the number of the others.
 fn endpoints_cell(object: &Value) -> Value {
-    let (mut out, mut count) = (Vec::new(), 0);
-    let mut add = |text: String| {
-        if count < SHOWN_MAX {
-            out.push(text);
-        }
-        count += 1;
-    };
-    for subset in list(object, &["subsets"]) {
-        let ports = list(subset, &["ports"]);
-        let addresses = || {
-            list(subset, &["addresses"])
-                .iter()
-                .map(|a| text(a, &["ip"]))
-        };
-        if ports.is_empty() {
-            addresses().for_each(|ip| add(ip.to_owned()));
-        }
-        for port in ports {
-            let number = int(port, &["port"]).unwrap_or_default();
-            for ip in addresses() {
-                add(if ip.contains(':') {
-                    format!("[{ip}]:{number}")
-                } else {
-                    format!("{ip}:{number}")
-                });
-            }
-        }
+    let mut shown = Vec::new();
+    let mut count = 0;
+    for subset in core_v1::Endpoints::of(object).subsets().iter() {
+        let ports = subset.ports().len().max(1);
+        count += ports * subset.addresses().len();
+        let endpoints = (0..ports).flat_map(|i| {
+            subset.addresses().iter().map(move |address| {
+                match (address.ip().get(), subset.ports().item(i).present()) {
+                    (ip, None) => ip.to_owned(),
+                    (ip, Some(port)) if ip.contains(':') => format!("[{ip}]:{}", port.port().get()),
+                    (ip, Some(port)) => format!("{ip}:{}", port.port().get()),
+                }
+            })
+        });
+        shown.extend(endpoints.take(SHOWN_MAX - shown.len()));
     }
-    let more = if count > SHOWN_MAX {
-        format!(" + {} more...", count - SHOWN_MAX)
-    } else {
-        String::new()
-    };
-    text_or_none_cell(&format!("{}{more}", out.join(",")))
+    match count - shown.len() {
+        0 => text_or_none_cell(&shown.join(",")),
+        more => format!("{} + {more} more...", shown.join(",")).into(),
+    }
 }
 
-/// The errors of a port name in an EndpointSlice; it may be empty.
-pub(crate) fn slice_port_name_errors(name: &str) -> Vec<String> {
-    if name.is_empty() {
-        Vec::new()
-    } else {
-        names::dns1123_label_errors(name)
-    }
+fn all_addresses(
+    subset: Field<'_, EndpointSubset>,
+) -> impl Iterator<Item = Field<'_, EndpointAddress>> {
+    subset
+        .addresses()
+        .iter()
+        .chain(subset.not_ready_addresses().iter())
 }
 
 #[cfg(test)]
@@ -210,6 +130,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::cases::{assert_create_errors, assert_warnings};
     use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
@@ -244,5 +165,24 @@ mod tests {
             "10.0.0.1:80,10.0.0.2:80,10.0.0.3:80 + 2 more..."
         );
         assert_eq!(endpoints_cell(&json!({})), "<none>");
+    }
+
+    #[test]
+    fn rules_follow_upstream() {
+        let kind = &Endpoints;
+        let base = defaulted(
+            kind,
+            json!({"subsets": [{"addresses": [{"ip": "10.0.0.1"}], "ports":
+            [{"port": 80}]}]}),
+        );
+        let cases = r#"
+            {"nodeName": ""} => ~.nodeName Invalid;
+            {"ip": "10.0.0.01"} => ~.ip Invalid;
+        "#;
+        assert_create_errors(kind, &base, "/subsets/0/addresses/0", cases);
+        let cases = r#"
+            {"ip": "2001:DB8::1"} => RFC 5952;
+        "#;
+        assert_warnings(kind, &base, "/subsets/0/addresses/0", cases);
     }
 }

@@ -1,5 +1,5 @@
 //! The API server's strategy for the Events of `v1` and of `events.k8s.io/v1`: validation, field
-//! selectors and table columns. No I/O.
+//! selectors and table columns.
 //!
 //! The two versions name some fields differently. Events are stored as `v1`, and the strategy's
 //! methods receive them in that version. Writes through `events.k8s.io` have to meet its stricter
@@ -10,15 +10,15 @@ mod conversion;
 use std::borrow::Cow;
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, int, text};
 use kontiki_api::{GroupVersion, names};
-use serde_json::{Map, Value};
+use kontiki_model::core_v1::EventSeries;
+use kontiki_model::{Field, Report, Text, core_v1, events_v1};
+use serde_json::Value;
 
-use crate::fields::get_non_null;
 use crate::printers::{Column, WIDE_NAME, format_time_since, string_column, wide_column};
 use crate::strategy::{Context, GarbageCollectionPolicy, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid_per_message, validate_immutable};
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
 
 pub(crate) struct Event {
     /// Whether the rules of `events.k8s.io/v1` apply.
@@ -66,25 +66,6 @@ const SHORT_FIELD_BYTES_MAX: usize = 128;
 /// The limit for the note in `events.k8s.io`.
 const NOTE_BYTES_MAX: usize = 1024;
 
-/// Reads a field that is named `core_name` in `v1` and `events_group_name` in `events.k8s.io/v1`.
-fn versioned_field<'a>(
-    o: &'a Value,
-    core_name: &str,
-    events_group_name: &str,
-) -> Option<&'a Value> {
-    get_non_null(o, core_name).or_else(|| get_non_null(o, events_group_name))
-}
-
-fn versioned_text<'a>(o: &'a Value, core_name: &str, events_group_name: &str) -> &'a str {
-    versioned_field(o, core_name, events_group_name)
-        .and_then(Value::as_str)
-        .unwrap_or_default()
-}
-
-fn involved_object(o: &Value) -> &Value {
-    versioned_field(o, "involvedObject", "regarding").unwrap_or(&Value::Null)
-}
-
 impl Strategy for Event {
     fn options(&self) -> KindOptions {
         KindOptions {
@@ -104,7 +85,12 @@ impl Strategy for Event {
         }
     }
 
-    fn convert(&self, object: &mut Map<String, Value>, _from: GroupVersion, to: GroupVersion) {
+    fn convert(
+        &self,
+        object: &mut serde_json::Map<String, Value>,
+        _from: GroupVersion,
+        to: GroupVersion,
+    ) {
         if to.group.is_empty() {
             conversion::to_core(object);
         } else {
@@ -133,70 +119,39 @@ impl Strategy for Event {
     }
 
     fn validate(&self, cx: &Context<'_>, object: &Value) -> Errors {
-        let mut errors = Errors::new();
-        let event_namespace = match kontiki_api::object::namespace(object) {
-            "" => cx.namespace,
-            ns => ns,
-        };
-        let involved_namespace = text(involved_object(object), &["namespace"]);
-        let matches = if involved_namespace.is_empty() {
-            NAMESPACES_FOR_CLUSTER_SCOPED_OBJECTS.contains(&event_namespace)
-        } else {
-            involved_namespace == event_namespace
-        };
-        let has_event_time = !text(object, &["eventTime"]).is_empty();
-        if !matches {
-            let path = Path::new("involvedObject").child("namespace");
-            errors.push(Error::invalid(
-                &path,
-                involved_namespace,
-                "does not match event.namespace",
-            ));
-        }
-        if self.is_events_group || has_event_time {
-            validate_reporter(&mut errors, object, self.is_events_group);
-        }
+        let event = core_v1::Event::of(object);
+        let mut errors = validate_in_both_groups(cx, event, self.is_events_group);
         if self.is_events_group {
-            validate_events_group_rules(&mut errors, object, has_event_time);
+            validate_events_group_rules(&mut errors, event);
         }
         errors
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
+        let new = core_v1::Event::of(new);
+        let old = core_v1::Event::of(old);
+        let mut errors = validate_in_both_groups(cx, new, self.is_events_group);
         if !self.is_events_group {
-            return self.validate(cx, new);
+            return errors;
         }
-        let mut errors = Errors::new();
-        let fields = [
-            ("involvedObject", "regarding"),
-            // Upstream validates the reason twice.
-            ("reason", "reason"),
-            ("reason", "reason"),
-            ("message", "note"),
-            ("source", "deprecatedSource"),
-            ("firstTimestamp", "deprecatedFirstTimestamp"),
-            ("lastTimestamp", "deprecatedLastTimestamp"),
-            ("count", "deprecatedCount"),
-            ("type", "type"),
-            ("eventTime", "eventTime"),
-            ("action", "action"),
-            ("related", "related"),
-            ("reportingComponent", "reportingController"),
-            ("reportingInstance", "reportingInstance"),
-        ];
-        for (stored, served) in fields {
-            let reported_name = if stored == "reportingComponent" {
-                served
-            } else {
-                stored
-            };
-            validate_immutable(
-                &mut errors,
-                &Path::new(reported_name),
-                versioned_field(new, stored, served),
-                versioned_field(old, stored, served),
-            );
+        if !new.series().equals(old.series()) {
+            validate_series(&mut errors, new.series());
         }
+        errors.check_immutable(new.involved_object(), old.involved_object());
+        // Upstream validates the reason twice.
+        errors.check_immutable(new.reason(), old.reason());
+        errors.check_immutable(new.reason(), old.reason());
+        errors.check_immutable(new.message(), old.message());
+        errors.check_immutable(new.source(), old.source());
+        errors.check_immutable(new.first_timestamp(), old.first_timestamp());
+        errors.check_immutable(new.last_timestamp(), old.last_timestamp());
+        errors.check_immutable(new.count(), old.count());
+        errors.check_immutable(new.type_(), old.type_());
+        errors.check_immutable(new.event_time(), old.event_time());
+        errors.check_immutable(new.action(), old.action());
+        errors.check_immutable(new.related(), old.related());
+        errors.check_immutable(reporter(new, true), old.reporting_component());
+        errors.check_immutable(new.reporting_instance(), old.reporting_instance());
         errors
     }
 
@@ -204,18 +159,11 @@ impl Strategy for Event {
         if !self.selectable_fields().contains(&field) {
             return None;
         }
-        let reporter = || versioned_text(object, "reportingComponent", "reportingController");
-        Some(match field.split_once('.') {
-            Some((_, key)) => text(involved_object(object), &[key]).into(),
-            None => match field {
-                "reportingComponent" | "reportingController" => reporter().into(),
-                "source" => match text(object, &["source", "component"]) {
-                    "" => reporter().into(),
-                    component => component.into(),
-                },
-                other => text(object, &[other]).into(),
-            },
-        })
+        let event = core_v1::Event::of(object);
+        Some(Cow::Borrowed(match field {
+            "source" => first_non_empty(event.source().component(), event.reporting_component()),
+            _ => kontiki_api::object::text(object, &Vec::from_iter(field.split('.'))),
+        }))
     }
 
     fn selectable_fields(&self) -> &'static [&'static str] {
@@ -254,140 +202,139 @@ impl Strategy for Event {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let event_time = text(object, &["eventTime"]);
-        let or_event_time = |t| if str::is_empty(t) { event_time } else { t };
-        let first = or_event_time(versioned_text(
-            object,
-            "firstTimestamp",
-            "deprecatedFirstTimestamp",
-        ));
-        let series = text(object, &["series", "lastObservedTime"]);
-        let last = if series.is_empty() {
-            or_event_time(versioned_text(
-                object,
-                "lastTimestamp",
-                "deprecatedLastTimestamp",
-            ))
-        } else {
-            series
+        // Rows are made from the version that is served.
+        let mut object = Cow::Borrowed(object);
+        if self.is_events_group
+            && let Some(fields) = object.to_mut().as_object_mut()
+        {
+            conversion::to_core(fields);
+        }
+        let event = core_v1::Event::of(&object);
+        let first = first_non_empty(event.first_timestamp(), event.event_time());
+        let last = match event.series().last_observed_time().get() {
+            "" => first_non_empty(event.last_timestamp(), event.event_time()),
+            series => series,
         };
-        let count = int(object, &["series", "count"]).or_else(|| {
-            versioned_field(object, "count", "deprecatedCount")
-                .and_then(Value::as_i64)
-                .filter(|n| *n != 0)
-        });
-        let involved = involved_object(object);
+        let count = event
+            .series()
+            .count()
+            .opt()
+            .or(event.count().opt().filter(|n| *n != 0));
+        let involved = event.involved_object();
         vec![
             format_time_since(last, now).into(),
-            text(object, &["type"]).into(),
-            text(object, &["reason"]).into(),
+            event.type_().get().into(),
+            event.reason().get().into(),
             format!(
                 "{}/{}",
-                text(involved, &["kind"]).to_lowercase(),
-                text(involved, &["name"])
+                involved.kind().get().to_lowercase(),
+                involved.name().get()
             )
             .into(),
-            text(involved, &["fieldPath"]).into(),
-            source(object).into(),
-            versioned_text(object, "message", "note").trim().into(),
+            involved.field_path().get().into(),
+            source(event).into(),
+            event.message().get().trim().into(),
             format_time_since(first, now).into(),
             count.unwrap_or(1).into(),
-            kontiki_api::object::name(object).into(),
+            event.metadata().name().get().into(),
         ]
     }
 }
 
 /// The reporting component and its host.
-fn source(object: &Value) -> String {
-    let source = versioned_field(object, "source", "deprecatedSource").unwrap_or(&Value::Null);
-    let first_non_empty = |a: &'_ str, b: &'_ str| {
-        if a.is_empty() {
-            b.to_owned()
-        } else {
-            a.to_owned()
-        }
-    };
-    let component = first_non_empty(
-        text(source, &["component"]),
-        versioned_text(object, "reportingComponent", "reportingController"),
-    );
-    let host = first_non_empty(
-        text(source, &["host"]),
-        text(object, &["reportingInstance"]),
-    );
-    if host.is_empty() {
-        component
-    } else {
-        format!("{component}, {host}")
-    }
-}
-
-/// Events with an `eventTime` have to name the component that reports them.
-fn validate_reporter(errors: &mut Errors, object: &Value, is_events_group: bool) {
-    let controller = versioned_text(object, "reportingComponent", "reportingController");
-    let path = Path::new("reportingController");
-    if controller.is_empty() {
-        errors.push(Error::required(&path, ""));
-    }
-    add_invalid_per_message(
-        errors,
-        &path,
-        controller,
-        names::qualified_name_errors(controller),
-    );
-    for key in ["reportingInstance", "action", "reason"] {
-        let value = text(object, &[key]);
-        if value.is_empty() {
-            errors.push(Error::required(&Path::new(key), ""));
-        } else if value.len() > SHORT_FIELD_BYTES_MAX && (is_events_group || key != "reason") {
-            let why = format!("can have at most {SHORT_FIELD_BYTES_MAX} characters");
-            errors.push(Error::invalid(&Path::new(key), "", why));
-        }
+fn source(event: Field<'_, core_v1::Event>) -> String {
+    let component = first_non_empty(event.source().component(), event.reporting_component());
+    match first_non_empty(event.source().host(), event.reporting_instance()) {
+        "" => component.to_owned(),
+        host => format!("{component}, {host}"),
     }
 }
 
 /// The additional rules of `events.k8s.io`.
-fn validate_events_group_rules(errors: &mut Errors, object: &Value, has_event_time: bool) {
-    if !has_event_time {
-        errors.push(Error::required(&Path::new("eventTime"), ""));
-    }
-    if versioned_text(object, "message", "note").len() > NOTE_BYTES_MAX {
-        let why = format!("can have at most {NOTE_BYTES_MAX} characters");
-        errors.push(Error::invalid(&Path::new("message"), "", why));
-    }
-    let kind = text(object, &["type"]);
-    if !["Normal", "Warning"].contains(&kind) {
-        errors.push(Error::invalid(
-            &Path::new("type"),
-            "",
-            format!("has invalid value: {kind}"),
-        ));
+fn validate_events_group_rules(errors: &mut Errors, event: Field<'_, core_v1::Event>) {
+    validate_series(errors, event.series());
+    errors.check_not_empty(event.event_time());
+    let kind = event.type_();
+    if !["Normal", "Warning"].contains(&kind.get()) {
+        errors.invalid_showing(kind, "", format!("has invalid value: {}", kind.get()));
     }
     // Fields of `v1` that `events.k8s.io` does not accept.
-    let source = versioned_field(object, "source", "deprecatedSource").unwrap_or(&Value::Null);
-    let deprecated_fields = [
+    let source = event.source();
+    for (field, is_set) in [
+        (event.first_timestamp(), event.first_timestamp().is_set()),
+        (event.last_timestamp(), event.last_timestamp().is_set()),
+        (event.count().cast(), event.count().get() != 0),
         (
-            "firstTimestamp",
-            versioned_field(object, "firstTimestamp", "deprecatedFirstTimestamp").is_some(),
+            source.cast(),
+            !first_non_empty(source.component(), source.host()).is_empty(),
         ),
-        (
-            "lastTimestamp",
-            versioned_field(object, "lastTimestamp", "deprecatedLastTimestamp").is_some(),
-        ),
-        (
-            "count",
-            versioned_field(object, "count", "deprecatedCount")
-                .and_then(Value::as_i64)
-                .unwrap_or(0)
-                != 0,
-        ),
-        (
-            "source",
-            get(source, &["component"]).is_some() || get(source, &["host"]).is_some(),
-        ),
-    ];
-    for (key, _) in deprecated_fields.iter().filter(|(_, is_set)| *is_set) {
-        errors.push(Error::invalid(&Path::new(key), "", "needs to be unset"));
+    ] {
+        if is_set {
+            errors.invalid_showing(field, "", "needs to be unset");
+        }
+    }
+}
+
+fn first_non_empty<'a, T: Text + ?Sized>(a: Field<'a, T>, b: Field<'a, T>) -> &'a str {
+    if a.is_empty() { b.get() } else { a.get() }
+}
+
+/// The reporting component, with the path that it has in the request's group.
+fn reporter(event: Field<'_, core_v1::Event>, is_events_group: bool) -> Field<'_, str> {
+    let component = event.reporting_component();
+    if is_events_group {
+        component.reported_as(event.cast::<events_v1::Event>().reporting_controller())
+    } else {
+        component
+    }
+}
+
+fn validate_in_both_groups(
+    cx: &Context<'_>,
+    event: Field<'_, core_v1::Event>,
+    is_events_group: bool,
+) -> Errors {
+    let mut errors = Errors::new();
+    let namespace = match event.metadata().namespace().get() {
+        "" => cx.namespace,
+        ns => ns,
+    };
+    let involved = event.involved_object().namespace();
+    let has_event_time = !event.event_time().is_empty();
+    let matches = match involved.get() {
+        "" if has_event_time => NAMESPACES_FOR_CLUSTER_SCOPED_OBJECTS.contains(&namespace),
+        "" => namespace == "default",
+        other => has_event_time || other == namespace,
+    };
+    if !matches {
+        errors.invalid(involved, "does not match event.namespace");
+    }
+    // Events with an `eventTime` have to name the component that reports them.
+    if has_event_time {
+        let reporter = reporter(event, is_events_group);
+        errors.check_not_empty(reporter);
+        errors.check_text(reporter, names::qualified_name_errors);
+        for field in [event.reporting_instance(), event.action(), event.reason()] {
+            errors.check_not_empty(field);
+            validate_length(&mut errors, field, SHORT_FIELD_BYTES_MAX);
+        }
+        validate_length(&mut errors, event.message(), NOTE_BYTES_MAX);
+    }
+    errors
+}
+
+fn validate_length(errors: &mut Errors, field: Field<'_, str>, max: usize) {
+    if field.get().len() > max {
+        errors.invalid_showing(field, "", format!("can have at most {max} characters"));
+    }
+}
+
+fn validate_series(errors: &mut Errors, series: Field<'_, EventSeries>) {
+    if series.is_set() {
+        if series.count().get() < 2 {
+            errors.invalid_showing(series.count(), "", "should be at least 2");
+        }
+        errors.check_not_empty(series.last_observed_time());
     }
 }
 
@@ -396,6 +343,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::cases::assert_create_errors;
+    use crate::testing::defaulted;
     use crate::testing::{empty_cluster_context, error_paths};
 
     const CORE_EVENT: Event = Event {
@@ -494,5 +443,33 @@ mod tests {
                 .selectable_field_value(&o, "reportingComponent")
                 .is_none()
         );
+    }
+
+    #[test]
+    fn rules_follow_upstream() {
+        let kind = &Event {
+            is_events_group: true,
+        };
+        let base = defaulted(
+            kind,
+            json!({"eventTime": "2026-01-01T00:00:00.000000Z",
+            "involvedObject": {"namespace": "other"}, "reportingComponent": "c",
+            "reportingInstance": "i", "action": "a", "reason": "r", "type": "Normal"}),
+        );
+        let cases = r#"
+            {} =>;
+            {"series": {"count": 1}} => series.count Invalid, series.lastObservedTime Required;
+        "#;
+        assert_create_errors(kind, &base, "", cases);
+        let kind = &Event {
+            is_events_group: false,
+        };
+        let cases = r#"
+            {"reportingComponent": ""} => reportingComponent Required, reportingComponent Invalid;
+            {"message": "LONG", "reason": "LONG"} => message Invalid, reason Invalid;
+            {"eventTime": null} => involvedObject.namespace Invalid;
+        "#
+        .replace("LONG", &"a".repeat(1025));
+        assert_create_errors(kind, &base, "", &cases);
     }
 }

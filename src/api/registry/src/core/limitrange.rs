@@ -1,16 +1,21 @@
-//! The API server's strategy for LimitRanges: defaults and validation. No I/O.
+//! The API server's strategy for LimitRanges: defaults and validation.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, list, map_mut, name, text};
+use kontiki_api::field::Error;
+use kontiki_api::object::name;
 use kontiki_api::{Quantity, names};
-use serde_json::{Map, Value, json};
+use kontiki_model::core_v1::{LimitRangeItem, LimitType, ResourceName};
+use kontiki_model::{Enum, Field, FieldMut, Map, Report, core_v1};
+use serde_json::Value;
 
-use crate::fields::{existing_object_mut, get_non_null, items_mut, set_default_value};
-use crate::pod_spec::resources::{is_standard_resource, validate_quantity};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid_per_message};
+use crate::tmp::{
+    is_native_resource, round_to_millis, validate_container_resource_name, validate_resource_name,
+};
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
+use crate::validation::seen::Seen;
 
 pub(crate) struct LimitRange;
 
@@ -24,202 +29,173 @@ impl Strategy for LimitRange {
     }
 
     fn default(&self, object: &mut Value) {
-        let Some(spec) = existing_object_mut(object, "spec") else {
-            return;
-        };
-        for limit in items_mut(spec, "limits")
-            .iter_mut()
-            .filter(|l| text(l, &["type"]) == "Container")
-        {
-            default_limit(limit);
+        for mut limit in core_v1::LimitRange::of_mut(object).spec().limits().items() {
+            default_limit(&mut limit);
         }
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
         if name(object).is_empty() {
-            let generated_name = kontiki_api::object::uid(object).to_owned();
-            map_mut(object, &["metadata"]).insert("name".into(), generated_name.into());
+            let uid = kontiki_api::object::uid(object).to_owned();
+            core_v1::LimitRange::of_mut(object)
+                .metadata()
+                .name()
+                .set(&uid);
         }
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("spec").child("limits");
-        let mut kinds = HashSet::new();
-        for (i, limit) in list(object, &["spec", "limits"]).iter().enumerate() {
-            let at = at.index(i);
-            let kind = text(limit, &["type"]);
-            add_invalid_per_message(
-                &mut errors,
-                &at.child("type"),
-                kind,
-                names::qualified_name_errors(kind),
-            );
-            if !kinds.insert(kind) {
-                errors.push(Error::duplicate(&at.child("type"), kind));
+        let mut seen = Seen::new();
+        for limit in core_v1::LimitRange::of(object).spec().limits().iter() {
+            let kind = limit.type_();
+            let mut messages = names::qualified_name_errors(kind.get());
+            if messages.is_empty() && !kind.get().contains('/') && kind.variant().is_none() {
+                messages.push("must be a standard limit type or fully qualified".into());
             }
-            validate_limit(&mut errors, &at, limit, kind);
+            errors.invalid_each(kind, messages);
+            errors.check_unique(kind, &mut seen);
+            validate_limit(&mut errors, limit);
         }
         errors
     }
 }
 
-/// The default limit is `max`, the default request is `default` or `min`.
-fn default_limit(limit: &mut Value) {
-    let copy = |limit: &Value, key: &str| {
-        get_non_null(limit, key)
-            .and_then(Value::as_object)
-            .cloned()
-            .unwrap_or_default()
+/// For containers, the default limit is `max`, and the default request is `default` or `min`.
+fn default_limit(limit: &mut FieldMut<'_, LimitRangeItem>) {
+    round_to_millis(limit.max());
+    round_to_millis(limit.min());
+    round_to_millis(limit.default());
+    round_to_millis(limit.default_request());
+    round_to_millis(limit.max_limit_request_ratio());
+    if !limit.read().type_().is(LimitType::Container) {
+        return;
+    }
+    // Of entries with the same name, the last one counts.
+    let merged = |lists: &[Field<'_, Map<Quantity>>]| {
+        let entries = lists.iter().flat_map(Field::<Map<Quantity>>::iter);
+        serde_json::Map::from_iter(
+            entries.filter_map(|(name, amount)| Some((name.to_owned(), amount.json()?.clone()))),
+        )
     };
-    for (to, from) in [
-        ("default", "max"),
-        ("defaultRequest", "default"),
-        ("defaultRequest", "min"),
-    ] {
-        let source: Map<String, Value> = copy(limit, from);
-        if source.is_empty() {
-            continue;
-        }
-        set_default_value(limit, to, json!({}));
-        if let Some(target) = existing_object_mut(limit, to) {
-            for (key, value) in source {
-                set_default_value(target, &key, value);
-            }
-        }
+    let given = limit.read();
+    let limits = merged(&[given.max(), given.default()]);
+    let requests = merged(&[
+        given.min(),
+        given.max(),
+        given.default(),
+        given.default_request(),
+    ]);
+    if !limits.is_empty() {
+        limit.default().set_json(limits);
+    }
+    if !requests.is_empty() {
+        limit.default_request().set_json(requests);
     }
 }
 
-fn validate_limit(errors: &mut Errors, at: &Path, limit: &Value, kind: &str) {
-    let keys = [
-        "max",
-        "min",
-        "default",
-        "defaultRequest",
-        "maxLimitRequestRatio",
-    ];
-    let mut resources: Vec<&String> = Vec::new();
-    for key in keys {
-        for (resource, value) in get_non_null(limit, key)
-            .and_then(Value::as_object)
-            .into_iter()
-            .flatten()
-        {
-            let path = at.child(key).key(resource);
-            add_invalid_per_message(
-                errors,
-                &path,
-                resource,
-                names::qualified_name_errors(resource),
-            );
-            if !resource.contains('/') && !is_standard_resource(resource) {
-                errors.push(Error::invalid(
-                    &path,
-                    resource.as_str(),
-                    "must be a standard resource type or fully qualified",
-                ));
-            }
-            validate_quantity(errors, &path, resource, value);
-            if !resources.contains(&resource) {
-                resources.push(resource);
-            }
+fn validate_limit(errors: &mut Errors, limit: Field<'_, LimitRangeItem>) {
+    let kind = limit.type_();
+    let mut lists = vec![limit.max(), limit.min(), limit.max_limit_request_ratio()];
+    for defaults in [limit.default(), limit.default_request()] {
+        if !kind.is(LimitType::Pod) {
+            lists.push(defaults);
+        } else if !defaults.is_empty() {
+            errors.forbidden(defaults, "may not be specified when `type` is 'Pod'");
         }
     }
-    if kind == "Pod" {
-        for key in ["default", "defaultRequest"] {
-            if get(limit, &[key])
-                .and_then(Value::as_object)
-                .is_some_and(|m| !m.is_empty())
-            {
-                errors.push(Error::forbidden(
-                    &at.child(key),
-                    "may not be specified when `type` is 'Pod'",
-                ));
-            }
+    let mut resources = BTreeSet::new();
+    for (name, amount) in lists.iter().flat_map(Field::<Map<Quantity>>::iter) {
+        if kind.is(LimitType::Pod) || kind.is(LimitType::Container) {
+            validate_container_resource_name(errors, amount, name);
+        } else {
+            validate_resource_name(errors, amount, name);
         }
+        resources.insert(name);
+    }
+    let storage = ResourceName::Storage.as_str();
+    if kind.is(LimitType::PersistentVolumeClaim)
+        && !limit.min().entry(storage).is_set()
+        && !limit.max().entry(storage).is_set()
+    {
+        let why = "either minimum or maximum storage value is required, but neither was provided";
+        errors.push(Error::required(&limit.error_path().child("limits"), why));
     }
     for resource in resources {
-        validate_order(errors, at, limit, resource);
+        validate_order(errors, limit, resource);
     }
 }
 
 /// Each of `min`, `defaultRequest`, `default` and `max` may not exceed the next.
-fn validate_order(errors: &mut Errors, at: &Path, limit: &Value, resource: &str) {
-    let quantity_of = |key: &str| {
-        let reported = get(limit, &[key, resource]).and_then(Value::as_str)?;
-        Some((reported.parse::<Quantity>().ok()?, reported.to_owned()))
+fn validate_order(errors: &mut Errors, limit: Field<'_, LimitRangeItem>, resource: &str) {
+    let defaults = if limit.type_().is(LimitType::Pod) {
+        Field::unset()
+    } else {
+        limit
     };
-    let (max, min, default, request) = (
-        quantity_of("max"),
-        quantity_of("min"),
-        quantity_of("default"),
-        quantity_of("defaultRequest"),
-    );
-    let names = |key: &str| match key {
-        "min" => "min value",
-        "max" => "max value",
-        "default" => "default value",
-        _ => "default request value",
-    };
-    // Each entry has the field and the value to report, then the name and value that must be lower,
-    // and those that must be higher.
-    let pairs = [
-        ("min", &min, "min", &min, "max", &max),
+    let [min, max, default, request, ratio] = [
+        limit.min(),
+        limit.max(),
+        defaults.default(),
+        defaults.default_request(),
+        limit.max_limit_request_ratio(),
+    ]
+    .map(|list| list.entry(resource));
+    // The field to report, the lower value with its name, and the higher one.
+    for (field, low_name, low, high_name, high) in [
+        (min, "min", min, "max", max),
+        (request, "min", min, "default request", request),
+        (request, "default request", request, "max", max),
         (
-            "defaultRequest",
-            &request,
-            "min",
-            &min,
-            "defaultRequest",
-            &request,
+            request,
+            "default request",
+            request,
+            "default limit",
+            default,
         ),
-        (
-            "defaultRequest",
-            &request,
-            "defaultRequest",
-            &request,
-            "max",
-            &max,
-        ),
-        (
-            "defaultRequest",
-            &request,
-            "defaultRequest",
-            &request,
-            "default",
-            &default,
-        ),
-        ("default", &min, "min", &min, "default", &default),
-        ("default", &max, "default", &default, "max", &max),
-    ];
-    for (field, reported, low_name, low, high_name, high) in pairs {
-        let (
-            Some((low_quantity, low_text)),
-            Some((high_quantity, high_text)),
-            Some((_, reported_text)),
-        ) = (low, high, reported)
-        else {
-            continue;
-        };
-        if low_quantity > high_quantity {
-            let why = format!(
-                "{} {low_text} is greater than {} {high_text}",
-                names(low_name),
-                names(high_name)
+        (min.reported_as(default), "min", min, "default", default),
+        (max.reported_as(default), "default", default, "max", max),
+    ] {
+        if let (Some(low), Some(high)) = (low.opt(), high.opt())
+            && low > high
+        {
+            errors.invalid(
+                field,
+                format!("{low_name} value {low} is greater than {high_name} value {high}"),
             );
-            errors.push(Error::invalid(
-                &at.child(field).key(resource),
-                reported_text.as_str(),
-                why,
-            ));
         }
+    }
+    if let Some(value) = ratio.opt() {
+        let one = Quantity::from_units(1);
+        if value < one {
+            errors.invalid(ratio, format!("ratio {value} is less than 1"));
+        }
+        if let Some(bound) = max.opt().zip(min.opt()).map(|(max, min)| max.ratio(min))
+            && value.ratio(one) > bound
+        {
+            errors.invalid(
+                ratio,
+                format!("ratio {value} is greater than max/min = {bound:.6}"),
+            );
+        }
+    }
+    if let (Some(limit), Some(value)) = (default.opt(), request.opt())
+        && limit != value
+        && (!is_native_resource(resource) || resource.starts_with("hugepages-"))
+    {
+        let why = format!(
+            "default value {limit} must equal to defaultRequest value {value} in {resource}"
+        );
+        errors.invalid(request, why);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::cases::assert_create_errors;
     use crate::testing::{defaulted, empty_cluster_context, error_paths};
+    use serde_json::json;
 
     fn defaulted_limit_range(limit: Value) -> Value {
         defaulted(&LimitRange, json!({"spec": {"limits": [limit]}}))
@@ -256,5 +232,22 @@ mod tests {
             error_paths(&LimitRange.validate(&empty_cluster_context(), &o)),
             ["spec.limits[0].default"]
         );
+    }
+
+    #[test]
+    fn rules_follow_upstream() {
+        let kind = &LimitRange;
+        let base = defaulted(kind, json!({"spec": {"limits": [{"type": "Container"}]}}));
+        let cases = r#"
+            {"type": "Foo"} => ~.type Invalid;
+            {"type": "PersistentVolumeClaim"} => ~.limits Required;
+            {"type": "Pod", "max": {"storage": "1"}} => ~.max[storage] Invalid;
+            {"maxLimitRequestRatio": {"cpu": "500m"}} => ~.maxLimitRequestRatio[cpu] Invalid;
+            {"min": {"cpu": "1"}, "max": {"cpu": "2"}, "maxLimitRequestRatio": {"cpu": "3"}} =>
+                ~.maxLimitRequestRatio[cpu] Invalid;
+            {"default": {"a.b/c": "2"}, "defaultRequest": {"a.b/c": "1"}} =>
+                ~.defaultRequest[a.b/c] Invalid;
+        "#;
+        assert_create_errors(kind, &base, "/spec/limits/0", cases);
     }
 }

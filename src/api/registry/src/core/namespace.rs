@@ -1,18 +1,20 @@
 //! The API server's strategy for Namespaces: defaults, validation, field selectors and table
-//! columns. No I/O.
+//! columns.
 
 use std::borrow::Cow;
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
-use kontiki_api::object::{list, map_mut, name, text};
-use serde_json::{Value, json};
+use kontiki_api::object::name;
+use kontiki_model::core_v1::{FinalizerName, NamespacePhase};
+use kontiki_model::{Field, Report, core_v1};
+use serde_json::Value;
 
-use crate::fields::{copy_field_from_old, set_label};
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid_per_message};
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
 
 pub(crate) struct Namespace;
 
@@ -49,59 +51,43 @@ impl Strategy for Namespace {
     fn default(&self, object: &mut Value) {
         let name = name(object).to_owned();
         if !name.is_empty() {
-            set_label(object, NAME_LABEL, &name);
+            core_v1::Namespace::of_mut(object)
+                .metadata()
+                .labels()
+                .insert(NAME_LABEL, name);
         }
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
         // The name label is set again, because a generated name is only known now.
         self.default(object);
-        if !list(object, &["spec", "finalizers"])
-            .iter()
-            .any(|f| f == FINALIZER)
-        {
-            let finalizers = map_mut(object, &["spec"])
-                .entry("finalizers")
-                .or_insert_with(|| json!([]));
-            match finalizers.as_array_mut() {
-                Some(all) => all.push(FINALIZER.into()),
-                None => *finalizers = json!([FINALIZER]),
-            }
+        let mut namespace = core_v1::Namespace::of_mut(object);
+        if !namespace.read().spec().finalizers().contains(FINALIZER) {
+            namespace.spec().finalizers().push_json(FINALIZER);
         }
-        map_mut(object, &[]).insert("status".into(), json!({"phase": "Active"}));
+        namespace.status().remove();
+        namespace.status().phase().set(NamespacePhase::Active);
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
-        let mut errors = Errors::new();
-        for (i, f) in list(object, &["spec", "finalizers"])
-            .iter()
-            .filter_map(Value::as_str)
-            .enumerate()
-        {
-            let at = Path::new("spec").child("finalizers").index(i);
-            add_invalid_per_message(&mut errors, &at, f, names::qualified_name_errors(f));
-            if !f.contains('/') && f != FINALIZER {
-                errors.push(Error::invalid(
-                    &at,
-                    f,
-                    "name is neither a standard finalizer name nor is it fully qualified",
-                ));
-            }
-        }
-        errors
+        let finalizers = core_v1::Namespace::of(object).spec().finalizers();
+        // On creation, upstream reports no index.
+        finalizer_errors(finalizers.iter().map(|f| f.reported_as(finalizers)))
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "spec");
-        copy_field_from_old(new, old, "status");
+        let mut namespace = core_v1::Namespace::of_mut(new);
+        let old = core_v1::Namespace::of(old);
+        namespace.spec().copy_from(old.spec());
+        namespace.status().copy_from(old.status());
     }
 
     fn validate_update(&self, _cx: &Context<'_>, _new: &Value, _old: &Value) -> Errors {
         Errors::new()
     }
 
-    fn validate_finalize(&self, cx: &Context<'_>, new: &Value) -> Errors {
-        self.validate(cx, new)
+    fn validate_finalize(&self, _cx: &Context<'_>, new: &Value) -> Errors {
+        finalizer_errors(core_v1::Namespace::of(new).spec().finalizers().iter())
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
@@ -109,34 +95,31 @@ impl Strategy for Namespace {
     }
 
     fn prepare_for_status_update(&self, _cx: &Context<'_>, new: &mut Value, _old: &Value) {
-        let status = map_mut(new, &["status"]);
-        if status
-            .get("phase")
-            .and_then(Value::as_str)
-            .unwrap_or_default()
-            .is_empty()
-        {
-            status.insert("phase".into(), "Active".into());
-        }
+        core_v1::Namespace::of_mut(new)
+            .status()
+            .phase()
+            .default_zero_to(NamespacePhase::Active);
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
-        let phase = text(new, &["status", "phase"]);
-        let deleting = !text(new, &["metadata", "deletionTimestamp"]).is_empty();
-        let why = match (deleting, phase) {
-            (false, "Active") | (true, "Terminating") => return Errors::new(),
-            (false, _) => "may only be 'Active' if `deletionTimestamp` is empty",
-            (true, _) => "may only be 'Terminating' if `deletionTimestamp` is not empty",
+        let namespace = core_v1::Namespace::of(new);
+        let phase = namespace.status().phase();
+        let why = match (
+            namespace.metadata().deletion_timestamp().is_empty(),
+            phase.variant(),
+        ) {
+            (true, Some(NamespacePhase::Active)) | (false, Some(NamespacePhase::Terminating)) => {
+                return Errors::new();
+            }
+            (true, _) => "may only be 'Active' if `deletionTimestamp` is empty",
+            (false, _) => "may only be 'Terminating' if `deletionTimestamp` is not empty",
         };
-        vec![Error::invalid(
-            &Path::new("status").child("Phase"),
-            phase,
-            why,
-        )]
+        vec![Error::invalid(&Path::new("status.Phase"), phase.get(), why)]
     }
 
     fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
-        (field == "status.phase").then(|| text(object, &["status", "phase"]).into())
+        (field == "status.phase")
+            .then(|| core_v1::Namespace::of(object).status().phase().get().into())
     }
 
     fn selectable_fields(&self) -> &'static [&'static str] {
@@ -148,14 +131,36 @@ impl Strategy for Namespace {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        row_with_name_and_age(object, now, [text(object, &["status", "phase"]).into()])
+        row_with_name_and_age(
+            object,
+            now,
+            [core_v1::Namespace::of(object).status().phase().get().into()],
+        )
     }
+}
+
+fn finalizer_errors<'a>(finalizers: impl Iterator<Item = Field<'a, FinalizerName>>) -> Errors {
+    let mut errors = Errors::new();
+    for finalizer in finalizers {
+        errors.check_text(finalizer, names::qualified_name_errors);
+        if !finalizer.get().contains('/')
+            && ![FINALIZER, "orphan", "foregroundDeletion"].contains(&finalizer.get())
+        {
+            errors.invalid(
+                finalizer,
+                "name is neither a standard finalizer name nor is it fully qualified",
+            );
+        }
+    }
+    errors
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::cases::assert_create_errors;
     use crate::testing::{defaulted, empty_cluster_context};
+    use serde_json::json;
 
     #[test]
     fn new_namespaces_are_active_and_have_label_and_finalizer() {
@@ -193,5 +198,16 @@ mod tests {
         let mut new = json!({"spec": {}, "status": {"phase": "x"}});
         Namespace.prepare_for_update(&empty_cluster_context(), &mut new, &old);
         assert_eq!(new, old);
+    }
+
+    #[test]
+    fn standard_finalizers_need_no_domain() {
+        let kind = &Namespace;
+        let base = defaulted(kind, json!({"spec": {}}));
+        let cases = r#"
+            {"finalizers": ["orphan"]} =>;
+            {"finalizers": ["other"]} => ~.finalizers Invalid;
+        "#;
+        assert_create_errors(kind, &base, "/spec", cases);
     }
 }

@@ -1,25 +1,29 @@
 //! The API server's strategy for Nodes: defaults, validation, warnings, field selectors and table
-//! columns. No I/O.
+//! columns.
 
-use std::borrow::Cow;
+use std::borrow::{Cow};
 use std::collections::{BTreeSet, HashSet};
 
-use jiff::Timestamp;
+use jiff::{Timestamp};
+use kontiki_api::{names};
 use kontiki_api::field::{Error, Path};
-use kontiki_api::names;
-use kontiki_api::object::{get, is_true, list, map_mut, name, text};
-use serde_json::{Value, json};
+use kontiki_model::{Enum, Field, FieldMut, List, Map, Report, core_v1};
+use kontiki_model::core_v1::{ConditionStatus, NodeAddressType, NodeConditionType, NodeSpec, Taint, TaintEffect};
+use kontiki_model::meta_v1::{OwnerReference};
+use serde_json::{Value};
 
-use crate::fields::{
-    copy_field_from_old, existing_object_mut, get_non_null, remove_field, set_default_value,
-};
-use crate::pod_spec::resources;
-use crate::pod_spec::scheduling::TAINT_EFFECTS;
-use crate::printers::{AGE, Column, NAME, age, string_column, text_or_none_cell, wide_column};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, text_or_none_cell, wide_column};
+use crate::printers::cells::{joined};
 use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
-use crate::validation::{
-    Errors, add_invalid_per_message, not_supported_in_given_order, validate_cidr,
-};
+use crate::tmp::{round_to_millis, validate_quantity};
+use crate::validation::{Errors};
+use crate::validation::checks::{Checks};
+use crate::validation::network::{cidr_warning, validate_cidr};
+use crate::validation::warnings::{warning};
+
+
+
+
 
 pub(crate) struct Node;
 
@@ -52,12 +56,10 @@ const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
 /// The label whose value is the name of a role.
 const ROLE_LABEL: &str = "kubernetes.io/role";
 
-/// Removes `spec.configSource`, because kubelets no longer read their configuration from the API.
-fn remove_config_source(node: &mut Value) {
-    if let Some(spec) = existing_object_mut(node, "spec") {
-        remove_field(spec, "configSource");
-    }
-}
+/// The annotation that held taints before `spec.taints`.
+const TAINTS_ANNOTATION: &str = "scheduler.alpha.kubernetes.io/taints";
+
+const AVOID_PODS_ANNOTATION: &str = "scheduler.alpha.kubernetes.io/preferAvoidPods";
 
 impl Strategy for Node {
     fn options(&self) -> KindOptions {
@@ -70,72 +72,103 @@ impl Strategy for Node {
     }
 
     fn default(&self, object: &mut Value) {
-        if let Some(spec) = existing_object_mut(object, "spec") {
-            sync_pod_cidrs(spec);
-        }
-        if let Some(status) = existing_object_mut(object, "status")
-            && let Some(capacity) = get_non_null(status, "capacity").cloned()
+        let mut node = core_v1::Node::of_mut(object);
+        sync_pod_cidrs(node.spec());
+        let mut status = node.status();
+        round_to_millis(status.capacity());
+        round_to_millis(status.allocatable());
+        if !status.read().allocatable().is_set()
+            && let Some(capacity) = status.read().capacity().json().cloned()
         {
-            set_default_value(status, "allocatable", capacity);
+            status.allocatable().set_json(capacity);
         }
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        validate_taints(&mut errors, list(object, &["spec", "taints"]));
-        validate_resource_lists(&mut errors, object);
-        let cidrs = list(object, &["spec", "podCIDRs"]);
-        let at = Path::new("spec").child("podCIDRs");
-        let mut is_ipv4 = Vec::new();
-        for (i, c) in cidrs.iter().filter_map(Value::as_str).enumerate() {
-            is_ipv4.extend(validate_cidr(&mut errors, &at.index(i), c).map(|n| n.addr().is_ipv4()));
+        let node = core_v1::Node::of(object);
+        validate_on_every_write(&mut errors, node);
+        let path = Path::new("metadata.nodeSwapStatus");
+        let swap = node
+            .status()
+            .node_info()
+            .swap()
+            .reported_at(&path)
+            .capacity();
+        if swap.opt().is_some_and(|bytes| bytes <= 0) {
+            errors.invalid(swap, "must be greater than zero");
         }
-        if cidrs.len() > 2 || matches!(is_ipv4[..], [a, b] if a == b) {
-            let why = "may specify no more than one CIDR for each IP family";
-            errors.push(Error::invalid(&at, cidrs.to_vec(), why));
+        let cidrs = node.spec().pod_cidrs();
+        let ranges = Vec::from_iter(
+            cidrs
+                .iter()
+                .filter_map(|cidr| validate_cidr(&mut errors, cidr)),
+        );
+        if cidrs.len() > 2
+            || matches!(ranges[..], [a, b] if a.addr().is_ipv4() == b.addr().is_ipv4())
+        {
+            errors.invalid(
+                cidrs,
+                "may specify no more than one CIDR for each IP family",
+            );
         }
         errors
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        remove_config_source(object);
+        // Kubelets no longer read their configuration from the API.
+        let mut node = core_v1::Node::of_mut(object);
+        node.spec().config_source().remove();
+        node.status().config().remove();
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "status");
-        if get(old, &["spec", "configSource"]).is_none() {
-            remove_config_source(new);
+        let mut node = core_v1::Node::of_mut(new);
+        let old = core_v1::Node::of(old);
+        node.status().copy_from(old.status());
+        if !old.spec().config_source().is_set() {
+            node.spec().config_source().remove();
         }
     }
 
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
-        let is_set = |key: &str| get(new, &["spec", key]).is_some_and(|v| !v.is_null());
-        let source = is_set("configSource").then_some("spec.configSource: the feature is removed");
-        let id = !text(new, &["spec", "externalID"]).is_empty();
-        let id =
-            id.then_some("spec.externalID: this field is deprecated, and is unused by Kubernetes");
-        source.into_iter().chain(id).map(str::to_owned).collect()
+        let spec = core_v1::Node::of(new).spec();
+        let mut warnings = Vec::new();
+        if spec.config_source().is_set() {
+            warnings.push(warning(spec.config_source(), "the feature is removed"));
+        }
+        if !spec.external_id().is_empty() {
+            warnings.push(warning(
+                spec.external_id(),
+                "this field is deprecated, and is unused by Kubernetes",
+            ));
+        }
+        warnings.extend(spec.pod_cidrs().iter().filter_map(cidr_warning));
+        warnings
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
-        let mut errors = Errors::new();
-        let at = Path::new("spec");
-        let (spec, old_spec) = (
-            new.get("spec").unwrap_or(&Value::Null),
-            old.get("spec").unwrap_or(&Value::Null),
-        );
+        let mut errors = self.validate(cx, new);
+        let spec = core_v1::Node::of(new).spec();
+        let old = core_v1::Node::of(old).spec();
         // Unlike upstream, a range can be appended, so that a cluster can become dual-stack without
         // recreating its Nodes.
-        if !list(spec, &["podCIDRs"]).starts_with(list(old_spec, &["podCIDRs"])) {
+        if !spec
+            .pod_cidrs()
+            .texts()
+            .take(old.pod_cidrs().len())
+            .eq(old.pod_cidrs().texts())
+        {
             let why = "node updates may not change podCIDR except from \"\" to valid";
-            errors.push(Error::forbidden(&at.child("podCIDRs"), why));
+            errors.forbidden(spec.pod_cidrs(), why);
         }
-        let id = text(old_spec, &["providerID"]);
-        if !id.is_empty() && text(spec, &["providerID"]) != id {
+        if !old.provider_id().is_empty() && !spec.provider_id().equals(old.provider_id()) {
             let why = "node updates may not change providerID except from \"\" to valid";
-            errors.push(Error::forbidden(&at.child("providerID"), why));
+            errors.forbidden(spec.provider_id(), why);
         }
-        errors.extend(self.validate(cx, new));
+        if !spec.external_id().equals(old.external_id()) {
+            errors.forbidden(spec.external_id(), "may not be updated");
+        }
         errors
     }
 
@@ -145,33 +178,30 @@ impl Strategy for Node {
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
         let mut errors = Errors::new();
-        validate_resource_lists(&mut errors, new);
-        let addresses = list(new, &["status", "addresses"]);
+        let node = core_v1::Node::of(new);
+        validate_on_every_write(&mut errors, node);
         let mut seen = HashSet::new();
-        for (i, a) in addresses.iter().enumerate() {
-            if !seen.insert(a) {
-                errors.push(Error::duplicate(
-                    &Path::new("status").child("addresses").index(i),
-                    a.clone(),
-                ));
+        for address in node.status().addresses().iter() {
+            if !seen.insert((address.type_().get(), address.address().get())) {
+                errors.duplicate(address);
             }
         }
         errors
     }
 
     fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
-        (field == "spec.unschedulable").then(|| {
-            if is_true(object, &["spec", "unschedulable"]) {
-                "true"
-            } else {
-                "false"
-            }
-            .into()
-        })
+        let value = core_v1::Node::of(object).spec().unschedulable();
+        (field == "spec.unschedulable").then(|| if value.get() { "true" } else { "false" }.into())
     }
 
     fn selectable_fields(&self) -> &'static [&'static str] {
         &["spec.unschedulable"]
+    }
+
+    fn prepare_for_status_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
+        if !core_v1::Node::of(old).status().config().is_set() {
+            core_v1::Node::of_mut(new).status().config().remove();
+        }
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -179,155 +209,173 @@ impl Strategy for Node {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let info = |key: &str| text(object, &["status", "nodeInfo", key]);
-        let or_unknown = |s: &str| {
-            if s.is_empty() {
-                Value::from("<unknown>")
-            } else {
-                s.into()
-            }
-        };
-        let kernel = match (info("kernelVersion"), info("architecture")) {
+        let node = core_v1::Node::of(object);
+        let info = node.status().node_info();
+        let or_unknown = |s: &str| Value::from(if s.is_empty() { "<unknown>" } else { s });
+        let kernel = match (info.kernel_version().get(), info.architecture().get()) {
             (k, "") | (k @ "", _) => k.to_owned(),
             (k, a) => format!("{k} ({a})"),
         };
-        vec![
-            name(object).into(),
-            status_cell(object).into(),
-            roles_cell(object),
-            age(object, now),
-            info("kubeletVersion").into(),
-            address_cell(object, "InternalIP"),
-            address_cell(object, "ExternalIP"),
-            or_unknown(info("osImage")),
+        let mut row =
+            row_with_name_and_age(object, now, [status_cell(node).into(), roles_cell(node)]);
+        row.extend([
+            info.kubelet_version().get().into(),
+            address_cell(node, NodeAddressType::InternalIP),
+            address_cell(node, NodeAddressType::ExternalIP),
+            or_unknown(info.os_image().get()),
             or_unknown(&kernel),
-            or_unknown(info("containerRuntimeVersion")),
-        ]
+            or_unknown(info.container_runtime_version().get()),
+        ]);
+        row
     }
 }
 
 /// Makes `podCIDR` and the first of `podCIDRs` equal; `podCIDR` wins.
-fn sync_pod_cidrs(spec: &mut Value) {
-    let pod_cidr = text(spec, &["podCIDR"]);
-    let first = list(spec, &["podCIDRs"])
-        .first()
-        .and_then(Value::as_str)
-        .unwrap_or_default();
-    if pod_cidr == first {
-        return;
+fn sync_pod_cidrs(mut spec: FieldMut<'_, NodeSpec>) {
+    let cidr = spec.read().pod_cidr().get().to_owned();
+    let first = spec.read().pod_cidrs().item(0).get().to_owned();
+    if cidr != first && cidr.is_empty() {
+        spec.pod_cidr().set(&first);
+    } else if cidr != first {
+        spec.pod_cidrs().set_json([cidr]);
     }
-    let (key, value) = if pod_cidr.is_empty() {
-        ("podCIDR", first.into())
-    } else {
-        ("podCIDRs", json!([pod_cidr]))
-    };
-    map_mut(spec, &[]).insert(key.into(), value);
 }
 
-fn validate_taints(errors: &mut Errors, taints: &[Value]) {
-    // Upstream reports the errors of taints under `metadata`.
-    let at = Path::new("metadata").child("taints");
+fn validate_taints(errors: &mut Errors, taints: Field<'_, List<Taint>>) {
     let mut seen = HashSet::new();
-    for (i, taint) in taints.iter().enumerate() {
-        let at = at.index(i);
-        let (key, value, effect) = (
-            text(taint, &["key"]),
-            text(taint, &["value"]),
-            text(taint, &["effect"]),
-        );
-        add_invalid_per_message(
-            errors,
-            &at.child("key"),
-            key,
-            names::qualified_name_errors(key),
-        );
-        add_invalid_per_message(
-            errors,
-            &at.child("value"),
-            value,
-            names::label_value_errors(value),
-        );
-        if effect.is_empty() {
-            errors.push(Error::required(&at.child("effect"), ""));
-        } else if !TAINT_EFFECTS.contains(&effect) {
-            errors.push(not_supported_in_given_order(
-                &at.child("effect"),
-                effect,
-                &TAINT_EFFECTS,
-            ));
+    for taint in taints.iter() {
+        errors.check_text(taint.key(), names::qualified_name_errors);
+        let messages = names::label_value_errors(taint.value().get());
+        if !messages.is_empty() {
+            errors.invalid(taint.value(), messages.join(";"));
         }
-        if !seen.insert((key, effect)) {
-            let mut e = Error::duplicate(&at, "");
-            let part = |s: &str| Value::from(s).to_string();
-            let added = taint.get("timeAdded").unwrap_or(&Value::Null);
-            e.value = Some(format!(
-                "{{\"Key\":{},\"Value\":{},\"Effect\":{},\"TimeAdded\":{added}}}",
-                part(key),
-                part(value),
-                part(effect)
+        if errors.check_not_empty(taint.effect()) {
+            errors.check_one_of(taint.effect(), TaintEffect::ALL);
+        }
+        if !seen.insert((taint.key().get(), taint.effect().get())) {
+            let mut error = Error::duplicate(&taint.error_path(), "");
+            error.value = Some(format!(
+                "{{\"Key\":{:?},\"Value\":{:?},\"Effect\":{:?},\"TimeAdded\":{}}}",
+                taint.key().get(),
+                taint.value().get(),
+                taint.effect().get(),
+                taint.time_added().json().unwrap_or(&Value::Null)
             ));
-            e.detail = "taints must be unique by key and effect pair".into();
-            errors.push(e);
+            error.detail = "taints must be unique by key and effect pair".into();
+            errors.push(error);
         }
     }
 }
 
-fn validate_resource_lists(errors: &mut Errors, object: &Value) {
-    for part in ["capacity", "allocatable"] {
-        let at = Path::new("status").child(part);
-        let amounts = object
-            .pointer("/status")
-            .and_then(|s| s.get(part))
-            .and_then(Value::as_object);
-        for (key, value) in amounts.into_iter().flatten() {
-            resources::validate_quantity(errors, &at.key(key), key, value);
-        }
-    }
-}
-
-fn status_cell(object: &Value) -> String {
-    let ready = list(object, &["status", "conditions"])
+fn status_cell(node: Field<'_, core_v1::Node>) -> String {
+    let ready = node
+        .status()
+        .conditions()
         .iter()
-        .find(|c| text(c, &["type"]) == "Ready");
-    let mut s = match ready.map(|c| text(c, &["status"])) {
-        Some("True") => "Ready",
+        .find(|c| c.type_().is(NodeConditionType::Ready));
+    let status = match ready {
+        Some(c) if c.status().is(ConditionStatus::True) => "Ready",
         Some(_) => "NotReady",
         None => "Unknown",
-    }
-    .to_owned();
-    if is_true(object, &["spec", "unschedulable"]) {
-        s.push_str(",SchedulingDisabled");
-    }
-    s
-}
-
-fn roles_cell(object: &Value) -> Value {
-    let labels = object
-        .pointer("/metadata/labels")
-        .and_then(Value::as_object);
-    let role = |(key, value): (&String, &Value)| {
-        let role = match key.strip_prefix(ROLE_PREFIX) {
-            Some(r) => r.to_owned(),
-            None if key == ROLE_LABEL => value.as_str().unwrap_or_default().to_owned(),
-            None => String::new(),
-        };
-        (!role.is_empty()).then_some(role)
     };
-    let role_names: BTreeSet<String> = labels.into_iter().flatten().filter_map(role).collect();
-    text_or_none_cell(&role_names.into_iter().collect::<Vec<_>>().join(","))
+    if node.spec().unschedulable().get() {
+        format!("{status},SchedulingDisabled")
+    } else {
+        status.into()
+    }
 }
 
-fn address_cell(object: &Value, kind: &str) -> Value {
-    let found = list(object, &["status", "addresses"])
-        .iter()
-        .find(|a| text(a, &["type"]) == kind);
-    text_or_none_cell(found.map_or("", |a| text(a, &["address"])))
+fn roles_cell(node: Field<'_, core_v1::Node>) -> Value {
+    let roles = node.metadata().labels().iter().filter_map(|(key, value)| {
+        key.strip_prefix(ROLE_PREFIX)
+            .or((key == ROLE_LABEL).then(|| value.get()))
+    });
+    text_or_none_cell(&joined(
+        BTreeSet::from_iter(roles.filter(|role| !role.is_empty())).into_iter(),
+    ))
 }
+
+fn address_cell(node: Field<'_, core_v1::Node>, kind: NodeAddressType) -> Value {
+    let found = node
+        .status()
+        .addresses()
+        .iter()
+        .find(|a| a.type_().is(kind));
+    text_or_none_cell(found.map_or("", |a| a.address().get()))
+}
+
+fn validate_on_every_write(errors: &mut Errors, node: Field<'_, core_v1::Node>) {
+    let annotations = node.metadata().annotations();
+    match annotations
+        .entry(TAINTS_ANNOTATION)
+        .opt()
+        .filter(|text| !text.is_empty())
+        .map(serde_json::from_str::<Option<Vec<Value>>>)
+    {
+        Some(Ok(taints)) => {
+            let path = annotations.error_path().child(TAINTS_ANNOTATION);
+            validate_taints(errors, Field::root(&taints.into()).reported_at(&path));
+        }
+        Some(Err(error)) => {
+            errors.invalid_showing(annotations, TAINTS_ANNOTATION, error.to_string())
+        }
+        None => {}
+    }
+    validate_avoided_pods(errors, annotations);
+// Upstream reports the errors of taints under `metadata`, and resources as fields.
+    validate_taints(errors, node.spec().reported_as(node.metadata()).taints());
+    for amounts in [node.status().capacity(), node.status().allocatable()] {
+        for (name, amount) in amounts.iter() {
+            validate_quantity(
+                errors,
+                amount.reported_at(&amounts.error_path().child(name)),
+                name,
+            );
+        }
+    }
+    let features = node.status().declared_features();
+    for (i, feature) in features.iter().enumerate() {
+        errors.check_text(feature, feature_name_errors);
+        match i.checked_sub(1).map(|i| features.item(i).get()) {
+            Some(previous) if previous == feature.get() => errors.duplicate(feature),
+            Some(previous) if previous > feature.get() => {
+                errors.invalid(feature, "list must be sorted alphabetically")
+            }
+            _ => {}
+        }
+    }
+}
+
+fn feature_name_errors(name: &str) -> Vec<String> {
+    let is_word = |word: &str| {
+        word.starts_with(|c: char| c.is_ascii_alphabetic())
+            && word.bytes().all(|c| c.is_ascii_alphanumeric())
+    };
+    let why = if name.len() > names::DNS_SUBDOMAIN_BYTES_MAX {
+        "must be no more than 253 characters"
+    } else if name.starts_with(char::is_uppercase) && name.split('/').all(is_word) {
+        return Vec::new();
+    } else {
+        "must start with an UpperCamelCase segment, with subsequent segments separated by '/' \
+         (e.g., MyFeature or MyFeature/mySubFeature), and contain only alphanumeric characters \
+         and slashes"
+    };
+    vec![format!("invalid feature name {name:?}: {why}")]
+}
+
+fn validate_avoided_pods(errors: &mut Errors, annotations: Field<'_, Map<str>>) { let text = annotations.entry(AVOID_PODS_ANNOTATION).get();
+let avoided = match serde_json::from_str::<Option<serde_json::Map<String, Value>>>(text) { _ if text.is_empty() => return, Ok(avoided) => Value::from(avoided), Err(error) => { let at = Path::new("metadata.annotations.AvoidPods"); return errors.push(Error::invalid(&at, AVOID_PODS_ANNOTATION, error.to_string())); } };
+for (i, entry) in kontiki_api::object::list(&avoided, &["preferAvoidPods"]).iter().enumerate() {
+let at = annotations.error_path().child(AVOID_PODS_ANNOTATION).index(i).child("PodSignature");
+let owner = OwnerReference::of(&entry["podSignature"]["podController"]);
+if !owner.is_set() { errors.push(Error::required(&at, "")); } else if !owner.controller().get() { let at = at.child("PodController").child("Controller"); errors.push(Error::invalid(&at, false, "must point to a controller")); } } }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::cases::{assert_create_errors, assert_status_errors, assert_update_errors};
     use crate::testing::{defaulted, empty_cluster_context, error_paths};
+    use serde_json::json;
 
     #[test]
     fn allocatable_defaults_to_the_capacity() {
@@ -388,5 +436,33 @@ mod tests {
     fn a_node_can_report_resources_of_any_name() {
         let node = json!({"status": {"capacity": {"attachable-volumes-aws-ebs": "39"}}});
         assert_eq!(Node.validate(&empty_cluster_context(), &node), []);
+    }
+
+    #[test]
+    fn rules_follow_upstream() {
+        let kind = &Node;
+        let base = defaulted(kind, json!({"metadata": {}, "spec": {}, "status": {}}));
+        let cases = r#"
+            {"metadata": {"annotations": {"scheduler.alpha.kubernetes.io/preferAvoidPods": "x"}}}
+                => metadata.annotations.AvoidPods Invalid;
+            {"spec": {"podCIDRs": ["10.0.0.1/24"]}} => spec.podCIDRs[0] Invalid;
+            {"status": {"nodeInfo": {"swap": {"capacity": 0}}}} =>
+                metadata.nodeSwapStatus.capacity Invalid;
+            {"metadata": {"annotations": {"scheduler.alpha.kubernetes.io/taints": "x"}}} =>
+                metadata.annotations Invalid;
+        "#;
+        assert_create_errors(kind, &base, "", cases);
+        let cases = r#"
+            {"externalID": "a"} => ~.externalID Forbidden;
+        "#;
+        assert_update_errors(kind, &base, "/spec", cases);
+        let cases = r#"
+            {"capacity": {"pods": "1500m"}} => ~.capacity.pods Invalid;
+            {"declaredFeatures": ["A/b", "B"]} =>;
+            {"declaredFeatures": ["a"]} => ~.declaredFeatures[0] Invalid;
+            {"declaredFeatures": ["B", "A"]} => ~.declaredFeatures[1] Invalid;
+            {"declaredFeatures": ["A", "A"]} => ~.declaredFeatures[1] Duplicate;
+        "#;
+        assert_status_errors(kind, &base, cases);
     }
 }

@@ -1,17 +1,18 @@
-//! The API server's strategy for ResourceQuotas: validation and table columns. No I/O.
-
-use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, map_mut};
-use serde_json::{Value, json};
-
-use crate::fields::copy_field_from_old;
-use crate::pod_spec::resources::{is_standard_resource, validate_quantity, validate_resource_name};
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
-use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
-use crate::validation::{Errors, validate_immutable};
+//! The API server's strategy for ResourceQuotas: validation and table columns.
 
 mod scopes;
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use kontiki_model::{Field, Map, Quantity, Report, core_v1};
+use serde_json::{Value, json};
+
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
+use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
+use crate::tmp::{round_to_millis, validate_quantity, validate_resource_name};
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
 
 pub(crate) struct ResourceQuota;
 
@@ -28,20 +29,6 @@ static COLUMNS: [Column; 4] = [
     AGE,
 ];
 
-/// Resources whose number a quota limits without the prefix `count/`. Names with the prefix are
-/// validated like extended resources.
-const OBJECT_COUNT_RESOURCES: [&str; 9] = [
-    "pods",
-    "services",
-    "replicationcontrollers",
-    "resourcequotas",
-    "secrets",
-    "configmaps",
-    "persistentvolumeclaims",
-    "services.nodeports",
-    "services.loadbalancers",
-];
-
 impl Strategy for ResourceQuota {
     fn options(&self) -> KindOptions {
         KindOptions {
@@ -52,35 +39,32 @@ impl Strategy for ResourceQuota {
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        map_mut(object, &[]).insert("status".into(), json!({}));
+        core_v1::ResourceQuota::of_mut(object)
+            .status()
+            .set_json(json!({}));
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let spec = Path::new("spec");
-        validate_resource_list(
-            &mut errors,
-            &spec.child("hard"),
-            get(object, &["spec", "hard"]),
-        );
-        let limits = object.get("spec").unwrap_or(&Value::Null);
-        scopes::validate(&mut errors, &spec, limits);
+        let spec = core_v1::ResourceQuota::of(object).spec();
+        validate_resource_list(&mut errors, spec.hard());
+        scopes::validate(&mut errors, spec);
         errors
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "status");
+        core_v1::ResourceQuota::of_mut(new)
+            .status()
+            .copy_from(core_v1::ResourceQuota::of(old).status());
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
-        let scopes_of = |v| get(v, &["spec", "scopes"]);
-        validate_immutable(
-            &mut errors,
-            &Path::new("spec").child("scopes"),
-            scopes_of(new),
-            scopes_of(old),
-        );
+        let [scopes, old] =
+            [new, old].map(|quota| core_v1::ResourceQuota::of(quota).spec().scopes());
+        if BTreeSet::from_iter(scopes.texts()) != BTreeSet::from_iter(old.texts()) {
+            errors.invalid(scopes, "field is immutable");
+        }
         errors
     }
 
@@ -90,14 +74,40 @@ impl Strategy for ResourceQuota {
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
         let mut errors = Errors::new();
-        for key in ["hard", "used"] {
-            validate_resource_list(
-                &mut errors,
-                &Path::new("status").child(key),
-                get(new, &["status", key]),
-            );
-        }
+        let status = core_v1::ResourceQuota::of(new).status();
+        validate_resource_list(&mut errors, status.hard());
+        validate_resource_list(&mut errors, status.used());
         errors
+    }
+
+    fn default(&self, object: &mut Value) {
+        let mut quota = core_v1::ResourceQuota::of_mut(object);
+        round_to_millis(quota.spec().hard());
+        round_to_millis(quota.status().hard());
+        round_to_millis(quota.status().used());
+    }
+
+    fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
+        let hard = core_v1::ResourceQuota::of(new).spec().hard();
+        let amount = |name: &str| hard.entry(name).opt();
+        let exceeding = |resource: &str| {
+            let mut name = format!("requests.{resource}");
+            if amount(&name).is_none() && matches!(resource, "cpu" | "memory") {
+                name = resource.into();
+            }
+            let (request, limit) = (amount(&name)?, amount(&format!("limits.{resource}"))?);
+            (request > limit).then(|| {
+                format!(
+                    "ResourceQuota {name} ({request}) should be less than limits.{resource} \
+                     ({limit})"
+                )
+            })
+        };
+        ["cpu", "memory", "storage", "ephemeral-storage"]
+            .into_iter()
+            .filter(|_| old.is_none())
+            .filter_map(exceeding)
+            .collect()
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -105,50 +115,37 @@ impl Strategy for ResourceQuota {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let (mut requests, mut limits) = (Vec::new(), Vec::new());
-        let hard = get(object, &["status", "hard"]).and_then(Value::as_object);
-        for (key, value) in hard.into_iter().flatten() {
-            let used = get(object, &["status", "used", key])
-                .and_then(Value::as_str)
-                .unwrap_or("0");
-            let usage = format!("{key}: {used}/{}", value.as_str().unwrap_or_default());
-            if key.starts_with("limits.") {
-                limits.push(usage);
-            } else {
-                requests.push(usage);
-            }
-        }
-        row_with_name_and_age(
-            object,
-            now,
-            [requests.join(", ").into(), limits.join(", ").into()],
-        )
+        let status = core_v1::ResourceQuota::of(object).status();
+        let cell = |of_limits: bool| {
+            let hard = status
+                .hard()
+                .iter()
+                .filter(|(name, _)| name.starts_with("limits.") == of_limits);
+            let usages = hard.map(|(name, hard)| {
+                let used = status.used().entry(name).cast::<str>().opt().unwrap_or("0");
+                format!("{name}: {used}/{}", hard.cast::<str>().get())
+            });
+            Vec::from_iter(usages).join(", ").into()
+        };
+        row_with_name_and_age(object, now, [cell(false), cell(true)])
     }
 }
 
-fn validate_resource_list(errors: &mut Errors, at: &Path, amounts: Option<&Value>) {
-    for (key, value) in amounts.and_then(Value::as_object).into_iter().flatten() {
-        let path = at.key(key);
-        if validate_resource_name(errors, &path, key)
-            && !key.contains('/')
-            && !is_standard_resource(key)
-        {
-            errors.push(Error::invalid(
-                &path,
-                key.as_str(),
-                "must be a standard resource for quota",
-            ));
+fn validate_resource_list(errors: &mut Errors, amounts: Field<'_, Map<Quantity>>) {
+    for (name, amount) in amounts.iter() {
+        validate_resource_name(errors, amount, name);
+        if !name.contains('/') && !scopes::is_standard_quota_resource(name) {
+            errors.invalid_showing(amount, name, "must be a standard resource for quota");
         }
-        let q = validate_quantity(errors, &path, key, value);
-        if OBJECT_COUNT_RESOURCES.contains(&key.as_str()) && q.is_some_and(|q| !q.is_integer()) {
-            errors.push(Error::invalid(&path, value.clone(), "must be an integer"));
-        }
+        validate_quantity(errors, amount, name);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::cases::{assert_create_errors, assert_update_errors, assert_warnings};
+    use crate::testing::defaulted;
     use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
@@ -186,5 +183,26 @@ mod tests {
             (&row[1], &row[2]),
             (&json!("pods: 1/2"), &json!("limits.cpu: 0/1"))
         );
+    }
+
+    #[test]
+    fn rules_follow_upstream() {
+        let kind = &ResourceQuota;
+        let base = defaulted(
+            kind,
+            json!({"spec": {"scopes": ["BestEffort", "Terminating"]}}),
+        );
+        let cases = r#"
+            {"hard": {"storage": "1"}} => ~.hard[storage] Invalid;
+        "#;
+        assert_create_errors(kind, &base, "/spec", cases);
+        let cases = r#"
+            {"scopes": ["Terminating", "BestEffort"]} =>;
+        "#;
+        assert_update_errors(kind, &base, "/spec", cases);
+        let cases = r#"
+            {"hard": {"cpu": "2", "limits.cpu": "1"}} => should be less than limits.cpu;
+        "#;
+        assert_warnings(kind, &base, "/spec", cases);
     }
 }

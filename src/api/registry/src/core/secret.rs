@@ -1,21 +1,20 @@
 //! The API server's strategy for Secrets: defaults, validation, field selectors and table columns.
-//! No I/O.
 
 use std::borrow::Cow;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{is_true, map_mut, text};
 use kontiki_api::well_known::SERVICE_ACCOUNT_NAME_ANNOTATION;
-use serde_json::{Map, Value};
+use kontiki_model::core_v1::SecretType;
+use kontiki_model::{Bytes, Field, Map, Report, core_v1};
+use serde_json::Value;
 
-use super::configmap::{DATA_BYTES_MAX, base64_decoded_len};
-use crate::fields::{default_if_empty, semantically_equal};
+use super::configmap::{DATA_BYTES_MAX, forbid_change, validate_binary_data};
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid_per_message, config_key_errors, validate_immutable};
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
 
 pub(crate) struct Secret;
 
@@ -42,63 +41,60 @@ impl Strategy for Secret {
     }
 
     fn default(&self, object: &mut Value) {
-        default_if_empty(object, "type", "Opaque");
+        let mut secret = core_v1::Secret::of_mut(object);
+        secret.type_().default_zero_to(SecretType::Opaque);
         // `stringData` is write-only: it is merged into `data`.
-        if let Some(Value::Object(strings)) =
-            object.as_object_mut().and_then(|m| m.remove("stringData"))
-        {
-            let data = map_mut(object, &["data"]);
-            for (key, value) in strings {
-                data.insert(
-                    key,
-                    STANDARD.encode(value.as_str().unwrap_or_default()).into(),
-                );
-            }
+        let strings = secret.string_data().remove().unwrap_or_default();
+        for (key, value) in Field::<Map<str>>::root(&strings).iter() {
+            secret.data().insert(key, STANDARD.encode(value.get()));
         }
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("data");
-        let data = object.get("data").and_then(Value::as_object);
-        let mut bytes = 0;
-        for (key, value) in data.into_iter().flatten() {
-            add_invalid_per_message(&mut errors, &at.key(key), key, config_key_errors(key));
-            bytes += base64_decoded_len(value);
+        let secret = core_v1::Secret::of(object);
+        if validate_binary_data(&mut errors, secret.data()) > DATA_BYTES_MAX {
+            errors.too_long(secret.data(), DATA_BYTES_MAX);
         }
-        if bytes > DATA_BYTES_MAX {
-            errors.push(Error::too_long(&at, DATA_BYTES_MAX));
-        }
-        validate_type(&mut errors, object, data);
+        validate_type(&mut errors, secret);
         errors
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = Errors::new();
-        validate_immutable(
-            &mut errors,
-            &Path::new("type"),
-            new.get("type"),
-            old.get("type"),
-        );
-        if is_true(old, &["immutable"]) {
-            let why = "field is immutable when `immutable` is set";
-            for key in ["immutable", "data"] {
-                if !semantically_equal(new.get(key), old.get(key)) {
-                    errors.push(Error::forbidden(&Path::new(key), why));
-                }
-            }
+        let secret = core_v1::Secret::of(new);
+        let old = core_v1::Secret::of(old);
+        errors.check_immutable(secret.type_(), old.type_());
+        if old.immutable().get() {
+            forbid_change(&mut errors, secret.immutable(), old.immutable());
+            forbid_change(&mut errors, secret.data(), old.data());
         }
         errors.extend(self.validate(cx, new));
         errors
     }
 
     fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
-        (field == "type").then(|| text(object, &["type"]).into())
+        (field == "type").then(|| core_v1::Secret::of(object).type_().get().into())
     }
 
     fn selectable_fields(&self) -> &'static [&'static str] {
         &["type"]
+    }
+
+    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
+        let secret = core_v1::Secret::of(new);
+        let lacks = |key, label: &str| {
+            let pem = STANDARD
+                .decode(secret.data().entry(key).get())
+                .unwrap_or_default();
+            !String::from_utf8_lossy(&pem).contains(&format!("{label}-----"))
+        };
+        let input = match secret.type_().variant() {
+            Some(SecretType::KubernetesIoTls) if lacks("tls.crt", "CERTIFICATE") => "certificate",
+            Some(SecretType::KubernetesIoTls) if lacks("tls.key", "PRIVATE KEY") => "key",
+            _ => return Vec::new(),
+        };
+        vec![format!("tls: failed to find any PEM data in {input} input")]
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -106,72 +102,60 @@ impl Strategy for Secret {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let count = object
-            .get("data")
-            .and_then(Value::as_object)
-            .map_or(0, Map::len);
-        row_with_name_and_age(object, now, [text(object, &["type"]).into(), count.into()])
+        let secret = core_v1::Secret::of(object);
+        row_with_name_and_age(
+            object,
+            now,
+            [secret.type_().get().into(), secret.data().len().into()],
+        )
     }
 }
 
 /// Validates the keys that the type of the secret requires.
-fn validate_type(errors: &mut Errors, object: &Value, data: Option<&Map<String, Value>>) {
-    let at = Path::new("data");
-    let has_key = |key: &str| data.is_some_and(|d| d.contains_key(key));
-    let mut require = |keys: &[&str]| {
-        errors.extend(
-            keys.iter()
-                .filter(|k| !has_key(k))
-                .map(|k| Error::required(&at.key(k), "")),
-        );
+fn validate_type(errors: &mut Errors, secret: Field<'_, core_v1::Secret>) {
+    let data = secret.data();
+    let missing = |keys: [&'static str; 2]| {
+        keys.map(|key| data.entry(key))
+            .into_iter()
+            .filter(|value| !value.is_set())
     };
-    match text(object, &["type"]) {
-        "kubernetes.io/tls" => require(&["tls.crt", "tls.key"]),
-        "kubernetes.io/ssh-auth" => require(&["ssh-privatekey"]),
-        "kubernetes.io/basic-auth" if !has_key("username") && !has_key("password") => {
-            require(&["username", "password"]);
+    match secret.type_().variant() {
+        Some(SecretType::KubernetesIoTls) => {
+            missing(["tls.crt", "tls.key"]).for_each(|value| errors.required(value, ""))
         }
-        "kubernetes.io/dockercfg" => validate_docker_config(
-            errors,
-            &at.key(".dockercfg"),
-            data.and_then(|d| d.get(".dockercfg")),
-        ),
-        "kubernetes.io/dockerconfigjson" => {
-            validate_docker_config(
-                errors,
-                &at.key(".dockerconfigjson"),
-                data.and_then(|d| d.get(".dockerconfigjson")),
-            );
-        }
-        "kubernetes.io/service-account-token"
-            if text(
-                object,
-                &["metadata", "annotations", SERVICE_ACCOUNT_NAME_ANNOTATION],
-            )
-            .is_empty() =>
+        Some(SecretType::KubernetesIoBasicAuth)
+            if missing(["username", "password"]).count() == 2 =>
         {
-            let at = Path::new("metadata")
-                .child("annotations")
-                .key(SERVICE_ACCOUNT_NAME_ANNOTATION);
-            errors.push(Error::required(&at, ""));
+            missing(["username", "password"]).for_each(|value| errors.required(value, ""))
+        }
+        Some(SecretType::KubernetesIoSshAuth) => {
+            errors.check_not_empty(data.entry("ssh-privatekey"));
+        }
+        Some(SecretType::KubernetesIoDockercfg) => {
+            validate_docker_config(errors, data.entry(".dockercfg"))
+        }
+        Some(SecretType::KubernetesIoDockerconfigjson) => {
+            validate_docker_config(errors, data.entry(".dockerconfigjson"))
+        }
+        Some(SecretType::KubernetesIoServiceAccountToken) => {
+            errors.check_not_empty(
+                secret
+                    .metadata()
+                    .annotations()
+                    .entry(SERVICE_ACCOUNT_NAME_ANNOTATION),
+            );
         }
         _ => {}
     }
 }
 
-fn validate_docker_config(errors: &mut Errors, at: &Path, value: Option<&Value>) {
-    let Some(value) = value else {
-        return errors.push(Error::required(at, ""));
-    };
-    let bytes = STANDARD
-        .decode(value.as_str().unwrap_or_default())
-        .unwrap_or_default();
-    if let Err(e) = serde_json::from_slice::<Map<String, Value>>(&bytes) {
-        errors.push(Error::invalid(
-            at,
-            "<secret contents redacted>",
-            e.to_string(),
-        ));
+fn validate_docker_config(errors: &mut Errors, value: Field<'_, Bytes>) {
+    if !value.is_set() {
+        return errors.required(value, "");
+    }
+    let bytes = STANDARD.decode(value.get()).unwrap_or_default();
+    if let Err(e) = serde_json::from_slice::<Option<serde_json::Map<String, Value>>>(&bytes) {
+        errors.invalid_showing(value, "<secret contents redacted>", e.to_string());
     }
 }
 
@@ -180,6 +164,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::cases::{assert_create_errors, assert_warnings};
     use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
@@ -237,5 +222,19 @@ mod tests {
             )),
             ["type"]
         );
+    }
+
+    #[test]
+    fn keys_of_ssh_and_tls_have_content() {
+        let kind = &Secret;
+        let base = defaulted(kind, json!({"type": "kubernetes.io/ssh-auth"}));
+        let cases = r#"
+            {"data": {"ssh-privatekey": ""}} => data[ssh-privatekey] Required;
+        "#;
+        assert_create_errors(kind, &base, "", cases);
+        let cases = r#"
+            {"type": "kubernetes.io/tls"} => failed to find any PEM data;
+        "#;
+        assert_warnings(kind, &base, "", cases);
     }
 }

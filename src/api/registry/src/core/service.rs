@@ -1,31 +1,31 @@
 //! The API server's strategy for Services: defaults, validation, allocation of addresses and ports,
-//! warnings, field selectors and table columns. No I/O.
+//! warnings, field selectors and table columns.
 
 mod allocation;
 mod ip_families;
 mod node_ports;
 mod validation;
+mod warnings;
 
 use std::borrow::Cow;
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
-use kontiki_api::object::{get, int, list, map_mut, name, text};
+use kontiki_model::core_v1::{
+    LoadBalancerIPMode, Protocol, ServiceAffinity, ServiceExternalTrafficPolicy,
+    ServiceInternalTrafficPolicy, ServiceSpec, ServiceType,
+};
+use kontiki_model::{Field, core_v1};
 use serde_json::{Value, json};
 
-use crate::fields::{
-    copy_field_from_old, default_if_empty, default_if_unset_or_zero, existing_object_mut,
-    items_mut, remove_field, set_default_value,
-};
-use crate::validation::Errors;
-pub(crate) use allocation::ipaddress_reserves_its_address;
-pub(crate) use validation::validate_load_balancer_ingress;
-
+use crate::printers::cells::{joined, labels_cell};
 use crate::printers::{
-    AGE, Column, NAME, age, format_labels, string_column, text_or_none_cell, wide_column,
+    AGE, Column, NAME, row_with_name_and_age, string_column, text_or_none_cell, wide_column,
 };
 use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
+use crate::validation::Errors;
+
+pub(crate) use allocation::ipaddress_reserves_its_address;
 
 pub(crate) struct Service;
 
@@ -79,59 +79,55 @@ impl Strategy for Service {
     }
 
     fn default(&self, object: &mut Value) {
-        if text(object, &["spec", "type"]) == "LoadBalancer"
-            && let Some(balancer) = existing_object_mut(object, "status")
-                .and_then(|s| existing_object_mut(s, "loadBalancer"))
-        {
-            for ingress in items_mut(balancer, "ingress") {
-                if !text(ingress, &["ip"]).is_empty() {
-                    set_default_value(ingress, "ipMode", "VIP");
+        let mut service = core_v1::Service::of_mut(object);
+        if is_load_balancer(service.read().spec()) {
+            service
+                .spec()
+                .allocate_load_balancer_node_ports()
+                .default_to(true);
+            for mut ingress in service.status().load_balancer().ingress().items() {
+                if !ingress.read().ip().is_empty() {
+                    ingress.ip_mode().default_to(LoadBalancerIPMode::VIP);
                 }
             }
         }
-        set_default_value(object, "spec", json!({}));
-        let Some(spec) = existing_object_mut(object, "spec") else {
-            return;
-        };
-        default_if_empty(spec, "sessionAffinity", "None");
-        match text(spec, &["sessionAffinity"]) {
-            "None" => remove_field(spec, "sessionAffinityConfig"),
-            "ClientIP" => {
-                let config = map_mut(spec, &["sessionAffinityConfig", "clientIP"]);
+        let mut spec = service.spec();
+        spec.session_affinity()
+            .default_zero_to(ServiceAffinity::None);
+        match spec.read().session_affinity().variant() {
+            Some(ServiceAffinity::None) => drop(spec.session_affinity_config().remove()),
+            Some(ServiceAffinity::ClientIP) => {
+                let mut config = spec.session_affinity_config();
                 config
-                    .entry("timeoutSeconds")
-                    .or_insert_with(|| AFFINITY_SECONDS_DEFAULT.into());
+                    .client_ip()
+                    .timeout_seconds()
+                    .default_to(AFFINITY_SECONDS_DEFAULT);
             }
-            _ => {}
+            None => {}
         }
-        default_if_empty(spec, "type", "ClusterIP");
-        for port in items_mut(spec, "ports") {
-            default_if_empty(port, "protocol", "TCP");
-            let number = int(port, &["port"]).unwrap_or_default();
-            default_if_empty(port, "targetPort", "");
-            if port["targetPort"] == "" || port["targetPort"] == 0 {
-                remove_field(port, "targetPort");
-                default_if_unset_or_zero(port, "targetPort", number);
+        spec.type_().default_zero_to(ServiceType::ClusterIP);
+        for mut port in spec.ports().items() {
+            port.protocol().default_zero_to(Protocol::TCP);
+            let target = port.read().target_port();
+            if target.cast::<str>().is_empty() && target.cast::<i64>().get() == 0 {
+                let number = port.read().port().get();
+                port.target_port().set_json(number);
             }
         }
-        if is_externally_accessible(spec) {
-            default_if_empty(spec, "externalTrafficPolicy", "Cluster");
+        if is_externally_accessible(spec.read()) {
+            spec.external_traffic_policy()
+                .default_zero_to(ServiceExternalTrafficPolicy::Cluster);
         }
-        if needs_cluster_ip(spec) {
-            set_default_value(spec, "internalTrafficPolicy", "Cluster");
-        }
-        if text(spec, &["type"]) == "LoadBalancer" {
-            set_default_value(spec, "allocateLoadBalancerNodePorts", true);
+        if needs_cluster_ip(spec.read()) {
+            spec.internal_traffic_policy()
+                .default_to(ServiceInternalTrafficPolicy::Cluster);
         }
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        map_mut(object, &[]).insert("status".into(), json!({"loadBalancer": {}}));
-        // Clients that only know `clusterIP` do not set `clusterIPs`.
-        let ip = text(object, &["spec", "clusterIP"]).to_owned();
-        if !ip.is_empty() && list(object, &["spec", "clusterIPs"]).is_empty() {
-            map_mut(object, &["spec"]).insert("clusterIPs".into(), json!([ip]));
-        }
+        let mut service = core_v1::Service::of_mut(object);
+        service.status().set_json(json!({"loadBalancer": {}}));
+        allocation::default_cluster_ips(&mut service.spec());
     }
 
     fn begin_create(&self, cx: &Context<'_>, object: &mut Value) -> Errors {
@@ -155,7 +151,9 @@ impl Strategy for Service {
     }
 
     fn prepare_for_update(&self, cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "status");
+        core_v1::Service::of_mut(new)
+            .status()
+            .copy_from(core_v1::Service::of(old).status());
         allocation::restore_allocations(new, old);
         if validation::validate(new).is_empty() && validation::validate_update(new, old).is_empty()
         {
@@ -182,34 +180,17 @@ impl Strategy for Service {
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
-        let mut errors = Errors::new();
-        let at = Path::new("status").child("loadBalancer").child("ingress");
-        let ingresses = list(new, &["status", "loadBalancer", "ingress"]);
-        if !ingresses.is_empty() && text(new, &["spec", "type"]) != "LoadBalancer" {
-            let why = "may only be used when `spec.type` is 'LoadBalancer'";
-            return vec![Error::forbidden(&at, why)];
-        }
-        for (i, ingress) in ingresses.iter().enumerate() {
-            validate_load_balancer_ingress(&mut errors, &at.index(i), ingress);
-        }
-        errors
+        validation::validate_status(core_v1::Service::of(new))
     }
 
-    fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        let has_external_ips = |v: &Value| !list(v, &["spec", "externalIPs"]).is_empty();
-        if has_external_ips(new) && !old.is_some_and(has_external_ips) {
-            return vec![
-                "spec.externalIPs is deprecated and may no longer be implemented in some clusters"
-                    .into(),
-            ];
-        }
-        Vec::new()
+    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
+        warnings::of(core_v1::Service::of(new))
     }
 
     fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
         match field {
-            "spec.clusterIP" => Some(text(object, &["spec", "clusterIP"]).into()),
-            "spec.type" => Some(text(object, &["spec", "type"]).into()),
+            "spec.clusterIP" => Some(spec_of(object).cluster_ip().get().into()),
+            "spec.type" => Some(spec_of(object).type_().get().into()),
             _ => None,
         }
     }
@@ -223,96 +204,77 @@ impl Strategy for Service {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let kind = text(object, &["spec", "type"]);
-        let ip = list(object, &["spec", "clusterIPs"])
-            .first()
-            .and_then(Value::as_str)
-            .unwrap_or_default();
-        vec![
-            name(object).into(),
-            kind.into(),
-            text_or_none_cell(ip),
-            external_ips(object, kind),
-            port_list(object),
-            age(object, now),
-            format_labels(get(object, &["spec", "selector"])),
-        ]
+        let service = core_v1::Service::of(object);
+        let spec = service.spec();
+        let cells = [
+            spec.type_().get().into(),
+            text_or_none_cell(spec.cluster_ips().item(0).get()),
+            external_ips(service),
+            port_list(spec),
+        ];
+        let mut row = row_with_name_and_age(object, now, cells);
+        row.push(labels_cell(spec.selector()));
+        row
     }
 }
 
 /// Whether the Service is reachable from outside of the cluster.
-fn is_externally_accessible(spec: &Value) -> bool {
-    match text(spec, &["type"]) {
-        "LoadBalancer" | "NodePort" => true,
-        "ClusterIP" => !list(spec, &["externalIPs"]).is_empty(),
+fn is_externally_accessible(spec: Field<'_, ServiceSpec>) -> bool {
+    match spec.type_().variant() {
+        Some(ServiceType::LoadBalancer | ServiceType::NodePort) => true,
+        Some(ServiceType::ClusterIP) => !spec.external_ips().is_empty(),
         _ => false,
     }
 }
 
 /// Whether the Service's type has a `clusterIP`, which is the text `None` if the Service is
 /// headless.
-fn needs_cluster_ip(spec: &Value) -> bool {
-    matches!(
-        text(spec, &["type"]),
-        "ClusterIP" | "NodePort" | "LoadBalancer"
+fn needs_cluster_ip(spec: Field<'_, ServiceSpec>) -> bool {
+    !matches!(
+        spec.type_().variant(),
+        None | Some(ServiceType::ExternalName)
     )
 }
 
-fn is_load_balancer(spec: &Value) -> bool {
-    text(spec, &["type"]) == "LoadBalancer"
+fn is_load_balancer(spec: Field<'_, ServiceSpec>) -> bool {
+    spec.type_().is(ServiceType::LoadBalancer)
 }
 
-fn is_headless(spec: &Value) -> bool {
-    list(spec, &["clusterIPs"])
-        .first()
-        .is_some_and(|ip| ip == HEADLESS_CLUSTER_IP)
+fn is_headless(spec: Field<'_, ServiceSpec>) -> bool {
+    spec.cluster_ips().item(0).get() == HEADLESS_CLUSTER_IP
 }
 
-fn external_ips(object: &Value, kind: &str) -> Value {
-    if kind == "ExternalName" {
-        return text(object, &["spec", "externalName"]).into();
+fn external_ips(service: Field<'_, core_v1::Service>) -> Value {
+    let spec = service.spec();
+    if spec.type_().is(ServiceType::ExternalName) {
+        return spec.external_name().get().into();
     }
-    let mut addresses: Vec<&str> = Vec::new();
-    if kind == "LoadBalancer" {
-        addresses.extend(
-            list(object, &["status", "loadBalancer", "ingress"])
-                .iter()
-                .map(|i| match text(i, &["ip"]) {
-                    "" => text(i, &["hostname"]),
-                    ip => ip,
-                }),
-        );
-    }
-    addresses.extend(
-        list(object, &["spec", "externalIPs"])
-            .iter()
-            .filter_map(Value::as_str),
-    );
-    match (addresses.is_empty(), kind) {
-        (true, "LoadBalancer") => "<pending>".into(),
-        (true, _) => "<none>".into(),
-        _ => addresses.join(",").into(),
+    let ingress = service
+        .status()
+        .load_balancer()
+        .ingress()
+        .iter()
+        .filter(|_| is_load_balancer(spec));
+    let ingress = ingress.map(|i| match i.ip().get() {
+        "" => i.hostname().get(),
+        ip => ip,
+    });
+    match joined(ingress.chain(spec.external_ips().texts())).as_str() {
+        "" if is_load_balancer(spec) => "<pending>".into(),
+        addresses => text_or_none_cell(addresses),
     }
 }
 
-fn port_list(object: &Value) -> Value {
-    let format_port = |p: &Value| {
-        let (port, protocol) = (
-            int(p, &["port"]).unwrap_or_default(),
-            text(p, &["protocol"]),
-        );
-        match int(p, &["nodePort"]).unwrap_or_default() {
-            0 => format!("{port}/{protocol}"),
-            node => format!("{port}:{node}/{protocol}"),
-        }
-    };
-    text_or_none_cell(
-        &list(object, &["spec", "ports"])
-            .iter()
-            .map(format_port)
-            .collect::<Vec<_>>()
-            .join(","),
-    )
+fn port_list(spec: Field<'_, ServiceSpec>) -> Value {
+    let ports = spec.ports().iter().map(|p| match p.node_port().get() {
+        0 => format!("{}/{}", p.port().get(), p.protocol().get()),
+        node => format!("{}:{node}/{}", p.port().get(), p.protocol().get()),
+    });
+    text_or_none_cell(&Vec::from_iter(ports).join(","))
+}
+
+fn spec_of(service: &Value) -> Field<'_, ServiceSpec> {
+    core_v1::Service::of(service).spec()
 }
 
 #[cfg(test)]
@@ -320,6 +282,7 @@ mod tests {
     use kontiki_api::FakeObjectReader;
 
     use super::*;
+    use crate::testing::cases::{assert_create_errors, assert_status_errors, assert_warnings};
     use crate::testing::{cx_with_objects, defaulted, empty_cluster_context, error_paths};
 
     fn service(spec: Value) -> Value {
@@ -483,5 +446,53 @@ mod tests {
             (&name[2], &name[3]),
             (&json!("<none>"), &json!("x.example.com"))
         );
+    }
+
+    #[test]
+    fn rules_follow_upstream() {
+        let kind = &Service;
+        let base = defaulted(
+            kind,
+            json!({"metadata": {}, "status": {}, "spec": {"type":
+            "LoadBalancer", "ports": [{"port": 80}]}}),
+        );
+        let cases = r#"
+            {"externalIPs": ["010.0.0.1"]} => ~.externalIPs[0] Invalid;
+            {"externalIPs": ["::ffff:10.0.0.1"]} => ~.externalIPs[0] Invalid;
+            {"loadBalancerSourceRanges": ["10.0.0.1/8"]} => ~.LoadBalancerSourceRanges[0] Invalid;
+            {"loadBalancerSourceRanges": ["10.0.0.0/08"]} =>
+                ~.LoadBalancerSourceRanges[0] Invalid;
+            {"loadBalancerSourceRanges": [" 10.0.0.0/8 "]} =>;
+            {"loadBalancerClass": "a b"} => ~.loadBalancerClass Invalid;
+            {"ports": [{"port": 80, "appProtocol": ""}]} => ~.ports[0].appProtocol Invalid;
+            {"clusterIPs": ["10.96.0.9"]} => ~.clusterIPs Invalid;
+        "#;
+        assert_create_errors(kind, &base, "/spec", cases);
+        let cases = r#"
+            {"annotations": {"service.kubernetes.io/topology-mode": "a",
+                "service.kubernetes.io/topology-aware-hints": "b"}} =>
+                ~.annotations[service.kubernetes.io/topology-mode] Invalid;
+            {"annotations": {"service.beta.kubernetes.io/load-balancer-source-ranges": "x"}} =>
+                ~.annotations[service.beta.kubernetes.io/load-balancer-source-ranges] Invalid;
+        "#;
+        assert_create_errors(kind, &base, "/metadata", cases);
+        let cases = r#"
+            {"loadBalancer": {"ingress": [{"ip": "1.2.3.4", "ipMode": "x"}]}} =>
+                ~.loadBalancer.ingress[0].ipMode NotSupported;
+            {"loadBalancer": {"ingress": [{"ipMode": "VIP"}]}} =>
+                ~.loadBalancer.ingress[0].ipMode Forbidden;
+        "#;
+        assert_status_errors(kind, &base, cases);
+        let cases = r#"
+            {"externalName": "a"} => externalName is ignored;
+            {"trafficDistribution": "PreferClose"} => deprecated;
+            {"loadBalancerIP": "01.2.3.4"} => non-standard;
+            {"loadBalancerSourceRanges": ["2001:DB8::/64"]} => RFC 5952;
+            {"clusterIPs": ["None"], "loadBalancerIP": "1.2.3.4"} => loadBalancerIP is ignored;
+            {"clusterIPs": ["None"], "externalIPs": ["1.2.3.4"]} => externalIPs is ignored;
+            {"clusterIPs": ["None"], "sessionAffinity": "ClientIP"} => SessionAffinity is ignored;
+            {"type": "ExternalName", "externalIPs": ["1.2.3.4"]} => externalIPs is ignored;
+        "#;
+        assert_warnings(kind, &base, "/spec", cases);
     }
 }

@@ -1,14 +1,20 @@
-//! The API server's strategy for ServiceAccounts: table columns. No I/O.
+//! The API server's strategy for ServiceAccounts: references to Secrets, warnings and table
+//! columns.
 
 use jiff::Timestamp;
-use serde_json::Value;
+use kontiki_model::core_v1;
+use kontiki_model::core_v1::ObjectReference;
+use serde_json::{Value, json};
 
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age};
-use crate::strategy::{KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, Strategy};
+use crate::validation::warnings::warning;
 
 pub(crate) struct ServiceAccount;
 
 static COLUMNS: [Column; 2] = [NAME, AGE];
+
+const MOUNTABLE_SECRETS_ANNOTATION: &str = "kubernetes.io/enforce-mountable-secrets";
 
 impl Strategy for ServiceAccount {
     fn options(&self) -> KindOptions {
@@ -21,11 +27,63 @@ impl Strategy for ServiceAccount {
         }
     }
 
+    fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
+        for mut secret in core_v1::ServiceAccount::of_mut(object).secrets().items() {
+            let mut only_name = json!({});
+            ObjectReference::of_mut(&mut only_name)
+                .name()
+                .copy_from(secret.read().name());
+            secret.set_json(only_name);
+        }
+    }
+
+    fn prepare_for_update(&self, cx: &Context<'_>, new: &mut Value, _old: &Value) {
+        self.prepare_for_create(cx, new);
+    }
+
+    fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
+        let annotation = |object| {
+            core_v1::ServiceAccount::of(object)
+                .metadata()
+                .annotations()
+                .entry(MOUNTABLE_SECRETS_ANNOTATION)
+        };
+        let is_added = annotation(new).is_set() && !old.is_some_and(|old| annotation(old).is_set());
+        let why = "deprecated in v1.32+; prefer separate namespaces to isolate access to mounted \
+            secrets";
+        Vec::from_iter(is_added.then(|| warning(annotation(new), why)))
+    }
+
     fn columns(&self) -> &'static [Column] {
         &COLUMNS
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         row_with_name_and_age(object, now, [])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::cases::assert_warnings;
+    use crate::testing::defaulted;
+    use crate::testing::empty_cluster_context;
+
+    #[test]
+    fn references_keep_only_names_and_the_annotation_is_deprecated() {
+        let kind = &ServiceAccount;
+        let base = defaulted(
+            kind,
+            json!({"metadata": {}, "secrets": [{"name": "a", "namespace":
+            "other"}]}),
+        );
+        let cases = r#"
+            {"annotations": {"kubernetes.io/enforce-mountable-secrets": "true"}} => deprecated;
+        "#;
+        assert_warnings(kind, &base, "/metadata", cases);
+        let mut account = base;
+        kind.prepare_for_create(&empty_cluster_context(), &mut account);
+        assert_eq!(account["secrets"], json!([{"name": "a"}]));
     }
 }

@@ -1,24 +1,21 @@
-//! The API server's strategy for EndpointSlices: defaults, validation and table columns. No I/O.
-
-use std::collections::HashSet;
-use std::net::IpAddr;
+//! The API server's strategy for EndpointSlices: defaults, validation and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
-use kontiki_api::object::{get, int, list, text};
+use kontiki_base::{HasIpFamily, IpFamily};
+use kontiki_model::core_v1::Protocol;
+use kontiki_model::discovery_v1::{AddressType, Endpoint, EndpointPort};
+use kontiki_model::{Enum, Field, List, Report, discovery_v1};
 use serde_json::Value;
 
-use crate::core::endpoints::{PROTOCOLS, slice_port_name_errors};
-use crate::fields::{
-    default_if_empty, get_non_null, items_mut, semantically_equal, set_default_value,
-};
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{
-    Errors, PORT_RANGE_MESSAGE, add_invalid_per_message, is_valid_port, validate_endpoint_ip,
-    validate_immutable,
+use crate::validation::Errors;
+use crate::validation::checks::{Checks, Format};
+use crate::validation::network::{
+    validate_canonical, validate_endpoint_ip, validate_ip, validate_port,
 };
+use crate::validation::seen::Seen;
 
 pub(crate) struct EndpointSlice;
 
@@ -45,6 +42,8 @@ const ADDRESSES_MAX: usize = 100;
 /// The number of ports and of addresses in a table row.
 const SHOWN_MAX: usize = 3;
 
+const HINTS_MAX: usize = 8;
+
 impl Strategy for EndpointSlice {
     fn options(&self) -> KindOptions {
         KindOptions {
@@ -54,55 +53,67 @@ impl Strategy for EndpointSlice {
     }
 
     fn other_fields_change_generation(&self, new: &Value, old: &Value) -> bool {
-        let labels_of = |v| get(v, &["metadata", "labels"]);
-        !semantically_equal(labels_of(new), labels_of(old))
+        let [new, old] =
+            [new, old].map(|slice| discovery_v1::EndpointSlice::of(slice).metadata().labels());
+        !new.equals(old)
     }
 
     fn default(&self, object: &mut Value) {
-        for port in items_mut(object, "ports") {
-            set_default_value(port, "name", "");
-            default_if_empty(port, "protocol", "TCP");
+        for mut port in discovery_v1::EndpointSlice::of_mut(object).ports().items() {
+            port.name().default_to("");
+            port.protocol().default_to(Protocol::TCP);
         }
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let kind = text(object, &["addressType"]);
-        let supported = ["FQDN", "IPv4", "IPv6"];
-        if kind.is_empty() {
-            errors.push(Error::required(&Path::new("addressType"), ""));
-        } else if !supported.contains(&kind) {
-            errors.push(Error::not_supported(
-                &Path::new("addressType"),
-                kind,
-                &supported,
-            ));
+        let slice = discovery_v1::EndpointSlice::of(object);
+        let kind = slice.address_type();
+        let supported = [
+            AddressType::FQDN.as_str(),
+            IpFamily::V4.name(),
+            IpFamily::V6.name(),
+        ];
+        if errors.check_not_empty(kind) && !supported.contains(&kind.get()) {
+            errors.not_supported(kind, &supported);
         }
-        let endpoints = list(object, &["endpoints"]);
-        if endpoints.len() > ENDPOINTS_MAX {
-            errors.push(Error::too_many(
-                &Path::new("endpoints"),
-                endpoints.len(),
-                ENDPOINTS_MAX,
-            ));
-            return errors;
+        if errors.check_items(slice.endpoints(), ENDPOINTS_MAX) {
+            for endpoint in slice.endpoints().iter() {
+                validate_endpoint(&mut errors, endpoint, kind);
+            }
         }
-        for (i, e) in endpoints.iter().enumerate() {
-            validate_endpoint(&mut errors, &Path::new("endpoints").index(i), e, kind);
+        if errors.check_items(slice.ports(), PORTS_MAX) {
+            validate_ports(&mut errors, slice.ports());
         }
-        validate_ports(&mut errors, list(object, &["ports"]));
         errors
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
-        validate_immutable(
-            &mut errors,
-            &Path::new("addressType"),
-            new.get("addressType"),
-            old.get("addressType"),
-        );
+        let [new, old] = [new, old].map(discovery_v1::EndpointSlice::of);
+        errors.check_immutable(new.address_type(), old.address_type());
         errors
+    }
+
+    fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
+        for mut endpoint in discovery_v1::EndpointSlice::of_mut(object)
+            .endpoints()
+            .items()
+        {
+            endpoint.deprecated_topology().remove();
+        }
+    }
+
+    fn prepare_for_update(&self, cx: &Context<'_>, new: &mut Value, _old: &Value) {
+        self.prepare_for_create(cx, new);
+    }
+
+    fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
+        let slice = discovery_v1::EndpointSlice::of(new);
+        let is_deprecated = old.is_none() && slice.address_type().is(AddressType::FQDN);
+        Vec::from_iter(
+            is_deprecated.then(|| "spec.addressType: FQDN endpoints are deprecated".to_owned()),
+        )
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -110,23 +121,19 @@ impl Strategy for EndpointSlice {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let ports = list(object, &["ports"])
+        let slice = discovery_v1::EndpointSlice::of(object);
+        let ports = slice
+            .ports()
             .iter()
-            .map(|p| match int(p, &["port"]) {
-                Some(n) => n.to_string(),
-                None => "*".into(),
-            });
-        let addresses = list(object, &["endpoints"])
-            .iter()
-            .flat_map(|e| list(e, &["addresses"]));
-        let addresses = addresses.map(|a| a.as_str().unwrap_or_default().to_owned());
+            .map(|p| p.port().opt().map_or("*".into(), |n| n.to_string()));
+        let addresses = slice.endpoints().iter().flat_map(|e| e.addresses().texts());
         row_with_name_and_age(
             object,
             now,
             [
-                text(object, &["addressType"]).into(),
+                slice.address_type().get().into(),
                 truncated_list_cell(ports),
-                truncated_list_cell(addresses),
+                truncated_list_cell(addresses.map(str::to_owned)),
             ],
         )
     }
@@ -143,99 +150,93 @@ fn truncated_list_cell(mut items: impl Iterator<Item = String>) -> Value {
     }
 }
 
-fn validate_endpoint(errors: &mut Errors, at: &Path, endpoint: &Value, kind: &str) {
-    let addresses = list(endpoint, &["addresses"]);
-    let path = at.child("addresses");
+fn validate_endpoint(
+    errors: &mut Errors,
+    endpoint: Field<'_, Endpoint>,
+    kind: Field<'_, AddressType>,
+) {
+    let addresses = endpoint.addresses();
     if addresses.is_empty() {
-        errors.push(Error::required(&path, "must contain at least 1 address"));
-    } else if addresses.len() > ADDRESSES_MAX {
-        errors.push(Error::too_many(&path, addresses.len(), ADDRESSES_MAX));
-        return;
+        errors.required(addresses, "must contain at least 1 address");
     }
-    for (i, address) in addresses.iter().filter_map(Value::as_str).enumerate() {
-        let ip: Option<IpAddr> = address.parse().ok();
-        match (kind, ip) {
-            ("IPv4", Some(IpAddr::V6(_)) | None) => {
-                errors.push(Error::invalid(&path, address, "must be an IPv4 address"));
-            }
-            ("IPv6", Some(IpAddr::V4(_)) | None) => {
-                errors.push(Error::invalid(&path, address, "must be an IPv6 address"));
-            }
-            ("FQDN", _) => add_invalid_per_message(
-                errors,
-                &path.index(i),
-                address,
-                names::dns1123_subdomain_errors(address.trim_end_matches('.')),
-            ),
-            _ => {}
-        }
-        if let ("IPv4" | "IPv6", Some(ip)) = (kind, ip) {
-            validate_endpoint_ip(errors, &path.index(i), ip);
-        }
-    }
-    for (key, is_subdomain) in [("nodeName", true), ("hostname", false), ("zone", true)] {
-        let Some(value) = get_non_null(endpoint, key).and_then(Value::as_str) else {
-            continue;
-        };
-        let messages = match key {
-            "zone" => names::label_value_errors(value),
-            _ if is_subdomain => names::dns1123_subdomain_errors(value),
-            _ => names::dns1123_label_errors(value),
-        };
-        add_invalid_per_message(errors, &at.child(key), value, messages);
-    }
-    for (i, zone) in list(endpoint, &["hints", "forZones"]).iter().enumerate() {
-        let name = text(zone, &["name"]);
-        add_invalid_per_message(
-            errors,
-            &at.child("hints").child("forZones").index(i).child("name"),
-            name,
-            names::label_value_errors(name),
-        );
-    }
-}
-
-fn validate_ports(errors: &mut Errors, ports: &[Value]) {
-    if ports.len() > PORTS_MAX {
-        return errors.push(Error::too_many(&Path::new("ports"), ports.len(), PORTS_MAX));
-    }
-    let mut names = HashSet::new();
-    for (i, port) in ports.iter().enumerate() {
-        let at = Path::new("ports").index(i);
-        let name = text(port, &["name"]);
-        add_invalid_per_message(
-            errors,
-            &at.child("name"),
-            name,
-            slice_port_name_errors(name),
-        );
-        if !names.insert(name) {
-            errors.push(Error::duplicate(&at.child("name"), name));
-        }
-        let protocol = text(port, &["protocol"]);
-        if protocol.is_empty() {
-            errors.push(Error::required(&at.child("protocol"), ""));
-        } else if !PROTOCOLS.contains(&protocol) {
-            errors.push(Error::not_supported(
-                &at.child("protocol"),
-                protocol,
-                &PROTOCOLS,
-            ));
-        }
-        if let Some(n) = int(port, &["port"])
-            && !is_valid_port(n)
+    errors.check_items(addresses, ADDRESSES_MAX);
+    for address in addresses.iter() {
+        if kind.is(AddressType::FQDN) {
+            errors.check_required_text(address, domain_name_errors);
+        } else if let Ok(family) = kind.get().parse::<IpFamily>()
+            && let Some(ip) = validate_ip(errors, address)
         {
-            errors.push(Error::invalid(&at.child("port"), n, PORT_RANGE_MESSAGE));
+            if family == IpFamily::V6 {
+                validate_canonical(errors, address, Some(ip));
+            }
+            if ip.family() != family {
+                errors.invalid(
+                    address.reported_as(addresses),
+                    format!("must be an {family} address"),
+                );
+            }
+            validate_endpoint_ip(errors, address);
         }
-        if let Some(app) = get_non_null(port, "appProtocol").and_then(Value::as_str) {
-            add_invalid_per_message(
+    }
+    errors.check_text_if_set(endpoint.node_name(), names::dns1123_subdomain_errors);
+    errors.check_text_if_set(endpoint.hostname(), names::dns1123_label_errors);
+    let (zones, nodes) = (endpoint.hints().for_zones(), endpoint.hints().for_nodes());
+    if errors.check_items(zones, HINTS_MAX) {
+        validate_hints(
+            errors,
+            zones.iter().map(|zone| zone.name()),
+            names::label_value_errors,
+        );
+        if errors.check_items(nodes, HINTS_MAX) {
+            validate_hints(
                 errors,
-                &at.child("appProtocol"),
-                app,
-                names::qualified_name_errors(app),
+                nodes.iter().map(|node| node.name()),
+                names::dns1123_subdomain_errors,
             );
         }
     }
+}
+
+fn validate_ports(errors: &mut Errors, ports: Field<'_, List<EndpointPort>>) {
+    let mut seen = Seen::new();
+    for port in ports.iter() {
+        errors.check_text_unless_empty(port.name(), names::dns1123_label_errors);
+        errors.check_unique(port.name(), &mut seen);
+        errors.check_known(port.protocol());
+        // Upstream accepts any number, but the nodes read ports as 16 bits.
+        if port.port().is_set() {
+            validate_port(errors, port.port());
+        }
+        errors.check_text_if_set(port.app_protocol(), names::qualified_name_errors);
+    }
+}
+
+fn validate_hints<'a>(
+    errors: &mut Errors,
+    hints: impl Iterator<Item = Field<'a, str>>,
+    format: Format,
+) {
+    let mut seen = Seen::new();
+    for name in hints {
+        errors.check_unique(name, &mut seen);
+        errors.check_text(name, format);
+    }
+}
+
+/// The errors of a fully qualified domain name, which may end with a dot.
+fn domain_name_errors(name: &str) -> Vec<String> {
+    let name = name.strip_suffix('.').unwrap_or(name);
+    let mut messages = names::dns1123_subdomain_errors(name);
+    if messages.is_empty() && !name.contains('.') {
+        return vec!["should be a domain with at least two segments separated by dots".into()];
+    }
+    if messages.is_empty() {
+        messages = name
+            .split('.')
+            .flat_map(names::dns1123_label_errors)
+            .collect();
+    }
+    Vec::from_iter((!messages.is_empty()).then(|| messages.join(",")))
 }
 
 #[cfg(test)]
@@ -243,6 +244,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::cases::{assert_create_errors, assert_warnings};
     use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
@@ -282,5 +284,33 @@ mod tests {
             json!({"addressType": "IPv4", "ports": ports}),
         );
         assert_eq!(EndpointSlice.validate(&empty_cluster_context(), &slice), []);
+    }
+
+    #[test]
+    fn rules_follow_upstream() {
+        let kind = &EndpointSlice;
+        let base = defaulted(
+            kind,
+            json!({"addressType": "IPv6", "endpoints": [{"addresses":
+            ["2001:db8::1"]}]}),
+        );
+        let cases = r#"
+            {"addresses": ["2001:DB8::1"]} => ~.addresses[0] Invalid;
+            {"hints": {"forZones": [{"name": "a"}, {"name": "a"}]}} =>
+                ~.hints.forZones[1].name Duplicate;
+            {"hints": {"forNodes": [{"name": "A"}]}} => ~.hints.forNodes[0].name Invalid;
+            {"hints": {"forNodes": [{}, {}, {}, {}, {}, {}, {}, {}, {}]}} =>
+                ~.hints.forNodes TooMany;
+        "#;
+        assert_create_errors(kind, &base, "/endpoints/0", cases);
+        let cases = r#"
+            {"addressType": "FQDN", "endpoints": [{"addresses": ["a"]}]} =>
+                endpoints[0].addresses[0] Invalid;
+        "#;
+        assert_create_errors(kind, &base, "", cases);
+        let cases = r#"
+            {"addressType": "FQDN"} => deprecated;
+        "#;
+        assert_warnings(kind, &base, "", cases);
     }
 }

@@ -1,20 +1,24 @@
-//! The API server's strategy for FlowSchemas: defaults, validation and table columns. No I/O.
+//! The API server's strategy for FlowSchemas: defaults, validation and table columns.
 
 use std::sync::LazyLock;
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
+use kontiki_api::field::Error;
 use kontiki_api::names;
-use kontiki_api::object::{get, int, is_true, list, name, text};
+use kontiki_api::object::name;
 use kontiki_flowcontrol::defaults::FLOW_SCHEMAS;
+use kontiki_model::flowcontrol_v1::{
+    PolicyRulesWithSubjects, ResourcePolicyRule, ServiceAccountSubject, Subject, SubjectKind,
+};
+use kontiki_model::{Enum, Field, List, Report, flowcontrol_v1};
 use serde_json::{Value, json};
 
-use crate::fields::{copy_field_from_old, existing_object_mut, get_non_null};
 use crate::printers::{
-    AGE, Column, NAME, age, field_description, string_column, text_or_none_cell,
+    AGE, Column, NAME, field_description, row_with_name_and_age, string_column, text_or_none_cell,
 };
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid_per_message, not_supported_in_given_order};
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
 
 pub(crate) struct FlowSchema;
 
@@ -54,6 +58,7 @@ const VERBS: [&str; 9] = [
     "update",
     "watch",
 ];
+
 const PRECEDENCE_DEFAULT: i64 = 1000;
 const PRECEDENCE_MAX: i64 = 10000;
 
@@ -74,61 +79,52 @@ impl Strategy for FlowSchema {
     }
 
     fn default(&self, object: &mut Value) {
-        if let Some(spec) = existing_object_mut(object, "spec")
-            && int(spec, &["matchingPrecedence"]).unwrap_or(0) == 0
-        {
-            spec["matchingPrecedence"] = PRECEDENCE_DEFAULT.into();
-        }
+        flowcontrol_v1::FlowSchema::of_mut(object)
+            .spec()
+            .matching_precedence()
+            .default_zero_to(PRECEDENCE_DEFAULT);
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        object["status"] = json!({});
+        flowcontrol_v1::FlowSchema::of_mut(object)
+            .status()
+            .set_json(json!({}));
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("spec");
-        let path = at.child("matchingPrecedence");
-        match int(object, &["spec", "matchingPrecedence"]).unwrap_or(0) {
-            n if n <= 0 => errors.push(Error::invalid(&path, n, "must be a positive value")),
-            n if n > PRECEDENCE_MAX => {
-                let why = format!("must not be greater than {PRECEDENCE_MAX}");
-                errors.push(Error::invalid(&path, n, why));
-            }
-            1 if name(object) != "exempt" => {
-                let why = "only the schema named 'exempt' may have matchingPrecedence 1";
-                errors.push(Error::invalid(&path, 1, why));
-            }
+        let spec = flowcontrol_v1::FlowSchema::of(object).spec();
+        let precedence = spec.matching_precedence();
+        match precedence.get() {
+            ..=0 => errors.invalid(precedence, "must be a positive value"),
+            n if n > PRECEDENCE_MAX => errors.invalid(
+                precedence,
+                format!("must not be greater than {PRECEDENCE_MAX}"),
+            ),
+            1 if name(object) != "exempt" => errors.invalid(
+                precedence,
+                "only the schema named 'exempt' may have matchingPrecedence 1",
+            ),
             _ => {}
         }
-        if let Some(m) = get(object, &["spec"]).and_then(|s| get_non_null(s, "distinguisherMethod"))
+        if let Some(method) = spec.distinguisher_method().present().map(|m| m.type_())
+            && method.variant().is_none()
         {
-            let method = text(m, &["type"]);
-            if !matches!(method, "ByNamespace" | "ByUser") {
-                let path = at.child("distinguisherMethod").child("type");
-                // Upstream prints the value as its Go struct.
-                let go_json = json!({"Type": method});
-                errors.push(not_supported_in_given_order(
-                    &path,
-                    go_json,
-                    &["ByNamespace", "ByUser"],
-                ));
-            }
+            // Upstream prints the value as its Go struct.
+            let go_json = json!({"Type": method.get()});
+            errors.push(Error::not_supported(
+                &method.error_path(),
+                go_json,
+                &["ByNamespace", "ByUser"],
+            ));
         }
-        let level = text(object, &["spec", "priorityLevelConfiguration", "name"]);
-        let path = at.child("priorityLevelConfiguration").child("name");
+        let level = spec.priority_level_configuration().name();
         if level.is_empty() {
-            errors.push(Error::required(&path, "must reference a priority level"));
-        } else {
-            add_invalid_per_message(
-                &mut errors,
-                &path,
-                level,
-                names::dns1123_subdomain_errors(level),
-            );
+            errors.required(level, "must reference a priority level");
         }
-        for (i, r) in list(object, &["spec", "rules"]).iter().enumerate() {
-            validate_rule(&mut errors, &at.child("rules").index(i), r);
+        errors.check_text_unless_empty(level, names::dns1123_subdomain_errors);
+        for rule in spec.rules().iter() {
+            validate_rule(&mut errors, rule);
         }
         super::validate_spec_of_mandatory_object(&mut errors, FLOW_SCHEMAS, object);
         errors
@@ -139,7 +135,9 @@ impl Strategy for FlowSchema {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "status");
+        flowcontrol_v1::FlowSchema::of_mut(new)
+            .status()
+            .copy_from(flowcontrol_v1::FlowSchema::of(old).status());
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -147,194 +145,166 @@ impl Strategy for FlowSchema {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let dangling = list(object, &["status", "conditions"])
+        let schema = flowcontrol_v1::FlowSchema::of(object);
+        let spec = schema.spec();
+        let dangling = schema
+            .status()
+            .conditions()
             .iter()
-            .find(|c| text(c, &["type"]) == "Dangling");
-        vec![
-            name(object).into(),
-            text(object, &["spec", "priorityLevelConfiguration", "name"]).into(),
-            int(object, &["spec", "matchingPrecedence"]).into(),
-            text_or_none_cell(text(object, &["spec", "distinguisherMethod", "type"])),
-            age(object, now),
-            dangling.map_or("?", |c| text(c, &["status"])).into(),
-        ]
+            .find(|c| c.type_().get() == "Dangling");
+        let mut row = row_with_name_and_age(
+            object,
+            now,
+            [
+                spec.priority_level_configuration().name().get().into(),
+                spec.matching_precedence().opt().into(),
+                text_or_none_cell(spec.distinguisher_method().type_().get()),
+            ],
+        );
+        row.push(dangling.map_or("?", |c| c.status().get()).into());
+        row
     }
 }
 
-fn validate_rule(errors: &mut Errors, at: &Path, rule: &Value) {
-    let subjects = list(rule, &["subjects"]);
-    if subjects.is_empty() {
-        let why = "subjects must contain at least one value";
-        errors.push(Error::required(&at.child("subjects"), why));
+fn validate_rule(errors: &mut Errors, rule: Field<'_, PolicyRulesWithSubjects>) {
+    if rule.subjects().is_empty() {
+        errors.required(rule.subjects(), "subjects must contain at least one value");
     }
-    for (i, s) in subjects.iter().enumerate() {
-        validate_subject(errors, &at.child("subjects").index(i), s);
+    for subject in rule.subjects().iter() {
+        validate_subject(errors, subject);
     }
-    let (resources, paths) = (
-        list(rule, &["resourceRules"]),
-        list(rule, &["nonResourceRules"]),
-    );
-    if resources.is_empty() && paths.is_empty() {
+    if rule.resource_rules().is_empty() && rule.non_resource_rules().is_empty() {
         let why = "at least one of resourceRules and nonResourceRules has to be non-empty";
-        errors.push(Error::required(at, why));
+        errors.required(rule, why);
     }
-    for (i, rule) in resources.iter().enumerate() {
-        let at = at.child("resourceRules").index(i);
-        validate_verbs(errors, &at, rule);
-        let groups = ("apiGroups", "api group", "api groups");
-        validate_names(errors, &at, rule, groups);
-        validate_names(errors, &at, rule, ("resources", "resource", "resources"));
-        validate_namespaces(errors, &at, rule);
+    for rule in rule.resource_rules().iter() {
+        validate_verbs(errors, rule.verbs());
+        for (names, noun) in [
+            (rule.api_groups(), "api group"),
+            (rule.resources(), "resource"),
+        ] {
+            if names.is_empty() {
+                errors.required(
+                    names,
+                    format!("resource rules must supply at least one {noun}"),
+                );
+            }
+            check_wildcard(errors, names, noun);
+        }
+        validate_namespaces(errors, rule);
     }
-    for (i, rule) in paths.iter().enumerate() {
-        let at = at.child("nonResourceRules").index(i);
-        validate_verbs(errors, &at, rule);
-        validate_paths(errors, &at.child("nonResourceURLs"), rule);
+    for rule in rule.non_resource_rules().iter() {
+        validate_verbs(errors, rule.verbs());
+        validate_paths(errors, rule.non_resource_urls());
     }
 }
 
 /// Whether a list has the wildcard. If it has other items, too, that is an error.
-fn check_wildcard(errors: &mut Errors, at: &Path, items: &[Value], plural_noun: &str) -> bool {
-    let has_wildcard = items.iter().any(|v| v == "*");
+fn check_wildcard(errors: &mut Errors, items: Field<'_, List<str>>, noun: &str) -> bool {
+    let has_wildcard = items.contains("*");
     if has_wildcard && items.len() > 1 {
-        let why = format!("if '*' is present, must not specify other {plural_noun}");
-        errors.push(Error::invalid(at, items, why));
+        errors.invalid(
+            items,
+            format!("if '*' is present, must not specify other {noun}s"),
+        );
     }
     has_wildcard
 }
 
-fn validate_verbs(errors: &mut Errors, at: &Path, rule: &Value) {
-    let (at, verbs) = (at.child("verbs"), list(rule, &["verbs"]));
+fn validate_verbs(errors: &mut Errors, verbs: Field<'_, List<str>>) {
     if verbs.is_empty() {
-        let why = "verbs must contain at least one value";
-        errors.push(Error::required(&at, why));
-    } else if !check_wildcard(errors, &at, verbs, "verbs")
-        && !verbs.iter().all(|v| VERBS.iter().any(|known| v == known))
+        errors.required(verbs, "verbs must contain at least one value");
+    } else if !check_wildcard(errors, verbs, "verb")
+        && !verbs.texts().all(|verb| VERBS.contains(&verb))
     {
-        errors.push(not_supported_in_given_order(&at, verbs, &VERBS));
+        errors.not_supported(verbs, &VERBS);
     }
 }
 
-fn validate_names(
-    errors: &mut Errors,
-    at: &Path,
-    rule: &Value,
-    (key, singular, plural): (&str, &str, &str),
-) {
-    let (at, names) = (at.child(key), list(rule, &[key]));
-    if names.is_empty() {
-        let why = format!("resource rules must supply at least one {singular}");
-        errors.push(Error::required(&at, why));
-    }
-    check_wildcard(errors, &at, names, plural);
-}
-
-fn validate_namespaces(errors: &mut Errors, at: &Path, rule: &Value) {
-    let (at, namespaces) = (at.child("namespaces"), list(rule, &["namespaces"]));
-    if namespaces.is_empty() && !is_true(rule, &["clusterScope"]) {
+fn validate_namespaces(errors: &mut Errors, rule: Field<'_, ResourcePolicyRule>) {
+    let namespaces = rule.namespaces();
+    if namespaces.is_empty() && !rule.cluster_scope().get() {
         let why = "resource rules that are not cluster scoped must supply at least one namespace";
-        errors.push(Error::required(&at, why));
+        errors.required(namespaces, why);
     }
-    if check_wildcard(errors, &at, namespaces, "namespaces") {
+    if check_wildcard(errors, namespaces, "namespace") {
         return;
     }
-    for (i, namespace) in namespaces.iter().filter_map(Value::as_str).enumerate() {
-        for why in names::dns1123_label_errors(namespace) {
+    for namespace in namespaces.iter() {
+        for why in names::dns1123_label_errors(namespace.get()) {
             let why = format!("each member of this list must be '*' or a DNS-1123 label; {why}");
-            errors.push(Error::invalid(&at.index(i), namespace, why));
+            errors.invalid(namespace, why);
         }
     }
 }
 
-fn validate_paths(errors: &mut Errors, at: &Path, rule: &Value) {
-    let paths = list(rule, &["nonResourceURLs"]);
+fn validate_paths(errors: &mut Errors, paths: Field<'_, List<str>>) {
     if paths.is_empty() {
-        let why = "nonResourceURLs must contain at least one value";
-        errors.push(Error::required(at, why));
+        errors.required(paths, "nonResourceURLs must contain at least one value");
     }
-    if check_wildcard(errors, at, paths, "non-resource URLs") {
+    if check_wildcard(errors, paths, "non-resource URL") {
         return;
     }
-    for (i, path) in paths.iter().filter_map(Value::as_str).enumerate() {
-        let why = if path.is_empty() {
-            "must not be empty"
-        } else if !path.starts_with('/') {
-            "must start with slash"
-        } else if path.contains(' ') {
-            "must not contain white-space"
-        } else if path.contains("//") {
-            "must not contain double slash"
-        } else if path.trim_end_matches("/*").contains('*') || path.ends_with("/*/*") {
-            "wildcard can only do suffix matching"
-        } else {
-            continue;
+    for field in paths.iter() {
+        let why = match field.get() {
+            "" => "must not be empty",
+            path if !path.starts_with('/') => "must start with slash",
+            path if path.contains(' ') => "must not contain white-space",
+            path if path.contains("//") => "must not contain double slash",
+            path if path.strip_suffix("/*").unwrap_or(path).contains('*') => {
+                "wildcard can only do suffix matching"
+            }
+            _ => continue,
         };
-        errors.push(Error::invalid(&at.index(i), path, why));
+        errors.invalid(field, why);
     }
 }
 
-const SUBJECTS: [(&str, &str); 3] = [
-    ("ServiceAccount", "serviceAccount"),
-    ("User", "user"),
-    ("Group", "group"),
-];
-
-fn validate_subject(errors: &mut Errors, at: &Path, entry: &Value) {
-    let kind = text(entry, &["kind"]);
-    let Some((_, key)) = SUBJECTS.iter().find(|(k, _)| *k == kind) else {
-        let known = ["Group", "ServiceAccount", "User"];
-        errors.push(not_supported_in_given_order(
-            &at.child("kind"),
-            kind,
-            &known,
-        ));
+fn validate_subject(errors: &mut Errors, subject: Field<'_, Subject>) {
+    let Some(kind) = errors.check_known(subject.kind()) else {
         return;
     };
-    let path = at.child(key);
-    match get_non_null(entry, key) {
-        None => {
-            let why = format!("{key} is required when subject kind is '{kind}'");
-            errors.push(Error::required(&path, why));
-        }
-        Some(subject) => {
-            let name = text(subject, &["name"]);
-            if name.is_empty() {
-                errors.push(Error::required(&path.child("name"), ""));
+    for (other, key, field) in [
+        (
+            SubjectKind::ServiceAccount,
+            "serviceAccount",
+            subject.service_account().cast(),
+        ),
+        (SubjectKind::User, "user", subject.user()),
+        (SubjectKind::Group, "group", subject.group().cast()),
+    ] {
+        let name = SubjectKind::as_str(other);
+        match (other == kind, field.is_set()) {
+            (true, true) => {
+                errors.check_not_empty(field.name());
+                if kind == SubjectKind::ServiceAccount {
+                    validate_service_account(errors, field.cast());
+                }
             }
-            if kind == "ServiceAccount" {
-                validate_service_account(errors, &path, name, text(subject, &["namespace"]));
-            }
-        }
-    }
-    for (other, key) in SUBJECTS.iter().filter(|(k, _)| *k != kind) {
-        if get_non_null(entry, key).is_some() {
-            let why = format!("{key} is forbidden when subject kind is not '{other}'");
-            errors.push(Error::forbidden(&at.child(key), why));
+            (true, false) => errors.required(
+                field,
+                format!("{key} is required when subject kind is '{name}'"),
+            ),
+            (false, true) => errors.forbidden(
+                field,
+                format!("{key} is forbidden when subject kind is not '{name}'"),
+            ),
+            (false, false) => {}
         }
     }
 }
 
-fn validate_service_account(errors: &mut Errors, at: &Path, name: &str, namespace: &str) {
-    if !matches!(name, "" | "*") {
-        add_invalid_per_message(
-            errors,
-            &at.child("name"),
-            name,
-            names::dns1123_subdomain_errors(name),
+fn validate_service_account(errors: &mut Errors, account: Field<'_, ServiceAccountSubject>) {
+    if account.name().get() != "*" {
+        errors.check_text_unless_empty(account.name(), names::dns1123_subdomain_errors);
+    }
+    if account.namespace().is_empty() {
+        errors.required(
+            account.namespace(),
+            "must specify namespace for service account",
         );
     }
-    let at = at.child("namespace");
-    if namespace.is_empty() {
-        let why = "must specify namespace for service account";
-        errors.push(Error::required(&at, why));
-    } else {
-        add_invalid_per_message(
-            errors,
-            &at,
-            namespace,
-            names::dns1123_label_errors(namespace),
-        );
-    }
+    errors.check_text_unless_empty(account.namespace(), names::dns1123_label_errors);
 }
 
 #[cfg(test)]

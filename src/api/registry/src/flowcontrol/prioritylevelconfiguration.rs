@@ -1,23 +1,24 @@
 //! The API server's strategy for PriorityLevelConfigurations: defaults, validation and table
-//! columns. No I/O.
+//! columns.
 
 use std::sync::LazyLock;
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, int, name, text};
+use kontiki_api::object::name;
 use kontiki_flowcontrol::defaults::PRIORITY_LEVELS;
+use kontiki_model::flowcontrol_v1::{
+    LimitResponseType, LimitedPriorityLevelConfiguration, PriorityLevelConfiguration as Level,
+    PriorityLevelEnablement, QueuingConfiguration,
+};
+use kontiki_model::{Field, Report};
 use serde_json::{Value, json};
 
-use crate::fields::{
-    copy_field_from_old, default_if_unset_or_zero, existing_object_mut, get_non_null,
-    set_default_value,
-};
 use crate::printers::{
     AGE, Column, NAME, field_description, row_with_name_and_age, string_column, text_or_none_cell,
 };
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, not_supported_in_given_order};
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
 
 pub(crate) struct PriorityLevelConfiguration;
 
@@ -51,7 +52,7 @@ const QUEUES_DEFAULT: i64 = 64;
 const QUEUES_MAX: i64 = 10_000_000;
 const HAND_SIZE_DEFAULT: i64 = 8;
 const QUEUE_LENGTH_DEFAULT: i64 = 50;
-const SHARES_FIELD: &str = "nominalConcurrencyShares";
+
 const NOT_NEGATIVE: &str = "must be a non-negative integer";
 /// The bits of a flow's hash that select its queues.
 const HASH_BITS: u32 = 60;
@@ -77,87 +78,62 @@ impl Strategy for PriorityLevelConfiguration {
     }
 
     fn default(&self, object: &mut Value) {
-        let Some(spec) = existing_object_mut(object, "spec") else {
-            return;
-        };
-        if let Some(e) = existing_object_mut(spec, "exempt") {
-            default_if_unset_or_zero(e, "nominalConcurrencyShares", 0);
-            default_if_unset_or_zero(e, "lendablePercent", 0);
+        let mut level = Level::of_mut(object);
+        let mut spec = level.spec();
+        if let Some(mut exempt) = spec.exempt().present() {
+            exempt.nominal_concurrency_shares().default_to(0);
+            exempt.lendable_percent().default_to(0);
         }
-        let Some(limited) = existing_object_mut(spec, "limited") else {
+        let Some(mut limited) = spec.limited().present() else {
             return;
         };
         // 0 is valid, too: the level then has no seats (concurrent requests) of its own.
-        set_default_value(limited, "nominalConcurrencyShares", SHARES_DEFAULT);
-        default_if_unset_or_zero(limited, "lendablePercent", 0);
-        if let Some(queuing) = existing_object_mut(limited, "limitResponse")
-            .and_then(|r| existing_object_mut(r, "queuing"))
-        {
-            for (key, n) in [
-                ("queues", QUEUES_DEFAULT),
-                ("handSize", HAND_SIZE_DEFAULT),
-                ("queueLengthLimit", QUEUE_LENGTH_DEFAULT),
-            ] {
-                if int(queuing, &[key]).unwrap_or(0) == 0 {
-                    queuing[key] = n.into();
-                }
-            }
+        limited
+            .nominal_concurrency_shares()
+            .default_to(SHARES_DEFAULT);
+        limited.lendable_percent().default_to(0);
+        if let Some(mut queuing) = limited.limit_response().queuing().present() {
+            queuing.queues().default_zero_to(QUEUES_DEFAULT);
+            queuing.hand_size().default_zero_to(HAND_SIZE_DEFAULT);
+            queuing
+                .queue_length_limit()
+                .default_zero_to(QUEUE_LENGTH_DEFAULT);
         }
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        object["status"] = json!({});
+        Level::of_mut(object).status().set_json(json!({}));
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        if get(
-            object,
-            &["metadata", "annotations", PRESERVE_ZERO_SHARES_ANNOTATION],
-        )
-        .is_some()
-        {
-            let path = Path::new("metadata").child("annotations");
+        let annotations = Level::of(object).metadata().annotations();
+        if annotations.entry(PRESERVE_ZERO_SHARES_ANNOTATION).is_set() {
             let why = format!("annotation '{PRESERVE_ZERO_SHARES_ANNOTATION}' is forbidden");
-            errors.push(Error::forbidden(&path, why));
+            errors.forbidden(annotations, why);
         }
-        let at = Path::new("spec");
-        let kind = text(object, &["spec", "type"]);
-        if (name(object) == EXEMPT) != (kind == "Exempt") {
-            let why = "must be 'Exempt' if and only if `name` is 'exempt'";
-            errors.push(Error::invalid(&at.child("type"), kind, why));
+        let spec = Level::of(object).spec();
+        if (name(object) == EXEMPT) != spec.type_().is(PriorityLevelEnablement::Exempt) {
+            errors.invalid(
+                spec.type_(),
+                "must be 'Exempt' if and only if `name` is 'exempt'",
+            );
         }
-        let part = |key| get(object, &["spec"]).and_then(|s| get_non_null(s, key));
-        match kind {
-            "Exempt" => {
-                if part("limited").is_some() {
-                    let why = "must be nil if the type is not Limited";
-                    errors.push(Error::forbidden(&at.child("limited"), why));
+        match errors.check_known(spec.type_()) {
+            Some(PriorityLevelEnablement::Exempt) => {
+                if spec.limited().is_set() {
+                    errors.forbidden(spec.limited(), "must be nil if the type is not Limited");
                 }
-                if let Some(e) = part("exempt") {
-                    let at = at.child("exempt");
-                    super::validate_minimum(&mut errors, &at, e, SHARES_FIELD, 0, NOT_NEGATIVE);
-                    validate_lendable(&mut errors, &at, e);
-                }
+                errors.check_minimum(spec.exempt().nominal_concurrency_shares(), 0, NOT_NEGATIVE);
+                validate_lendable(&mut errors, spec.exempt().lendable_percent());
             }
-            "Limited" => {
-                if part("exempt").is_some() {
-                    let why = "must be nil if the type is Limited";
-                    errors.push(Error::forbidden(&at.child("exempt"), why));
+            Some(PriorityLevelEnablement::Limited) => {
+                if spec.exempt().is_set() {
+                    errors.forbidden(spec.exempt(), "must be nil if the type is Limited");
                 }
-                match part("limited") {
-                    Some(l) => validate_limited(&mut errors, &at.child("limited"), l),
-                    None => errors.push(Error::required(
-                        &at.child("limited"),
-                        "must not be empty when type is Limited",
-                    )),
-                }
+                validate_limited(&mut errors, spec.limited());
             }
-            other => errors.push(not_supported_in_given_order(
-                &at.child("type"),
-                other,
-                &["Exempt", "Limited"],
-            )),
+            None => {}
         }
         super::validate_spec_of_mandatory_object(&mut errors, PRIORITY_LEVELS, object);
         errors
@@ -168,7 +144,9 @@ impl Strategy for PriorityLevelConfiguration {
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "status");
+        Level::of_mut(new)
+            .status()
+            .copy_from(Level::of(old).status());
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -176,90 +154,89 @@ impl Strategy for PriorityLevelConfiguration {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let number = |path: &[&str]| {
-            get(object, path)
-                .cloned()
-                .unwrap_or_else(|| text_or_none_cell(""))
-        };
-        let shares = [
-            number(&["spec", "limited", "nominalConcurrencyShares"]),
-            number(&["spec", "exempt", "nominalConcurrencyShares"]),
-        ];
-        let shares = shares.into_iter().find(Value::is_number);
-        let queuing = |key| number(&["spec", "limited", "limitResponse", "queuing", key]);
+        let spec = Level::of(object).spec();
+        let queuing = spec.limited().limit_response().queuing();
+        let shares = spec
+            .limited()
+            .nominal_concurrency_shares()
+            .opt()
+            .or(spec.exempt().nominal_concurrency_shares().opt());
+        let cell = |number: Option<i64>| number.map_or_else(|| text_or_none_cell(""), Value::from);
         row_with_name_and_age(
             object,
             now,
             [
-                text(object, &["spec", "type"]).into(),
-                shares.unwrap_or_else(|| text_or_none_cell("")),
-                queuing("queues"),
-                queuing("handSize"),
-                queuing("queueLengthLimit"),
+                spec.type_().get().into(),
+                cell(shares),
+                cell(queuing.queues().opt()),
+                cell(queuing.hand_size().opt()),
+                cell(queuing.queue_length_limit().opt()),
             ],
         )
     }
 }
 
-fn validate_lendable(errors: &mut Errors, at: &Path, v: &Value) {
-    if let Some(p) = int(v, &["lendablePercent"]).filter(|p| !(0..=100).contains(p)) {
-        let why = "must be between 0 and 100, inclusive";
-        errors.push(Error::invalid(&at.child("lendablePercent"), p, why));
+fn validate_lendable(errors: &mut Errors, percent: Field<'_, i64>) {
+    if !(0..=100).contains(&percent.get()) {
+        errors.invalid(percent, "must be between 0 and 100, inclusive");
     }
 }
 
-fn validate_limited(errors: &mut Errors, at: &Path, limited: &Value) {
-    super::validate_minimum(errors, at, limited, SHARES_FIELD, 0, NOT_NEGATIVE);
-    validate_limit_response(errors, &at.child("limitResponse"), limited);
-    validate_lendable(errors, at, limited);
-    let why = "if specified, must be a non-negative integer";
-    super::validate_minimum(errors, at, limited, "borrowingLimitPercent", 0, why);
-}
-
-fn validate_limit_response(errors: &mut Errors, at: &Path, limited: &Value) {
-    let response = limited.get("limitResponse").unwrap_or(&Value::Null);
-    let queuing = get_non_null(response, "queuing");
-    match text(response, &["type"]) {
-        "Reject" if queuing.is_some() => {
-            let why = "must be nil if limited.limitResponse.type is not Limited";
-            errors.push(Error::forbidden(&at.child("queuing"), why));
-        }
-        "Reject" => {}
-        "Queue" => match queuing {
-            Some(q) => validate_queuing(errors, &at.child("queuing"), q),
-            None => errors.push(Error::required(
-                &at.child("queuing"),
-                "must not be empty if limited.limitResponse.type is Limited",
-            )),
-        },
-        other => errors.push(not_supported_in_given_order(
-            &at.child("type"),
-            other,
-            &["Queue", "Reject"],
-        )),
+fn validate_limited(errors: &mut Errors, limited: Field<'_, LimitedPriorityLevelConfiguration>) {
+    if !limited.is_set() {
+        return errors.required(limited, "must not be empty when type is Limited");
     }
-}
-
-fn validate_queuing(errors: &mut Errors, at: &Path, queuing: &Value) {
-    for key in ["queueLengthLimit", "queues", "handSize"] {
-        super::validate_minimum(errors, at, queuing, key, 1, POSITIVE_MESSAGE);
+    errors.check_minimum(limited.nominal_concurrency_shares(), 0, NOT_NEGATIVE);
+    let queuing = limited.limit_response().queuing();
+    match (
+        errors.check_known(limited.limit_response().type_()),
+        queuing.is_set(),
+    ) {
+        (Some(LimitResponseType::Reject), true) => errors.forbidden(
+            queuing,
+            "must be nil if limited.limitResponse.type is not Limited",
+        ),
+        (Some(LimitResponseType::Queue), false) => errors.required(
+            queuing,
+            "must not be empty if limited.limitResponse.type is Limited",
+        ),
+        (Some(LimitResponseType::Queue), true) => validate_queuing(errors, queuing),
+        _ => {}
     }
-    let (queues, hand_size) = (
-        int(queuing, &["queues"]).unwrap_or(0),
-        int(queuing, &["handSize"]).unwrap_or(0),
+    validate_lendable(errors, limited.lendable_percent());
+    errors.check_minimum(
+        limited.borrowing_limit_percent(),
+        0,
+        "if specified, must be a non-negative integer",
     );
-    if queues > QUEUES_MAX {
-        let why = format!("must not be greater than {QUEUES_MAX}");
-        errors.push(Error::invalid(&at.child("queues"), queues, why));
+}
+
+fn validate_queuing(errors: &mut Errors, queuing: Field<'_, QueuingConfiguration>) {
+    for number in [
+        queuing.queue_length_limit(),
+        queuing.queues(),
+        queuing.hand_size(),
+    ] {
+        errors.check_minimum(number, 1, POSITIVE_MESSAGE);
     }
-    if hand_size > queues {
-        let why = format!("should not be greater than queues ({queues})");
-        errors.push(Error::invalid(&at.child("handSize"), hand_size, why));
+    let (queues, hand_size) = (queuing.queues().get(), queuing.hand_size().get());
+    if queues > QUEUES_MAX {
+        errors.invalid(
+            queuing.queues(),
+            format!("must not be greater than {QUEUES_MAX}"),
+        );
+    }
+    if hand_size > queues.max(0) {
+        errors.invalid(
+            queuing.hand_size(),
+            format!("should not be greater than queues ({queues})"),
+        );
     } else if hand_size > 0 && !has_enough_entropy(queues, hand_size) {
         let why = format!(
-            "required entropy bits of deckSize {queues} and handSize {hand_size} should not be greater than {HASH_BITS}"
+            "required entropy bits of deckSize {queues} and handSize {hand_size} should not be \
+             greater than {HASH_BITS}"
         );
-        errors.push(Error::invalid(&at.child("handSize"), hand_size, why));
+        errors.invalid(queuing.hand_size(), why);
     }
 }
 

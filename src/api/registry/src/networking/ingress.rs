@@ -1,18 +1,22 @@
-//! The API server's strategy for Ingresses: validation, warnings and table columns. No I/O.
+//! The API server's strategy for Ingresses: validation, warnings and table columns.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
-use kontiki_api::object::{get, int, list, map_mut, name, text};
 use kontiki_api::well_known::INGRESS_CLASS_ANNOTATION;
+use kontiki_model::core_v1::TypedLocalObjectReference;
+use kontiki_model::networking_v1::{
+    HTTPIngressPath, IngressBackend, IngressRule, IngressSpec, PathType,
+};
+use kontiki_model::{Field, Report, networking_v1};
 use serde_json::{Value, json};
 
-use crate::fields::{copy_field_from_old, get_non_null};
-use crate::printers::{AGE, Column, NAME, age, string_column, text_or_none_cell};
+use crate::printers::cells::joined;
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, text_or_none_cell};
 use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
-use crate::validation::{
-    Errors, PORT_RANGE_MESSAGE, add_invalid_per_message, is_valid_port, port_name_errors,
-};
+use crate::validation::checks::Checks;
+use crate::validation::network::{parse_legacy_ip, validate_hostname, validate_ip, validate_port};
+use crate::validation::{Errors, port_name_errors};
 
 pub(crate) struct Ingress;
 
@@ -34,7 +38,6 @@ static COLUMNS: [Column; 6] = [
     AGE,
 ];
 
-const PATH_TYPES: [&str; 3] = ["Exact", "ImplementationSpecific", "Prefix"];
 /// The number of hosts in a table row.
 const HOSTS_SHOWN_MAX: usize = 3;
 
@@ -50,29 +53,34 @@ impl Strategy for Ingress {
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        map_mut(object, &[]).insert("status".into(), json!({"loadBalancer": {}}));
+        networking_v1::Ingress::of_mut(object)
+            .status()
+            .set_json(json!({"loadBalancer": {}}));
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
-        let mut errors = validate_spec(object);
-        if let Some(annotation) = get(
-            object,
-            &["metadata", "annotations", INGRESS_CLASS_ANNOTATION],
-        ) && get(object, &["spec", "ingressClassName"]).is_some_and(|class| class != annotation)
+        let ingress = networking_v1::Ingress::of(object);
+        let mut errors = validate_spec(ingress.spec());
+        if let (Some(annotation), Some(class)) = (
+            class_annotation(ingress),
+            ingress.spec().ingress_class_name().opt(),
+        ) && annotation != class
         {
             let at = Path::new("annotations").child(INGRESS_CLASS_ANNOTATION);
             let why = "must match `ingressClassName` when both are specified";
-            errors.push(Error::invalid(&at, annotation.clone(), why));
+            errors.push(Error::invalid(&at, annotation, why));
         }
         errors
     }
 
     fn validate_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
-        validate_spec(new)
+        validate_spec(networking_v1::Ingress::of(new).spec())
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "status");
+        networking_v1::Ingress::of_mut(new)
+            .status()
+            .copy_from(networking_v1::Ingress::of(old).status());
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
@@ -81,21 +89,26 @@ impl Strategy for Ingress {
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("status").child("loadBalancer").child("ingress");
-        for (i, e) in list(new, &["status", "loadBalancer", "ingress"])
+        for point in networking_v1::Ingress::of(new)
+            .status()
+            .load_balancer()
+            .ingress()
             .iter()
-            .enumerate()
         {
-            crate::core::service::validate_load_balancer_ingress(&mut errors, &at.index(i), e);
+            if !point.ip().is_empty() {
+                validate_ip(&mut errors, point.ip());
+            }
+            validate_hostname(&mut errors, point.hostname());
         }
         errors
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        let has_annotation =
-            get(new, &["metadata", "annotations", INGRESS_CLASS_ANNOTATION]).is_some();
-        let has_class = get(new, &["spec", "ingressClassName"]).is_some();
-        if old.is_some() || has_class || !has_annotation {
+        let ingress = networking_v1::Ingress::of(new);
+        if old.is_some()
+            || ingress.spec().ingress_class_name().is_set()
+            || class_annotation(ingress).is_none()
+        {
             return Vec::new();
         }
         vec![format!(
@@ -108,248 +121,173 @@ impl Strategy for Ingress {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let class = match text(object, &["spec", "ingressClassName"]) {
-            "" => text(
-                object,
-                &["metadata", "annotations", INGRESS_CLASS_ANNOTATION],
-            ),
-            c => c,
+        let ingress = networking_v1::Ingress::of(object);
+        let spec = ingress.spec();
+        let class = match spec.ingress_class_name().get() {
+            "" => class_annotation(ingress).unwrap_or_default(),
+            class => class,
         };
-        let addresses = list(object, &["status", "loadBalancer", "ingress"])
-            .iter()
-            .map(|i| match text(i, &["ip"]) {
-                "" => text(i, &["hostname"]),
-                ip => ip,
-            });
-        let addresses: Vec<&str> = addresses.filter(|a| !a.is_empty()).collect();
-        let ports = if list(object, &["spec", "tls"]).is_empty() {
+        let addresses =
+            ingress
+                .status()
+                .load_balancer()
+                .ingress()
+                .iter()
+                .map(|i| match i.ip().get() {
+                    "" => i.hostname().get(),
+                    ip => ip,
+                });
+        let ports = if spec.tls().is_empty() {
             "80"
         } else {
             "80, 443"
         };
-        vec![
-            name(object).into(),
-            text_or_none_cell(class),
-            hosts_cell(object).into(),
-            addresses.join(",").into(),
-            ports.into(),
-            age(object, now),
-        ]
+        row_with_name_and_age(
+            object,
+            now,
+            [
+                text_or_none_cell(class),
+                hosts_cell(spec).into(),
+                joined(addresses.filter(|a| !a.is_empty())).into(),
+                ports.into(),
+            ],
+        )
     }
 }
 
-fn hosts_cell(object: &Value) -> String {
-    let host_names: Vec<&str> = list(object, &["spec", "rules"])
+fn hosts_cell(spec: Field<'_, IngressSpec>) -> String {
+    let mut hosts = spec
+        .rules()
         .iter()
-        .map(|r| text(r, &["host"]))
-        .filter(|h| !h.is_empty())
-        .collect();
-    match host_names.len() {
-        0 => "*".into(),
-        n if n > HOSTS_SHOWN_MAX => {
-            format!(
-                "{} + {} more...",
-                host_names[..HOSTS_SHOWN_MAX].join(","),
-                n - HOSTS_SHOWN_MAX
-            )
-        }
-        _ => host_names.join(","),
+        .map(|r| r.host().get())
+        .filter(|h| !h.is_empty());
+    let shown = joined(hosts.by_ref().take(HOSTS_SHOWN_MAX));
+    match hosts.count() {
+        0 if shown.is_empty() => "*".into(),
+        0 => shown,
+        more => format!("{shown} + {more} more..."),
     }
 }
 
-fn validate_spec(object: &Value) -> Errors {
+fn validate_spec(spec: Field<'_, IngressSpec>) -> Errors {
     let mut errors = Errors::new();
-    let at = Path::new("spec");
-    let spec = object.get("spec").unwrap_or(&Value::Null);
-    let (rules, default) = (list(spec, &["rules"]), get_non_null(spec, "defaultBackend"));
-    if rules.is_empty() && default.is_none() {
-        errors.push(Error::invalid(
-            &at,
-            Value::Null,
+    if spec.default_backend().is_set() {
+        validate_backend(&mut errors, spec.default_backend());
+    } else if spec.rules().is_empty() {
+        errors.invalid(
+            spec.rules().reported_as(spec),
             "either `defaultBackend` or `rules` must be specified",
-        ));
-    }
-    if let Some(b) = default {
-        validate_backend(&mut errors, &at.child("defaultBackend"), b);
-    }
-    for (i, r) in rules.iter().enumerate() {
-        validate_rule(&mut errors, &at.child("rules").index(i), r);
-    }
-    for (i, t) in list(spec, &["tls"]).iter().enumerate() {
-        for (j, h) in list(t, &["hosts"])
-            .iter()
-            .filter_map(Value::as_str)
-            .enumerate()
-        {
-            validate_host(
-                &mut errors,
-                &at.child("tls").index(i).child("hosts").index(j),
-                h,
-                true,
-            );
-        }
-    }
-    let class = text(spec, &["ingressClassName"]);
-    if !class.is_empty() {
-        add_invalid_per_message(
-            &mut errors,
-            &at.child("ingressClassName"),
-            class,
-            names::dns1123_subdomain_errors(class),
         );
     }
+    for rule in spec.rules().iter() {
+        validate_rule(&mut errors, rule);
+    }
+    for tls in spec.tls().iter() {
+        for host in tls.hosts().iter() {
+            errors.check_text(host, host_errors);
+        }
+        errors.check_text_unless_empty(tls.secret_name(), names::dns1123_subdomain_errors);
+    }
+    errors.check_text_if_set(spec.ingress_class_name(), names::dns1123_subdomain_errors);
     errors
 }
 
-/// Validates a DNS name. With `allows_wildcard`, it may start with `*.`.
-fn validate_host(errors: &mut Errors, at: &Path, host: &str, allows_wildcard: bool) {
-    if host.parse::<std::net::IpAddr>().is_ok() {
-        return errors.push(Error::invalid(
-            at,
-            host,
-            "must be a DNS name, not an IP address",
-        ));
+fn validate_rule(errors: &mut Errors, rule: Field<'_, IngressRule>) {
+    if parse_legacy_ip(rule.host().get()).is_some() {
+        errors.invalid(rule.host(), "must be a DNS name, not an IP address");
     }
-    let domain = if allows_wildcard {
-        host.strip_prefix("*.").unwrap_or(host)
-    } else {
-        host
-    };
-    add_invalid_per_message(errors, at, host, names::dns1123_subdomain_errors(domain));
-}
-
-fn validate_rule(errors: &mut Errors, at: &Path, rule: &Value) {
-    let host = text(rule, &["host"]);
-    if !host.is_empty() {
-        validate_host(errors, &at.child("host"), host, true);
+    errors.check_text_unless_empty(rule.host(), host_errors);
+    let paths = rule.http().paths();
+    if rule.http().is_set() && paths.is_empty() {
+        errors.required(paths, "");
     }
-    let Some(http) = get_non_null(rule, "http") else {
-        return;
-    };
-    let paths = list(http, &["paths"]);
-    let at = at.child("http").child("paths");
-    if paths.is_empty() {
-        errors.push(Error::required(&at, ""));
-    }
-    for (i, p) in paths.iter().enumerate() {
-        validate_path(errors, &at.index(i), p);
+    for path in paths.iter() {
+        validate_path(errors, path);
     }
 }
 
-fn validate_path(errors: &mut Errors, at: &Path, http_path: &Value) {
-    let (kind, value) = (
-        get_non_null(http_path, "pathType").and_then(Value::as_str),
-        text(http_path, &["path"]),
-    );
-    match kind {
-        None => errors.push(Error::required(
-            &at.child("pathType"),
-            "pathType must be specified",
-        )),
-        Some("Exact" | "Prefix") => {
-            if !value.starts_with('/') {
-                errors.push(Error::invalid(
-                    &at.child("path"),
-                    value,
-                    "must be an absolute path",
-                ));
-            }
-            for part in ["//", "/./", "/../", "%2f", "%2F"]
-                .iter()
-                .filter(|s| value.contains(**s))
-            {
-                errors.push(Error::invalid(
-                    &at.child("path"),
-                    value,
-                    format!("must not contain '{part}'"),
-                ));
+fn validate_path(errors: &mut Errors, http_path: Field<'_, HTTPIngressPath>) {
+    if !http_path.path_type().is_set() {
+        return errors.required(http_path.path_type(), "pathType must be specified");
+    }
+    let path = http_path.path();
+    let kind = errors.check_known(http_path.path_type());
+    let is_strict = matches!(kind, Some(PathType::Exact | PathType::Prefix));
+    if kind.is_some() && (is_strict || !path.is_empty()) && !path.get().starts_with('/') {
+        errors.invalid(path, "must be an absolute path");
+    }
+    if is_strict {
+        for part in ["//", "/./", "/../", "%2f", "%2F"] {
+            if path.get().contains(part) {
+                errors.invalid(path, format!("must not contain '{part}'"));
             }
         }
-        Some("ImplementationSpecific") => {
-            if !value.is_empty() && !value.starts_with('/') {
-                errors.push(Error::invalid(
-                    &at.child("path"),
-                    value,
-                    "must be an absolute path",
-                ));
+        for end in ["/..", "/."] {
+            if path.get().ends_with(end) {
+                errors.invalid(path, format!("cannot end with '{end}'"));
             }
         }
-        Some(other) => errors.push(Error::not_supported(
-            &at.child("pathType"),
-            other,
-            &PATH_TYPES,
-        )),
     }
-    validate_backend(
-        errors,
-        &at.child("backend"),
-        http_path.get("backend").unwrap_or(&Value::Null),
-    );
+    validate_backend(errors, http_path.backend());
 }
 
-fn validate_backend(errors: &mut Errors, at: &Path, backend: &Value) {
-    let (service, resource) = (
-        get_non_null(backend, "service"),
-        get_non_null(backend, "resource"),
-    );
-    match (service, resource) {
-        (Some(_), Some(_)) => {
-            errors.push(Error::invalid(
-                at,
+fn validate_backend(errors: &mut Errors, backend: Field<'_, IngressBackend>) {
+    let service = backend.service();
+    match (service.is_set(), backend.resource().is_set()) {
+        (true, true) => {
+            return errors.invalid_showing(
+                backend,
                 "",
                 "cannot set both resource and service backends",
-            ));
+            );
         }
-        (None, None) => errors.push(Error::required(
-            at,
-            "resource or service backend is required",
-        )),
-        (None, Some(r)) => {
-            for key in ["kind", "name"] {
-                if text(r, &[key]).is_empty() {
-                    errors.push(Error::required(&at.child("resource").child(key), ""));
-                }
-            }
+        (false, false) => {
+            return errors.invalid_showing(backend, "", "resource or service backend is required");
         }
-        (Some(s), None) => {
-            let path = at.child("service");
-            match text(s, &["name"]) {
-                "" => errors.push(Error::required(&path.child("name"), "")),
-                n => add_invalid_per_message(
-                    errors,
-                    &path.child("name"),
-                    n,
-                    names::dns1123_label_errors(n),
-                ),
-            }
-            let port = get(s, &["port"]).unwrap_or(&Value::Null);
-            match (
-                text(port, &["name"]),
-                int(port, &["number"]).unwrap_or_default(),
-            ) {
-                ("", 0) => errors.push(Error::required(at, "port name or number is required")),
-                ("", n) if !is_valid_port(n) => {
-                    errors.push(Error::invalid(
-                        &path.child("port").child("number"),
-                        n,
-                        PORT_RANGE_MESSAGE,
-                    ));
-                }
-                ("", _) => {}
-                (n, 0) => add_invalid_per_message(
-                    errors,
-                    &path.child("port").child("name"),
-                    n,
-                    port_name_errors(n),
-                ),
-                _ => errors.push(Error::invalid(
-                    at,
-                    "",
-                    "cannot set both port name & port number",
-                )),
-            }
-        }
+        (false, true) => return validate_reference(errors, backend.resource()),
+        (true, false) => errors.check_required_text(service.name(), names::dns1123_label_errors),
     }
+    let port = service.port();
+    match (port.name().get(), port.number().get()) {
+        ("", 0) => errors.required(backend, "port name or number is required"),
+        ("", _) => validate_port(errors, port.number()),
+        (_, 0) => errors.check_text(port.name(), port_name_errors),
+        _ => errors.invalid_showing(backend, "", "cannot set both port name & port number"),
+    }
+}
+
+fn class_annotation(ingress: Field<'_, networking_v1::Ingress>) -> Option<&str> {
+    ingress
+        .metadata()
+        .annotations()
+        .entry(INGRESS_CLASS_ANNOTATION)
+        .opt()
+}
+
+/// The errors of a DNS name, which may start with `*.`.
+fn host_errors(host: &str) -> Vec<String> {
+    if !host.contains('*') {
+        return names::dns1123_subdomain_errors(host);
+    }
+    if host.starts_with("*.")
+        && names::dns1123_subdomain_errors(&host.replacen('*', "a", 1)).is_empty()
+    {
+        return Vec::new();
+    }
+    let why = "a wildcard DNS-1123 subdomain must start with '*.', followed by a valid DNS \
+        subdomain, which must consist of lower case alphanumeric characters, '-' or '.' and end \
+        with an alphanumeric character";
+    let pattern = r"\*\.[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*";
+    vec![names::regex_error(why, pattern, &["*.example.com"])]
+}
+
+pub(super) fn validate_reference(
+    errors: &mut Errors,
+    reference: Field<'_, TypedLocalObjectReference>,
+) {
+    errors.check_text_if_set(reference.api_group(), names::dns1123_subdomain_errors);
+    errors.check_required_text(reference.kind(), names::path_segment_errors);
+    errors.check_required_text(reference.name(), names::path_segment_errors);
 }
 
 #[cfg(test)]

@@ -1,15 +1,15 @@
-//! The API server's strategy for IngressClasses: defaults, validation and table columns. No I/O.
+//! The API server's strategy for IngressClasses: defaults, validation and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
-use kontiki_api::object::{get, text};
+use kontiki_model::{Report, networking_v1};
 use serde_json::Value;
 
-use crate::fields::{default_if_empty, existing_object_mut, get_non_null};
+use super::ingress::validate_reference;
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, text_or_none_cell};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid_per_message, validate_immutable};
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
 
 pub(crate) struct IngressClass;
 
@@ -28,6 +28,8 @@ static COLUMNS: [Column; 4] = [
 
 const SCOPES: [&str; 2] = ["Cluster", "Namespace"];
 
+const CONTROLLER_BYTES_MAX: usize = 250;
+
 impl Strategy for IngressClass {
     fn options(&self) -> KindOptions {
         KindOptions {
@@ -39,72 +41,43 @@ impl Strategy for IngressClass {
     }
 
     fn default(&self, object: &mut Value) {
-        if let Some(p) =
-            existing_object_mut(object, "spec").and_then(|s| existing_object_mut(s, "parameters"))
+        if let Some(mut parameters) = networking_v1::IngressClass::of_mut(object)
+            .spec()
+            .parameters()
+            .present()
         {
-            default_if_empty(p, "scope", "Cluster");
+            parameters.scope().default_to("Cluster");
         }
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("spec");
-        let controller = text(object, &["spec", "controller"]);
-        match controller {
-            "" => errors.push(Error::required(&at.child("controller"), "")),
-            c if !c.contains('/') => {
-                let why = "must be a domain-prefixed path (such as \"acme.io/foo\")";
-                errors.push(Error::invalid(&at.child("controller"), c, why));
-            }
-            c => {
-                let domain = c.split('/').next().unwrap_or_default();
-                add_invalid_per_message(
-                    &mut errors,
-                    &at.child("controller"),
-                    c,
-                    names::dns1123_subdomain_errors(domain),
-                );
-            }
-        }
-        let Some(parameters) = object
-            .get("spec")
-            .and_then(|s| get_non_null(s, "parameters"))
-        else {
+        let spec = networking_v1::IngressClass::of(object).spec();
+        errors.check_bytes(spec.controller(), CONTROLLER_BYTES_MAX);
+        errors.check_required_text(spec.controller(), domain_prefixed_path_errors);
+        let Some(parameters) = spec.parameters().present() else {
             return errors;
         };
-        let at = at.child("parameters");
-        for key in ["kind", "name"] {
-            if text(parameters, &[key]).is_empty() {
-                errors.push(Error::required(&at.child(key), ""));
+        validate_reference(&mut errors, parameters.cast());
+        let namespace = parameters.namespace();
+        match (parameters.scope().get(), namespace.is_set()) {
+            ("Namespace", true) => errors.check_text(namespace, names::dns1123_label_errors),
+            ("Namespace", false) => {
+                errors.required(namespace, "`parameters.scope` is set to 'Namespace'")
             }
-        }
-        let (scope, namespace) = (
-            text(parameters, &["scope"]),
-            text(parameters, &["namespace"]),
-        );
-        if !SCOPES.contains(&scope) {
-            errors.push(Error::not_supported(&at.child("scope"), scope, &SCOPES));
-        } else if scope == "Namespace" && namespace.is_empty() {
-            let why = "`parameters.scope` is set to 'Namespace'";
-            errors.push(Error::required(&at.child("namespace"), why));
-        } else if scope == "Cluster" && !namespace.is_empty() {
-            errors.push(Error::forbidden(
-                &at.child("namespace"),
-                "`parameters.scope` is set to 'Cluster'",
-            ));
+            ("Cluster", true) => {
+                errors.forbidden(namespace, "`parameters.scope` is set to 'Cluster'")
+            }
+            ("Cluster", false) => {}
+            _ => errors.not_supported(parameters.scope(), &SCOPES),
         }
         errors
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
-        let controller_of = |v| get(v, &["spec", "controller"]);
-        validate_immutable(
-            &mut errors,
-            &Path::new("spec").child("controller"),
-            controller_of(new),
-            controller_of(old),
-        );
+        let [new, old] = [new, old].map(networking_v1::IngressClass::of);
+        errors.check_immutable(new.spec().controller(), old.spec().controller());
         errors
     }
 
@@ -113,22 +86,43 @@ impl Strategy for IngressClass {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let parameters = get(object, &["spec", "parameters"]).map_or(String::new(), |p| {
-            let (kind, name) = (text(p, &["kind"]), text(p, &["name"]));
-            match text(p, &["apiGroup"]) {
-                "" => format!("{kind}/{name}"),
-                group => format!("{kind}.{group}/{name}"),
-            }
-        });
+        let spec = networking_v1::IngressClass::of(object).spec();
+        let parameters =
+            spec.parameters()
+                .present()
+                .map_or(String::new(), |p| match p.api_group().get() {
+                    "" => format!("{}/{}", p.kind().get(), p.name().get()),
+                    group => format!("{}.{group}/{}", p.kind().get(), p.name().get()),
+                });
         row_with_name_and_age(
             object,
             now,
             [
-                text(object, &["spec", "controller"]).into(),
+                spec.controller().get().into(),
                 text_or_none_cell(&parameters),
             ],
         )
     }
+}
+
+fn domain_prefixed_path_errors(text: &str) -> Vec<String> {
+    let Some((domain, path)) = text
+        .split_once('/')
+        .filter(|(d, p)| !d.is_empty() && !p.is_empty())
+    else {
+        return vec!["must be a domain-prefixed path (such as \"acme.io/foo\")".into()];
+    };
+    let mut messages = names::dns1123_subdomain_errors(domain);
+    if !path
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "/-._~%!$&'()*+,;=:".contains(c))
+    {
+        let pattern = "[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+";
+        messages.push(format!(
+            "Invalid path (regex used for validation is '{pattern}')"
+        ));
+    }
+    messages
 }
 
 #[cfg(test)]
@@ -136,6 +130,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::cases::assert_create_errors;
     use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
@@ -163,5 +158,25 @@ mod tests {
             )),
             ["spec.controller"]
         );
+    }
+
+    #[test]
+    fn rules_follow_upstream() {
+        let kind = &IngressClass;
+        let base = defaulted(
+            kind,
+            json!({"spec": {"controller": "a.b/c", "parameters": {"kind":
+            "K", "name": "n"}}}),
+        );
+        let cases = r#"
+            {"controller": "a.b/LONG"} => ~.controller TooLong;
+            {"controller": "a.b/c d"} => ~.controller Invalid;
+            {"parameters": {"apiGroup": "", "kind": ".."}} => ~.parameters.apiGroup Invalid,
+                ~.parameters.kind Invalid;
+            {"parameters": {"scope": "Namespace", "namespace": "A"}} =>
+                ~.parameters.namespace Invalid;
+        "#
+        .replace("LONG", &"a".repeat(250));
+        assert_create_errors(kind, &base, "/spec", &cases);
     }
 }

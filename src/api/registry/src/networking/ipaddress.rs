@@ -1,16 +1,17 @@
-//! The API server's strategy for IPAddresses: validation and table columns. No I/O.
-
-use std::net::IpAddr;
+//! The API server's strategy for IPAddresses: validation and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, name, text};
+use kontiki_api::names;
+use kontiki_api::object::name;
+use kontiki_model::networking_v1::IPAddress;
+use kontiki_model::{Field, Report};
 use serde_json::Value;
 
 use crate::core::service::ipaddress_reserves_its_address;
-use crate::fields::semantically_equal;
-use crate::printers::{Column, NAME, age, string_column};
+use crate::printers::{Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
+use crate::validation::checks::Checks;
+use crate::validation::network::{validate_canonical, validate_ip};
 use crate::validation::{Errors, invalid_with_go_value};
 
 pub(crate) struct IpAddress;
@@ -35,11 +36,11 @@ impl Strategy for IpAddress {
     }
 
     fn validate_name(&self, name: &str, _prefix: bool) -> Vec<String> {
-        match name.parse::<IpAddr>() {
-            Ok(ip) if ip.to_string() == name => Vec::new(),
-            Ok(ip) => vec![format!("must be in canonical form ({:?})", ip.to_string())],
-            Err(_) => vec!["must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)".into()],
-        }
+        let mut errors = Errors::new();
+        let name = Value::from(name);
+        let ip = validate_ip(&mut errors, Field::root(&name));
+        validate_canonical(&mut errors, Field::root(&name), ip);
+        errors.into_iter().map(|error| error.detail).collect()
     }
 
     fn has_unique_allocations(&self) -> bool {
@@ -59,32 +60,31 @@ impl Strategy for IpAddress {
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("spec").child("parentRef");
-        let Some(parent) = get(object, &["spec", "parentRef"]) else {
-            return vec![Error::required(&at, "")];
-        };
-        for key in ["resource", "name"] {
-            if text(parent, &[key]).is_empty() {
-                errors.push(Error::required(&at.child(key), ""));
-            }
+        let parent = IPAddress::of(object).spec().parent_ref();
+        if !parent.is_set() {
+            errors.required(parent, "");
+            return errors;
         }
+        errors.check_text_unless_empty(parent.group(), names::dns1123_subdomain_errors);
+        errors.check_required_text(parent.resource(), names::path_segment_errors);
+        errors.check_required_text(parent.name(), names::path_segment_errors);
+        errors.check_text(parent.namespace(), names::path_segment_errors);
         errors
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
-        let parent_of = |v| get(v, &["spec", "parentRef"]);
-        if !semantically_equal(parent_of(new), parent_of(old)) {
-            let part = |key: &str| Value::from(text(new, &["spec", "parentRef", key]));
+        let [parent, old] = [new, old].map(|object| IPAddress::of(object).spec().parent_ref());
+        if !parent.equals(old) {
             let go_json = format!(
-                "{{\"Group\":{},\"Resource\":{},\"Namespace\":{},\"Name\":{}}}",
-                part("group"),
-                part("resource"),
-                part("namespace"),
-                part("name")
+                "{{\"Group\":{:?},\"Resource\":{:?},\"Namespace\":{:?},\"Name\":{:?}}}",
+                parent.group().get(),
+                parent.resource().get(),
+                parent.namespace().get(),
+                parent.name().get()
             );
             errors.push(invalid_with_go_value(
-                &Path::new("spec").child("parentRef"),
+                &parent.error_path(),
                 go_json,
                 "field is immutable",
             ));
@@ -97,19 +97,18 @@ impl Strategy for IpAddress {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let part = |key: &str| text(object, &["spec", "parentRef", key]);
-        let mut parent = part("resource").to_owned();
-        if !part("group").is_empty() {
-            parent = format!("{parent}.{}", part("group"));
+        let parent = IPAddress::of(object).spec().parent_ref();
+        let mut text = parent.resource().get().to_owned();
+        for (separator, part) in [('.', parent.group()), ('/', parent.namespace())] {
+            if !part.is_empty() {
+                text = format!("{text}{separator}{}", part.get());
+            }
         }
-        if !part("namespace").is_empty() {
-            parent = format!("{parent}/{}", part("namespace"));
-        }
-        vec![
-            name(object).into(),
-            format!("{parent}/{}", part("name")).into(),
-            age(object, now),
-        ]
+        row_with_name_and_age(
+            object,
+            now,
+            [format!("{text}/{}", parent.name().get()).into()],
+        )
     }
 }
 
@@ -118,6 +117,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::cases::assert_create_errors;
+    use crate::testing::defaulted;
     use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
@@ -148,5 +149,20 @@ mod tests {
             IpAddress.row(&o, Timestamp::UNIX_EPOCH)[1],
             "things.example.com/n/s"
         );
+    }
+
+    #[test]
+    fn the_parent_has_valid_names() {
+        let kind = &IpAddress;
+        let base = defaulted(
+            kind,
+            json!({"spec": {"parentRef": {"resource": "services", "name":
+            "a"}}}),
+        );
+        let cases = r#"
+            {"group": "A", "resource": ".", "name": "/", "namespace": "%"} => ~.group Invalid,
+                ~.resource Invalid, ~.name Invalid, ~.namespace Invalid;
+        "#;
+        assert_create_errors(kind, &base, "/spec/parentRef", cases);
     }
 }

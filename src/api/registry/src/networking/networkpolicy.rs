@@ -1,18 +1,21 @@
-//! The API server's strategy for NetworkPolicies: defaults, validation and table columns. No I/O.
+//! The API server's strategy for NetworkPolicies: defaults, validation and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, int, list, map_mut, text};
+use kontiki_model::core_v1::Protocol;
+use kontiki_model::networking_v1::{
+    IPBlock, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec, PolicyType,
+};
+use kontiki_model::{Enum, Field, FieldMut, List, Report, networking_v1};
 use serde_json::{Value, json};
 
-use crate::fields::{
-    default_if_empty, existing_object_mut, get_non_null, items_mut, set_default_value,
-};
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, selector_cell, string_column};
+use crate::printers::cells::selector_cell;
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{
-    Errors, PORT_RANGE_MESSAGE, add_invalid_per_message, is_valid_port,
-    not_supported_in_given_order, port_name_errors, validate_cidr, validate_label_selector,
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
+use crate::validation::labels::validate_label_selector;
+use crate::validation::network::{
+    cidr_warning, parse_legacy_cidr, validate_cidr, validate_port, validate_port_or_name,
 };
 
 pub(crate) struct NetworkPolicy;
@@ -26,10 +29,6 @@ static COLUMNS: [Column; 3] = [
     AGE,
 ];
 
-const PROTOCOLS: [&str; 3] = ["SCTP", "TCP", "UDP"];
-/// The two directions: the field with the rules, and the field with the peers of a rule.
-const DIRECTIONS: [(&str, &str); 2] = [("ingress", "from"), ("egress", "to")];
-
 impl Strategy for NetworkPolicy {
     fn options(&self) -> KindOptions {
         KindOptions {
@@ -40,69 +39,62 @@ impl Strategy for NetworkPolicy {
     }
 
     fn default(&self, object: &mut Value) {
-        let Some(spec) = existing_object_mut(object, "spec") else {
-            return;
-        };
-        set_default_value(spec, "podSelector", json!({}));
-        for (direction, _) in DIRECTIONS {
-            for rule in items_mut(spec, direction) {
-                for port in items_mut(rule, "ports") {
-                    default_if_empty(port, "protocol", "TCP");
-                }
+        let mut policy = networking_v1::NetworkPolicy::of_mut(object);
+        let mut spec = policy.spec();
+        spec.pod_selector().default_to_json(json!({}));
+        let default_ports = |ports: FieldMut<'_, List<NetworkPolicyPort>>| {
+            for mut port in ports.items() {
+                port.protocol().default_to(Protocol::TCP);
             }
-        }
-        if list(spec, &["policyTypes"]).is_empty() {
-            // The default is `Ingress`, and `Egress` if there are egress rules.
-            let egress = !list(spec, &["egress"]).is_empty();
-            let types = if egress {
-                json!(["Ingress", "Egress"])
-            } else {
-                json!(["Ingress"])
-            };
-            map_mut(spec, &[]).insert("policyTypes".into(), types);
+        };
+        spec.ingress()
+            .items()
+            .for_each(|mut rule| default_ports(rule.ports()));
+        spec.egress()
+            .items()
+            .for_each(|mut rule| default_ports(rule.ports()));
+        if spec.read().policy_types().is_empty() {
+            spec.policy_types().push_json(PolicyType::Ingress.as_str());
+            if !spec.read().egress().is_empty() {
+                spec.policy_types().push_json(PolicyType::Egress.as_str());
+            }
         }
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("spec");
-        let Some(spec) = object.get("spec") else {
-            return errors;
-        };
-        if let Some(s) = get_non_null(spec, "podSelector") {
-            validate_label_selector(&mut errors, &at.child("podSelector"), s);
+        let spec = networking_v1::NetworkPolicy::of(object).spec();
+        validate_label_selector(&mut errors, spec.pod_selector());
+        for (ports, peers) in rules(spec) {
+            ports
+                .iter()
+                .for_each(|port| validate_port_range(&mut errors, port));
+            peers
+                .iter()
+                .for_each(|peer| validate_peer(&mut errors, peer));
         }
-        for (direction, peers) in DIRECTIONS {
-            for (i, rule) in list(spec, &[direction]).iter().enumerate() {
-                let at = at.child(direction).index(i);
-                for (j, p) in list(rule, &["ports"]).iter().enumerate() {
-                    validate_port(&mut errors, &at.child("ports").index(j), p);
-                }
-                for (j, p) in list(rule, &[peers]).iter().enumerate() {
-                    validate_peer(&mut errors, &at.child(peers).index(j), p);
-                }
-            }
-        }
-        let types = list(spec, &["policyTypes"]);
-        if types.len() > 2 {
-            let why = "may not specify more than two policyTypes";
-            errors.push(Error::invalid(
-                &at.child("policyTypes"),
-                types.to_vec(),
-                why,
-            ));
+        if spec.policy_types().len() > 2 {
+            errors.invalid(
+                spec.policy_types(),
+                "may not specify more than two policyTypes",
+            );
             return errors;
         }
-        for (i, t) in types.iter().filter_map(Value::as_str).enumerate() {
-            if !["Ingress", "Egress"].contains(&t) {
-                errors.push(not_supported_in_given_order(
-                    &at.child("policyTypes").index(i),
-                    t,
-                    &["Ingress", "Egress"],
-                ));
-            }
+        for kind in spec.policy_types().iter() {
+            errors.check_one_of(kind, PolicyType::ALL);
         }
         errors
+    }
+
+    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
+        let peers =
+            rules(networking_v1::NetworkPolicy::of(new).spec()).flat_map(|(_, peers)| peers.iter());
+        let cidrs = peers.flat_map(|peer| {
+            [peer.ip_block().cidr()]
+                .into_iter()
+                .chain(peer.ip_block().except().iter())
+        });
+        cidrs.filter_map(cidr_warning).collect()
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -113,108 +105,85 @@ impl Strategy for NetworkPolicy {
         row_with_name_and_age(
             object,
             now,
-            [selector_cell(get(object, &["spec", "podSelector"]))],
+            [selector_cell(
+                networking_v1::NetworkPolicy::of(object)
+                    .spec()
+                    .pod_selector(),
+            )],
         )
     }
 }
 
-fn validate_port(errors: &mut Errors, at: &Path, port: &Value) {
-    let protocol = text(port, &["protocol"]);
-    if !protocol.is_empty() && !PROTOCOLS.contains(&protocol) {
-        errors.push(Error::not_supported(
-            &at.child("protocol"),
-            protocol,
-            &PROTOCOLS,
-        ));
-    }
-    let end = int(port, &["endPort"]);
-    match (get_non_null(port, "port"), end) {
-        (Some(Value::String(s)), _) => {
-            if end.is_some() {
-                let why = "may not be specified when `port` is non-numeric";
-                errors.push(Error::forbidden(&at.child("endPort"), why));
-            }
-            add_invalid_per_message(errors, &at.child("port"), s, port_name_errors(s));
+fn validate_peer(errors: &mut Errors, peer: Field<'_, NetworkPolicyPeer>) {
+    validate_label_selector(errors, peer.pod_selector());
+    validate_label_selector(errors, peer.namespace_selector());
+    let has_selector = peer.pod_selector().is_set() || peer.namespace_selector().is_set();
+    if peer.ip_block().is_set() {
+        validate_ip_block(errors, peer.ip_block());
+        if has_selector {
+            errors.forbidden(peer, "may not specify both ipBlock and another peer");
         }
-        (Some(n), _) => {
-            let number = n.as_i64().unwrap_or_default();
-            if !is_valid_port(number) {
-                errors.push(Error::invalid(
-                    &at.child("port"),
-                    number,
-                    PORT_RANGE_MESSAGE,
-                ));
-            }
-            if let Some(end) = end {
-                if end < number {
-                    // Upstream shows `port` here, although the error is about `endPort`.
-                    let why = "must be greater than or equal to `port`";
-                    errors.push(Error::invalid(&at.child("endPort"), number, why));
-                }
-                if !is_valid_port(end) {
-                    errors.push(Error::invalid(
-                        &at.child("endPort"),
-                        end,
-                        PORT_RANGE_MESSAGE,
-                    ));
-                }
-            }
-        }
-        (None, Some(_)) => {
-            errors.push(Error::forbidden(
-                &at.child("endPort"),
-                "may not be specified when `port` is not specified",
-            ));
-        }
-        (None, None) => {}
+    } else if !has_selector {
+        errors.required(peer, "must specify a peer");
     }
 }
 
-fn validate_peer(errors: &mut Errors, at: &Path, peer: &Value) {
-    let mut peers = 0;
-    for key in ["podSelector", "namespaceSelector"] {
-        if let Some(s) = get_non_null(peer, key) {
-            peers += 1;
-            validate_label_selector(errors, &at.child(key), s);
-        }
+fn validate_ip_block(errors: &mut Errors, block: Field<'_, IPBlock>) {
+    if errors.check_not_empty(block.cidr()) {
+        validate_cidr(errors, block.cidr());
     }
-    if let Some(b) = get_non_null(peer, "ipBlock") {
-        peers += 1;
-        validate_ip_block(errors, &at.child("ipBlock"), b);
-        if peers > 1 {
-            errors.push(Error::forbidden(
-                at,
-                "may not specify both ipBlock and another peer",
-            ));
-        }
-    }
-    if peers == 0 {
-        errors.push(Error::required(at, "must specify a peer"));
-    }
-}
-
-fn validate_ip_block(errors: &mut Errors, at: &Path, block: &Value) {
-    let cidr = text(block, &["cidr"]);
-    if cidr.is_empty() {
-        return errors.push(Error::required(&at.child("cidr"), ""));
-    }
-    let Some(cidr) = validate_cidr(errors, &at.child("cidr"), cidr) else {
+    let Some(range) = parse_legacy_cidr(block.cidr().get()) else {
         return;
     };
-    for (i, e) in list(block, &["except"])
-        .iter()
-        .filter_map(Value::as_str)
-        .enumerate()
-    {
-        let path = at.child("except").index(i);
-        if let Some(excepted) = validate_cidr(errors, &path, e)
-            && (!cidr.contains(&excepted) || cidr.prefix_len() >= excepted.prefix_len())
+    for except in block.except().iter() {
+        validate_cidr(errors, except);
+        if parse_legacy_cidr(except.get())
+            .is_some_and(|e| !range.contains(&e) || range.prefix_len() >= e.prefix_len())
         {
-            errors.push(Error::invalid(
-                &path,
-                e,
-                "must be a strict subset of `cidr`",
-            ));
+            errors.invalid(except, "must be a strict subset of `cidr`");
+        }
+    }
+}
+
+/// The ports and the peers of each rule, in both directions.
+fn rules(
+    spec: Field<'_, NetworkPolicySpec>,
+) -> impl Iterator<
+    Item = (
+        Field<'_, List<NetworkPolicyPort>>,
+        Field<'_, List<NetworkPolicyPeer>>,
+    ),
+> {
+    let ingress = spec
+        .ingress()
+        .iter()
+        .map(|rule| (rule.ports(), rule.from()));
+    ingress.chain(spec.egress().iter().map(|rule| (rule.ports(), rule.to())))
+}
+
+fn validate_port_range(errors: &mut Errors, range: Field<'_, NetworkPolicyPort>) {
+    let (port, end) = (range.port(), range.end_port());
+    if range.protocol().is_set() {
+        errors.check_one_of(range.protocol(), Protocol::ALL);
+    }
+    if port.is_set() {
+        validate_port_or_name(errors, port);
+    }
+    match port.as_int() {
+        _ if !end.is_set() => {}
+        None => errors.invalid(end, "may not be specified when `port` is non-numeric"),
+        Some(_) if !port.is_set() => {
+            errors.invalid(end, "may not be specified when `port` is not specified")
+        }
+        Some(start) => {
+            if end.get() < start.get() {
+                // Upstream shows `port` here, although the error is about `endPort`.
+                errors.invalid(
+                    start.reported_as(end),
+                    "must be greater than or equal to `port`",
+                );
+            }
+            validate_port(errors, end);
         }
     }
 }
@@ -222,6 +191,7 @@ fn validate_ip_block(errors: &mut Errors, at: &Path, block: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::cases::{assert_create_errors, assert_warnings};
     use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
@@ -248,5 +218,21 @@ mod tests {
                 "spec.policyTypes[0]"
             ]
         );
+    }
+
+    #[test]
+    fn rules_follow_upstream() {
+        let kind = &NetworkPolicy;
+        let base = defaulted(kind, json!({"spec": {"egress": [{}]}}));
+        let cases = r#"
+            {"ports": [{"endPort": 1}]} => ~.ports[0].endPort Invalid;
+            {"ports": [{"protocol": ""}]} => ~.ports[0].protocol NotSupported;
+            {"to": [{"ipBlock": {"cidr": "10.0.0.1/8"}}]} => ~.to[0].ipBlock.cidr Invalid;
+        "#;
+        assert_create_errors(kind, &base, "/spec/egress/0", cases);
+        let cases = r#"
+            {"to": [{"ipBlock": {"cidr": "2001:DB8::/64"}}]} => RFC 5952;
+        "#;
+        assert_warnings(kind, &base, "/spec/egress/0", cases);
     }
 }

@@ -1,14 +1,15 @@
-//! The API server's strategy for ServiceCIDRs: validation and table columns. No I/O.
+//! The API server's strategy for ServiceCIDRs: validation and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{list, map_mut};
+use kontiki_model::Report;
+use kontiki_model::networking_v1::ServiceCIDR;
 use serde_json::{Value, json};
 
-use crate::fields::copy_field_from_old;
+use crate::printers::cells::joined;
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, Strategy};
-use crate::validation::{Errors, validate_cidr};
+use crate::validation::Errors;
+use crate::validation::network::{parse_legacy_cidr, validate_canonical, validate_cidr};
 
 pub(crate) struct ServiceCidr;
 
@@ -31,49 +32,51 @@ impl Strategy for ServiceCidr {
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        map_mut(object, &[]).insert("status".into(), json!({}));
+        ServiceCIDR::of_mut(object).status().set_json(json!({}));
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("spec").child("cidrs");
-        let cidrs = list(object, &["spec", "cidrs"]);
+        let cidrs = ServiceCIDR::of(object).spec().cidrs();
         if cidrs.is_empty() {
-            errors.push(Error::required(&at, "at least one CIDR required"));
+            errors.required(cidrs, "at least one CIDR required");
+        } else if cidrs.len() > 2 {
+            errors.invalid(cidrs, "may only hold up to 2 values");
+            return errors;
         }
-        let mut families = Vec::new();
-        for (i, text) in cidrs.iter().filter_map(Value::as_str).enumerate() {
-            let Some(net) = validate_cidr(&mut errors, &at.index(i), text) else {
-                continue;
-            };
-            if net.trunc() != net {
-                let why = "must not have bits set beyond the prefix length";
-                errors.push(Error::invalid(&at.index(i), text, why));
-            }
-            families.push(net.addr().is_ipv4());
+        for cidr in cidrs.iter() {
+            let range = validate_cidr(&mut errors, cidr);
+            validate_canonical(&mut errors, cidr, range);
         }
-        if cidrs.len() > 2 || (families.len() == 2 && families[0] == families[1]) {
-            let why = "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64";
-            errors.push(Error::invalid(&at, cidrs.to_vec(), why));
+        let is_ipv4 =
+            |i| parse_legacy_cidr(cidrs.item(i).get()).map(|range| range.addr().is_ipv4());
+        if is_ipv4(1).is_some() && is_ipv4(0) == is_ipv4(1) {
+            let why = "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 \
+                and 2001:db8::/64";
+            errors.invalid(cidrs, why);
         }
         errors
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "status");
+        ServiceCIDR::of_mut(new)
+            .status()
+            .copy_from(ServiceCIDR::of(old).status());
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("spec").child("cidrs");
-        let (new_cidrs, old_cidrs) = (list(new, &["spec", "cidrs"]), list(old, &["spec", "cidrs"]));
-        for (i, c) in old_cidrs.iter().enumerate() {
-            if new_cidrs.get(i) != Some(c) {
-                let new_cidr = new_cidrs.get(i).cloned().unwrap_or_default();
-                errors.push(Error::invalid(&at.index(i), new_cidr, "field is immutable"));
-            }
+        let [cidrs, old] = [new, old].map(|object| ServiceCIDR::of(object).spec().cidrs());
+        // A range of the other family can be added.
+        let is_extended = (old.len(), cidrs.len()) == (1, 2);
+        if !is_extended && cidrs.len() != old.len() {
+            errors.check_immutable(cidrs, old);
+            return errors;
         }
-        if errors.is_empty() && new_cidrs.len() != old_cidrs.len() {
+        for (cidr, old) in cidrs.iter().zip(old.iter()) {
+            errors.check_immutable(cidr, old);
+        }
+        if is_extended {
             errors.extend(self.validate(cx, new));
         }
         errors
@@ -84,17 +87,19 @@ impl Strategy for ServiceCidr {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let cidrs: Vec<&str> = list(object, &["spec", "cidrs"])
-            .iter()
-            .filter_map(Value::as_str)
-            .collect();
-        row_with_name_and_age(object, now, [cidrs.join(",").into()])
+        row_with_name_and_age(
+            object,
+            now,
+            [joined(ServiceCIDR::of(object).spec().cidrs().texts()).into()],
+        )
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::cases::{assert_create_errors, assert_update_errors};
+    use crate::testing::defaulted;
     use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
@@ -122,5 +127,22 @@ mod tests {
             &with_cidr("10.0.0.0/24"),
         );
         assert_eq!(error_paths(&e), ["spec.cidrs[0]"]);
+    }
+
+    #[test]
+    fn ranges_are_canonical_and_stay() {
+        let kind = &ServiceCidr;
+        let base = defaulted(
+            kind,
+            json!({"spec": {"cidrs": ["10.0.0.0/24", "2001:db8::/64"]}}),
+        );
+        let cases = r#"
+            {"cidrs": ["2001:DB8::/64"]} => ~.cidrs[0] Invalid;
+        "#;
+        assert_create_errors(kind, &base, "/spec", cases);
+        let cases = r#"
+            {"cidrs": ["10.0.0.0/24"]} => ~.cidrs Invalid;
+        "#;
+        assert_update_errors(kind, &base, "/spec", cases);
     }
 }

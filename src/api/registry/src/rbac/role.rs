@@ -1,13 +1,14 @@
-//! The API server's strategy for Roles and ClusterRoles: validation. No I/O.
+//! The API server's strategy for Roles and ClusterRoles: validation.
 
-use kontiki_api::field::{Error, Path};
+use kontiki_api::field::Error;
 use kontiki_api::names;
-use kontiki_api::object::list;
+use kontiki_model::rbac_v1::{ClusterRole, PolicyRule};
+use kontiki_model::{Field, Report};
 use serde_json::Value;
 
-use crate::fields::get_non_null;
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, validate_label_selector};
+use crate::validation::Errors;
+use crate::validation::labels::validate_label_selector;
 
 pub(crate) struct Role {
     /// True for Roles, false for ClusterRoles.
@@ -30,62 +31,57 @@ impl Strategy for Role {
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        for (i, r) in list(object, &["rules"]).iter().enumerate() {
-            validate_rule(
-                &mut errors,
-                &Path::new("rules").index(i),
-                r,
-                self.namespaced,
-            );
+        // A Role has a subset of the fields of a ClusterRole.
+        let role = ClusterRole::of(object);
+        for rule in role.rules().iter() {
+            validate_rule(&mut errors, rule, self.namespaced);
         }
-        if let Some(a) = get_non_null(object, "aggregationRule") {
-            let at = Path::new("aggregationRule").child("clusterRoleSelectors");
-            let selectors = list(a, &["clusterRoleSelectors"]);
-            if selectors.is_empty() {
-                let why = "at least one clusterRoleSelector required if aggregationRule is non-nil";
-                errors.push(Error::required(&at, why));
-            }
-            for (i, s) in selectors.iter().enumerate() {
-                validate_label_selector(&mut errors, &at.index(i), s);
+        let selectors = role.aggregation_rule().cluster_role_selectors();
+        if role.aggregation_rule().is_set() && selectors.is_empty() {
+            let why = "at least one clusterRoleSelector required if aggregationRule is non-nil";
+            errors.required(selectors, why);
+        }
+        for selector in selectors.iter() {
+            let before = errors.len();
+            validate_label_selector(&mut errors, selector);
+            if errors.len() > before {
+                errors.push(Error::invalid(
+                    &selector.error_path(),
+                    Value::Null,
+                    "invalid label selector.",
+                ));
             }
         }
         errors
     }
 }
 
-fn validate_rule(errors: &mut Errors, at: &Path, rule: &Value, namespaced: bool) {
-    if list(rule, &["verbs"]).is_empty() {
-        errors.push(Error::required(
-            &at.child("verbs"),
-            "verbs must contain at least one value",
-        ));
+fn validate_rule(errors: &mut Errors, rule: Field<'_, PolicyRule>, namespaced: bool) {
+    if rule.verbs().is_empty() {
+        errors.required(rule.verbs(), "verbs must contain at least one value");
     }
-    let urls = list(rule, &["nonResourceURLs"]);
-    let (groups, resources) = (list(rule, &["apiGroups"]), list(rule, &["resources"]));
+    let urls = rule.non_resource_urls();
     if !urls.is_empty() {
-        let path = at.child("nonResourceURLs");
         if namespaced {
-            let why = "namespaced rules cannot apply to non-resource URLs";
-            errors.push(Error::invalid(&path, urls.to_vec(), why));
+            errors.invalid(urls, "namespaced rules cannot apply to non-resource URLs");
         }
-        if !groups.is_empty() || !resources.is_empty() || !list(rule, &["resourceNames"]).is_empty()
-        {
+        if rule.api_groups().len() + rule.resources().len() + rule.resource_names().len() > 0 {
             let why = "rules cannot apply to both regular resources and non-resource URLs";
-            errors.push(Error::invalid(&path, urls.to_vec(), why));
+            errors.invalid(urls, why);
         }
         return;
     }
-    if groups.is_empty() {
-        errors.push(Error::required(
-            &at.child("apiGroups"),
+    if rule.api_groups().is_empty() {
+        errors.required(
+            rule.api_groups(),
             "resource rules must supply at least one api group",
-        ));
+        );
     }
-    if resources.is_empty() {
-        errors.push(Error::required(
-            &at.child("resources"),
+    if rule.resources().is_empty() {
+        errors.required(
+            rule.resources(),
             "resource rules must supply at least one resource",
-        ));
+        );
     }
 }
 
@@ -94,6 +90,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::cases::assert_create_errors;
+    use crate::testing::defaulted;
     use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
@@ -120,6 +118,24 @@ mod tests {
         );
         assert!(
             error_fields(false, json!({"nonResourceURLs": ["/x"], "verbs": ["get"]})).is_empty()
+        );
+    }
+
+    #[test]
+    fn an_invalid_selector_is_also_reported_as_a_whole() {
+        let kind = &Role { namespaced: false };
+        let base = defaulted(
+            kind,
+            json!({"aggregationRule": {"clusterRoleSelectors": [{}]}}),
+        );
+        let cases = r#"
+            {"matchLabels": {"": ""}} => ~ Invalid, ~.matchLabels Invalid;
+        "#;
+        assert_create_errors(
+            kind,
+            &base,
+            "/aggregationRule/clusterRoleSelectors/0",
+            cases,
         );
     }
 }

@@ -1,16 +1,16 @@
 //! The API server's strategy for RoleBindings and ClusterRoleBindings: defaults, validation and
-//! table columns. No I/O.
+//! table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
-use kontiki_api::object::{list, name, text};
+use kontiki_model::rbac_v1::Subject;
+use kontiki_model::{Field, Report, rbac_v1};
 use serde_json::Value;
 
-use crate::fields::{default_if_empty, existing_object_mut, items_mut, semantically_equal};
-use crate::printers::{AGE, Column, NAME, age, string_column, wide_column};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, wide_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, invalid_with_go_value, not_supported_in_given_order};
+use crate::validation::checks::Checks;
+use crate::validation::{Errors, invalid_with_go_value};
 
 pub(crate) struct RoleBinding {
     /// True for RoleBindings, false for ClusterRoleBindings.
@@ -62,68 +62,47 @@ impl Strategy for RoleBinding {
     }
 
     fn default(&self, object: &mut Value) {
-        if let Some(r) = existing_object_mut(object, "roleRef") {
-            default_if_empty(r, "apiGroup", GROUP);
-        }
-        for s in items_mut(object, "subjects") {
-            if matches!(text(s, &["kind"]), "User" | "Group") {
-                default_if_empty(s, "apiGroup", GROUP);
+        let mut binding = rbac_v1::RoleBinding::of_mut(object);
+        binding.role_ref().api_group().default_zero_to(GROUP);
+        for mut subject in binding.subjects().items() {
+            if matches!(subject.read().kind().get(), "User" | "Group") {
+                subject.api_group().default_zero_to(GROUP);
             }
         }
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("roleRef");
-        let role = object.get("roleRef").unwrap_or(&Value::Null);
-        let group = text(role, &["apiGroup"]);
-        if group != GROUP {
-            errors.push(not_supported_in_given_order(
-                &at.child("apiGroup"),
-                group,
-                &[GROUP],
-            ));
-        }
-        let kinds: &[&str] = if self.namespaced {
-            &["Role", "ClusterRole"]
-        } else {
-            &["ClusterRole"]
-        };
-        let kind = text(role, &["kind"]);
-        if !kinds.contains(&kind) {
-            errors.push(not_supported_in_given_order(&at.child("kind"), kind, kinds));
-        }
-        match text(role, &["name"]) {
-            "" => errors.push(Error::required(&at.child("name"), "")),
-            n => errors.extend(
-                names::path_segment_errors(n)
-                    .into_iter()
-                    .map(|m| Error::invalid(&at.child("name"), n, m)),
-            ),
-        }
-        for (i, s) in list(object, &["subjects"]).iter().enumerate() {
-            validate_subject(
-                &mut errors,
-                &Path::new("subjects").index(i),
-                s,
-                self.namespaced,
-            );
+        let binding = rbac_v1::RoleBinding::of(object);
+        let role = binding.role_ref();
+        errors.check_text_in(role.api_group(), &[GROUP]);
+        errors.check_text_in(
+            role.kind(),
+            if self.namespaced {
+                &["Role", "ClusterRole"]
+            } else {
+                &["ClusterRole"]
+            },
+        );
+        errors.check_required_text(role.name(), names::path_segment_errors);
+        for subject in binding.subjects().iter() {
+            validate_subject(&mut errors, subject, self.namespaced);
         }
         errors
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
-        if !semantically_equal(new.get("roleRef"), old.get("roleRef")) {
-            let part = |key: &str| Value::from(text(new, &["roleRef", key])).to_string();
+        let [role, old] = [new, old].map(|binding| rbac_v1::RoleBinding::of(binding).role_ref());
+        if !role.equals(old) {
             let go_json = format!(
-                "{{\"APIGroup\":{},\"Kind\":{},\"Name\":{}}}",
-                part("apiGroup"),
-                part("kind"),
-                part("name")
+                "{{\"APIGroup\":{:?},\"Kind\":{:?},\"Name\":{:?}}}",
+                role.api_group().get(),
+                role.kind().get(),
+                role.name().get()
             );
             errors.push(invalid_with_go_value(
-                &Path::new("roleRef"),
+                &role.error_path(),
                 go_json,
                 "cannot change roleRef",
             ));
@@ -140,73 +119,39 @@ impl Strategy for RoleBinding {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let subjects_cell = |kind: &str| -> Value {
-            let subjects = list(object, &["subjects"])
-                .iter()
-                .filter(|s| text(s, &["kind"]) == kind);
-            let subject_names = subjects.map(|s| match kind {
-                "ServiceAccount" => format!("{}/{}", text(s, &["namespace"]), text(s, &["name"])),
-                _ => text(s, &["name"]).to_owned(),
+        let binding = rbac_v1::RoleBinding::of(object);
+        let subjects_cell = |kind: &str| {
+            let subjects = binding.subjects().iter().filter(|s| s.kind().get() == kind);
+            let names = subjects.map(|s| match kind {
+                "ServiceAccount" => format!("{}/{}", s.namespace().get(), s.name().get()),
+                _ => s.name().get().to_owned(),
             });
-            subject_names.collect::<Vec<_>>().join(", ").into()
+            Value::from(Vec::from_iter(names).join(", "))
         };
-        let role = format!(
-            "{}/{}",
-            text(object, &["roleRef", "kind"]),
-            text(object, &["roleRef", "name"])
+        let role = binding.role_ref();
+        let mut row = row_with_name_and_age(
+            object,
+            now,
+            [format!("{}/{}", role.kind().get(), role.name().get()).into()],
         );
-        vec![
-            name(object).into(),
-            role.into(),
-            age(object, now),
-            subjects_cell("User"),
-            subjects_cell("Group"),
-            subjects_cell("ServiceAccount"),
-        ]
+        row.extend(["User", "Group", "ServiceAccount"].map(subjects_cell));
+        row
     }
 }
 
-fn validate_subject(errors: &mut Errors, at: &Path, subject: &Value, namespaced: bool) {
-    let (subject_name, group) = (text(subject, &["name"]), text(subject, &["apiGroup"]));
-    if subject_name.is_empty() {
-        errors.push(Error::required(&at.child("name"), ""));
-    }
-    match text(subject, &["kind"]) {
+fn validate_subject(errors: &mut Errors, subject: Field<'_, Subject>, namespaced: bool) {
+    errors.check_not_empty(subject.name());
+    match subject.kind().get() {
         "ServiceAccount" => {
-            if !subject_name.is_empty() {
-                let messages = names::dns1123_subdomain_errors(subject_name);
-                errors.extend(
-                    messages
-                        .into_iter()
-                        .map(|m| Error::invalid(&at.child("name"), subject_name, m)),
-                );
-            }
-            if !group.is_empty() {
-                errors.push(not_supported_in_given_order(
-                    &at.child("apiGroup"),
-                    group,
-                    &[""],
-                ));
-            }
+            errors.check_text_unless_empty(subject.name(), names::dns1123_subdomain_errors);
+            errors.check_text_in(subject.api_group(), &[""]);
             // A ServiceAccount without a namespace is in the namespace of the binding.
-            if !namespaced && text(subject, &["namespace"]).is_empty() {
-                errors.push(Error::required(&at.child("namespace"), ""));
+            if !namespaced {
+                errors.check_not_empty(subject.namespace());
             }
         }
-        "User" | "Group" => {
-            if group != GROUP {
-                errors.push(not_supported_in_given_order(
-                    &at.child("apiGroup"),
-                    group,
-                    &[GROUP],
-                ));
-            }
-        }
-        other => errors.push(not_supported_in_given_order(
-            &at.child("kind"),
-            other,
-            &["ServiceAccount", "User", "Group"],
-        )),
+        "User" | "Group" => errors.check_text_in(subject.api_group(), &[GROUP]),
+        _ => errors.not_supported(subject.kind(), &["ServiceAccount", "User", "Group"]),
     }
 }
 

@@ -1,17 +1,16 @@
 //! The API server's strategy for DeviceClasses (selectors for devices): validation and table
-//! columns. No I/O.
+//! columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::names;
+use kontiki_model::{Report, resource_v1};
 use serde_json::Value;
 
 use super::validation::{
     ITEMS_MAX, items_within_limit, validate_opaque_config, validate_selectors,
 };
-use crate::pod_spec::resources::is_extended_resource;
 use crate::printers::{Column, NAME_AND_AGE, row_with_name_and_age};
 use crate::strategy::{Context, KindOptions, Strategy};
+use crate::tmp::is_extended_resource;
 use crate::validation::Errors;
 
 pub(crate) struct DeviceClass;
@@ -32,18 +31,18 @@ impl Strategy for DeviceClass {
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let (at, spec) = (Path::new("spec"), &object["spec"]);
-        validate_selectors(&mut errors, &at, spec);
-        for (at, configuration) in items_within_limit(&mut errors, &at, (spec, "config"), ITEMS_MAX)
-        {
-            validate_opaque_config(&mut errors, &at, configuration);
+        let spec = resource_v1::DeviceClass::of(object).spec();
+        validate_selectors(&mut errors, spec.selectors());
+        for configuration in items_within_limit(&mut errors, spec.config(), ITEMS_MAX) {
+            validate_opaque_config(&mut errors, configuration.opaque());
         }
-        if let Some(name) = spec["extendedResourceName"].as_str()
-            && !(is_extended_resource(name)
-                && names::qualified_name_errors(&format!("requests.{name}")).is_empty())
+        if let Some(name) = spec.extended_resource_name().opt()
+            && !is_extended_resource(name)
         {
-            let why = "must be a valid extended resource name";
-            errors.push(Error::invalid(&at.child("extendedResourceName"), name, why));
+            errors.invalid(
+                spec.extended_resource_name(),
+                "must be a valid extended resource name",
+            );
         }
         errors
     }

@@ -1,21 +1,23 @@
 //! The API server's strategy for ResourceClaims (requests for devices): defaults, validation and
-//! table columns. No I/O.
+//! table columns.
 
 mod spec;
 mod status;
 
 use jiff::Timestamp;
-use kontiki_api::field::Path;
-use kontiki_api::object::{get, list, text};
+use kontiki_model::resource_v1::{
+    DeviceAllocationMode, DeviceToleration, DeviceTolerationOperator, ExactDeviceRequest,
+    ResourceClaimSpec,
+};
+use kontiki_model::{FieldMut, List, Report, resource_v1};
 use serde_json::{Value, json};
 
-pub(super) use self::spec::validate_spec;
-use crate::fields::{
-    copy_field_from_old, default_if_empty, existing_object_mut, get_non_null, items_mut,
-};
+use crate::printers::cells::joined;
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, validate_immutable};
+use crate::validation::Errors;
+
+pub(super) use self::spec::validate_spec;
 
 pub(crate) struct ResourceClaim;
 
@@ -27,8 +29,6 @@ static COLUMNS: [Column; 3] = [
     ),
     AGE,
 ];
-
-const EXACT_COUNT: &str = "ExactCount";
 
 impl Strategy for ResourceClaim {
     fn options(&self) -> KindOptions {
@@ -43,37 +43,39 @@ impl Strategy for ResourceClaim {
     }
 
     fn default(&self, object: &mut Value) {
-        if let Some(spec) = existing_object_mut(object, "spec") {
-            default_spec(spec);
-        }
-        let results = object.pointer_mut("/status/allocation/devices");
-        for result in results.into_iter().flat_map(|d| items_mut(d, "results")) {
-            default_tolerations(result);
+        let mut claim = resource_v1::ResourceClaim::of_mut(object);
+        default_spec(claim.spec());
+        for mut result in claim.status().allocation().devices().results().items() {
+            default_tolerations(result.tolerations());
         }
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        object["status"] = json!({});
+        resource_v1::ResourceClaim::of_mut(object)
+            .status()
+            .set_json(json!({}));
     }
 
     fn validate(&self, cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        validate_spec(&mut errors, cx, &Path::new("spec"), &object["spec"]);
+        validate_spec(
+            &mut errors,
+            cx,
+            resource_v1::ResourceClaim::of(object).spec(),
+        );
         errors
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "status");
+        resource_v1::ResourceClaim::of_mut(new)
+            .status()
+            .copy_from(resource_v1::ResourceClaim::of(old).status());
     }
 
     fn validate_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = Errors::new();
-        validate_immutable(
-            &mut errors,
-            &Path::new("spec"),
-            new.get("spec"),
-            old.get("spec"),
-        );
+        let [new, old] = [new, old].map(resource_v1::ResourceClaim::of);
+        errors.check_immutable(new.spec(), old.spec());
         errors
     }
 
@@ -96,63 +98,60 @@ impl Strategy for ResourceClaim {
 
 /// The state of a claim, as in `allocated,reserved`.
 fn state(object: &Value) -> String {
-    let mut states = Vec::new();
-    let deleted = get(object, &["metadata", "deletionTimestamp"]).is_some();
-    if deleted {
-        states.push("deleted");
-    }
-    match object
-        .get("status")
-        .and_then(|s| get_non_null(s, "allocation"))
-    {
-        Some(_) => states.push("allocated"),
-        None if !deleted => states.push("pending"),
-        None => {}
-    }
-    if !list(object, &["status", "reservedFor"]).is_empty() {
-        states.push("reserved");
-    }
-    states.join(",")
+    let claim = resource_v1::ResourceClaim::of(object);
+    let is_deleted = claim.metadata().deletion_timestamp().is_set();
+    let is_allocated = claim.status().allocation().is_set();
+    let states = [
+        (is_deleted, "deleted"),
+        (is_allocated, "allocated"),
+        (!is_allocated && !is_deleted, "pending"),
+        (!claim.status().reserved_for().is_empty(), "reserved"),
+    ];
+    joined(
+        states
+            .into_iter()
+            .filter_map(|(applies, state)| applies.then_some(state)),
+    )
 }
 
 /// Fills in the defaults of a claim's spec.
-pub(super) fn default_spec(spec: &mut Value) {
-    let Some(devices) = existing_object_mut(spec, "devices") else {
-        return;
-    };
-    for request in items_mut(devices, "requests") {
-        if let Some(e) = existing_object_mut(request, "exactly") {
-            default_request(e);
+pub(super) fn default_spec(mut spec: FieldMut<'_, ResourceClaimSpec>) {
+    for mut request in spec.devices().requests().items() {
+        if let Some(exactly) = request.exactly().present() {
+            default_request(exactly);
         }
-        items_mut(request, "firstAvailable")
-            .iter_mut()
-            .for_each(default_request);
+        for mut subrequest in request.first_available().items() {
+            default_request(subrequest.cast());
+        }
     }
 }
 
-fn default_tolerations(parent: &mut Value) {
-    for toleration in items_mut(parent, "tolerations") {
-        default_if_empty(toleration, "operator", "Equal");
+fn default_tolerations(tolerations: FieldMut<'_, List<DeviceToleration>>) {
+    for mut toleration in tolerations.items() {
+        toleration
+            .operator()
+            .default_zero_to(DeviceTolerationOperator::Equal);
     }
 }
 
-fn default_request(request: &mut Value) {
-    if !request.is_object() {
-        return;
-    }
-    default_tolerations(request);
-    default_if_empty(request, "allocationMode", EXACT_COUNT);
-    let unset = request
-        .get("count")
-        .is_none_or(|n| n.as_i64() == Some(0) || n.is_null());
-    if unset && text(request, &["allocationMode"]) == EXACT_COUNT {
-        request["count"] = 1.into();
+fn default_request(mut request: FieldMut<'_, ExactDeviceRequest>) {
+    default_tolerations(request.tolerations());
+    request
+        .allocation_mode()
+        .default_zero_to(DeviceAllocationMode::ExactCount);
+    if request
+        .read()
+        .allocation_mode()
+        .is(DeviceAllocationMode::ExactCount)
+    {
+        request.count().default_zero_to(1);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::cases::assert_status_errors;
     use crate::testing::{cx_with_objects, defaulted, empty_cluster_context, error_paths};
 
     #[test]
@@ -255,5 +254,17 @@ mod tests {
             &allocated("a"),
         );
         assert_eq!(freed["status"], json!({}));
+    }
+
+    #[test]
+    fn the_status_of_devices_has_valid_names_and_addresses() {
+        let kind = &ResourceClaim;
+        let base = defaulted(kind, json!({"status": {}}));
+        let cases = r#"
+            {"devices": [{"driver": "d", "pool": "p", "device": "A", "networkData": {"ips":
+                ["2001:DB8::1/64"]}}]} => ~.devices[0] Invalid, ~.devices[0].device Invalid,
+                ~.devices[0].networkData.ips[0] Invalid;
+        "#;
+        assert_status_errors(kind, &base, cases);
     }
 }

@@ -1,15 +1,15 @@
 //! The API server's strategy for ResourceClaimTemplates (the ResourceClaims that are created for
-//! pods): defaults, validation and table columns. No I/O.
+//! pods): defaults, validation and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::Path;
+use kontiki_model::{Report, resource_v1};
 use serde_json::Value;
 
 use super::resourceclaim::{default_spec, validate_spec};
-use crate::fields::existing_object_mut;
 use crate::printers::{Column, NAME_AND_AGE, row_with_name_and_age};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, validate_immutable, validate_template_metadata};
+use crate::validation::Errors;
+use crate::validation::labels::validate_template_metadata;
 
 pub(crate) struct ResourceClaimTemplate;
 
@@ -26,34 +26,25 @@ impl Strategy for ResourceClaimTemplate {
     }
 
     fn default(&self, object: &mut Value) {
-        if let Some(spec) =
-            existing_object_mut(object, "spec").and_then(|s| existing_object_mut(s, "spec"))
-        {
-            default_spec(spec);
-        }
+        default_spec(
+            resource_v1::ResourceClaimTemplate::of_mut(object)
+                .spec()
+                .spec(),
+        );
     }
 
     fn validate(&self, cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let template = object.get("spec");
-        let at = Path::new("spec");
-        validate_template_metadata(
-            &mut errors,
-            &at.child("metadata"),
-            template.and_then(|t| t.get("metadata")),
-        );
-        validate_spec(&mut errors, cx, &at.child("spec"), &object["spec"]["spec"]);
+        let template = resource_v1::ResourceClaimTemplate::of(object).spec();
+        validate_template_metadata(&mut errors, template.metadata());
+        validate_spec(&mut errors, cx, template.spec());
         errors
     }
 
     fn validate_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = Errors::new();
-        validate_immutable(
-            &mut errors,
-            &Path::new("spec"),
-            new.get("spec"),
-            old.get("spec"),
-        );
+        let [new, old] = [new, old].map(resource_v1::ResourceClaimTemplate::of);
+        errors.check_immutable(new.spec(), old.spec());
         errors
     }
 

@@ -1,20 +1,21 @@
 //! The API server's strategy for ResourceSlices (the devices of a driver): validation, field
-//! selectors and table columns. No I/O.
+//! selectors and table columns.
 
 mod spec;
 
 use std::borrow::Cow;
+use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use jiff::Timestamp;
-use kontiki_api::field::Path;
-use kontiki_api::object::{get, list, text};
+use kontiki_model::resource_v1::{Device, ResourceSlice as Slice};
+use kontiki_model::{Field, FieldMut, Report};
 use serde_json::Value;
 
-use crate::fields::{items_mut, set_default_value};
 use crate::printers::{AGE, Column, NAME, field_description, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, validate_immutable};
+use crate::validation::Errors;
+use crate::validation::warnings::warning;
 
 pub(crate) struct ResourceSlice;
 
@@ -35,11 +36,6 @@ static COLUMNS: LazyLock<[Column; 5]> = LazyLock::new(|| {
     ]
 });
 
-/// The attribute fields that need upstream's feature gate `DRAListTypeAttributes`, which is off.
-const LIST_ATTRIBUTE_FIELDS: [&str; 4] = ["bools", "ints", "strings", "versions"];
-/// Immutable fields.
-const IMMUTABLE: [&[&str]; 3] = [&["driver"], &["pool", "name"], &["nodeName"]];
-
 impl Strategy for ResourceSlice {
     fn options(&self) -> KindOptions {
         KindOptions {
@@ -54,32 +50,34 @@ impl Strategy for ResourceSlice {
     }
 
     fn prepare_for_update(&self, cx: &Context<'_>, new: &mut Value, old: &Value) {
-        let spec = new.get_mut("spec");
-        for device in spec.into_iter().flat_map(|s| items_mut(s, "devices")) {
-            let mut old_device = list(old, &["spec", "devices"]).iter();
-            let old_device = old_device.find(|d| d["name"] == device["name"]);
-            prepare_device(device, old_device.unwrap_or(&Value::Null), cx.now);
+        let old = HashMap::<_, _>::from_iter(
+            Slice::of(old)
+                .spec()
+                .devices()
+                .iter()
+                .map(|device| (device.name().get(), device)),
+        );
+        for mut device in Slice::of_mut(new).spec().devices().items() {
+            let old = old
+                .get(device.read().name().get())
+                .copied()
+                .unwrap_or(Field::unset());
+            prepare_device(&mut device, old, cx.now);
         }
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        spec::validate_spec(&mut errors, &Path::new("spec"), &object["spec"]);
+        spec::validate_spec(&mut errors, Slice::of(object).spec());
         errors
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
-        for path in IMMUTABLE {
-            let at = path.iter().fold(Path::new("spec"), |at, p| at.child(p));
-            let field_of = |v: &Value| get(v.get("spec")?, path).cloned();
-            validate_immutable(
-                &mut errors,
-                &at,
-                field_of(new).as_ref(),
-                field_of(old).as_ref(),
-            );
-        }
+        let [new, old] = [new, old].map(|slice| Slice::of(slice).spec());
+        errors.check_immutable(new.driver(), old.driver());
+        errors.check_immutable(new.pool().name(), old.pool().name());
+        errors.check_immutable(new.node_name(), old.node_name());
         errors
     }
 
@@ -88,12 +86,23 @@ impl Strategy for ResourceSlice {
     }
 
     fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
-        let key = match field {
-            "spec.driver" => "driver",
-            "spec.nodeName" => "nodeName",
-            _ => return None,
+        match field {
+            "spec.driver" => Some(Slice::of(object).spec().driver().get().into()),
+            "spec.nodeName" => Some(Slice::of(object).spec().node_name().get().into()),
+            _ => None,
+        }
+    }
+
+    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
+        let driver = Slice::of(new).spec().driver();
+        let name = driver.get();
+        let why = || {
+            warning(
+                driver,
+                format!("driver names should be lowercase; {name:?} contains uppercase characters"),
+            )
         };
-        Some(text(object, &["spec", key]).into())
+        Vec::from_iter(name.contains(char::is_uppercase).then(why))
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -101,35 +110,35 @@ impl Strategy for ResourceSlice {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let cell_at = |path: &[&str]| text(object, path).into();
+        let spec = Slice::of(object).spec();
         row_with_name_and_age(
             object,
             now,
-            [
-                cell_at(&["spec", "nodeName"]),
-                cell_at(&["spec", "driver"]),
-                cell_at(&["spec", "pool", "name"]),
-            ],
+            [spec.node_name(), spec.driver(), spec.pool().name()].map(|f| f.get().into()),
         )
     }
 }
 
 /// Drops the fields of disabled features, and sets `timeAdded` of new taints.
-fn prepare_device(device: &mut Value, old: &Value, now: &str) {
-    for taint in items_mut(device, "taints") {
-        let is_same = |t: &&Value| ["key", "value", "effect"].iter().all(|k| t[k] == taint[k]);
-        let old_taint = list(old, &["taints"]).iter().find(is_same);
-        let added = old_taint.and_then(|t| t["timeAdded"].as_str());
-        set_default_value(taint, "timeAdded", added.unwrap_or(now));
+fn prepare_device(device: &mut FieldMut<'_, Device>, old: Field<'_, Device>, now: &str) {
+    for mut taint in device.taints().items() {
+        let new = taint.read();
+        let same = old.taints().iter().find(|t| {
+            t.key().equals(new.key())
+                && t.value().equals(new.value())
+                && t.effect().equals(new.effect())
+        });
+        taint
+            .time_added()
+            .default_to(same.and_then(|t| t.time_added().opt()).unwrap_or(now));
     }
-    let Some(device) = device.as_object_mut() else {
-        return;
-    };
-    device.remove("nodeAllocatableResourceMappings");
-    let attributes = device.get_mut("attributes").and_then(Value::as_object_mut);
-    let attributes = attributes.into_iter().flat_map(|a| a.values_mut());
-    for attribute in attributes.filter_map(Value::as_object_mut) {
-        attribute.retain(|key, _| !LIST_ATTRIBUTE_FIELDS.contains(&key.as_str()));
+    // The feature gates `DRANodeAllocatableResources` and `DRAListTypeAttributes` are off.
+    device.node_allocatable_resource_mappings().remove();
+    for (_, mut attribute) in device.attributes().entries() {
+        attribute.bools().remove();
+        attribute.ints().remove();
+        attribute.strings().remove();
+        attribute.versions().remove();
     }
 }
 
@@ -138,6 +147,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::cases::{assert_create_errors, assert_warnings};
+    use crate::testing::defaulted;
     use crate::testing::{NOW, empty_cluster_context, error_paths};
 
     #[test]
@@ -203,5 +214,28 @@ mod tests {
             [&taints[0]["timeAdded"], &taints[1]["timeAdded"]],
             ["then", NOW]
         );
+    }
+
+    #[test]
+    fn rules_follow_upstream() {
+        let kind = &ResourceSlice;
+        let base = defaulted(
+            kind,
+            json!({"spec": {"driver": "d", "allNodes": true, "pool":
+            {"name": "p", "resourceSliceCount": 1}, "devices": [{"name": "a"}]}}),
+        );
+        let cases = r#"
+            {"driver": "LONG"} => ~.driver TooLong, ~.driver Invalid;
+            {"pool": {"name": "LONG"}} => ~.pool.name TooLong, ~.pool.name Invalid;
+            {"allNodes": false} => ~ Required, ~.allNodes Invalid;
+            {"devices": [{"name": "a", "taints": [{"key": "k"}]}]} =>
+                ~.devices[0].taints[0].effect Required;
+        "#
+        .replace("LONG", &"a".repeat(254));
+        assert_create_errors(kind, &base, "/spec", &cases);
+        let cases = r#"
+            {"driver": "D"} => should be lowercase;
+        "#;
+        assert_warnings(kind, &base, "/spec", cases);
     }
 }

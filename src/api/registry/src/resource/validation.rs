@@ -1,141 +1,67 @@
-//! Validation that the kinds of `resource.k8s.io` share, with upstream's limits. Part of the API
-//! server; no I/O.
+//! Validation that the kinds of `resource.k8s.io` share, with upstream's limits.
 
-use std::collections::HashSet;
-
-use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
-use kontiki_api::object::{list, text};
 use kontiki_cel::DeviceSelector;
+use kontiki_model::resource_v1::OpaqueDeviceConfiguration;
+use kontiki_model::{Field, Json, List, Report, resource_v1};
 use serde_json::Value;
 
-use crate::fields::get_non_null;
-use crate::validation::{Errors, add_invalid_per_message};
+use crate::tmp::validate_csi_driver_name;
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
+use crate::validation::seen::Seen;
 
 /// The maximum number of requests, constraints, configurations, selectors and results.
 pub(super) const ITEMS_MAX: usize = 32;
-pub(super) const TAINT_EFFECTS: [&str; 3] = ["NoExecute", "NoSchedule", "None"];
+
 /// The longest expression, and the largest parameters or data of a driver.
 const TEXT_BYTES_MAX: usize = 10 << 10;
-const DRIVER_BYTES_MAX: usize = 63;
+
 const IDENTIFIER_BYTES_MAX: usize = 32;
 const BINDING_CONDITIONS_MAX: usize = 4;
 
-/// The items of a list with their paths. A list with more than `max` items is an error, and yields
-/// no items.
-pub(super) fn items_within_limit<'a>(
+/// The items of a list. A list with more than `max` items is an error, and yields no items.
+pub(super) fn items_within_limit<'a, T: ?Sized>(
     errors: &mut Errors,
-    at: &Path,
-    (parent, key): (&'a Value, &str),
+    list: Field<'a, List<T>>,
     max: usize,
-) -> Vec<(Path, &'a Value)> {
-    let (at, values) = (at.child(key), list(parent, &[key]));
-    if values.len() > max {
-        errors.push(Error::too_many(&at, values.len(), max));
-        return Vec::new();
-    }
-    values
-        .iter()
-        .enumerate()
-        .map(|(i, item)| (at.index(i), item))
-        .collect()
+) -> impl Iterator<Item = Field<'a, T>> + Clone + use<'a, T> {
+    list.iter().take(if errors.check_items(list, max) {
+        max
+    } else {
+        0
+    })
 }
 
-/// Like [`items_within_limit`], and also requires that the text at the path `id` is unique among
-/// the items.
-pub(super) fn unique_items_within_limit<'a>(
+/// Like [`items_within_limit`], and also requires that the `id` is unique among the items.
+pub(super) fn unique_items_within_limit<'a, T: ?Sized>(
     errors: &mut Errors,
-    at: &Path,
-    (parent, key): (&'a Value, &str),
+    list: Field<'a, List<T>>,
     max: usize,
-    id: &[&str],
-) -> Vec<(Path, &'a Value)> {
-    let (listed, mut seen) = (
-        items_within_limit(errors, at, (parent, key), max),
-        HashSet::new(),
-    );
-    for (at, item) in &listed {
-        let id = text(item, id);
-        if !seen.insert(id) {
-            errors.push(Error::duplicate(at, id));
-        }
+    id: fn(Field<'a, T>) -> Field<'a, str>,
+) -> impl Iterator<Item = Field<'a, T>> + Clone + use<'a, T> {
+    let items = items_within_limit(errors, list, max);
+    let mut seen = Seen::new();
+    for item in items.clone() {
+        errors.check_unique(id(item).reported_as(item), &mut seen);
     }
-    listed
+    items
 }
 
-/// Validates a field that has to be a name of a given format.
-pub(super) fn validate_required_name(
+/// Validates the selectors of a class or a request.
+pub(super) fn validate_selectors(
     errors: &mut Errors,
-    at: &Path,
-    (parent, key): (&Value, &str),
-    format_errors: fn(&str) -> Vec<String>,
+    selectors: Field<'_, List<resource_v1::DeviceSelector>>,
 ) {
-    match text(parent, &[key]) {
-        "" => errors.push(Error::required(&at.child(key), "")),
-        name => add_invalid_per_message(errors, &at.child(key), name, format_errors(name)),
-    }
-}
-
-pub(super) fn driver_name_errors(name: &str) -> Vec<String> {
-    let mut messages = names::dns1123_subdomain_errors(&name.to_ascii_lowercase());
-    if name.len() > DRIVER_BYTES_MAX {
-        messages.push(format!("may not be more than {DRIVER_BYTES_MAX} bytes"));
-    }
-    messages
-}
-
-pub(super) fn pool_name_errors(name: &str) -> Vec<String> {
-    if name.len() > names::DNS_SUBDOMAIN_BYTES_MAX {
-        let max = names::DNS_SUBDOMAIN_BYTES_MAX;
-        return vec![format!("may not be more than {max} bytes")];
-    }
-    name.split('/')
-        .flat_map(names::dns1123_subdomain_errors)
-        .collect()
-}
-
-/// The errors of an attribute or capacity name: it must be a C identifier, with or without a
-/// domain.
-pub(super) fn attribute_name_errors(name: &str) -> Vec<String> {
-    let (mut messages, id) = match name.split_once('/') {
-        Some(("", id)) => (vec!["the domain must not be empty".to_owned()], id),
-        Some((domain, id)) => (driver_name_errors(domain), id),
-        None => (Vec::new(), name),
-    };
-    if id.len() > IDENTIFIER_BYTES_MAX {
-        messages.push(format!("may not be more than {IDENTIFIER_BYTES_MAX} bytes"));
-    }
-    let has_valid_start = id.starts_with(|c: char| !c.is_ascii_digit());
-    if !has_valid_start || !id.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_') {
-        messages.push(names::regex_error(
-            "a valid C identifier must start with alphabetic character or '_', followed by a string of alphanumeric characters or '_'",
-            "[A-Za-z_][A-Za-z0-9_]*",
-            &["my_name", "MY_NAME", "MyName"],
-        ));
-    }
-    messages
-}
-
-/// Validates the field `selectors` of a class or a request.
-pub(super) fn validate_selectors(errors: &mut Errors, at: &Path, parent: &Value) {
-    for (at, selector) in items_within_limit(errors, at, (parent, "selectors"), ITEMS_MAX) {
-        let Some(cel) = get_non_null(selector, "cel") else {
-            errors.push(Error::required(&at.child("cel"), ""));
-            continue;
-        };
-        let (at, expression) = (
-            at.child("cel").child("expression"),
-            text(cel, &["expression"]),
-        );
-        if expression.is_empty() {
-            errors.push(Error::required(&at, ""));
-        } else if expression.len() > TEXT_BYTES_MAX {
-            errors.push(Error::too_long(&at, TEXT_BYTES_MAX));
-        } else {
-            match DeviceSelector::compile(expression) {
-                Err(why) => errors.push(Error::invalid(&at, expression, why)),
+    for selector in items_within_limit(errors, selectors, ITEMS_MAX) {
+        let expression = selector.cel().expression();
+        if !selector.cel().is_set() {
+            errors.required(selector.cel(), "");
+        } else if errors.check_bytes(expression, TEXT_BYTES_MAX) {
+            match DeviceSelector::compile(expression.get()) {
+                Err(why) => errors.invalid(expression, why),
                 Ok(s) if s.is_too_complex() => {
-                    errors.push(Error::forbidden(&at, "too complex, exceeds cost limit"));
+                    errors.forbidden(expression, "too complex, exceeds cost limit")
                 }
                 Ok(_) => {}
             }
@@ -143,53 +69,107 @@ pub(super) fn validate_selectors(errors: &mut Errors, at: &Path, parent: &Value)
     }
 }
 
-/// Validates the field `opaque` of a configuration.
-pub(super) fn validate_opaque_config(errors: &mut Errors, at: &Path, configuration: &Value) {
-    let at = at.child("opaque");
-    let Some(opaque) = get_non_null(configuration, "opaque") else {
-        return errors.push(Error::required(&at, ""));
-    };
-    validate_required_name(errors, &at, (opaque, "driver"), driver_name_errors);
-    match get_non_null(opaque, "parameters") {
-        Some(parameters) => validate_opaque_json(errors, &at.child("parameters"), parameters),
-        None => errors.push(Error::required(&at.child("parameters"), "")),
+/// Validates the configuration for a driver.
+pub(super) fn validate_opaque_config(
+    errors: &mut Errors,
+    opaque: Field<'_, OpaqueDeviceConfiguration>,
+) {
+    if !opaque.is_set() {
+        return errors.required(opaque, "");
     }
+    validate_csi_driver_name(errors, opaque.driver());
+    validate_opaque_json(errors, opaque.parameters());
 }
 
 /// Validates JSON that only a driver reads.
-pub(super) fn validate_opaque_json(errors: &mut Errors, at: &Path, data: &Value) {
-    if data.to_string().len() > TEXT_BYTES_MAX {
-        errors.push(Error::too_long(at, TEXT_BYTES_MAX));
-    } else if !data.is_object() {
-        errors.push(Error::invalid(
-            at,
-            "<value omitted>",
-            "must be a valid JSON object",
-        ));
+pub(super) fn validate_opaque_json(errors: &mut Errors, data: Field<'_, Json>) {
+    match data.json() {
+        None => errors.required(data, ""),
+        Some(value) if value.to_string().len() > TEXT_BYTES_MAX => {
+            errors.too_long(data, TEXT_BYTES_MAX)
+        }
+        Some(Value::Object(_)) => {}
+        Some(_) => errors.invalid_showing(data, "<value omitted>", "must be a valid JSON object"),
     }
 }
 
 /// Validates `bindingConditions` and `bindingFailureConditions` of a device or a result.
-pub(super) fn validate_binding_conditions(errors: &mut Errors, at: &Path, parent: &Value) {
-    let keys = ["bindingConditions", "bindingFailureConditions"];
-    for [key, other] in [keys, [keys[1], keys[0]]] {
-        let others = list(parent, &[other]);
-        for (at, item) in
-            unique_items_within_limit(errors, at, (parent, key), BINDING_CONDITIONS_MAX, &[])
-        {
-            let name = text(item, &[]);
-            add_invalid_per_message(errors, &at, name, names::qualified_name_errors(name));
-            if key == keys[1] && others.contains(item) {
-                errors.push(Error::invalid(
-                    &at,
-                    name,
-                    format!("{key} must not overlap with {other}"),
-                ));
-            }
+pub(super) fn validate_binding_conditions(
+    errors: &mut Errors,
+    conditions: Field<'_, List<str>>,
+    failures: Field<'_, List<str>>,
+) {
+    for list in [conditions, failures] {
+        for name in unique_items_within_limit(errors, list, BINDING_CONDITIONS_MAX, |name| name) {
+            errors.check_text(name, names::qualified_name_errors);
         }
-        if list(parent, &[key]).is_empty() && !others.is_empty() {
-            let why = format!("{key} are required to use {other}");
-            errors.push(Error::invalid(&at.child(key), Value::Null, why));
+    }
+    for name in failures
+        .iter()
+        .take(BINDING_CONDITIONS_MAX)
+        .filter(|name| conditions.contains(name.get()))
+    {
+        errors.invalid(
+            name,
+            "bindingFailureConditions must not overlap with bindingConditions",
+        );
+    }
+    match (conditions.is_empty(), failures.is_empty()) {
+        (true, false) => errors.invalid(
+            conditions,
+            "bindingConditions are required to use bindingFailureConditions",
+        ),
+        (false, true) => errors.invalid(
+            failures,
+            "bindingFailureConditions are required to use bindingConditions",
+        ),
+        _ => {}
+    }
+}
+
+pub(super) fn validate_pool_name(errors: &mut Errors, name: Field<'_, str>) {
+    errors.check_bytes(name, names::DNS_SUBDOMAIN_BYTES_MAX);
+    // One part is enough, because each error repeats the name.
+    errors.check_required_text(name, |name| {
+        name.split('/')
+            .map(names::dns1123_subdomain_errors)
+            .find(|m| !m.is_empty())
+            .unwrap_or_default()
+    });
+}
+
+/// The name of an attribute or capacity is a C identifier, with or without a domain.
+pub(super) fn validate_attribute_name<T: ?Sized>(
+    errors: &mut Errors,
+    name: &str,
+    at: Field<'_, T>,
+) {
+    let (domain, id) = name
+        .split_once('/')
+        .map_or((None, name), |(domain, id)| (Some(domain), id));
+    match domain {
+        Some("") => errors.invalid_showing(at, "", "the domain must not be empty"),
+        Some(domain) => {
+            validate_csi_driver_name(errors, Field::root(&domain.into()).reported_as(at))
         }
+        None => {}
+    }
+    if id.len() > IDENTIFIER_BYTES_MAX {
+        errors.too_long(at, IDENTIFIER_BYTES_MAX);
+    }
+    if !id.starts_with(|c: char| !c.is_ascii_digit())
+        || !id.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
+    {
+        let why = "a valid C identifier must start with alphabetic character or '_', followed by \
+            a string of alphanumeric characters or '_'";
+        errors.invalid_showing(
+            at,
+            id,
+            names::regex_error(
+                why,
+                "[A-Za-z_][A-Za-z0-9_]*",
+                &["my_name", "MY_NAME", "MyName"],
+            ),
+        );
     }
 }

@@ -1,14 +1,16 @@
-//! The API server's strategy for PriorityClasses: defaults, validation and table columns. No I/O.
+//! The API server's strategy for PriorityClasses: defaults, validation and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{int, is_true, name, text};
+use kontiki_model::core_v1::PreemptionPolicy;
+use kontiki_model::{Enum, Report, scheduling_v1};
 use serde_json::Value;
 
-use crate::fields::set_default_value;
-use crate::printers::{AGE, Column, NAME, age, boolean_column, integer_column, string_column};
+use crate::printers::{
+    AGE, Column, NAME, boolean_column, integer_column, row_with_name_and_age, string_column,
+};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, not_supported_in_given_order};
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
 
 pub(crate) struct PriorityClass;
 
@@ -54,65 +56,49 @@ impl Strategy for PriorityClass {
     }
 
     fn default(&self, object: &mut Value) {
-        set_default_value(object, "preemptionPolicy", "PreemptLowerPriority");
+        scheduling_v1::PriorityClass::of_mut(object)
+            .preemption_policy()
+            .default_to(PreemptionPolicy::PreemptLowerPriority);
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let (class_name, value) = (name(object), int(object, &["value"]).unwrap_or_default());
-        if class_name.starts_with(SYSTEM_PREFIX) {
-            let why = match SYSTEM.iter().find(|(n, _)| *n == class_name) {
-                None => Some(format!("{class_name} is not a known system priority class")),
-                Some((_, v)) if *v != value => {
-                    Some(format!("value of {class_name} PriorityClass must be {v}"))
+        let class = scheduling_v1::PriorityClass::of(object);
+        let name = class.metadata().name().get();
+        if name.starts_with(SYSTEM_PREFIX) {
+            let why = match SYSTEM.iter().find(|(n, _)| *n == name) {
+                None => Some(format!("{name} is not a known system priority class")),
+                Some((_, v)) if *v != class.value().get() => {
+                    Some(format!("value of {name} PriorityClass must be {v}"))
                 }
-                Some(_) if is_true(object, &["globalDefault"]) => Some(format!(
-                    "globalDefault of {class_name} PriorityClass must be false"
+                Some(_) if class.global_default().get() => Some(format!(
+                    "globalDefault of {name} PriorityClass must be false"
                 )),
                 Some(_) => None,
             };
             if let Some(why) = why {
-                let why = format!(
-                    "priority class names with 'system-' prefix are reserved for system use only. error: {why}"
-                );
-                errors.push(Error::forbidden(&Path::new("metadata").child("name"), why));
+                let reserved =
+                    "priority class names with 'system-' prefix are reserved for system use only";
+                errors.forbidden(class.metadata().name(), format!("{reserved}. error: {why}"));
             }
-        } else if value > USER_PRIORITY_MAX {
+        } else if class.value().get() > USER_PRIORITY_MAX {
             let why =
                 format!("maximum allowed value of a user defined priority is {USER_PRIORITY_MAX}");
-            errors.push(Error::forbidden(&Path::new("value"), why));
+            errors.forbidden(class.value(), why);
         }
-        let (policy, known) = (
-            text(object, &["preemptionPolicy"]),
-            ["PreemptLowerPriority", "Never"],
-        );
-        if !known.contains(&policy) {
-            errors.push(not_supported_in_given_order(
-                &Path::new("preemptionPolicy"),
-                policy,
-                &known,
-            ));
+        if errors.check_not_empty(class.preemption_policy()) {
+            errors.check_one_of(class.preemption_policy(), PreemptionPolicy::ALL);
         }
         errors
     }
 
     fn validate_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = Errors::new();
-        let value = |v| int(v, &["value"]).unwrap_or_default();
-        if value(new) != value(old) {
-            errors.push(Error::forbidden(
-                &Path::new("value"),
-                "may not be changed in an update.",
-            ));
+        let [new, old] = [new, old].map(scheduling_v1::PriorityClass::of);
+        if new.value().get() != old.value().get() {
+            errors.forbidden(new.value(), "may not be changed in an update.");
         }
-        if text(new, &["preemptionPolicy"]) != text(old, &["preemptionPolicy"]) {
-            let path = Path::new("preemptionPolicy");
-            errors.push(Error::invalid(
-                &path,
-                text(new, &["preemptionPolicy"]),
-                "field is immutable",
-            ));
-        }
+        errors.check_immutable(new.preemption_policy(), old.preemption_policy());
         errors
     }
 
@@ -121,13 +107,17 @@ impl Strategy for PriorityClass {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        vec![
-            name(object).into(),
-            int(object, &["value"]).unwrap_or_default().into(),
-            is_true(object, &["globalDefault"]).into(),
-            age(object, now),
-            text(object, &["preemptionPolicy"]).into(),
-        ]
+        let class = scheduling_v1::PriorityClass::of(object);
+        let mut row = row_with_name_and_age(
+            object,
+            now,
+            [
+                class.value().get().into(),
+                class.global_default().get().into(),
+            ],
+        );
+        row.push(class.preemption_policy().get().into());
+        row
     }
 }
 

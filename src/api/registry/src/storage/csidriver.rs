@@ -1,18 +1,20 @@
-//! The API server's strategy for CSIDrivers: defaults, validation, warnings and table columns. No
-//! I/O.
-
-use std::collections::HashSet;
+//! The API server's strategy for CSIDrivers: defaults, validation, warnings and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, int, is_true, list, name, text};
-use serde_json::{Value, json};
+use kontiki_api::field::Path;
+use kontiki_model::storage_v1::{CSIDriver, CSIDriverSpec, FSGroupPolicy, VolumeLifecycleMode};
+use kontiki_model::{Enum, Field, Report};
+use serde_json::Value;
 
-use crate::fields::{existing_object_mut, get_non_null, set_default_value};
-use crate::pod_spec::volumes::projected::validate_token_lifetime;
-use crate::printers::{AGE, Column, NAME, age, boolean_column, string_column};
+use crate::printers::cells::joined;
+use crate::printers::{
+    AGE, Column, NAME, boolean_column, row_with_name_and_age, string_column, text_or_none_cell,
+};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, not_supported_in_given_order, validate_immutable};
+use crate::tmp::validate_token_lifetime;
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
+use crate::validation::seen::Seen;
 
 pub(crate) struct CsiDriver;
 
@@ -45,8 +47,6 @@ static COLUMNS: [Column; 8] = [
     AGE,
 ];
 
-const LIFECYCLE_MODES: [&str; 2] = ["Persistent", "Ephemeral"];
-const FS_GROUP_POLICIES: [&str; 3] = ["File", "None", "ReadWriteOnceWithFSType"];
 /// The minimum of `nodeAllocatableUpdatePeriodSeconds`.
 const UPDATE_PERIOD_SECONDS_MIN: i64 = 10;
 
@@ -60,80 +60,77 @@ impl Strategy for CsiDriver {
     }
 
     fn default(&self, object: &mut Value) {
-        set_default_value(object, "spec", json!({}));
-        let Some(spec) = existing_object_mut(object, "spec") else {
-            return;
-        };
-        set_default_value(spec, "attachRequired", true);
-        set_default_value(spec, "fsGroupPolicy", "ReadWriteOnceWithFSType");
-        for key in [
-            "podInfoOnMount",
-            "requiresRepublish",
-            "seLinuxMount",
-            "storageCapacity",
-        ] {
-            set_default_value(spec, key, false);
-        }
-        if list(spec, &["volumeLifecycleModes"]).is_empty() {
-            spec["volumeLifecycleModes"] = json!(["Persistent"]);
+        let mut driver = CSIDriver::of_mut(object);
+        let mut spec = driver.spec();
+        spec.attach_required().default_to(true);
+        spec.fs_group_policy()
+            .default_to(FSGroupPolicy::ReadWriteOnceWithFSType);
+        spec.pod_info_on_mount().default_to(false);
+        spec.requires_republish().default_to(false);
+        spec.se_linux_mount().default_to(false);
+        spec.storage_capacity().default_to(false);
+        if spec.read().volume_lifecycle_modes().is_empty() {
+            spec.volume_lifecycle_modes()
+                .push_json(VolumeLifecycleMode::Persistent.as_str());
         }
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("spec");
-        for mode in list(object, &["spec", "volumeLifecycleModes"])
-            .iter()
-            .filter_map(Value::as_str)
-        {
-            if !LIFECYCLE_MODES.contains(&mode) {
-                errors.push(not_supported_in_given_order(
-                    &at.child("volumeLifecycleModes"),
-                    mode,
-                    &LIFECYCLE_MODES,
-                ));
-            }
+        let spec = CSIDriver::of(object).spec();
+        let modes = spec.volume_lifecycle_modes();
+        for mode in modes.iter() {
+            errors.check_one_of(mode.reported_as(modes), VolumeLifecycleMode::ALL);
         }
-        let policy = text(object, &["spec", "fsGroupPolicy"]);
-        if !FS_GROUP_POLICIES.contains(&policy) {
-            errors.push(Error::not_supported(
-                &at.child("fsGroupPolicy"),
-                policy,
-                &FS_GROUP_POLICIES,
-            ));
-        }
-        validate_token_requests(&mut errors, &at, &object["spec"]);
-        let key = "nodeAllocatableUpdatePeriodSeconds";
-        if let Some(seconds) =
-            int(object, &["spec", key]).filter(|n| *n < UPDATE_PERIOD_SECONDS_MIN)
+        errors.check_known(spec.fs_group_policy());
+        validate_token_requests(&mut errors, spec);
+        let period = spec.node_allocatable_update_period_seconds();
+        if period
+            .opt()
+            .is_some_and(|seconds| seconds < UPDATE_PERIOD_SECONDS_MIN)
         {
-            let why = "must be greater than or equal to 10 seconds";
-            errors.push(Error::invalid(&at.child(key), seconds, why));
+            errors.invalid(period, "must be greater than or equal to 10 seconds");
         }
         errors
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
-        for key in ["attachRequired", "volumeLifecycleModes"] {
-            let field_of = |v| get(v, &["spec", key]);
-            validate_immutable(
-                &mut errors,
-                &Path::new("spec").child(key),
-                field_of(new),
-                field_of(old),
-            );
-        }
+        let [new, old] = [new, old].map(|driver| CSIDriver::of(driver).spec());
+        // Upstream misspells the field.
+        errors.check_immutable(
+            new.attach_required()
+                .reported_at(&Path::new("spec.attachedRequired")),
+            old.attach_required(),
+        );
+        errors.check_immutable(new.volume_lifecycle_modes(), old.volume_lifecycle_modes());
         errors
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        let tokens = !list(new, &["spec", "tokenRequests"]).is_empty();
-        if tokens && old.is_none() && get(new, &["spec", "serviceAccountTokenInSecrets"]).is_none()
+        let spec = CSIDriver::of(new).spec();
+        let tokens = spec.token_requests();
+        if tokens.is_empty()
+            || spec.service_account_token_in_secrets().is_set()
+            || old.is_some_and(|old| tokens.equals(CSIDriver::of(old).spec().token_requests()))
         {
-            return vec!["spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, set to true to prevent possible logging of tokens in volume attributes".into()];
+            return Vec::new();
         }
-        Vec::new()
+        let why = "spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, \
+            set to true to prevent possible logging of tokens in volume attributes";
+        vec![why.into()]
+    }
+
+    fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
+        // The feature gate `VolumeLimitScaling` is off.
+        CSIDriver::of_mut(object)
+            .spec()
+            .prevent_pod_scheduling_if_missing()
+            .remove();
+    }
+
+    fn prepare_for_update(&self, cx: &Context<'_>, new: &mut Value, _old: &Value) {
+        self.prepare_for_create(cx, new);
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -141,52 +138,38 @@ impl Strategy for CsiDriver {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let flag = |key: &str| Value::from(is_true(object, &["spec", key]));
-        let joined = |all: Vec<&str>, placeholder: &str| {
-            if all.is_empty() {
-                placeholder.into()
-            } else {
-                all.join(",").into()
-            }
+        let spec = CSIDriver::of(object).spec();
+        let audiences = if spec.token_requests().is_empty() {
+            "<unset>".into()
+        } else {
+            joined(spec.token_requests().iter().map(|t| t.audience().get()))
         };
-        let audiences = list(object, &["spec", "tokenRequests"])
-            .iter()
-            .map(|t| text(t, &["audience"]))
-            .collect();
-        let modes = list(object, &["spec", "volumeLifecycleModes"])
-            .iter()
-            .filter_map(Value::as_str)
-            .collect();
-        vec![
-            name(object).into(),
-            flag("attachRequired"),
-            flag("podInfoOnMount"),
-            flag("storageCapacity"),
-            joined(audiences, "<unset>"),
-            flag("requiresRepublish"),
-            joined(modes, "<none>"),
-            age(object, now),
-        ]
+        row_with_name_and_age(
+            object,
+            now,
+            [
+                spec.attach_required().get().into(),
+                spec.pod_info_on_mount().get().into(),
+                spec.storage_capacity().get().into(),
+                audiences.into(),
+                spec.requires_republish().get().into(),
+                text_or_none_cell(&joined(spec.volume_lifecycle_modes().texts())),
+            ],
+        )
     }
 }
 
-fn validate_token_requests(errors: &mut Errors, at: &Path, spec: &Value) {
-    let (requests, mut audiences) = (list(spec, &["tokenRequests"]), HashSet::new());
-    for (i, request) in requests.iter().enumerate() {
-        let (at, audience) = (
-            at.child("tokenRequests").index(i),
-            text(request, &["audience"]),
-        );
-        if audiences.insert(audience) {
-            validate_token_lifetime(errors, &at, request);
-        } else {
-            errors.push(Error::duplicate(&at.child("audience"), audience));
+fn validate_token_requests(errors: &mut Errors, spec: Field<'_, CSIDriverSpec>) {
+    let mut audiences = Seen::new();
+    for request in spec.token_requests().iter() {
+        if errors.check_unique(request.audience(), &mut audiences) {
+            validate_token_lifetime(errors, request.expiration_seconds());
         }
     }
-    let key = "serviceAccountTokenInSecrets";
-    if let Some(value) = get_non_null(spec, key).filter(|_| requests.is_empty()) {
-        let why = format!("{key} is set but no tokenRequests are specified");
-        errors.push(Error::invalid(&at.child(key), value.clone(), why));
+    let in_secrets = spec.service_account_token_in_secrets();
+    if in_secrets.is_set() && spec.token_requests().is_empty() {
+        let why = "serviceAccountTokenInSecrets is set but no tokenRequests are specified";
+        errors.invalid(in_secrets, why);
     }
 }
 
@@ -194,6 +177,7 @@ fn validate_token_requests(errors: &mut Errors, at: &Path, spec: &Value) {
 mod tests {
     use super::*;
     use crate::testing::{defaulted, empty_cluster_context, error_paths};
+    use serde_json::json;
 
     #[test]
     fn defaults_are_valid_and_mistakes_are_reported() {

@@ -1,16 +1,20 @@
-//! The API server's strategy for CSINodes: validation and table columns. No I/O.
+//! The API server's strategy for CSINodes: validation and table columns.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{int, list, text};
+use kontiki_api::names;
+use kontiki_model::Report;
+use kontiki_model::storage_v1::CSINode;
 use serde_json::Value;
 
-use crate::fields::semantically_equal;
 use crate::printers::{AGE, Column, NAME, integer_column, row_with_name_and_age};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, NOT_NEGATIVE_MESSAGE};
+use crate::tmp::validate_csi_driver_name;
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
+use crate::validation::seen::Seen;
+use crate::validation::values::validate_non_negative;
 
 pub(crate) struct CsiNode;
 
@@ -37,28 +41,28 @@ impl Strategy for CsiNode {
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let drivers = list(object, &["spec", "drivers"]);
-        let mut names = HashSet::new();
-        for (i, driver) in drivers.iter().enumerate() {
-            let at = Path::new("spec").child("drivers").index(i);
-            let (name, id) = (text(driver, &["name"]), text(driver, &["nodeID"]));
-            if name.is_empty() {
-                errors.push(Error::required(&at.child("name"), ""));
-            } else if !names.insert(name) {
-                errors.push(Error::duplicate(&at.child("name"), name));
+        let mut seen = Seen::new();
+        for driver in CSINode::of(object).spec().drivers().iter() {
+            validate_csi_driver_name(&mut errors, driver.name());
+            errors.check_unique(driver.name(), &mut seen);
+            if errors.check_not_empty(driver.node_id())
+                && driver.node_id().get().len() > NODE_ID_BYTES_MAX
+            {
+                errors.invalid(
+                    driver.node_id(),
+                    format!("must be {NODE_ID_BYTES_MAX} characters or less"),
+                );
             }
-            if id.is_empty() {
-                errors.push(Error::required(&at.child("nodeID"), ""));
-            } else if id.len() > NODE_ID_BYTES_MAX {
-                let why = format!("must be {NODE_ID_BYTES_MAX} characters or less");
-                errors.push(Error::invalid(&at.child("nodeID"), id, why));
-            }
-            if let Some(n) = int(driver, &["allocatable", "count"]).filter(|n| *n < 0) {
-                errors.push(Error::invalid(
-                    &at.child("allocatable").child("count"),
-                    n,
-                    NOT_NEGATIVE_MESSAGE,
-                ));
+            validate_non_negative(&mut errors, driver.allocatable().count());
+            let mut keys = Seen::new();
+            for key in driver
+                .topology_keys()
+                .iter()
+                .map(|key| key.reported_as(driver))
+            {
+                errors.check_not_empty(key);
+                errors.check_unique(key, &mut keys);
+                errors.check_text(key, names::qualified_name_errors);
             }
         }
         errors
@@ -66,22 +70,15 @@ impl Strategy for CsiNode {
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
-        let drivers = list(new, &["spec", "drivers"]);
-        for old_driver in list(old, &["spec", "drivers"]) {
-            let found = drivers
-                .iter()
-                .enumerate()
-                .find(|(_, driver)| text(driver, &["name"]) == text(old_driver, &["name"]));
-            let changed = |driver: &Value| {
-                ["nodeID", "topologyKeys"]
-                    .iter()
-                    .any(|k| !semantically_equal(driver.get(k), old_driver.get(k)))
-            };
-            if let Some((i, driver)) = found
-                && changed(driver)
+        let [drivers, old] = [new, old].map(|node| CSINode::of(node).spec().drivers());
+        let old_by_name =
+            HashMap::<_, _>::from_iter(old.iter().map(|driver| (driver.name().get(), driver)));
+        for driver in drivers.iter() {
+            if let Some(old) = old_by_name.get(driver.name().get())
+                && !(driver.node_id().equals(old.node_id())
+                    && driver.topology_keys().equals(old.topology_keys()))
             {
-                let at = Path::new("spec").child("drivers").index(i);
-                errors.push(Error::invalid(&at, driver.clone(), "field is immutable"));
+                errors.invalid(driver.reported_as(drivers), "field is immutable");
             }
         }
         errors
@@ -95,7 +92,7 @@ impl Strategy for CsiNode {
         row_with_name_and_age(
             object,
             now,
-            [list(object, &["spec", "drivers"]).len().into()],
+            [CSINode::of(object).spec().drivers().len().into()],
         )
     }
 }
@@ -105,6 +102,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::cases::assert_create_errors;
+    use crate::testing::defaulted;
     use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
@@ -125,7 +124,21 @@ mod tests {
                 &with_node_id("a"),
                 &with_node_id("b")
             )),
-            ["spec.drivers[0]"]
+            ["spec.drivers"]
         );
+    }
+
+    #[test]
+    fn rules_follow_upstream() {
+        let kind = &CsiNode;
+        let base = defaulted(
+            kind,
+            json!({"spec": {"drivers": [{"name": "a", "nodeID": "n"}]}}),
+        );
+        let cases = r#"
+            {"name": "a b"} => ~.name Invalid;
+            {"topologyKeys": ["", ""]} => ~ Required, ~ Duplicate, ~ Invalid;
+        "#;
+        assert_create_errors(kind, &base, "/spec/drivers/0", cases);
     }
 }

@@ -1,16 +1,16 @@
-//! The API server's strategy for CSIStorageCapacities: validation. No I/O.
+//! The API server's strategy for CSIStorageCapacities: validation.
 
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::text;
-use kontiki_api::{Quantity, names};
+use kontiki_api::names;
+use kontiki_model::Report;
+use kontiki_model::storage_v1::CSIStorageCapacity;
 use serde_json::Value;
 
-use crate::fields::get_non_null;
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{
-    Errors, NOT_NEGATIVE_MESSAGE, add_invalid_per_message, validate_immutable,
-    validate_label_selector,
-};
+use crate::validation::checks::Checks;
+use crate::validation::labels::validate_label_selector;
+use crate::validation::node_labels::node_label_deprecation;
+use crate::validation::warnings::warning;
+use crate::validation::{Errors, NOT_NEGATIVE_MESSAGE};
 
 pub(crate) struct CsiStorageCapacity;
 
@@ -26,35 +26,44 @@ impl Strategy for CsiStorageCapacity {
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let class = text(object, &["storageClassName"]);
-        add_invalid_per_message(
-            &mut errors,
-            &Path::new("storageClassName"),
-            class,
-            names::dns1123_subdomain_errors(class),
+        let capacity = CSIStorageCapacity::of(object);
+        errors.check_text(
+            capacity.storage_class_name(),
+            names::dns1123_subdomain_errors,
         );
-        for key in ["capacity", "maximumVolumeSize"] {
-            let amount = get_non_null(object, key).and_then(Value::as_str);
-            if amount.is_some_and(|a| a.parse::<Quantity>().is_ok_and(Quantity::is_negative)) {
-                errors.push(Error::invalid(
-                    &Path::new(key),
-                    amount.unwrap_or_default(),
-                    NOT_NEGATIVE_MESSAGE,
-                ));
-            }
+        if capacity.capacity().get().is_negative() {
+            errors.invalid(capacity.capacity(), NOT_NEGATIVE_MESSAGE);
         }
-        if let Some(s) = get_non_null(object, "nodeTopology") {
-            validate_label_selector(&mut errors, &Path::new("nodeTopology"), s);
-        }
+        validate_label_selector(&mut errors, capacity.node_topology());
         errors
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
-        for key in ["nodeTopology", "storageClassName"] {
-            validate_immutable(&mut errors, &Path::new(key), new.get(key), old.get(key));
-        }
+        let [new, old] = [new, old].map(CSIStorageCapacity::of);
+        errors.check_immutable(new.node_topology(), old.node_topology());
+        errors.check_immutable(new.storage_class_name(), old.storage_class_name());
         errors
+    }
+
+    fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
+        let selector = CSIStorageCapacity::of(new).node_topology();
+        let keys = selector.match_expressions().iter().map(|e| e.key());
+        let mut warnings = Vec::from_iter(keys.filter_map(|key| {
+            Some(warning(
+                key,
+                format!("{} is {}", key.get(), node_label_deprecation(key.get())?),
+            ))
+        }));
+        let labels = selector.match_labels();
+        warnings.extend(labels.keys().filter_map(|key| {
+            Some(format!(
+                "{}.{key}: {}",
+                labels.error_path().as_str(),
+                node_label_deprecation(key)?
+            ))
+        }));
+        warnings
     }
 }
 
@@ -63,6 +72,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::cases::assert_warnings;
+    use crate::testing::defaulted;
     use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
@@ -86,5 +97,15 @@ mod tests {
             &with_class("b", "1Gi"),
         );
         assert_eq!(error_paths(&e), ["storageClassName"]);
+    }
+
+    #[test]
+    fn deprecated_labels_cause_warnings() {
+        let kind = &CsiStorageCapacity;
+        let base = defaulted(kind, json!({"nodeTopology": {}}));
+        let cases = r#"
+            {"matchLabels": {"beta.kubernetes.io/os": "linux"}} => deprecated;
+        "#;
+        assert_warnings(kind, &base, "/nodeTopology", cases);
     }
 }

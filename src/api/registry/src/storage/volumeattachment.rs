@@ -1,17 +1,17 @@
-//! The API server's strategy for VolumeAttachments: validation and table columns. No I/O.
+//! The API server's strategy for VolumeAttachments: validation and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
-use kontiki_api::object::{get, is_true, map_mut, text};
+use kontiki_model::{Report, storage_v1};
 use serde_json::{Value, json};
 
-use crate::fields::{copy_field_from_old, get_non_null};
 use crate::printers::{
     AGE, Column, NAME, boolean_column, object_name_column, row_with_name_and_age, string_column,
 };
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid_per_message, validate_immutable};
+use crate::tmp::validate_csi_driver_name;
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
 
 pub(crate) struct VolumeAttachment;
 
@@ -37,6 +37,10 @@ static COLUMNS: [Column; 6] = [
     AGE,
 ];
 
+const METADATA_BYTES_MAX: usize = 256 * 1024;
+
+const MESSAGE_BYTES_MAX: usize = 1024;
+
 impl Strategy for VolumeAttachment {
     fn options(&self) -> KindOptions {
         KindOptions {
@@ -47,48 +51,64 @@ impl Strategy for VolumeAttachment {
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        map_mut(object, &[]).insert("status".into(), json!({"attached": false}));
+        storage_v1::VolumeAttachment::of_mut(object)
+            .status()
+            .set_json(json!({"attached": false}));
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let at = Path::new("spec");
-        if text(object, &["spec", "attacher"]).is_empty() {
-            errors.push(Error::required(&at.child("attacher"), ""));
-        }
-        let source = get(object, &["spec", "source"]).unwrap_or(&Value::Null);
-        let sources = ["inlineVolumeSpec", "persistentVolumeName"]
-            .iter()
-            .filter(|k| get_non_null(source, k).is_some())
-            .count();
+        let spec = storage_v1::VolumeAttachment::of(object).spec();
+        validate_csi_driver_name(&mut errors, spec.attacher());
+        let volume = spec.source().persistent_volume_name();
+        let inline = spec.source().inline_volume_spec();
         let why = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
-        match sources {
-            0 => errors.push(Error::required(&at.child("source"), why)),
-            1 => {}
-            _ => errors.push(Error::invalid(&at.child("source"), source.clone(), why)),
+        match (volume.opt(), inline.is_set()) {
+            (None, false) => errors.required(spec.source(), why),
+            (Some(_), true) => errors.forbidden(spec.source(), why),
+            (Some(""), false) => {
+                errors.required(volume, "must specify non empty persistentVolumeName")
+            }
+            (Some(_), false) => {}
+            (None, true) => crate::tmp::validate_inline_spec(&mut errors, inline),
         }
-        let node = text(object, &["spec", "nodeName"]);
-        add_invalid_per_message(
-            &mut errors,
-            &at.child("nodeName"),
-            node,
-            names::dns1123_subdomain_errors(node),
-        );
+        errors.check_text_if_set(volume, names::dns1123_subdomain_errors);
+        errors.check_text(spec.node_name(), names::dns1123_subdomain_errors);
         errors
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        copy_field_from_old(new, old, "status");
+        storage_v1::VolumeAttachment::of_mut(new)
+            .status()
+            .copy_from(storage_v1::VolumeAttachment::of(old).status());
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
-        validate_immutable(
-            &mut errors,
-            &Path::new("spec"),
-            new.get("spec"),
-            old.get("spec"),
-        );
+        let [new, old] = [new, old].map(storage_v1::VolumeAttachment::of);
+        errors.check_immutable(new.spec(), old.spec());
+        errors
+    }
+
+    fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
+        let mut errors = Errors::new();
+        let status = storage_v1::VolumeAttachment::of(new).status();
+        let sizes = status
+            .attachment_metadata()
+            .iter()
+            .map(|(key, value)| key.len() + value.get().len());
+        if sizes.sum::<usize>() > METADATA_BYTES_MAX {
+            errors.too_long(status.attachment_metadata(), METADATA_BYTES_MAX);
+        }
+        for error in [status.attach_error(), status.detach_error()] {
+            errors.check_bytes(error.message(), MESSAGE_BYTES_MAX);
+            if error.error_code().get() < 0 {
+                errors.invalid(
+                    error.error_code(),
+                    "must be between 0 and 2147483647, inclusive",
+                );
+            }
+        }
         errors
     }
 
@@ -97,26 +117,26 @@ impl Strategy for VolumeAttachment {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let spec = |path: &[&str]| {
-            Value::from(
-                get(object, path)
-                    .and_then(Value::as_str)
-                    .unwrap_or_default(),
-            )
-        };
-        let cells = [
-            spec(&["spec", "attacher"]),
-            spec(&["spec", "source", "persistentVolumeName"]),
-            spec(&["spec", "nodeName"]),
-            is_true(object, &["status", "attached"]).into(),
-        ];
-        row_with_name_and_age(object, now, cells)
+        let attachment = storage_v1::VolumeAttachment::of(object);
+        let spec = attachment.spec();
+        row_with_name_and_age(
+            object,
+            now,
+            [
+                spec.attacher().get().into(),
+                spec.source().persistent_volume_name().get().into(),
+                spec.node_name().get().into(),
+                attachment.status().attached().get().into(),
+            ],
+        )
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::cases::{assert_create_errors, assert_status_errors};
+    use crate::testing::defaulted;
     use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
@@ -140,5 +160,28 @@ mod tests {
             )),
             ["spec"]
         );
+    }
+
+    #[test]
+    fn rules_follow_upstream() {
+        let kind = &VolumeAttachment;
+        let base = defaulted(
+            kind,
+            json!({"status": {}, "spec": {"attacher": "a", "nodeName": "n",
+            "source": {"persistentVolumeName": "v"}}}),
+        );
+        let cases = r#"
+            {"attacher": "a b"} => ~.attacher Invalid;
+            {"source": {"persistentVolumeName": "V"}} => ~.source.persistentVolumeName Invalid;
+            {"source": {"inlineVolumeSpec": {}}} => ~.source Forbidden;
+        "#;
+        assert_create_errors(kind, &base, "/spec", cases);
+        let cases = r#"
+            {"attachError": {"message": "LONG", "errorCode": -1}} =>
+                ~.attachError.message TooLong, ~.attachError.errorCode Invalid;
+            {"attachmentMetadata": {"a": "LONG"}} => ~.attachmentMetadata TooLong;
+        "#
+        .replace("LONG", &"a".repeat(256 << 10));
+        assert_status_errors(kind, &base, &cases);
     }
 }

@@ -1,11 +1,10 @@
-//! The API server's strategy for VolumeAttributesClasses: validation and table columns. No I/O.
+//! The API server's strategy for VolumeAttributesClasses: validation and table columns.
 
 use jiff::Timestamp;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::text;
+use kontiki_model::{Report, storage_v1};
 use serde_json::Value;
 
-use crate::fields::semantically_equal;
+use super::storageclass::validate_provisioner;
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
@@ -34,27 +33,25 @@ impl Strategy for VolumeAttributesClass {
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        if text(object, &["driverName"]).is_empty() {
-            errors.push(Error::required(&Path::new("driverName"), ""));
-        }
-        if semantically_equal(object.get("parameters"), None) {
-            errors.push(Error::required(
-                &Path::new("parameters"),
+        let class = storage_v1::VolumeAttributesClass::of(object);
+        validate_provisioner(&mut errors, class.driver_name(), class.parameters());
+        if class.parameters().is_empty() {
+            errors.required(
+                class.parameters(),
                 "must contain at least one key/value pair",
-            ));
+            );
         }
         errors
     }
 
-    fn validate_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
-        let mut errors = Errors::new();
-        for key in ["driverName", "parameters"] {
-            if !semantically_equal(new.get(key), old.get(key)) {
-                errors.push(Error::forbidden(
-                    &Path::new(key),
-                    format!("updates to {key} are forbidden."),
-                ));
-            }
+    fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
+        let mut errors = self.validate(cx, new);
+        let [new, old] = [new, old].map(storage_v1::VolumeAttributesClass::of);
+        if !new.driver_name().equals(old.driver_name()) {
+            errors.forbidden(new.driver_name(), "updates to driverName are forbidden.");
+        }
+        if !new.parameters().equals(old.parameters()) {
+            errors.forbidden(new.parameters(), "updates to parameters are forbidden.");
         }
         errors
     }
@@ -64,7 +61,14 @@ impl Strategy for VolumeAttributesClass {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        row_with_name_and_age(object, now, [text(object, &["driverName"]).into()])
+        row_with_name_and_age(
+            object,
+            now,
+            [storage_v1::VolumeAttributesClass::of(object)
+                .driver_name()
+                .get()
+                .into()],
+        )
     }
 }
 
@@ -73,6 +77,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::cases::assert_create_errors;
+    use crate::testing::defaulted;
     use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
@@ -93,5 +99,16 @@ mod tests {
             )),
             ["parameters"]
         );
+    }
+
+    #[test]
+    fn driver_and_parameters_have_names() {
+        let kind = &VolumeAttributesClass;
+        let base = defaulted(kind, json!({}));
+        let cases = r#"
+            {"driverName": "a b", "parameters": {"": ""}} => driverName Invalid,
+                parameters Invalid;
+        "#;
+        assert_create_errors(kind, &base, "", cases);
     }
 }

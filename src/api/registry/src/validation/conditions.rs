@@ -1,62 +1,31 @@
-//! The validation of `metav1.Condition`, with upstream's messages. Part of the API server; no I/O.
+//! The validation of `metav1.Condition`, with upstream's messages.
 
-use std::collections::HashSet;
-
-use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
-use kontiki_api::object::{int, text};
-use serde_json::Value;
+use kontiki_model::meta_v1::Condition;
+use kontiki_model::{Field, List, Report};
 
-use crate::validation::{Errors, add_invalid_per_message, not_supported_in_given_order};
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
+use crate::validation::seen::Seen;
 
-const STATUSES: [&str; 3] = ["False", "True", "Unknown"];
 const REASON_BYTES_MAX: usize = 1024;
 const MESSAGE_BYTES_MAX: usize = 32 * 1024;
 
 /// Validates the conditions of a status.
-pub(crate) fn validate_conditions(errors: &mut Errors, at: &Path, conditions: &[Value]) {
-    let mut seen = HashSet::new();
-    for (i, condition) in conditions.iter().enumerate() {
-        let at = at.index(i);
-        let (kind_at, kind) = (at.child("type"), text(condition, &["type"]));
-        if !seen.insert(kind) {
-            errors.push(Error::duplicate(&kind_at, kind));
+pub(crate) fn validate_conditions(errors: &mut Errors, conditions: Field<'_, List<Condition>>) {
+    let mut seen = Seen::new();
+    for condition in conditions.iter() {
+        errors.check_unique(condition.type_(), &mut seen);
+        errors.check_text(condition.type_(), names::qualified_name_errors);
+        errors.check_known(condition.status());
+        let generation = condition.observed_generation();
+        if generation.get() < 0 {
+            errors.invalid(generation, "must be greater than or equal to zero");
         }
-        add_invalid_per_message(errors, &kind_at, kind, names::qualified_name_errors(kind));
-        let status = text(condition, &["status"]);
-        if !STATUSES.contains(&status) {
-            errors.push(not_supported_in_given_order(
-                &at.child("status"),
-                status,
-                &STATUSES,
-            ));
-        }
-        if let Some(generation) = int(condition, &["observedGeneration"]).filter(|g| *g < 0) {
-            let at = at.child("observedGeneration");
-            errors.push(Error::invalid(
-                &at,
-                generation,
-                "must be greater than or equal to zero",
-            ));
-        }
-        if text(condition, &["lastTransitionTime"]).is_empty() {
-            errors.push(Error::required(
-                &at.child("lastTransitionTime"),
-                "must be set",
-            ));
-        }
-        let (reason_at, reason) = (at.child("reason"), text(condition, &["reason"]));
-        if reason.is_empty() {
-            errors.push(Error::required(&reason_at, "must be set"));
-        } else {
-            add_invalid_per_message(errors, &reason_at, reason, reason_errors(reason));
-            if reason.len() > REASON_BYTES_MAX {
-                errors.push(Error::too_long(&reason_at, REASON_BYTES_MAX));
-            }
-        }
-        if text(condition, &["message"]).len() > MESSAGE_BYTES_MAX {
-            errors.push(Error::too_long(&at.child("message"), MESSAGE_BYTES_MAX));
-        }
+        errors.check_not_empty(condition.last_transition_time());
+        errors.check_required_text(condition.reason(), reason_errors);
+        errors.check_bytes(condition.reason(), REASON_BYTES_MAX);
+        errors.check_bytes(condition.message(), MESSAGE_BYTES_MAX);
     }
 }
 
@@ -88,13 +57,15 @@ mod tests {
 
     use super::*;
     use crate::testing::error_paths;
+    use kontiki_api::field::Path;
+    use serde_json::Value;
 
     #[test]
     fn conditions_need_type_status_time_and_reason() {
         let errors = |conditions: Value| {
             let mut errors = Errors::new();
-            let conditions = conditions.as_array().expect("a list");
-            validate_conditions(&mut errors, &Path::new("c"), conditions);
+            let at = Path::new("c");
+            validate_conditions(&mut errors, Field::root(&conditions).reported_at(&at));
             error_paths(&errors)
         };
         let valid = json!({"type": "Ready", "status": "True", "lastTransitionTime": "2026-01-01T00:00:00Z", "reason": "A:B"});

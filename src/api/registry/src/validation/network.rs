@@ -2,9 +2,13 @@
 
 use std::net::IpAddr;
 
+use ipnet::IpNet;
+use kontiki_api::names;
 use kontiki_model::{Field, IntOrString, Report};
 
 use super::{Errors, PORT_RANGE_MESSAGE, is_valid_port, port_name_errors};
+use crate::validation::checks::Checks;
+use crate::validation::warnings::warning;
 
 pub(crate) fn validate_port(errors: &mut Errors, port: Field<'_, i64>) {
     if !is_valid_port(port.get()) {
@@ -19,24 +23,120 @@ pub(crate) fn validate_port_or_name(errors: &mut Errors, port: Field<'_, IntOrSt
     }
 }
 
+/// Refuses the forms that programs read differently (KEP-4858). Returns the address if it is valid.
 pub(crate) fn validate_ip(errors: &mut Errors, ip: Field<'_, str>) -> Option<IpAddr> {
-    let parsed = ip.get().parse().ok();
-    if parsed.is_none() {
-        errors.invalid(
-            ip,
-            "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)",
-        );
-    }
-    parsed
+    let why = match ip.get().parse::<IpAddr>() {
+        Ok(parsed) if parsed == parsed.to_canonical() => return Some(parsed),
+        Ok(_) => "must not be an IPv4-mapped IPv6 address",
+        Err(_) if parse_legacy_ip(ip.get()).is_some() => "must not have leading 0s",
+        Err(_) => "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)",
+    };
+    errors.invalid(ip, why);
+    None
 }
 
-pub(crate) fn validate_cidr(errors: &mut Errors, cidr: Field<'_, str>) -> Option<ipnet::IpNet> {
-    let parsed = cidr.get().parse().ok();
-    if parsed.is_none() {
-        errors.invalid(
-            cidr,
-            "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)",
-        );
+/// Like [`validate_ip`], for a range.
+pub(crate) fn validate_cidr(errors: &mut Errors, cidr: Field<'_, str>) -> Option<IpNet> {
+    let (ip, length) = cidr.get().split_once('/').unwrap_or_default();
+    let has_zeros = ip.parse::<IpAddr>().is_err() || (length.len() > 1 && length.starts_with('0'));
+    let why = match parse_legacy_cidr(cidr.get()) {
+        None => "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)",
+        Some(_) if has_zeros => "must not have leading 0s in IP or prefix length",
+        Some(net) if net.addr() != net.addr().to_canonical() => {
+            "must not have an IPv4-mapped IPv6 address"
+        }
+        Some(net) if net != net.trunc() => "must not have bits set beyond the prefix length",
+        valid => return valid,
+    };
+    errors.invalid(cidr, why);
+    None
+}
+
+/// Parses an address as Go did before 1.17: the numbers of IPv4 may have leading zeros.
+pub(crate) fn parse_legacy_ip(text: &str) -> Option<IpAddr> {
+    text.parse().ok().or_else(|| {
+        let (prefix, dotted) = text.split_at(text.rfind(':').map_or(0, |i| i + 1));
+        let octets = dotted
+            .split('.')
+            .map(|n| Some(parse_digits(n)?.to_string()));
+        let octets: Vec<String> = octets.collect::<Option<_>>()?;
+        format!("{prefix}{}", octets.join(".")).parse().ok()
+    })
+}
+
+fn parse_digits(text: &str) -> Option<u8> {
+    text.parse().ok().filter(|_| !text.starts_with('+'))
+}
+
+pub(crate) fn parse_legacy_cidr(text: &str) -> Option<IpNet> {
+    let (ip, length) = text.split_once('/')?;
+    IpNet::new(parse_legacy_ip(ip)?, parse_digits(length)?).ok()
+}
+
+/// Checks that a parsed address or range is written as it is printed.
+pub(crate) fn validate_canonical(
+    errors: &mut Errors,
+    field: Field<'_, str>,
+    parsed: Option<impl ToString>,
+) {
+    if let Some(canonical) = parsed.map(|p| p.to_string()).filter(|c| c != field.get()) {
+        errors.invalid(field, format!("must be in canonical form ({canonical:?})"));
     }
-    parsed
+}
+
+/// Endpoints may not have loopback, link-local and unspecified addresses.
+pub(crate) fn validate_endpoint_ip(errors: &mut Errors, field: Field<'_, str>) {
+    // A connection to an IPv4-mapped address reaches the IPv4 address.
+    let Some(ip) = parse_legacy_ip(field.get()).map(|ip| ip.to_canonical()) else {
+        return errors.invalid(field, "must be a valid IP address");
+    };
+    let (is_link_local, is_link_local_multicast) = match ip {
+        IpAddr::V4(v4) => (v4.is_link_local(), v4.octets()[..3] == [224, 0, 0]),
+        IpAddr::V6(v6) => (
+            v6.is_unicast_link_local(),
+            v6.segments()[0] & 0xff0f == 0xff02,
+        ),
+    };
+    let why = if ip.is_unspecified() {
+        &format!("may not be unspecified ({})", field.get())
+    } else if ip.is_loopback() {
+        "may not be in the loopback range (127.0.0.0/8, ::1/128)"
+    } else if is_link_local {
+        "may not be in the link-local range (169.254.0.0/16, fe80::/10)"
+    } else if is_link_local_multicast {
+        "may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)"
+    } else {
+        return;
+    };
+    errors.invalid(field, why);
+}
+
+/// Validates an optional DNS name in a field beside one for an address.
+pub(crate) fn validate_hostname(errors: &mut Errors, host: Field<'_, str>) {
+    errors.check_text_unless_empty(host, names::dns1123_subdomain_errors);
+    if parse_legacy_ip(host.get()).is_some() {
+        errors.invalid(host, "must be a DNS name, not an IP address");
+    }
+}
+
+/// The warning for an address that is not in its canonical form.
+pub(crate) fn ip_warning(field: Field<'_, str>) -> Option<String> {
+    let text = field.get();
+    let ip = parse_legacy_ip(text)?.to_canonical();
+    let canonical = Some(ip.to_string()).filter(|c| c != text)?;
+    let why = if text.parse() == Ok(ip) {
+        format!("IPv6 address {text:?} should be in RFC 5952 canonical format ({canonical:?})")
+    } else {
+        format!("non-standard IP address {text:?} is invalid: use {canonical:?}")
+    };
+    Some(warning(field, why))
+}
+
+/// The warning for a valid IPv6 range that is not in its canonical form.
+pub(crate) fn cidr_warning(field: Field<'_, str>) -> Option<String> {
+    let text = field.get();
+    let canonical = Some(parse_legacy_cidr(text)?.to_string()).filter(|c| c != text)?;
+    let why =
+        format!("IPv6 CIDR value {text:?} should be in RFC 5952 canonical format ({canonical:?})");
+    Some(warning(field, why))
 }

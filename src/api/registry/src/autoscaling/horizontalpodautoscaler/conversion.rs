@@ -1,5 +1,4 @@
-//! Conversion of autoscalers between `autoscaling/v1` and `autoscaling/v2`. Part of the API server;
-//! no I/O.
+//! Conversion of autoscalers between `autoscaling/v1` and `autoscaling/v2`.
 //!
 //! Version 1 has fields only for the utilization of the CPU. It carries the other fields of version
 //! 2 as JSON in annotations, in upstream's format, so that a client of version 1 keeps them when it
@@ -9,7 +8,14 @@ use kontiki_api::object::{get, list, map_mut, text};
 use kontiki_schema::{Schemas, Strictness};
 use serde_json::{Map, Value, json};
 
-use super::METRIC_SOURCE_TYPES;
+/// The fields of a metric that hold its source, in both versions.
+const SOURCE_KEYS: [&str; 5] = [
+    "containerResource",
+    "external",
+    "object",
+    "pods",
+    "resource",
+];
 
 const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
 const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
@@ -169,9 +175,7 @@ fn cpu_percent(metric: &Value, target_or_current: &str) -> Option<Value> {
 
 /// The sources that a metric has, each with its key.
 fn sources(metric: &Value) -> impl Iterator<Item = (&'static str, &Value)> {
-    let keys = METRIC_SOURCE_TYPES
-        .into_iter()
-        .map(super::source_key_for_metric_type);
+    let keys = SOURCE_KEYS.into_iter();
     keys.filter_map(|key| Some((key, metric.get(key).filter(|s| s.is_object())?)))
 }
 

@@ -1,84 +1,93 @@
 //! Formats the column `Targets` of `kubectl get hpa`: the current and target values of the metrics.
-//! No I/O.
 
-use kontiki_api::object::{get, int, list, text};
-use serde_json::Value;
+use std::borrow::{Cow};
 
-use super::{conversion, source_key_for_metric_type};
+use kontiki_model::{Field};
+use kontiki_model::autoscaling_v2::{HorizontalPodAutoscaler, MetricSourceType, MetricSpec, MetricValueStatus, ObjectMetricSource, ObjectMetricStatus, ResourceMetricSource};
+use serde_json::{Value};
+
+use super::{conversion, sources};
+
+
+
+
 
 /// The number of metrics in a table row.
 const METRICS_SHOWN: usize = 2;
 
 /// The metrics with their current and target values. `object` may have either version.
 pub(super) fn targets_cell(object: &Value) -> String {
-    let mut object = std::borrow::Cow::Borrowed(object);
-    if text(&object, &["apiVersion"]) == "autoscaling/v1" {
+    let mut object = Cow::Borrowed(object);
+    if HorizontalPodAutoscaler::of(&object).api_version().get() == "autoscaling/v1" {
         conversion::to_v2(object.to_mut());
     }
-    let metrics = list(&object, &["spec", "metrics"]);
-    if metrics.is_empty() {
-        return "<none>".into();
-    }
-    let current = list(&object, &["status", "currentMetrics"]);
+    let autoscaler = HorizontalPodAutoscaler::of(&object);
+    let metrics = autoscaler.spec().metrics();
+    let current = autoscaler.status().current_metrics();
     let cells = metrics
         .iter()
         .enumerate()
         .take(METRICS_SHOWN)
         .map(|(i, metric)| {
-            // Version 1 moves the CPU to the end of the spec's metrics, but not of the current
-            // ones.
-            let mut candidates = current.get(i).into_iter().chain(current);
+            // Version 1 moves the CPU to the end of the spec's metrics, but not of the status.
+            let mut candidates = [current.item(i)]
+                .into_iter()
+                .chain(current.iter())
+                .map(|c| c.cast());
+            let status = candidates.find(|c| metric_identity(*c) == metric_identity(metric));
             format_metric(
                 metric,
-                candidates.find(|c| metric_identity(c) == metric_identity(metric)),
+                status.map_or(Field::unset(), |s| {
+                    source(s).cast::<ObjectMetricStatus>().current()
+                }),
             )
         });
-    let more = match metrics.len().saturating_sub(METRICS_SHOWN) {
-        0 => String::new(),
-        n => format!(" + {n} more..."),
-    };
-    cells.collect::<Vec<_>>().join(", ") + &more
+    let shown = Vec::from_iter(cells).join(", ");
+    match metrics.len() {
+        0 => "<none>".into(),
+        n if n > METRICS_SHOWN => format!("{shown} + {} more...", n - METRICS_SHOWN),
+        _ => shown,
+    }
 }
 
 /// The type of a metric, and the name of its resource or custom metric.
-fn metric_identity(metric: &Value) -> [&str; 3] {
-    let metric_type = text(metric, &["type"]);
-    let key = source_key_for_metric_type(metric_type);
+fn metric_identity(metric: Field<'_, MetricSpec>) -> [&str; 3] {
     [
-        metric_type,
-        text(metric, &[key, "name"]),
-        text(metric, &[key, "metric", "name"]),
+        metric.type_().get(),
+        source(metric).cast::<ResourceMetricSource>().name().get(),
+        source(metric).metric().name().get(),
     ]
 }
 
-fn format_metric(metric: &Value, metric_status: Option<&Value>) -> String {
-    let key = source_key_for_metric_type(text(metric, &["type"]));
-    let target = get(metric, &[key, "target"]).unwrap_or(&Value::Null);
-    let current = metric_status
-        .and_then(|n| get(n, &[key, "current"]))
-        .unwrap_or(&Value::Null);
-    let name = if key.to_lowercase().ends_with("resource") {
-        format!("{}: ", text(metric, &[key, "name"]))
-    } else {
-        String::new()
+fn format_metric(metric: Field<'_, MetricSpec>, current: Field<'_, MetricValueStatus>) -> String {
+    let target = source(metric).target();
+    let name = match metric_identity(metric) {
+        [_, "", _] => String::new(),
+        [_, resource, _] => format!("{resource}: "),
     };
-    if let Some(percent) = int(target, &["averageUtilization"]) {
-        let current_text =
-            int(current, &["averageUtilization"]).map_or("<unknown>".into(), |n| format!("{n}%"));
-        return format!("{name}{current_text}/{percent}%");
+    if let Some(percent) = target.average_utilization().opt() {
+        let current = current
+            .average_utilization()
+            .opt()
+            .map_or("<unknown>".into(), |n| format!("{n}%"));
+        return format!("{name}{current}/{percent}%");
     }
-    let average = !text(target, &["averageValue"]).is_empty();
-    let value = if average { "averageValue" } else { "value" };
-    let current_text = match text(current, &[value]) {
-        "" => "<unknown>",
-        v => v,
+    let (current, target, per_pod) = match metric.type_().variant() {
+        _ if !target.average_value().is_set() => (current.value(), target.value(), ""),
+        Some(MetricSourceType::Object | MetricSourceType::External) => {
+            (current.average_value(), target.average_value(), " (avg)")
+        }
+        _ => (current.average_value(), target.average_value(), ""),
     };
-    let per_pod = if average && matches!(key, "object" | "external") {
-        " (avg)"
-    } else {
-        ""
-    };
-    format!("{name}{current_text}/{}{per_pod}", text(target, &[value]))
+    let current = current.cast::<str>().opt().unwrap_or("<unknown>");
+    format!("{name}{current}/{}{per_pod}", target.cast::<str>().get())
+}
+
+fn source(metric: Field<'_, MetricSpec>) -> Field<'_, ObjectMetricSource> {
+    let found = sources(metric)
+        .into_iter()
+        .find(|(kind, _)| metric.type_().is(*kind));
+    found.map_or(Field::unset(), |(_, source)| source)
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Unit tests of the API server's defaults and validation of HorizontalPodAutoscalers.
 
 use super::*;
+use crate::testing::cases::{assert_create_errors, assert_status_errors};
 use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
 const HPA: HorizontalPodAutoscaler = HorizontalPodAutoscaler;
@@ -63,4 +64,38 @@ fn names_are_path_segments_and_targets_are_positive() {
             "spec.metrics[1].resource.target.averageUtilization"
         ]
     );
+}
+
+#[test]
+fn rules_follow_upstream() {
+    let kind = &HorizontalPodAutoscaler;
+    let base = defaulted(
+        kind,
+        json!({"status": {}, "spec": {"maxReplicas": 2,
+            "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "K", "name": "n"}}}),
+    );
+    let cases = r#"
+            {"maxReplicas": 0} => ~.maxReplicas Required, ~.maxReplicas Invalid;
+            {"scaleTargetRef": {"apiVersion": "a/b/c"}} => ~.scaleTargetRef.apiVersion Invalid;
+            {"behavior": {"scaleUp": {"tolerance": "-1"}}} =>
+                ~.behavior.scaleUp.tolerance Invalid;
+        "#;
+    assert_create_errors(kind, &base, "/spec", cases);
+    let cases = r#"
+            {"containerResource": {}} => ~.containerResource Forbidden;
+            {"resource": {"target": {"averageValue": "1"}}} =>
+                ~.resource.target.averageValue Forbidden;
+            {"type": "External", "resource": null, "external": {"metric": {"name": "m"}, "target":
+                {"type": "Value", "value": "1", "averageValue": "1"}}} =>
+                ~.external.target.value Forbidden;
+            {"type": "ContainerResource", "resource": null, "containerResource": {"name": "pods",
+                "container": "A", "target": {"type": "Value", "averageValue": "1"}}} =>
+                ~.containerResource.name Invalid, ~.containerResource.container Invalid;
+        "#;
+    assert_create_errors(kind, &base, "/spec/metrics/0", cases);
+    let cases = r#"
+            {"currentReplicas": -1, "desiredReplicas": -1} => ~.currentReplicas Invalid,
+                ~.desiredReplicas Invalid;
+        "#;
+    assert_status_errors(kind, &base, cases);
 }

@@ -1,17 +1,17 @@
 //! Parses and validates the spec of CertificateSigningRequests: the PKCS #10 request, the signer
-//! name and the usages. Part of the API server; no I/O.
-
-use std::collections::HashSet;
+//! name and the usages.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
-use kontiki_api::object::{int, list, text};
+use kontiki_model::certificates_v1::CertificateSigningRequest;
+use kontiki_model::{Field, Report};
 use kontiki_pki::csr;
 use serde_json::Value;
 
-use crate::validation::{Errors, not_supported_in_given_order};
+use crate::validation::Errors;
+use crate::validation::checks::{Checks, Format};
+use crate::validation::seen::Seen;
 
 /// A signer of `v1beta1` that `v1` does not allow.
 const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";
@@ -51,7 +51,7 @@ const USAGES: [&str; 23] = [
 /// The request is invalid; the text is the message for the client.
 pub fn parse_request(object: &Value) -> Result<csr::Pkcs10Request, String> {
     let pem = STANDARD
-        .decode(text(object, &["spec", "request"]))
+        .decode(CertificateSigningRequest::of(object).spec().request().get())
         .unwrap_or_default();
     csr::Pkcs10Request::from_pem(&pem).map_err(|e| match e {
         kontiki_pki::Error::Parse { why, .. } => why,
@@ -61,89 +61,71 @@ pub fn parse_request(object: &Value) -> Result<csr::Pkcs10Request, String> {
 
 pub(super) fn validate(object: &Value) -> Errors {
     let mut errors = Errors::new();
-    let at = Path::new("spec");
+    let spec = CertificateSigningRequest::of(object).spec();
     if let Err(why) = parse_request(object) {
-        let request = text(object, &["spec", "request"]);
-        errors.push(Error::invalid(&at.child("request"), request, why));
+        errors.invalid(spec.request(), why);
     }
-    let usages = list(object, &["spec", "usages"]);
-    validate_usages(&mut errors, &at.child("usages"), usages);
-    let (path, signer) = (
-        at.child("signerName"),
-        text(object, &["spec", "signerName"]),
-    );
-    if signer == LEGACY_SIGNER {
-        let why = "the legacy signerName is not allowed via this API version";
-        errors.push(Error::invalid(&path, signer, why));
-    } else {
-        validate_signer_name(&mut errors, &path, signer);
+    if spec.usages().is_empty() {
+        errors.required(spec.usages(), "");
     }
-    if let Some(n) = int(object, &["spec", "expirationSeconds"])
-        && n < EXPIRATION_SECONDS_MIN
+    let mut seen = Seen::new();
+    for usage in spec.usages().iter() {
+        errors.check_text_in(usage, &USAGES);
+        errors.check_unique(usage, &mut seen);
+    }
+    if spec.signer_name().get() == LEGACY_SIGNER {
+        errors.invalid(
+            spec.signer_name(),
+            "the legacy signerName is not allowed via this API version",
+        );
+    } else if errors.check_not_empty(spec.signer_name()) {
+        validate_signer_name(&mut errors, spec.signer_name());
+    }
+    if spec
+        .expiration_seconds()
+        .opt()
+        .is_some_and(|seconds| seconds < EXPIRATION_SECONDS_MIN)
     {
         let why = "may not specify a duration less than 600 seconds (10 minutes)";
-        errors.push(Error::invalid(&at.child("expirationSeconds"), n, why));
+        errors.invalid(spec.expiration_seconds(), why);
     }
     errors
 }
 
-fn validate_usages(errors: &mut Errors, at: &Path, usages: &[Value]) {
-    if usages.is_empty() {
-        errors.push(Error::required(at, ""));
-    }
-    for (i, usage) in usages.iter().enumerate() {
-        let usage = usage.as_str().unwrap_or_default();
-        if !USAGES.contains(&usage) {
-            errors.push(not_supported_in_given_order(&at.index(i), usage, &USAGES));
-        }
-    }
-    let mut seen = HashSet::new();
-    for (i, usage) in usages.iter().enumerate() {
-        if !seen.insert(usage) {
-            errors.push(Error::duplicate(&at.index(i), usage.clone()));
-        }
-    }
-}
-
 /// Signer names have the form `domain/path`.
-fn validate_signer_name(errors: &mut Errors, at: &Path, signer: &str) {
-    if signer.is_empty() {
-        errors.push(Error::required(at, ""));
-        return;
-    }
-    let parts: Vec<&str> = signer.split('/').collect();
-    let [domain, path] = parts[..] else {
-        let why = "must be a fully qualified domain and path of the form 'example.com/signer-name'";
-        errors.push(Error::invalid(at, signer, why));
-        return;
+fn validate_signer_name(errors: &mut Errors, signer: Field<'_, str>) {
+    let Some((domain, path)) = signer
+        .get()
+        .split_once('/')
+        .filter(|(_, path)| !path.contains('/'))
+    else {
+        let why = "must be a fully qualified domain and path of the form \
+            'example.com/signer-name'";
+        return errors.invalid(signer, why);
     };
     if domain.len() > names::DNS_SUBDOMAIN_BYTES_MAX {
-        errors.push(Error::too_long(at, names::DNS_SUBDOMAIN_BYTES_MAX));
+        errors.too_long(signer, names::DNS_SUBDOMAIN_BYTES_MAX);
     }
-    report_first_invalid_label(errors, at, domain, names::dns1123_label_errors);
+    report_first_invalid_label(errors, signer, domain, names::dns1123_label_errors);
     if !domain.contains('.') {
         let why = "should be a domain with at least two segments separated by dots";
-        errors.push(Error::invalid(at, domain, why));
+        errors.invalid_showing(signer, domain, why);
     }
-    report_first_invalid_label(errors, at, path, names::dns1123_subdomain_errors);
-    if signer.len() > SIGNER_BYTES_MAX {
-        errors.push(Error::too_long(at, SIGNER_BYTES_MAX));
-    }
+    report_first_invalid_label(errors, signer, path, names::dns1123_subdomain_errors);
+    errors.check_bytes(signer, SIGNER_BYTES_MAX);
 }
 
 /// Reports the first invalid label only; the errors of the others would be the same.
 fn report_first_invalid_label(
     errors: &mut Errors,
-    at: &Path,
+    signer: Field<'_, str>,
     part: &str,
-    check: fn(&str) -> Vec<String>,
+    format: Format,
 ) {
-    let mut labels = part.split('.').map(|l| (l, check(l)));
-    if let Some((label, label_errors)) = labels.find(|(_, label_errors)| !label_errors.is_empty()) {
-        let messages = label_errors
-            .into_iter()
-            .map(|why| format!("validating label {label:?}: {why}"));
-        errors.extend(messages.map(|why| Error::invalid(at, part, why)));
+    if let Some(label) = part.split('.').find(|label| !format(label).is_empty()) {
+        for why in format(label) {
+            errors.invalid_showing(signer, part, format!("validating label {label:?}: {why}"));
+        }
     }
 }
 
@@ -158,7 +140,7 @@ mod tests {
     fn signer_names_are_domains_with_a_path() {
         let error_count = |signer: &str| {
             let mut errors = Errors::new();
-            validate_signer_name(&mut errors, &Path::new("s"), signer);
+            validate_signer_name(&mut errors, Field::root(&signer.into()));
             errors.len()
         };
         for good in [

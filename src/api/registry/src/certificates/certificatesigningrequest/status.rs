@@ -1,126 +1,138 @@
 //! Defaults and validation of the status of CertificateSigningRequests: the conditions and the
-//! issued certificate. Part of the API server; no I/O.
+//! issued certificate.
+
+use std::collections::HashMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{list, text};
+use kontiki_model::certificates_v1::{
+    CertificateSigningRequest, CertificateSigningRequestCondition as Condition,
+    RequestConditionType as Type,
+};
+use kontiki_model::core_v1::ConditionStatus;
+use kontiki_model::{Enum, Field, List, Report};
 use serde_json::Value;
 
-use crate::fields::{default_if_empty, existing_object_mut, items_mut};
-use crate::validation::{Errors, not_supported_in_given_order};
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
+use crate::validation::seen::Seen;
 
 /// Conditions that only the subresource `approval` may set.
-const APPROVAL_CONDITIONS: [&str; 2] = ["Approved", "Denied"];
-/// Conditions that can only be `True` and cannot be removed.
-const PERMANENT_CONDITIONS: [&str; 3] = ["Approved", "Denied", "Failed"];
+const APPROVAL_CONDITIONS: [Type; 2] = [Type::Approved, Type::Denied];
 
-fn conditions_of_type<'a>(conditions: &'a [Value], kind: &str) -> Vec<&'a Value> {
-    conditions
+fn conditions_of_type(request: &Value, kind: Type) -> impl Iterator<Item = Field<'_, Condition>> {
+    CertificateSigningRequest::of(request)
+        .status()
+        .conditions()
         .iter()
-        .filter(|c| text(c, &["type"]) == kind)
-        .collect()
+        .filter(move |c| c.type_().is(kind))
 }
 
 /// Restores the `Approved` and `Denied` conditions from the old object. Validation refuses adding
 /// or removing them.
-pub(super) fn restore_approval_conditions(new: &mut Value, old_status: &Value) {
-    let Some(status) = existing_object_mut(new, "status") else {
-        return;
-    };
+pub(super) fn restore_approval_conditions(new: &mut Value, old: &Value) {
     for kind in APPROVAL_CONDITIONS {
-        let old = conditions_of_type(list(old_status, &["conditions"]), kind);
-        if conditions_of_type(list(status, &["conditions"]), kind).len() == old.len() {
-            let new = items_mut(status, "conditions")
-                .iter_mut()
-                .filter(|c| text(c, &["type"]) == kind);
-            new.zip(old).for_each(|(new, old)| *new = old.clone());
+        if conditions_of_type(new, kind).count() != conditions_of_type(old, kind).count() {
+            continue;
+        }
+        let mut request = CertificateSigningRequest::of_mut(new);
+        let mut status = request.status();
+        let conditions = status
+            .conditions()
+            .items()
+            .filter(|c| c.read().type_().is(kind));
+        for (mut condition, old) in conditions.zip(conditions_of_type(old, kind)) {
+            condition.copy_from(old);
         }
     }
 }
 
 /// Sets the missing times of conditions.
-pub(super) fn default_condition_times(new: &mut Value, old_status: &Value, now: &str) {
-    let Some(status) = existing_object_mut(new, "status") else {
-        return;
-    };
-    for c in items_mut(status, "conditions") {
-        let same = |o: &&Value| ["type", "status"].iter().all(|k| o.get(k) == c.get(k));
-        let since = list(old_status, &["conditions"])
-            .iter()
-            .filter(same)
-            .map(|o| text(o, &["lastTransitionTime"]))
-            .find(|t| !t.is_empty());
-        default_if_empty(c, "lastTransitionTime", since.unwrap_or(now));
-        default_if_empty(c, "lastUpdateTime", now);
+pub(super) fn default_condition_times(new: &mut Value, old: &Value, now: &str) {
+    let old = CertificateSigningRequest::of(old)
+        .status()
+        .conditions()
+        .iter();
+    let since: HashMap<_, _> = old
+        .filter_map(|c| {
+            Some((
+                (c.type_().get(), c.status().get()),
+                c.last_transition_time().opt()?,
+            ))
+        })
+        .collect();
+    for mut c in CertificateSigningRequest::of_mut(new)
+        .status()
+        .conditions()
+        .items()
+    {
+        let since = since
+            .get(&(c.read().type_().get(), c.read().status().get()))
+            .map_or(now, |time| *time);
+        c.last_transition_time().default_zero_to(since);
+        c.last_update_time().default_zero_to(now);
     }
 }
 
 /// The errors of a status. `is_approval` is true for the subresource `approval`.
 pub(super) fn validate(new: &Value, old: &Value, is_approval: bool) -> Errors {
     let mut errors = Errors::new();
-    let at = Path::new("status");
-    let conditions = list(new, &["status", "conditions"]);
-    let old_conditions = list(old, &["status", "conditions"]);
-    validate_conditions(&mut errors, &at.child("conditions"), conditions);
-    let certificate = text(new, &["status", "certificate"]);
-    let old_certificate = text(old, &["status", "certificate"]);
-    let path = at.child("certificate");
-    if certificate != old_certificate
-        && let Err(why) = validate_certificate_pem(certificate)
-    {
-        errors.push(Error::invalid(&path, "<certificate data>", why));
+    let [status, old_status] =
+        [new, old].map(|request| CertificateSigningRequest::of(request).status());
+    validate_conditions(&mut errors, status.conditions());
+    let certificate = status.certificate();
+    let is_changed = !certificate.equals(old_status.certificate());
+    if is_changed && let Err(why) = validate_certificate_pem(certificate.get()) {
+        errors.invalid_showing(certificate, "<certificate data>", why);
     }
-    for kind in PERMANENT_CONDITIONS {
-        let (new_count, old_count) = (
-            conditions_of_type(conditions, kind).len(),
-            conditions_of_type(old_conditions, kind).len(),
-        );
-        let verb = if new_count < old_count {
-            "remove"
-        } else if new_count > old_count && !is_approval && APPROVAL_CONDITIONS.contains(&kind) {
-            "add"
-        } else {
-            continue;
+    for &kind in Type::ALL {
+        let verb = match conditions_of_type(new, kind)
+            .count()
+            .cmp(&conditions_of_type(old, kind).count())
+        {
+            std::cmp::Ordering::Less => "remove",
+            std::cmp::Ordering::Greater if !is_approval && APPROVAL_CONDITIONS.contains(&kind) => {
+                "add"
+            }
+            _ => continue,
         };
-        let why = format!("updates may not {verb} a condition of type {kind:?}");
-        errors.push(Error::forbidden(&at.child("conditions"), why));
+        errors.forbidden(
+            status.conditions(),
+            format!(
+                "updates may not {verb} a condition of type {:?}",
+                kind.as_str()
+            ),
+        );
     }
-    if certificate != old_certificate && !old_certificate.is_empty() {
-        let why = "updates may not modify existing certificate content";
-        errors.push(Error::forbidden(&path, why));
+    if is_changed && !old_status.certificate().is_empty() {
+        errors.forbidden(
+            certificate,
+            "updates may not modify existing certificate content",
+        );
     }
     errors
 }
 
-fn validate_conditions(errors: &mut Errors, at: &Path, conditions: &[Value]) {
-    for (i, c) in conditions.iter().enumerate() {
-        let (at, kind, status) = (at.index(i), text(c, &["type"]), text(c, &["status"]));
-        if kind.is_empty() {
-            errors.push(Error::required(&at.child("type"), ""));
+fn validate_conditions(errors: &mut Errors, conditions: Field<'_, List<Condition>>) {
+    let mut seen = Seen::new();
+    for condition in conditions.iter() {
+        let kind = condition.type_();
+        errors.check_not_empty(kind);
+        // The known conditions can only be `True`.
+        if kind.variant().is_none() {
+            errors.check_required_known(condition.status());
+        } else if errors.check_not_empty(condition.status()) {
+            errors.check_one_of(condition.status(), &[ConditionStatus::True]);
         }
-        let allowed: &[&str] = if PERMANENT_CONDITIONS.contains(&kind) {
-            &["True"]
-        } else {
-            &["False", "True", "Unknown"]
-        };
-        if status.is_empty() {
-            errors.push(Error::required(&at.child("status"), ""));
-        } else if !allowed.contains(&status) {
-            errors.push(not_supported_in_given_order(
-                &at.child("status"),
-                status,
-                allowed,
-            ));
+        if (kind.is(Type::Approved) && seen.contains(Type::Denied.as_str()))
+            || (kind.is(Type::Denied) && seen.contains(Type::Approved.as_str()))
+        {
+            errors.invalid(
+                kind.reported_as(conditions),
+                "Approved and Denied conditions are mutually exclusive",
+            );
         }
-        let earlier = |kind| !conditions_of_type(&conditions[..i], kind).is_empty();
-        if (kind == "Approved" && earlier("Denied")) || (kind == "Denied" && earlier("Approved")) {
-            let why = "Approved and Denied conditions are mutually exclusive";
-            errors.push(Error::invalid(&at.child("type"), kind, why));
-        }
-        if earlier(kind) {
-            errors.push(Error::duplicate(&at.child("type"), kind));
-        }
+        errors.check_unique(kind, &mut seen);
     }
 }
 

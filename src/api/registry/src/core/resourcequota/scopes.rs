@@ -1,25 +1,22 @@
 //! Validation of the scopes of a ResourceQuota: the known scopes, and the resources that each of
-//! them can limit. Part of the API server; no I/O.
+//! them can limit.
 
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, list, text};
-use serde_json::Value;
+use std::collections::HashSet;
 
-use crate::pod_spec::resources::is_standard_resource;
+use kontiki_model::core_v1::{
+    ResourceName, ResourceQuotaScope as Scope, ResourceQuotaSpec,
+    ScopeSelectorOperator as Operator, ScopedResourceSelectorRequirement,
+};
+use kontiki_model::{Enum, Field, Report};
+
+use crate::tmp::is_standard_resource;
 use crate::validation::Errors;
 
-/// Scopes that take no values: an object either matches them or not.
-const SCOPES_WITHOUT_VALUES: [&str; 5] = [
-    "Terminating",
-    "NotTerminating",
-    "BestEffort",
-    "NotBestEffort",
-    "CrossNamespacePodAffinity",
+const CONFLICTING_SCOPES: [[Scope; 2]; 2] = [
+    [Scope::BestEffort, Scope::NotBestEffort],
+    [Scope::Terminating, Scope::NotTerminating],
 ];
-const CONFLICTING_SCOPES: [(&str, &str); 2] = [
-    ("BestEffort", "NotBestEffort"),
-    ("Terminating", "NotTerminating"),
-];
+
 /// The resources that the scopes for pods can limit.
 const POD_RESOURCES: [&str; 7] = [
     "pods",
@@ -30,107 +27,93 @@ const POD_RESOURCES: [&str; 7] = [
     "requests.cpu",
     "requests.memory",
 ];
+
 /// The resources that the scope `VolumeAttributesClass` can limit.
 const PVC_RESOURCES: [&str; 2] = ["persistentvolumeclaims", "requests.storage"];
 
-fn is_known_scope(scope: &str) -> bool {
-    SCOPES_WITHOUT_VALUES.contains(&scope)
-        || matches!(scope, "PriorityClass" | "VolumeAttributesClass")
-}
-
 /// Whether a quota can limit this resource for the objects of a scope.
-fn scope_supports_resource(scope: &str, resource: &str) -> bool {
+fn scope_supports_resource(scope: Scope, resource: &str) -> bool {
     match scope {
-        "BestEffort" => resource == "pods",
-        "VolumeAttributesClass" => PVC_RESOURCES.contains(&resource),
-        scope if is_known_scope(scope) => POD_RESOURCES.contains(&resource),
-        _ => true,
+        Scope::BestEffort => resource == "pods",
+        Scope::VolumeAttributesClass => PVC_RESOURCES.contains(&resource),
+        _ => POD_RESOURCES.contains(&resource),
     }
 }
 
 /// Checks `scopes` and `scopeSelector` of a quota's spec.
-pub(super) fn validate(errors: &mut Errors, at: &Path, spec: &Value) {
-    let hard = get(spec, &["hard"]).and_then(Value::as_object);
-    let limited = hard.into_iter().flat_map(|h| h.keys().map(String::as_str));
-    let limited: Vec<&str> = limited.filter(|name| is_standard_resource(name)).collect();
-    let scopes = list(spec, &["scopes"]);
-    let path = at.child("scopes");
-    let invalid = |why: &str| Error::invalid(&path, scopes.to_vec(), why);
-    for scope in scopes.iter().map(|s| s.as_str().unwrap_or_default()) {
-        if !is_known_scope(scope) {
-            errors.push(invalid("unsupported scope"));
-        }
-        let unsupported = limited
-            .iter()
-            .filter(|name| !scope_supports_resource(scope, name));
-        errors.extend(unsupported.map(|_| invalid("unsupported scope applied to resource")));
-    }
-    errors.extend(conflicts(scopes.iter().filter_map(Value::as_str)).map(&invalid));
-    let Some(selector) = spec.get("scopeSelector").filter(|s| !s.is_null()) else {
-        return;
+pub(super) fn validate(errors: &mut Errors, spec: Field<'_, ResourceQuotaSpec>) {
+    // Each error repeats the scopes, so a scope gets one error for all resources.
+    let is_misapplied = |scope| {
+        spec.hard()
+            .keys()
+            .any(|name| is_standard_quota_resource(name) && !scope_supports_resource(scope, name))
     };
-    let at = at.child("scopeSelector").child("matchExpressions");
-    let expressions = list(selector, &["matchExpressions"]);
-    for expression in expressions {
-        let scope = text(expression, &["scopeName"]);
-        if !is_known_scope(scope) {
-            errors.push(Error::invalid(
-                &at.child("scopeName"),
-                scope,
-                "unsupported scope",
-            ));
-        }
-        let unsupported = limited
+    let misapplied = Vec::from_iter(
+        Scope::ALL
             .iter()
-            .filter(|name| !scope_supports_resource(scope, name));
-        let why = "unsupported scope applied to resource";
-        errors.extend(unsupported.map(|_| Error::invalid(&at, selector.clone(), why)));
-        validate_operator(errors, &at, expression);
+            .filter(|scope| is_misapplied(**scope))
+            .map(|scope| scope.as_str()),
+    );
+    let why = "unsupported scope applied to resource";
+    let scopes = spec.scopes();
+    if scopes.iter().any(|scope| scope.variant().is_none()) {
+        errors.invalid(scopes, "unsupported scope");
     }
-    let selected = expressions.iter().map(|e| text(e, &["scopeName"]));
-    errors.extend(conflicts(selected).map(invalid));
+    for _ in misapplied.iter().filter(|scope| scopes.contains(scope)) {
+        errors.invalid(scopes, why);
+    }
+    let expressions = spec.scope_selector().match_expressions();
+    let selected = HashSet::<&str>::from_iter(expressions.iter().map(|e| e.scope_name().get()));
+    for _ in misapplied.iter().filter(|scope| selected.contains(*scope)) {
+        errors.invalid(spec.scope_selector().reported_as(expressions), why);
+    }
+    // Upstream reports no index.
+    for expression in expressions.iter() {
+        validate_operator(errors, expression.reported_as(expressions));
+    }
+    for pair in CONFLICTING_SCOPES.map(|pair| pair.map(Scope::as_str)) {
+        if pair.iter().all(|scope| scopes.contains(scope)) {
+            errors.invalid(scopes, "conflicting scopes");
+        }
+        if pair.iter().all(|scope| selected.contains(scope)) {
+            errors.invalid(scopes.reported_as(expressions), "conflicting scopes");
+        }
+    }
 }
 
-/// An error for each pair of scopes that exclude each other.
-fn conflicts<'a>(scopes: impl Iterator<Item = &'a str>) -> impl Iterator<Item = &'static str> {
-    let scopes: Vec<&str> = scopes.collect();
-    let has_both = |(a, b): &(&str, &str)| scopes.contains(a) && scopes.contains(b);
-    let n = CONFLICTING_SCOPES
-        .iter()
-        .filter(|pair| has_both(pair))
-        .count();
-    std::iter::repeat_n("conflicting scopes", n)
-}
-
-fn validate_operator(errors: &mut Errors, at: &Path, expression: &Value) {
-    let scope = text(expression, &["scopeName"]);
-    let operator = text(expression, &["operator"]);
-    let values = list(expression, &["values"]);
-    if SCOPES_WITHOUT_VALUES.contains(&scope) && operator != "Exists" {
-        errors.push(Error::invalid(
-            &at.child("operator"),
+fn validate_operator(
+    errors: &mut Errors,
+    expression: Field<'_, ScopedResourceSelectorRequirement>,
+) {
+    let operator = expression.operator();
+    let values = expression.values();
+    match expression.scope_name().variant() {
+        None => errors.invalid(expression.scope_name(), "unsupported scope"),
+        Some(Scope::PriorityClass | Scope::VolumeAttributesClass) => {}
+        Some(_) if operator.is(Operator::Exists) => {}
+        Some(_) => errors.invalid(
             operator,
-            "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, \
-             ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity",
-        ));
+            "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, \
+             ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, \
+             ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity",
+        ),
     }
-    match operator {
-        "In" | "NotIn" if values.is_empty() => errors.push(Error::required(
-            &at.child("values"),
+    match operator.variant() {
+        Some(Operator::In | Operator::NotIn) if values.is_empty() => errors.required(
+            values,
             "must be at least one value when `operator` is 'In' or 'NotIn' for scope selector",
-        )),
-        "Exists" | "DoesNotExist" if !values.is_empty() => errors.push(Error::invalid(
-            &at.child("values"),
-            values.to_vec(),
+        ),
+        Some(Operator::Exists | Operator::DoesNotExist) if !values.is_empty() => errors.invalid(
+            values,
             "must be no value when `operator` is 'Exist' or 'DoesNotExist' for scope selector",
-        )),
-        "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
-        _ => errors.push(Error::invalid(
-            &at.child("operator"),
-            operator,
-            "not a valid selector operator",
-        )),
+        ),
+        Some(_) => {}
+        None => errors.invalid(operator, "not a valid selector operator"),
     }
+}
+
+pub(super) fn is_standard_quota_resource(name: &str) -> bool {
+    is_standard_resource(name) && name != ResourceName::Storage.as_str()
 }
 
 #[cfg(test)]
@@ -139,6 +122,8 @@ mod tests {
 
     use super::*;
     use crate::testing::error_paths;
+    use kontiki_api::field::Path;
+    use serde_json::Value;
 
     #[test]
     fn scopes_fit_the_resources_and_their_operators() {
@@ -147,7 +132,10 @@ mod tests {
             let spec =
                 json!({"hard": {hard: "1"}, "scopeSelector": {"matchExpressions": [expression]}});
             let mut errors = Errors::new();
-            validate(&mut errors, &Path::new("spec"), &spec);
+            validate(
+                &mut errors,
+                Field::root(&spec).reported_at(&Path::new("spec")),
+            );
             let start = "spec.scopeSelector.matchExpressions";
             let found = error_paths(&errors)
                 .into_iter()

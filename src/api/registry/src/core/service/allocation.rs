@@ -9,16 +9,19 @@ use std::collections::HashSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{int, list, map_mut, name, namespace, text};
+use kontiki_api::object::{name, namespace};
 use kontiki_base::{HasIpFamily, ip};
+use kontiki_model::core_v1::{Service, ServiceSpec, ServiceType};
+use kontiki_model::{Field, FieldMut, Report, networking_v1};
 use rand::Rng;
 use serde_json::{Value, json};
 
-use super::ip_families::{self, ServiceRanges};
-use super::node_ports::{self, needs_health_check_port, needs_node_ports};
-use super::{is_externally_accessible, is_headless, is_load_balancer, needs_cluster_ip};
-use crate::fields::{copy_field_from_old, existing_object_mut, remove_field, semantically_equal};
+use super::ip_families::ServiceRanges;
+use super::node_ports::{needs_health_check_port, needs_node_ports};
+use super::{
+    ip_families, is_externally_accessible, is_headless, is_load_balancer, needs_cluster_ip,
+    node_ports, spec_of,
+};
 use crate::strategy::Context;
 use crate::validation::Errors;
 
@@ -32,64 +35,52 @@ struct AllocatedIpsAndPorts {
 /// available.
 pub(super) fn allocate(cx: &Context<'_>, object: &mut Value, old: Option<&Value>) -> Errors {
     let mut errors = Errors::new();
-    let name_and_namespace = (name(object).to_owned(), namespace_of(cx, object).to_owned());
-    let Some(spec) = existing_object_mut(object, "spec") else {
-        return errors;
-    };
-    if !needs_cluster_ip(spec) {
+    if !needs_cluster_ip(spec_of(object)) {
         return errors;
     }
+    let old_spec = old.map_or(Field::unset(), spec_of);
     let ServiceRanges { families, ranges } = ServiceRanges::from_service_cidrs(cx);
-    ip_families::set_policy_and_families(
-        &mut errors,
-        families,
-        spec,
-        old.and_then(|o| o.get("spec")),
-    );
-    if !errors.is_empty() {
+    let mut service = Service::of_mut(object);
+    ip_families::set_policy_and_families(&mut errors, families, &mut service.spec(), old_spec);
+    if !errors.is_empty() || (old.is_some() && needs_no_allocation(service.read().spec(), old_spec))
+    {
         return errors;
     }
-    let is_allocated =
-        old.is_some_and(|o| needs_no_allocation(spec, o.get("spec").unwrap_or(&Value::Null)));
-    if is_allocated {
-        return errors;
-    }
+    let metadata = service.read().metadata();
+    let own_namespace = match metadata.namespace().get() {
+        "" => cx.namespace,
+        ns => ns,
+    };
     let mut allocated = AllocatedIpsAndPorts {
         ips: HashSet::new(),
         ports: HashSet::new(),
     };
     cx.objects.for_each("", "services", &mut |s| {
-        if name(s) != name_and_namespace.0 || namespace(s) != name_and_namespace.1 {
+        if name(s) != metadata.name().get() || namespace(s) != own_namespace {
             allocated.add(s);
         }
     });
-    let old_ips = old.map_or(&[][..], |o| list(o, &["spec", "clusterIPs"]));
-    allocate_cluster_ips(cx, &mut errors, spec, &ranges, &allocated, old_ips);
+    let mut spec = service.spec();
+    allocate_cluster_ips(cx, &mut errors, &mut spec, &ranges, &allocated, old_spec);
     if errors.is_empty() {
-        let old_spec = old.and_then(|o| o.get("spec"));
-        errors = node_ports::allocate(cx, spec, old_spec, allocated.ports);
+        errors = node_ports::allocate(cx, &mut spec, old_spec, allocated.ports);
     }
     errors
-}
-
-fn namespace_of<'a>(cx: &'a Context<'_>, object: &'a Value) -> &'a str {
-    match namespace(object) {
-        "" => cx.namespace,
-        ns => ns,
-    }
 }
 
 impl AllocatedIpsAndPorts {
     fn add(&mut self, service: &Value) {
         self.ips.extend(ips_of(service));
         self.ports
-            .extend(node_ports::all_node_ports(&service["spec"]));
+            .extend(node_ports::all_node_ports(spec_of(service)));
     }
 }
 
 fn ips_of(service: &Value) -> impl Iterator<Item = IpAddr> {
-    let ips = list(service, &["spec", "clusterIPs"]).iter();
-    ips.filter_map(|ip| ip.as_str()?.parse().ok())
+    spec_of(service)
+        .cluster_ips()
+        .texts()
+        .filter_map(|ip| ip.parse().ok())
 }
 
 /// The cluster IPs and node ports, which no other Service may have.
@@ -97,62 +88,49 @@ pub(super) fn allocation_keys(service: &Value) -> Vec<String> {
     let ips = ips_of(service).map(|ip| format!("ip/{ip}"));
     // One key covers a port in all protocols. It has `TCP` in its name so that the keys in existing
     // stores stay valid.
-    let ports = node_ports::all_node_ports(&service["spec"]).map(|n| format!("port/TCP/{n}"));
+    let ports = node_ports::all_node_ports(spec_of(service)).map(|n| format!("port/TCP/{n}"));
     ips.chain(ports).collect()
 }
 
 /// Whether the old Service already has all addresses and ports that the new spec needs.
-fn needs_no_allocation(spec: &Value, old: &Value) -> bool {
-    semantically_equal(spec.get("clusterIPs"), old.get("clusterIPs"))
-        && (is_headless(spec)
-            || list(spec, &["clusterIPs"]).len() == list(spec, &["ipFamilies"]).len())
+fn needs_no_allocation(spec: Field<'_, ServiceSpec>, old: Field<'_, ServiceSpec>) -> bool {
+    spec.cluster_ips().equals(old.cluster_ips())
+        && (is_headless(spec) || spec.cluster_ips().len() == spec.ip_families().len())
         && node_ports::are_allocated(spec, old)
 }
 
 /// Whether an IPAddress object reserves its address. The objects for cluster IPs do not: they only
 /// show which Service has the address.
 pub(crate) fn ipaddress_reserves_its_address(object: &Value) -> bool {
-    let managed_by = text(
-        object,
-        &["metadata", "labels", "ipaddress.kubernetes.io/managed-by"],
-    );
-    managed_by != "ipallocator.k8s.io"
+    let labels = networking_v1::IPAddress::of(object).metadata().labels();
+    labels.entry("ipaddress.kubernetes.io/managed-by").get() != "ipallocator.k8s.io"
 }
 
-/// Allocates an address in each of the Service's families. Addresses in `old_ips` are kept, even if
-/// their range was deleted.
+/// Allocates an address in each of the Service's families. Addresses of `old_spec` are kept, even
+/// if their range was deleted.
 fn allocate_cluster_ips(
     cx: &Context<'_>,
     errors: &mut Errors,
-    spec: &mut Value,
+    spec: &mut FieldMut<'_, ServiceSpec>,
     ranges: &[IpNet],
     allocated: &AllocatedIpsAndPorts,
-    old_ips: &[Value],
+    old_spec: Field<'_, ServiceSpec>,
 ) {
-    if is_headless(spec) {
+    if is_headless(spec.read()) {
         return;
     }
     let is_free = |ip: IpAddr| {
         let object = || {
-            let (group, name) = ("networking.k8s.io", ip.to_string());
-            cx.objects.get(group, "ipaddresses", "", &name)
+            cx.objects
+                .get("networking.k8s.io", "ipaddresses", "", &ip.to_string())
         };
         !allocated.ips.contains(&ip)
             && !object().is_some_and(|o| ipaddress_reserves_its_address(&o))
     };
-    let requested = list(spec, &["clusterIPs"]).to_vec();
-    let refuse = |why: String| {
-        Error::invalid(
-            &Path::new("spec").child("clusterIPs"),
-            requested.clone(),
-            why,
-        )
-    };
-    let mut ips = requested.clone();
+    let requested = spec.read().cluster_ips();
     for text in requested
-        .iter()
-        .filter(|ip| !old_ips.contains(ip))
-        .filter_map(Value::as_str)
+        .texts()
+        .filter(|ip| !old_spec.cluster_ips().contains(ip))
     {
         let why = match text.parse::<IpAddr>() {
             Ok(ip) if !ranges.iter().any(|r| r.contains(&ip)) => {
@@ -161,23 +139,22 @@ fn allocate_cluster_ips(
             Ok(ip) if !is_free(ip) => "provided IP is already allocated",
             _ => continue,
         };
-        return errors.push(refuse(format!("failed to allocate IP {text}: {why}")));
+        return errors.invalid(requested, format!("failed to allocate IP {text}: {why}"));
     }
-    for family in ip_families::from_spec(spec)
+    let mut ips = Vec::from_iter(requested.texts().map(str::to_owned));
+    for family in ip_families::from_spec(spec.read())
         .into_iter()
-        .skip(requested.len())
+        .skip(ips.len())
     {
         let mut family_ranges = ranges.iter().filter(|r| r.family() == family);
         let Some(ip) = family_ranges.find_map(|r| find_free_ip(r, &is_free)) else {
-            return errors.push(refuse(
-                "failed to allocate a serviceIP: range is full".into(),
-            ));
+            return errors.invalid(requested, "failed to allocate a serviceIP: range is full");
         };
-        ips.push(ip.to_string().into());
+        ips.push(ip.to_string());
     }
     if let Some(first) = ips.first() {
-        spec["clusterIP"] = first.clone();
-        spec["clusterIPs"] = ips.into();
+        spec.cluster_ip().set(first);
+        spec.cluster_ips().set_json(ips);
     }
 }
 
@@ -202,84 +179,89 @@ fn find_free_ip(range: &IpNet, is_free: &dyn Fn(IpAddr) -> bool) -> Option<IpAdd
         .find(|ip| is_free(*ip))
 }
 
-/// Whether a Service with this spec has a field.
-type HasField = fn(&Value) -> bool;
-
-/// Fields that only some types of Services have.
-const TYPE_SPECIFIC_FIELDS: [(&str, HasField); 8] = [
-    ("clusterIP", needs_cluster_ip),
-    ("clusterIPs", needs_cluster_ip),
-    ("ipFamilies", needs_cluster_ip),
-    ("ipFamilyPolicy", needs_cluster_ip),
-    ("externalTrafficPolicy", is_externally_accessible),
-    ("healthCheckNodePort", needs_health_check_port),
-    ("allocateLoadBalancerNodePorts", is_load_balancer),
-    ("loadBalancerClass", is_load_balancer),
-];
-
 /// Restores allocations that the update omits, and releases allocations that the new type does not
 /// need.
 pub(super) fn restore_allocations(new: &mut Value, old: &Value) {
-    let (Some(spec), Some(old_spec)) = (existing_object_mut(new, "spec"), old.get("spec")) else {
-        return;
-    };
+    let old = spec_of(old);
+    let mut service = Service::of_mut(new);
+    let mut spec = service.spec();
     // Clients may change the type alone: fields that the new type does not have are removed, unless
     // they were changed as well.
-    for (key, has_field) in TYPE_SPECIFIC_FIELDS {
-        if has_field(old_spec)
-            && !has_field(spec)
-            && semantically_equal(spec.get(key), old_spec.get(key))
-        {
-            remove_field(spec, key);
-        }
+    let loses = |spec: Field<'_, ServiceSpec>, has: fn(Field<'_, ServiceSpec>) -> bool| {
+        has(old) && !has(spec)
+    };
+    if loses(spec.read(), needs_cluster_ip) {
+        remove_if_unchanged(spec.cluster_ip(), old.cluster_ip());
+        remove_if_unchanged(spec.cluster_ips(), old.cluster_ips());
+        remove_if_unchanged(spec.ip_families(), old.ip_families());
+        remove_if_unchanged(spec.ip_family_policy(), old.ip_family_policy());
     }
-    if needs_cluster_ip(spec) {
-        restore_cluster_ips(spec, old_spec);
+    if loses(spec.read(), is_externally_accessible) {
+        remove_if_unchanged(
+            spec.external_traffic_policy(),
+            old.external_traffic_policy(),
+        );
     }
-    if needs_node_ports(spec) && needs_node_ports(old_spec) {
-        node_ports::restore(spec, old_spec);
-    } else if !matches!(text(spec, &["type"]), "NodePort" | "LoadBalancer") {
-        node_ports::release(spec, old_spec);
+    if loses(spec.read(), needs_health_check_port) {
+        remove_if_unchanged(spec.health_check_node_port(), old.health_check_node_port());
     }
-    if needs_health_check_port(spec) && int(spec, &["healthCheckNodePort"]).unwrap_or_default() == 0
-    {
-        copy_field_from_old(spec, old_spec, "healthCheckNodePort");
+    if loses(spec.read(), is_load_balancer) {
+        remove_if_unchanged(
+            spec.allocate_load_balancer_node_ports(),
+            old.allocate_load_balancer_node_ports(),
+        );
+        remove_if_unchanged(spec.load_balancer_class(), old.load_balancer_class());
     }
-    if !is_load_balancer(spec) {
-        map_mut(new, &["status"]).insert("loadBalancer".into(), json!({}));
+    if needs_cluster_ip(spec.read()) {
+        restore_cluster_ips(&mut spec, old);
+    }
+    if needs_node_ports(spec.read()) && needs_node_ports(old) {
+        node_ports::restore(&mut spec, old);
+    } else if !spec.read().type_().is(ServiceType::NodePort) && !is_load_balancer(spec.read()) {
+        node_ports::release(&mut spec, old);
+    }
+    if needs_health_check_port(spec.read()) && spec.read().health_check_node_port().get() == 0 {
+        spec.health_check_node_port()
+            .copy_from(old.health_check_node_port());
+    }
+    if !is_load_balancer(spec.read()) {
+        service.status().load_balancer().set_json(json!({}));
     }
 }
 
 /// Keeps the old cluster IP if the request has none. If only `clusterIP` is set, `clusterIPs`
 /// follows it.
-fn restore_cluster_ips(spec: &mut Value, old_spec: &Value) {
-    let ip = text(spec, &["clusterIP"]).to_owned();
-    if !needs_cluster_ip(old_spec) {
-        if !ip.is_empty() && list(spec, &["clusterIPs"]).is_empty() {
-            map_mut(spec, &[]).insert("clusterIPs".into(), json!([ip]));
+fn restore_cluster_ips(spec: &mut FieldMut<'_, ServiceSpec>, old: Field<'_, ServiceSpec>) {
+    if needs_cluster_ip(old) {
+        if spec.read().cluster_ip().is_empty() {
+            spec.cluster_ip().copy_from(old.cluster_ip());
         }
-        return;
+        if !spec.read().cluster_ip().equals(old.cluster_ip()) {
+            remove_if_unchanged(spec.cluster_ips(), old.cluster_ips());
+        } else if spec.read().cluster_ips().is_empty() {
+            spec.cluster_ips().copy_from(old.cluster_ips());
+        }
+        if spec.read().ip_families().is_empty() {
+            spec.ip_families().copy_from(old.ip_families());
+        }
+        if spec.read().ip_family_policy().is_empty() {
+            spec.ip_family_policy().copy_from(old.ip_family_policy());
+        }
     }
-    let old_ip = text(old_spec, &["clusterIP"]);
-    if ip.is_empty() {
-        copy_field_from_old(spec, old_spec, "clusterIP");
-        if list(spec, &["clusterIPs"]).is_empty() {
-            copy_field_from_old(spec, old_spec, "clusterIPs");
-        }
-    } else if list(spec, &["clusterIPs"]).is_empty()
-        || (ip != old_ip && semantically_equal(spec.get("clusterIPs"), old_spec.get("clusterIPs")))
-    {
-        let ips = if ip == old_ip {
-            old_spec["clusterIPs"].clone()
-        } else {
-            json!([ip])
-        };
-        map_mut(spec, &[]).insert("clusterIPs".into(), ips);
+    default_cluster_ips(spec);
+}
+
+fn remove_if_unchanged<T: ?Sized>(mut field: FieldMut<'_, T>, old: Field<'_, T>) {
+    if field.read().equals(old) {
+        field.remove();
     }
-    for key in ["ipFamilies", "ipFamilyPolicy"] {
-        if semantically_equal(spec.get(key), None) {
-            copy_field_from_old(spec, old_spec, key);
-        }
+}
+
+/// Clients that only know `clusterIP` do not set `clusterIPs`.
+pub(super) fn default_cluster_ips(spec: &mut FieldMut<'_, ServiceSpec>) {
+    let ip = spec.read().cluster_ip().get().to_owned();
+    if !ip.is_empty() && spec.read().cluster_ips().is_empty() {
+        spec.cluster_ips().push_json(ip);
     }
 }
 

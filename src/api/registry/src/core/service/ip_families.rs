@@ -5,24 +5,18 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{list, map_mut, name, text};
+use kontiki_api::object::name;
 use kontiki_base::{DualStack, HasIpFamily, IpFamily};
-use serde_json::{Map, Value};
+use kontiki_model::core_v1::{IPFamilyPolicy, ServiceSpec};
+use kontiki_model::{Field, FieldMut, List, Report, networking_v1};
+use serde_json::Value;
 
 use super::{is_headless, needs_cluster_ip};
-use crate::fields::semantically_equal;
 use crate::strategy::Context;
 use crate::validation::Errors;
 
 /// The range of cluster IPs while there is no ServiceCIDR.
 const DEFAULT_RANGE: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(10, 96, 0, 0)), 12);
-const SINGLE_STACK: &str = "SingleStack";
-const PREFER_DUAL_STACK: &str = "PreferDualStack";
-const REQUIRE_DUAL_STACK: &str = "RequireDualStack";
-/// The lists that have an item for each family, and the name of an item in messages.
-const PER_FAMILY_FIELDS: [(&str, &str); 2] =
-    [("clusterIPs", "cluster IP"), ("ipFamilies", "IP family")];
 
 /// The ranges of cluster IPs.
 pub(super) struct ServiceRanges {
@@ -37,9 +31,9 @@ impl ServiceRanges {
         let mut cidrs: Vec<(String, bool, IpNet)> = Vec::new();
         cx.objects
             .for_each("networking.k8s.io", "servicecidrs", &mut |c| {
-                let is_deleting = !text(c, &["metadata", "deletionTimestamp"]).is_empty();
-                let nets = list(c, &["spec", "cidrs"]).iter();
-                let nets = nets.filter_map(|s| s.as_str()?.parse().ok());
+                let cidr = networking_v1::ServiceCIDR::of(c);
+                let is_deleting = !cidr.metadata().deletion_timestamp().is_empty();
+                let nets = cidr.spec().cidrs().texts().filter_map(|s| s.parse().ok());
                 cidrs.extend(nets.map(|n| (name(c).to_owned(), is_deleting, n)));
             });
         cidrs.sort_by_key(|(name, ..)| (name != "kubernetes", name.clone()));
@@ -61,102 +55,91 @@ impl ServiceRanges {
 }
 
 /// The valid items of `ipFamilies`.
-pub(super) fn from_spec(spec: &Value) -> Vec<IpFamily> {
-    let all = list(spec, &["ipFamilies"]).iter();
-    all.filter_map(|f| f.as_str()?.parse().ok()).collect()
+pub(super) fn from_spec(spec: Field<'_, ServiceSpec>) -> Vec<IpFamily> {
+    spec.ip_families()
+        .texts()
+        .filter_map(|f| f.parse().ok())
+        .collect()
 }
 
-/// Sets `ipFamilyPolicy` and `ipFamilies` of a valid spec in a cluster with these families.
-/// `old_spec` is the spec before an update.
+/// Sets `ipFamilyPolicy` and `ipFamilies` of a valid spec in a cluster with these families. `old`
+/// is the spec before an update.
 pub(super) fn set_policy_and_families(
     errors: &mut Errors,
     cluster_families: DualStack<IpFamily>,
-    spec: &mut Value,
-    old_spec: Option<&Value>,
+    spec: &mut FieldMut<'_, ServiceSpec>,
+    old: Field<'_, ServiceSpec>,
 ) {
-    let old_spec = old_spec.filter(|old_spec| needs_cluster_ip(old_spec));
-    let is_same = |spec: &Value, key: &str| {
-        old_spec.is_some_and(|old_spec| semantically_equal(spec.get(key), old_spec.get(key)))
+    let old = if needs_cluster_ip(old) {
+        old
+    } else {
+        Field::unset()
     };
+    let new = spec.read();
     // An unrelated update does not add a second family to a `PreferDualStack` Service after the
     // cluster has become dual-stack.
-    let keys = ["type", "ipFamilyPolicy", "clusterIPs", "ipFamilies"];
-    if text(spec, &["ipFamilyPolicy"]) == PREFER_DUAL_STACK
-        && keys.iter().all(|key| is_same(spec, key))
+    if [new, old]
+        .iter()
+        .all(|s| s.ip_family_policy().is(IPFamilyPolicy::PreferDualStack))
+        && new.type_().equals(old.type_())
+        && new.cluster_ips().equals(old.cluster_ips())
+        && new.ip_families().equals(old.ip_families())
     {
         return;
     }
     // Headless Services without a selector get no addresses from this server, and may publish
     // addresses of any family.
-    let selector = spec.get("selector").and_then(Value::as_object);
-    let is_headless_without_selector = is_headless(spec) && selector.is_none_or(Map::is_empty);
-    let policy = match text(spec, &["ipFamilyPolicy"]) {
-        "" if is_headless_without_selector => REQUIRE_DUAL_STACK,
-        "" => SINGLE_STACK,
-        policy => policy,
-    }
-    .to_owned();
-    spec["ipFamilyPolicy"] = policy.as_str().into();
-    let at = Path::new("spec");
-    let refuse_policy =
-        |why: &str| Error::invalid(&at.child("ipFamilyPolicy"), policy.as_str(), why);
-    for (key, item) in PER_FAMILY_FIELDS {
-        let (count, old_count) = (
-            list(spec, &[key]).len(),
-            old_spec.map_or(0, |old_spec| list(old_spec, &[key]).len()),
-        );
-        if policy != SINGLE_STACK {
-            if (1..old_count).contains(&count) {
-                errors.push(refuse_policy(&format!(
-                    "must be 'SingleStack' to release the secondary {item}"
-                )));
-            }
-        } else if count > 1 && is_same(spec, key) {
-            // Changing only the policy releases the second family.
-            spec[key] = Value::from(&list(spec, &[key])[..1]);
-        } else if count > 1 {
-            let items = if key == "ipFamilies" {
-                "IP families"
-            } else {
-                "cluster IPs"
-            };
-            errors.push(refuse_policy(&format!("must be 'RequireDualStack' or 'PreferDualStack' when multiple {items} are specified")));
-        }
-    }
-    let mut families = from_spec(spec);
-    let ips = list(spec, &["clusterIPs"]);
-    for (i, ip) in ips.iter().enumerate().skip(families.len()) {
-        match ip
-            .as_str()
-            .and_then(|ip| ip.parse::<IpAddr>().ok())
-            .map(|ip| ip.family())
-        {
-            Some(family) if cluster_families.has_family(family) => families.push(family),
-            Some(family) => errors.push(Error::invalid(
-                &at.child("clusterIPs").index(i),
-                ips.to_vec(),
+    let is_headless_without_selector = is_headless(new) && new.selector().is_empty();
+    spec.ip_family_policy()
+        .default_zero_to(if is_headless_without_selector {
+            IPFamilyPolicy::RequireDualStack
+        } else {
+            IPFamilyPolicy::SingleStack
+        });
+    let is_single = spec
+        .read()
+        .ip_family_policy()
+        .is(IPFamilyPolicy::SingleStack);
+    let refusals = [
+        fit_to_policy(
+            spec.cluster_ips(),
+            old.cluster_ips(),
+            is_single,
+            ["cluster IP", "cluster IPs"],
+        ),
+        fit_to_policy(
+            spec.ip_families(),
+            old.ip_families(),
+            is_single,
+            ["IP family", "IP families"],
+        ),
+    ];
+    let new = spec.read();
+    let policy = new.ip_family_policy();
+    errors.invalid_each(policy, refusals.into_iter().flatten().collect());
+    let mut families = from_spec(new);
+    for ip in new.cluster_ips().iter().skip(families.len()) {
+        match ip.get().parse::<IpAddr>().map(|ip| ip.family()) {
+            Ok(family) if cluster_families.has_family(family) => families.push(family),
+            Ok(family) => errors.invalid(
+                new.cluster_ips().reported_as(ip),
                 format!("{family} is not configured on this cluster"),
-            )),
-            None => {}
+            ),
+            Err(_) => {}
         }
     }
     let is_dual_stack = cluster_families.secondary().is_some();
     if errors.is_empty() && !is_headless_without_selector {
-        if policy == REQUIRE_DUAL_STACK && !is_dual_stack {
-            errors.push(refuse_policy(
+        if policy.is(IPFamilyPolicy::RequireDualStack) && !is_dual_stack {
+            errors.invalid(
+                policy,
                 "this cluster is not configured for dual-stack services",
-            ));
+            );
         }
-        for (i, family) in families
-            .iter()
-            .enumerate()
-            .filter(|(_, f)| !cluster_families.has_family(**f))
-        {
-            errors.push(Error::invalid(
-                &at.child("ipFamilies").index(i),
-                family.name(),
-                "not configured on this cluster",
-            ));
+        for (field, family) in new.ip_families().iter().zip(&families) {
+            if !cluster_families.has_family(*family) {
+                errors.invalid(field, "not configured on this cluster");
+            }
         }
     }
     if !errors.is_empty() {
@@ -166,36 +149,59 @@ pub(super) fn set_policy_and_families(
         .first()
         .copied()
         .unwrap_or(cluster_families.primary());
-    let has_both = policy != SINGLE_STACK && (is_dual_stack || is_headless_without_selector);
+    let has_both = !is_single && (is_dual_stack || is_headless_without_selector);
     let families = DualStack::new(primary, has_both.then_some(primary.other()));
-    let names: Value = families.into_iter().map(IpFamily::name).collect();
-    map_mut(spec, &[]).insert("ipFamilies".into(), names);
+    spec.ip_families()
+        .set_json(Value::from_iter(families.into_iter().map(IpFamily::name)));
 }
 
 /// Checks that the cluster IPs are one of each family, in the order of `ipFamilies`.
-pub(super) fn validate(errors: &mut Errors, spec: &Value) {
-    let at = Path::new("spec").child("clusterIPs");
-    let texts = list(spec, &["clusterIPs"]);
-    let ips: Option<Vec<IpAddr>> = texts.iter().map(|ip| ip.as_str()?.parse().ok()).collect();
-    let Some(ips) = ips else {
+pub(super) fn validate(errors: &mut Errors, spec: Field<'_, ServiceSpec>) {
+    let fields = spec.cluster_ips();
+    let Ok(ips) = fields
+        .texts()
+        .map(str::parse)
+        .collect::<Result<Vec<IpAddr>, _>>()
+    else {
         return;
     };
     if ips.len() > 1 && ips.iter().all(|ip| ip.family() == ips[0].family()) {
-        errors.push(Error::invalid(
-            &at,
-            texts.to_vec(),
-            "may specify no more than one IP for each IP family",
-        ));
+        errors.invalid(fields, "may specify no more than one IP for each IP family");
     }
-    for (i, (ip, family)) in ips.iter().zip(from_spec(spec)).enumerate() {
-        if ip.family() != family {
-            errors.push(Error::invalid(
-                &at.index(i),
-                texts[i].clone(),
+    for (i, (ip, family)) in ips.iter().zip(spec.ip_families().texts()).enumerate() {
+        if family
+            .parse::<IpFamily>()
+            .is_ok_and(|family| family != ip.family())
+        {
+            errors.invalid(
+                fields.item(i),
                 format!("expected an {family} value as indicated by `ipFamilies[{i}]`"),
-            ));
+            );
         }
     }
+}
+
+/// Returns why a list with an item for each family contradicts the policy. Changing only the policy
+/// to `SingleStack` releases the second item.
+fn fit_to_policy<T: ?Sized>(
+    mut list: FieldMut<'_, List<T>>,
+    old: Field<'_, List<T>>,
+    is_single_stack: bool,
+    [item, items]: [&str; 2],
+) -> Option<String> {
+    let count = list.read().len();
+    if !is_single_stack {
+        let why = || format!("must be 'SingleStack' to release the secondary {item}");
+        return (1..old.len()).contains(&count).then(why);
+    }
+    if count > 1 && !list.read().equals(old) {
+        return Some(format!(
+            "must be 'RequireDualStack' or 'PreferDualStack' when multiple {items} are specified"
+        ));
+    }
+    let mut is_first = true;
+    list.retain(|_| std::mem::take(&mut is_first));
+    None
 }
 
 #[cfg(test)]
@@ -207,6 +213,7 @@ mod tests {
     use super::*;
     use crate::strategy::Strategy;
     use crate::testing::{cx_with_objects, error_paths};
+    use kontiki_api::object::list;
 
     const V4: &str = "10.96.0.0/12";
     const V6: &str = "fd00::/112";
@@ -261,6 +268,10 @@ mod tests {
         }
     }
 
+    const SINGLE_STACK: &str = "SingleStack";
+    const PREFER_DUAL_STACK: &str = "PreferDualStack";
+    const REQUIRE_DUAL_STACK: &str = "RequireDualStack";
+
     /// Returns the families of a Service, after checking that they match its addresses, or else the
     /// first invalid field.
     fn families_or_invalid_field(result: Result<Value, Vec<String>>) -> String {
@@ -275,10 +286,10 @@ mod tests {
         if let Some(ips) = addresses.collect::<Option<Vec<IpAddr>>>() {
             assert_eq!(
                 ips.iter().map(IpAddr::family).collect::<Vec<_>>(),
-                from_spec(spec)
+                from_spec(Field::root(spec))
             );
         }
-        DualStack::first_of_each_family(from_spec(spec))
+        DualStack::first_of_each_family(from_spec(Field::root(spec)))
             .expect("a family")
             .to_string()
     }

@@ -1,15 +1,15 @@
 //! Allocation of the node ports of Services. A port belongs to one Service in all protocols, as in
-//! upstream's `portallocator`. No I/O.
+//! upstream's `portallocator`.
 
 use std::collections::{HashMap, HashSet};
 
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{int, is_true, list, map_mut, text};
+use kontiki_model::core_v1::{
+    Service, ServiceExternalTrafficPolicy, ServicePort, ServiceSpec, ServiceType,
+};
+use kontiki_model::{Field, FieldMut, Report};
 use rand::Rng;
-use serde_json::Value;
 
 use super::is_load_balancer;
-use crate::fields::{items_mut, remove_field};
 use crate::strategy::Context;
 use crate::validation::Errors;
 
@@ -17,42 +17,45 @@ use crate::validation::Errors;
 /// the default range (30000-32767), so that they cannot be mistaken for allocated ports.
 const DRY_RUN_PORT_BASE: i64 = 32768;
 
-pub(super) fn needs_node_ports(spec: &Value) -> bool {
-    match text(spec, &["type"]) {
-        "NodePort" => true,
-        "LoadBalancer" => is_true(spec, &["allocateLoadBalancerNodePorts"]),
-        _ => false,
-    }
+pub(super) fn needs_node_ports(spec: Field<'_, ServiceSpec>) -> bool {
+    spec.type_().is(ServiceType::NodePort)
+        || (is_load_balancer(spec) && spec.allocate_load_balancer_node_ports().get())
 }
 
-pub(super) fn needs_health_check_port(spec: &Value) -> bool {
-    is_load_balancer(spec) && text(spec, &["externalTrafficPolicy"]) == "Local"
+pub(super) fn needs_health_check_port(spec: Field<'_, ServiceSpec>) -> bool {
+    is_load_balancer(spec)
+        && spec
+            .external_traffic_policy()
+            .is(ServiceExternalTrafficPolicy::Local)
 }
 
-fn node_port(port: &Value) -> Option<i64> {
-    int(port, &["nodePort"]).filter(|n| *n != 0)
+fn node_port(port: Field<'_, ServicePort>) -> Option<i64> {
+    port.node_port().opt().filter(|n| *n != 0)
 }
 
-fn health_check_port(spec: &Value) -> Option<i64> {
-    int(spec, &["healthCheckNodePort"]).filter(|n| *n != 0)
+fn health_check_port(spec: Field<'_, ServiceSpec>) -> Option<i64> {
+    spec.health_check_node_port().opt().filter(|n| *n != 0)
 }
 
 /// The node ports in `ports`.
-fn traffic_ports(spec: &Value) -> impl Iterator<Item = i64> {
-    list(spec, &["ports"]).iter().filter_map(node_port)
+fn traffic_ports(spec: Field<'_, ServiceSpec>) -> impl Iterator<Item = i64> {
+    spec.ports().iter().filter_map(node_port)
 }
 
 /// All node ports of a spec, including the port for health checks.
-pub(super) fn all_node_ports(spec: &Value) -> impl Iterator<Item = i64> {
+pub(super) fn all_node_ports(spec: Field<'_, ServiceSpec>) -> impl Iterator<Item = i64> {
     traffic_ports(spec).chain(health_check_port(spec))
 }
 
 /// Whether the old spec has all node ports that the new one needs, each for the same purpose.
-pub(super) fn are_allocated(spec: &Value, old_spec: &Value) -> bool {
+pub(super) fn are_allocated(
+    spec: Field<'_, ServiceSpec>,
+    old_spec: Field<'_, ServiceSpec>,
+) -> bool {
     let old_ports: HashSet<i64> = traffic_ports(old_spec).collect();
     let is_allocated =
         |port| node_port(port).map_or(!needs_node_ports(spec), |n| old_ports.contains(&n));
-    list(spec, &["ports"]).iter().all(is_allocated)
+    spec.ports().iter().all(is_allocated)
         && match health_check_port(spec) {
             None => !needs_health_check_port(spec),
             port => port == health_check_port(old_spec),
@@ -62,8 +65,8 @@ pub(super) fn are_allocated(spec: &Value, old_spec: &Value) -> bool {
 /// Allocates the requested and the missing node ports. `allocated` has the ports of other Services.
 pub(super) fn allocate(
     cx: &Context<'_>,
-    spec: &mut Value,
-    old_spec: Option<&Value>,
+    spec: &mut FieldMut<'_, ServiceSpec>,
+    old: Field<'_, ServiceSpec>,
     allocated: HashSet<i64>,
 ) -> Errors {
     let mut allocator = Allocator {
@@ -72,52 +75,48 @@ pub(super) fn allocate(
         last_dry_run_port: DRY_RUN_PORT_BASE,
         errors: Errors::new(),
     };
-    let port_path = |i| Path::new("spec").child("ports").index(i).child("nodePort");
-    let health_path = Path::new("spec").child("healthCheckNodePort");
-    let old = old_spec.unwrap_or(&Value::Null);
     allocator.allocated.extend(all_node_ports(old));
-
     // Requested ports come first, so that no random port takes their place.
     let mut own_ports: HashSet<i64> = traffic_ports(old).collect();
     let mut by_service_port = HashMap::new();
-    for (i, port) in list(spec, &["ports"]).iter().enumerate() {
+    for port in spec.read().ports().iter() {
         let Some(requested) = node_port(port) else {
             continue;
         };
         by_service_port
-            .entry(int(port, &["port"]))
+            .entry(port.port().get())
             .or_insert(requested);
         if own_ports.insert(requested) {
-            allocator.allocate_requested(&port_path(i), requested);
+            allocator.allocate_requested(port.node_port());
         }
     }
-    let health = health_check_port(spec);
-    if let Some(requested) = health.filter(|_| health != health_check_port(old)) {
-        allocator.allocate_requested(&health_path, requested);
+    let health = health_check_port(spec.read());
+    if health.is_some() && health != health_check_port(old) {
+        allocator.allocate_requested(spec.read().health_check_node_port());
     }
-
-    if needs_node_ports(spec) {
-        for (i, port) in items_mut(spec, "ports").iter_mut().enumerate() {
-            if node_port(port).is_some() {
+    if needs_node_ports(spec.read()) {
+        let paths = Field::<Service>::unset().spec().ports();
+        for (i, mut port) in spec.ports().items().enumerate() {
+            if node_port(port.read()).is_some() {
                 continue;
             }
             // In a new Service, all protocols of a port share one node port.
-            let number = int(port, &["port"]);
-            let shared = by_service_port.get(&number).filter(|_| old_spec.is_none());
+            let number = port.read().port().get();
+            let shared = by_service_port.get(&number).filter(|_| !old.is_set());
             if let Some(found) = shared
                 .copied()
-                .or_else(|| allocator.allocate_random(&port_path(i)))
+                .or_else(|| allocator.allocate_random(paths.item(i).node_port()))
             {
                 by_service_port.insert(number, found);
-                map_mut(port, &[]).insert("nodePort".into(), found.into());
+                port.node_port().set(found);
             }
         }
     }
     if health.is_none()
-        && needs_health_check_port(spec)
-        && let Some(found) = allocator.allocate_random(&health_path)
+        && needs_health_check_port(spec.read())
+        && let Some(found) = allocator.allocate_random(spec.read().health_check_node_port())
     {
-        map_mut(spec, &[]).insert("healthCheckNodePort".into(), found.into());
+        spec.health_check_node_port().set(found);
     }
     allocator.errors
 }
@@ -132,22 +131,23 @@ struct Allocator<'a> {
 
 impl Allocator<'_> {
     /// Allocates a requested port, or records an error.
-    fn allocate_requested(&mut self, path: &Path, port: i64) {
+    fn allocate_requested(&mut self, field: Field<'_, i64>) {
+        let port = field.get();
         let range = self.cx.objects.node_port_range();
         if !range.contains(&port) {
             let (from, to) = (range.start(), range.end());
             let why = format!(
                 "provided port is not in the valid range. The range of valid ports is {from}-{to}"
             );
-            self.errors.push(Error::invalid(path, port, why));
+            self.errors.invalid(field, why);
         } else if !self.allocated.insert(port) {
             let why = "provided port is already allocated";
-            self.errors.push(Error::invalid(path, port, why));
+            self.errors.invalid(field, why);
         }
     }
 
     /// Allocates a random free port, or records an error.
-    fn allocate_random(&mut self, path: &Path) -> Option<i64> {
+    fn allocate_random(&mut self, field: Field<'_, i64>) -> Option<i64> {
         if self.cx.dry_run {
             self.last_dry_run_port += 1;
             return Some(self.last_dry_run_port);
@@ -162,7 +162,7 @@ impl Allocator<'_> {
         let port = candidates.find(|n| self.allocated.insert(*n));
         if port.is_none() {
             let why = "failed to allocate a nodePort: range is full";
-            self.errors.push(Error::invalid(path, 0, why));
+            self.errors.invalid(field, why);
         }
         port
     }
@@ -170,28 +170,29 @@ impl Allocator<'_> {
 
 /// Gives each port without a node port the node port of the old port with its name, unless the
 /// request uses that node port elsewhere.
-pub(super) fn restore(spec: &mut Value, old_spec: &Value) {
-    let used: HashSet<i64> = traffic_ports(spec).collect();
-    let old_ports = list(old_spec, &["ports"]).iter();
-    let by_name: HashMap<&str, i64> = old_ports
-        .filter_map(|port| Some((text(port, &["name"]), node_port(port)?)))
+pub(super) fn restore(spec: &mut FieldMut<'_, ServiceSpec>, old_spec: Field<'_, ServiceSpec>) {
+    let used: HashSet<i64> = traffic_ports(spec.read()).collect();
+    let by_name: HashMap<&str, i64> = old_spec
+        .ports()
+        .iter()
+        .filter_map(|port| Some((port.name().get(), node_port(port)?)))
         .collect();
-    for port in items_mut(spec, "ports") {
-        if node_port(port).is_none()
-            && let Some(&old) = by_name.get(text(port, &["name"]))
+    for mut port in spec.ports().items() {
+        if node_port(port.read()).is_none()
+            && let Some(&old) = by_name.get(port.read().name().get())
             && !used.contains(&old)
         {
-            map_mut(port, &[]).insert("nodePort".into(), old.into());
+            port.node_port().set(old);
         }
     }
 }
 
 /// Removes the node ports that the old spec already had.
-pub(super) fn release(spec: &mut Value, old_spec: &Value) {
+pub(super) fn release(spec: &mut FieldMut<'_, ServiceSpec>, old_spec: Field<'_, ServiceSpec>) {
     let old_ports: HashSet<i64> = traffic_ports(old_spec).collect();
-    for port in items_mut(spec, "ports") {
-        if node_port(port).is_some_and(|n| old_ports.contains(&n)) {
-            remove_field(port, "nodePort");
+    for mut port in spec.ports().items() {
+        if node_port(port.read()).is_some_and(|n| old_ports.contains(&n)) {
+            port.node_port().remove();
         }
     }
 }
@@ -203,6 +204,7 @@ mod tests {
     use super::super::allocation::allocation_keys;
     use super::*;
     use crate::testing::{empty_cluster_context, error_paths};
+    use serde_json::Value;
 
     /// A spec with ports of the form `(port, protocol, nodePort)`.
     fn spec(ports: &[(i64, &str, i64)]) -> Value {
@@ -210,15 +212,23 @@ mod tests {
         json!({"type": "NodePort", "ports": ports.iter().map(port).collect::<Value>()})
     }
 
+    fn allocate_in(spec: &mut Value, old: Option<&Value>, taken: HashSet<i64>) -> Errors {
+        let mut service = json!({"spec": spec});
+        let old = old.map_or(Field::unset(), Field::root);
+        let errors = allocate(
+            &empty_cluster_context(),
+            &mut Service::of_mut(&mut service).spec(),
+            old,
+            taken,
+        );
+        *spec = service["spec"].take();
+        errors
+    }
+
     #[test]
     fn a_port_belongs_to_one_service_in_all_protocols() {
         let (tcp, mut udp) = (spec(&[(53, "TCP", 30053)]), spec(&[(53, "UDP", 30053)]));
-        let errors = allocate(
-            &empty_cluster_context(),
-            &mut udp,
-            None,
-            all_node_ports(&tcp).collect(),
-        );
+        let errors = allocate_in(&mut udp, None, all_node_ports(Field::root(&tcp)).collect());
         assert_eq!(error_paths(&errors), ["spec.ports[0].nodePort"]);
         assert_eq!(
             allocation_keys(&json!({"spec": tcp})),
@@ -230,11 +240,8 @@ mod tests {
     fn the_protocols_of_a_port_share_a_node_port() {
         for (first, second) in [(0, 0), (0, 30053), (30053, 0), (30053, 30053)] {
             let mut dns = spec(&[(53, "TCP", first), (53, "UDP", second), (80, "TCP", 0)]);
-            assert_eq!(
-                allocate(&empty_cluster_context(), &mut dns, None, HashSet::new()),
-                []
-            );
-            let ports: Vec<i64> = all_node_ports(&dns).collect();
+            assert_eq!(allocate_in(&mut dns, None, HashSet::new()), []);
+            let ports: Vec<i64> = all_node_ports(Field::root(&dns)).collect();
             assert!(ports[0] == ports[1] && ports[1] != ports[2], "{ports:?}");
         }
     }
@@ -243,26 +250,18 @@ mod tests {
     fn a_random_port_is_never_a_requested_one() {
         let mut new = spec(&[(80, "TCP", 0), (81, "TCP", 32767)]);
         let taken = (30001..32767).collect();
+        assert_eq!(allocate_in(&mut new, None, taken), []);
         assert_eq!(
-            allocate(&empty_cluster_context(), &mut new, None, taken),
-            []
+            all_node_ports(Field::root(&new)).collect::<Vec<_>>(),
+            [30000, 32767]
         );
-        assert_eq!(all_node_ports(&new).collect::<Vec<_>>(), [30000, 32767]);
     }
 
     #[test]
     fn an_update_keeps_ports_that_would_be_refused_now() {
         let old = spec(&[(53, "UDP", 30053), (80, "TCP", 80)]);
         let mut new = spec(&[(53, "UDP", 30053), (80, "TCP", 80), (81, "TCP", 0)]);
-        assert_eq!(
-            allocate(
-                &empty_cluster_context(),
-                &mut new,
-                Some(&old),
-                [30053].into()
-            ),
-            []
-        );
+        assert_eq!(allocate_in(&mut new, Some(&old), [30053].into()), []);
     }
 
     #[test]
@@ -272,15 +271,13 @@ mod tests {
                 "ports": [{"port": 53, "protocol": "UDP", "nodePort": node_port}]})
         };
         let (old, mut new) = (balancer(30002), balancer(30001));
-        assert!(are_allocated(&old, &old) && !are_allocated(&new, &old));
-        let updated = allocate(
-            &empty_cluster_context(),
-            &mut new,
-            Some(&old),
-            HashSet::new(),
+        assert!(
+            are_allocated(Field::root(&old), Field::root(&old))
+                && !are_allocated(Field::root(&new), Field::root(&old))
         );
+        let updated = allocate_in(&mut new, Some(&old), HashSet::new());
         assert_eq!(error_paths(&updated), ["spec.ports[0].nodePort"]);
-        let created = allocate(&empty_cluster_context(), &mut new, None, HashSet::new());
+        let created = allocate_in(&mut new, None, HashSet::new());
         assert_eq!(error_paths(&created), ["spec.healthCheckNodePort"]);
     }
 
@@ -289,8 +286,8 @@ mod tests {
         let old = json!({"ports": [{"name": "web", "port": 80, "nodePort": 30080}]});
         let mut new =
             json!({"ports": [{"name": "other", "port": 80}, {"name": "web", "port": 8080}]});
-        restore(&mut new, &old);
-        assert_eq!(node_port(&new["ports"][0]), None);
-        assert_eq!(node_port(&new["ports"][1]), Some(30080));
+        restore(&mut FieldMut::root(&mut new), Field::root(&old));
+        assert_eq!(node_port(Field::root(&new["ports"][0])), None);
+        assert_eq!(node_port(Field::root(&new["ports"][1])), Some(30080));
     }
 }

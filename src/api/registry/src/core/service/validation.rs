@@ -1,459 +1,320 @@
-//! Validation of Services (upstream's `ValidateService` and `ValidateServiceUpdate`). Part of the
-//! API server; no I/O.
-
-use std::collections::HashSet;
+//! Validation of Services (upstream's `ValidateService` and `ValidateServiceUpdate`).
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
-use kontiki_api::object::{int, list, text};
+use kontiki_model::core_v1::{Service, ServiceAffinity, ServicePort, ServiceSpec, ServiceType};
+use kontiki_model::{Field, List, Report};
 use serde_json::Value;
 
 use super::node_ports::needs_health_check_port;
 use super::{
-    HEADLESS_CLUSTER_IP, ip_families, is_externally_accessible, is_headless, needs_cluster_ip,
+    ip_families, is_externally_accessible, is_headless, is_load_balancer, needs_cluster_ip, spec_of,
 };
-use crate::fields::{get_non_null, semantically_equal};
-use crate::validation::{
-    Errors, PORT_RANGE_MESSAGE, add_invalid_per_message, is_valid_port, port_name_errors,
-    validate_cidr, validate_ip, validate_labels,
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
+use crate::validation::labels::validate_labels;
+use crate::validation::network::{
+    validate_cidr, validate_endpoint_ip, validate_hostname, validate_ip, validate_port,
+    validate_port_or_name,
 };
+use crate::validation::seen::Seen;
 
-const TYPES: [&str; 4] = ["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
-const PROTOCOLS: [&str; 3] = ["SCTP", "TCP", "UDP"];
 /// The limit for the timeout of session affinity: a day.
 const AFFINITY_SECONDS_MAX: i64 = 86400;
 
+pub(super) const TOPOLOGY_HINTS_ANNOTATION: &str = "service.kubernetes.io/topology-aware-hints";
+
+const TOPOLOGY_MODE_ANNOTATION: &str = "service.kubernetes.io/topology-mode";
+
+const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+
+const ONLY_LOAD_BALANCERS: &str = "may only be used when `type` is 'LoadBalancer'";
+
 pub(super) fn validate(object: &Value) -> Errors {
     let mut errors = Errors::new();
-    let at = Path::new("spec");
-    let Some(spec) = object.get("spec") else {
+    let service = Service::of(object);
+    let spec = service.spec();
+    // Upstream validates the cluster IPs before it allocates, and then reports nothing else.
+    validate_cluster_ips(&mut errors, spec);
+    if !errors.is_empty() {
         return errors;
-    };
-    let kind = text(spec, &["type"]);
-    let headless = is_headless(spec);
-    let ports = list(spec, &["ports"]);
-    if ports.is_empty() && !headless && kind != "ExternalName" {
-        errors.push(Error::required(&at.child("ports"), ""));
     }
-    validate_type_fields(&mut errors, &at, spec, kind, headless);
-    let mut names = HashSet::new();
-    for (i, p) in ports.iter().enumerate() {
-        let is_duplicate_name = !names.insert(text(p, &["name"]));
-        validate_port(
-            &mut errors,
-            &at.child("ports").index(i),
-            p,
-            ports.len() > 1,
-            is_duplicate_name,
-        );
+    let hints = service
+        .metadata()
+        .annotations()
+        .entry(TOPOLOGY_HINTS_ANNOTATION);
+    let mode = service
+        .metadata()
+        .annotations()
+        .entry(TOPOLOGY_MODE_ANNOTATION);
+    if hints.is_set() && mode.is_set() && !mode.equals(hints) {
+        let why =
+            format!("must match annotations[{TOPOLOGY_HINTS_ANNOTATION}] when both are specified");
+        errors.invalid(mode, why);
     }
-    validate_labels(&mut errors, &at.child("selector"), spec.get("selector"));
-    validate_session_affinity(&mut errors, &at, spec);
-    validate_cluster_ips(&mut errors, &at, spec, kind);
-    for (i, a) in list(spec, &["externalIPs"])
-        .iter()
-        .filter_map(Value::as_str)
-        .enumerate()
+    if spec.ports().is_empty() && !is_headless(spec) && !spec.type_().is(ServiceType::ExternalName)
     {
-        let at = at.child("externalIPs").index(i);
-        if let Some(ip) = validate_ip(&mut errors, &at, a) {
-            crate::validation::validate_endpoint_ip(&mut errors, &at, ip);
+        errors.required(spec.ports(), "");
+    }
+    validate_type_fields(&mut errors, spec);
+    validate_ports(&mut errors, spec.ports());
+    validate_labels(&mut errors, spec.selector());
+    validate_session_affinity(&mut errors, spec);
+    for ip in spec.external_ips().iter() {
+        if validate_ip(&mut errors, ip).is_some() {
+            validate_endpoint_ip(&mut errors, ip);
         }
     }
-    if kind.is_empty() {
-        errors.push(Error::required(&at.child("type"), ""));
-    } else if !TYPES.contains(&kind) {
-        errors.push(Error::not_supported(&at.child("type"), kind, &TYPES));
-    }
-    validate_load_balancer(&mut errors, &at, spec, kind);
-    validate_unique_ports(&mut errors, &at.child("ports"), ports);
-    validate_traffic_policies(&mut errors, &at, spec);
+    errors.check_required_known(spec.type_());
+    validate_unique_ports(&mut errors, spec.ports());
+    validate_load_balancer(&mut errors, service);
+    validate_traffic_policies(&mut errors, spec);
     errors
 }
 
-fn validate_type_fields(errors: &mut Errors, at: &Path, spec: &Value, kind: &str, headless: bool) {
-    match kind {
-        "LoadBalancer" | "NodePort" if headless => {
-            let why = format!("may not be set to 'None' for {kind} services");
-            errors.push(Error::invalid(
-                &at.child("clusterIPs").index(0),
-                HEADLESS_CLUSTER_IP,
-                why,
-            ));
+fn validate_type_fields(errors: &mut Errors, spec: Field<'_, ServiceSpec>) {
+    match spec.type_().variant() {
+        Some(ServiceType::LoadBalancer | ServiceType::NodePort) if is_headless(spec) => {
+            let why = format!(
+                "may not be set to 'None' for {} services",
+                spec.type_().get()
+            );
+            errors.invalid(spec.cluster_ips().item(0), why);
         }
-        "ClusterIP" => {
-            for (i, port) in list(spec, &["ports"]).iter().enumerate() {
-                if int(port, &["nodePort"]).is_some_and(|n| n != 0) {
-                    let at = at.child("ports").index(i).child("nodePort");
-                    errors.push(Error::forbidden(
-                        &at,
-                        "may not be used when `type` is 'ClusterIP'",
-                    ));
-                }
-            }
-        }
-        "ExternalName" => {
-            for key in ["clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
-                if !semantically_equal(spec.get(key), None) {
-                    errors.push(Error::forbidden(
-                        &at.child(key),
-                        "may not be set for ExternalName services",
-                    ));
-                }
-            }
-            let target = text(spec, &["externalName"]);
-            if target.is_empty() {
-                errors.push(Error::required(&at.child("externalName"), ""));
-            } else {
-                let without_dot = target.strip_suffix('.').unwrap_or(target);
-                add_invalid_per_message(
-                    errors,
-                    &at.child("externalName"),
-                    target,
-                    names::dns1123_subdomain_errors(without_dot),
+        Some(ServiceType::ClusterIP) => {
+            for port in spec.ports().iter().filter(|p| p.node_port().get() != 0) {
+                errors.forbidden(
+                    port.node_port(),
+                    "may not be used when `type` is 'ClusterIP'",
                 );
             }
         }
+        Some(ServiceType::ExternalName) => {
+            let why = "may not be set for ExternalName services";
+            if !spec.cluster_ips().is_empty() {
+                errors.forbidden(spec.cluster_ips(), why);
+            }
+            if !spec.ip_families().is_empty() {
+                errors.forbidden(spec.ip_families(), why);
+            }
+            if spec.ip_family_policy().is_set() {
+                errors.forbidden(spec.ip_family_policy(), why);
+            }
+            let target = spec.external_name();
+            match target.get().strip_suffix('.').unwrap_or(target.get()) {
+                "" => errors.required(target, ""),
+                name => errors.invalid_each(target, names::dns1123_subdomain_errors(name)),
+            }
+        }
         _ => {}
     }
 }
 
-/// Validates a port. `needs_name`: the Service has more ports. `is_duplicate_name`: an earlier port
-/// has the same name.
-fn validate_port(
-    errors: &mut Errors,
-    at: &Path,
-    port: &Value,
-    needs_name: bool,
-    is_duplicate_name: bool,
-) {
-    let name = text(port, &["name"]);
-    if name.is_empty() {
-        if needs_name {
-            errors.push(Error::required(&at.child("name"), ""));
+fn validate_session_affinity(errors: &mut Errors, spec: Field<'_, ServiceSpec>) {
+    let config = spec.session_affinity_config();
+    let seconds = config.client_ip().timeout_seconds();
+    match errors.check_required_known(spec.session_affinity()) {
+        Some(ServiceAffinity::ClientIP) if !(1..=AFFINITY_SECONDS_MAX).contains(&seconds.get()) => {
+            let why = format!("must be greater than 0 and less than {AFFINITY_SECONDS_MAX}");
+            errors.invalid(seconds, why);
         }
-    } else {
-        add_invalid_per_message(
-            errors,
-            &at.child("name"),
-            name,
-            names::dns1123_label_errors(name),
-        );
-        if is_duplicate_name {
-            errors.push(Error::duplicate(&at.child("name"), name));
-        }
-    }
-    let number = int(port, &["port"]).unwrap_or_default();
-    if !is_valid_port(number) {
-        errors.push(Error::invalid(
-            &at.child("port"),
-            number,
-            PORT_RANGE_MESSAGE,
-        ));
-    }
-    let protocol = text(port, &["protocol"]);
-    if protocol.is_empty() {
-        errors.push(Error::required(&at.child("protocol"), ""));
-    } else if !PROTOCOLS.contains(&protocol) {
-        errors.push(Error::not_supported(
-            &at.child("protocol"),
-            protocol,
-            &PROTOCOLS,
-        ));
-    }
-    match port.get("targetPort") {
-        Some(Value::String(s)) => {
-            add_invalid_per_message(errors, &at.child("targetPort"), s, port_name_errors(s));
-        }
-        Some(Value::Number(n)) if !n.as_i64().is_some_and(is_valid_port) => {
-            errors.push(Error::invalid(
-                &at.child("targetPort"),
-                n.as_i64(),
-                PORT_RANGE_MESSAGE,
-            ));
+        Some(ServiceAffinity::None) if config.is_set() => {
+            errors.forbidden(config, "must not be set when session affinity is None");
         }
         _ => {}
     }
-    let app = text(port, &["appProtocol"]);
-    if !app.is_empty() {
-        add_invalid_per_message(
-            errors,
-            &at.child("appProtocol"),
-            app,
-            names::qualified_name_errors(app),
-        );
-    }
 }
 
-fn validate_session_affinity(errors: &mut Errors, at: &Path, spec: &Value) {
-    let path = at.child("sessionAffinity");
-    match text(spec, &["sessionAffinity"]) {
-        "" => errors.push(Error::required(&path, "")),
-        "ClientIP" => {
-            let seconds = int(
-                spec,
-                &["sessionAffinityConfig", "clientIP", "timeoutSeconds"],
-            )
-            .unwrap_or_default();
-            if !(1..=AFFINITY_SECONDS_MAX).contains(&seconds) {
-                let path = at
-                    .child("sessionAffinityConfig")
-                    .child("clientIP")
-                    .child("timeoutSeconds");
-                let why = format!("must be greater than 0 and less than {AFFINITY_SECONDS_MAX}");
-                errors.push(Error::invalid(&path, seconds, why));
-            }
-        }
-        "None" => {
-            if get_non_null(spec, "sessionAffinityConfig").is_some() {
-                let why = "must not be set when session affinity is None";
-                errors.push(Error::forbidden(&at.child("sessionAffinityConfig"), why));
-            }
-        }
-        other => errors.push(Error::not_supported(&path, other, &["ClientIP", "None"])),
-    }
-}
-
-fn validate_cluster_ips(errors: &mut Errors, at: &Path, spec: &Value, kind: &str) {
-    if kind == "ExternalName" {
+fn validate_cluster_ips(errors: &mut Errors, spec: Field<'_, ServiceSpec>) {
+    if spec.type_().is(ServiceType::ExternalName) {
         return;
     }
-    let (cluster_ip, ips) = (text(spec, &["clusterIP"]), list(spec, &["clusterIPs"]));
-    let path = at.child("clusterIPs");
-    if let Some(primary) = ips.first().and_then(Value::as_str) {
-        if cluster_ip.is_empty() {
-            let why = "must be empty when `clusterIP` is not specified";
-            errors.push(Error::forbidden(&path, why));
-        } else if primary != cluster_ip {
-            errors.push(Error::invalid(
-                &path,
-                ips.to_vec(),
-                "first value must match `clusterIP`",
-            ));
-        }
+    let ips = spec.cluster_ips();
+    if !ips.is_empty() && spec.cluster_ip().is_empty() {
+        errors.invalid(ips, "must be empty when `clusterIP` is not specified");
+    } else if !ips.is_empty() && !ips.item(0).equals(spec.cluster_ip()) {
+        errors.invalid(ips, "first value must match `clusterIP`");
     }
-    for (i, address) in ips.iter().filter_map(Value::as_str).enumerate() {
-        if address == HEADLESS_CLUSTER_IP {
-            if ips.len() > 1 {
-                let why = "'None' must be the first and only value";
-                errors.push(Error::invalid(&path.index(i), address, why));
-            }
-            continue;
-        }
-        validate_ip(errors, &path.index(i), address);
+    let mut seen = Seen::new();
+    for family in spec.ip_families().iter() {
+        errors.check_known(family);
+        errors.check_unique(family, &mut seen);
+    }
+    errors.check_known_if_set(spec.ip_family_policy());
+    if is_headless(spec) && ips.len() > 1 {
+        errors.invalid(ips, "'None' must be the first and only value");
+    }
+    for ip in ips.iter().skip(is_headless(spec).into()) {
+        validate_ip(errors, ip);
     }
     if ips.len() > 2 {
-        errors.push(Error::invalid(
-            &path,
-            ips.to_vec(),
-            "may only hold up to 2 values",
-        ));
+        errors.invalid(ips, "may only hold up to 2 values");
     }
     ip_families::validate(errors, spec);
-    let policies = ["PreferDualStack", "RequireDualStack", "SingleStack"];
-    if let Some(p) = get_non_null(spec, "ipFamilyPolicy").and_then(Value::as_str)
-        && !policies.contains(&p)
-    {
-        errors.push(Error::not_supported(
-            &at.child("ipFamilyPolicy"),
-            p,
-            &policies,
-        ));
+}
+
+fn validate_load_balancer(errors: &mut Errors, service: Field<'_, Service>) {
+    let spec = service.spec();
+    // Upstream reports the name of the field in Go.
+    let path = Path::new("spec.LoadBalancerSourceRanges");
+    let ranges = spec.load_balancer_source_ranges().reported_at(&path);
+    let annotation = service
+        .metadata()
+        .annotations()
+        .entry(SOURCE_RANGES_ANNOTATION);
+    let mut texts = Vec::from_iter(ranges.iter().map(|range| (range, range.get())));
+    if ranges.is_empty() && !annotation.get().trim().is_empty() {
+        texts.extend(annotation.get().split(',').map(|text| (annotation, text)));
     }
-    let families = list(spec, &["ipFamilies"]);
-    let mut seen = HashSet::new();
-    for (i, f) in families.iter().enumerate() {
-        let family = f.as_str().unwrap_or_default();
-        if !["IPv4", "IPv6"].contains(&family) {
-            errors.push(Error::not_supported(
-                &at.child("ipFamilies").index(i),
-                family,
-                &["IPv4", "IPv6"],
-            ));
-        } else if !seen.insert(f) {
-            errors.push(Error::duplicate(&at.child("ipFamilies").index(i), family));
+    for (field, text) in texts {
+        validate_cidr(errors, Field::root(&text.trim().into()).reported_as(field));
+    }
+    let allocates = spec.allocate_load_balancer_node_ports();
+    if is_load_balancer(spec) {
+        if !allocates.is_set() {
+            errors.required(allocates, "");
+        }
+        return errors.check_text_if_set(spec.load_balancer_class(), names::qualified_name_errors);
+    }
+    let source = if ranges.is_empty() {
+        annotation
+    } else {
+        ranges.cast()
+    };
+    for field in [source, allocates.cast(), spec.load_balancer_class()] {
+        if field.is_set() {
+            errors.forbidden(field, ONLY_LOAD_BALANCERS);
         }
     }
 }
 
-fn validate_load_balancer(errors: &mut Errors, at: &Path, spec: &Value, kind: &str) {
-    let is_balancer = kind == "LoadBalancer";
-    for (i, range) in list(spec, &["loadBalancerSourceRanges"])
-        .iter()
-        .filter_map(Value::as_str)
-        .enumerate()
-    {
-        validate_cidr(
-            errors,
-            &at.child("loadBalancerSourceRanges").index(i),
-            range.trim(),
+fn validate_unique_ports(errors: &mut Errors, ports: Field<'_, List<ServicePort>>) {
+    let mut seen = Seen::new();
+    let mut seen_node_ports = Seen::new();
+    for port in ports.iter() {
+        let protocol = port.protocol().get();
+        let number = port.port().get();
+        if !seen.insert((number, protocol)) {
+            let mut error = Error::duplicate(&port.error_path(), "");
+            error.value = Some(format!(
+                "{{\"Name\":\"\",\"Protocol\":{protocol:?},\"AppProtocol\":null,\"Port\":{number},\
+\"TargetPort\":0,\"NodePort\":0}}"
+            ));
+            errors.push(error);
+        }
+        if port.node_port().get() != 0
+            && !seen_node_ports.insert((port.node_port().get(), protocol))
+        {
+            errors.duplicate(port.node_port());
+        }
+    }
+}
+
+fn validate_traffic_policies(errors: &mut Errors, spec: Field<'_, ServiceSpec>) {
+    let external = spec.external_traffic_policy();
+    if is_externally_accessible(spec) {
+        errors.check_required_known(external);
+    } else if !external.is_empty() {
+        errors.invalid(
+            external,
+            "may only be set for externally-accessible services",
         );
     }
-    if !is_balancer && !list(spec, &["loadBalancerSourceRanges"]).is_empty() {
-        let why = "may only be used when `type` is 'LoadBalancer'";
-        errors.push(Error::forbidden(&at.child("loadBalancerSourceRanges"), why));
+    if spec.health_check_node_port().get() != 0 && !needs_health_check_port(spec) {
+        let why = "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is \
+            'Local'";
+        errors.invalid(spec.health_check_node_port(), why);
     }
-    for key in ["allocateLoadBalancerNodePorts", "loadBalancerClass"] {
-        if !is_balancer && get_non_null(spec, key).is_some() {
-            errors.push(Error::forbidden(
-                &at.child(key),
-                "may only be used when `type` is 'LoadBalancer'",
-            ));
-        }
-    }
-    if is_balancer && get_non_null(spec, "allocateLoadBalancerNodePorts").is_none() {
-        errors.push(Error::required(
-            &at.child("allocateLoadBalancerNodePorts"),
-            "",
-        ));
-    }
-}
-
-fn validate_unique_ports(errors: &mut Errors, at: &Path, ports: &[Value]) {
-    let mut seen = HashSet::new();
-    for (i, p) in ports.iter().enumerate() {
-        let mut is_duplicate = |key: &'static str| {
-            let number = int(p, &[key]).unwrap_or_default();
-            number != 0 && !seen.insert((key, number, text(p, &["protocol"])))
-        };
-        if is_duplicate("port") {
-            let go_json = format!(
-                "{{\"Name\":\"\",\"Protocol\":{},\"AppProtocol\":null,\"Port\":{},\"TargetPort\":0,\"NodePort\":0}}",
-                p["protocol"], p["port"]
-            );
-            let mut e = Error::duplicate(&at.index(i), "");
-            e.value = Some(go_json);
-            errors.push(e);
-        }
-        if is_duplicate("nodePort") {
-            errors.push(Error::duplicate(
-                &at.index(i).child("nodePort"),
-                p["nodePort"].clone(),
-            ));
-        }
-    }
-}
-
-fn validate_traffic_policies(errors: &mut Errors, at: &Path, spec: &Value) {
-    let policies = ["Cluster", "Local"];
-    let external = text(spec, &["externalTrafficPolicy"]);
-    let path = at.child("externalTrafficPolicy");
-    match (is_externally_accessible(spec), external) {
-        (true, "") => errors.push(Error::required(&path, "")),
-        (false, "") => {}
-        (false, p) => {
-            errors.push(Error::invalid(
-                &path,
-                p,
-                "may only be set for externally-accessible services",
-            ));
-        }
-        (true, p) if !policies.contains(&p) => {
-            errors.push(Error::not_supported(&path, p, &policies));
-        }
-        _ => {}
-    }
-    if let Some(n) = int(spec, &["healthCheckNodePort"]).filter(|n| *n != 0)
-        && (external != "Local" || text(spec, &["type"]) != "LoadBalancer")
+    let distributions = ["PreferClose", "PreferSameZone", "PreferSameNode"];
+    if spec
+        .traffic_distribution()
+        .opt()
+        .is_some_and(|d| !distributions.contains(&d))
     {
-        let why =
-            "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
-        errors.push(Error::invalid(&at.child("healthCheckNodePort"), n, why));
+        errors.not_supported(spec.traffic_distribution(), &distributions);
     }
-    let distributions = ["PreferClose", "PreferSameNode", "PreferSameZone"];
-    if let Some(distribution) = get_non_null(spec, "trafficDistribution").and_then(Value::as_str)
-        && !distributions.contains(&distribution)
-    {
-        errors.push(Error::not_supported(
-            &at.child("trafficDistribution"),
-            distribution,
-            &distributions,
-        ));
+    let internal = spec.internal_traffic_policy();
+    if !internal.is_set() && needs_cluster_ip(spec) {
+        errors.required(internal, "");
     }
-    let path = at.child("internalTrafficPolicy");
-    match get_non_null(spec, "internalTrafficPolicy").and_then(Value::as_str) {
-        None if needs_cluster_ip(spec) => errors.push(Error::required(&path, "")),
-        Some(p) if !policies.contains(&p) => errors.push(Error::not_supported(&path, p, &policies)),
-        _ => {}
-    }
+    errors.check_known_if_set(internal);
 }
 
 /// Validates that immutable fields are unchanged.
 pub(super) fn validate_update(new: &Value, old: &Value) -> Errors {
     let mut errors = Errors::new();
-    let at = Path::new("spec");
-    let (spec, old_spec) = (&new["spec"], &old["spec"]);
-    if needs_cluster_ip(old_spec) && needs_cluster_ip(spec) {
-        let (ips, old_ips) = (list(spec, &["clusterIPs"]), list(old_spec, &["clusterIPs"]));
+    let (spec, old) = (spec_of(new), spec_of(old));
+    let why = "may not change once set";
+    if needs_cluster_ip(old) && needs_cluster_ip(spec) {
+        let ips = spec.cluster_ips();
         // The second cluster IP of a dual-stack Service can be added and released.
-        let is_changed = |i: &usize| ips.get(*i) != old_ips.get(*i) && (*i == 0 || *i < ips.len());
-        for i in (0..old_ips.len()).filter(is_changed) {
-            errors.push(Error::invalid(
-                &at.child("clusterIPs").index(i),
-                ips.to_vec(),
-                "may not change once set",
-            ));
+        for (i, old_ip) in old.cluster_ips().iter().enumerate().take(ips.len().max(1)) {
+            if !ips.item(i).equals(old_ip) {
+                errors.invalid(ips.reported_as(old_ip), why);
+            }
         }
-        let family = |v| list(v, &["ipFamilies"]).first();
-        if !is_headless(spec)
-            && family(old_spec).is_some()
-            && family(spec).is_some()
-            && family(old_spec) != family(spec)
-        {
-            let families = list(spec, &["ipFamilies"]).to_vec();
-            errors.push(Error::invalid(
-                &at.child("ipFamilies").index(0),
-                families,
-                "may not change once set",
-            ));
+        let families = spec.ip_families();
+        for (family, old_family) in families.iter().zip(old.ip_families().iter()) {
+            if !is_headless(spec) && !is_headless(old) && !family.equals(old_family) {
+                errors.invalid(families.reported_as(families.item(0)), why);
+            }
         }
     }
-    let health_port = |v| int(v, &["healthCheckNodePort"]);
-    if needs_health_check_port(old_spec)
+    let health_port = spec.health_check_node_port();
+    if needs_health_check_port(old)
         && needs_health_check_port(spec)
-        && health_port(old_spec) != health_port(spec)
+        && !health_port.equals(old.health_check_node_port())
     {
-        errors.push(Error::forbidden(
-            &at.child("healthCheckNodePort"),
-            "field is immutable",
-        ));
+        errors.forbidden(health_port, "field is immutable");
     }
-    let class = |v: &Value| get_non_null(v, "loadBalancerClass").cloned();
-    if text(old_spec, &["type"]) == "LoadBalancer"
-        && text(spec, &["type"]) == "LoadBalancer"
-        && class(old_spec) != class(spec)
+    let class = spec.load_balancer_class();
+    if is_load_balancer(old)
+        && is_load_balancer(spec)
+        && class.opt() != old.load_balancer_class().opt()
     {
-        let why = "may not change once set";
-        errors.push(Error::invalid(
-            &at.child("loadBalancerClass"),
-            class(spec).unwrap_or_default(),
-            why,
-        ));
+        errors.invalid(class, why);
     }
     errors
 }
 
-/// Validates an entry of `status.loadBalancer.ingress`.
-pub(crate) fn validate_load_balancer_ingress(errors: &mut Errors, at: &Path, ingress: &Value) {
-    let (address, host) = (text(ingress, &["ip"]), text(ingress, &["hostname"]));
-    if !address.is_empty() {
-        validate_ip(errors, &at.child("ip"), address);
-    }
-    if !host.is_empty() {
-        add_invalid_per_message(
-            errors,
-            &at.child("hostname"),
-            host,
-            names::dns1123_subdomain_errors(host),
-        );
-        if host.parse::<std::net::IpAddr>().is_ok() {
-            errors.push(Error::invalid(
-                &at.child("hostname"),
-                host,
-                "must be a DNS name, not an IP address",
-            ));
+fn validate_ports(errors: &mut Errors, ports: Field<'_, List<ServicePort>>) {
+    let mut seen = Seen::new();
+    for port in ports.iter() {
+        if !port.name().is_empty() {
+            errors.check_text(port.name(), names::dns1123_label_errors);
+            errors.check_unique(port.name(), &mut seen);
+        } else if ports.len() > 1 {
+            errors.required(port.name(), "");
         }
+        validate_port(errors, port.port());
+        errors.check_required_known(port.protocol());
+        if port.target_port().is_set() {
+            validate_port_or_name(errors, port.target_port());
+        }
+        errors.check_text_if_set(port.app_protocol(), names::qualified_name_errors);
     }
+}
+
+pub(super) fn validate_status(service: Field<'_, Service>) -> Errors {
+    let mut errors = Errors::new();
+    let all = service.status().load_balancer().ingress();
+    if !all.is_empty() && !is_load_balancer(service.spec()) {
+        errors.forbidden(all, "may only be used when `spec.type` is 'LoadBalancer'");
+        return errors;
+    }
+    for ingress in all.iter() {
+        if !ingress.ip().is_empty() {
+            validate_ip(&mut errors, ingress.ip());
+            errors.check_known_if_set(ingress.ip_mode());
+        } else if ingress.ip_mode().is_set() {
+            errors.forbidden(
+                ingress.ip_mode(),
+                "may not be specified when `ip` is not set",
+            );
+        }
+        validate_hostname(&mut errors, ingress.hostname());
+    }
+    errors
 }
 
 #[cfg(test)]

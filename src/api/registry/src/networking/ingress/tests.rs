@@ -1,6 +1,8 @@
 //! Unit tests of the API server's validation and table row of Ingresses.
 
 use super::*;
+use crate::testing::cases::assert_create_errors;
+use crate::testing::defaulted;
 use crate::testing::{empty_cluster_context, error_paths};
 
 fn error_fields(rule: Value) -> Vec<String> {
@@ -64,4 +66,26 @@ fn the_class_annotation_has_to_match_the_field_only_on_creation() {
         Ingress.validate_update(&empty_cluster_context(), &ingress("b"), &ingress("a")),
         []
     );
+}
+
+#[test]
+fn rules_follow_upstream() {
+    let kind = &Ingress;
+    let base = defaulted(
+        kind,
+        json!({"spec": {"rules": [{"http": {"paths": [{"path": "/",
+            "pathType": "Exact", "backend": {"resource": {"kind": "K", "name": "n"}}}]}}]}}),
+    );
+    let cases = r#"
+            {"tls": [{"hosts": ["1.2.3.4", "*.a"], "secretName": "A"}]} =>
+                ~.tls[0].secretName Invalid;
+            {"ingressClassName": ""} => ~.ingressClassName Invalid;
+        "#;
+    assert_create_errors(kind, &base, "/spec", cases);
+    let cases = r#"
+            {"path": "/a/.."} => ~.path Invalid;
+            {"backend": {"resource": null}} => ~.backend Invalid;
+            {"backend": {"resource": {"name": "a/b"}}} => ~.backend.resource.name Invalid;
+        "#;
+    assert_create_errors(kind, &base, "/spec/rules/0/http/paths/0", cases);
 }

@@ -1,18 +1,22 @@
-//! Validates the spec of a ResourceClaim, also within a ResourceClaimTemplate. Part of the API
-//! server; no I/O.
+//! Validates the spec of a ResourceClaim, also within a ResourceClaimTemplate.
 
-use kontiki_api::field::{Error, Path};
+use kontiki_api::field::Error;
 use kontiki_api::names;
-use kontiki_api::object::{int, is_true, list, text};
+use kontiki_model::core_v1::Namespace;
+use kontiki_model::resource_v1::{
+    DeviceAllocationMode, DeviceRequest, DeviceTolerationOperator, ExactDeviceRequest,
+    ResourceClaimSpec,
+};
+use kontiki_model::{Field, List, Report};
 use serde_json::Value;
 
-use crate::fields::get_non_null;
 use crate::resource::validation::{
-    ITEMS_MAX, TAINT_EFFECTS, attribute_name_errors, items_within_limit, unique_items_within_limit,
-    validate_opaque_config, validate_required_name, validate_selectors,
+    ITEMS_MAX, items_within_limit, unique_items_within_limit, validate_attribute_name,
+    validate_opaque_config, validate_selectors,
 };
 use crate::strategy::Context;
-use crate::validation::{Errors, add_invalid_per_message};
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
 
 const SUBREQUESTS_MAX: usize = 8;
 const TOLERATIONS_MAX: usize = 16;
@@ -23,62 +27,63 @@ const ADMIN_ACCESS_LABEL: &str = "resource.kubernetes.io/admin-access";
 pub(in crate::resource) fn validate_spec(
     errors: &mut Errors,
     cx: &Context<'_>,
-    at: &Path,
-    spec: &Value,
+    spec: Field<'_, ResourceClaimSpec>,
 ) {
-    let (at, devices) = (at.child("devices"), &spec["devices"]);
-    for (at, request) in
-        unique_items_within_limit(errors, &at, (devices, "requests"), ITEMS_MAX, &["name"])
-    {
-        validate_required_name(errors, &at, (request, "name"), names::dns1123_label_errors);
+    let devices = spec.devices();
+    for request in unique_items_within_limit(errors, devices.requests(), ITEMS_MAX, |r| r.name()) {
+        errors.check_text(request.name(), names::dns1123_label_errors);
+        let why = "exactly one of `exactly` or `firstAvailable` is required";
         match (
-            get_non_null(request, "exactly"),
-            list(request, &["firstAvailable"]),
+            request.exactly().is_set(),
+            !request.first_available().is_empty(),
         ) {
-            (None, []) => {
-                let why = "exactly one of `exactly` or `firstAvailable` is required";
-                errors.push(Error::required(&at, why));
+            (false, false) => errors.required(request, why),
+            (true, true) => errors.push(Error::invalid(
+                &request.error_path(),
+                Value::Null,
+                format!("{why}, but multiple fields are set"),
+            )),
+            (true, false) => {
+                validate_request(errors, request.exactly());
+                validate_admin_access(
+                    errors,
+                    cx,
+                    request.exactly().reported_as(request).admin_access(),
+                );
             }
-            (Some(_), [_, ..]) => {
-                let why = "exactly one of `exactly` or `firstAvailable` is required, but multiple fields are set";
-                errors.push(Error::invalid(&at, Value::Null, why));
-            }
-            (Some(exactly), []) => {
-                validate_request(errors, &at.child("exactly"), exactly);
-                validate_admin_access(errors, cx, &at, exactly);
-            }
-            (None, _) => {
-                let subrequests = (request, "firstAvailable");
-                for (at, sub) in
-                    unique_items_within_limit(errors, &at, subrequests, SUBREQUESTS_MAX, &["name"])
-                {
-                    validate_required_name(errors, &at, (sub, "name"), names::dns1123_label_errors);
-                    validate_request(errors, &at, sub);
+            (false, true) => {
+                for subrequest in unique_items_within_limit(
+                    errors,
+                    request.first_available(),
+                    SUBREQUESTS_MAX,
+                    |s| s.name(),
+                ) {
+                    errors.check_text(subrequest.name(), names::dns1123_label_errors);
+                    validate_request(errors, subrequest.cast());
                 }
             }
         }
     }
-    for (at, constraint) in items_within_limit(errors, &at, (devices, "constraints"), ITEMS_MAX) {
-        validate_request_references(errors, &at, constraint, spec);
-        let keys = ["matchAttribute", "distinctAttribute"].into_iter();
-        let keys: Vec<&str> = keys
-            .filter(|k| get_non_null(constraint, k).is_some())
-            .collect();
-        let [key] = keys[..] else {
+    for constraint in items_within_limit(errors, devices.constraints(), ITEMS_MAX) {
+        validate_request_references(errors, constraint.requests(), spec);
+        let Some(name) = constraint
+            .match_attribute()
+            .present()
+            .or(constraint.distinct_attribute().present())
+        else {
             let why = r#"exactly one of "matchAttribute" or "distinctAttribute" is required"#;
-            errors.push(Error::required(&at, why));
+            errors.required(constraint, why);
             continue;
         };
-        let (at, name) = (at.child(key), text(constraint, &[key]));
-        add_invalid_per_message(errors, &at, name, attribute_name_errors(name));
-        if !name.contains('/') {
+        validate_attribute_name(errors, name.get(), name);
+        if !name.get().contains('/') {
             let why = "a fully qualified name must be a domain and a name separated by a slash";
-            errors.push(Error::invalid(&at, name, why));
+            errors.invalid(name, why);
         }
     }
-    for (at, configuration) in items_within_limit(errors, &at, (devices, "config"), ITEMS_MAX) {
-        validate_request_references(errors, &at, configuration, spec);
-        validate_opaque_config(errors, &at, configuration);
+    for configuration in items_within_limit(errors, devices.config(), ITEMS_MAX) {
+        validate_request_references(errors, configuration.requests(), spec);
+        validate_opaque_config(errors, configuration.opaque());
     }
 }
 
@@ -87,121 +92,97 @@ pub(in crate::resource) fn validate_spec(
 pub(super) fn validate_admin_access(
     errors: &mut Errors,
     cx: &Context<'_>,
-    at: &Path,
-    parent: &Value,
+    access: Field<'_, bool>,
 ) {
-    if !is_true(parent, &["adminAccess"]) {
+    if !access.get() {
         return;
     }
     let namespace = cx.objects.get("", "namespaces", "", cx.namespace);
-    if namespace.is_none_or(|n| text(&n, &["metadata", "labels", ADMIN_ACCESS_LABEL]) != "true") {
+    if namespace.is_none_or(|n| {
+        Namespace::of(&n)
+            .metadata()
+            .labels()
+            .entry(ADMIN_ACCESS_LABEL)
+            .get()
+            != "true"
+    }) {
         let why = format!(
             "admin access to devices requires the `{ADMIN_ACCESS_LABEL}: true` label on the containing namespace"
         );
-        errors.push(Error::forbidden(&at.child("adminAccess"), why));
+        errors.forbidden(access, why);
     }
 }
 
 /// Validates the field `requests` of a constraint or a configuration.
 pub(super) fn validate_request_references(
     errors: &mut Errors,
-    at: &Path,
-    parent: &Value,
-    spec: &Value,
+    names: Field<'_, List<str>>,
+    spec: Field<'_, ResourceClaimSpec>,
 ) {
-    for (at, name) in unique_items_within_limit(errors, at, (parent, "requests"), ITEMS_MAX, &[]) {
-        validate_request_reference(errors, &at, text(name, &[]), spec);
+    for name in unique_items_within_limit(errors, names, ITEMS_MAX, |name| name) {
+        validate_request_reference(errors, name, spec);
     }
 }
 
-pub(super) fn validate_request_reference(errors: &mut Errors, at: &Path, name: &str, spec: &Value) {
-    let (request, subrequest) = match name.split_once('/') {
-        Some((request, subrequest)) => (request, Some(subrequest)),
-        None => (name, None),
+pub(super) fn validate_request_reference(
+    errors: &mut Errors,
+    name: Field<'_, str>,
+    spec: Field<'_, ResourceClaimSpec>,
+) {
+    let parts = Vec::from_iter(name.get().splitn(3, '/'));
+    if parts.len() < 3 {
+        for part in &parts {
+            errors.invalid_each(name, names::dns1123_label_errors(part));
+        }
+    }
+    let is_named = |request: Field<'_, DeviceRequest>| {
+        let mut subrequests = request.first_available().iter().take(SUBREQUESTS_MAX);
+        match parts[..] {
+            [first] => request.name().get() == first,
+            [first, second] => {
+                request.name().get() == first && subrequests.any(|s| s.name().get() == second)
+            }
+            _ => false,
+        }
     };
-    let has_subrequest = |r: &Value, name: &str| {
-        list(r, &["firstAvailable"])
-            .iter()
-            .any(|s| text(s, &["name"]) == name)
-    };
-    let mut requests = list(spec, &["devices", "requests"]).iter().take(ITEMS_MAX);
-    if !requests
-        .any(|r| text(r, &["name"]) == request && subrequest.is_none_or(|s| has_subrequest(r, s)))
+    if !spec
+        .devices()
+        .requests()
+        .iter()
+        .take(ITEMS_MAX)
+        .any(is_named)
     {
-        let why = "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
-        errors.push(Error::invalid(at, name, why));
+        let why = "must be the name of a request in the claim or the name of a request and a \
+            subrequest separated by '/'";
+        errors.invalid(name, why);
     }
 }
 
-fn validate_request(errors: &mut Errors, at: &Path, request: &Value) {
-    validate_required_name(
-        errors,
-        at,
-        (request, "deviceClassName"),
-        names::dns1123_subdomain_errors,
-    );
-    validate_selectors(errors, at, request);
-    let count = int(request, &["count"]).unwrap_or(0);
-    match text(request, &["allocationMode"]) {
-        "All" if count != 0 => {
-            let why = "must not be specified when allocationMode is 'All'";
-            errors.push(Error::invalid(&at.child("count"), count, why));
+fn validate_request(errors: &mut Errors, request: Field<'_, ExactDeviceRequest>) {
+    errors.check_required_text(request.device_class_name(), names::dns1123_subdomain_errors);
+    validate_selectors(errors, request.selectors());
+    let count = request.count();
+    match errors.check_known(request.allocation_mode()) {
+        Some(DeviceAllocationMode::All) if count.get() != 0 => {
+            errors.invalid(count, "must not be specified when allocationMode is 'All'")
         }
-        "ExactCount" if count <= 0 => {
-            errors.push(Error::invalid(
-                &at.child("count"),
-                count,
-                "must be greater than zero",
-            ));
+        Some(DeviceAllocationMode::ExactCount) if count.get() <= 0 => {
+            errors.invalid(count, "must be greater than zero")
         }
-        "All" | "ExactCount" => {}
-        mode => errors.push(Error::not_supported(
-            &at.child("allocationMode"),
-            mode,
-            &["All", "ExactCount"],
-        )),
+        _ => {}
     }
-    for (at, toleration) in
-        items_within_limit(errors, at, (request, "tolerations"), TOLERATIONS_MAX)
-    {
-        let [key, operator, value, effect] =
-            ["key", "operator", "value", "effect"].map(|k| text(toleration, &[k]));
-        if !key.is_empty() {
-            add_invalid_per_message(
-                errors,
-                &at.child("key"),
-                key,
-                names::qualified_name_errors(key),
-            );
-        }
-        match operator {
-            "Exists" if !value.is_empty() => {
-                errors.push(Error::invalid(
-                    &at.child("value"),
-                    value,
-                    "must be empty for operator `Exists`",
-                ));
+    for toleration in items_within_limit(errors, request.tolerations(), TOLERATIONS_MAX) {
+        let value = toleration.value();
+        errors.check_text_unless_empty(toleration.key(), names::qualified_name_errors);
+        match errors.check_required_known(toleration.operator()) {
+            Some(DeviceTolerationOperator::Exists) if !value.is_empty() => {
+                errors.invalid(value, "must be empty for operator `Exists`")
             }
-            "Exists" | "Equal" => {
-                add_invalid_per_message(
-                    errors,
-                    &at.child("value"),
-                    value,
-                    names::label_value_errors(value),
-                );
-            }
-            _ => errors.push(Error::not_supported(
-                &at.child("operator"),
-                operator,
-                &["Equal", "Exists"],
-            )),
+            Some(_) => errors.check_text(value, names::label_value_errors),
+            None => {}
         }
-        if !effect.is_empty() && !TAINT_EFFECTS.contains(&effect) {
-            errors.push(Error::not_supported(
-                &at.child("effect"),
-                effect,
-                &TAINT_EFFECTS,
-            ));
+        if !toleration.effect().is_empty() {
+            errors.check_known(toleration.effect());
         }
     }
 }

@@ -21,7 +21,7 @@ fn autoscaler() -> Value {
         "policies": [{"type": "Pods", "value": 1, "periodSeconds": 15}]});
     let spec = json!({"maxReplicas": 3, "metrics": metrics, "behavior": {"scaleUp": rules}});
     for metric in metrics.as_array_mut().expect("a list") {
-        let key = super::super::source_key_for_metric_type(text(metric, &["type"]));
+        let key = sources(metric).next().expect("a source").0;
         let source = map_mut(metric, &[key]);
         let mut current = source.remove("target").expect("a target");
         map_mut(&mut current, &[]).remove("type");
