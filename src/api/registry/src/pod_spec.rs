@@ -24,7 +24,9 @@ use kontiki_model::core_v1::{Container, PodSpec};
 use kontiki_model::{Field, FieldMut};
 
 /// The init containers, the regular ones and the ephemeral ones.
-pub(crate) fn all_containers(spec: Field<'_, PodSpec>) -> impl Iterator<Item = Field<'_, Container>> {
+pub(crate) fn all_containers(
+    spec: Field<'_, PodSpec>,
+) -> impl Iterator<Item = Field<'_, Container>> {
     let ephemeral = spec.ephemeral_containers().iter().map(|c| c.cast());
     lasting_containers(spec).chain(ephemeral)
 }
@@ -33,7 +35,9 @@ pub(crate) fn all_containers(spec: Field<'_, PodSpec>) -> impl Iterator<Item = F
 pub(crate) fn lasting_containers(
     spec: Field<'_, PodSpec>,
 ) -> impl Iterator<Item = Field<'_, Container>> {
-    spec.init_containers().iter().chain(spec.containers().iter())
+    spec.init_containers()
+        .iter()
+        .chain(spec.containers().iter())
 }
 
 /// Changes each of [`lasting_containers`].

@@ -1,5 +1,7 @@
 //! Helpers for the unit tests of strategies: request contexts and assertions.
 
+pub(crate) mod cases;
+
 use std::sync::LazyLock;
 
 use kontiki_api::FakeObjectReader;

@@ -1,12 +1,15 @@
 //! Validation that several kinds share, with the messages of Kubernetes. Part of the API server; no
 //! I/O.
 
+pub(crate) mod checks;
 pub(crate) mod conditions;
 pub(crate) mod labels;
 pub(crate) mod network;
 pub(crate) mod node_labels;
 pub(crate) mod pvc_spec;
+pub(crate) mod seen;
 pub(crate) mod values;
+pub(crate) mod warnings;
 pub(crate) mod workload;
 
 use std::net::IpAddr;

@@ -58,7 +58,11 @@ impl Strategy for ControllerRevision {
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let revision = apps_v1::ControllerRevision::of(object);
-        let owner = revision.metadata().owner_references().iter().find(|o| o.controller().get());
+        let owner = revision
+            .metadata()
+            .owner_references()
+            .iter()
+            .find(|o| o.controller().get());
         let controller = owner.map_or("<none>".into(), |owner| {
             let kind = owner.kind().get().to_lowercase();
             match owner.api_version().get().split_once('/') {
@@ -66,7 +70,11 @@ impl Strategy for ControllerRevision {
                 None => format!("{kind}/{}", owner.name().get()),
             }
         });
-        row_with_name_and_age(object, now, [controller.into(), revision.revision().get().into()])
+        row_with_name_and_age(
+            object,
+            now,
+            [controller.into(), revision.revision().get().into()],
+        )
     }
 }
 
@@ -75,7 +83,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::cases::{assert_create_errors};
+    use crate::testing::cases::assert_create_errors;
     use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
@@ -96,6 +104,11 @@ mod tests {
 
     #[test]
     fn the_data_is_an_object() {
-assert_create_errors(&ControllerRevision, &json!({}), "", r#"{"data": 1} => data Required"#);
+        assert_create_errors(
+            &ControllerRevision,
+            &json!({}),
+            "",
+            r#"{"data": 1} => data Required"#,
+        );
     }
 }

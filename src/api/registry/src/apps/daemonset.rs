@@ -2,7 +2,9 @@
 
 use jiff::Timestamp;
 use kontiki_api::field::ErrorKind;
-use kontiki_model::apps_v1::{self, DaemonSetUpdateStrategy, DaemonSetUpdateStrategyType as StrategyType};
+use kontiki_model::apps_v1::{
+    self, DaemonSetUpdateStrategy, DaemonSetUpdateStrategyType as StrategyType,
+};
 use kontiki_model::{Field, Report};
 use serde_json::{Value, json};
 
@@ -10,9 +12,14 @@ use crate::pod_spec::defaults::default_pod_template;
 use crate::pod_spec::spec::validate_pod_template;
 use crate::pod_spec::warnings::template_warnings;
 use crate::printers::cells::{container_and_image_cells, labels_cell, selector_cell};
-use crate::printers::{AGE, Column, NAME, integer_column, row_with_name_and_age, string_column, wide_column};
+use crate::printers::{
+    AGE, Column, NAME, integer_column, row_with_name_and_age, string_column, wide_column,
+};
 use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
-use crate::validation::values::{int_or_percent_value, validate_at_most_100_percent, validate_int_or_percent, validate_non_negative};
+use crate::validation::values::{
+    int_or_percent_value, validate_at_most_100_percent, validate_int_or_percent,
+    validate_non_negative,
+};
 use crate::validation::{Errors, workload};
 
 pub(crate) struct DaemonSet;
@@ -74,15 +81,28 @@ impl Strategy for DaemonSet {
 
     fn default(&self, object: &mut Value) {
         let mut set = apps_v1::DaemonSet::of_mut(object);
-        if !set.read().metadata().annotations().entry(TEMPLATE_GENERATION).is_set() {
-            set.metadata().annotations().insert(TEMPLATE_GENERATION, "0");
+        if !set
+            .read()
+            .metadata()
+            .annotations()
+            .entry(TEMPLATE_GENERATION)
+            .is_set()
+        {
+            set.metadata()
+                .annotations()
+                .insert(TEMPLATE_GENERATION, "0");
         }
         let mut spec = set.spec();
         spec.revision_history_limit().default_to(10);
         let mut strategy = spec.update_strategy();
-        strategy.type_().default_zero_to(StrategyType::RollingUpdate);
+        strategy
+            .type_()
+            .default_zero_to(StrategyType::RollingUpdate);
         if strategy.read().type_().is(StrategyType::RollingUpdate) {
-            strategy.rolling_update().max_unavailable().default_to_json(1);
+            strategy
+                .rolling_update()
+                .max_unavailable()
+                .default_to_json(1);
             strategy.rolling_update().max_surge().default_to_json(0);
         }
         default_pod_template(spec.template());
@@ -141,7 +161,11 @@ impl Strategy for DaemonSet {
             new.number_unavailable(),
         ];
         workload::validate_all_non_negative(&mut errors, &counts);
-        workload::validate_collision_count(&mut errors, new.collision_count(), old.collision_count());
+        workload::validate_collision_count(
+            &mut errors,
+            new.collision_count(),
+            old.collision_count(),
+        );
         errors
     }
 
@@ -181,12 +205,18 @@ fn has_template_changed(new: &Value, old: &Value) -> bool {
 
 fn template_generation(set: &Value) -> i64 {
     let annotations = apps_v1::DaemonSet::of(set).metadata().annotations();
-    annotations.entry(TEMPLATE_GENERATION).get().parse().unwrap_or(1)
+    annotations
+        .entry(TEMPLATE_GENERATION)
+        .get()
+        .parse()
+        .unwrap_or(1)
 }
 
 fn set_template_generation(set: &mut Value, generation: i64) {
     let mut set = apps_v1::DaemonSet::of_mut(set);
-    set.metadata().annotations().insert(TEMPLATE_GENERATION, generation.to_string());
+    set.metadata()
+        .annotations()
+        .insert(TEMPLATE_GENERATION, generation.to_string());
 }
 
 fn validate_update_strategy(errors: &mut Errors, strategy: Field<'_, DaemonSetUpdateStrategy>) {
@@ -196,7 +226,12 @@ fn validate_update_strategy(errors: &mut Errors, strategy: Field<'_, DaemonSetUp
         None => {
             let why = "supported values: \"RollingUpdate\", \"OnDelete\"";
             let name = strategy.type_().get();
-            return errors.push(workload::unknown_strategy_error(ErrorKind::NotSupported, strategy, name, why));
+            return errors.push(workload::unknown_strategy_error(
+                ErrorKind::NotSupported,
+                strategy,
+                name,
+                why,
+            ));
         }
     }
     let unavailable = strategy.rolling_update().max_unavailable();
@@ -215,7 +250,7 @@ fn validate_update_strategy(errors: &mut Errors, strategy: Field<'_, DaemonSetUp
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::cases::{assert_status_errors};
+    use crate::testing::cases::assert_status_errors;
     use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     fn minimal() -> Value {
@@ -255,7 +290,11 @@ mod tests {
 
     #[test]
     fn collisions_are_not_forgotten() {
-let old = json!({"status": {"collisionCount": 1}});
-        assert_status_errors(&DaemonSet, &old, r#"{"collisionCount": null} => ~.collisionCount Invalid"#);
+        let old = json!({"status": {"collisionCount": 1}});
+        assert_status_errors(
+            &DaemonSet,
+            &old,
+            r#"{"collisionCount": null} => ~.collisionCount Invalid"#,
+        );
     }
 }

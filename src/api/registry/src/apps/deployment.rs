@@ -2,7 +2,9 @@
 
 use jiff::Timestamp;
 use kontiki_api::field::ErrorKind;
-use kontiki_model::apps_v1::{self, DeploymentStrategy, DeploymentStrategyType as StrategyType, RollingUpdateDeployment};
+use kontiki_model::apps_v1::{
+    self, DeploymentStrategy, DeploymentStrategyType as StrategyType, RollingUpdateDeployment,
+};
 use kontiki_model::{Field, Report};
 use serde_json::{Value, json};
 
@@ -12,7 +14,10 @@ use crate::printers::cells::{container_and_image_cells, selector_cell};
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, wide_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::checks::Checks;
-use crate::validation::values::{int_or_percent_value, validate_at_most_100_percent, validate_int_or_percent, validate_non_negative};
+use crate::validation::values::{
+    int_or_percent_value, validate_at_most_100_percent, validate_int_or_percent,
+    validate_non_negative,
+};
 use crate::validation::{Errors, workload};
 
 pub(crate) struct Deployment;
@@ -70,9 +75,14 @@ impl Strategy for Deployment {
         spec.revision_history_limit().default_to(10);
         spec.progress_deadline_seconds().default_to(600);
         let mut strategy = spec.strategy();
-        strategy.type_().default_zero_to(StrategyType::RollingUpdate);
+        strategy
+            .type_()
+            .default_zero_to(StrategyType::RollingUpdate);
         if strategy.read().type_().is(StrategyType::RollingUpdate) {
-            strategy.rolling_update().max_unavailable().default_to_json("25%");
+            strategy
+                .rolling_update()
+                .max_unavailable()
+                .default_to_json("25%");
             strategy.rolling_update().max_surge().default_to_json("25%");
         }
         default_pod_template(spec.template());
@@ -86,12 +96,21 @@ impl Strategy for Deployment {
         let mut errors = Errors::new();
         let spec = apps_v1::Deployment::of(object).spec();
         validate_non_negative(&mut errors, spec.replicas());
-        if workload::validate_selector_and_template(&mut errors, spec.selector(), spec.template(), "deployment") {
+        if workload::validate_selector_and_template(
+            &mut errors,
+            spec.selector(),
+            spec.template(),
+            "deployment",
+        ) {
             workload::validate_runs_forever(&mut errors, spec.template(), "ReplicaSet");
         }
         validate_strategy(&mut errors, spec.strategy());
         let deadline = spec.progress_deadline_seconds();
-        let numbers = [spec.min_ready_seconds(), spec.revision_history_limit(), deadline];
+        let numbers = [
+            spec.min_ready_seconds(),
+            spec.revision_history_limit(),
+            deadline,
+        ];
         workload::validate_all_non_negative(&mut errors, &numbers);
         if deadline.is_set() && deadline.get() <= spec.min_ready_seconds().get() {
             errors.invalid(deadline, "must be greater than minReadySeconds");
@@ -118,7 +137,11 @@ impl Strategy for Deployment {
         let [new, old] = [new, old].map(|d| apps_v1::Deployment::of(d).status());
         let mut errors = workload::validate_replica_status(new.cast(), &[new.updated_replicas()]);
         validate_non_negative(&mut errors, new.unavailable_replicas());
-        workload::validate_collision_count(&mut errors, new.collision_count(), old.collision_count());
+        workload::validate_collision_count(
+            &mut errors,
+            new.collision_count(),
+            old.collision_count(),
+        );
         errors
     }
 
@@ -134,7 +157,12 @@ impl Strategy for Deployment {
         let spec = apps_v1::Deployment::of(object).spec();
         let status = apps_v1::Deployment::of(object).status();
         let cells = [
-            format!("{}/{}", status.ready_replicas().get(), spec.replicas().get()).into(),
+            format!(
+                "{}/{}",
+                status.ready_replicas().get(),
+                spec.replicas().get()
+            )
+            .into(),
             status.updated_replicas().get().into(),
             status.available_replicas().get().into(),
         ];
@@ -151,11 +179,18 @@ fn validate_strategy(errors: &mut Errors, strategy: Field<'_, DeploymentStrategy
             let why = "may not be specified when strategy `type` is 'Recreate'";
             errors.check_unset(strategy.rolling_update(), why);
         }
-        Some(StrategyType::RollingUpdate) => validate_rolling_update(errors, strategy.rolling_update()),
+        Some(StrategyType::RollingUpdate) => {
+            validate_rolling_update(errors, strategy.rolling_update())
+        }
         None => {
             let why = "supported values: \"Recreate\", \"RollingUpdate\"";
             let name = strategy.type_().get();
-            errors.push(workload::unknown_strategy_error(ErrorKind::NotSupported, strategy, name, why));
+            errors.push(workload::unknown_strategy_error(
+                ErrorKind::NotSupported,
+                strategy,
+                name,
+                why,
+            ));
         }
     }
 }
@@ -173,7 +208,7 @@ fn validate_rolling_update(errors: &mut Errors, rolling: Field<'_, RollingUpdate
 #[cfg(test)]
 mod tests {
     use super::*;
-use crate::testing::cases::errors_at;
+    use crate::testing::cases::errors_at;
     use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     fn minimal() -> Value {

@@ -62,8 +62,16 @@ impl Strategy for ReplicaSet {
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
         let spec = apps_v1::ReplicaSet::of(object).spec();
-        workload::validate_all_non_negative(&mut errors, &[spec.replicas(), spec.min_ready_seconds()]);
-        if workload::validate_selector_and_template(&mut errors, spec.selector(), spec.template(), "deployment") {
+        workload::validate_all_non_negative(
+            &mut errors,
+            &[spec.replicas(), spec.min_ready_seconds()],
+        );
+        if workload::validate_selector_and_template(
+            &mut errors,
+            spec.selector(),
+            spec.template(),
+            "deployment",
+        ) {
             workload::validate_runs_forever(&mut errors, spec.template(), "ReplicaSet");
         }
         errors
@@ -99,7 +107,11 @@ impl Strategy for ReplicaSet {
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let set = apps_v1::ReplicaSet::of(object);
-        let counts = [set.spec().replicas(), set.status().replicas(), set.status().ready_replicas()];
+        let counts = [
+            set.spec().replicas(),
+            set.status().replicas(),
+            set.status().ready_replicas(),
+        ];
         let mut row = row_with_name_and_age(object, now, counts.map(|n| n.get().into()));
         row.extend(container_and_image_cells(set.spec().template()));
         row.push(selector_cell(set.spec().selector()));
@@ -110,7 +122,7 @@ impl Strategy for ReplicaSet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::cases::{assert_status_errors};
+    use crate::testing::cases::assert_status_errors;
     use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
@@ -142,7 +154,7 @@ mod tests {
 
     #[test]
     fn terminating_replicas_are_not_negative() {
-let case = r#"{"terminatingReplicas": -1} => ~.terminatingReplicas Invalid"#;
-assert_status_errors(&ReplicaSet, &json!({"status": {}}), case);
+        let case = r#"{"terminatingReplicas": -1} => ~.terminatingReplicas Invalid"#;
+        assert_status_errors(&ReplicaSet, &json!({"status": {}}), case);
     }
 }

@@ -21,7 +21,10 @@ use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, w
 use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
 use crate::validation::checks::Checks;
 use crate::validation::pvc_spec::{add_claim_warnings, validate_claim_spec};
-use crate::validation::values::{int_or_percent_value, validate_at_most_100_percent, validate_int_or_percent, validate_non_negative};
+use crate::validation::values::{
+    int_or_percent_value, validate_at_most_100_percent, validate_int_or_percent,
+    validate_non_negative,
+};
 use crate::validation::warnings::Warn;
 use crate::validation::{Errors, workload};
 
@@ -49,7 +52,11 @@ impl Strategy for StatefulSet {
     }
 
     fn validate_name(&self, name: &str, is_generate_name: bool) -> Vec<String> {
-        dns1123_label_errors(if is_generate_name { name.trim_end_matches('-') } else { name })
+        dns1123_label_errors(if is_generate_name {
+            name.trim_end_matches('-')
+        } else {
+            name
+        })
     }
 
     fn default(&self, object: &mut Value) {
@@ -57,9 +64,12 @@ impl Strategy for StatefulSet {
         let mut spec = set.spec();
         spec.replicas().default_to(1);
         spec.revision_history_limit().default_to(10);
-        spec.pod_management_policy().default_zero_to(PodManagementPolicyType::OrderedReady);
+        spec.pod_management_policy()
+            .default_zero_to(PodManagementPolicyType::OrderedReady);
         let mut strategy = spec.update_strategy();
-        strategy.type_().default_zero_to(StrategyType::RollingUpdate);
+        strategy
+            .type_()
+            .default_zero_to(StrategyType::RollingUpdate);
         if strategy.read().type_().is(StrategyType::RollingUpdate) {
             strategy.rolling_update().partition().default_to(0);
         }
@@ -75,7 +85,10 @@ impl Strategy for StatefulSet {
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        workload::prepare_workload_for_create(object, json!({"replicas": 0, "availableReplicas": 0}));
+        workload::prepare_workload_for_create(
+            object,
+            json!({"replicas": 0, "availableReplicas": 0}),
+        );
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
@@ -97,9 +110,13 @@ impl Strategy for StatefulSet {
         let [new, old] = [new, old].map(|set| apps_v1::StatefulSet::of(set).spec());
         let mut errors = validate_spec(new);
         let is_unchanged = new.selector().equals(old.selector())
-            && new.volume_claim_templates().equals(old.volume_claim_templates())
+            && new
+                .volume_claim_templates()
+                .equals(old.volume_claim_templates())
             && new.service_name().equals(old.service_name())
-            && new.pod_management_policy().equals(old.pod_management_policy());
+            && new
+                .pod_management_policy()
+                .equals(old.pod_management_policy());
         if !is_unchanged {
             let why = "updates to statefulset spec for fields other than 'replicas', 'ordinals', \
                        'template', 'updateStrategy', 'revisionHistoryLimit', \
@@ -117,7 +134,11 @@ impl Strategy for StatefulSet {
         let [new, old] = [new, old].map(|set| apps_v1::StatefulSet::of(set).status());
         let counts = [new.current_replicas(), new.updated_replicas()];
         let mut errors = workload::validate_replica_status(new.cast(), &counts);
-        workload::validate_collision_count(&mut errors, new.collision_count(), old.collision_count());
+        workload::validate_collision_count(
+            &mut errors,
+            new.collision_count(),
+            old.collision_count(),
+        );
         errors
     }
 
@@ -133,7 +154,8 @@ impl Strategy for StatefulSet {
             add_claim_warnings(&mut out, claim.spec().reported_at(&path));
         }
         if spec.revision_history_limit().get() < 0 {
-            let why = "a negative value retains all historical revisions; a value >= 0 is recommended";
+            let why =
+                "a negative value retains all historical revisions; a value >= 0 is recommended";
             out.warn(spec.revision_history_limit(), why);
         }
         out
@@ -145,7 +167,11 @@ impl Strategy for StatefulSet {
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let set = apps_v1::StatefulSet::of(object);
-        let ready = format!("{}/{}", set.status().ready_replicas().get(), set.spec().replicas().get());
+        let ready = format!(
+            "{}/{}",
+            set.status().ready_replicas().get(),
+            set.spec().replicas().get()
+        );
         let mut row = row_with_name_and_age(object, now, [ready.into()]);
         row.extend(container_and_image_cells(set.spec().template()));
         row
@@ -164,7 +190,11 @@ fn validate_spec(spec: Field<'_, StatefulSetSpec>) -> Errors {
     let retention = spec.persistent_volume_claim_retention_policy();
     errors.check_one_of(retention.when_deleted(), Retention::ALL);
     errors.check_one_of(retention.when_scaled(), Retention::ALL);
-    let numbers = [spec.replicas(), spec.min_ready_seconds(), spec.ordinals().start()];
+    let numbers = [
+        spec.replicas(),
+        spec.min_ready_seconds(),
+        spec.ordinals().start(),
+    ];
     workload::validate_all_non_negative(&mut errors, &numbers);
     let template = template_of_pods(spec);
     let template = PodTemplateSpec::of(&template).reported_as(spec.template());
@@ -178,8 +208,15 @@ fn validate_spec(spec: Field<'_, StatefulSetSpec>) -> Errors {
 fn template_of_pods(spec: Field<'_, StatefulSetSpec>) -> Value {
     let claims = spec.volume_claim_templates().iter();
     let claims = BTreeSet::from_iter(claims.map(|claim| claim.metadata().name().get()));
-    let of_claims = claims.iter().map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
-    let own = spec.template().spec().volumes().iter().filter(|volume| !claims.contains(volume.name().get()));
+    let of_claims = claims
+        .iter()
+        .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+    let own = spec
+        .template()
+        .spec()
+        .volumes()
+        .iter()
+        .filter(|volume| !claims.contains(volume.name().get()));
     let volumes = Value::from_iter(of_claims.chain(own.map(|volume| json!(volume.json()))));
     let mut template = json!(spec.template().json());
     let mut fields = PodTemplateSpec::of_mut(&mut template);
@@ -208,7 +245,12 @@ fn validate_update_strategy(errors: &mut Errors, strategy: Field<'_, StatefulSet
         None => {
             let why = "must be 'RollingUpdate' or 'OnDelete'";
             let name = strategy.type_().get();
-            errors.push(workload::unknown_strategy_error(ErrorKind::Invalid, strategy, name, why));
+            errors.push(workload::unknown_strategy_error(
+                ErrorKind::Invalid,
+                strategy,
+                name,
+                why,
+            ));
         }
     }
 }
@@ -313,6 +355,10 @@ mod tests {
         "#;
         assert_create_errors(&StatefulSet, &valid_statefulset(), "/spec", cases);
         let old = json!({"status": {"collisionCount": 1}});
-        assert_status_errors(&StatefulSet, &old, r#"{"collisionCount": 0} => ~.collisionCount Invalid"#);
+        assert_status_errors(
+            &StatefulSet,
+            &old,
+            r#"{"collisionCount": 0} => ~.collisionCount Invalid"#,
+        );
     }
 }

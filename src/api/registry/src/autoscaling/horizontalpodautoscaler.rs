@@ -18,11 +18,11 @@ use kontiki_model::{Field, FieldMut, Report};
 use serde_json::{Value, json};
 use targets::targets_cell;
 
+use crate::pod_spec::resources::validate_container_resource_name;
 use crate::printers::{
     AGE, Column, NAME, field_description_in_version, row_with_name_and_age, string_column,
 };
 use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
-use crate::tmp::validate_container_resource_name;
 use crate::validation::checks::Checks;
 use crate::validation::values::validate_non_negative;
 use crate::validation::{Errors, NOT_NEGATIVE_MESSAGE};

@@ -9,7 +9,10 @@ use serde_json::{Value, json};
 use super::job;
 use crate::pod_spec::disabled_fields::drop_disabled_fields;
 use crate::printers::cells::{container_and_image_cells, selector_cell, since_cell};
-use crate::printers::{AGE, Column, NAME, boolean_column, integer_column, row_with_name_and_age, string_column, wide_column};
+use crate::printers::{
+    AGE, Column, NAME, boolean_column, integer_column, row_with_name_and_age, string_column,
+    wide_column,
+};
 use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
@@ -66,7 +69,8 @@ impl Strategy for CronJob {
     fn default(&self, object: &mut Value) {
         let mut cronjob = batch_v1::CronJob::of_mut(object);
         let mut spec = cronjob.spec();
-        spec.concurrency_policy().default_zero_to(ConcurrencyPolicy::Allow);
+        spec.concurrency_policy()
+            .default_zero_to(ConcurrencyPolicy::Allow);
         spec.suspend().default_to(false);
         spec.successful_jobs_history_limit().default_to(3);
         spec.failed_jobs_history_limit().default_to(1);
@@ -77,7 +81,10 @@ impl Strategy for CronJob {
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
         let mut cronjob = batch_v1::CronJob::of_mut(object);
         cronjob.status().set_json(json!({}));
-        drop_disabled_fields(cronjob.spec().job_template().spec().template().spec(), Field::unset());
+        drop_disabled_fields(
+            cronjob.spec().job_template().spec().template().spec(),
+            Field::unset(),
+        );
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
@@ -86,7 +93,11 @@ impl Strategy for CronJob {
         let spec = cronjob.spec();
         errors.check_required_text(spec.schedule(), schedule_errors);
         errors.check_text_if_set(spec.time_zone(), time_zone_errors);
-        let numbers = [spec.starting_deadline_seconds(), spec.successful_jobs_history_limit(), spec.failed_jobs_history_limit()];
+        let numbers = [
+            spec.starting_deadline_seconds(),
+            spec.successful_jobs_history_limit(),
+            spec.failed_jobs_history_limit(),
+        ];
         validate_all_non_negative(&mut errors, &numbers);
         errors.check_required_known(spec.concurrency_policy());
         let template = spec.job_template().spec();
@@ -99,7 +110,10 @@ impl Strategy for CronJob {
         }
         let name = cronjob.metadata().name();
         if name.get().len() > NAME_BYTES_MAX {
-            errors.invalid(name, format!("must be no more than {NAME_BYTES_MAX} characters"));
+            errors.invalid(
+                name,
+                format!("must be no more than {NAME_BYTES_MAX} characters"),
+            );
         }
         errors
     }
@@ -117,7 +131,11 @@ impl Strategy for CronJob {
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        job::spec_warnings(batch_v1::CronJob::of(new).spec().job_template().spec(), new, old)
+        job::spec_warnings(
+            batch_v1::CronJob::of(new).spec().job_template().spec(),
+            new,
+            old,
+        )
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -131,12 +149,23 @@ impl Strategy for CronJob {
         let cells = [
             spec.schedule().get().into(),
             spec.time_zone().opt().unwrap_or("<none>").into(),
-            if spec.suspend().get() { "True" } else { "False" }.into(),
+            if spec.suspend().get() {
+                "True"
+            } else {
+                "False"
+            }
+            .into(),
             status.active().len().into(),
-            if last.is_empty() { "<none>".into() } else { since_cell(last, now) },
+            if last.is_empty() {
+                "<none>".into()
+            } else {
+                since_cell(last, now)
+            },
         ];
         let mut row = row_with_name_and_age(object, now, cells);
-        row.extend(container_and_image_cells(spec.job_template().spec().template()));
+        row.extend(container_and_image_cells(
+            spec.job_template().spec().template(),
+        ));
         row.push(selector_cell(spec.job_template().spec().selector()));
         row
     }
@@ -153,13 +182,15 @@ fn time_zone_errors(zone: &str) -> Vec<String> {
     // jiff ignores the case of names, and Go does not.
     let is_known = || {
         let found = jiff::tz::TimeZone::get(zone);
-        ["UTC", "Etc/UTC"].contains(&zone) || found.is_ok_and(|found| found.iana_name() == Some(zone))
+        ["UTC", "Etc/UTC"].contains(&zone)
+            || found.is_ok_and(|found| found.iana_name() == Some(zone))
     };
     let why = if zone.is_empty() {
         "timeZone must be nil or non-empty string".into()
     } else if zone.eq_ignore_ascii_case("local") {
         "timeZone must be an explicit time zone as defined in \
-         https://www.iana.org/time-zones".into()
+         https://www.iana.org/time-zones"
+            .into()
     } else if zone.split('/').any(|part| part.len() > ZONE_PART_BYTES_MAX) || !is_known() {
         format!("unknown time zone {zone}")
     } else {
@@ -204,8 +235,11 @@ mod tests {
 
     #[test]
     fn the_selector_of_jobs_is_generated() {
-let pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]});
-let job = json!({"spec": {"selector": {}, "template": {"spec": pod}}});
-assert_eq!(error_fields(json!({"jobTemplate": job})), ["spec.jobTemplate.spec.selector"]);
+        let pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]});
+        let job = json!({"spec": {"selector": {}, "template": {"spec": pod}}});
+        assert_eq!(
+            error_fields(json!({"jobTemplate": job})),
+            ["spec.jobTemplate.spec.selector"]
+        );
     }
 }

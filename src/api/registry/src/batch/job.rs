@@ -8,7 +8,9 @@ mod validation;
 use std::borrow::Cow;
 
 use jiff::Timestamp;
-use kontiki_model::batch_v1::{self, CompletionMode, JobCondition, JobConditionType, JobSpec, JobStatus, PodReplacementPolicy};
+use kontiki_model::batch_v1::{
+    self, CompletionMode, JobCondition, JobConditionType, JobSpec, JobStatus, PodReplacementPolicy,
+};
 use kontiki_model::core_v1::ConditionStatus;
 use kontiki_model::{Enum, Field, FieldMut};
 use serde_json::{Value, json};
@@ -16,8 +18,12 @@ use serde_json::{Value, json};
 use crate::pod_spec::defaults::default_pod_template;
 use crate::pod_spec::warnings::{is_same_generation, template_and_name_warnings};
 use crate::printers::cells::{container_and_image_cells, selector_cell};
-use crate::printers::{AGE, Column, NAME, human_duration, row_with_name_and_age, string_column, wide_column};
-use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, GarbageCollectionPolicy, KindOptions, Strategy};
+use crate::printers::{
+    AGE, Column, NAME, human_duration, row_with_name_and_age, string_column, wide_column,
+};
+use crate::strategy::{
+    CLIENT_WRITABLE_METADATA_FIELDS, Context, GarbageCollectionPolicy, KindOptions, Strategy,
+};
 use crate::validation::warnings::Warn;
 use crate::validation::{Errors, workload};
 
@@ -129,7 +135,11 @@ impl Strategy for Job {
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let job = batch_v1::Job::of(object);
-        let cells = [status_cell(job).into(), completions_cell(job).into(), duration_cell(job.status(), now).into()];
+        let cells = [
+            status_cell(job).into(),
+            completions_cell(job).into(),
+            duration_cell(job.status(), now).into(),
+        ];
         let mut row = row_with_name_and_age(object, now, cells);
         row.extend(container_and_image_cells(job.spec().template()));
         row.push(selector_cell(job.spec().selector()));
@@ -148,7 +158,8 @@ fn default_spec(mut spec: FieldMut<'_, JobSpec>) {
         false => BACKOFF_LIMIT_DEFAULT,
     };
     spec.backoff_limit().default_to(limit);
-    spec.completion_mode().default_to(CompletionMode::NonIndexed);
+    spec.completion_mode()
+        .default_to(CompletionMode::NonIndexed);
     spec.suspend().default_to(false);
     spec.manual_selector().default_to(false);
     let policy = match spec.read().pod_failure_policy().is_set() {
@@ -170,9 +181,14 @@ pub(super) fn default_job_template(mut spec: FieldMut<'_, JobSpec>) {
 }
 
 /// The warnings for the Job or CronJob `new`, which has this spec.
-pub(super) fn spec_warnings(spec: Field<'_, JobSpec>, new: &Value, old: Option<&Value>) -> Vec<String> {
+pub(super) fn spec_warnings(
+    spec: Field<'_, JobSpec>,
+    new: &Value,
+    old: Option<&Value>,
+) -> Vec<String> {
     let mut out = template_and_name_warnings(spec.template(), new, old);
-    let is_large = spec.completions().get() > INDEXES_MAX && spec.parallelism().get() > LARGE_JOB_INDEXES_MAX;
+    let is_large =
+        spec.completions().get() > INDEXES_MAX && spec.parallelism().get() > LARGE_JOB_INDEXES_MAX;
     if is_large && is_indexed(spec) && !is_same_generation(new, old) {
         let why = "In Indexed Jobs with a number of completions higher than 10^5 and a parallelism \
                    higher than 10^4, Kubernetes might not be able to track completedIndexes when a \
@@ -190,7 +206,12 @@ fn is_indexed(spec: Field<'_, JobSpec>) -> bool {
 fn generated_labels(job: Field<'_, batch_v1::Job>) -> [(&'static str, &str); 4] {
     let name = job.metadata().name().get();
     let uid = job.metadata().uid().get();
-    [("controller-uid", uid), ("job-name", name), (CONTROLLER_UID_LABEL, uid), (JOB_NAME_LABEL, name)]
+    [
+        ("controller-uid", uid),
+        ("job-name", name),
+        (CONTROLLER_UID_LABEL, uid),
+        (JOB_NAME_LABEL, name),
+    ]
 }
 
 /// Generates the selector, which matches the uid of the Job. Validation refuses other values of
@@ -198,22 +219,43 @@ fn generated_labels(job: Field<'_, batch_v1::Job>) -> [(&'static str, &str); 4] 
 fn generate_selector(mut job: FieldMut<'_, batch_v1::Job>) {
     for (key, value) in generated_labels(job.read()).map(|(key, value)| (key, value.to_owned())) {
         let mut spec = job.spec();
-        if key == CONTROLLER_UID_LABEL && !spec.read().selector().match_labels().entry(key).is_set() {
+        if key == CONTROLLER_UID_LABEL && !spec.read().selector().match_labels().entry(key).is_set()
+        {
             spec.selector().match_labels().insert(key, value.as_str());
         }
-        if !spec.read().template().metadata().labels().entry(key).is_set() {
+        if !spec
+            .read()
+            .template()
+            .metadata()
+            .labels()
+            .entry(key)
+            .is_set()
+        {
             spec.template().metadata().labels().insert(key, value);
         }
     }
 }
 
-fn true_condition(status: Field<'_, JobStatus>, kind: JobConditionType) -> Option<Field<'_, JobCondition>> {
-    status.conditions().iter().find(|c| c.type_().is(kind) && c.status().is(ConditionStatus::True))
+fn true_condition(
+    status: Field<'_, JobStatus>,
+    kind: JobConditionType,
+) -> Option<Field<'_, JobCondition>> {
+    status
+        .conditions()
+        .iter()
+        .find(|c| c.type_().is(kind) && c.status().is(ConditionStatus::True))
 }
 
 fn status_cell(job: Field<'_, batch_v1::Job>) -> &'static str {
     use JobConditionType::{Complete, Failed, FailureTarget, SuccessCriteriaMet, Suspended};
-    let mut kinds = [Complete, Failed, Suspended, FailureTarget, SuccessCriteriaMet].into_iter();
+    let mut kinds = [
+        Complete,
+        Failed,
+        Suspended,
+        FailureTarget,
+        SuccessCriteriaMet,
+    ]
+    .into_iter();
     match kinds.find(|kind| true_condition(job.status(), *kind).is_some()) {
         Some(kind @ (Complete | Failed)) => kind.as_str(),
         _ if !job.metadata().deletion_timestamp().is_empty() => "Terminating",
@@ -223,7 +265,10 @@ fn status_cell(job: Field<'_, batch_v1::Job>) -> &'static str {
 
 fn completions_cell(job: Field<'_, batch_v1::Job>) -> String {
     let done = job.status().succeeded().get();
-    match (job.spec().completions().opt(), job.spec().parallelism().get()) {
+    match (
+        job.spec().completions().opt(),
+        job.spec().parallelism().get(),
+    ) {
         (Some(n), _) => format!("{done}/{n}"),
         (None, n) if n > 1 => format!("{done}/1 of {n}"),
         (None, _) => format!("{done}/1"),
@@ -234,7 +279,11 @@ fn duration_cell(status: Field<'_, JobStatus>, now: Timestamp) -> String {
     let Some(start) = status.start_time().timestamp() else {
         return String::new();
     };
-    let failed = || true_condition(status, JobConditionType::Failed)?.last_transition_time().timestamp();
+    let failed = || {
+        true_condition(status, JobConditionType::Failed)?
+            .last_transition_time()
+            .timestamp()
+    };
     let ended = status.completion_time().timestamp().or_else(failed);
     human_duration(ended.unwrap_or(now).as_second() - start.as_second())
 }

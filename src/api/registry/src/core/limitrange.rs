@@ -9,10 +9,10 @@ use kontiki_model::core_v1::{LimitRangeItem, LimitType, ResourceName};
 use kontiki_model::{Enum, Field, FieldMut, Map, Report, core_v1};
 use serde_json::Value;
 
-use crate::strategy::{Context, KindOptions, Strategy};
-use crate::tmp::{
+use crate::pod_spec::resources::{
     is_native_resource, round_to_millis, validate_container_resource_name, validate_resource_name,
 };
+use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::seen::Seen;

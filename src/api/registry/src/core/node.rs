@@ -1,29 +1,29 @@
 //! The API server's strategy for Nodes: defaults, validation, warnings, field selectors and table
 //! columns.
 
-use std::borrow::{Cow};
+use std::borrow::Cow;
 use std::collections::{BTreeSet, HashSet};
 
-use jiff::{Timestamp};
-use kontiki_api::{names};
+use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};
+use kontiki_api::names;
+use kontiki_model::core_v1::{
+    ConditionStatus, NodeAddressType, NodeConditionType, NodeSpec, Taint, TaintEffect,
+};
+use kontiki_model::meta_v1::OwnerReference;
 use kontiki_model::{Enum, Field, FieldMut, List, Map, Report, core_v1};
-use kontiki_model::core_v1::{ConditionStatus, NodeAddressType, NodeConditionType, NodeSpec, Taint, TaintEffect};
-use kontiki_model::meta_v1::{OwnerReference};
-use serde_json::{Value};
+use serde_json::Value;
 
-use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, text_or_none_cell, wide_column};
-use crate::printers::cells::{joined};
+use crate::pod_spec::resources::{round_to_millis, validate_quantity};
+use crate::printers::cells::joined;
+use crate::printers::{
+    AGE, Column, NAME, row_with_name_and_age, string_column, text_or_none_cell, wide_column,
+};
 use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
-use crate::tmp::{round_to_millis, validate_quantity};
-use crate::validation::{Errors};
-use crate::validation::checks::{Checks};
+use crate::validation::Errors;
+use crate::validation::checks::Checks;
 use crate::validation::network::{cidr_warning, validate_cidr};
-use crate::validation::warnings::{warning};
-
-
-
-
+use crate::validation::warnings::warning;
 
 pub(crate) struct Node;
 
@@ -322,7 +322,7 @@ fn validate_on_every_write(errors: &mut Errors, node: Field<'_, core_v1::Node>) 
         None => {}
     }
     validate_avoided_pods(errors, annotations);
-// Upstream reports the errors of taints under `metadata`, and resources as fields.
+    // Upstream reports the errors of taints under `metadata`, and resources as fields.
     validate_taints(errors, node.spec().reported_as(node.metadata()).taints());
     for amounts in [node.status().capacity(), node.status().allocatable()] {
         for (name, amount) in amounts.iter() {
@@ -363,12 +363,38 @@ fn feature_name_errors(name: &str) -> Vec<String> {
     vec![format!("invalid feature name {name:?}: {why}")]
 }
 
-fn validate_avoided_pods(errors: &mut Errors, annotations: Field<'_, Map<str>>) { let text = annotations.entry(AVOID_PODS_ANNOTATION).get();
-let avoided = match serde_json::from_str::<Option<serde_json::Map<String, Value>>>(text) { _ if text.is_empty() => return, Ok(avoided) => Value::from(avoided), Err(error) => { let at = Path::new("metadata.annotations.AvoidPods"); return errors.push(Error::invalid(&at, AVOID_PODS_ANNOTATION, error.to_string())); } };
-for (i, entry) in kontiki_api::object::list(&avoided, &["preferAvoidPods"]).iter().enumerate() {
-let at = annotations.error_path().child(AVOID_PODS_ANNOTATION).index(i).child("PodSignature");
-let owner = OwnerReference::of(&entry["podSignature"]["podController"]);
-if !owner.is_set() { errors.push(Error::required(&at, "")); } else if !owner.controller().get() { let at = at.child("PodController").child("Controller"); errors.push(Error::invalid(&at, false, "must point to a controller")); } } }
+fn validate_avoided_pods(errors: &mut Errors, annotations: Field<'_, Map<str>>) {
+    let text = annotations.entry(AVOID_PODS_ANNOTATION).get();
+    let avoided = match serde_json::from_str::<Option<serde_json::Map<String, Value>>>(text) {
+        _ if text.is_empty() => return,
+        Ok(avoided) => Value::from(avoided),
+        Err(error) => {
+            let at = Path::new("metadata.annotations.AvoidPods");
+            return errors.push(Error::invalid(
+                &at,
+                AVOID_PODS_ANNOTATION,
+                error.to_string(),
+            ));
+        }
+    };
+    for (i, entry) in kontiki_api::object::list(&avoided, &["preferAvoidPods"])
+        .iter()
+        .enumerate()
+    {
+        let at = annotations
+            .error_path()
+            .child(AVOID_PODS_ANNOTATION)
+            .index(i)
+            .child("PodSignature");
+        let owner = OwnerReference::of(&entry["podSignature"]["podController"]);
+        if !owner.is_set() {
+            errors.push(Error::required(&at, ""));
+        } else if !owner.controller().get() {
+            let at = at.child("PodController").child("Controller");
+            errors.push(Error::invalid(&at, false, "must point to a controller"));
+        }
+    }
+}
 
 #[cfg(test)]
 mod tests {

@@ -4,8 +4,11 @@ pub(crate) mod spec;
 mod update;
 
 use jiff::Timestamp;
-use kontiki_model::core_v1::{self, PersistentVolumeMode, PersistentVolumePhase as Phase, PersistentVolumeReclaimPolicy as Reclaim};
 use kontiki_model::Report;
+use kontiki_model::core_v1::{
+    self, PersistentVolumeMode, PersistentVolumePhase as Phase,
+    PersistentVolumeReclaimPolicy as Reclaim,
+};
 use serde_json::Value;
 
 use super::persistentvolumeclaim::{class_annotation_warning, phase_cell, short_access_modes};
@@ -59,7 +62,6 @@ static COLUMNS: [Column; 11] = [
 
 const MOUNT_OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
 
-
 impl Strategy for PersistentVolume {
     fn options(&self) -> KindOptions {
         KindOptions {
@@ -77,10 +79,16 @@ impl Strategy for PersistentVolume {
 
     fn default(&self, object: &mut Value) {
         let mut volume = core_v1::PersistentVolume::of_mut(object);
-        volume.spec().persistent_volume_reclaim_policy().default_zero_to(Reclaim::Retain);
-        volume.spec().volume_mode().default_to(PersistentVolumeMode::Filesystem);
+        volume
+            .spec()
+            .persistent_volume_reclaim_policy()
+            .default_zero_to(Reclaim::Retain);
+        volume
+            .spec()
+            .volume_mode()
+            .default_to(PersistentVolumeMode::Filesystem);
         round_to_millis(volume.spec().capacity());
-default_volume_source(volume.spec().cast());
+        default_volume_source(volume.spec().cast());
         volume.status().phase().default_zero_to(Phase::Pending);
     }
 
@@ -96,7 +104,9 @@ default_volume_source(volume.spec().cast());
         let volume = core_v1::PersistentVolume::of(object);
         spec::validate(&mut errors, volume.spec(), volume.metadata().name().get());
         let annotations = volume.metadata().annotations();
-        if annotations.entry(MOUNT_OPTIONS_ANNOTATION).is_set() && !spec::takes_mount_annotation(volume.spec()) {
+        if annotations.entry(MOUNT_OPTIONS_ANNOTATION).is_set()
+            && !spec::takes_mount_annotation(volume.spec())
+        {
             let path = annotations.error_path().child(MOUNT_OPTIONS_ANNOTATION);
             let why = "may not specify mount options for this volume type";
             errors.forbidden(annotations.reported_at(&path), why);
@@ -106,7 +116,9 @@ default_volume_source(volume.spec().cast());
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
         let old = core_v1::PersistentVolume::of(old);
-        core_v1::PersistentVolume::of_mut(new).status().copy_from(old.status());
+        core_v1::PersistentVolume::of_mut(new)
+            .status()
+            .copy_from(old.status());
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
@@ -140,8 +152,15 @@ default_volume_source(volume.spec().cast());
         let metadata = core_v1::PersistentVolume::of(new).metadata();
         let spec = core_v1::PersistentVolume::of(new).spec();
         let mut out = Vec::from_iter(class_annotation_warning(metadata));
-        if let Some(options) = metadata.annotations().entry(MOUNT_OPTIONS_ANNOTATION).present() {
-            out.warn(options, "deprecated since v1.31; use \"mountOptions\" attribute instead");
+        if let Some(options) = metadata
+            .annotations()
+            .entry(MOUNT_OPTIONS_ANNOTATION)
+            .present()
+        {
+            out.warn(
+                options,
+                "deprecated since v1.31; use \"mountOptions\" attribute instead",
+            );
         }
         if spec.persistent_volume_reclaim_policy().is(Reclaim::Recycle) {
             let why = "The Recycle reclaim policy is deprecated. Instead, the recommended approach \
@@ -149,7 +168,10 @@ default_volume_source(volume.spec().cast());
             out.warn(spec.persistent_volume_reclaim_policy(), why);
         }
         let terms = spec.node_affinity().required().node_selector_terms();
-        for expression in terms.iter().flat_map(|term| term.match_expressions().iter()) {
+        for expression in terms
+            .iter()
+            .flat_map(|term| term.match_expressions().iter())
+        {
             add_node_label_warning(&mut out, expression.key());
         }
         add_removed_source_warnings(&mut out, spec.cast());
@@ -163,7 +185,10 @@ default_volume_source(volume.spec().cast());
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let volume = core_v1::PersistentVolume::of(object);
         let spec = volume.spec();
-        let claim = spec.claim_ref().present().map(|c| format!("{}/{}", c.namespace().get(), c.name().get()));
+        let claim = spec
+            .claim_ref()
+            .present()
+            .map(|c| format!("{}/{}", c.namespace().get(), c.name().get()));
         let cells = [
             storage(spec.capacity()).cast::<str>().get().into(),
             short_access_modes(spec.access_modes()).into(),
@@ -171,7 +196,10 @@ default_volume_source(volume.spec().cast());
             phase_cell(volume.metadata(), volume.status().phase().get()),
             claim.unwrap_or_default().into(),
             spec.storage_class_name().get().into(),
-            spec.volume_attributes_class_name().opt().unwrap_or("<unset>").into(),
+            spec.volume_attributes_class_name()
+                .opt()
+                .unwrap_or("<unset>")
+                .into(),
             volume.status().reason().get().into(),
         ];
         let mut row = row_with_name_and_age(object, now, cells);

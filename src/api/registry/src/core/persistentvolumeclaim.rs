@@ -17,8 +17,10 @@ use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, w
 use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
+use crate::validation::pvc_spec::{
+    add_claim_warnings, data_source, default_claim_spec, storage, validate_claim_spec,
+};
 use crate::validation::warnings::warning;
-use crate::validation::pvc_spec::{add_claim_warnings, data_source, default_claim_spec, storage, validate_claim_spec};
 
 type Claim<'a> = Field<'a, core_v1::PersistentVolumeClaim>;
 
@@ -61,8 +63,14 @@ pub(crate) fn default_claim(mut claim: FieldMut<'_, core_v1::PersistentVolumeCla
 
 /// The warning for claims and volumes that set their StorageClass by the deprecated annotation.
 pub(super) fn class_annotation_warning(metadata: Field<'_, ObjectMeta>) -> Option<String> {
-    let annotation = metadata.annotations().entry(STORAGE_CLASS_ANNOTATION).present()?;
-    Some(warning(annotation, "deprecated since v1.8; use \"storageClassName\" attribute instead"))
+    let annotation = metadata
+        .annotations()
+        .entry(STORAGE_CLASS_ANNOTATION)
+        .present()?;
+    Some(warning(
+        annotation,
+        "deprecated since v1.8; use \"storageClassName\" attribute instead",
+    ))
 }
 
 impl Strategy for PersistentVolumeClaim {
@@ -142,14 +150,21 @@ impl Strategy for PersistentVolumeClaim {
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let claim = Claim::root(object);
         let spec = claim.spec();
-        let bound = if spec.volume_name().is_empty() { Field::unset() } else { claim.status() };
+        let bound = if spec.volume_name().is_empty() {
+            Field::unset()
+        } else {
+            claim.status()
+        };
         let cells = [
             phase_cell(claim.metadata(), claim.status().phase().get()),
             spec.volume_name().get().into(),
             storage(bound.capacity()).cast::<str>().get().into(),
             short_access_modes(bound.access_modes()).into(),
             spec.storage_class_name().get().into(),
-            spec.volume_attributes_class_name().opt().unwrap_or("<unset>").into(),
+            spec.volume_attributes_class_name()
+                .opt()
+                .unwrap_or("<unset>")
+                .into(),
         ];
         let mut row = row_with_name_and_age(object, now, cells);
         row.push(spec.volume_mode().opt().unwrap_or("<unset>").into());
@@ -167,7 +182,11 @@ fn validate_changes(errors: &mut Errors, new: Claim<'_>, old: Claim<'_>) {
         && old_annotation.opt().is_none_or(|name| name == class.get());
     let replaces_annotation = gets_class && !annotation.is_set();
     if !replaces_annotation && !annotation.equals(old_annotation) {
-        let path = new.metadata().annotations().error_path().child(STORAGE_CLASS_ANNOTATION);
+        let path = new
+            .metadata()
+            .annotations()
+            .error_path()
+            .child(STORAGE_CLASS_ANNOTATION);
         errors.invalid(annotation.reported_at(&path), "field is immutable");
     }
     if immutable_part(new, old, gets_class) != immutable_part(old, old, gets_class) {
@@ -179,15 +198,30 @@ fn validate_changes(errors: &mut Errors, new: Claim<'_>, old: Claim<'_>) {
     // current capacity.
     let requests = new.spec().resources().requests();
     let size = storage(requests).get();
-    if size < storage(old.spec().resources().requests()).get() && size <= storage(old.status().capacity()).get() {
+    if size < storage(old.spec().resources().requests()).get()
+        && size <= storage(old.status().capacity()).get()
+    {
         let path = requests.error_path().child(ResourceName::Storage.as_str());
-        errors.forbidden(requests.reported_at(&path), "field can not be less than status.capacity");
+        errors.forbidden(
+            requests.reported_at(&path),
+            "field can not be less than status.capacity",
+        );
     }
-    errors.check_immutable(new.spec().reported_as(new).volume_mode(), old.spec().volume_mode());
+    errors.check_immutable(
+        new.spec().reported_as(new).volume_mode(),
+        old.spec().volume_mode(),
+    );
     let attributes = new.spec().volume_attributes_class_name();
     let is_changed = attributes.opt() != old.spec().volume_attributes_class_name().opt();
-    if is_changed && attributes.is_empty() && old.status().current_volume_attributes_class_name().is_set() {
-        let to = if attributes.is_set() { "empty string" } else { "nil" };
+    if is_changed
+        && attributes.is_empty()
+        && old.status().current_volume_attributes_class_name().is_set()
+    {
+        let to = if attributes.is_set() {
+            "empty string"
+        } else {
+            "nil"
+        };
         let why = "is forbidden when status.currentVolumeAttributesClassName is not nil";
         errors.forbidden(attributes, format!("update to {to} {why}"));
     }
@@ -200,7 +234,9 @@ fn immutable_part(claim: Claim<'_>, old: Claim<'_>, gets_class: bool) -> Value {
     data_source::fill_missing_source_field(spec.cast());
     if old.status().phase().is(Phase::Bound) {
         spec.volume_attributes_class_name().remove();
-        spec.resources().requests().remove_key(ResourceName::Storage.as_str());
+        spec.resources()
+            .requests()
+            .remove_key(ResourceName::Storage.as_str());
     }
     if old.spec().volume_name().is_empty() {
         spec.volume_name().remove();
@@ -231,7 +267,12 @@ fn validate_resource_key<T>(errors: &mut Errors, map: Field<'_, T>, key: &str) -
 
 /// The phase of a claim or volume, or `Terminating`.
 pub(super) fn phase_cell(metadata: Field<'_, ObjectMeta>, phase: &str) -> Value {
-    if metadata.deletion_timestamp().is_empty() { phase } else { "Terminating" }.into()
+    if metadata.deletion_timestamp().is_empty() {
+        phase
+    } else {
+        "Terminating"
+    }
+    .into()
 }
 
 /// Access modes in their short form, as in `RWO,RWX`.
@@ -242,7 +283,9 @@ pub(super) fn short_access_modes(modes: Field<'_, List<AccessMode>>) -> String {
         (AccessMode::ReadWriteMany, "RWX"),
         (AccessMode::ReadWriteOncePod, "RWOP"),
     ];
-    let present = known.into_iter().filter(|(mode, _)| modes.contains(mode.as_str()));
+    let present = known
+        .into_iter()
+        .filter(|(mode, _)| modes.contains(mode.as_str()));
     joined(present.map(|(_, short)| short))
 }
 

@@ -9,7 +9,9 @@ mod update;
 use std::borrow::Cow;
 
 use jiff::Timestamp;
-use kontiki_model::core_v1::{self, PodPhase, PodQOSClass, PodSpec, PodStatus, ResourceRequirements};
+use kontiki_model::core_v1::{
+    self, PodPhase, PodQOSClass, PodSpec, PodStatus, ResourceRequirements,
+};
 use kontiki_model::{Enum, Field, FieldMut, Quantity, Report};
 use serde_json::{Value, json};
 
@@ -117,7 +119,10 @@ impl Strategy for Pod {
     }
 
     fn prepare_for_status_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        status::prepare(core_v1::Pod::of_mut(new).status(), core_v1::Pod::of(old).status());
+        status::prepare(
+            core_v1::Pod::of_mut(new).status(),
+            core_v1::Pod::of(old).status(),
+        );
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
@@ -230,8 +235,12 @@ fn qos_class(spec: Field<'_, PodSpec>) -> PodQOSClass {
     let mut requests_equal_limits = true;
     let mut count = |resources: Field<'_, ResourceRequirements>| {
         for name in CPU_AND_MEMORY {
-            let [request, limit] = [resources.requests(), resources.limits()]
-                .map(|amounts| amounts.entry(name.as_str()).opt().filter(|q| *q > Quantity::ZERO));
+            let [request, limit] = [resources.requests(), resources.limits()].map(|amounts| {
+                amounts
+                    .entry(name.as_str())
+                    .opt()
+                    .filter(|q| *q > Quantity::ZERO)
+            });
             has_resources |= request.is_some() || limit.is_some();
             requests_equal_limits &= limit.is_some() && request == limit;
         }
@@ -256,7 +265,7 @@ mod tests {
     #[test]
     fn the_qos_class_follows_from_requests_and_limits() {
         let qos_class = |pod: &Value| qos_class(core_v1::Pod::of(pod).spec()).as_str();
-let class_of = |r: Value| qos_class(&json!({"spec": {"containers": [{"resources": r}]}}));
+        let class_of = |r: Value| qos_class(&json!({"spec": {"containers": [{"resources": r}]}}));
         assert_eq!(class_of(json!({})), "BestEffort");
         assert_eq!(class_of(json!({"requests": {"cpu": "1"}})), "Burstable");
         let all = json!({"cpu": "1", "memory": "1Gi"});

@@ -39,7 +39,10 @@ impl Strategy for PodTemplate {
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        drop_disabled_fields(core_v1::PodTemplate::of_mut(object).template().spec(), Field::unset());
+        drop_disabled_fields(
+            core_v1::PodTemplate::of_mut(object).template().spec(),
+            Field::unset(),
+        );
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {

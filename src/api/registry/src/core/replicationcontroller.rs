@@ -13,7 +13,9 @@ use crate::pod_spec::spec::validate_pod_template;
 use crate::pod_spec::warnings::template_and_name_warnings;
 use crate::printers::cells::{container_and_image_cells, labels_cell};
 use crate::printers::{AGE, Column, NAME, integer_column, row_with_name_and_age, wide_column};
-use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, GarbageCollectionPolicy, KindOptions, Strategy};
+use crate::strategy::{
+    CLIENT_WRITABLE_METADATA_FIELDS, Context, GarbageCollectionPolicy, KindOptions, Strategy,
+};
 use crate::validation::Errors;
 use crate::validation::values::validate_non_negative;
 use crate::validation::workload;
@@ -91,8 +93,15 @@ impl Strategy for ReplicationController {
             errors.required(template, "");
             return errors;
         }
-        let labels = spec.selector().iter().map(|(key, value)| (key.into(), value.get().into()));
-        workload::validate_template_labels(&mut errors, template, &Selector::from_map(&labels.collect()));
+        let labels = spec
+            .selector()
+            .iter()
+            .map(|(key, value)| (key.into(), value.get().into()));
+        workload::validate_template_labels(
+            &mut errors,
+            template,
+            &Selector::from_map(&labels.collect()),
+        );
         validate_pod_template(&mut errors, template);
         workload::validate_runs_forever(&mut errors, template, "ReplicationController");
         errors
@@ -112,7 +121,9 @@ impl Strategy for ReplicationController {
     }
 
     fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
-        let replicas = core_v1::ReplicationController::of(object).status().replicas();
+        let replicas = core_v1::ReplicationController::of(object)
+            .status()
+            .replicas();
         (field == "status.replicas").then(|| replicas.get().to_string().into())
     }
 
@@ -121,7 +132,11 @@ impl Strategy for ReplicationController {
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        template_and_name_warnings(core_v1::ReplicationController::of(new).spec().template(), new, old)
+        template_and_name_warnings(
+            core_v1::ReplicationController::of(new).spec().template(),
+            new,
+            old,
+        )
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -131,7 +146,11 @@ impl Strategy for ReplicationController {
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let controller = core_v1::ReplicationController::of(object);
         let spec = controller.spec();
-        let counts = [spec.replicas(), controller.status().replicas(), controller.status().ready_replicas()];
+        let counts = [
+            spec.replicas(),
+            controller.status().replicas(),
+            controller.status().ready_replicas(),
+        ];
         let mut row = row_with_name_and_age(object, now, counts.map(|n| n.get().into()));
         row.extend(container_and_image_cells(spec.template()));
         row.push(labels_cell(spec.selector()));
@@ -142,7 +161,7 @@ impl Strategy for ReplicationController {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::cases::{assert_create_errors};
+    use crate::testing::cases::assert_create_errors;
     use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
@@ -171,7 +190,7 @@ mod tests {
 
     #[test]
     fn the_template_is_required() {
-let case = r#"{"spec": {"selector": {"a": "b"}}} => spec.template Required"#;
-assert_create_errors(&ReplicationController, &json!({}), "", case);
+        let case = r#"{"spec": {"selector": {"a": "b"}}} => spec.template Required"#;
+        assert_create_errors(&ReplicationController, &json!({}), "", case);
     }
 }

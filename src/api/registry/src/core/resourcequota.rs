@@ -8,9 +8,9 @@ use jiff::Timestamp;
 use kontiki_model::{Field, Map, Quantity, Report, core_v1};
 use serde_json::{Value, json};
 
+use crate::pod_spec::resources::{round_to_millis, validate_quantity, validate_resource_name};
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
-use crate::tmp::{round_to_millis, validate_quantity, validate_resource_name};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 

@@ -10,6 +10,7 @@ use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, t
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
+use crate::validation::network::domain_prefixed_path_errors;
 
 pub(crate) struct IngressClass;
 
@@ -103,26 +104,6 @@ impl Strategy for IngressClass {
             ],
         )
     }
-}
-
-fn domain_prefixed_path_errors(text: &str) -> Vec<String> {
-    let Some((domain, path)) = text
-        .split_once('/')
-        .filter(|(d, p)| !d.is_empty() && !p.is_empty())
-    else {
-        return vec!["must be a domain-prefixed path (such as \"acme.io/foo\")".into()];
-    };
-    let mut messages = names::dns1123_subdomain_errors(domain);
-    if !path
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || "/-._~%!$&'()*+,;=:".contains(c))
-    {
-        let pattern = "[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+";
-        messages.push(format!(
-            "Invalid path (regex used for validation is '{pattern}')"
-        ));
-    }
-    messages
 }
 
 #[cfg(test)]

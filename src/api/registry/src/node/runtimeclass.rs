@@ -11,10 +11,10 @@ use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
-use crate::validation::warnings::warning;
 use crate::validation::labels::validate_labels;
 use crate::validation::node_labels::node_label_deprecation;
 use crate::validation::seen::Seen;
+use crate::validation::warnings::warning;
 
 pub(crate) struct RuntimeClass;
 
@@ -35,12 +35,18 @@ impl Strategy for RuntimeClass {
         let mut errors = Errors::new();
         let class = node_v1::RuntimeClass::of(object);
         errors.check_required_text(class.handler(), dns1123_label_errors);
-        validate_overhead(&mut errors, class.overhead().pod_fixed().reported_as(class.overhead()));
+        validate_overhead(
+            &mut errors,
+            class.overhead().pod_fixed().reported_as(class.overhead()),
+        );
         validate_labels(&mut errors, class.scheduling().node_selector());
         let tolerations = class.scheduling().tolerations();
         validate_tolerations(&mut errors, tolerations);
         let mut seen = Seen::new();
-        for toleration in tolerations.iter().filter(|t| !seen.insert(toleration_identity(*t))) {
+        for toleration in tolerations
+            .iter()
+            .filter(|t| !seen.insert(toleration_identity(*t)))
+        {
             errors.duplicate(toleration);
         }
         errors
@@ -74,7 +80,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::cases::{assert_create_errors};
+    use crate::testing::cases::assert_create_errors;
     use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
@@ -102,11 +108,11 @@ mod tests {
 
     #[test]
     fn overhead_and_tolerations_are_validated() {
-let cases = r#"
+        let cases = r#"
             {"overhead": {"podFixed": {"pods": "1"}}} => overhead.limits[pods] Invalid;
             {"scheduling": {"tolerations": [{"key": "a"}, {"key": "a"}]}}
                 => scheduling.tolerations[1] Duplicate;
         "#;
-assert_create_errors(&RuntimeClass, &json!({"handler": "h"}), "", cases);
+        assert_create_errors(&RuntimeClass, &json!({"handler": "h"}), "", cases);
     }
 }

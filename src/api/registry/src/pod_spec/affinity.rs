@@ -2,7 +2,9 @@
 
 use std::collections::HashMap;
 
-use kontiki_api::names::{dns1123_label_errors, dns1123_subdomain_errors, label_value_errors, qualified_name_errors};
+use kontiki_api::names::{
+    dns1123_label_errors, dns1123_subdomain_errors, label_value_errors, qualified_name_errors,
+};
 use kontiki_model::core_v1::{
     Affinity, NodeSelector, NodeSelectorOperator as Operator, NodeSelectorRequirement,
     NodeSelectorTerm, PodAffinity, PodAffinityTerm,
@@ -23,18 +25,30 @@ pub(super) fn pod_affinities(affinity: Field<'_, Affinity>) -> [Field<'_, PodAff
 
 pub(super) fn validate_affinity(errors: &mut Errors, affinity: Field<'_, Affinity>) {
     let node = affinity.node_affinity();
-    if let Some(selector) = node.required_during_scheduling_ignored_during_execution().present() {
+    if let Some(selector) = node
+        .required_during_scheduling_ignored_during_execution()
+        .present()
+    {
         validate_node_selector(errors, selector);
     }
-    for term in node.preferred_during_scheduling_ignored_during_execution().iter() {
+    for term in node
+        .preferred_during_scheduling_ignored_during_execution()
+        .iter()
+    {
         validate_weight(errors, term.weight());
         validate_node_selector_term(errors, term.preference());
     }
     for pod in pod_affinities(affinity) {
-        for term in pod.required_during_scheduling_ignored_during_execution().iter() {
+        for term in pod
+            .required_during_scheduling_ignored_during_execution()
+            .iter()
+        {
             validate_pod_affinity_term(errors, term);
         }
-        for term in pod.preferred_during_scheduling_ignored_during_execution().iter() {
+        for term in pod
+            .preferred_during_scheduling_ignored_during_execution()
+            .iter()
+        {
             validate_weight(errors, term.weight());
             validate_pod_affinity_term(errors, term.pod_affinity_term());
         }
@@ -50,7 +64,11 @@ pub(crate) fn validate_node_selector(errors: &mut Errors, selector: Field<'_, No
     for term in terms.iter() {
         validate_node_selector_term(errors, term);
         // In preferred terms, malformed values cause only a warning.
-        for value in term.match_expressions().iter().flat_map(|e| e.values().iter()) {
+        for value in term
+            .match_expressions()
+            .iter()
+            .flat_map(|e| e.values().iter())
+        {
             errors.check_text(value, label_value_errors);
         }
     }
@@ -61,7 +79,10 @@ fn validate_node_selector_term(errors: &mut Errors, term: Field<'_, NodeSelector
         validate_node_selector_requirement(errors, expression);
     }
     for field in term.match_fields().iter() {
-        if !matches!(field.operator().variant(), Some(Operator::In | Operator::NotIn)) {
+        if !matches!(
+            field.operator().variant(),
+            Some(Operator::In | Operator::NotIn)
+        ) {
             errors.invalid(field.operator(), BAD_OPERATOR_MESSAGE);
         } else if field.values().len() != 1 {
             let why = "must be only one value when `operator` is 'In' or 'NotIn' for node field \
@@ -78,11 +99,17 @@ fn validate_node_selector_term(errors: &mut Errors, term: Field<'_, NodeSelector
     }
 }
 
-fn validate_node_selector_requirement(errors: &mut Errors, requirement: Field<'_, NodeSelectorRequirement>) {
+fn validate_node_selector_requirement(
+    errors: &mut Errors,
+    requirement: Field<'_, NodeSelectorRequirement>,
+) {
     let values = requirement.values();
     match requirement.operator().variant() {
         Some(Operator::In | Operator::NotIn) if values.is_empty() => {
-            errors.required(values, "must be specified when `operator` is 'In' or 'NotIn'");
+            errors.required(
+                values,
+                "must be specified when `operator` is 'In' or 'NotIn'",
+            );
         }
         Some(Operator::Exists | Operator::DoesNotExist) if !values.is_empty() => {
             let why = "may not be specified when `operator` is 'Exists' or 'DoesNotExist'";
@@ -110,7 +137,10 @@ fn validate_pod_affinity_term(errors: &mut Errors, term: Field<'_, PodAffinityTe
     for namespace in term.namespaces().iter() {
         // Upstream reports `namespace`, without an index.
         for why in dns1123_label_errors(namespace.get()) {
-            errors.invalid(namespace.reported_at(&term.error_path().child("namespace")), why);
+            errors.invalid(
+                namespace.reported_at(&term.error_path().child("namespace")),
+                why,
+            );
         }
     }
     validate_label_keys(errors, term);
@@ -126,7 +156,8 @@ pub(super) fn validate_label_keys(errors: &mut Errors, term: Field<'_, PodAffini
     let matched = term.match_label_keys();
     for keys in [matched, term.mismatch_label_keys()] {
         if selector.is_set() {
-            keys.iter().for_each(|key| errors.check_text(key, qualified_name_errors));
+            keys.iter()
+                .for_each(|key| errors.check_text(key, qualified_name_errors));
         } else if !keys.is_empty() {
             errors.forbidden(keys, "must not be specified when labelSelector is not set");
         }
@@ -154,11 +185,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-use crate::testing::cases::errors_at;
+    use crate::testing::cases::errors_at;
     use crate::testing::error_paths;
 
-const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
-const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
+    const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+    const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
     #[test]
     fn terms_and_weights_are_validated() {

@@ -27,20 +27,32 @@ const DOCKER_DEFAULT: &str = "docker/default";
 
 type Annotations<'a> = Field<'a, Map<str>>;
 
-pub(crate) fn validate_annotations(errors: &mut Errors, annotations: Annotations<'_>, spec: Field<'_, PodSpec>) {
+pub(crate) fn validate_annotations(
+    errors: &mut Errors,
+    annotations: Annotations<'_>,
+    spec: Field<'_, PodSpec>,
+) {
     let mut containers = None;
     for (key, field) in annotations.iter() {
         let value = field.get();
         if key == MIRROR_POD_ANNOTATION && spec.node_name().is_empty() {
-            errors.invalid(field, "must set spec.nodeName if mirror pod annotation is set");
+            errors.invalid(
+                field,
+                "must set spec.nodeName if mirror pod annotation is set",
+            );
         } else if key == TOLERATIONS_ANNOTATION && !value.is_empty() {
             validate_tolerations_annotation(errors, annotations, value);
         } else if key == POD_DELETION_COST_ANNOTATION && !is_valid_deletion_cost(value) {
             errors.invalid(field, "must be a 32bit integer");
-        } else if key == POD_SECCOMP_ANNOTATION || key.starts_with(CONTAINER_SECCOMP_ANNOTATION_PREFIX) {
+        } else if key == POD_SECCOMP_ANNOTATION
+            || key.starts_with(CONTAINER_SECCOMP_ANNOTATION_PREFIX)
+        {
             let path = annotations.error_path().child(key);
             if let Some(file) = value.strip_prefix("localhost/") {
-                validate_local_descending_path(errors, Field::root(&file.into()).reported_at(&path));
+                validate_local_descending_path(
+                    errors,
+                    Field::root(&file.into()).reported_at(&path),
+                );
             } else if value != DOCKER_DEFAULT && parse_profile(value).is_none() {
                 errors.invalid(field.reported_at(&path), "must be a valid seccomp profile");
             }
@@ -75,7 +87,10 @@ fn parse_profile(annotation: &str) -> Option<(ProfileType, Option<&str>)> {
     match annotation {
         "unconfined" => Some((ProfileType::Unconfined, None)),
         "runtime/default" => Some((ProfileType::RuntimeDefault, None)),
-        _ => Some((ProfileType::Localhost, Some(annotation.strip_prefix("localhost/")?))),
+        _ => Some((
+            ProfileType::Localhost,
+            Some(annotation.strip_prefix("localhost/")?),
+        )),
     }
 }
 
@@ -88,26 +103,43 @@ pub(super) fn app_armor_field(annotation: &str) -> Option<Value> {
 }
 
 /// Validates that profiles in annotations are the same as those in security contexts.
-pub(crate) fn validate_profiles_agree(errors: &mut Errors, annotations: Annotations<'_>, spec: Field<'_, PodSpec>) {
+pub(crate) fn validate_profiles_agree(
+    errors: &mut Errors,
+    annotations: Annotations<'_>,
+    spec: Field<'_, PodSpec>,
+) {
     if !annotations.keys().any(|key| key.contains(".security.")) {
         return;
     }
     let mut compare = |noun: &str, key: &str, profile: Field<'_, AppArmorProfile>| {
-        let (Some(kind), Some(annotation)) = (profile.type_().variant(), annotations.entry(key).opt()) else {
+        let (Some(kind), Some(annotation)) =
+            (profile.type_().variant(), annotations.entry(key).opt())
+        else {
             return;
         };
         let is_alias = noun == "seccomp" && annotation == DOCKER_DEFAULT;
-        let annotated = parse_profile(if is_alias { "runtime/default" } else { annotation });
+        let annotated = parse_profile(if is_alias {
+            "runtime/default"
+        } else {
+            annotation
+        });
         let name = profile.localhost_profile();
         let (field, part) = match annotated.filter(|(annotated, _)| *annotated == kind) {
             None => (profile.type_().cast(), "type"),
             Some((_, Some(annotated))) if name.opt() != Some(annotated) => (name, "profile"),
             Some(_) => return,
         };
-        errors.forbidden(field, format!("{noun} {part} in annotation and field must match"));
+        errors.forbidden(
+            field,
+            format!("{noun} {part} in annotation and field must match"),
+        );
     };
     let of_pod = spec.security_context();
-    compare("seccomp", POD_SECCOMP_ANNOTATION, of_pod.seccomp_profile().cast());
+    compare(
+        "seccomp",
+        POD_SECCOMP_ANNOTATION,
+        of_pod.seccomp_profile().cast(),
+    );
     for container in all_containers(spec) {
         let name = container.name().get();
         let context = container.security_context();
@@ -115,8 +147,14 @@ pub(crate) fn validate_profiles_agree(errors: &mut Errors, annotations: Annotati
         compare("seccomp", &key, context.seccomp_profile().cast());
         if !spec.os().name().is(OSName::Windows) {
             let own = context.app_armor_profile();
-            let profile = own.present().unwrap_or(of_pod.app_armor_profile().reported_as(own));
-            compare("apparmor", &format!("{APP_ARMOR_ANNOTATION_PREFIX}{name}"), profile);
+            let profile = own
+                .present()
+                .unwrap_or(of_pod.app_armor_profile().reported_as(own));
+            compare(
+                "apparmor",
+                &format!("{APP_ARMOR_ANNOTATION_PREFIX}{name}"),
+                profile,
+            );
         }
     }
 }
@@ -137,16 +175,25 @@ pub(crate) fn apply_app_armor_annotations(pod: &mut FieldMut<'_, Pod>) {
     }
     change_all_containers(&mut pod.spec(), |mut container| {
         if let Some(profile) = profiles.get(container.read().name().get()) {
-            container.security_context().app_armor_profile().default_to_json(profile.clone());
+            container
+                .security_context()
+                .app_armor_profile()
+                .default_to_json(profile.clone());
         }
     });
 }
 
 /// An update of a pod may not turn it into a mirror pod or back, nor change its AppArmor profiles.
-pub(crate) fn validate_annotation_changes(errors: &mut Errors, new: Field<'_, Pod>, old: Field<'_, Pod>) {
+pub(crate) fn validate_annotation_changes(
+    errors: &mut Errors,
+    new: Field<'_, Pod>,
+    old: Field<'_, Pod>,
+) {
     let noun_of = |key: &str| match key {
         MIRROR_POD_ANNOTATION => Some("mirror pod annotation"),
-        _ => key.starts_with(APP_ARMOR_ANNOTATION_PREFIX).then_some("AppArmor annotations"),
+        _ => key
+            .starts_with(APP_ARMOR_ANNOTATION_PREFIX)
+            .then_some("AppArmor annotations"),
     };
     let new = new.metadata().annotations();
     let old = old.metadata().annotations();
@@ -197,8 +244,8 @@ mod tests {
         ] {
             let mut errors = Errors::new();
             let pod = pod(key, value);
-let pod = Pod::of(&pod);
-validate_annotations(&mut errors, pod.metadata().annotations(), pod.spec());
+            let pod = Pod::of(&pod);
+            validate_annotations(&mut errors, pod.metadata().annotations(), pod.spec());
             assert_eq!(errors.is_empty(), is_valid, "{key}={value}: {errors:?}");
         }
     }

@@ -3,8 +3,8 @@
 use kontiki_api::field::Error;
 use kontiki_api::names::dns1123_label_errors;
 use kontiki_model::core_v1::{
-    Container, ContainerPort, ContainerRestartPolicy, PodSpec,
-    ResourceResizeRestartPolicy, RestartPolicy, TerminationMessagePolicy,
+    Container, ContainerPort, ContainerRestartPolicy, PodSpec, ResourceResizeRestartPolicy,
+    RestartPolicy, TerminationMessagePolicy,
 };
 use kontiki_model::{Enum, Field, Json, List, Report};
 
@@ -15,7 +15,11 @@ use crate::validation::network::validate_port;
 use crate::validation::seen::Seen;
 use crate::validation::{Errors, port_name_errors};
 
-pub(super) fn validate_containers(errors: &mut Errors, spec: Field<'_, PodSpec>, volumes: &VolumeNames<'_>) {
+pub(super) fn validate_containers(
+    errors: &mut Errors,
+    spec: Field<'_, PodSpec>,
+    volumes: &VolumeNames<'_>,
+) {
     if spec.containers().is_empty() {
         errors.required(spec.containers(), "");
     }
@@ -42,7 +46,10 @@ pub(super) fn validate_containers(errors: &mut Errors, spec: Field<'_, PodSpec>,
         // Upstream checks each init container as a list of one.
         let alone = container.reported_as(spec.init_containers().item(0));
         validate_host_ports(errors, std::iter::once(alone));
-        if container.restart_policy().is(ContainerRestartPolicy::Always) {
+        if container
+            .restart_policy()
+            .is(ContainerRestartPolicy::Always)
+        {
             probes::validate_probes_and_lifecycle(errors, container, grace_seconds);
         } else {
             validate_init_container(errors, container);
@@ -75,7 +82,10 @@ fn probes_and_lifecycle(container: Field<'_, Container>) -> [Field<'_, Json>; 4]
 /// The rules for init containers that run to completion.
 fn validate_init_container(errors: &mut Errors, container: Field<'_, Container>) {
     for field in probes_and_lifecycle(container) {
-        errors.check_unset(field, "may not be set for init containers without restartPolicy=Always");
+        errors.check_unset(
+            field,
+            "may not be set for init containers without restartPolicy=Always",
+        );
     }
     for policy in container.resize_policy().iter().map(|p| p.restart_policy()) {
         if policy.is(ResourceResizeRestartPolicy::RestartContainer) {
@@ -93,7 +103,10 @@ fn validate_ephemeral_container(errors: &mut Errors, container: Field<'_, Contai
         container.resize_policy().cast(),
         container.restart_policy_rules().cast(),
     ];
-    for field in collections.into_iter().filter(|f| !f.equals(Field::unset())) {
+    for field in collections
+        .into_iter()
+        .filter(|f| !f.equals(Field::unset()))
+    {
         errors.forbidden(field, WHY);
     }
     errors.check_unset(container.restart_policy(), WHY);
@@ -114,7 +127,10 @@ fn validate_container(
 ) {
     errors.check_required_text(container.name(), dns1123_label_errors);
     errors.check_not_empty(container.image());
-    errors.check_required_enum(container.termination_message_policy(), TerminationMessagePolicy::ALL);
+    errors.check_required_enum(
+        container.termination_message_policy(),
+        TerminationMessagePolicy::ALL,
+    );
     validate_ports(errors, container.ports());
     env::validate_env(errors, container.env());
     env::validate_env_from(errors, container.env_from());
@@ -152,7 +168,10 @@ fn validate_ports(errors: &mut Errors, ports: Field<'_, List<ContainerPort>>) {
 }
 
 /// Containers that run at the same time cannot share a host port.
-fn validate_host_ports<'a>(errors: &mut Errors, containers: impl Iterator<Item = Field<'a, Container>>) {
+fn validate_host_ports<'a>(
+    errors: &mut Errors,
+    containers: impl Iterator<Item = Field<'a, Container>>,
+) {
     let mut seen = Seen::new();
     for port in containers.flat_map(|container| container.ports().iter()) {
         let number = port.host_port().get();
@@ -169,15 +188,20 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-use crate::testing::cases::errors_at;
-use serde_json::Value;
-use crate::pod_spec::defaults::default_pod_spec;
+    use crate::pod_spec::defaults::default_pod_spec;
+    use crate::testing::cases::errors_at;
     use crate::testing::error_paths;
+    use serde_json::Value;
 
     fn error_fields(mut spec: Value) -> Vec<String> {
         default_pod_spec(PodSpec::of_mut(&mut spec));
-let volumes = VolumeNames { valid: Seen::from_iter(["v"]), claims: Seen::new() };
-error_paths(&errors_at("s", &spec, |e, spec| validate_containers(e, spec, &volumes)))
+        let volumes = VolumeNames {
+            valid: Seen::from_iter(["v"]),
+            claims: Seen::new(),
+        };
+        error_paths(&errors_at("s", &spec, |e, spec| {
+            validate_containers(e, spec, &volumes)
+        }))
     }
 
     #[test]

@@ -11,7 +11,9 @@ use kontiki_model::core_v1::{
 use kontiki_model::{FieldMut, Json, Map, Quantity};
 use serde_json::{Value, json};
 
-use super::resources::{container_totals, is_cpu_or_memory, is_huge_pages, is_pod_level_resource, round_to_millis};
+use super::resources::{
+    container_totals, is_cpu_or_memory, is_huge_pages, is_pod_level_resource, round_to_millis,
+};
 use super::{change_all_containers, change_lasting_containers};
 use crate::validation::pvc_spec::default_claim_spec;
 
@@ -35,7 +37,9 @@ pub(crate) fn default_pod_template(template: FieldMut<'_, PodTemplateSpec>) {
     let mut template = template.ensure();
     let mut metadata = template.metadata().ensure();
     for key in INIT_CONTAINER_ANNOTATIONS {
-        if metadata.annotations().remove_key(key).is_some() && metadata.read().annotations().is_empty() {
+        if metadata.annotations().remove_key(key).is_some()
+            && metadata.read().annotations().is_empty()
+        {
             metadata.annotations().remove();
         }
     }
@@ -49,10 +53,14 @@ pub(crate) fn default_pod_spec(mut spec: FieldMut<'_, PodSpec>) {
     spec.dns_policy().default_zero_to(DNSPolicy::ClusterFirst);
     spec.restart_policy().default_zero_to(RestartPolicy::Always);
     spec.scheduler_name().default_zero_to("default-scheduler");
-    spec.termination_grace_period_seconds().default_to(GRACE_SECONDS);
+    spec.termination_grace_period_seconds()
+        .default_to(GRACE_SECONDS);
     spec.security_context().default_to_json(json!({}));
     // The deprecated `serviceAccount` equals `serviceAccountName`, which wins.
-    let names = [spec.read().service_account_name(), spec.read().service_account()];
+    let names = [
+        spec.read().service_account_name(),
+        spec.read().service_account(),
+    ];
     if names[0].get() != names[1].get() {
         let name = names[usize::from(names[0].is_empty())].get().to_owned();
         spec.service_account_name().set(&name);
@@ -85,11 +93,15 @@ pub(crate) fn default_pod_only_fields(mut spec: FieldMut<'_, PodSpec>) {
     spec.enable_service_links().default_to(true);
 }
 
-fn default_requests_to_limits(mut resources: FieldMut<'_, ResourceRequirements>, applies: fn(&str) -> bool) {
+fn default_requests_to_limits(
+    mut resources: FieldMut<'_, ResourceRequirements>,
+    applies: fn(&str) -> bool,
+) {
     let requests = resources.read().requests();
     let limits = resources.read().limits().iter();
     let missing = limits.filter(|(name, _)| applies(name) && !requests.entry(name).is_set());
-    let missing = Vec::from_iter(missing.map(|(name, limit)| (name.to_owned(), limit.json().cloned())));
+    let missing =
+        Vec::from_iter(missing.map(|(name, limit)| (name.to_owned(), limit.json().cloned())));
     for (name, limit) in missing {
         resources.requests().insert(&name, limit);
     }
@@ -126,8 +138,12 @@ fn default_pod_level_resources(spec: &mut FieldMut<'_, PodSpec>) {
 fn default_container(mut container: FieldMut<'_, Container>) {
     container.resources().default_to_json(json!({}));
     round_resources(container.resources());
-    container.termination_message_path().default_zero_to("/dev/termination-log");
-    container.termination_message_policy().default_zero_to(TerminationMessagePolicy::File);
+    container
+        .termination_message_path()
+        .default_zero_to("/dev/termination-log");
+    container
+        .termination_message_policy()
+        .default_zero_to(TerminationMessagePolicy::File);
     if container.read().image_pull_policy().is_empty() {
         let policy = default_pull_policy(container.read().image().get());
         container.image_pull_policy().set(policy);
@@ -147,8 +163,13 @@ fn default_container(mut container: FieldMut<'_, Container>) {
 
 /// `Always` for well-formed images without a tag or with `latest`, `IfNotPresent` for all others.
 fn default_pull_policy(image: &str) -> PullPolicy {
-    let (tagged, digest) = image.split_once('@').map_or((image, None), |(t, d)| (t, Some(d)));
-    let (name, is_latest) = match tagged.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')) {
+    let (tagged, digest) = image
+        .split_once('@')
+        .map_or((image, None), |(t, d)| (t, Some(d)));
+    let (name, is_latest) = match tagged
+        .rsplit_once(':')
+        .filter(|(_, tag)| !tag.contains('/'))
+    {
         Some((name, tag)) => (name, tag == "latest"),
         None => (tagged, digest.is_none()),
     };
@@ -163,14 +184,19 @@ fn is_image_name(name: &str) -> bool {
     let is_alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let is_separator = |s: &str| matches!(s, "." | "_" | "__") || s.bytes().all(|c| c == b'-');
     let is_component = |part: &str| {
-        part.starts_with(is_alphanumeric) && part.ends_with(is_alphanumeric) && part.split(is_alphanumeric).all(is_separator)
+        part.starts_with(is_alphanumeric)
+            && part.ends_with(is_alphanumeric)
+            && part.split(is_alphanumeric).all(is_separator)
     };
     let is_registry = |host: &str| {
         let (host, port) = host.rsplit_once(':').unwrap_or((host, "0"));
         let is_label = |label: &str| dns1123_label_errors(&label.to_ascii_lowercase()).is_empty();
         port.parse::<u64>().is_ok() && (host.starts_with('[') || host.split('.').all(is_label))
     };
-    let path = name.split_once('/').filter(|(host, _)| is_registry(host)).map_or(name, |(_, path)| path);
+    let path = name
+        .split_once('/')
+        .filter(|(host, _)| is_registry(host))
+        .map_or(name, |(_, path)| path);
     path.len() <= IMAGE_NAME_BYTES_MAX && path.split('/').all(is_component)
 }
 
@@ -210,7 +236,9 @@ fn default_http_get(get: FieldMut<'_, HTTPGetAction>) {
 
 fn default_volume(mut volume: FieldMut<'_, Volume>) {
     let fields = volume.read().cast::<Map<Json>>();
-    if fields.iter().filter(|(_, field)| field.is_set()).count() == usize::from(volume.read().name().is_set()) {
+    if fields.iter().filter(|(_, field)| field.is_set()).count()
+        == usize::from(volume.read().name().is_set())
+    {
         volume.empty_dir().set_json(json!({}));
     }
     if volume.read().empty_dir().medium().opt() == Some("") {
@@ -224,7 +252,10 @@ fn default_volume(mut volume: FieldMut<'_, Volume>) {
     }
     if let Some(mut source) = volume.downward_api().present() {
         source.default_mode().default_to(FILE_MODE);
-        source.items().items().for_each(|mut file| default_references(file.cast()));
+        source
+            .items()
+            .items()
+            .for_each(|mut file| default_references(file.cast()));
     }
     if let Some(mut projected) = volume.projected().present() {
         projected.default_mode().default_to(FILE_MODE);
@@ -262,7 +293,9 @@ pub(crate) fn default_volume_source(mut volume: FieldMut<'_, VolumeSource>) {
         source.keyring().default_zero_to("/etc/ceph/keyring");
     }
     if let Some(mut source) = volume.azure_disk().present() {
-        source.caching_mode().default_to(AzureDataDiskCachingMode::ReadWrite);
+        source
+            .caching_mode()
+            .default_to(AzureDataDiskCachingMode::ReadWrite);
         source.kind().default_to(AzureDataDiskKind::Shared);
         source.fs_type().default_to("ext4");
         source.read_only().default_to(false);
@@ -276,16 +309,16 @@ pub(crate) fn default_volume_source(mut volume: FieldMut<'_, VolumeSource>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-use kontiki_model::Enum;
-use kontiki_model::core_v1::PodTemplate;
+    use kontiki_model::Enum;
+    use kontiki_model::core_v1::PodTemplate;
 
     #[test]
     fn images_without_a_fixed_tag_are_always_pulled() {
         for (image, policy) in [
             ("nginx", "Always"),
-("", "IfNotPresent"),
-("Nginx", "IfNotPresent"),
-("a..b/c", "IfNotPresent"),
+            ("", "IfNotPresent"),
+            ("Nginx", "IfNotPresent"),
+            ("a..b/c", "IfNotPresent"),
             ("nginx:latest", "Always"),
             ("nginx:1", "IfNotPresent"),
             ("host:5000/nginx", "Always"),

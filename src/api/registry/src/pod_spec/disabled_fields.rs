@@ -20,7 +20,11 @@ pub(crate) fn drop_disabled_fields(mut spec: FieldMut<'_, PodSpec>, old: Field<'
             }
         });
     }
-    let old_sources = || old.volumes().iter().flat_map(|v| v.projected().sources().iter());
+    let old_sources = || {
+        old.volumes()
+            .iter()
+            .flat_map(|v| v.projected().sources().iter())
+    };
     let has_bundles = old_sources().any(|source| source.cluster_trust_bundle().is_set());
     let has_certificates = old_sources().any(|source| source.pod_certificate().is_set());
     for mut volume in spec.volumes().items() {

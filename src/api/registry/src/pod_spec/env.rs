@@ -2,7 +2,9 @@
 //! references to fields and resources.
 
 use kontiki_api::names::{dns1123_label_errors, dns1123_subdomain_errors, qualified_name_errors};
-use kontiki_model::core_v1::{EnvFromSource, EnvVar, ObjectFieldSelector, PodSpec, ResourceFieldSelector};
+use kontiki_model::core_v1::{
+    EnvFromSource, EnvVar, ObjectFieldSelector, PodSpec, ResourceFieldSelector,
+};
 use kontiki_model::{Field, List, Report};
 
 use super::all_containers;
@@ -114,8 +116,10 @@ fn validate_value_from(errors: &mut Errors, variable: Field<'_, EnvVar>) {
         validate_path_no_backsteps(errors, reference.path());
     }
     let why = match sources {
-        0 => "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, \
-              `secretKeyRef` or `fileKeyRef`",
+        0 => {
+            "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, \
+              `secretKeyRef` or `fileKeyRef`"
+        }
         _ if !variable.value().is_empty() => "may not be specified when `value` is not empty",
         1 => return,
         _ => MORE_THAN_ONE_MESSAGE,
@@ -126,11 +130,17 @@ fn validate_value_from(errors: &mut Errors, variable: Field<'_, EnvVar>) {
 /// Validates that each `fileKeyRef` refers to an `emptyDir` volume of the pod.
 pub(super) fn validate_file_key_ref_volumes(errors: &mut Errors, spec: Field<'_, PodSpec>) {
     let variables = all_containers(spec).flat_map(|container| container.env().iter());
-    let mut references = variables.filter_map(|v| v.value_from().file_key_ref().present()).peekable();
+    let mut references = variables
+        .filter_map(|v| v.value_from().file_key_ref().present())
+        .peekable();
     if references.peek().is_none() {
         return;
     }
-    let volumes = Seen::from_iter(spec.volumes().iter().map(|v| (v.name().get(), v.empty_dir().is_set())));
+    let volumes = Seen::from_iter(
+        spec.volumes()
+            .iter()
+            .map(|v| (v.name().get(), v.empty_dir().is_set())),
+    );
     for name in references.map(|reference| reference.volume_name()) {
         if volumes.contains((name.get(), false)) {
             errors.invalid(name, "referenced volume must be of type emptyDir");
@@ -141,20 +151,30 @@ pub(super) fn validate_file_key_ref_volumes(errors: &mut Errors, spec: Field<'_,
 }
 
 /// Validates a `fieldRef`. `allowed` are the field paths that can be used in this place.
-pub(super) fn validate_field_ref(errors: &mut Errors, reference: Field<'_, ObjectFieldSelector>, allowed: &[&str]) {
+pub(super) fn validate_field_ref(
+    errors: &mut Errors,
+    reference: Field<'_, ObjectFieldSelector>,
+    allowed: &[&str],
+) {
     let field = reference.field_path();
     if !errors.check_not_empty(reference.api_version()) || !errors.check_not_empty(field) {
         return;
     }
     let version = reference.api_version().get();
     // Upstream still accepts the former name of `spec.nodeName`.
-    let path = Some(field.get()).filter(|path| *path != "spec.host").unwrap_or("spec.nodeName");
+    let path = Some(field.get())
+        .filter(|path| *path != "spec.host")
+        .unwrap_or("spec.nodeName");
     let subscripted = path.strip_suffix("']").and_then(|p| p.split_once("['"));
     let why = match subscripted {
         _ if version != "v1" => format!("unsupported pod version: {version}"),
         Some(("metadata.annotations" | "metadata.labels", key)) => {
             let is_label = path.starts_with("metadata.labels");
-            let key = if is_label { key.to_owned() } else { key.to_lowercase() };
+            let key = if is_label {
+                key.to_owned()
+            } else {
+                key.to_lowercase()
+            };
             for why in qualified_name_errors(&key) {
                 errors.invalid_showing(reference, &key, why);
             }
@@ -182,7 +202,9 @@ pub(super) fn validate_resource_field_ref(
             "cpu" => Some(("cpu", "1m and 1")),
             "memory" => Some(("memory", BYTE_DIVISORS)),
             "ephemeral-storage" => Some(("local ephemeral storage", BYTE_DIVISORS)),
-            _ => name.starts_with("hugepages-").then_some(("hugepages", BYTE_DIVISORS)),
+            _ => name
+                .starts_with("hugepages-")
+                .then_some(("hugepages", BYTE_DIVISORS)),
         },
         _ => None,
     };
@@ -195,7 +217,8 @@ pub(super) fn validate_resource_field_ref(
     if let Some((noun, divisors)) = known.filter(|_| !divisor.is_zero()) {
         let divisor = divisor.to_string();
         if !divisors.split([',', ' ']).any(|unit| unit == divisor) {
-            let why = format!("only divisor's values {divisors} are supported with the {noun} resource");
+            let why =
+                format!("only divisor's values {divisors} are supported with the {noun} resource");
             errors.invalid_showing(reference.divisor(), resource.get(), why);
         }
     }
@@ -206,9 +229,9 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-use crate::testing::cases::errors_at;
-use serde_json::Value;
+    use crate::testing::cases::errors_at;
     use crate::testing::error_paths;
+    use serde_json::Value;
 
     fn error_fields(e: Value) -> Vec<String> {
         error_paths(&errors_at("env", &json!([e]), validate_env))

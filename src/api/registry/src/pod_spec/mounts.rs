@@ -11,7 +11,11 @@ use crate::validation::checks::Checks;
 use crate::validation::seen::Seen;
 use crate::validation::values::validate_local_descending_path;
 
-pub(super) fn validate_mounts(errors: &mut Errors, container: Field<'_, Container>, volumes: &VolumeNames<'_>) {
+pub(super) fn validate_mounts(
+    errors: &mut Errors,
+    container: Field<'_, Container>,
+    volumes: &VolumeNames<'_>,
+) {
     let devices = container.volume_devices();
     let device_names = Seen::from_iter(devices.iter().map(|d| d.name().get()));
     let device_paths = Seen::from_iter(devices.iter().map(|d| d.device_path().get()));
@@ -34,7 +38,10 @@ pub(super) fn validate_mounts(errors: &mut Errors, container: Field<'_, Containe
             errors.invalid(path, "must not already exist as a path in volumeDevices");
         }
         if !mount.sub_path().is_empty() && !mount.sub_path_expr().is_empty() {
-            errors.invalid(mount.sub_path_expr(), "subPathExpr and subPath are mutually exclusive");
+            errors.invalid(
+                mount.sub_path_expr(),
+                "subPathExpr and subPath are mutually exclusive",
+            );
         }
         // Upstream leaves out the index for the remaining fields.
         let mount = mount.reported_as(container.volume_mounts());
@@ -44,10 +51,16 @@ pub(super) fn validate_mounts(errors: &mut Errors, container: Field<'_, Containe
     }
 }
 
-fn validate_mount_options(errors: &mut Errors, mount: Field<'_, VolumeMount>, container: Field<'_, Container>) {
+fn validate_mount_options(
+    errors: &mut Errors,
+    mount: Field<'_, VolumeMount>,
+    container: Field<'_, Container>,
+) {
     let propagation = mount.mount_propagation();
     errors.check_known_if_set(propagation);
-    if propagation.is(Propagation::Bidirectional) && !container.security_context().privileged().get() {
+    if propagation.is(Propagation::Bidirectional)
+        && !container.security_context().privileged().get()
+    {
         let why = "Bidirectional mount propagation is available only to privileged containers";
         errors.forbidden(propagation, why);
     }
@@ -64,7 +77,11 @@ fn validate_mount_options(errors: &mut Errors, mount: Field<'_, VolumeMount>, co
     }
 }
 
-pub(super) fn validate_devices(errors: &mut Errors, container: Field<'_, Container>, volumes: &VolumeNames<'_>) {
+pub(super) fn validate_devices(
+    errors: &mut Errors,
+    container: Field<'_, Container>,
+    volumes: &VolumeNames<'_>,
+) {
     if container.volume_devices().is_empty() {
         return;
     }

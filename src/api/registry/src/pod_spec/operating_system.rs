@@ -49,9 +49,14 @@ fn linux_pod_fields(spec: Field<'_, PodSpec>) -> impl Iterator<Item = Field<'_, 
         context.supplemental_groups_policy().cast(),
         context.se_linux_change_policy().cast(),
     ];
-    let flags = [spec.host_pid(), spec.host_ipc()].into_iter().filter(|flag| flag.get());
+    let flags = [spec.host_pid(), spec.host_ipc()]
+        .into_iter()
+        .filter(|flag| flag.get());
     let sysctls = (!context.sysctls().is_empty()).then(|| context.sysctls().cast());
-    pointers.into_iter().chain(flags.map(|flag| flag.cast())).chain(sysctls)
+    pointers
+        .into_iter()
+        .chain(flags.map(|flag| flag.cast()))
+        .chain(sysctls)
 }
 
 fn linux_context_fields(context: Field<'_, SecurityContext>) -> [Field<'_, Json>; 10] {
@@ -71,11 +76,18 @@ fn linux_context_fields(context: Field<'_, SecurityContext>) -> [Field<'_, Json>
 
 /// Either all containers are host processes, or none is.
 fn validate_host_process(errors: &mut Errors, spec: Field<'_, PodSpec>) {
-    let of_pod = spec.security_context().windows_options().host_process().opt();
+    let of_pod = spec
+        .security_context()
+        .windows_options()
+        .host_process()
+        .opt();
     let mut has_host_process = false;
     let mut has_other = false;
     for container in all_containers(spec) {
-        let own = container.security_context().windows_options().host_process();
+        let own = container
+            .security_context()
+            .windows_options()
+            .host_process();
         if let Some(of_pod) = of_pod.filter(|of_pod| own.opt() == Some(!of_pod)) {
             let why = "pod hostProcess value must be identical if both are specified";
             errors.invalid(own, format!("{why}, was {of_pod}"));
@@ -95,8 +107,14 @@ fn validate_host_process(errors: &mut Errors, spec: Field<'_, PodSpec>) {
     }
 }
 
-pub(super) fn validate_windows_options(errors: &mut Errors, options: Field<'_, WindowsSecurityContextOptions>) {
-    errors.check_text_if_set(options.gmsa_credential_spec_name(), dns1123_subdomain_errors);
+pub(super) fn validate_windows_options(
+    errors: &mut Errors,
+    options: Field<'_, WindowsSecurityContextOptions>,
+) {
+    errors.check_text_if_set(
+        options.gmsa_credential_spec_name(),
+        dns1123_subdomain_errors,
+    );
     let credentials = options.gmsa_credential_spec();
     if credentials.opt() == Some("") {
         errors.invalid(credentials, "gmsaCredentialSpec cannot be an empty string");
@@ -109,10 +127,15 @@ pub(super) fn validate_windows_options(errors: &mut Errors, options: Field<'_, W
 
 /// The errors of `USER` or `DOMAIN\USER`.
 fn user_name_errors(name: &str) -> Vec<String> {
-    let (domain, user) = name.split_once('\\').map_or((None, name), |(d, u)| (Some(d), u));
+    let (domain, user) = name
+        .split_once('\\')
+        .map_or((None, name), |(d, u)| (Some(d), u));
     let malformed = [
         (name.is_empty(), "be an empty string"),
-        (name.contains(|c: char| c.is_ascii_control()), "contain control characters"),
+        (
+            name.contains(|c: char| c.is_ascii_control()),
+            "contain control characters",
+        ),
         (user.contains('\\'), "contain more than one backslash"),
     ];
     if let Some((_, why)) = malformed.iter().find(|(is_broken, _)| *is_broken) {
@@ -130,7 +153,10 @@ fn user_name_errors(name: &str) -> Vec<String> {
     let why = "User length must not be longer than 104 characters";
     refuse_if(user.len() > USER_BYTES_MAX, why);
     let why = "User cannot contain only periods or spaces";
-    refuse_if(!user.is_empty() && user.trim_matches(['.', ' ']).is_empty(), why);
+    refuse_if(
+        !user.is_empty() && user.trim_matches(['.', ' ']).is_empty(),
+        why,
+    );
     let why = format!("User cannot contain the following characters: {FORBIDDEN_IN_USER}");
     refuse_if(user.contains(|c| FORBIDDEN_IN_USER.contains(c)), &why);
     messages

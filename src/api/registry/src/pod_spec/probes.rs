@@ -2,7 +2,9 @@
 
 use kontiki_api::field::Error;
 use kontiki_api::names;
-use kontiki_model::core_v1::{Container, HTTPGetAction, LifecycleHandler, Probe, ProbeHandler, URIScheme};
+use kontiki_model::core_v1::{
+    Container, HTTPGetAction, LifecycleHandler, Probe, ProbeHandler, URIScheme,
+};
 use kontiki_model::{Enum, Field, Report};
 
 use crate::validation::Errors;
@@ -44,7 +46,9 @@ fn validate_liveness_probe(errors: &mut Errors, probe: Field<'_, Probe>) {
 
 fn validate_probe(errors: &mut Errors, probe: Field<'_, Probe>) {
     let mut handlers = common_handlers(errors, probe.probe_handler());
-    handlers.check(probe.grpc(), |errors, grpc| validate_port(errors, grpc.port()));
+    handlers.check(probe.grpc(), |errors, grpc| {
+        validate_port(errors, grpc.port())
+    });
     handlers.finish(probe);
     for number in [
         probe.initial_delay_seconds(),
@@ -70,7 +74,8 @@ fn validate_lifecycle_handler(
     handlers.check(handler.sleep(), |errors, sleep| {
         let seconds = sleep.seconds().get();
         if let Some(max) = grace_seconds.filter(|max| !(0..=*max).contains(&seconds)) {
-            let why = format!("must be non-negative and less than terminationGracePeriodSeconds ({max})");
+            let why =
+                format!("must be non-negative and less than terminationGracePeriodSeconds ({max})");
             errors.push(Error::invalid(&sleep.error_path(), seconds, why));
         }
     });
@@ -86,7 +91,9 @@ fn common_handlers<'e>(errors: &'e mut Errors, handler: Field<'_, ProbeHandler>)
         }
     });
     handlers.check(handler.http_get(), validate_http_get);
-    handlers.check(handler.tcp_socket(), |errors, tcp| validate_port_or_name(errors, tcp.port()));
+    handlers.check(handler.tcp_socket(), |errors, tcp| {
+        validate_port_or_name(errors, tcp.port())
+    });
     handlers
 }
 
@@ -108,9 +115,9 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-use crate::testing::cases::errors_at;
-use serde_json::Value;
+    use crate::testing::cases::errors_at;
     use crate::testing::error_paths;
+    use serde_json::Value;
 
     fn error_fields(p: Value) -> Vec<String> {
         error_paths(&errors_at("p", &p, validate_liveness_probe))

@@ -37,7 +37,10 @@ pub(super) fn validate_resource_claims(
             true => errors.duplicate(name),
             false => errors.check_required_text(name, dns1123_label_errors),
         }
-        let sources = [claim.resource_claim_name(), claim.resource_claim_template_name()];
+        let sources = [
+            claim.resource_claim_name(),
+            claim.resource_claim_template_name(),
+        ];
         if sources.iter().all(Field::is_set) {
             let why = "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be \
                        specified";
@@ -50,13 +53,22 @@ pub(super) fn validate_resource_claims(
             errors.check_text_if_set(source, dns1123_subdomain_errors);
         }
     }
-    let resources = all_containers(spec).map(|c| c.resources()).chain([spec.resources()]);
-    for claims in resources.map(|r| r.claims()).filter(|claims| !claims.is_empty()) {
+    let resources = all_containers(spec)
+        .map(|c| c.resources())
+        .chain([spec.resources()]);
+    for claims in resources
+        .map(|r| r.claims())
+        .filter(|claims| !claims.is_empty())
+    {
         validate_references(errors, claims, &names);
     }
 }
 
-fn validate_references(errors: &mut Errors, claims: Field<'_, List<ResourceClaim>>, names: &BTreeSet<&str>) {
+fn validate_references(
+    errors: &mut Errors,
+    claims: Field<'_, List<ResourceClaim>>,
+    names: &BTreeSet<&str>,
+) {
     let mut seen = Seen::new();
     let mut seen_names = Seen::new();
     for claim in claims.iter() {
@@ -68,7 +80,8 @@ fn validate_references(errors: &mut Errors, claims: Field<'_, List<ResourceClaim
         let request = claim.request().get();
         errors.check_text_unless_empty(claim.request(), dns1123_label_errors);
         // A reference without a request covers all requests of its claim.
-        let is_covered = !seen_names.insert(name) && (request.is_empty() || seen.contains((name, "")));
+        let is_covered =
+            !seen_names.insert(name) && (request.is_empty() || seen.contains((name, "")));
         if !seen.insert((name, request)) || is_covered {
             errors.duplicate(field);
         }
@@ -93,7 +106,10 @@ pub(crate) fn validate_resource_claim_statuses(errors: &mut Errors, pod: Field<'
     for status in pod.status().resource_claim_statuses().iter() {
         let name = status.name();
         if !names.contains(name.get()) {
-            errors.invalid(name, "must match the name of an entry in `spec.resourceClaims`");
+            errors.invalid(
+                name,
+                "must match the name of an entry in `spec.resourceClaims`",
+            );
         }
         if !seen.insert(name.get()) {
             errors.duplicate(name);
@@ -108,14 +124,23 @@ pub(crate) fn validate_resource_claim_statuses(errors: &mut Errors, pod: Field<'
 fn validate_extended_resource_status(errors: &mut Errors, pod: Field<'_, Pod>) {
     let status = pod.status().extended_resource_claim_status();
     if status.request_mappings().is_empty() {
-        errors.required(status.request_mappings(), "at least one request mapping is required");
+        errors.required(
+            status.request_mappings(),
+            "at least one request mapping is required",
+        );
     }
-    let containers = BTreeMap::from_iter(lasting_containers(pod.spec()).map(|c| (c.name().get(), c)));
+    let containers =
+        BTreeMap::from_iter(lasting_containers(pod.spec()).map(|c| (c.name().get(), c)));
     let mut seen = Seen::new();
     for mapping in status.request_mappings().iter() {
         let resource = mapping.resource_name();
         match containers.get(mapping.container_name().get()) {
-            Some(container) if container.resources().requests().entry(resource.get()).is_set() => {}
+            Some(container)
+                if container
+                    .resources()
+                    .requests()
+                    .entry(resource.get())
+                    .is_set() => {}
             Some(_) => {
                 let why = "must match the extended resource name of an entry in \
                     spec.initContainers.resources.requests or spec.containers.resources.requests";
@@ -127,7 +152,10 @@ fn validate_extended_resource_status(errors: &mut Errors, pod: Field<'_, Pod>) {
                 errors.invalid(mapping.container_name(), why);
             }
         }
-        errors.check_text(mapping.reported_as(status).request_name(), dns1123_label_errors);
+        errors.check_text(
+            mapping.reported_as(status).request_name(),
+            dns1123_label_errors,
+        );
         let key = [mapping.container_name(), resource, mapping.request_name()];
         if !seen.insert(key.map(|field| field.get())) {
             key.into_iter().for_each(|field| errors.duplicate(field));
@@ -141,7 +169,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-use crate::testing::cases::errors_at;
+    use crate::testing::cases::errors_at;
     use crate::testing::error_paths;
 
     #[test]

@@ -30,7 +30,8 @@ pub(super) fn is_huge_pages(name: &str) -> bool {
 
 /// Whether this is a known resource name without a domain.
 pub(crate) fn is_standard_resource(name: &str) -> bool {
-    ResourceName::parse(name).is_some() || is_huge_pages(name.strip_prefix("requests.").unwrap_or(name))
+    ResourceName::parse(name).is_some()
+        || is_huge_pages(name.strip_prefix("requests.").unwrap_or(name))
 }
 
 /// Whether a name has no domain, or one of Kubernetes.
@@ -58,7 +59,11 @@ fn is_integer_resource(name: &str) -> bool {
 }
 
 /// Validates the name of a resource, with the path of `at`. Returns whether it is valid.
-pub(crate) fn validate_resource_name<T: ?Sized>(errors: &mut Errors, at: Field<'_, T>, name: &str) -> bool {
+pub(crate) fn validate_resource_name<T: ?Sized>(
+    errors: &mut Errors,
+    at: Field<'_, T>,
+    name: &str,
+) -> bool {
     if ResourceName::parse(name).is_some() {
         return true;
     }
@@ -102,8 +107,16 @@ pub(crate) fn round_to_millis(amounts: FieldMut<'_, Map<Quantity>>) {
     }
 }
 
-pub(super) fn validate_container_resources(errors: &mut Errors, resources: Field<'_, ResourceRequirements>) {
-    validate_requirements(errors, resources, resources.limits(), validate_container_resource_name);
+pub(super) fn validate_container_resources(
+    errors: &mut Errors,
+    resources: Field<'_, ResourceRequirements>,
+) {
+    validate_requirements(
+        errors,
+        resources,
+        resources.limits(),
+        validate_container_resource_name,
+    );
 }
 
 /// Validates the overhead of a pod or of a RuntimeClass, which upstream reports as limits.
@@ -113,20 +126,32 @@ pub(crate) fn validate_overhead(errors: &mut Errors, overhead: Field<'_, Map<Qua
     validate_requirements(errors, resources, limits, validate_container_resource_name);
 }
 
-pub(crate) fn validate_container_resource_name<T: ?Sized>(errors: &mut Errors, amount: Field<'_, T>, name: &str) {
+pub(crate) fn validate_container_resource_name<T: ?Sized>(
+    errors: &mut Errors,
+    amount: Field<'_, T>,
+    name: &str,
+) {
     validate_resource_name(errors, amount, name);
-    let is_standard = is_pod_level_resource(name) || name == ResourceName::EphemeralStorage.as_str();
+    let is_standard =
+        is_pod_level_resource(name) || name == ResourceName::EphemeralStorage.as_str();
     if !name.contains('/') && !is_standard {
         errors.invalid_showing(amount, name, "must be a standard resource for containers");
     } else if !is_native_resource(name) && !is_extended_resource(name) {
-        errors.invalid_showing(amount, name, "doesn't follow extended resource name standard");
+        errors.invalid_showing(
+            amount,
+            name,
+            "doesn't follow extended resource name standard",
+        );
     }
 }
 
 fn validate_pod_resource_name(errors: &mut Errors, amount: Field<'_, Quantity>, name: &str) {
     if validate_resource_name(errors, amount, name) && !is_pod_level_resource(name) {
         let supported = ["cpu", HUGE_PAGES, "memory"];
-        errors.not_supported(Field::<str>::root(&name.into()).reported_as(amount), &supported);
+        errors.not_supported(
+            Field::<str>::root(&name.into()).reported_as(amount),
+            &supported,
+        );
     }
 }
 
@@ -150,10 +175,17 @@ fn validate_requirements<'a>(
         has_cpu_or_memory |= is_cpu_or_memory(name);
         if let Some(size) = name.strip_prefix(HUGE_PAGES) {
             has_huge_pages = true;
-            let size = size.parse().ok().filter(|size: &Quantity| size.is_integer() && *size > Quantity::ZERO);
+            let size = size
+                .parse()
+                .ok()
+                .filter(|size: &Quantity| size.is_integer() && *size > Quantity::ZERO);
             let quantity = amount.get();
-            if size.is_none_or(|size| quantity.to_int_rounded_up() % size.to_int_rounded_up() != 0) {
-                errors.invalid(amount, format!("{quantity} is not positive integer multiple of {name}"));
+            if size.is_none_or(|size| quantity.to_int_rounded_up() % size.to_int_rounded_up() != 0)
+            {
+                errors.invalid(
+                    amount,
+                    format!("{quantity} is not positive integer multiple of {name}"),
+                );
             }
         }
     }
@@ -168,7 +200,10 @@ fn validate_requirements<'a>(
             }
             _ => continue,
         };
-        errors.invalid(request.reported_as(requests), format!("must be {relation} {name} limit of {limit}"));
+        errors.invalid(
+            request.reported_as(requests),
+            format!("must be {relation} {name} limit of {limit}"),
+        );
     }
     if has_huge_pages && !has_cpu_or_memory {
         errors.forbidden(resources, "HugePages require cpu or memory");
@@ -183,8 +218,16 @@ pub(super) fn validate_pod_resources(errors: &mut Errors, spec: Field<'_, PodSpe
     if spec.os().name().is(OSName::Windows) {
         return errors.forbidden(resources, "may not be set for a windows pod");
     }
-    errors.check_unset(resources.claims(), "claims may not be set for Resources at pod-level");
-    validate_requirements(errors, resources, resources.limits(), validate_pod_resource_name);
+    errors.check_unset(
+        resources.claims(),
+        "claims may not be set for Resources at pod-level",
+    );
+    validate_requirements(
+        errors,
+        resources,
+        resources.limits(),
+        validate_pod_resource_name,
+    );
     for (field, amounts, noun) in [
         (ResourceField::Requests, resources.requests(), "requests"),
         (ResourceField::Limits, resources.limits(), "limits"),
@@ -194,14 +237,21 @@ pub(super) fn validate_pod_resources(errors: &mut Errors, spec: Field<'_, PodSpe
             let is_bounded = field == ResourceField::Requests || is_huge_pages(&name);
             let amount = amounts.entry(&name);
             if is_bounded && amount.opt().is_some_and(|amount| total > amount) {
-                let why = format!("must be greater than or equal to aggregate container {noun} of {total}");
+                let why = format!(
+                    "must be greater than or equal to aggregate container {noun} of {total}"
+                );
                 errors.invalid(amount, why);
             }
         }
     }
     for (index, container) in spec.containers().iter().enumerate() {
         for (name, limit) in container.resources().limits().iter() {
-            if let Some(max) = resources.limits().entry(name).opt().filter(|max| limit.get() > *max) {
+            if let Some(max) = resources
+                .limits()
+                .entry(name)
+                .opt()
+                .filter(|max| limit.get() > *max)
+            {
                 let path = resources.error_path().child("containers").index(index);
                 let why = format!("must be less than or equal to pod limits of {max}");
                 errors.invalid(limit.reported_at(&path.key(name).child("limits")), why);
@@ -225,11 +275,17 @@ pub(super) fn validate_resize_policy(
         if !seen.insert(policy.resource_name().get()) {
             errors.duplicate(policy.resource_name().reported_as(policy));
         }
-        errors.check_required_enum(policy.resource_name().reported_as(policies), &CPU_AND_MEMORY);
+        errors.check_required_enum(
+            policy.resource_name().reported_as(policies),
+            &CPU_AND_MEMORY,
+        );
         let restart = policy.restart_policy().reported_as(policies);
         errors.check_required_known(restart);
         if never_restarts && !restart.is(ResizeRestart::NotRequired) {
-            errors.invalid(restart, "must be 'NotRequired' when pod `restartPolicy` is 'Never'");
+            errors.invalid(
+                restart,
+                "must be 'NotRequired' when pod `restartPolicy` is 'Never'",
+            );
         }
     }
 }
@@ -237,8 +293,8 @@ pub(super) fn validate_resize_policy(
 #[cfg(test)]
 mod tests {
     use super::*;
-use crate::testing::cases::errors_at;
-use serde_json::Value;
+    use crate::testing::cases::errors_at;
+    use serde_json::Value;
 
     fn error_fields(r: Value) -> Vec<String> {
         let e = errors_at("r", &r, validate_container_resources);
@@ -268,7 +324,7 @@ use serde_json::Value;
         let resources = json!({"requests": {"cpu": "1"}, "limits": {"cpu": "1", "x.io/gpu": "1"}});
         let c = json!({"resources": {"requests": {"cpu": "600m"}, "limits": {"cpu": "2"}}});
         let spec = json!({"containers": [c, c], "resources": resources});
-let errors = errors_at("", &spec, validate_pod_resources);
+        let errors = errors_at("", &spec, validate_pod_resources);
         let fields = crate::testing::error_paths(&errors);
         assert_eq!(
             fields,
@@ -284,7 +340,10 @@ let errors = errors_at("", &spec, validate_pod_resources);
     #[test]
     fn resize_policies_name_known_resources() {
         let resize_errors = |all: Value, never_restarts| {
-            errors_at("r", &all, |e, all| validate_resize_policy(e, all, never_restarts)).len()
+            errors_at("r", &all, |e, all| {
+                validate_resize_policy(e, all, never_restarts)
+            })
+            .len()
         };
         let cpu = |policy: &str| json!({"resourceName": "cpu", "restartPolicy": policy});
         assert_eq!(resize_errors(json!([cpu("NotRequired")]), true), 0);

@@ -1,8 +1,7 @@
 //! Validation of a container's own `restartPolicy` and its `restartPolicyRules`.
 
 use kontiki_model::core_v1::{
-    Container, ContainerRestartRuleAction,
-    ContainerRestartRuleOnExitCodesOperator as Operator,
+    Container, ContainerRestartRuleAction, ContainerRestartRuleOnExitCodesOperator as Operator,
 };
 use kontiki_model::{Enum, Field, Report};
 
@@ -17,9 +16,12 @@ pub(super) fn validate(errors: &mut Errors, container: Field<'_, Container>) {
     let policy = container.restart_policy();
     errors.check_known_if_set(policy);
     if !policy.is_set() && !rules.is_empty() {
-        errors.required(policy, "must specify restartPolicy when restart rules are used");
+        errors.required(
+            policy,
+            "must specify restartPolicy when restart rules are used",
+        );
     }
-errors.check_items(rules, RULES_MAX);
+    errors.check_items(rules, RULES_MAX);
     for rule in rules.iter() {
         errors.check_one_of(rule.action(), ContainerRestartRuleAction::ALL);
         let codes = rule.exit_codes();
@@ -28,7 +30,7 @@ errors.check_items(rules, RULES_MAX);
             continue;
         }
         errors.check_one_of(codes.operator(), Operator::ALL);
-errors.check_items(codes.values(), EXIT_CODES_MAX);
+        errors.check_items(codes.values(), EXIT_CODES_MAX);
     }
 }
 
@@ -37,9 +39,9 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-use crate::testing::cases::errors_at;
-use serde_json::Value;
+    use crate::testing::cases::errors_at;
     use crate::testing::error_paths;
+    use serde_json::Value;
 
     fn error_fields(container: &Value) -> Vec<String> {
         error_paths(&errors_at("c", container, validate))

@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use kontiki_api::field::Error;
 use kontiki_api::names::{label_value_errors, qualified_name_errors};
 use kontiki_model::core_v1::{
-    PodSchedulingGate, TaintEffect, Toleration,
-    TolerationOperator as Operator, TopologySpreadConstraint, UnsatisfiableConstraintAction as Action,
+    PodSchedulingGate, TaintEffect, Toleration, TolerationOperator as Operator,
+    TopologySpreadConstraint, UnsatisfiableConstraintAction as Action,
 };
 use kontiki_model::{Enum, Field, List, Report};
 
@@ -20,7 +20,12 @@ const NOT_POSITIVE_MESSAGE: &str = "must be greater than zero";
 
 /// The fields of a toleration other than `tolerationSeconds`.
 pub(crate) fn toleration_identity(toleration: Field<'_, Toleration>) -> [&str; 4] {
-    [toleration.key().get(), toleration.operator().get(), toleration.value().get(), toleration.effect().get()]
+    [
+        toleration.key().get(),
+        toleration.operator().get(),
+        toleration.value().get(),
+        toleration.effect().get(),
+    ]
 }
 
 pub(crate) fn validate_tolerations(errors: &mut Errors, tolerations: Field<'_, List<Toleration>>) {
@@ -34,7 +39,10 @@ pub(crate) fn validate_tolerations(errors: &mut Errors, tolerations: Field<'_, L
             errors.invalid(operator, why);
         }
         if toleration.toleration_seconds().is_set() && !effect.is(TaintEffect::NoExecute) {
-            errors.invalid(effect, "effect must be 'NoExecute' when `tolerationSeconds` is set");
+            errors.invalid(
+                effect,
+                "effect must be 'NoExecute' when `tolerationSeconds` is set",
+            );
         }
         let value = toleration.value().reported_as(operator);
         if operator.is_empty() || operator.is(Operator::Equal) {
@@ -42,7 +50,11 @@ pub(crate) fn validate_tolerations(errors: &mut Errors, tolerations: Field<'_, L
             if !messages.is_empty() {
                 errors.invalid(value, messages.join(";"));
             }
-        } else if errors.check_one_of(operator, &[Operator::Equal, Operator::Exists]).is_some() && !value.is_empty() {
+        } else if errors
+            .check_one_of(operator, &[Operator::Equal, Operator::Exists])
+            .is_some()
+            && !value.is_empty()
+        {
             errors.invalid(value, "value must be empty when `operator` is 'Exists'");
         }
         if !effect.is_empty() {
@@ -55,7 +67,9 @@ pub(super) fn validate_topology_spread_constraints<'a>(
     errors: &mut Errors,
     constraints: Field<'a, List<TopologySpreadConstraint>>,
 ) {
-    let identity = |c: Field<'a, TopologySpreadConstraint>| (c.topology_key().get(), c.when_unsatisfiable().get());
+    let identity = |c: Field<'a, TopologySpreadConstraint>| {
+        (c.topology_key().get(), c.when_unsatisfiable().get())
+    };
     // Upstream reports each constraint that a later one repeats.
     let last_indexes: HashMap<_, usize> = constraints.iter().map(identity).zip(0..).collect();
     for (index, constraint) in constraints.iter().enumerate() {
@@ -68,7 +82,9 @@ pub(super) fn validate_topology_spread_constraints<'a>(
         }
         errors.check_one_of(constraint.when_unsatisfiable(), Action::ALL);
         if last_indexes.get(&(key, action)) != Some(&index) {
-            let path = constraint.error_path().child("{topologyKey, whenUnsatisfiable}");
+            let path = constraint
+                .error_path()
+                .child("{topologyKey, whenUnsatisfiable}");
             errors.push(Error::duplicate(&path, format!("{{{key}, {action}}}")));
         }
         if let Some(domains) = constraint.min_domains().present() {
@@ -80,7 +96,10 @@ pub(super) fn validate_topology_spread_constraints<'a>(
                 errors.invalid(domains, format!("{why}, not {action}"));
             }
         }
-        for policy in [constraint.node_affinity_policy(), constraint.node_taints_policy()] {
+        for policy in [
+            constraint.node_affinity_policy(),
+            constraint.node_taints_policy(),
+        ] {
             errors.check_known_if_set(policy);
         }
         validate_label_keys(errors, constraint.cast());
@@ -88,7 +107,10 @@ pub(super) fn validate_topology_spread_constraints<'a>(
     }
 }
 
-pub(super) fn validate_scheduling_gates(errors: &mut Errors, gates: Field<'_, List<PodSchedulingGate>>) {
+pub(super) fn validate_scheduling_gates(
+    errors: &mut Errors,
+    gates: Field<'_, List<PodSchedulingGate>>,
+) {
     let mut names = Seen::new();
     for name in gates.iter().map(|gate| gate.name().reported_as(gate)) {
         errors.check_text(name, qualified_name_errors);
@@ -103,7 +125,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-use crate::testing::cases::errors_at;
+    use crate::testing::cases::errors_at;
     use crate::testing::error_paths;
 
     #[test]
@@ -125,7 +147,11 @@ use crate::testing::cases::errors_at;
     #[test]
     fn topology_keys_are_unique() {
         let c = json!({"maxSkew": 1, "topologyKey": "z", "whenUnsatisfiable": "DoNotSchedule"});
-        let e = errors_at("s", &json!([c, c, {"maxSkew": 0}]), validate_topology_spread_constraints);
+        let e = errors_at(
+            "s",
+            &json!([c, c, {"maxSkew": 0}]),
+            validate_topology_spread_constraints,
+        );
         assert_eq!(
             error_paths(&e),
             [

@@ -1,9 +1,8 @@
 //! Validation of the security contexts of pods and containers.
 
 use kontiki_model::core_v1::{
-    AppArmorProfile, AppArmorProfileType as AppArmor,
-    PodSELinuxChangePolicy, PodSecurityContext, PodSpec, ProcMountType, SeccompProfile,
-    SeccompProfileType as Seccomp, SecurityContext, Sysctl,
+    AppArmorProfile, AppArmorProfileType as AppArmor, PodSELinuxChangePolicy, PodSecurityContext,
+    PodSpec, ProcMountType, SeccompProfile, SeccompProfileType as Seccomp, SecurityContext, Sysctl,
 };
 use kontiki_model::{Field, Json, List, Report};
 use serde_json::Value;
@@ -28,7 +27,11 @@ pub(super) fn validate_pod_security_context(
     context: Field<'_, PodSecurityContext>,
     spec: Field<'_, PodSpec>,
 ) {
-    let ids = [context.fs_group(), context.run_as_user(), context.run_as_group()];
+    let ids = [
+        context.fs_group(),
+        context.run_as_user(),
+        context.run_as_group(),
+    ];
     for id in ids.into_iter().chain(context.supplemental_groups().iter()) {
         validate_id(errors, id);
     }
@@ -43,15 +46,23 @@ pub(super) fn validate_pod_security_context(
     validate_app_armor_profile(errors, context.app_armor_profile());
     errors.check_known_if_set(context.supplemental_groups_policy());
     // `MountOption` needs the feature gate `SELinuxMount`, which is off.
-    errors.check_enum_if_set(context.se_linux_change_policy(), &[PodSELinuxChangePolicy::Recursive]);
+    errors.check_enum_if_set(
+        context.se_linux_change_policy(),
+        &[PodSELinuxChangePolicy::Recursive],
+    );
 }
 
-fn validate_sysctls(errors: &mut Errors, sysctls: Field<'_, List<Sysctl>>, spec: Field<'_, PodSpec>) {
+fn validate_sysctls(
+    errors: &mut Errors,
+    sysctls: Field<'_, List<Sysctl>>,
+    spec: Field<'_, PodSpec>,
+) {
     let is_alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let is_segment = |s: &str| {
         s.starts_with(is_alphanumeric)
             && s.ends_with(is_alphanumeric)
-            && s.chars().all(|c| is_alphanumeric(c) || c == '-' || c == '_')
+            && s.chars()
+                .all(|c| is_alphanumeric(c) || c == '-' || c == '_')
     };
     let mut seen = Seen::new();
     for field in sysctls.iter().map(|sysctl| sysctl.name()) {
@@ -61,7 +72,9 @@ fn validate_sysctls(errors: &mut Errors, sysctls: Field<'_, List<Sysctl>>, spec:
         } else if name.len() > SYSCTL_BYTES_MAX || !name.split(['.', '/']).all(is_segment) {
             let segment = "[a-z0-9]([-_a-z0-9]*[a-z0-9])?";
             let pattern = format!("^({segment}[\\./])*{segment}$");
-            let why = format!("must have at most {SYSCTL_BYTES_MAX} characters and match regex {pattern}");
+            let why = format!(
+                "must have at most {SYSCTL_BYTES_MAX} characters and match regex {pattern}"
+            );
             errors.invalid(field, why);
         } else if !seen.insert(name) {
             errors.duplicate(field);
@@ -84,7 +97,10 @@ fn is_ipc_sysctl(group: &str, name: &str) -> bool {
         "fs" => name.starts_with("mqueue.") || name.starts_with("mqueue/"),
         "kernel" => {
             matches!(name, "sem" | "msg" | "msgmax" | "msgmnb" | "msgmni")
-                || matches!(name, "shm" | "shmall" | "shmmax" | "shmmni" | "shm_rmid_forced")
+                || matches!(
+                    name,
+                    "shm" | "shmall" | "shmmax" | "shmmni" | "shm_rmid_forced"
+                )
         }
         _ => false,
     }
@@ -94,7 +110,14 @@ fn validate_seccomp_profile(errors: &mut Errors, profile: Field<'_, SeccompProfi
     let kind = profile.type_();
     let file = profile.localhost_profile();
     if !kind.is_empty() {
-        errors.check_one_of(kind, &[Seccomp::Localhost, Seccomp::RuntimeDefault, Seccomp::Unconfined]);
+        errors.check_one_of(
+            kind,
+            &[
+                Seccomp::Localhost,
+                Seccomp::RuntimeDefault,
+                Seccomp::Unconfined,
+            ],
+        );
     } else if profile.is_set() {
         errors.required(kind, "type is required when seccompProfile is set");
     }
@@ -116,7 +139,14 @@ pub(super) fn validate_app_armor_profile(errors: &mut Errors, profile: Field<'_,
         }
         return;
     }
-    match errors.check_one_of(kind, &[AppArmor::Localhost, AppArmor::RuntimeDefault, AppArmor::Unconfined]) {
+    match errors.check_one_of(
+        kind,
+        &[
+            AppArmor::Localhost,
+            AppArmor::RuntimeDefault,
+            AppArmor::Unconfined,
+        ],
+    ) {
         Some(AppArmor::Localhost) => {
             if name.is_empty() {
                 errors.required(name, "must be set when AppArmor type is Localhost");
@@ -127,7 +157,9 @@ pub(super) fn validate_app_armor_profile(errors: &mut Errors, profile: Field<'_,
                 errors.too_long(name, APP_ARMOR_PROFILE_BYTES_MAX);
             }
         }
-        Some(_) if name.is_set() => errors.invalid(name, "can only be set when AppArmor type is Localhost"),
+        Some(_) if name.is_set() => {
+            errors.invalid(name, "can only be set when AppArmor type is Localhost")
+        }
         _ => {}
     }
 }
@@ -141,7 +173,10 @@ pub(super) fn validate_security_context(
     validate_id(errors, context.run_as_group());
     errors.check_known_if_set(context.proc_mount());
     if context.proc_mount().is(ProcMountType::Unmasked) && host_users != Some(false) {
-        errors.invalid(context.proc_mount(), "`hostUsers` must be false to use `Unmasked`");
+        errors.invalid(
+            context.proc_mount(),
+            "`hostUsers` must be false to use `Unmasked`",
+        );
     }
     validate_seccomp_profile(errors, context.seccomp_profile());
     if context.allow_privilege_escalation().opt() == Some(false) {
@@ -153,7 +188,11 @@ pub(super) fn validate_security_context(
         ] {
             if is_set {
                 let why = format!("cannot set `allowPrivilegeEscalation` to false and {setting}");
-                errors.push(invalid_with_go_value(&context.error_path(), go_struct_text(context), why));
+                errors.push(invalid_with_go_value(
+                    &context.error_path(),
+                    go_struct_text(context),
+                    why,
+                ));
             }
         }
     }
@@ -165,7 +204,11 @@ pub(super) fn validate_security_context(
 fn go_struct_text(context: Field<'_, SecurityContext>) -> String {
     let text = |field: Field<'_, Json>| field.json().unwrap_or(&Value::Null).to_string();
     let capabilities = context.capabilities().present().map_or("null".into(), |c| {
-        format!("{{\"Add\":{},\"Drop\":{}}}", text(c.add().cast()), text(c.drop().cast()))
+        format!(
+            "{{\"Add\":{},\"Drop\":{}}}",
+            text(c.add().cast()),
+            text(c.drop().cast())
+        )
     });
     let fields = [
         ("Privileged", context.privileged().cast()),
@@ -174,8 +217,14 @@ fn go_struct_text(context: Field<'_, SecurityContext>) -> String {
         ("RunAsUser", context.run_as_user().cast()),
         ("RunAsGroup", context.run_as_group().cast()),
         ("RunAsNonRoot", context.run_as_non_root().cast()),
-        ("ReadOnlyRootFilesystem", context.read_only_root_filesystem().cast()),
-        ("AllowPrivilegeEscalation", context.allow_privilege_escalation().cast()),
+        (
+            "ReadOnlyRootFilesystem",
+            context.read_only_root_filesystem().cast(),
+        ),
+        (
+            "AllowPrivilegeEscalation",
+            context.allow_privilege_escalation().cast(),
+        ),
         ("ProcMount", context.proc_mount().cast()),
         ("SeccompProfile", context.seccomp_profile().cast()),
         ("AppArmorProfile", context.app_armor_profile().cast()),
@@ -189,13 +238,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-use crate::testing::cases::errors_at;
+    use crate::testing::cases::errors_at;
     use crate::testing::error_paths;
 
     #[test]
     fn privileged_containers_allow_privilege_escalation() {
-        let errors_of = |context: Value| errors_at("sc", &context, |e, c| validate_security_context(e, c, None));
-let e = errors_of(json!({"privileged": true, "allowPrivilegeEscalation": false}));
+        let errors_of = |context: Value| {
+            errors_at("sc", &context, |e, c| validate_security_context(e, c, None))
+        };
+        let e = errors_of(json!({"privileged": true, "allowPrivilegeEscalation": false}));
         assert_eq!(error_paths(&e), ["sc"]);
         assert!(
             e[0].value
@@ -209,7 +260,9 @@ let e = errors_of(json!({"privileged": true, "allowPrivilegeEscalation": false})
     fn ids_and_profiles_are_validated() {
         let context = json!({"runAsUser": -1, "supplementalGroups": [1, -2], "seccompProfile": {"type": "Localhost"},
             "sysctls": [{"name": "net.core.somaxconn"}, {"name": "A"}]});
-        let e = errors_at("sc", &context, |e, c| validate_pod_security_context(e, c, Field::unset()));
+        let e = errors_at("sc", &context, |e, c| {
+            validate_pod_security_context(e, c, Field::unset())
+        });
         assert_eq!(
             error_paths(&e),
             [
@@ -233,7 +286,9 @@ let e = errors_of(json!({"privileged": true, "allowPrivilegeEscalation": false})
     #[test]
     fn a_sysctl_can_be_set_only_once() {
         let context = json!({"sysctls": [{"name": "kernel.msgmax"}, {"name": "kernel.sem"}, {"name": "kernel.msgmax"}]});
-        let errors = errors_at("sc", &context, |e, c| validate_pod_security_context(e, c, Field::unset()));
+        let errors = errors_at("sc", &context, |e, c| {
+            validate_pod_security_context(e, c, Field::unset())
+        });
         assert_eq!(error_paths(&errors), ["sc.sysctls[2].name"]);
     }
 }

@@ -6,7 +6,9 @@ use kontiki_api::names::{
     dns1123_label_errors, dns1123_subdomain_errors, dns1123_subdomain_with_underscores,
     qualified_name_errors,
 };
-use kontiki_model::core_v1::{DNSPolicy, Pod, PodSpec, PodTemplateSpec, PreemptionPolicy, RestartPolicy};
+use kontiki_model::core_v1::{
+    DNSPolicy, Pod, PodSpec, PodTemplateSpec, PreemptionPolicy, RestartPolicy,
+};
 use kontiki_model::meta_v1::ObjectMeta;
 use kontiki_model::{Enum, Field, Report};
 
@@ -45,7 +47,11 @@ pub(crate) fn validate_pod(errors: &mut Errors, pod: Field<'_, Pod>) {
     annotations::validate_annotations(errors, pod.metadata().annotations(), spec);
     validate_pod_spec(errors, spec, Some(pod.metadata()));
     if spec.service_account_name().is_empty() {
-        for source in spec.volumes().iter().flat_map(|v| v.projected().sources().iter()) {
+        for source in spec
+            .volumes()
+            .iter()
+            .flat_map(|v| v.projected().sources().iter())
+        {
             let why = "must not be specified when serviceAccountName is not set";
             errors.check_unset(source.service_account_token(), why);
         }
@@ -59,7 +65,11 @@ pub(crate) fn validate_pod(errors: &mut Errors, pod: Field<'_, Pod>) {
 }
 
 /// `pod` is the metadata of a pod, and `None` for a template.
-fn validate_pod_spec(errors: &mut Errors, spec: Field<'_, PodSpec>, pod: Option<Field<'_, ObjectMeta>>) {
+fn validate_pod_spec(
+    errors: &mut Errors,
+    spec: Field<'_, PodSpec>,
+    pod: Option<Field<'_, ObjectMeta>>,
+) {
     let volumes = volumes::validate_volumes(errors, spec.volumes(), pod);
     containers::validate_containers(errors, spec, &volumes);
     resources::validate_pod_resources(errors, spec);
@@ -162,18 +172,27 @@ fn validate_dns(errors: &mut Errors, spec: Field<'_, PodSpec>) {
         return errors.required(servers, why);
     }
     if servers.len() > NAMESERVERS_MAX {
-        errors.invalid(servers, format!("must not have more than {NAMESERVERS_MAX} nameservers"));
+        errors.invalid(
+            servers,
+            format!("must not have more than {NAMESERVERS_MAX} nameservers"),
+        );
     }
     for server in servers.iter() {
         validate_ip(errors, server);
     }
     let searches = config.searches();
     if searches.len() > SEARCHES_MAX {
-        errors.invalid(searches, format!("must not have more than {SEARCHES_MAX} search paths"));
+        errors.invalid(
+            searches,
+            format!("must not have more than {SEARCHES_MAX} search paths"),
+        );
     }
     if searches.texts().map(|s| s.len() + 1).sum::<usize>() > SEARCH_BYTES_MAX + 1 {
         let why = "characters (including spaces) in the search list";
-        errors.invalid(searches, format!("must not have more than {SEARCH_BYTES_MAX} {why}"));
+        errors.invalid(
+            searches,
+            format!("must not have more than {SEARCH_BYTES_MAX} {why}"),
+        );
     }
     for search in searches.iter().filter(|search| search.get() != ".") {
         let domain = search.get().strip_suffix('.').unwrap_or(search.get());
@@ -191,16 +210,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-use crate::testing::cases::errors_at;
-use serde_json::Value;
-use crate::pod_spec::defaults::default_pod_spec;
-use crate::validation::workload::validate_runs_forever;
+    use crate::pod_spec::defaults::default_pod_spec;
+    use crate::testing::cases::errors_at;
     use crate::testing::error_paths;
+    use crate::validation::workload::validate_runs_forever;
+    use serde_json::Value;
 
     fn error_fields(mut spec: Value) -> Vec<String> {
         spec["containers"] = json!([{"name": "c", "image": "i"}]);
         default_pod_spec(PodSpec::of_mut(&mut spec));
-error_paths(&errors_at("spec", &spec, |e, spec| validate_pod_spec(e, spec, None)))
+        error_paths(&errors_at("spec", &spec, |e, spec| {
+            validate_pod_spec(e, spec, None)
+        }))
     }
 
     #[test]
@@ -272,7 +293,10 @@ error_paths(&errors_at("spec", &spec, |e, spec| validate_pod_spec(e, spec, None)
     fn the_workload_limits_the_restart_policy() {
         let mut t = json!({"spec": {"containers": [{"name": "c", "image": "i"}], "restartPolicy": "Never"}});
         default_pod_spec(PodSpec::of_mut(&mut t["spec"]));
-let e = errors_at("t", &t, |e, t| { validate_pod_template(e, t); validate_runs_forever(e, t, "ReplicaSet"); });
+        let e = errors_at("t", &t, |e, t| {
+            validate_pod_template(e, t);
+            validate_runs_forever(e, t, "ReplicaSet");
+        });
         assert_eq!(error_paths(&e), ["t.spec.restartPolicy"]);
     }
 }

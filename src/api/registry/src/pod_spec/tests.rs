@@ -182,7 +182,12 @@ fn pod_level_fields() {
     assert_create_errors(&Pod, &pod(), "/spec", cases);
     let blank_image = r#"{"containers": [{"name": "c", "image": " "}]} => ;
     "#;
-    assert_create_errors(&PodTemplate, &json!({"template": pod()}), "/template/spec", blank_image);
+    assert_create_errors(
+        &PodTemplate,
+        &json!({"template": pod()}),
+        "/template/spec",
+        blank_image,
+    );
 }
 
 #[test]
@@ -208,7 +213,12 @@ fn affinity_terms() {
         {"matchLabelKeys": ["b"], "mismatchLabelKeys": ["b"]} => ~.matchLabelKeys[0] Invalid;
         {"matchLabelKeys": ["a"], "labelSelector": {"matchLabels": {"a": "1"}}} => ~[0] Invalid;
     "#;
-    assert_create_errors(&Pod, &pod, &format!("/spec/affinity/podAffinity/{REQUIRED}/0"), cases);
+    assert_create_errors(
+        &Pod,
+        &pod,
+        &format!("/spec/affinity/podAffinity/{REQUIRED}/0"),
+        cases,
+    );
 }
 
 #[test]
@@ -237,8 +247,14 @@ fn a_new_pod_is_prepared() {
             "containers": [{"name": "c", "lifecycle": {"stopSignal": "SIGINT"}}],
             "volumes": [{"projected": {"sources": [{"podCertificate": {}}]}}]}}));
     let spec = &pod["spec"];
-    assert_eq!(pod["metadata"]["annotations"].as_object().map(|a| a.len()), Some(1));
-    assert_eq!(spec["containers"][0]["securityContext"]["appArmorProfile"]["type"], "Unconfined");
+    assert_eq!(
+        pod["metadata"]["annotations"].as_object().map(|a| a.len()),
+        Some(1)
+    );
+    assert_eq!(
+        spec["containers"][0]["securityContext"]["appArmorProfile"]["type"],
+        "Unconfined"
+    );
     assert_eq!(spec["overhead"]["cpu"], "2m");
     assert_eq!(spec["volumes"][0]["projected"]["sources"], json!([{}]));
     assert!(spec["schedulingGroup"].is_null() && spec["containers"][0]["lifecycle"].is_null());
@@ -246,14 +262,18 @@ fn a_new_pod_is_prepared() {
 
 #[test]
 fn overlapping_files_and_malformed_preferences_have_warnings() {
-    let items = json!([{"key": "k", "path": "a"}, {"key": "k", "path": "a/b"}, {"key": "k", "path": "ab"}]);
+    let items =
+        json!([{"key": "k", "path": "a"}, {"key": "k", "path": "a/b"}, {"key": "k", "path": "ab"}]);
     let term = json!({"preference": {"matchExpressions": [{"values": ["-"]}]}});
     let pod = created(json!({"spec": {
         "affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [term]}},
         "volumes": [{"name": "v", "secret": {"secretName": "s", "items": items}}]}}));
     let warnings = Pod.warnings(&pod, None);
     assert!(warnings[0].contains("values[0]: - is invalid"));
-    assert_eq!(warnings[1..], [r#"volume "v" (Secret "s"): overlapping paths: "a/b" with "a""#]);
+    assert_eq!(
+        warnings[1..],
+        [r#"volume "v" (Secret "s"): overlapping paths: "a/b" with "a""#]
+    );
 }
 
 #[test]
@@ -272,7 +292,9 @@ fn ephemeral_containers() {
     "#;
     let mut cx = empty_cluster_context();
     cx.subresource = "ephemeralcontainers";
-    assert_errors(&new, "/spec/ephemeralContainers/0", cases, |new| Pod.validate_update(&cx, &new, &old));
+    assert_errors(&new, "/spec/ephemeralContainers/0", cases, |new| {
+        Pod.validate_update(&cx, &new, &old)
+    });
 }
 
 #[test]

@@ -30,7 +30,10 @@ pub(super) fn validate_volumes<'a>(
     volumes: Field<'a, List<Volume>>,
     pod: Option<Field<'_, ObjectMeta>>,
 ) -> VolumeNames<'a> {
-    let mut names = VolumeNames { valid: Seen::new(), claims: Seen::new() };
+    let mut names = VolumeNames {
+        valid: Seen::new(),
+        claims: Seen::new(),
+    };
     let pod_name = pod.map_or("", |pod| pod.name().get());
     let mut created_claims = HashSet::new();
     for volume in volumes.iter() {
@@ -55,7 +58,10 @@ pub(super) fn validate_volumes<'a>(
             }
         }
     }
-    for claim in volumes.iter().map(|v| v.persistent_volume_claim().claim_name()) {
+    for claim in volumes
+        .iter()
+        .map(|v| v.persistent_volume_claim().claim_name())
+    {
         if created_claims.contains(claim.get()) {
             let why = "must not reference a PVC that gets created for an ephemeral volume";
             errors.invalid(claim, why);
@@ -78,7 +84,9 @@ fn validate_source(errors: &mut Errors, volume: Field<'_, Volume>, is_pod: bool)
         errors.check_not_empty(source.repository());
         validate_local_descending_path(errors, source.directory());
     });
-    sources.check(volume.gce_persistent_disk(), |errors, _| storage::validate_gce_disk(errors, volume.cast()));
+    sources.check(volume.gce_persistent_disk(), |errors, _| {
+        storage::validate_gce_disk(errors, volume.cast())
+    });
     sources.check(volume.aws_elastic_block_store(), storage::validate_aws_disk);
     sources.check(volume.secret(), |errors, source| {
         errors.check_not_empty(source.secret_name());
@@ -93,9 +101,17 @@ fn validate_source(errors: &mut Errors, volume: Field<'_, Volume>, is_pod: bool)
     });
     sources.check(volume.rbd(), storage::validate_rbd);
     sources.check(volume.cinder(), storage::validate_cinder);
-    sources.check_misnamed(volume.cephfs(), (volume, "cephFS"), storage::validate_cephfs);
+    sources.check_misnamed(
+        volume.cephfs(),
+        (volume, "cephFS"),
+        storage::validate_cephfs,
+    );
     sources.check(volume.quobyte(), storage::validate_quobyte);
-    sources.check_misnamed(volume.downward_api(), (volume, "downwarAPI"), files::validate_downward_api);
+    sources.check_misnamed(
+        volume.downward_api(),
+        (volume, "downwarAPI"),
+        files::validate_downward_api,
+    );
     sources.check(volume.fc(), storage::validate_fibre_channel);
     sources.check(volume.flex_volume(), storage::validate_flex_volume);
     sources.check(volume.config_map(), |errors, source| {
@@ -108,7 +124,9 @@ fn validate_source(errors: &mut Errors, volume: Field<'_, Volume>, is_pod: bool)
     sources.check(volume.projected(), files::validate_projected);
     sources.check(volume.scale_io(), storage::validate_scale_io);
     sources.check(volume.csi(), validate_csi);
-    sources.check(volume.ephemeral(), |errors, source| validate_claim_template(errors, source.volume_claim_template()));
+    sources.check(volume.ephemeral(), |errors, source| {
+        validate_claim_template(errors, source.volume_claim_template())
+    });
     sources.check(volume.image(), |errors, source| {
         if is_pod {
             errors.check_not_empty(source.reference());
@@ -128,7 +146,10 @@ fn validate_csi(errors: &mut Errors, source: Field<'_, CSIVolumeSource>) {
 }
 
 /// Validates the claim of an ephemeral volume, whose metadata can have only labels and annotations.
-fn validate_claim_template(errors: &mut Errors, template: Field<'_, PersistentVolumeClaimTemplate>) {
+fn validate_claim_template(
+    errors: &mut Errors,
+    template: Field<'_, PersistentVolumeClaimTemplate>,
+) {
     if !template.is_set() {
         return errors.required(template, "");
     }
@@ -136,10 +157,13 @@ fn validate_claim_template(errors: &mut Errors, template: Field<'_, PersistentVo
     validate_template_metadata(errors, metadata);
     for (key, field) in metadata.cast::<Map<Json>>().iter() {
         // Go clients send zero values, such as `creationTimestamp: null`.
-        let is_zero = field.equals(Field::unset()) || (key == "generation" && metadata.generation().get() == 0);
+        let is_zero = field.equals(Field::unset())
+            || (key == "generation" && metadata.generation().get() == 0);
         if !is_zero && !matches!(key, "labels" | "annotations") {
             // Upstream derives the name from that of the Go field.
-            let path = metadata.error_path().child(if key == "uid" { "uID" } else { key });
+            let path = metadata
+                .error_path()
+                .child(if key == "uid" { "uID" } else { key });
             errors.forbidden(field.reported_at(&path), "cannot be set");
         }
     }
@@ -151,18 +175,23 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-use crate::testing::cases::errors_at;
-use serde_json::Value;
+    use crate::testing::cases::errors_at;
     use crate::testing::error_paths;
+    use serde_json::Value;
 
     fn error_fields(volumes: Value) -> Vec<String> {
-        error_paths(&errors_at("v", &volumes, |e, v| { validate_volumes(e, v, None); }))
+        error_paths(&errors_at("v", &volumes, |e, v| {
+            validate_volumes(e, v, None);
+        }))
     }
 
     #[test]
     fn invalid_volumes_cannot_be_mounted() {
         let volumes = json!([{"name": "a", "emptyDir": {}}, {"name": "b", "emptyDir": {}, "hostPath": {"path": "/"}}]);
-        let e = errors_at("v", &volumes, |e, volumes| { let names = validate_volumes(e, volumes, None); assert!(names.valid.contains("a") && !names.valid.contains("b")); });
+        let e = errors_at("v", &volumes, |e, volumes| {
+            let names = validate_volumes(e, volumes, None);
+            assert!(names.valid.contains("a") && !names.valid.contains("b"));
+        });
         assert_eq!(error_paths(&e), ["v[1].hostPath"]);
     }
 

@@ -7,7 +7,9 @@ use kontiki_api::names::{dns1123_label_errors, label_value_errors};
 use kontiki_api::well_known::{
     APP_ARMOR_ANNOTATION_PREFIX, CONTAINER_SECCOMP_ANNOTATION_PREFIX, POD_SECCOMP_ANNOTATION,
 };
-use kontiki_model::core_v1::{EnvVar, OSName, Pod, PodSpec, PodTemplateSpec, ResourceName, VolumeSource};
+use kontiki_model::core_v1::{
+    EnvVar, OSName, Pod, PodSpec, PodTemplateSpec, ResourceName, VolumeSource,
+};
 use kontiki_model::meta_v1::ObjectMeta;
 use kontiki_model::{Enum, Field, Json, List, Map, Quantity};
 use serde_json::Value;
@@ -53,7 +55,11 @@ pub(crate) fn is_same_generation(new: &Value, old: Option<&Value>) -> bool {
 }
 
 /// The warnings for the pod template of the workload `new`.
-pub(crate) fn template_warnings(template: Field<'_, PodTemplateSpec>, new: &Value, old: Option<&Value>) -> Vec<String> {
+pub(crate) fn template_warnings(
+    template: Field<'_, PodTemplateSpec>,
+    new: &Value,
+    old: Option<&Value>,
+) -> Vec<String> {
     let mut out = Vec::new();
     if !is_same_generation(new, old) {
         add_warnings(&mut out, template, false);
@@ -69,7 +75,10 @@ pub(crate) fn template_and_name_warnings(
     old: Option<&Value>,
 ) -> Vec<String> {
     let mut out = match old {
-        None => name_warnings(PodTemplateSpec::of(new).metadata(), "Pod names and hostnames"),
+        None => name_warnings(
+            PodTemplateSpec::of(new).metadata(),
+            "Pod names and hostnames",
+        ),
         Some(_) => Vec::new(),
     };
     out.extend(template_warnings(template, new, old));
@@ -81,7 +90,10 @@ fn name_warnings(metadata: Field<'_, ObjectMeta>, used_in: &str) -> Vec<String> 
     let errors = dns1123_label_errors(metadata.name().get()).join(" ");
     if !errors.is_empty() {
         let advice = "which can result in surprising behavior; a DNS label is recommended";
-        out.warn(metadata.name(), format!("this is used in {used_in}, {advice}: [{errors}]"));
+        out.warn(
+            metadata.name(),
+            format!("this is used in {used_in}, {advice}: [{errors}]"),
+        );
     }
     out
 }
@@ -103,7 +115,11 @@ fn add_warnings(out: &mut Vec<String>, template: Field<'_, PodTemplateSpec>, is_
         add_claim_warnings(out, volume.ephemeral().volume_claim_template().spec());
         overlaps::add_warnings(out, volume);
     }
-    add_duplicate_warnings(out, "ip", spec.host_aliases().iter().map(|alias| alias.ip()));
+    add_duplicate_warnings(
+        out,
+        "ip",
+        spec.host_aliases().iter().map(|alias| alias.ip()),
+    );
     let secrets = spec.image_pull_secrets().iter().map(|secret| secret.name());
     add_duplicate_warnings(out, "name", secrets.clone());
     for name in secrets.filter(|name| name.is_empty()) {
@@ -121,14 +137,25 @@ fn add_warnings(out: &mut Vec<String>, template: Field<'_, PodTemplateSpec>, is_
         out.warn(spec.termination_grace_period_seconds(), why);
     }
     let aliases = spec.host_aliases().iter().map(|alias| alias.ip());
-    out.extend(spec.dns_config().nameservers().iter().chain(aliases).filter_map(ip_warning));
+    out.extend(
+        spec.dns_config()
+            .nameservers()
+            .iter()
+            .chain(aliases)
+            .filter_map(ip_warning),
+    );
 }
 
 /// Adds warnings for the sources of pods and PersistentVolumes that no kubelet mounts any more.
 pub(crate) fn add_removed_source_warnings(out: &mut Vec<String>, volume: Field<'_, VolumeSource>) {
     for (is_set, name, deprecated, removed) in [
         (volume.cephfs().is_set(), "cephfs", 28, 31),
-        (volume.photon_persistent_disk().is_set(), "photonPersistentDisk", 11, 16),
+        (
+            volume.photon_persistent_disk().is_set(),
+            "photonPersistentDisk",
+            11,
+            16,
+        ),
         (volume.scale_io().is_set(), "scaleIO", 16, 22),
         (volume.storageos().is_set(), "storageOS", 22, 25),
         (volume.glusterfs().is_set(), "glusterfs", 25, 26),
@@ -148,11 +175,18 @@ fn add_scheduling_warnings(out: &mut Vec<String>, spec: Field<'_, PodSpec>) {
         }
     }
     let node = spec.affinity().node_affinity();
-    let required = node.required_during_scheduling_ignored_during_execution().node_selector_terms();
-    for expression in required.iter().flat_map(|term| term.match_expressions().iter()) {
+    let required = node
+        .required_during_scheduling_ignored_during_execution()
+        .node_selector_terms();
+    for expression in required
+        .iter()
+        .flat_map(|term| term.match_expressions().iter())
+    {
         add_node_label_warning(out, expression.key());
     }
-    let preferred = node.preferred_during_scheduling_ignored_during_execution().iter();
+    let preferred = node
+        .preferred_during_scheduling_ignored_during_execution()
+        .iter();
     for expression in preferred.flat_map(|term| term.preference().match_expressions().iter()) {
         add_node_label_warning(out, expression.key());
         for value in expression.values().iter() {
@@ -162,8 +196,12 @@ fn add_scheduling_warnings(out: &mut Vec<String>, spec: Field<'_, PodSpec>) {
         }
     }
     for pod in pod_affinities(spec.affinity()) {
-        let required = pod.required_during_scheduling_ignored_during_execution().iter();
-        let preferred = pod.preferred_during_scheduling_ignored_during_execution().iter();
+        let required = pod
+            .required_during_scheduling_ignored_during_execution()
+            .iter();
+        let preferred = pod
+            .preferred_during_scheduling_ignored_during_execution()
+            .iter();
         for term in required.chain(preferred.map(|term| term.pod_affinity_term())) {
             if !term.label_selector().is_set() {
                 out.warn(term.label_selector(), NO_SELECTOR);
@@ -178,7 +216,11 @@ fn add_scheduling_warnings(out: &mut Vec<String>, spec: Field<'_, PodSpec>) {
     }
 }
 
-fn add_annotation_warnings(out: &mut Vec<String>, template: Field<'_, PodTemplateSpec>, is_pod: bool) {
+fn add_annotation_warnings(
+    out: &mut Vec<String>,
+    template: Field<'_, PodTemplateSpec>,
+    is_pod: bool,
+) {
     const SECCOMP: &str = "non-functional in v1.27+; use the \"seccompProfile\" field instead";
     let annotations = template.metadata().annotations();
     if annotations.is_empty() {
@@ -200,23 +242,34 @@ fn add_annotation_warnings(out: &mut Vec<String>, template: Field<'_, PodTemplat
         let name = container.name().get();
         let context = container.security_context();
         if !context.seccomp_profile().is_set() {
-            warn_if_set(&format!("{CONTAINER_SECCOMP_ANNOTATION_PREFIX}{name}"), SECCOMP);
+            warn_if_set(
+                &format!("{CONTAINER_SECCOMP_ANNOTATION_PREFIX}{name}"),
+                SECCOMP,
+            );
         }
         let key = format!("{APP_ARMOR_ANNOTATION_PREFIX}{name}");
         let of_pod = spec.security_context().app_armor_profile().json();
-        let is_inherited = of_pod.is_some() && of_pod == app_armor_field(annotations.entry(&key).get()).as_ref();
+        let is_inherited =
+            of_pod.is_some() && of_pod == app_armor_field(annotations.entry(&key).get()).as_ref();
         // The creation of a pod has copied the annotation to the field by now.
         let is_needed = match is_pod {
             true => !spec.os().name().is(OSName::Windows),
             false => !context.app_armor_profile().is_set(),
         };
         if is_needed && !is_inherited {
-            warn_if_set(&key, "deprecated since v1.30; use the \"appArmorProfile\" field instead");
+            warn_if_set(
+                &key,
+                "deprecated since v1.30; use the \"appArmorProfile\" field instead",
+            );
         }
     }
 }
 
-fn add_duplicate_warnings<'a>(out: &mut Vec<String>, noun: &str, fields: impl Iterator<Item = Field<'a, str>>) {
+fn add_duplicate_warnings<'a>(
+    out: &mut Vec<String>,
+    noun: &str,
+    fields: impl Iterator<Item = Field<'a, str>>,
+) {
     let mut seen = Seen::new();
     for field in fields.filter(|field| !seen.insert(field.get())) {
         out.warn(field, format!("duplicate {noun} {:?}", field.get()));
@@ -233,13 +286,19 @@ fn add_byte_warnings(out: &mut Vec<String>, amounts: Field<'_, Map<Quantity>>) {
 /// referring to it.
 fn add_env_warnings(out: &mut Vec<String>, env: Field<'_, List<EnvVar>>) {
     let mut seen = Seen::new();
-    for variable in env.iter().filter(|variable| !seen.insert(variable.name().get())) {
+    for variable in env
+        .iter()
+        .filter(|variable| !seen.insert(variable.name().get()))
+    {
         let name = variable.name().get();
         let value = variable.value().get();
         let earlier = format!("$({name})");
         if variable.value_from().is_set() || value == earlier || !value.contains(&earlier) {
             let why = "which may be dropped when using apply";
-            out.warn(variable, format!("hides previous definition of {name:?}, {why}"));
+            out.warn(
+                variable,
+                format!("hides previous definition of {name:?}, {why}"),
+            );
         }
     }
 }
@@ -249,9 +308,9 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-use kontiki_model::apps_v1::Deployment;
+    use kontiki_model::apps_v1::Deployment;
 
-const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+    const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
     #[test]
     fn probable_mistakes_are_named_with_their_field() {
@@ -289,7 +348,7 @@ const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
         };
         let warnings_of = |old: Option<&Value>| {
             let new = deployment(2);
-template_and_name_warnings(Deployment::of(&new).spec().template(), &new, old)
+            template_and_name_warnings(Deployment::of(&new).spec().template(), &new, old)
         };
         let warning = "spec.template.spec.nodeSelector[beta.kubernetes.io/os]: deprecated since v1.14; use \"kubernetes.io/os\" instead";
         assert_eq!(warnings_of(None), [warning]);

@@ -53,14 +53,17 @@ impl Strategy for PodDisruptionBudget {
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
         let status = json!({"currentHealthy": 0, "desiredHealthy": 0, "disruptionsAllowed": 0,
             "expectedPods": 0});
-        policy_v1::PodDisruptionBudget::of_mut(object).status().set_json(status);
+        policy_v1::PodDisruptionBudget::of_mut(object)
+            .status()
+            .set_json(status);
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
         let spec = policy_v1::PodDisruptionBudget::of(object).spec();
         let policy = spec.unhealthy_pod_eviction_policy();
-        if let (Some(min), Some(max)) = (spec.min_available().json(), spec.max_unavailable().json()) {
+        if let (Some(min), Some(max)) = (spec.min_available().json(), spec.max_unavailable().json())
+        {
             let selector = json!(spec.selector().json());
             let policy = json!(policy.json());
             let go_json = format!(
@@ -81,7 +84,9 @@ impl Strategy for PodDisruptionBudget {
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
         let old = policy_v1::PodDisruptionBudget::of(old);
-        policy_v1::PodDisruptionBudget::of_mut(new).status().copy_from(old.status());
+        policy_v1::PodDisruptionBudget::of_mut(new)
+            .status()
+            .copy_from(old.status());
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
@@ -92,7 +97,12 @@ impl Strategy for PodDisruptionBudget {
         let mut errors = Errors::new();
         let status = policy_v1::PodDisruptionBudget::of(new).status();
         validate_conditions(&mut errors, status.conditions());
-        let counts = [status.disruptions_allowed(), status.current_healthy(), status.desired_healthy(), status.expected_pods()];
+        let counts = [
+            status.disruptions_allowed(),
+            status.current_healthy(),
+            status.desired_healthy(),
+            status.expected_pods(),
+        ];
         validate_all_non_negative(&mut errors, &counts);
         errors
     }
@@ -115,7 +125,7 @@ impl Strategy for PodDisruptionBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::cases::{assert_status_errors};
+    use crate::testing::cases::assert_status_errors;
     use crate::testing::{empty_cluster_context, error_paths};
 
     #[test]
@@ -142,8 +152,8 @@ mod tests {
 
     #[test]
     fn conditions_are_validated() {
-let case = r#"{"conditions": [{"type": "A", "status": "True", "reason": "B"}]}
+        let case = r#"{"conditions": [{"type": "A", "status": "True", "reason": "B"}]}
             => ~.conditions[0].lastTransitionTime Required"#;
-assert_status_errors(&PodDisruptionBudget, &json!({"status": {}}), case);
+        assert_status_errors(&PodDisruptionBudget, &json!({"status": {}}), case);
     }
 }

@@ -8,9 +8,9 @@ use serde_json::Value;
 use super::validation::{
     ITEMS_MAX, items_within_limit, validate_opaque_config, validate_selectors,
 };
+use crate::pod_spec::resources::is_extended_resource;
 use crate::printers::{Column, NAME_AND_AGE, row_with_name_and_age};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::tmp::is_extended_resource;
 use crate::validation::Errors;
 
 pub(crate) struct DeviceClass;

@@ -6,7 +6,7 @@ use kontiki_model::resource_v1::OpaqueDeviceConfiguration;
 use kontiki_model::{Field, Json, List, Report, resource_v1};
 use serde_json::Value;
 
-use crate::tmp::validate_csi_driver_name;
+use crate::pod_spec::volumes::storage::validate_csi_driver_name;
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::seen::Seen;

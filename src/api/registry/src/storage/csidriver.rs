@@ -6,12 +6,12 @@ use kontiki_model::storage_v1::{CSIDriver, CSIDriverSpec, FSGroupPolicy, VolumeL
 use kontiki_model::{Enum, Field, Report};
 use serde_json::Value;
 
+use crate::pod_spec::volumes::files::validate_token_lifetime;
 use crate::printers::cells::joined;
 use crate::printers::{
     AGE, Column, NAME, boolean_column, row_with_name_and_age, string_column, text_or_none_cell,
 };
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::tmp::validate_token_lifetime;
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::seen::Seen;

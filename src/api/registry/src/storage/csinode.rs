@@ -8,9 +8,9 @@ use kontiki_model::Report;
 use kontiki_model::storage_v1::CSINode;
 use serde_json::Value;
 
+use crate::pod_spec::volumes::storage::validate_csi_driver_name;
 use crate::printers::{AGE, Column, NAME, integer_column, row_with_name_and_age};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::tmp::validate_csi_driver_name;
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::seen::Seen;

@@ -5,11 +5,11 @@ use kontiki_api::names;
 use kontiki_model::{Report, storage_v1};
 use serde_json::{Value, json};
 
+use crate::pod_spec::volumes::storage::validate_csi_driver_name;
 use crate::printers::{
     AGE, Column, NAME, boolean_column, object_name_column, row_with_name_and_age, string_column,
 };
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::tmp::validate_csi_driver_name;
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 
@@ -70,7 +70,9 @@ impl Strategy for VolumeAttachment {
                 errors.required(volume, "must specify non empty persistentVolumeName")
             }
             (Some(_), false) => {}
-            (None, true) => crate::tmp::validate_inline_spec(&mut errors, inline),
+            (None, true) => {
+                crate::core::persistentvolume::spec::validate_inline_spec(&mut errors, inline)
+            }
         }
         errors.check_text_if_set(volume, names::dns1123_subdomain_errors);
         errors.check_text(spec.node_name(), names::dns1123_subdomain_errors);

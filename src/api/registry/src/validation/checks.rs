@@ -135,7 +135,12 @@ pub(crate) trait Checks: Report {
     }
 
     fn invalid_without_value<T: ?Sized>(&mut self, field: Field<'_, T>, detail: impl Into<String>) {
-        self.add(Error::new(ErrorKind::Invalid, &field.error_path(), None, detail));
+        self.add(Error::new(
+            ErrorKind::Invalid,
+            &field.error_path(),
+            None,
+            detail,
+        ));
     }
 
     /// Like `invalid`, where upstream shows another value than that of the field.

@@ -140,3 +140,24 @@ pub(crate) fn cidr_warning(field: Field<'_, str>) -> Option<String> {
         format!("IPv6 CIDR value {text:?} should be in RFC 5952 canonical format ({canonical:?})");
     Some(warning(field, why))
 }
+
+/// The errors of a name such as `acme.io/foo`.
+pub(crate) fn domain_prefixed_path_errors(text: &str) -> Vec<String> {
+    let Some((domain, path)) = text
+        .split_once('/')
+        .filter(|(d, p)| !d.is_empty() && !p.is_empty())
+    else {
+        return vec!["must be a domain-prefixed path (such as \"acme.io/foo\")".into()];
+    };
+    let mut messages = names::dns1123_subdomain_errors(domain);
+    if !path
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "/-._~%!$&'()*+,;=:".contains(c))
+    {
+        let pattern = "[A-Za-z0-9/\\-._~%!$&'()*+,;=:]+";
+        messages.push(format!(
+            "Invalid path (regex used for validation is '{pattern}')"
+        ));
+    }
+    messages
+}

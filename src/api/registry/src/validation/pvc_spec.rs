@@ -5,7 +5,8 @@ pub(crate) mod data_source;
 
 use kontiki_api::names::dns1123_subdomain_errors;
 use kontiki_model::core_v1::{
-    PersistentVolumeAccessMode as AccessMode, PersistentVolumeClaimSpec, PersistentVolumeMode, ResourceName,
+    PersistentVolumeAccessMode as AccessMode, PersistentVolumeClaimSpec, PersistentVolumeMode,
+    ResourceName,
 };
 use kontiki_model::{Enum, Field, FieldMut, List, Map, Quantity, Report};
 
@@ -22,7 +23,8 @@ pub(crate) fn storage(amounts: Field<'_, Map<Quantity>>) -> Field<'_, Quantity> 
 
 pub(crate) fn default_claim_spec(spec: FieldMut<'_, PersistentVolumeClaimSpec>) {
     let mut spec = spec.ensure();
-    spec.volume_mode().default_to(PersistentVolumeMode::Filesystem);
+    spec.volume_mode()
+        .default_to(PersistentVolumeMode::Filesystem);
     let mut resources = spec.resources().ensure();
     round_to_millis(resources.requests());
     round_to_millis(resources.limits());
@@ -43,7 +45,10 @@ pub(crate) fn validate_claim_spec(errors: &mut Errors, spec: Field<'_, Persisten
     errors.check_text_unless_empty(spec.storage_class_name(), dns1123_subdomain_errors);
     errors.check_known_if_set(spec.volume_mode());
     data_source::validate(errors, spec);
-    errors.check_text_unless_empty(spec.volume_attributes_class_name(), dns1123_subdomain_errors);
+    errors.check_text_unless_empty(
+        spec.volume_attributes_class_name(),
+        dns1123_subdomain_errors,
+    );
 }
 
 pub(crate) fn validate_access_modes(errors: &mut Errors, modes: Field<'_, List<AccessMode>>) {
@@ -55,11 +60,17 @@ pub(crate) fn validate_access_modes(errors: &mut Errors, modes: Field<'_, List<A
         has_other |= mode.is_some_and(|mode| mode != ReadWriteOncePod);
     }
     if has_other && modes.contains(ReadWriteOncePod.as_str()) {
-        errors.forbidden(modes, "may not use ReadWriteOncePod with other access modes");
+        errors.forbidden(
+            modes,
+            "may not use ReadWriteOncePod with other access modes",
+        );
     }
 }
 
-pub(crate) fn add_claim_warnings(out: &mut Vec<String>, spec: Field<'_, PersistentVolumeClaimSpec>) {
+pub(crate) fn add_claim_warnings(
+    out: &mut Vec<String>,
+    spec: Field<'_, PersistentVolumeClaimSpec>,
+) {
     add_fractional_byte_warning(out, storage(spec.resources().requests()));
     add_fractional_byte_warning(out, storage(spec.resources().limits()));
 }

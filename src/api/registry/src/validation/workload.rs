@@ -34,13 +34,20 @@ pub(crate) fn prepare_workload_for_update(new: &mut Value, old: &Value) {
 /// `None` for a malformed selector. A missing one matches nothing.
 pub(crate) fn parse_selector(selector: Field<'_, LabelSelector>) -> Option<Selector> {
     match selector.json() {
-        Some(json) => labels::LabelSelector::deserialize(json).ok()?.to_selector().ok(),
+        Some(json) => labels::LabelSelector::deserialize(json)
+            .ok()?
+            .to_selector()
+            .ok(),
         None => Some(Selector::nothing()),
     }
 }
 
 /// Validates a selector that is set. `kind` is the name of the kind in upstream's message.
-pub(crate) fn validate_selector(errors: &mut Errors, selector: Field<'_, LabelSelector>, kind: &str) {
+pub(crate) fn validate_selector(
+    errors: &mut Errors,
+    selector: Field<'_, LabelSelector>,
+    kind: &str,
+) {
     validate_label_selector(errors, selector);
     if selector.is_set() && selector_is_empty(selector) {
         errors.invalid(selector, format!("empty selector is invalid for {kind}"));
@@ -68,7 +75,11 @@ pub(crate) fn validate_selector_and_template(
     true
 }
 
-pub(crate) fn validate_template_labels(errors: &mut Errors, template: Field<'_, PodTemplateSpec>, selector: &Selector) {
+pub(crate) fn validate_template_labels(
+    errors: &mut Errors,
+    template: Field<'_, PodTemplateSpec>,
+    selector: &Selector,
+) {
     let labels = template.metadata().labels();
     if !selector.matches(labels.json().unwrap_or(&Value::Null)) {
         errors.invalid(labels, "`selector` does not match template `labels`");
@@ -76,7 +87,11 @@ pub(crate) fn validate_template_labels(errors: &mut Errors, template: Field<'_, 
 }
 
 /// Validates that the pods of a kind do not end by themselves.
-pub(crate) fn validate_runs_forever(errors: &mut Errors, template: Field<'_, PodTemplateSpec>, kind: &str) {
+pub(crate) fn validate_runs_forever(
+    errors: &mut Errors,
+    template: Field<'_, PodTemplateSpec>,
+    kind: &str,
+) {
     errors.check_one_of(template.spec().restart_policy(), &[RestartPolicy::Always]);
     let why = format!("activeDeadlineSeconds in {kind} is not Supported");
     errors.check_unset(template.spec().active_deadline_seconds(), &why);
@@ -90,11 +105,18 @@ pub(crate) fn validate_all_non_negative(errors: &mut Errors, numbers: &[Field<'_
 
 /// Validates the counts in the status of ReplicaSets, and of the kinds that have the same fields.
 /// `others` are further counts that may not exceed `replicas`.
-pub(crate) fn validate_replica_status(status: Field<'_, ReplicaSetStatus>, others: &[Field<'_, i64>]) -> Errors {
+pub(crate) fn validate_replica_status(
+    status: Field<'_, ReplicaSetStatus>,
+    others: &[Field<'_, i64>],
+) -> Errors {
     let mut errors = Errors::new();
     let ready = status.ready_replicas();
     let available = status.available_replicas();
-    let totals = [status.observed_generation(), status.replicas(), status.terminating_replicas()];
+    let totals = [
+        status.observed_generation(),
+        status.replicas(),
+        status.terminating_replicas(),
+    ];
     validate_all_non_negative(&mut errors, &totals);
     for count in others.iter().copied().chain([ready, available]) {
         validate_non_negative(&mut errors, count);
@@ -108,7 +130,11 @@ pub(crate) fn validate_replica_status(status: Field<'_, ReplicaSetStatus>, other
     errors
 }
 
-pub(crate) fn validate_collision_count(errors: &mut Errors, new: Field<'_, i64>, old: Field<'_, i64>) {
+pub(crate) fn validate_collision_count(
+    errors: &mut Errors,
+    new: Field<'_, i64>,
+    old: Field<'_, i64>,
+) {
     validate_non_negative(errors, new);
     if new.opt() < old.opt() {
         errors.invalid(new, "cannot be decremented");
@@ -117,7 +143,15 @@ pub(crate) fn validate_collision_count(errors: &mut Errors, new: Field<'_, i64>,
 
 /// The error for an unknown type of an update strategy; upstream shows the whole strategy as the
 /// value, with the field names of its Go struct.
-pub(crate) fn unknown_strategy_error<T>(kind: ErrorKind, strategy: Field<'_, T>, name: &str, detail: &str) -> Error {
+pub(crate) fn unknown_strategy_error<T>(
+    kind: ErrorKind,
+    strategy: Field<'_, T>,
+    name: &str,
+    detail: &str,
+) -> Error {
     let go_json = format!("{{\"Type\":{},\"RollingUpdate\":null}}", Value::from(name));
-    Error { kind, ..invalid_with_go_value(&strategy.error_path(), go_json, detail) }
+    Error {
+        kind,
+        ..invalid_with_go_value(&strategy.error_path(), go_json, detail)
+    }
 }

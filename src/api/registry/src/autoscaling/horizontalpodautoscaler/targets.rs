@@ -1,16 +1,15 @@
 //! Formats the column `Targets` of `kubectl get hpa`: the current and target values of the metrics.
 
-use std::borrow::{Cow};
+use std::borrow::Cow;
 
-use kontiki_model::{Field};
-use kontiki_model::autoscaling_v2::{HorizontalPodAutoscaler, MetricSourceType, MetricSpec, MetricValueStatus, ObjectMetricSource, ObjectMetricStatus, ResourceMetricSource};
-use serde_json::{Value};
+use kontiki_model::Field;
+use kontiki_model::autoscaling_v2::{
+    HorizontalPodAutoscaler, MetricSourceType, MetricSpec, MetricValueStatus, ObjectMetricSource,
+    ObjectMetricStatus, ResourceMetricSource,
+};
+use serde_json::Value;
 
 use super::{conversion, sources};
-
-
-
-
 
 /// The number of metrics in a table row.
 const METRICS_SHOWN: usize = 2;

@@ -5,16 +5,22 @@ pub(super) fn parse_indexes(text: &str, completions: i64) -> Result<Vec<(i64, i6
     let parse = |index: &str| match index.parse::<i64>() {
         Ok(number) if (0..completions).contains(&number) => Ok(number),
         Ok(0..) => Err(format!("too large index: {index:?}")),
-        _ => Err(format!("cannot convert string to integer for index: {index:?}")),
+        _ => Err(format!(
+            "cannot convert string to integer for index: {index:?}"
+        )),
     };
     let follow = |previous: i64, current: i64| match previous < current {
         true => Ok(current),
-        false => Err(format!("non-increasing order, previous: {previous}, current: {current}")),
+        false => Err(format!(
+            "non-increasing order, previous: {previous}, current: {current}"
+        )),
     };
     let mut intervals = Vec::new();
     let mut last = -1;
     for interval in text.split(',').filter(|_| !text.is_empty()) {
-        let (start, end) = interval.split_once('-').map_or((interval, None), |(a, b)| (a, Some(b)));
+        let (start, end) = interval
+            .split_once('-')
+            .map_or((interval, None), |(a, b)| (a, Some(b)));
         let first = follow(last, parse(start)?)?;
         last = end.map_or(Ok(first), |end| follow(first, parse(end)?))?;
         intervals.push((first, last));

@@ -2,8 +2,9 @@
 
 use kontiki_api::names::qualified_name_errors;
 use kontiki_model::batch_v1::{
-    CompletionMode, JobSpec, PodFailurePolicyAction as Action, PodFailurePolicyOnExitCodesOperator as Operator,
-    PodFailurePolicyOnExitCodesRequirement, SuccessPolicyRule,
+    CompletionMode, JobSpec, PodFailurePolicyAction as Action,
+    PodFailurePolicyOnExitCodesOperator as Operator, PodFailurePolicyOnExitCodesRequirement,
+    SuccessPolicyRule,
 };
 use kontiki_model::{Field, Report};
 
@@ -23,7 +24,10 @@ const NEEDS_INDEXED_MODE_MESSAGE: &str = "requires indexed completion mode";
 
 fn validate_at_most(errors: &mut Errors, number: Field<'_, i64>, max: i64, reason: &str) {
     if number.opt() > Some(max) {
-        errors.invalid(number, format!("must be less than or equal to {max}{reason}"));
+        errors.invalid(
+            number,
+            format!("must be less than or equal to {max}{reason}"),
+        );
     }
 }
 
@@ -48,13 +52,23 @@ pub(super) fn validate_index_limits(errors: &mut Errors, spec: Field<'_, JobSpec
     } else if failed.opt() > completions.opt() {
         errors.invalid(failed, "must be less than or equal to completions");
     }
-    validate_at_most(errors, spec.parallelism(), INDEXES_MAX, " when completion mode is Indexed");
+    validate_at_most(
+        errors,
+        spec.parallelism(),
+        INDEXES_MAX,
+        " when completion mode is Indexed",
+    );
     validate_at_most(errors, failed, INDEXES_MAX, "");
     if completions.get() > INDEXES_MAX && per_index.is_set() {
         if !failed.is_set() {
-            errors.required(failed, format!("must be specified when completions is above {INDEXES_MAX}"));
+            errors.required(
+                failed,
+                format!("must be specified when completions is above {INDEXES_MAX}"),
+            );
         }
-        let reason = format!(" when completions are above {INDEXES_MAX} and used with backoff limit per index");
+        let reason = format!(
+            " when completions are above {INDEXES_MAX} and used with backoff limit per index"
+        );
         for number in [spec.parallelism(), failed] {
             validate_at_most(errors, number, LARGE_JOB_INDEXES_MAX, &reason);
         }
@@ -64,12 +78,18 @@ pub(super) fn validate_index_limits(errors: &mut Errors, spec: Field<'_, JobSpec
 pub(super) fn validate_failure_policy(errors: &mut Errors, spec: Field<'_, JobSpec>) {
     let rules = spec.pod_failure_policy().rules();
     errors.check_items(rules, RULES_MAX);
-    let containers = Seen::from_iter(lasting_containers(spec.template().spec()).map(|c| c.name().get()));
+    let containers =
+        Seen::from_iter(lasting_containers(spec.template().spec()).map(|c| c.name().get()));
     for rule in rules.iter() {
         let action = rule.action();
         if action.is_empty() {
-            errors.required(action, r#"valid values: ["Count" "FailIndex" "FailJob" "Ignore"]"#);
-        } else if errors.check_known(action) == Some(Action::FailIndex) && !spec.backoff_limit_per_index().is_set() {
+            errors.required(
+                action,
+                r#"valid values: ["Count" "FailIndex" "FailJob" "Ignore"]"#,
+            );
+        } else if errors.check_known(action) == Some(Action::FailIndex)
+            && !spec.backoff_limit_per_index().is_set()
+        {
             errors.invalid(action, "requires the backoffLimitPerIndex to be set");
         }
         if let Some(codes) = rule.on_exit_codes().present() {
@@ -95,7 +115,10 @@ pub(super) fn validate_failure_policy(errors: &mut Errors, spec: Field<'_, JobSp
     }
 }
 
-fn validate_exit_codes(errors: &mut Errors, codes: Field<'_, PodFailurePolicyOnExitCodesRequirement>) {
+fn validate_exit_codes(
+    errors: &mut Errors,
+    codes: Field<'_, PodFailurePolicyOnExitCodesRequirement>,
+) {
     if codes.operator().is_empty() {
         errors.required(codes.operator(), r#"valid values: ["In" "NotIn"]"#);
     } else {
@@ -137,7 +160,11 @@ pub(super) fn validate_success_policy(errors: &mut Errors, spec: Field<'_, JobSp
     }
 }
 
-fn validate_success_rule(errors: &mut Errors, rule: Field<'_, SuccessPolicyRule>, completions: i64) {
+fn validate_success_rule(
+    errors: &mut Errors,
+    rule: Field<'_, SuccessPolicyRule>,
+    completions: i64,
+) {
     let count = rule.succeeded_count();
     let indexes = rule.succeeded_indexes();
     if !count.is_set() && !indexes.is_set() {
@@ -145,7 +172,12 @@ fn validate_success_rule(errors: &mut Errors, rule: Field<'_, SuccessPolicyRule>
         errors.required(rule, why);
     }
     validate_non_negative(errors, count);
-    validate_at_most(errors, count, completions, " (the number of specified completions)");
+    validate_at_most(
+        errors,
+        count,
+        completions,
+        " (the number of specified completions)",
+    );
     if indexes.is_set() {
         errors.check_bytes(indexes, SUCCEEDED_INDEXES_BYTES_MAX);
         let total = count_indexes(indexes.get(), completions).unwrap_or_else(|why| {

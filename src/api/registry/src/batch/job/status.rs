@@ -1,6 +1,8 @@
 //! Validation of updates of a Job's status, which controllers other than the built-in one can write.
 
-use kontiki_model::batch_v1::JobConditionType::{self, Complete, Failed, FailureTarget, SuccessCriteriaMet, Suspended};
+use kontiki_model::batch_v1::JobConditionType::{
+    self, Complete, Failed, FailureTarget, SuccessCriteriaMet, Suspended,
+};
 use kontiki_model::batch_v1::{Job, JobStatus};
 use kontiki_model::core_v1::ConditionStatus;
 use kontiki_model::{Enum, Field, Report};
@@ -31,14 +33,24 @@ fn is_finished(status: Field<'_, JobStatus>) -> bool {
 }
 
 fn validate_counts(errors: &mut Errors, status: Field<'_, JobStatus>) {
-    let counts = [status.active(), status.succeeded(), status.failed(), status.ready(), status.terminating()];
+    let counts = [
+        status.active(),
+        status.succeeded(),
+        status.failed(),
+        status.ready(),
+        status.terminating(),
+    ];
     validate_all_non_negative(errors, &counts);
     if status.ready().opt() > Some(status.active().get()) {
         errors.invalid(status.ready(), "cannot set more ready pods than active");
     }
     let uncounted = status.uncounted_terminated_pods();
     let mut seen = Seen::new();
-    for uid in uncounted.succeeded().iter().chain(uncounted.failed().iter()) {
+    for uid in uncounted
+        .succeeded()
+        .iter()
+        .chain(uncounted.failed().iter())
+    {
         if uid.is_empty() {
             errors.invalid(uid, "must not be empty");
         } else if !seen.insert(uid.get()) {
@@ -46,7 +58,10 @@ fn validate_counts(errors: &mut Errors, status: Field<'_, JobStatus>) {
         }
     }
     if is_finished(status) {
-        for (count, name) in [(status.active(), "active"), (status.terminating(), "terminating")] {
+        for (count, name) in [
+            (status.active(), "active"),
+            (status.terminating(), "terminating"),
+        ] {
             if count.get() > 0 {
                 errors.invalid(count, format!("{name}>0 is invalid for finished job"));
             }
@@ -61,14 +76,22 @@ fn validate_conditions(errors: &mut Errors, status: Field<'_, JobStatus>) {
     for success in [Complete, SuccessCriteriaMet] {
         for failure in [Failed, FailureTarget] {
             if has(status, success) && has(status, failure) {
-                let why = format!("cannot set {}=True and {}=true conditions", success.as_str(), failure.as_str());
+                let why = format!(
+                    "cannot set {}=True and {}=true conditions",
+                    success.as_str(),
+                    failure.as_str()
+                );
                 errors.invalid_without_value(status.conditions(), why);
             }
         }
     }
     for (last, interim) in [(Failed, FailureTarget), (Complete, SuccessCriteriaMet)] {
         if has(status, last) && !has(status, interim) {
-            let why = format!("cannot set {}=True condition without the {}=true condition", last.as_str(), interim.as_str());
+            let why = format!(
+                "cannot set {}=True condition without the {}=true condition",
+                last.as_str(),
+                interim.as_str()
+            );
             errors.invalid_without_value(status.conditions(), why);
         }
     }
@@ -81,7 +104,10 @@ fn validate_times(errors: &mut Errors, job: Field<'_, Job>) {
     if has(status, Complete) && !completion.is_set() {
         errors.required(completion, "completionTime is required for Complete jobs");
     } else if !has(status, Complete) && completion.is_set() {
-        errors.invalid(completion, "cannot set completionTime when there is no Complete=True condition");
+        errors.invalid(
+            completion,
+            "cannot set completionTime when there is no Complete=True condition",
+        );
     }
     if completion.is_set() && completion.timestamp() < start.timestamp() {
         errors.invalid(completion, "must be equal to or after `startTime`");
@@ -101,7 +127,10 @@ fn validate_indexes(errors: &mut Errors, job: Field<'_, Job>) {
         errors.invalid(completed, why);
     }
     if failed.is_set() && !spec.backoff_limit_per_index().is_set() {
-        errors.invalid(failed, "cannot set non-null failedIndexes when backoffLimitPerIndex is null");
+        errors.invalid(
+            failed,
+            "cannot set non-null failedIndexes when backoffLimitPerIndex is null",
+        );
     }
     let Some(completions) = spec.completions().opt() else {
         return;
@@ -113,7 +142,10 @@ fn validate_indexes(errors: &mut Errors, job: Field<'_, Job>) {
         })
     });
     if let Some(index) = first_common_index(&sets[0], &sets[1]) {
-        errors.invalid(failed, format!("failedIndexes and completedIndexes overlap at index: {index}"));
+        errors.invalid(
+            failed,
+            format!("failedIndexes and completedIndexes overlap at index: {index}"),
+        );
     }
 }
 
@@ -122,8 +154,15 @@ fn validate_transition(errors: &mut Errors, job: Field<'_, Job>, old: Field<'_, 
     let spec = job.spec();
     for kind in [Failed, Complete, FailureTarget, SuccessCriteriaMet] {
         if has(old, kind) && !has(new, kind) {
-            let terminal = if kind == SuccessCriteriaMet { "" } else { "terminal " };
-            let why = format!("cannot disable the {terminal}{}=True condition", kind.as_str());
+            let terminal = if kind == SuccessCriteriaMet {
+                ""
+            } else {
+                "terminal "
+            };
+            let why = format!(
+                "cannot disable the {terminal}{}=True condition",
+                kind.as_str()
+            );
             errors.invalid_without_value(new.conditions(), why);
         }
     }
@@ -142,9 +181,13 @@ fn validate_transition(errors: &mut Errors, job: Field<'_, Job>, old: Field<'_, 
         errors.check_immutable(new.completion_time(), old.completion_time());
     }
     let mut conditions = new.conditions().iter();
-    let is_resuming = has(old, Suspended) && conditions.any(|c| c.type_().is(Suspended) && c.status().is(ConditionStatus::False));
+    let is_resuming = has(old, Suspended)
+        && conditions.any(|c| c.type_().is(Suspended) && c.status().is(ConditionStatus::False));
     let is_moved = old.start_time().is_set() && !new.start_time().equals(old.start_time());
     if is_moved && !is_resuming && !spec.suspend().get() {
-        errors.invalid(new.start_time(), "field is immutable for unsuspended job once set");
+        errors.invalid(
+            new.start_time(),
+            "field is immutable for unsuspended job once set",
+        );
     }
 }

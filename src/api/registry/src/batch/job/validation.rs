@@ -1,7 +1,9 @@
 //! Validation of new Jobs, Job templates and Job updates.
 
 use kontiki_api::names::dns1123_label_errors;
-use kontiki_model::batch_v1::{CompletionMode, Job, JobConditionType, JobSpec, PodReplacementPolicy as Replacement};
+use kontiki_model::batch_v1::{
+    CompletionMode, Job, JobConditionType, JobSpec, PodReplacementPolicy as Replacement,
+};
 use kontiki_model::core_v1::{PodSpec, RestartPolicy};
 use kontiki_model::{Enum, Field, Report};
 use serde_json::{Value, json};
@@ -13,7 +15,9 @@ use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::labels::validate_label_selector;
 use crate::validation::network::domain_prefixed_path_errors;
-use crate::validation::workload::{parse_selector, validate_all_non_negative, validate_template_labels};
+use crate::validation::workload::{
+    parse_selector, validate_all_non_negative, validate_template_labels,
+};
 
 const MANAGED_BY_BYTES_MAX: usize = 63;
 
@@ -27,7 +31,10 @@ pub(super) fn validate(job: Field<'_, Job>) -> Errors {
     if is_indexed(spec) && spec.completions().get() > 0 && !name.is_empty() {
         let pod = format!("{}-{}", name.get(), spec.completions().get() - 1);
         if !dns1123_label_errors(&pod).is_empty() {
-            errors.invalid(name, format!("will not able to create pod with invalid DNS label: {pod}"));
+            errors.invalid(
+                name,
+                format!("will not able to create pod with invalid DNS label: {pod}"),
+            );
         }
     }
     errors
@@ -50,7 +57,10 @@ fn validate_selector(errors: &mut Errors, job: Field<'_, Job>) {
                 None => errors.required(label, format!("must be '{value}'")),
             }
         }
-        if parsed.as_ref().is_some_and(|s| !s.matches(&Value::from_iter(generated_labels(job)))) {
+        if parsed
+            .as_ref()
+            .is_some_and(|s| !s.matches(&Value::from_iter(generated_labels(job))))
+        {
             errors.invalid(selector, "`selector` not auto-generated");
         }
     }
@@ -93,8 +103,13 @@ pub(crate) fn validate_spec(errors: &mut Errors, spec: Field<'_, JobSpec>) {
     let supported = [RestartPolicy::OnFailure, RestartPolicy::Never];
     if restart.is_empty() || restart.is(RestartPolicy::Always) {
         errors.required(restart, r#"valid values: "OnFailure", "Never""#);
-    } else if errors.check_one_of(restart, &supported) == Some(RestartPolicy::OnFailure) && has_failure_policy {
-        errors.invalid(restart, r#"only "Never" is supported when podFailurePolicy is specified"#);
+    } else if errors.check_one_of(restart, &supported) == Some(RestartPolicy::OnFailure)
+        && has_failure_policy
+    {
+        errors.invalid(
+            restart,
+            r#"only "Never" is supported when podFailurePolicy is specified"#,
+        );
     }
 }
 
@@ -106,13 +121,20 @@ pub(super) fn validate_update(job: Field<'_, Job>, old_job: Field<'_, Job>) -> E
     let completions = new.completions();
     if !is_indexed(new) {
         errors.check_immutable(completions, old.completions());
-    } else if completions.is_set() && !completions.equals(old.completions()) && !completions.equals(new.parallelism()) {
-        errors.invalid(completions, "can only be modified in tandem with spec.parallelism");
+    } else if completions.is_set()
+        && !completions.equals(old.completions())
+        && !completions.equals(new.parallelism())
+    {
+        errors.invalid(
+            completions,
+            "can only be modified in tandem with spec.parallelism",
+        );
     }
     errors.check_immutable(new.selector(), old.selector());
     let status = old_job.status();
     let is_suspended_without_pods = old.suspend().get()
-        && (!status.start_time().is_set() || true_condition(status, JobConditionType::Suspended).is_some())
+        && (!status.start_time().is_set()
+            || true_condition(status, JobConditionType::Suspended).is_some())
         && status.active().get() == 0;
     if !is_suspended_without_pods {
         errors.check_immutable(new.template(), old.template());
@@ -135,6 +157,8 @@ fn immutable_part(spec: Field<'_, PodSpec>) -> Value {
     spec.tolerations().remove();
     spec.scheduling_gates().remove();
     spec.affinity().ensure().node_affinity().remove();
-    change_lasting_containers(&mut spec, |mut container| drop(container.resources().remove()));
+    change_lasting_containers(&mut spec, |mut container| {
+        drop(container.resources().remove())
+    });
     copy
 }

@@ -3,7 +3,8 @@
 use kontiki_api::field::Error;
 use kontiki_api::names::{dns1123_label_errors, dns1123_subdomain_errors};
 use kontiki_model::core_v1::{
-    CSIPersistentVolumeSource, ISCSIPersistentVolumeSource, PersistentVolumeMode, PersistentVolumeReclaimPolicy as Reclaim, PersistentVolumeSpec, ResourceName,
+    CSIPersistentVolumeSource, ISCSIPersistentVolumeSource, PersistentVolumeMode,
+    PersistentVolumeReclaimPolicy as Reclaim, PersistentVolumeSpec, ResourceName,
 };
 use kontiki_model::{Enum, Field, Json, Map, Quantity, Report};
 use serde_json::json;
@@ -42,18 +43,45 @@ pub(crate) fn validate_inline_spec(errors: &mut Errors, spec: Field<'_, Persiste
     let mode = spec.volume_mode();
     let unspecified = "may not be specified";
     let rules: [(Field<'_, Json>, bool, &str); 6] = [
-        (spec.claim_ref().cast(), spec.claim_ref().is_set(), unspecified),
-        (spec.capacity().cast(), !spec.capacity().is_empty(), unspecified),
-        (spec.node_affinity().cast(), spec.node_affinity().is_set(), unspecified),
-        (spec.storage_class_name().cast(), !spec.storage_class_name().is_empty(), unspecified),
-        (reclaim.cast(), !reclaim.is_empty() && !reclaim.is(Reclaim::Retain), "may only be Retain"),
-        (mode.cast(), mode.is_set() && !mode.is(PersistentVolumeMode::Filesystem), "may not specify volumeMode other than Filesystem"),
+        (
+            spec.claim_ref().cast(),
+            spec.claim_ref().is_set(),
+            unspecified,
+        ),
+        (
+            spec.capacity().cast(),
+            !spec.capacity().is_empty(),
+            unspecified,
+        ),
+        (
+            spec.node_affinity().cast(),
+            spec.node_affinity().is_set(),
+            unspecified,
+        ),
+        (
+            spec.storage_class_name().cast(),
+            !spec.storage_class_name().is_empty(),
+            unspecified,
+        ),
+        (
+            reclaim.cast(),
+            !reclaim.is_empty() && !reclaim.is(Reclaim::Retain),
+            "may only be Retain",
+        ),
+        (
+            mode.cast(),
+            mode.is_set() && !mode.is(PersistentVolumeMode::Filesystem),
+            "may not specify volumeMode other than Filesystem",
+        ),
     ];
     for (field, _, why) in rules.into_iter().filter(|(_, is_broken, _)| *is_broken) {
         errors.forbidden(field, format!("{why} in the context of inline volumes"));
     }
     if !spec.csi().is_set() {
-        errors.required(spec.csi(), "has to be specified in the context of inline volumes");
+        errors.required(
+            spec.csi(),
+            "has to be specified in the context of inline volumes",
+        );
     }
     validate_modes(errors, spec);
     validate_source(errors, spec, "");
@@ -85,7 +113,10 @@ fn validate_attributes_class(errors: &mut Errors, spec: Field<'_, PersistentVolu
     }
     errors.check_text_unless_empty(class, dns1123_subdomain_errors);
     if !spec.csi().is_set() {
-        errors.required(spec.csi(), "has to be specified when using volumeAttributesClassName");
+        errors.required(
+            spec.csi(),
+            "has to be specified when using volumeAttributesClassName",
+        );
     }
 }
 
@@ -95,9 +126,16 @@ fn validate_capacity(errors: &mut Errors, capacity: Field<'_, Map<Quantity>>) {
     }
     if !pvc_spec::storage(capacity).is_set() || capacity.len() > 1 {
         let shown = capacity.json().cloned().unwrap_or(json!({}));
-        errors.push(Error::not_supported(&capacity.error_path(), shown, &[ResourceName::Storage.as_str()]));
+        errors.push(Error::not_supported(
+            &capacity.error_path(),
+            shown,
+            &[ResourceName::Storage.as_str()],
+        ));
     }
-    for (_, amount) in capacity.iter().filter(|(_, amount)| amount.get() <= Quantity::ZERO) {
+    for (_, amount) in capacity
+        .iter()
+        .filter(|(_, amount)| amount.get() <= Quantity::ZERO)
+    {
         if amount.get().is_negative() {
             errors.invalid(amount, "must be a valid resource quantity");
         }
@@ -107,10 +145,16 @@ fn validate_capacity(errors: &mut Errors, capacity: Field<'_, Map<Quantity>>) {
 
 /// Checks the sources in upstream's order, which decides the one that is refused. Most have the
 /// fields of a pod's source, and a namespace in their references.
-pub(super) fn validate_source(errors: &mut Errors, spec: Field<'_, PersistentVolumeSpec>, name: &str) {
+pub(super) fn validate_source(
+    errors: &mut Errors,
+    spec: Field<'_, PersistentVolumeSpec>,
+    name: &str,
+) {
     let mut sources = OneOf::new(errors, "volume");
     sources.check(spec.host_path(), storage::validate_host_path);
-    sources.check(spec.gce_persistent_disk(), |errors, _| storage::validate_gce_disk(errors, spec.cast()));
+    sources.check(spec.gce_persistent_disk(), |errors, _| {
+        storage::validate_gce_disk(errors, spec.cast())
+    });
     sources.check(spec.aws_elastic_block_store(), storage::validate_aws_disk);
     sources.check(spec.glusterfs(), |errors, source| {
         storage::validate_glusterfs(errors, source.cast());
@@ -120,8 +164,14 @@ pub(super) fn validate_source(errors: &mut Errors, spec: Field<'_, PersistentVol
     sources.check(spec.nfs(), storage::validate_nfs);
     sources.check(spec.rbd().cast(), storage::validate_rbd);
     sources.check(spec.quobyte(), storage::validate_quobyte);
-    sources.check_misnamed(spec.cephfs().cast(), (spec, "cephFS"), storage::validate_cephfs);
-    sources.check(spec.iscsi(), |errors, source| validate_iscsi(errors, source, name));
+    sources.check_misnamed(
+        spec.cephfs().cast(),
+        (spec, "cephFS"),
+        storage::validate_cephfs,
+    );
+    sources.check(spec.iscsi(), |errors, source| {
+        validate_iscsi(errors, source, name)
+    });
     sources.check(spec.cinder(), |errors, source| {
         storage::validate_cinder(errors, source.cast());
         if source.secret_ref().is_set() {
@@ -159,7 +209,12 @@ pub(super) fn validate_source(errors: &mut Errors, spec: Field<'_, PersistentVol
 fn validate_iscsi(errors: &mut Errors, source: Field<'_, ISCSIPersistentVolumeSource>, name: &str) {
     storage::validate_iscsi(errors, source.cast());
     let path = source.error_path().child("targetportal");
-    storage::validate_iscsi_name_length(errors, source.cast(), name, source.target_portal().reported_at(&path));
+    storage::validate_iscsi_name_length(
+        errors,
+        source.cast(),
+        name,
+        source.target_portal().reported_at(&path),
+    );
     if source.secret_ref().is_set() {
         errors.check_not_empty(source.secret_ref().name());
     }

@@ -3,8 +3,8 @@
 use serde_json::json;
 
 use super::*;
-use crate::testing::cases::{assert_create_errors, errors_at};
 use crate::core::persistentvolumeclaim::PersistentVolumeClaim;
+use crate::testing::cases::{assert_create_errors, errors_at};
 use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
 fn volume() -> Value {
@@ -58,7 +58,7 @@ fn the_source_is_immutable() {
 #[test]
 fn a_local_path_has_no_backsteps() {
     let local = json!({"local": {"path": "/mnt/../etc"}, "nodeAffinity": {}});
-let errors = errors_at("spec", &local, |e, s| spec::validate_source(e, s, ""));
+    let errors = errors_at("spec", &local, |e, s| spec::validate_source(e, s, ""));
     assert_eq!(error_paths(&errors), ["spec.local.path"]);
 }
 
@@ -102,8 +102,8 @@ fn an_expansion_secret_and_an_attributes_class_can_be_added_but_not_removed() {
     with["volumeAttributesClassName"] = "fast".into();
     let mut errors = Errors::new();
     let [with, without] = [&with, &without].map(core_v1::PersistentVolumeSpec::of);
-let at = kontiki_api::field::Path::new("spec");
-update::validate(&mut errors, with, without);
+    let at = kontiki_api::field::Path::new("spec");
+    update::validate(&mut errors, with, without);
     assert!(errors.is_empty());
     update::validate(&mut errors, without.reported_at(&at), with);
     assert_eq!(

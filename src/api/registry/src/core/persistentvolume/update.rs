@@ -31,13 +31,17 @@ const BETA_TO_GA_LABELS: [(&str, &str); 5] = [
 pub(super) fn validate(errors: &mut Errors, spec: Spec<'_>, old: Spec<'_>) {
     if source_of(spec, old) != source_of(old, old) {
         let why = "spec.persistentvolumesource is immutable after creation";
-        errors.push(Error::forbidden(&spec.error_path().child("persistentvolumesource"), why));
+        errors.push(Error::forbidden(
+            &spec.error_path().child("persistentvolumesource"),
+            why,
+        ));
     }
     // Upstream reports two fields without `spec`.
     let top = spec.reported_as(Field::<Json>::unset());
     errors.check_immutable(top.volume_mode(), old.volume_mode());
     // Upstream's feature gate `MutablePVNodeAffinity` is alpha, and off by default.
-    if old.node_affinity().is_set() && !is_same_affinity(spec.node_affinity(), old.node_affinity()) {
+    if old.node_affinity().is_set() && !is_same_affinity(spec.node_affinity(), old.node_affinity())
+    {
         let why = "field is immutable, except for updating from beta label to GA";
         errors.invalid(top.node_affinity(), why);
     }
@@ -66,18 +70,39 @@ fn source_of(spec: Spec<'_>, old: Spec<'_>) -> Value {
     copy
 }
 
-fn is_same_affinity(new: Field<'_, VolumeNodeAffinity>, old: Field<'_, VolumeNodeAffinity>) -> bool {
-    is_same_list(new.required().node_selector_terms(), old.required().node_selector_terms(), |new, old| {
-        is_same_list(new.match_expressions(), old.match_expressions(), is_same_requirement)
-            && is_same_list(new.match_fields(), old.match_fields(), is_same_requirement)
-    })
+fn is_same_affinity(
+    new: Field<'_, VolumeNodeAffinity>,
+    old: Field<'_, VolumeNodeAffinity>,
+) -> bool {
+    is_same_list(
+        new.required().node_selector_terms(),
+        old.required().node_selector_terms(),
+        |new, old| {
+            is_same_list(
+                new.match_expressions(),
+                old.match_expressions(),
+                is_same_requirement,
+            ) && is_same_list(new.match_fields(), old.match_fields(), is_same_requirement)
+        },
+    )
 }
 
-fn is_same_list<T>(new: Field<'_, List<T>>, old: Field<'_, List<T>>, is_same: fn(Field<'_, T>, Field<'_, T>) -> bool) -> bool {
-    new.len() == old.len() && new.iter().zip(old.iter()).all(|(new, old)| is_same(new, old))
+fn is_same_list<T>(
+    new: Field<'_, List<T>>,
+    old: Field<'_, List<T>>,
+    is_same: fn(Field<'_, T>, Field<'_, T>) -> bool,
+) -> bool {
+    new.len() == old.len()
+        && new
+            .iter()
+            .zip(old.iter())
+            .all(|(new, old)| is_same(new, old))
 }
 
-fn is_same_requirement(new: Field<'_, NodeSelectorRequirement>, old: Field<'_, NodeSelectorRequirement>) -> bool {
+fn is_same_requirement(
+    new: Field<'_, NodeSelectorRequirement>,
+    old: Field<'_, NodeSelectorRequirement>,
+) -> bool {
     let keys = (old.key().get(), new.key().get());
     (keys.0 == keys.1 || BETA_TO_GA_LABELS.contains(&keys))
         && new.operator().equals(old.operator())

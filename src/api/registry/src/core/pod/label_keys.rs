@@ -10,7 +10,10 @@ use serde_json::json;
 pub(super) fn add_to_selectors(pod: &mut FieldMut<'_, Pod>) {
     let spec = pod.read().spec();
     let affinity = spec.affinity();
-    if !affinity.pod_affinity().is_set() && !affinity.pod_anti_affinity().is_set() && spec.topology_spread_constraints().is_empty() {
+    if !affinity.pod_affinity().is_set()
+        && !affinity.pod_anti_affinity().is_set()
+        && spec.topology_spread_constraints().is_empty()
+    {
         return;
     }
     let labels = json!(pod.read().metadata().labels().json());
@@ -24,10 +27,16 @@ pub(super) fn add_to_selectors(pod: &mut FieldMut<'_, Pod>) {
 }
 
 fn add_to_terms(mut affinity: FieldMut<'_, PodAffinity>, labels: Field<'_, Map<str>>) {
-    for term in affinity.required_during_scheduling_ignored_during_execution().items() {
+    for term in affinity
+        .required_during_scheduling_ignored_during_execution()
+        .items()
+    {
         add_requirements(term, labels);
     }
-    for mut term in affinity.preferred_during_scheduling_ignored_during_execution().items() {
+    for mut term in affinity
+        .preferred_during_scheduling_ignored_during_execution()
+        .items()
+    {
         add_requirements(term.pod_affinity_term(), labels);
     }
 }
@@ -36,14 +45,24 @@ fn add_requirements(mut term: FieldMut<'_, PodAffinityTerm>, labels: Field<'_, M
     if !term.read().label_selector().is_set() {
         return;
     }
-    let matched = term.read().match_label_keys().texts().map(|key| (key, Operator::In));
-    let mismatched = term.read().mismatch_label_keys().texts().map(|key| (key, Operator::NotIn));
+    let matched = term
+        .read()
+        .match_label_keys()
+        .texts()
+        .map(|key| (key, Operator::In));
+    let mismatched = term
+        .read()
+        .mismatch_label_keys()
+        .texts()
+        .map(|key| (key, Operator::NotIn));
     let requirements = matched.chain(mismatched).filter_map(|(key, operator)| {
         let value = labels.entry(key).opt()?;
         Some(json!({"key": key, "operator": operator.as_str(), "values": [value]}))
     });
     // One more than the limit is enough for validation to refuse the selector.
     for requirement in Vec::from_iter(requirements.take(REQUIREMENTS_MAX + 1)) {
-        term.label_selector().match_expressions().push_json(requirement);
+        term.label_selector()
+            .match_expressions()
+            .push_json(requirement);
     }
 }

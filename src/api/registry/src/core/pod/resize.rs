@@ -4,7 +4,8 @@
 use kontiki_api::field::{Error, Path};
 use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_model::core_v1::{
-    Container, ContainerRestartPolicy, OSName, Pod, PodSpec, ResourceRequirements, ResourceResizeRestartPolicy,
+    Container, ContainerRestartPolicy, OSName, Pod, PodSpec, ResourceRequirements,
+    ResourceResizeRestartPolicy,
 };
 use kontiki_model::{Field, Map, Quantity, Report};
 
@@ -18,20 +19,38 @@ type Resources<'a> = Field<'a, ResourceRequirements>;
 pub(super) fn validate(pod: Field<'_, Pod>, old_pod: Field<'_, Pod>) -> Errors {
     let new = pod.spec();
     let old = old_pod.spec();
-    if old_pod.metadata().annotations().entry(MIRROR_POD_ANNOTATION).is_set() {
-        return vec![Error::forbidden(&Path::new(""), "static pods cannot be resized")];
+    if old_pod
+        .metadata()
+        .annotations()
+        .entry(MIRROR_POD_ANNOTATION)
+        .is_set()
+    {
+        return vec![Error::forbidden(
+            &Path::new(""),
+            "static pods cannot be resized",
+        )];
     }
     if old.os().name().is(OSName::Windows) {
-        return vec![Error::forbidden(&Path::new(""), "windows pods cannot be resized")];
+        return vec![Error::forbidden(
+            &Path::new(""),
+            "windows pods cannot be resized",
+        )];
     }
     let mut errors = Errors::new();
     validate_pod(&mut errors, pod);
     let class = old_pod.status().qos_class();
     if !class.is_empty() && !class.is(qos_class(new)) {
-        errors.invalid(class.reported_as(new), "Pod QOS Class may not change as a result of resizing");
+        errors.invalid(
+            class.reported_as(new),
+            "Pod QOS Class may not change as a result of resizing",
+        );
     }
     // A kubelet that reports no resources of running containers does not support resizing.
-    let running = old_pod.status().container_statuses().iter().find(|s| s.state().running().is_set());
+    let running = old_pod
+        .status()
+        .container_statuses()
+        .iter()
+        .find(|s| s.state().running().is_set());
     if running.is_some_and(|status| !status.resources().is_set()) {
         errors.forbidden(new, "Pod running on node without support for resize");
     }
@@ -39,15 +58,24 @@ pub(super) fn validate(pod: Field<'_, Pod>, old_pod: Field<'_, Pod>) -> Errors {
     if !validate_same_containers(&mut errors, new, old) {
         return errors;
     }
-    for (container, previous) in new.init_containers().iter().zip(old.init_containers().iter()) {
+    for (container, previous) in new
+        .init_containers()
+        .iter()
+        .zip(old.init_containers().iter())
+    {
         if !validate_container(&mut errors, container, previous) {
             let why = "only cpu and memory resources for init or sidecar containers are mutable";
             errors.forbidden(container, why);
         }
         let mut policies = container.resize_policy().iter();
-        if !container.restart_policy().is(ContainerRestartPolicy::Always)
+        if !container
+            .restart_policy()
+            .is(ContainerRestartPolicy::Always)
             && !container.equals(previous)
-            && policies.any(|p| p.restart_policy().is(ResourceResizeRestartPolicy::RestartContainer))
+            && policies.any(|p| {
+                p.restart_policy()
+                    .is(ResourceResizeRestartPolicy::RestartContainer)
+            })
         {
             let why = "non-sidecar init containers with a resize policy of RestartContainer cannot \
                        be resized";
@@ -63,11 +91,19 @@ pub(super) fn validate(pod: Field<'_, Pod>, old_pod: Field<'_, Pod>) -> Errors {
 }
 
 /// Returns whether the containers are the same.
-fn validate_same_containers(errors: &mut Errors, new: Field<'_, PodSpec>, old: Field<'_, PodSpec>) -> bool {
+fn validate_same_containers(
+    errors: &mut Errors,
+    new: Field<'_, PodSpec>,
+    old: Field<'_, PodSpec>,
+) -> bool {
     let earlier_errors = errors.len();
     for (noun, new, old) in [
         ("containers", new.containers(), old.containers()),
-        ("initContainers", new.init_containers(), old.init_containers()),
+        (
+            "initContainers",
+            new.init_containers(),
+            old.init_containers(),
+        ),
     ] {
         if new.len() != old.len() {
             errors.forbidden(new, format!("{noun} may not be added or removed on resize"));
@@ -75,7 +111,10 @@ fn validate_same_containers(errors: &mut Errors, new: Field<'_, PodSpec>, old: F
         }
         for (new, old) in new.iter().zip(old.iter()) {
             if !new.name().equals(old.name()) {
-                errors.forbidden(new.name(), format!("{noun} may not be renamed or reordered on resize"));
+                errors.forbidden(
+                    new.name(),
+                    format!("{noun} may not be renamed or reordered on resize"),
+                );
             }
         }
     }
@@ -89,19 +128,29 @@ fn validate_pod_resources(errors: &mut Errors, new: Field<'_, PodSpec>, old: Fie
     }
     validate_not_removed(errors, new.resources(), previous, "pod-level resource");
     if !is_resize(new.resources(), previous) {
-        errors.forbidden(new, "only cpu and memory resources are mutable at pod-level");
+        errors.forbidden(
+            new,
+            "only cpu and memory resources are mutable at pod-level",
+        );
     }
 }
 
 /// Returns whether nothing but CPU and memory has changed.
-fn validate_container(errors: &mut Errors, new: Field<'_, Container>, old: Field<'_, Container>) -> bool {
+fn validate_container(
+    errors: &mut Errors,
+    new: Field<'_, Container>,
+    old: Field<'_, Container>,
+) -> bool {
     validate_not_removed(errors, new.resources(), old.resources(), "resource");
     is_resize(new.resources(), old.resources()) && new.resize_policy().equals(old.resize_policy())
 }
 
 /// Requests and limits can change, but not be removed.
 fn validate_not_removed(errors: &mut Errors, new: Resources<'_>, old: Resources<'_>, noun: &str) {
-    for (part, new, old) in [("requests", new.requests(), old.requests()), ("limits", new.limits(), old.limits())] {
+    for (part, new, old) in [
+        ("requests", new.requests(), old.requests()),
+        ("limits", new.limits(), old.limits()),
+    ] {
         if !old.keys().all(|name| new.entry(name).is_set()) {
             errors.forbidden(new, format!("{noun} {part} cannot be removed"));
         }
@@ -123,11 +172,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-use crate::pod_spec::defaults::default_pod_spec;
-use kontiki_model::Enum;
-use serde_json::Value;
+    use crate::pod_spec::defaults::default_pod_spec;
+    use kontiki_model::Enum;
+    use serde_json::Value;
 
-fn validate(new: &Value, old: &Value) -> Errors { super::validate(Pod::of(new), Pod::of(old)) }
+    fn validate(new: &Value, old: &Value) -> Errors {
+        super::validate(Pod::of(new), Pod::of(old))
+    }
 
     fn pod(resources: Value) -> Value {
         let mut p = json!({

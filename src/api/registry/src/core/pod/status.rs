@@ -31,16 +31,28 @@ pub(super) fn prepare(mut status: FieldMut<'_, PodStatus>, old: Field<'_, PodSta
         status.qos_class().copy_from(old.qos_class());
     }
     if status.read().observed_generation().get() == 0 {
-        status.observed_generation().copy_from(old.observed_generation());
+        status
+            .observed_generation()
+            .copy_from(old.observed_generation());
     }
-    if status.read().conditions().iter().any(|c| c.observed_generation().get() == 0) {
+    if status
+        .read()
+        .conditions()
+        .iter()
+        .any(|c| c.observed_generation().get() == 0)
+    {
         // Conditions of the same type correspond in their order.
         let mut generations = HashMap::<&str, Vec<_>>::new();
         for condition in old.conditions().iter().rev() {
-            generations.entry(condition.type_().get()).or_default().push(condition.observed_generation().get());
+            generations
+                .entry(condition.type_().get())
+                .or_default()
+                .push(condition.observed_generation().get());
         }
         for mut condition in status.conditions().items() {
-            let previous = generations.get_mut(condition.read().type_().get()).and_then(Vec::pop);
+            let previous = generations
+                .get_mut(condition.read().type_().get())
+                .and_then(Vec::pop);
             if let Some(generation) = previous.filter(|generation| *generation != 0) {
                 condition.observed_generation().default_zero_to(generation);
             }
@@ -52,9 +64,18 @@ pub(super) fn prepare(mut status: FieldMut<'_, PodStatus>, old: Field<'_, PodSta
             mount.volume_status().remove();
         }
     };
-    status.container_statuses().items().for_each(drop_volume_statuses);
-    status.init_container_statuses().items().for_each(drop_volume_statuses);
-    status.ephemeral_container_statuses().items().for_each(drop_volume_statuses);
+    status
+        .container_statuses()
+        .items()
+        .for_each(drop_volume_statuses);
+    status
+        .init_container_statuses()
+        .items()
+        .for_each(drop_volume_statuses);
+    status
+        .ephemeral_container_statuses()
+        .items()
+        .for_each(drop_volume_statuses);
 }
 
 pub(super) fn validate(pod: Field<'_, Pod>, old_pod: Field<'_, Pod>) -> Errors {
@@ -69,24 +90,43 @@ pub(super) fn validate(pod: Field<'_, Pod>, old_pod: Field<'_, Pod>) -> Errors {
     if !nominated.is_empty() && !nominated.equals(old.nominated_node_name()) {
         errors.check_text(nominated, dns1123_subdomain_errors);
         if !spec.node_name().is_empty() {
-            errors.forbidden(nominated, "may not be set on pods that are already bound to a node");
+            errors.forbidden(
+                nominated,
+                "may not be set on pods that are already bound to a node",
+            );
         }
     }
     if old.qos_class().is_set() {
         errors.check_immutable(new.qos_class(), old.qos_class());
     }
     for (containers, statuses, previous) in [
-        (spec.containers(), new.container_statuses(), old.container_statuses()),
-        (spec.init_containers(), new.init_container_statuses(), old.init_container_statuses()),
+        (
+            spec.containers(),
+            new.container_statuses(),
+            old.container_statuses(),
+        ),
+        (
+            spec.init_containers(),
+            new.init_container_statuses(),
+            old.init_container_statuses(),
+        ),
     ] {
         validate_transitions(&mut errors, statuses, previous, Some((spec, containers)));
         validate_users(&mut errors, statuses, spec);
         validate_resource_health(&mut errors, statuses, containers);
     }
     let ephemeral = new.ephemeral_container_statuses();
-    validate_transitions(&mut errors, ephemeral, old.ephemeral_container_statuses(), None);
+    validate_transitions(
+        &mut errors,
+        ephemeral,
+        old.ephemeral_container_statuses(),
+        None,
+    );
     validate_users(&mut errors, ephemeral, spec);
-    for resources in ephemeral.iter().map(|status| status.allocated_resources_status()) {
+    for resources in ephemeral
+        .iter()
+        .map(|status| status.allocated_resources_status())
+    {
         if !resources.is_empty() {
             errors.forbidden(resources, "must not be specified in container status");
         }
@@ -121,10 +161,23 @@ fn validate_conditions(errors: &mut Errors, status: Field<'_, PodStatus>) {
 /// A pod has at most one address of each family.
 fn validate_ips(errors: &mut Errors, ips: Field<'_, List<PodIP>>, old: Field<'_, List<PodIP>>) {
     let stored = Seen::from_iter(old.iter().map(|entry| entry.ip().get()));
-    for entry in ips.iter().filter(|entry| !stored.contains(entry.ip().get())) {
+    for entry in ips
+        .iter()
+        .filter(|entry| !stored.contains(entry.ip().get()))
+    {
         validate_ip(errors, entry.ip().reported_as(entry));
     }
-    let is_ipv4 = |index| Some(ips.item(index).ip().get().parse::<IpAddr>().ok()?.to_canonical().is_ipv4());
+    let is_ipv4 = |index| {
+        Some(
+            ips.item(index)
+                .ip()
+                .get()
+                .parse::<IpAddr>()
+                .ok()?
+                .to_canonical()
+                .is_ipv4(),
+        )
+    };
     if ips.len() > 2 || (ips.len() == 2 && is_ipv4(0).zip(is_ipv4(1)).is_none_or(|(a, b)| a == b)) {
         errors.invalid(ips, "may specify no more than one IP for each IP family");
     }
@@ -143,57 +196,110 @@ fn validate_transitions(
     restartable: Option<(Field<'_, PodSpec>, Field<'_, List<Container>>)>,
 ) {
     let has_ended = |status: &Field<'_, ContainerStatus>| status.state().terminated().is_set();
-    let live = Seen::from_iter(new.iter().filter(|status| !has_ended(status)).map(|s| s.name().get()));
-    let mut revived = old.iter().filter(|s| has_ended(s) && live.contains(s.name().get())).peekable();
+    let live = Seen::from_iter(
+        new.iter()
+            .filter(|status| !has_ended(status))
+            .map(|s| s.name().get()),
+    );
+    let mut revived = old
+        .iter()
+        .filter(|s| has_ended(s) && live.contains(s.name().get()))
+        .peekable();
     if revived.peek().is_none() {
         return;
     }
     let (spec, containers) = restartable.unwrap_or((Field::unset(), Field::unset()));
     let mut rules = lasting_containers(spec).flat_map(|c| c.restart_policy_rules().iter());
-    if rules.any(|rule| rule.action().is(ContainerRestartRuleAction::RestartAllContainers)) {
+    if rules.any(|rule| {
+        rule.action()
+            .is(ContainerRestartRuleAction::RestartAllContainers)
+    }) {
         return;
     }
     let containers = by_name(containers);
     for status in revived {
-        let container = containers.get(status.name().get()).copied().unwrap_or(Field::unset());
-        if !should_restart(container, spec, status.state().terminated().exit_code().get()) {
-            errors.forbidden(status.state(), "may not be transitioned to non-terminated state");
+        let container = containers
+            .get(status.name().get())
+            .copied()
+            .unwrap_or(Field::unset());
+        if !should_restart(
+            container,
+            spec,
+            status.state().terminated().exit_code().get(),
+        ) {
+            errors.forbidden(
+                status.state(),
+                "may not be transitioned to non-terminated state",
+            );
         }
     }
 }
 
 /// Whether a container is restarted after an exit: by one of its rules, or else by its own policy,
 /// or else by the pod's policy (upstream's `ContainerShouldRestart`).
-fn should_restart(container: Field<'_, Container>, spec: Field<'_, PodSpec>, exit_code: i64) -> bool {
-    let policy = container.restart_policy().cast().present().unwrap_or(spec.restart_policy());
-    let mut conditions = container.restart_policy_rules().iter().map(|rule| rule.exit_codes());
+fn should_restart(
+    container: Field<'_, Container>,
+    spec: Field<'_, PodSpec>,
+    exit_code: i64,
+) -> bool {
+    let policy = container
+        .restart_policy()
+        .cast()
+        .present()
+        .unwrap_or(spec.restart_policy());
+    let mut conditions = container
+        .restart_policy_rules()
+        .iter()
+        .map(|rule| rule.exit_codes());
     policy.is(RestartPolicy::Always)
         || (policy.is(RestartPolicy::OnFailure) && exit_code != 0)
         || conditions.any(|codes| {
             let is_listed = codes.values().iter().any(|code| code.get() == exit_code);
-            codes.operator().is(if is_listed { Operator::In } else { Operator::NotIn })
+            codes.operator().is(if is_listed {
+                Operator::In
+            } else {
+                Operator::NotIn
+            })
         })
 }
 
 fn validate_users(errors: &mut Errors, statuses: Statuses<'_>, spec: Field<'_, PodSpec>) {
-    for user in statuses.iter().filter_map(|status| status.user().linux().present()) {
+    for user in statuses
+        .iter()
+        .filter_map(|status| status.user().linux().present())
+    {
         if spec.os().name().is(OSName::Windows) {
             errors.forbidden(user, "cannot be set for a windows pod");
             continue;
         }
-        for id in [user.uid(), user.gid()].into_iter().chain(user.supplemental_groups().iter()) {
+        for id in [user.uid(), user.gid()]
+            .into_iter()
+            .chain(user.supplemental_groups().iter())
+        {
             validate_id(errors, id);
         }
     }
 }
 
 /// Validates the health of the devices of containers.
-fn validate_resource_health(errors: &mut Errors, statuses: Statuses<'_>, containers: Field<'_, List<Container>>) {
-    if statuses.iter().all(|status| status.allocated_resources_status().is_empty()) {
+fn validate_resource_health(
+    errors: &mut Errors,
+    statuses: Statuses<'_>,
+    containers: Field<'_, List<Container>>,
+) {
+    if statuses
+        .iter()
+        .all(|status| status.allocated_resources_status().is_empty())
+    {
         return;
     }
     let containers = by_name(containers);
-    let claims = containers.iter().flat_map(|(name, c)| c.resources().claims().iter().map(|claim| (*name, claim.name().get(), claim.request().get())));
+    let claims = containers.iter().flat_map(|(name, c)| {
+        c.resources()
+            .claims()
+            .iter()
+            .map(|claim| (*name, claim.name().get(), claim.request().get()))
+    });
     let claims = Seen::from_iter(claims);
     for status in statuses.iter() {
         let container = containers.get(status.name().get());
@@ -231,11 +337,13 @@ fn validate_resource_health(errors: &mut Errors, statuses: Statuses<'_>, contain
 
 #[cfg(test)]
 mod tests {
-use serde_json::{Value, json};
+    use serde_json::{Value, json};
 
-use super::*;
+    use super::*;
 
-fn validate_status(new: &Value, old: &Value) -> Errors { validate(Pod::of(new), Pod::of(old)) }
+    fn validate_status(new: &Value, old: &Value) -> Errors {
+        validate(Pod::of(new), Pod::of(old))
+    }
 
     #[test]
     fn terminated_containers_cannot_restart() {

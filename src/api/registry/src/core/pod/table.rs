@@ -3,13 +3,17 @@
 
 use jiff::Timestamp;
 use kontiki_model::core_v1::{
-    ConditionStatus, ContainerRestartPolicy, ContainerStateTerminated, ContainerStatus, Pod, PodConditionType,
+    ConditionStatus, ContainerRestartPolicy, ContainerStateTerminated, ContainerStatus, Pod,
+    PodConditionType,
 };
 use kontiki_model::{Enum, Field};
 use serde_json::Value;
 
 use super::is_finished;
-use crate::printers::{AGE, Column, NAME, human_duration, row_with_name_and_age, string_column, text_or_none_cell, wide_column};
+use crate::printers::{
+    AGE, Column, NAME, human_duration, row_with_name_and_age, string_column, text_or_none_cell,
+    wide_column,
+};
 use crate::validation::seen::Seen;
 
 pub(super) static COLUMNS: [Column; 9] = [
@@ -62,16 +66,26 @@ struct Restarts {
 impl Restarts {
     fn add(&mut self, status: Field<'_, ContainerStatus>) {
         self.count = self.count.saturating_add(status.restart_count().get());
-        self.last = self.last.max(status.last_state().terminated().finished_at().timestamp());
+        self.last = self
+            .last
+            .max(status.last_state().terminated().finished_at().timestamp());
     }
 }
 
 pub(super) fn row(object: &Value, now: Timestamp) -> Vec<Value> {
     let pod = Pod::of(object);
-    let conditions = pod.status().conditions().iter().filter(|c| c.status().is(ConditionStatus::True));
+    let conditions = pod
+        .status()
+        .conditions()
+        .iter()
+        .filter(|c| c.status().is(ConditionStatus::True));
     let true_conditions = Seen::from_iter(conditions.map(|c| c.type_().get()));
     let total = pod.spec().containers().len() + sidecar_names(pod).count();
-    let Summary { reason, ready, restarts } = summary(pod, &true_conditions);
+    let Summary {
+        reason,
+        ready,
+        restarts,
+    } = summary(pod, &true_conditions);
     let restarts = match restarts.last {
         Some(time) => {
             let ago = human_duration(now.as_second() - time.as_second());
@@ -81,10 +95,16 @@ pub(super) fn row(object: &Value, now: Timestamp) -> Vec<Value> {
     };
     let cells = [format!("{ready}/{total}"), reason, restarts];
     let mut row = row_with_name_and_age(object, now, cells.map(Value::from));
-    let texts = [pod.status().pod_ip(), pod.spec().node_name(), pod.status().nominated_node_name()];
+    let texts = [
+        pod.status().pod_ip(),
+        pod.spec().node_name(),
+        pod.status().nominated_node_name(),
+    ];
     row.extend(texts.map(|text| text_or_none_cell(text.get())));
     let gates = pod.spec().readiness_gates();
-    let met = gates.iter().filter(|gate| true_conditions.contains(gate.condition_type().get()));
+    let met = gates
+        .iter()
+        .filter(|gate| true_conditions.contains(gate.condition_type().get()));
     row.push(match gates.len() {
         0 => "<none>".into(),
         all => format!("{}/{all}", met.count()).into(),
@@ -128,7 +148,9 @@ fn summary(pod: Field<'_, Pod>, true_conditions: &Seen<&str>) -> Summary {
         }
         reason = match (ended, container.state().waiting().reason().get()) {
             (Some(ended), _) => format!("Init:{}", exit_reason(ended)),
-            (None, "" | "PodInitializing") => format!("Init:{index}/{}", pod.spec().init_containers().len()),
+            (None, "" | "PodInitializing") => {
+                format!("Init:{index}/{}", pod.spec().init_containers().len())
+            }
             (None, waiting) => format!("Init:{waiting}"),
         };
         is_initializing = true;
@@ -162,7 +184,11 @@ fn summary(pod: Field<'_, Pod>, true_conditions: &Seen<&str>) -> Summary {
             reason = "Terminating".into();
         }
     }
-    Summary { reason, ready, restarts }
+    Summary {
+        reason,
+        ready,
+        restarts,
+    }
 }
 
 fn exit_reason(ended: Field<'_, ContainerStateTerminated>) -> String {

@@ -36,7 +36,10 @@ pub(super) fn validate(pod: Field<'_, Pod>, old_pod: Field<'_, Pod>) -> Errors {
 }
 
 fn validate_spec_changes(errors: &mut Errors, new: Field<'_, PodSpec>, old: Field<'_, PodSpec>) {
-    for (new, old) in [(new.containers(), old.containers()), (new.init_containers(), old.init_containers())] {
+    for (new, old) in [
+        (new.containers(), old.containers()),
+        (new.init_containers(), old.init_containers()),
+    ] {
         if new.len() != old.len() {
             return errors.forbidden(new, "pod updates may not add or remove containers");
         }
@@ -55,7 +58,11 @@ fn validate_spec_changes(errors: &mut Errors, new: Field<'_, PodSpec>, old: Fiel
         _ => {}
     }
     let kept = Seen::from_iter(new.tolerations().iter().map(toleration_identity));
-    if !old.tolerations().iter().all(|t| kept.contains(toleration_identity(t))) {
+    if !old
+        .tolerations()
+        .iter()
+        .all(|t| kept.contains(toleration_identity(t)))
+    {
         let why = "existing toleration can not be modified except its tolerationSeconds";
         errors.forbidden(new.tolerations(), why);
     }
@@ -72,13 +79,21 @@ fn validate_spec_changes(errors: &mut Errors, new: Field<'_, PodSpec>, old: Fiel
     }
     let [before, after] = [old, new].map(|spec| immutable_part(spec, is_gated));
     if before != after {
-        errors.forbidden(new, format!("{MUTABLE_FIELDS_MESSAGE}\n{}", diff(&before, &after)));
+        errors.forbidden(
+            new,
+            format!("{MUTABLE_FIELDS_MESSAGE}\n{}", diff(&before, &after)),
+        );
     }
 }
 
 /// Ephemeral containers can only be added.
 pub(super) fn validate_ephemeral_containers(pod: Field<'_, Pod>, old: Field<'_, Pod>) -> Errors {
-    if old.metadata().annotations().entry(MIRROR_POD_ANNOTATION).is_set() {
+    if old
+        .metadata()
+        .annotations()
+        .entry(MIRROR_POD_ANNOTATION)
+        .is_set()
+    {
         let why = "static pods do not support ephemeral containers";
         return vec![Error::forbidden(&Path::new(""), why)];
     }
@@ -93,7 +108,10 @@ pub(super) fn validate_ephemeral_containers(pod: Field<'_, Pod>, old: Field<'_, 
             Some(_) => "changed",
             None => "removed",
         };
-        errors.forbidden(containers, format!("existing ephemeral containers {name:?} may not be {change}\n"));
+        errors.forbidden(
+            containers,
+            format!("existing ephemeral containers {name:?} may not be {change}\n"),
+        );
     }
     errors
 }
@@ -118,33 +136,51 @@ fn immutable_part(spec: Field<'_, PodSpec>, is_gated: bool) -> Value {
 
 /// While a pod has scheduling gates, its node selector and required node affinity can change, but
 /// only so that fewer nodes match.
-fn validate_node_constraints_only_added(errors: &mut Errors, new: Field<'_, PodSpec>, old: Field<'_, PodSpec>) {
+fn validate_node_constraints_only_added(
+    errors: &mut Errors,
+    new: Field<'_, PodSpec>,
+    old: Field<'_, PodSpec>,
+) {
     let selector = new.node_selector();
-    if old.node_selector().iter().any(|(key, value)| selector.entry(key).opt() != value.opt()) {
+    if old
+        .node_selector()
+        .iter()
+        .any(|(key, value)| selector.entry(key).opt() != value.opt())
+    {
         let why = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
         errors.invalid(selector, why);
     }
     let [terms, old_terms] = [new, old].map(|spec| {
         let affinity = spec.affinity().node_affinity();
-        affinity.required_during_scheduling_ignored_during_execution().node_selector_terms()
+        affinity
+            .required_during_scheduling_ignored_during_execution()
+            .node_selector_terms()
     });
     if !old_terms.is_empty() && terms.len() != old_terms.len() {
         let why = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
         return errors.invalid(terms, why);
     }
     // An empty term matches no node, so a first requirement would widen it.
-    let is_empty = |term: Field<'_, NodeSelectorTerm>| term.match_expressions().is_empty() && term.match_fields().is_empty();
+    let is_empty = |term: Field<'_, NodeSelectorTerm>| {
+        term.match_expressions().is_empty() && term.match_fields().is_empty()
+    };
     for (term, previous) in terms.iter().zip(old_terms.iter()) {
         if !starts_with(term.match_expressions(), previous.match_expressions())
             || !starts_with(term.match_fields(), previous.match_fields())
             || is_empty(term) != is_empty(previous)
         {
-            errors.invalid(term, "only additions are allowed (no mutations or deletions)");
+            errors.invalid(
+                term,
+                "only additions are allowed (no mutations or deletions)",
+            );
         }
     }
 }
 
-fn starts_with(list: Field<'_, List<NodeSelectorRequirement>>, start: Field<'_, List<NodeSelectorRequirement>>) -> bool {
+fn starts_with(
+    list: Field<'_, List<NodeSelectorRequirement>>,
+    start: Field<'_, List<NodeSelectorRequirement>>,
+) -> bool {
     list.len() >= start.len() && list.iter().zip(start.iter()).all(|(a, b)| a.equals(b))
 }
 
@@ -202,7 +238,9 @@ mod tests {
     use super::*;
     use crate::testing::error_paths;
 
-fn validate(new: &Value, old: &Value) -> Errors { super::validate(Pod::of(new), Pod::of(old)) }
+    fn validate(new: &Value, old: &Value) -> Errors {
+        super::validate(Pod::of(new), Pod::of(old))
+    }
 
     fn pod() -> Value {
         let mut p = json!({"spec": {"containers": [{"name": "c", "image": "i"}],

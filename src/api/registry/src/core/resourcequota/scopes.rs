@@ -9,7 +9,7 @@ use kontiki_model::core_v1::{
 };
 use kontiki_model::{Enum, Field, Report};
 
-use crate::tmp::is_standard_resource;
+use crate::pod_spec::resources::is_standard_resource;
 use crate::validation::Errors;
 
 const CONFLICTING_SCOPES: [[Scope; 2]; 2] = [

@@ -1,7 +1,9 @@
 //! Validation of the volumes that the kubelet fills with files: Secrets, ConfigMaps, the downward
 //! API, and projections of these.
 
-use kontiki_model::core_v1::{DownwardAPIVolumeFile, DownwardAPIVolumeSource, KeyToPath, ProjectedVolumeSource};
+use kontiki_model::core_v1::{
+    DownwardAPIVolumeFile, DownwardAPIVolumeSource, KeyToPath, ProjectedVolumeSource,
+};
 use kontiki_model::{Field, List, Report};
 
 use crate::pod_spec::env::{validate_field_ref, validate_resource_field_ref};
@@ -23,7 +25,10 @@ const TOKEN_SECONDS_MAX: i64 = 1 << 32;
 
 fn validate_mode(errors: &mut Errors, mode: Field<'_, i64>) {
     if !(0..=0o777).contains(&mode.get()) {
-        errors.invalid(mode, "must be a number between 0 and 0777 (octal), both inclusive");
+        errors.invalid(
+            mode,
+            "must be a number between 0 and 0777 (octal), both inclusive",
+        );
     }
 }
 
@@ -37,7 +42,11 @@ fn validate_path(errors: &mut Errors, path: Field<'_, str>) {
 }
 
 /// Validates the mapping of keys of a ConfigMap or Secret to files.
-pub(super) fn validate_keys(errors: &mut Errors, default_mode: Field<'_, i64>, items: Field<'_, List<KeyToPath>>) {
+pub(super) fn validate_keys(
+    errors: &mut Errors,
+    default_mode: Field<'_, i64>,
+    items: Field<'_, List<KeyToPath>>,
+) {
     validate_mode(errors, default_mode);
     for item in items.iter() {
         errors.check_not_empty(item.key());
@@ -46,7 +55,10 @@ pub(super) fn validate_keys(errors: &mut Errors, default_mode: Field<'_, i64>, i
     }
 }
 
-pub(super) fn validate_downward_api(errors: &mut Errors, source: Field<'_, DownwardAPIVolumeSource>) {
+pub(super) fn validate_downward_api(
+    errors: &mut Errors,
+    source: Field<'_, DownwardAPIVolumeSource>,
+) {
     validate_mode(errors, source.default_mode());
     for file in source.items().iter() {
         validate_downward_api_file(errors, file.reported_as(source));
@@ -55,7 +67,10 @@ pub(super) fn validate_downward_api(errors: &mut Errors, source: Field<'_, Downw
 
 fn validate_downward_api_file(errors: &mut Errors, file: Field<'_, DownwardAPIVolumeFile>) {
     validate_path(errors, file.path());
-    match (file.field_ref().present(), file.resource_field_ref().present()) {
+    match (
+        file.field_ref().present(),
+        file.resource_field_ref().present(),
+    ) {
         (Some(field), resource) => {
             validate_field_ref(errors, field, &DOWNWARD_API_FIELDS);
             if resource.is_some() {
@@ -70,7 +85,10 @@ fn validate_downward_api_file(errors: &mut Errors, file: Field<'_, DownwardAPIVo
 }
 
 /// Validates a projected volume. A source without a type is valid, and projects nothing.
-pub(super) fn validate_projected<'a>(errors: &mut Errors, volume: Field<'a, ProjectedVolumeSource>) {
+pub(super) fn validate_projected<'a>(
+    errors: &mut Errors,
+    volume: Field<'a, ProjectedVolumeSource>,
+) {
     validate_mode(errors, volume.default_mode());
     // As in upstream, the paths of tokens are not compared.
     let mut paths = Seen::new();
@@ -98,7 +116,12 @@ pub(super) fn validate_projected<'a>(errors: &mut Errors, volume: Field<'a, Proj
             validate_token_lifetime(errors, token.expiration_seconds());
             validate_path(errors, token.reported_as(volume).path());
         }
-        let types = [objects[0].is_set(), objects[1].is_set(), downward.is_set(), token.is_set()];
+        let types = [
+            objects[0].is_set(),
+            objects[1].is_set(),
+            downward.is_set(),
+            token.is_set(),
+        ];
         if types.into_iter().filter(|is_set| *is_set).count() > 1 {
             errors.forbidden(source, "may not specify more than 1 volume type per source");
         }
@@ -107,10 +130,16 @@ pub(super) fn validate_projected<'a>(errors: &mut Errors, volume: Field<'a, Proj
 
 /// Validates the `expirationSeconds` of a projected token, or of a CSI driver's token request.
 pub(crate) fn validate_token_lifetime(errors: &mut Errors, seconds: Field<'_, i64>) {
-    if seconds.opt().is_some_and(|seconds| seconds < TOKEN_SECONDS_MIN) {
+    if seconds
+        .opt()
+        .is_some_and(|seconds| seconds < TOKEN_SECONDS_MIN)
+    {
         errors.invalid(seconds, "may not specify a duration less than 10 minutes");
     } else if seconds.get() > TOKEN_SECONDS_MAX {
-        errors.invalid(seconds, "may not specify a duration larger than 2^32 seconds");
+        errors.invalid(
+            seconds,
+            "may not specify a duration larger than 2^32 seconds",
+        );
     }
 }
 
@@ -119,9 +148,9 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-use crate::testing::cases::errors_at;
-use serde_json::Value;
+    use crate::testing::cases::errors_at;
     use crate::testing::error_paths;
+    use serde_json::Value;
 
     fn errors_of(sources: &Value) -> Errors {
         errors_at("p", &json!({"sources": sources}), validate_projected)
@@ -150,9 +179,6 @@ use serde_json::Value;
     #[test]
     fn a_token_cannot_have_a_reserved_path() {
         let errors = errors_of(&json!([{"serviceAccountToken": {"path": "..data"}}]));
-        assert_eq!(
-            error_paths(&errors),
-            ["p.path"]
-        );
+        assert_eq!(error_paths(&errors), ["p.path"]);
     }
 }

@@ -2,11 +2,11 @@
 
 use kontiki_api::names::{dns1123_label_errors, dns1123_subdomain_errors};
 use kontiki_model::core_v1::{
-    AWSElasticBlockStoreVolumeSource, AzureDataDiskKind as DiskKind,
-    AzureDiskVolumeSource, AzureFileVolumeSource, CephFSVolumeSource, CinderVolumeSource,
-    FCVolumeSource, FlexVolumeSource, FlockerVolumeSource, GlusterfsVolumeSource,
-    HostPathType, HostPathVolumeSource, ISCSIVolumeSource, NFSVolumeSource, QuobyteVolumeSource,
-    RBDVolumeSource, ScaleIOVolumeSource, StorageOSVolumeSource, VolumeSource,
+    AWSElasticBlockStoreVolumeSource, AzureDataDiskKind as DiskKind, AzureDiskVolumeSource,
+    AzureFileVolumeSource, CephFSVolumeSource, CinderVolumeSource, FCVolumeSource,
+    FlexVolumeSource, FlockerVolumeSource, GlusterfsVolumeSource, HostPathType,
+    HostPathVolumeSource, ISCSIVolumeSource, NFSVolumeSource, QuobyteVolumeSource, RBDVolumeSource,
+    ScaleIOVolumeSource, StorageOSVolumeSource, VolumeSource,
 };
 use kontiki_model::{Enum, Field, Report};
 
@@ -39,7 +39,7 @@ pub(crate) fn validate_nfs(errors: &mut Errors, source: Field<'_, NFSVolumeSourc
 }
 
 pub(crate) fn validate_csi_driver_name(errors: &mut Errors, name: Field<'_, str>) {
-errors.check_bytes(name, CSI_DRIVER_BYTES_MAX);
+    errors.check_bytes(name, CSI_DRIVER_BYTES_MAX);
     errors.check_required_text(name, |name| dns1123_subdomain_errors(&name.to_lowercase()));
 }
 
@@ -75,7 +75,8 @@ pub(crate) fn validate_iscsi_name_length(
 fn iscsi_name_errors(name: &str) -> Vec<String> {
     // Upstream's patterns take any character in place of the dot.
     let is_identifier = |rest: &str, digits: usize| {
-        rest.chars().count() == 1 + digits && rest.chars().skip(1).all(|c| c.is_ascii_alphanumeric())
+        rest.chars().count() == 1 + digits
+            && rest.chars().skip(1).all(|c| c.is_ascii_alphanumeric())
     };
     let is_valid = match name.split_at_checked(3) {
         Some(("iqn", rest)) => is_iqn(rest) == Some(true),
@@ -95,7 +96,9 @@ fn is_iqn(text: &str) -> Option<bool> {
     let is_valid = is_number(year, 4)
         && is_number(month, 2)
         && !authority.is_empty()
-        && authority.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-' || c == b'.')
+        && authority
+            .bytes()
+            .all(|c| c.is_ascii_alphanumeric() || c == b'-' || c == b'.')
         && !name.is_empty()
         && !name.contains(|c: char| c.is_ascii_whitespace() || ",;*&$|".contains(c));
     Some(is_valid)
@@ -104,8 +107,14 @@ fn is_iqn(text: &str) -> Option<bool> {
 pub(crate) fn validate_fibre_channel(errors: &mut Errors, source: Field<'_, FCVolumeSource>) {
     let targets = source.target_wwns();
     match (targets.is_empty(), source.wwids().is_empty()) {
-        (true, true) => errors.required(targets, "must specify either targetWWNs or wwids, but not both"),
-        (false, false) => errors.invalid(targets, "targetWWNs and wwids can not be specified simultaneously"),
+        (true, true) => errors.required(
+            targets,
+            "must specify either targetWWNs or wwids, but not both",
+        ),
+        (false, false) => errors.invalid(
+            targets,
+            "targetWWNs and wwids can not be specified simultaneously",
+        ),
         _ => {}
     }
     if !targets.is_empty() {
@@ -124,7 +133,10 @@ pub(crate) fn validate_gce_disk(errors: &mut Errors, volume: Field<'_, VolumeSou
     validate_partition(errors, source.partition());
 }
 
-pub(crate) fn validate_aws_disk(errors: &mut Errors, source: Field<'_, AWSElasticBlockStoreVolumeSource>) {
+pub(crate) fn validate_aws_disk(
+    errors: &mut Errors,
+    source: Field<'_, AWSElasticBlockStoreVolumeSource>,
+) {
     errors.check_not_empty(source.volume_id());
     validate_partition(errors, source.partition());
 }
@@ -141,7 +153,10 @@ pub(crate) fn validate_glusterfs(errors: &mut Errors, source: Field<'_, Glusterf
 }
 
 pub(crate) fn validate_flocker(errors: &mut Errors, source: Field<'_, FlockerVolumeSource>) {
-    match (source.dataset_name().is_empty(), source.dataset_uuid().is_empty()) {
+    match (
+        source.dataset_name().is_empty(),
+        source.dataset_uuid().is_empty(),
+    ) {
         (true, true) => errors.required(source, "one of datasetName and datasetUUID is required"),
         (false, false) => {
             let why = "datasetName and datasetUUID can not be specified simultaneously";
@@ -176,7 +191,9 @@ pub(crate) fn validate_quobyte(errors: &mut Errors, source: Field<'_, QuobyteVol
     const PAIRS: &str = "must be a host:port pair or multiple pairs separated by commas";
     let is_pair = |pair: &str| {
         pair.rsplit_once(':').is_some_and(|(host, port)| {
-            let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+            let bracketed = host
+                .strip_prefix('[')
+                .and_then(|host| host.strip_suffix(']'));
             let is_plain = |text: &str| !text.contains(['[', ']']);
             is_plain(port) && bracketed.map_or(is_plain(host) && !host.contains(':'), is_plain)
         })
@@ -198,7 +215,11 @@ pub(crate) fn validate_flex_volume(errors: &mut Errors, source: Field<'_, FlexVo
     for (key, option) in source.options().iter() {
         let domain = format!(".{}", key.split('/').next().unwrap_or(key).to_lowercase());
         if domain.ends_with(".kubernetes.io") || domain.ends_with(".k8s.io") {
-            errors.invalid_showing(option, key, "kubernetes.io and k8s.io namespaces are reserved");
+            errors.invalid_showing(
+                option,
+                key,
+                "kubernetes.io and k8s.io namespaces are reserved",
+            );
         }
     }
 }
@@ -232,7 +253,10 @@ fn validate_azure_disk(errors: &mut Errors, source: Field<'_, AzureDiskVolumeSou
             "/subscriptions/",
             "{sub-id}/resourcegroups/{group-name}/providers/microsoft.compute/disks/{disk-id}",
         ),
-        false => ("https://", "{account-name}.blob.windows.net/{container-name}/{disk-name}.vhd"),
+        false => (
+            "https://",
+            "{account-name}.blob.windows.net/{container-name}/{disk-name}.vhd",
+        ),
     };
     if !source.disk_uri().get().starts_with(prefix) {
         errors.not_supported(source.disk_uri(), &[&format!("{prefix}{rest}")]);

@@ -29,15 +29,30 @@ pub(super) fn add_warnings(out: &mut Vec<String>, volume: Field<'_, Volume>) {
     let config_map = volume.config_map();
     let secret = volume.secret();
     for (source, items) in [
-        (Source("ConfigMap", Some(config_map.name().get())), config_map.items()),
-        (Source("Secret", Some(secret.secret_name().get())), secret.items()),
-        (Source("DownwardAPI", None), volume.downward_api().items().cast()),
+        (
+            Source("ConfigMap", Some(config_map.name().get())),
+            config_map.items(),
+        ),
+        (
+            Source("Secret", Some(secret.secret_name().get())),
+            secret.items(),
+        ),
+        (
+            Source("DownwardAPI", None),
+            volume.downward_api().items().cast(),
+        ),
     ] {
         add_overlaps(out, name, source, files(items, None));
     }
     let sources = volume.projected().sources();
-    for _ in sources.iter().filter(|s| s.equals(Field::unset())).take(WARNINGS_MAX) {
-        out.push(format!("volume {name:?} (Projected) has no sources provided"));
+    for _ in sources
+        .iter()
+        .filter(|s| s.equals(Field::unset()))
+        .take(WARNINGS_MAX)
+    {
+        out.push(format!(
+            "volume {name:?} (Projected) has no sources provided"
+        ));
     }
     let projected = sources.iter().flat_map(|source| {
         let config_map = Source("ConfigMap", Some(source.config_map().name().get()));
@@ -45,18 +60,32 @@ pub(super) fn add_warnings(out: &mut Vec<String>, volume: Field<'_, Volume>) {
         let token = source.service_account_token().path().opt();
         files(source.config_map().items(), Some(config_map))
             .chain(files(source.secret().items(), Some(secret)))
-            .chain(files(source.downward_api().items().cast(), Some(Source("DownwardAPI", None))))
+            .chain(files(
+                source.downward_api().items().cast(),
+                Some(Source("DownwardAPI", None)),
+            ))
             .chain(token.map(|path| (path, Some(Source("ServiceAccountToken", None)))))
     });
     add_overlaps(out, name, Source("Projected", None), projected);
 }
 
-fn files<'a>(items: Field<'a, List<KeyToPath>>, source: Option<Source<'a>>) -> impl Iterator<Item = File<'a>> {
+fn files<'a>(
+    items: Field<'a, List<KeyToPath>>,
+    source: Option<Source<'a>>,
+) -> impl Iterator<Item = File<'a>> {
     items.iter().map(move |item| (item.path().get(), source))
 }
 
-fn add_overlaps<'a>(out: &mut Vec<String>, volume: &str, kind: Source<'_>, files: impl Iterator<Item = File<'a>>) {
-    let is_within = |path: &str, other: &str| path.strip_prefix(other).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+fn add_overlaps<'a>(
+    out: &mut Vec<String>,
+    volume: &str,
+    kind: Source<'_>,
+    files: impl Iterator<Item = File<'a>>,
+) {
+    let is_within = |path: &str, other: &str| {
+        path.strip_prefix(other)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    };
     let describe = |(path, source): File<'_>| match source {
         Some(source) => format!("{path:?} ({source})"),
         None => format!("{path:?}"),
@@ -68,7 +97,9 @@ fn add_overlaps<'a>(out: &mut Vec<String>, volume: &str, kind: Source<'_>, files
         for other in earlier.iter().rev().take(COMPARED_MAX).rev() {
             if out.len() < count_max && (is_within(path, other.0) || is_within(other.0, path)) {
                 let pair = format!("{} with {}", describe((path, source)), describe(*other));
-                out.push(format!("volume {volume:?} ({kind}): overlapping paths: {pair}"));
+                out.push(format!(
+                    "volume {volume:?} ({kind}): overlapping paths: {pair}"
+                ));
             }
         }
         earlier.push((path, source));

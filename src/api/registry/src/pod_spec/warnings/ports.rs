@@ -12,7 +12,10 @@ use crate::validation::warnings::Warn;
 const COMPARED_MAX: usize = 16;
 
 /// Describes the collision of two definitions of a container port, if there is one.
-fn collision(port: Field<'_, ContainerPort>, other: Field<'_, ContainerPort>) -> Option<&'static str> {
+fn collision(
+    port: Field<'_, ContainerPort>,
+    other: Field<'_, ContainerPort>,
+) -> Option<&'static str> {
     let numbers = [port, other].map(|port| port.host_port().get());
     let ips = [port, other].map(|port| port.host_ip().get());
     if numbers[0] == numbers[1] && ips[0] == ips[1] {
@@ -41,7 +44,13 @@ pub(super) fn add_warnings(out: &mut Vec<String>, spec: Field<'_, PodSpec>) {
         let others = earlier_ports.entry((number, protocol)).or_default();
         for other in others.iter() {
             if let Some(collision) = collision(port, *other) {
-                out.warn(port, format!("{collision} port definition with {}", other.error_path().as_str()));
+                out.warn(
+                    port,
+                    format!(
+                        "{collision} port definition with {}",
+                        other.error_path().as_str()
+                    ),
+                );
             }
         }
         if others.len() < COMPARED_MAX {
@@ -57,7 +66,10 @@ pub(super) fn add_warnings(out: &mut Vec<String>, spec: Field<'_, PodSpec>) {
         };
         let first = first.as_str();
         let effect = format!("services and probes that select ports by name will use {first}");
-        out.warn(port, format!("duplicate port name {name:?} with {first}, {effect}"));
+        out.warn(
+            port,
+            format!("duplicate port name {name:?} with {first}, {effect}"),
+        );
     }
 }
 
@@ -66,8 +78,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-use kontiki_model::core_v1::Pod;
-use serde_json::Value;
+    use kontiki_model::core_v1::Pod;
+    use serde_json::Value;
 
     #[test]
     fn ports_collide_across_containers() {

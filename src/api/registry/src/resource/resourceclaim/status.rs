@@ -11,12 +11,13 @@ use kontiki_model::{Field, Report};
 use serde_json::Value;
 
 use super::spec::{validate_admin_access, validate_request_reference, validate_request_references};
+use crate::pod_spec::affinity::validate_node_selector;
+use crate::pod_spec::volumes::storage::validate_csi_driver_name;
 use crate::resource::validation::{
     ITEMS_MAX, items_within_limit, unique_items_within_limit, validate_binding_conditions,
     validate_opaque_config, validate_opaque_json, validate_pool_name,
 };
 use crate::strategy::Context;
-use crate::tmp::{validate_csi_driver_name, validate_node_selector};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::conditions::validate_conditions;

@@ -9,11 +9,12 @@ use kontiki_model::resource_v1::{
 use kontiki_model::{Field, Map, Report};
 use serde_json::Value;
 
+use crate::pod_spec::affinity::validate_node_selector;
+use crate::pod_spec::volumes::storage::validate_csi_driver_name;
 use crate::resource::validation::{
     ITEMS_MAX, items_within_limit, unique_items_within_limit, validate_attribute_name,
     validate_binding_conditions, validate_pool_name,
 };
-use crate::tmp::{validate_csi_driver_name, validate_node_selector};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::labels::invalid_in_map;
@@ -74,7 +75,7 @@ pub(super) fn validate_spec(errors: &mut Errors, spec: Field<'_, ResourceSliceSp
         {
             let why = "`nodeName`, `nodeSelector` and `allNodes` can only be set if \
                 `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
-            errors.push(Error::invalid(&device.error_path(), Value::Null, why));
+            errors.invalid_without_value(device, why);
         }
     }
     for set in unique_items_within_limit(errors, spec.shared_counters(), COUNTER_SETS_MAX, |s| {

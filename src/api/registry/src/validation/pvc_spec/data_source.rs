@@ -3,7 +3,9 @@
 
 use kontiki_api::local_volumes::SNAPSHOT_GROUP;
 use kontiki_api::names::{dns1123_label_errors, dns1123_subdomain_errors};
-use kontiki_model::core_v1::{PersistentVolumeClaimSpec, TypedLocalObjectReference, TypedObjectReference};
+use kontiki_model::core_v1::{
+    PersistentVolumeClaimSpec, TypedLocalObjectReference, TypedObjectReference,
+};
 use kontiki_model::{Field, FieldMut};
 
 use crate::validation::Errors;
@@ -12,12 +14,19 @@ use crate::validation::checks::Checks;
 const CLAIM_KIND: &str = "PersistentVolumeClaim";
 
 fn identity(source: Field<'_, TypedLocalObjectReference>) -> (Option<&str>, &str, &str) {
-    (source.api_group().opt(), source.kind().get(), source.name().get())
+    (
+        source.api_group().opt(),
+        source.kind().get(),
+        source.name().get(),
+    )
 }
 
 /// Drops data sources that have no effect, and sets both fields to the remaining source. `old` is
 /// not set for a new claim.
-pub(crate) fn normalize(mut spec: FieldMut<'_, PersistentVolumeClaimSpec>, old: Field<'_, PersistentVolumeClaimSpec>) {
+pub(crate) fn normalize(
+    mut spec: FieldMut<'_, PersistentVolumeClaimSpec>,
+    old: Field<'_, PersistentVolumeClaimSpec>,
+) {
     if !old.data_source_ref().is_set() && !spec.read().data_source_ref().namespace().is_empty() {
         spec.data_source_ref().remove();
     }
@@ -35,10 +44,15 @@ pub(crate) fn normalize(mut spec: FieldMut<'_, PersistentVolumeClaimSpec>, old: 
 /// Copies `dataSource` to `dataSourceRef`, or the reverse, if one of them is missing.
 pub(crate) fn fill_missing_source_field(mut spec: FieldMut<'_, PersistentVolumeClaimSpec>) {
     let reference = spec.read().data_source_ref();
-    match (spec.read().data_source().json().cloned(), reference.json().cloned()) {
+    match (
+        spec.read().data_source().json().cloned(),
+        reference.json().cloned(),
+    ) {
         (Some(source), None) => spec.data_source_ref().set_json(source),
         (None, Some(mut source)) if reference.namespace().is_empty() => {
-            TypedObjectReference::of_mut(&mut source).namespace().remove();
+            TypedObjectReference::of_mut(&mut source)
+                .namespace()
+                .remove();
             spec.data_source().set_json(source);
         }
         _ => {}
@@ -59,7 +73,9 @@ pub(super) fn validate(errors: &mut Errors, spec: Field<'_, PersistentVolumeClai
     let namespace = spec.data_source_ref().namespace();
     errors.check_text_unless_empty(namespace, dns1123_label_errors);
     let why = match sources.iter().all(Field::is_set) {
-        true if !namespace.is_empty() => "may not be specified when dataSourceRef.namespace is specified",
+        true if !namespace.is_empty() => {
+            "may not be specified when dataSourceRef.namespace is specified"
+        }
         true if identity(sources[0]) != identity(sources[1]) => "must match dataSourceRef",
         _ => return,
     };
@@ -71,11 +87,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-use crate::testing::cases::errors_at;
-use serde_json::Value;
+    use crate::testing::cases::errors_at;
+    use serde_json::Value;
 
-const DATA_SOURCE: &str = "dataSource";
-const DATA_SOURCE_REF: &str = "dataSourceRef";
+    const DATA_SOURCE: &str = "dataSource";
+    const DATA_SOURCE_REF: &str = "dataSourceRef";
 
     #[test]
     fn both_fields_name_the_same_source() {
