@@ -8,11 +8,11 @@ use std::collections::HashSet;
 use kontiki_api::names::{dns1123_label_errors, dns1123_subdomain_errors};
 use kontiki_model::core_v1::{CSIVolumeSource, PersistentVolumeClaimTemplate, Volume};
 use kontiki_model::meta_v1::ObjectMeta;
-use kontiki_model::{Field, Json, List, Map, Report};
+use kontiki_model::{Field, List, Report};
 
 use crate::validation::Errors;
 use crate::validation::checks::{Checks, OneOf};
-use crate::validation::labels::validate_template_metadata;
+use crate::validation::labels::validate_claim_metadata;
 use crate::validation::pvc_spec::validate_claim_spec;
 use crate::validation::seen::Seen;
 use crate::validation::values::validate_local_descending_path;
@@ -153,20 +153,7 @@ fn validate_claim_template(
     if !template.is_set() {
         return errors.required(template, "");
     }
-    let metadata = template.metadata();
-    validate_template_metadata(errors, metadata);
-    for (key, field) in metadata.cast::<Map<Json>>().iter() {
-        // Go clients send zero values, such as `creationTimestamp: null`.
-        let is_zero = field.equals(Field::unset())
-            || (key == "generation" && metadata.generation().get() == 0);
-        if !is_zero && !matches!(key, "labels" | "annotations") {
-            // Upstream derives the name from that of the Go field.
-            let path = metadata
-                .error_path()
-                .child(if key == "uid" { "uID" } else { key });
-            errors.forbidden(field.reported_at(&path), "cannot be set");
-        }
-    }
+    validate_claim_metadata(errors, template.metadata());
     validate_claim_spec(errors, template.spec());
 }
 

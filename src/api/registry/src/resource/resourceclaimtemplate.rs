@@ -9,7 +9,7 @@ use super::resourceclaim::{default_spec, validate_spec};
 use crate::printers::{Column, NAME_AND_AGE, row_with_name_and_age};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
-use crate::validation::labels::validate_template_metadata;
+use crate::validation::labels::validate_claim_metadata;
 
 pub(crate) struct ResourceClaimTemplate;
 
@@ -36,7 +36,7 @@ impl Strategy for ResourceClaimTemplate {
     fn validate(&self, cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
         let template = resource_v1::ResourceClaimTemplate::of(object).spec();
-        validate_template_metadata(&mut errors, template.metadata());
+        validate_claim_metadata(&mut errors, template.metadata());
         validate_spec(&mut errors, cx, template.spec());
         errors
     }
@@ -54,5 +54,23 @@ impl Strategy for ResourceClaimTemplate {
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         row_with_name_and_age(object, now, [])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::cases::assert_create_errors;
+    use crate::testing::defaulted;
+    use serde_json::json;
+
+    #[test]
+    fn the_template_has_only_labels_and_annotations() {
+        let kind = &ResourceClaimTemplate;
+        let base = defaulted(kind, json!({"spec": {"metadata": {"labels": {"a": "b"}}}}));
+        let cases = r#"
+            {"name": "a"} => ~.name Forbidden;
+        "#;
+        assert_create_errors(kind, &base, "/spec/metadata", cases);
     }
 }

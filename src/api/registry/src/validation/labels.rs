@@ -4,7 +4,7 @@ use kontiki_api::field::Error;
 use kontiki_api::labels::REQUIREMENTS_MAX;
 use kontiki_api::names;
 use kontiki_model::meta_v1::{LabelSelector, LabelSelectorOperator as Operator, ObjectMeta};
-use kontiki_model::{Field, Map, Report};
+use kontiki_model::{Field, Json, Map, Report};
 
 use super::Errors;
 
@@ -45,6 +45,23 @@ pub(crate) fn validate_annotations(errors: &mut Errors, annotations: Field<'_, M
 pub(crate) fn validate_template_metadata(errors: &mut Errors, metadata: Field<'_, ObjectMeta>) {
     validate_labels(errors, metadata.labels());
     validate_annotations(errors, metadata.annotations());
+}
+
+/// The metadata in the template of a claim can have only labels and annotations.
+pub(crate) fn validate_claim_metadata(errors: &mut Errors, metadata: Field<'_, ObjectMeta>) {
+    validate_template_metadata(errors, metadata);
+    for (key, field) in metadata.cast::<Map<Json>>().iter() {
+        // Go clients send zero values, such as `creationTimestamp: null`.
+        let is_zero = field.equals(Field::unset())
+            || (key == "generation" && metadata.generation().get() == 0);
+        if !is_zero && !matches!(key, "labels" | "annotations") {
+            // Upstream derives the name from that of the Go field.
+            let path = metadata
+                .error_path()
+                .child(if key == "uid" { "uID" } else { key });
+            errors.forbidden(field.reported_at(&path), "cannot be set");
+        }
+    }
 }
 
 pub(crate) fn validate_label_selector(errors: &mut Errors, selector: Field<'_, LabelSelector>) {
