@@ -262,8 +262,7 @@ fn a_new_pod_is_prepared() {
 
 #[test]
 fn overlapping_files_and_malformed_preferences_have_warnings() {
-    let items =
-        json!([{"key": "k", "path": "a"}, {"key": "k", "path": "a/b"}, {"key": "k", "path": "ab"}]);
+    let items = ["a", "a/b", "ab"].map(|path| json!({"key": "k", "path": path}));
     let term = json!({"preference": {"matchExpressions": [{"values": ["-"]}]}});
     let pod = created(json!({"spec": {
         "affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [term]}},
@@ -295,6 +294,26 @@ fn ephemeral_containers() {
     assert_errors(&new, "/spec/ephemeralContainers/0", cases, |new| {
         Pod.validate_update(&cx, &new, &old)
     });
+}
+
+#[test]
+fn mirror_pods_have_no_claims_and_no_ephemeral_containers() {
+    let mirror = created(
+        json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "x"}},
+        "spec": {"nodeName": "n", "resourceClaims": [{"name": "a", "resourceClaimName": "a"}]}}),
+    );
+    let mut cx = empty_cluster_context();
+    assert!(
+        Pod.validate(&cx, &mirror)[0]
+            .detail
+            .ends_with("resource claims")
+    );
+    cx.subresource = "ephemeralcontainers";
+    assert!(
+        Pod.validate_update(&cx, &mirror, &mirror)[0]
+            .detail
+            .ends_with("ephemeral containers")
+    );
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Validation of updates of a Job's status, which controllers other than the built-in one can write.
+//! Validation of updates of a Job's status, which other controllers can write too (`managedBy`).
 
 use kontiki_model::batch_v1::JobConditionType::{
     self, Complete, Failed, FailureTarget, SuccessCriteriaMet, Suspended,

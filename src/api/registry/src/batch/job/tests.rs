@@ -177,8 +177,8 @@ fn labels_managers_and_exit_codes_are_validated() {
 
 #[test]
 fn a_status_is_consistent_and_only_advances() {
-    let mut old =
-        job(json!({"completionMode": "Indexed", "completions": 5, "backoffLimitPerIndex": 1}));
+    let mut old = job(json!({"completionMode": "Indexed", "completions": 5,
+        "backoffLimitPerIndex": 1}));
     old["status"] = json!({"startTime": crate::testing::NOW, "succeeded": 1, "failed": 1});
     let cases = r#"
         {"succeeded": 0, "failed": 0, "ready": 1}

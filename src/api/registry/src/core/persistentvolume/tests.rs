@@ -140,3 +140,21 @@ fn specs_are_validated() {
     "#;
     assert_create_errors(&PersistentVolume, &volume(), "", cases);
 }
+
+#[test]
+fn an_inline_spec_has_only_a_csi_source() {
+    let errors = errors_at("s", &volume()["spec"], spec::validate_inline_spec);
+    assert_eq!(error_paths(&errors), ["s.capacity", "s.csi"]);
+}
+
+#[test]
+fn a_new_phase_gets_the_time_of_the_request_unless_the_client_sets_one() {
+    let in_phase =
+        |phase, time| json!({"status": {"phase": phase, "lastPhaseTransitionTime": time}});
+    let old = in_phase("Pending", "earlier");
+    for (sent, stored) in [("earlier", crate::testing::NOW), ("own", "own")] {
+        let mut new = in_phase("Bound", sent);
+        PersistentVolume.prepare_for_status_update(&empty_cluster_context(), &mut new, &old);
+        assert_eq!(new, in_phase("Bound", stored));
+    }
+}

@@ -123,7 +123,7 @@ fn validate_same_containers(
 
 fn validate_pod_resources(errors: &mut Errors, new: Field<'_, PodSpec>, old: Field<'_, PodSpec>) {
     let previous = old.resources();
-    if !new.resources().is_set() && !previous.equals(Field::unset()) {
+    if !new.resources().is_set() && previous.is_set() {
         return errors.forbidden(new.resources(), "pod-level resources cannot be removed");
     }
     validate_not_removed(errors, new.resources(), previous, "pod-level resource");

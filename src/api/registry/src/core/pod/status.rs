@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use kontiki_api::names::{dns1123_subdomain_errors, qualified_name_errors};
 use kontiki_model::core_v1::{
     Container, ContainerRestartRuleAction, ContainerRestartRuleOnExitCodesOperator as Operator,
-    ContainerStatus, OSName, Pod, PodIP, PodSpec, PodStatus, RestartPolicy,
+    ContainerStatus, OSName, Pod, PodCondition, PodIP, PodSpec, PodStatus, RestartPolicy,
 };
 use kontiki_model::{Field, FieldMut, List, Report};
 
@@ -35,11 +35,9 @@ pub(super) fn prepare(mut status: FieldMut<'_, PodStatus>, old: Field<'_, PodSta
             .observed_generation()
             .copy_from(old.observed_generation());
     }
-    if status
-        .read()
-        .conditions()
-        .iter()
-        .any(|c| c.observed_generation().get() == 0)
+    let is_observed = |c: Field<'_, PodCondition>| c.observed_generation().get() != 0;
+    if !status.read().conditions().iter().all(is_observed)
+        && old.conditions().iter().any(is_observed)
     {
         // Conditions of the same type correspond in their order.
         let mut generations = HashMap::<&str, Vec<_>>::new();

@@ -39,6 +39,23 @@ impl Indexes {
         Indexes::from_intervals(self.0.iter().chain(&other.0).copied().collect())
     }
 
+    /// The indexes that `other` lacks.
+    #[must_use]
+    pub(super) fn without(&self, other: &Indexes) -> Indexes {
+        let mut kept = Vec::new();
+        for &(first, last) in &self.0 {
+            let mut next = first;
+            let later = &other.0[other.0.partition_point(|(_, end)| *end < first)..];
+            for &(start, end) in later.iter().take_while(|(start, _)| *start <= last) {
+                kept.push((next, start - 1));
+                next = end + 1;
+            }
+            kept.push((next, last));
+        }
+        kept.retain(|(first, last)| first <= last);
+        Indexes(kept)
+    }
+
     /// The number of indexes.
     pub(super) fn len(&self) -> i32 {
         self.0.iter().map(|(first, last)| last - first + 1).sum()
@@ -121,5 +138,11 @@ mod tests {
         assert_eq!(set.intersection_len(&Indexes::parse("0-3,5,10-30", 100)), 5);
         assert_eq!(set.union(&Indexes::parse("2,7-8", 12)).to_string(), "1-11");
         assert_eq!(Indexes::parse("2,3", 12).to_string(), "2,3");
+    }
+
+    #[test]
+    fn removed_indexes_split_intervals() {
+        let rest = Indexes::parse("0-6,9", 10).without(&Indexes::parse("0,2-3,6-9", 10));
+        assert_eq!(rest.to_string(), "1,4,5");
     }
 }

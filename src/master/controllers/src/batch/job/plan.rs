@@ -366,8 +366,11 @@ pub(super) fn plan_status(
             let has_no_live_pods = pods.active.is_empty() && pods.terminating == 0;
             if counted.is_empty() && none_uncounted && has_no_live_pods {
                 set_condition(&mut status.conditions, (final_kind, "True"), text, &time);
+                // The API server requires a start time, which a suspended Job lacks, and no earlier
+                // completion, which the clock of another master could cause.
+                let started = status.start_time.get_or_insert_with(|| time.clone());
                 if outcome.is_success {
-                    status.completion_time = Some(time);
+                    status.completion_time = Some(time.max(started.clone()));
                 }
             }
         }

@@ -122,7 +122,9 @@ impl<'a> JobPods<'a> {
         if self.job.spec.backoff_limit_per_index.is_some() {
             let recorded = status.failed_indexes.as_deref().unwrap_or_default();
             let recorded = Indexes::parse(recorded, completions);
-            self.failed_indexes = Some(recorded.union(&failed_indexes.into_iter().collect()));
+            let failed = recorded.union(&failed_indexes.into_iter().collect());
+            // An index can have two pods, and the API server refuses it in both sets.
+            self.failed_indexes = Some(failed.without(&self.succeeded_indexes));
             self.find_pods_to_replace();
         }
     }
