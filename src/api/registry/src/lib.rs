@@ -15,8 +15,6 @@
 )]
 
 mod conversion;
-// Helpers that read, default and restore fields of JSON objects.
-mod fields;
 mod flowcontrol;
 // Maps each built-in kind to its strategy.
 mod kinds;

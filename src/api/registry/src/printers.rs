@@ -5,9 +5,7 @@ pub(crate) mod cells;
 use std::borrow::Cow;
 
 use jiff::Timestamp;
-use kontiki_api::labels::LabelSelector;
-use kontiki_api::object::{get, list, name, text};
-use serde::Deserialize;
+use kontiki_api::object::{get, name, text};
 use serde_json::Value;
 
 /// A column of a kind's table, as `kubectl get` prints it.
@@ -207,13 +205,6 @@ pub(crate) fn row_with_name_and_age<const N: usize>(
     row
 }
 
-pub(crate) fn integer_cell(object: &Value, path: &[&str]) -> Value {
-    get(object, path)
-        .and_then(Value::as_i64)
-        .unwrap_or(0)
-        .into()
-}
-
 /// The text, or `<none>` if it is empty.
 pub(crate) fn text_or_none_cell(text: &str) -> Value {
     if text.is_empty() {
@@ -221,41 +212,6 @@ pub(crate) fn text_or_none_cell(text: &str) -> Value {
     } else {
         text.into()
     }
-}
-
-/// The names and the images of the containers.
-pub(crate) fn container_and_image_cells(template: Option<&Value>) -> [Value; 2] {
-    let all = template.map_or(&[][..], |t| list(t, &["spec", "containers"]));
-    let join = |key| {
-        all.iter()
-            .map(|c| text(c, &[key]))
-            .collect::<Vec<_>>()
-            .join(",")
-            .into()
-    };
-    [join("name"), join("image")]
-}
-
-/// A label selector as text; `<none>` if it is empty.
-pub(crate) fn selector_cell(selector: Option<&Value>) -> Value {
-    let parsed = selector.and_then(|s| LabelSelector::deserialize(s).ok());
-    match parsed.map(|s| s.to_selector()) {
-        None => "<none>".into(),
-        Some(Ok(s)) => text_or_none_cell(&s.to_string()),
-        Some(Err(_)) => "<error>".into(),
-    }
-}
-
-/// Labels as `a=b,c=d`; `<none>` if there are none.
-pub(crate) fn format_labels(map: Option<&Value>) -> Value {
-    let Some(map) = map.and_then(Value::as_object) else {
-        return "<none>".into();
-    };
-    let pairs: Vec<String> = map
-        .iter()
-        .map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default()))
-        .collect();
-    text_or_none_cell(&pairs.join(","))
 }
 
 #[cfg(test)]

@@ -180,7 +180,7 @@ fn validate_strategy(errors: &mut Errors, strategy: Field<'_, DeploymentStrategy
             errors.check_unset(strategy.rolling_update(), why);
         }
         Some(StrategyType::RollingUpdate) => {
-            validate_rolling_update(errors, strategy.rolling_update())
+            validate_rolling_update(errors, strategy.rolling_update());
         }
         None => {
             let why = "supported values: \"Recreate\", \"RollingUpdate\"";

@@ -230,7 +230,7 @@ fn validate_metric(errors: &mut Errors, metric: Field<'_, MetricSpec>) {
                 "must populate information for the given metric source",
             ),
             (false, true) if present.len() > 1 => {
-                errors.forbidden(source, "must populate the given metric source only")
+                errors.forbidden(source, "must populate the given metric source only");
             }
             _ => {}
         }
@@ -363,10 +363,10 @@ fn validate_target(errors: &mut Errors, kind: MetricSourceType, target: Field<'_
     };
     match (kind, has_other, average.is_set()) {
         (MetricSourceType::Pods, _, false) => {
-            errors.required(average, "must specify a positive target averageValue")
+            errors.required(average, "must specify a positive target averageValue");
         }
         (MetricSourceType::Object, false, false) => {
-            errors.required(average, "must set either a target value or averageValue")
+            errors.required(average, "must set either a target value or averageValue");
         }
         (MetricSourceType::External, false, false) => errors.required(
             average,

@@ -317,7 +317,7 @@ fn validate_on_every_write(errors: &mut Errors, node: Field<'_, core_v1::Node>) 
             validate_taints(errors, Field::root(&taints.into()).reported_at(&path));
         }
         Some(Err(error)) => {
-            errors.invalid_showing(annotations, TAINTS_ANNOTATION, error.to_string())
+            errors.invalid_showing(annotations, TAINTS_ANNOTATION, error.to_string());
         }
         None => {}
     }
@@ -339,7 +339,7 @@ fn validate_on_every_write(errors: &mut Errors, node: Field<'_, core_v1::Node>) 
         match i.checked_sub(1).map(|i| features.item(i).get()) {
             Some(previous) if previous == feature.get() => errors.duplicate(feature),
             Some(previous) if previous > feature.get() => {
-                errors.invalid(feature, "list must be sorted alphabetically")
+                errors.invalid(feature, "list must be sorted alphabetically");
             }
             _ => {}
         }

@@ -121,21 +121,21 @@ fn validate_type(errors: &mut Errors, secret: Field<'_, core_v1::Secret>) {
     };
     match secret.type_().variant() {
         Some(SecretType::KubernetesIoTls) => {
-            missing(["tls.crt", "tls.key"]).for_each(|value| errors.required(value, ""))
+            missing(["tls.crt", "tls.key"]).for_each(|value| errors.required(value, ""));
         }
         Some(SecretType::KubernetesIoBasicAuth)
             if missing(["username", "password"]).count() == 2 =>
         {
-            missing(["username", "password"]).for_each(|value| errors.required(value, ""))
+            missing(["username", "password"]).for_each(|value| errors.required(value, ""));
         }
         Some(SecretType::KubernetesIoSshAuth) => {
             errors.check_not_empty(data.entry("ssh-privatekey"));
         }
         Some(SecretType::KubernetesIoDockercfg) => {
-            validate_docker_config(errors, data.entry(".dockercfg"))
+            validate_docker_config(errors, data.entry(".dockercfg"));
         }
         Some(SecretType::KubernetesIoDockerconfigjson) => {
-            validate_docker_config(errors, data.entry(".dockerconfigjson"))
+            validate_docker_config(errors, data.entry(".dockerconfigjson"));
         }
         Some(SecretType::KubernetesIoServiceAccountToken) => {
             errors.check_not_empty(

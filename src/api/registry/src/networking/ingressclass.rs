@@ -64,10 +64,10 @@ impl Strategy for IngressClass {
         match (parameters.scope().get(), namespace.is_set()) {
             ("Namespace", true) => errors.check_text(namespace, names::dns1123_label_errors),
             ("Namespace", false) => {
-                errors.required(namespace, "`parameters.scope` is set to 'Namespace'")
+                errors.required(namespace, "`parameters.scope` is set to 'Namespace'");
             }
             ("Cluster", true) => {
-                errors.forbidden(namespace, "`parameters.scope` is set to 'Cluster'")
+                errors.forbidden(namespace, "`parameters.scope` is set to 'Cluster'");
             }
             ("Cluster", false) => {}
             _ => errors.not_supported(parameters.scope(), &SCOPES),

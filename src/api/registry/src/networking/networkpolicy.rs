@@ -173,7 +173,7 @@ fn validate_port_range(errors: &mut Errors, range: Field<'_, NetworkPolicyPort>)
         _ if !end.is_set() => {}
         None => errors.invalid(end, "may not be specified when `port` is non-numeric"),
         Some(_) if !port.is_set() => {
-            errors.invalid(end, "may not be specified when `port` is not specified")
+            errors.invalid(end, "may not be specified when `port` is not specified");
         }
         Some(start) => {
             if end.get() < start.get() {

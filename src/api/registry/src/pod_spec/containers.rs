@@ -200,7 +200,7 @@ mod tests {
             claims: Seen::new(),
         };
         error_paths(&errors_at("s", &spec, |e, spec| {
-            validate_containers(e, spec, &volumes)
+            validate_containers(e, spec, &volumes);
         }))
     }
 

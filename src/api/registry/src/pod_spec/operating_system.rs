@@ -51,7 +51,7 @@ fn linux_pod_fields(spec: Field<'_, PodSpec>) -> impl Iterator<Item = Field<'_, 
     ];
     let flags = [spec.host_pid(), spec.host_ipc()]
         .into_iter()
-        .filter(|flag| flag.get());
+        .filter(Field::<bool>::get);
     let sysctls = (!context.sysctls().is_empty()).then(|| context.sysctls().cast());
     pointers
         .into_iter()

@@ -47,7 +47,7 @@ fn validate_liveness_probe(errors: &mut Errors, probe: Field<'_, Probe>) {
 fn validate_probe(errors: &mut Errors, probe: Field<'_, Probe>) {
     let mut handlers = common_handlers(errors, probe.probe_handler());
     handlers.check(probe.grpc(), |errors, grpc| {
-        validate_port(errors, grpc.port())
+        validate_port(errors, grpc.port());
     });
     handlers.finish(probe);
     for number in [
@@ -92,7 +92,7 @@ fn common_handlers<'e>(errors: &'e mut Errors, handler: Field<'_, ProbeHandler>)
     });
     handlers.check(handler.http_get(), validate_http_get);
     handlers.check(handler.tcp_socket(), |errors, tcp| {
-        validate_port_or_name(errors, tcp.port())
+        validate_port_or_name(errors, tcp.port());
     });
     handlers
 }

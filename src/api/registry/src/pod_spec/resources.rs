@@ -341,7 +341,7 @@ mod tests {
     fn resize_policies_name_known_resources() {
         let resize_errors = |all: Value, never_restarts| {
             errors_at("r", &all, |e, all| {
-                validate_resize_policy(e, all, never_restarts)
+                validate_resize_policy(e, all, never_restarts);
             })
             .len()
         };

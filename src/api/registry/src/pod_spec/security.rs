@@ -158,7 +158,7 @@ pub(super) fn validate_app_armor_profile(errors: &mut Errors, profile: Field<'_,
             }
         }
         Some(_) if name.is_set() => {
-            errors.invalid(name, "can only be set when AppArmor type is Localhost")
+            errors.invalid(name, "can only be set when AppArmor type is Localhost");
         }
         _ => {}
     }
@@ -261,7 +261,7 @@ mod tests {
         let context = json!({"runAsUser": -1, "supplementalGroups": [1, -2], "seccompProfile": {"type": "Localhost"},
             "sysctls": [{"name": "net.core.somaxconn"}, {"name": "A"}]});
         let e = errors_at("sc", &context, |e, c| {
-            validate_pod_security_context(e, c, Field::unset())
+            validate_pod_security_context(e, c, Field::unset());
         });
         assert_eq!(
             error_paths(&e),
@@ -287,7 +287,7 @@ mod tests {
     fn a_sysctl_can_be_set_only_once() {
         let context = json!({"sysctls": [{"name": "kernel.msgmax"}, {"name": "kernel.sem"}, {"name": "kernel.msgmax"}]});
         let errors = errors_at("sc", &context, |e, c| {
-            validate_pod_security_context(e, c, Field::unset())
+            validate_pod_security_context(e, c, Field::unset());
         });
         assert_eq!(error_paths(&errors), ["sc.sysctls[2].name"]);
     }

@@ -220,7 +220,7 @@ mod tests {
         spec["containers"] = json!([{"name": "c", "image": "i"}]);
         default_pod_spec(PodSpec::of_mut(&mut spec));
         error_paths(&errors_at("spec", &spec, |e, spec| {
-            validate_pod_spec(e, spec, None)
+            validate_pod_spec(e, spec, None);
         }))
     }
 

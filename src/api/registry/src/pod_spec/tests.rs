@@ -248,7 +248,9 @@ fn a_new_pod_is_prepared() {
             "volumes": [{"projected": {"sources": [{"podCertificate": {}}]}}]}}));
     let spec = &pod["spec"];
     assert_eq!(
-        pod["metadata"]["annotations"].as_object().map(|a| a.len()),
+        pod["metadata"]["annotations"]
+            .as_object()
+            .map(serde_json::Map::len),
         Some(1)
     );
     assert_eq!(

@@ -85,7 +85,7 @@ fn validate_source(errors: &mut Errors, volume: Field<'_, Volume>, is_pod: bool)
         validate_local_descending_path(errors, source.directory());
     });
     sources.check(volume.gce_persistent_disk(), |errors, _| {
-        storage::validate_gce_disk(errors, volume.cast())
+        storage::validate_gce_disk(errors, volume.cast());
     });
     sources.check(volume.aws_elastic_block_store(), storage::validate_aws_disk);
     sources.check(volume.secret(), |errors, source| {
@@ -125,7 +125,7 @@ fn validate_source(errors: &mut Errors, volume: Field<'_, Volume>, is_pod: bool)
     sources.check(volume.scale_io(), storage::validate_scale_io);
     sources.check(volume.csi(), validate_csi);
     sources.check(volume.ephemeral(), |errors, source| {
-        validate_claim_template(errors, source.volume_claim_template())
+        validate_claim_template(errors, source.volume_claim_template());
     });
     sources.check(volume.image(), |errors, source| {
         if is_pod {

@@ -122,7 +122,7 @@ fn add_warnings(out: &mut Vec<String>, template: Field<'_, PodTemplateSpec>, is_
     );
     let secrets = spec.image_pull_secrets().iter().map(|secret| secret.name());
     add_duplicate_warnings(out, "name", secrets.clone());
-    for name in secrets.filter(|name| name.is_empty()) {
+    for name in secrets.filter(Field::<str>::is_empty) {
         out.warn(name, "invalid empty name \"\"");
     }
     add_byte_warnings(out, spec.overhead());

@@ -61,7 +61,7 @@ pub(super) fn validate_selectors(
             match DeviceSelector::compile(expression.get()) {
                 Err(why) => errors.invalid(expression, why),
                 Ok(s) if s.is_too_complex() => {
-                    errors.forbidden(expression, "too complex, exceeds cost limit")
+                    errors.forbidden(expression, "too complex, exceeds cost limit");
                 }
                 Ok(_) => {}
             }
@@ -86,7 +86,7 @@ pub(super) fn validate_opaque_json(errors: &mut Errors, data: Field<'_, Json>) {
     match data.json() {
         None => errors.required(data, ""),
         Some(value) if value.to_string().len() > TEXT_BYTES_MAX => {
-            errors.too_long(data, TEXT_BYTES_MAX)
+            errors.too_long(data, TEXT_BYTES_MAX);
         }
         Some(Value::Object(_)) => {}
         Some(_) => errors.invalid_showing(data, "<value omitted>", "must be a valid JSON object"),
@@ -150,7 +150,7 @@ pub(super) fn validate_attribute_name<T: ?Sized>(
     match domain {
         Some("") => errors.invalid_showing(at, "", "the domain must not be empty"),
         Some(domain) => {
-            validate_csi_driver_name(errors, Field::root(&domain.into()).reported_as(at))
+            validate_csi_driver_name(errors, Field::root(&domain.into()).reported_as(at));
         }
         None => {}
     }

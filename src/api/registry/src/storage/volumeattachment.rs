@@ -67,11 +67,11 @@ impl Strategy for VolumeAttachment {
             (None, false) => errors.required(spec.source(), why),
             (Some(_), true) => errors.forbidden(spec.source(), why),
             (Some(""), false) => {
-                errors.required(volume, "must specify non empty persistentVolumeName")
+                errors.required(volume, "must specify non empty persistentVolumeName");
             }
             (Some(_), false) => {}
             (None, true) => {
-                crate::core::persistentvolume::spec::validate_inline_spec(&mut errors, inline)
+                crate::core::persistentvolume::spec::validate_inline_spec(&mut errors, inline);
             }
         }
         errors.check_text_if_set(volume, names::dns1123_subdomain_errors);

@@ -161,3 +161,17 @@ pub(crate) fn domain_prefixed_path_errors(text: &str) -> Vec<String> {
     }
     messages
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forbidden_endpoints_cannot_be_written_as_ipv6() {
+        for address in ["::ffff:127.0.0.1", "::ffff:169.254.169.254"] {
+            let mut errors = Errors::new();
+            validate_endpoint_ip(&mut errors, Field::root(&address.into()));
+            assert_eq!(errors.len(), 1, "{address}");
+        }
+    }
+}

@@ -13,7 +13,6 @@ use super::checks::Checks;
 use super::labels::{selector_is_empty, validate_label_selector};
 use super::values::validate_non_negative;
 use super::{Errors, invalid_with_go_value};
-use crate::fields::copy_field_from_old;
 use crate::pod_spec::disabled_fields::drop_disabled_fields;
 use crate::pod_spec::spec::validate_pod_template;
 
@@ -26,7 +25,9 @@ pub(crate) fn prepare_workload_for_create(object: &mut Value, status: Value) {
 
 /// Prepares an update of a kind with a `spec.template`.
 pub(crate) fn prepare_workload_for_update(new: &mut Value, old: &Value) {
-    copy_field_from_old(new, old, "status");
+    ReplicaSet::of_mut(new)
+        .status()
+        .copy_from(ReplicaSet::of(old).status());
     let old = ReplicaSet::of(old).spec().template().spec();
     drop_disabled_fields(ReplicaSet::of_mut(new).spec().template().spec(), old);
 }

@@ -158,7 +158,7 @@ fn immutable_part(spec: Field<'_, PodSpec>) -> Value {
     spec.scheduling_gates().remove();
     spec.affinity().ensure().node_affinity().remove();
     change_lasting_containers(&mut spec, |mut container| {
-        drop(container.resources().remove())
+        drop(container.resources().remove());
     });
     copy
 }

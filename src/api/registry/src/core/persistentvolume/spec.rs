@@ -153,7 +153,7 @@ pub(super) fn validate_source(
     let mut sources = OneOf::new(errors, "volume");
     sources.check(spec.host_path(), storage::validate_host_path);
     sources.check(spec.gce_persistent_disk(), |errors, _| {
-        storage::validate_gce_disk(errors, spec.cast())
+        storage::validate_gce_disk(errors, spec.cast());
     });
     sources.check(spec.aws_elastic_block_store(), storage::validate_aws_disk);
     sources.check(spec.glusterfs(), |errors, source| {
@@ -170,7 +170,7 @@ pub(super) fn validate_source(
         storage::validate_cephfs,
     );
     sources.check(spec.iscsi(), |errors, source| {
-        validate_iscsi(errors, source, name)
+        validate_iscsi(errors, source, name);
     });
     sources.check(spec.cinder(), |errors, source| {
         storage::validate_cinder(errors, source.cast());

@@ -164,10 +164,10 @@ fn validate_request(errors: &mut Errors, request: Field<'_, ExactDeviceRequest>)
     let count = request.count();
     match errors.check_known(request.allocation_mode()) {
         Some(DeviceAllocationMode::All) if count.get() != 0 => {
-            errors.invalid(count, "must not be specified when allocationMode is 'All'")
+            errors.invalid(count, "must not be specified when allocationMode is 'All'");
         }
         Some(DeviceAllocationMode::ExactCount) if count.get() <= 0 => {
-            errors.invalid(count, "must be greater than zero")
+            errors.invalid(count, "must be greater than zero");
         }
         _ => {}
     }
@@ -176,7 +176,7 @@ fn validate_request(errors: &mut Errors, request: Field<'_, ExactDeviceRequest>)
         errors.check_text_unless_empty(toleration.key(), names::qualified_name_errors);
         match errors.check_required_known(toleration.operator()) {
             Some(DeviceTolerationOperator::Exists) if !value.is_empty() => {
-                errors.invalid(value, "must be empty for operator `Exists`")
+                errors.invalid(value, "must be empty for operator `Exists`");
             }
             Some(_) => errors.check_text(value, names::label_value_errors),
             None => {}

@@ -126,7 +126,7 @@ fn validate_counters(
         0 => errors.required(counters, ""),
         n if n > ITEMS_MAX => errors.too_many(counters, n, ITEMS_MAX),
         _ => counters.keys().for_each(|name| {
-            invalid_in_map(errors, counters, name, names::dns1123_label_errors(name))
+            invalid_in_map(errors, counters, name, names::dns1123_label_errors(name));
         }),
     }
 }
@@ -147,7 +147,7 @@ fn validate_device(errors: &mut Errors, device: Field<'_, Device>) {
         validate_attribute_name(errors, name, device.capacity());
         match capacity.request_policy().present() {
             Some(policy) if device.allow_multiple_allocations().get() => {
-                validate_request_policy(errors, policy, capacity.value().get())
+                validate_request_policy(errors, policy, capacity.value().get());
             }
             Some(policy) => errors.forbidden(policy, "allowMultipleAllocations must be true"),
             None => {}
@@ -211,13 +211,13 @@ fn validate_request_policy(
             errors.forbidden(policy, why);
         }
         (true, false, None) => {
-            errors.required(policy.default(), "required when validValues is defined")
+            errors.required(policy.default(), "required when validValues is defined");
         }
         (false, true, None) => {
-            errors.required(policy.default(), "required when validRange is defined")
+            errors.required(policy.default(), "required when validRange is defined");
         }
         (false, true, Some(default)) => {
-            validate_range(errors, policy.valid_range(), default, capacity)
+            validate_range(errors, policy.valid_range(), default, capacity);
         }
         (true, false, Some(default)) => {
             let mut previous = None;
