@@ -3,11 +3,13 @@
 //!
 //! Entry points: [`host::TestHost`] (a namespace without a default route), [`node::TestNode`] (a
 //! `kontiki up` in it), [`lab::TestLab`] (a multi-node cluster), [`faults::run`] (clients during
-//! faults, and the checks of their history), [`conformance::run`] (upstream's specs), [`bench`].
+//! faults, and the checks of their history), [`conformance::run`] (upstream's specs),
+//! [`apidiff::run`] (generated requests to Kontiki and to upstream's API server), [`bench`].
 //!
 //! Invariants: no packet leaves the namespaces that this crate creates, and every process that it
 //! starts is stopped, by process id.
 
+pub mod apidiff;
 pub mod bench;
 pub mod browser;
 pub mod conformance;
@@ -28,6 +30,7 @@ pub mod master;
 pub mod network_handle;
 pub mod node;
 pub mod process;
+pub mod reference;
 // A read-only container image registry.
 pub mod registry;
 pub mod wait;

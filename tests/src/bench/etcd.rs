@@ -28,10 +28,24 @@ pub struct Etcd {
     _dir: tempfile::TempDir,
 }
 
+/// One etcd process. Dropping it ends the process.
 #[derive(Debug)]
-struct Member {
-    process: std::process::Child,
-    client_address: SocketAddr,
+pub(crate) struct Member {
+    pub(crate) process: std::process::Child,
+    pub(crate) client_address: SocketAddr,
+}
+
+impl Member {
+    /// Starts a cluster of one member with its files in a directory. It is not ready yet.
+    pub(crate) fn start_alone(dir: &Path) -> Result<Member> {
+        let client_address = reserve_tcp_port()?;
+        let peer = reserve_tcp_port()?;
+        let cluster = format!("m0=http://{peer}");
+        Ok(Member {
+            process: spawn_member(dir, 0, client_address, peer, &cluster)?,
+            client_address,
+        })
+    }
 }
 
 impl Drop for Member {

@@ -177,6 +177,14 @@ impl Connection {
         Ok(response)
     }
 
+    /// Sends a request as it is, and returns the response of any status.
+    ///
+    /// # Errors
+    /// The connection broke.
+    pub async fn send(&mut self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>> {
+        Ok(self.sender.send_request(request).await?)
+    }
+
     /// Whether the connection is closed.
     pub fn is_closed(&self) -> bool {
         self.sender.is_closed()

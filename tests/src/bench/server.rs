@@ -17,8 +17,6 @@ use under_test::ServerUnderTest;
 mod admission;
 mod crds;
 mod objects;
-// Runs upstream's `kube-apiserver` and etcd, for comparison.
-mod reference;
 mod requests;
 mod under_test;
 mod watchers;

@@ -9,10 +9,10 @@ use bytes::Bytes;
 use tokio::runtime::Runtime;
 
 use super::Print;
-use super::reference::UpstreamServer;
 use crate::bench::http::ApiClientConfig;
 use crate::node::{Role, TestNode};
 use crate::process;
+use crate::reference::UpstreamServer;
 
 const ANSWER_DEADLINE: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

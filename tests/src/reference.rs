@@ -1,5 +1,5 @@
-//! Runs upstream's `kube-apiserver` with a single etcd member as child processes, as the reference
-//! for the API server benchmark.
+//! [`UpstreamServer`]: runs upstream's `kube-apiserver` with a single etcd member as child
+//! processes, as the reference for benchmarks and for `make apidiff`.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result};
+use kontiki_machine::options::DEFAULT_SERVICE_RANGES;
 use kontiki_pki::{Ca, CertificateProfile};
 
-use crate::bench::etcd::Etcd;
+use crate::bench::etcd::Member;
 use crate::bench::http::ApiClientConfig;
 use crate::{host, process};
 
@@ -17,23 +18,24 @@ use crate::{host, process};
 const PORT: u16 = 7443;
 
 /// The running processes. Dropping it ends them and removes their files.
-pub(super) struct UpstreamServer {
+#[derive(Debug)]
+pub struct UpstreamServer {
     program: PathBuf,
     command: Command,
     server: Child,
-    etcd: Etcd,
+    etcd: Member,
     dir: tempfile::TempDir,
 }
 
 impl UpstreamServer {
     /// Starts etcd and the API server, with the same authorization and admission as Kontiki, and
     /// returns an administrator's access. The server is not ready yet.
-    pub(super) fn start(program: &Path) -> Result<(UpstreamServer, ApiClientConfig)> {
+    pub(crate) fn start(program: &Path) -> Result<(UpstreamServer, ApiClientConfig)> {
         let dir = tempfile::Builder::new()
-            .prefix("kontiki-bench-reference-")
+            .prefix("kontiki-reference-")
             .tempdir()?;
-        // One member, with its files below the temporary directory.
-        let etcd = Etcd::start(&std::env::temp_dir(), 1)?;
+        // The API server waits for etcd.
+        let etcd = Member::start_alone(dir.path())?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, PORT));
         let (ca, tokens) = (Ca::create("reference")?, Ca::create("tokens")?);
         let serving = ca.issue(&CertificateProfile::server(
@@ -55,12 +57,16 @@ impl UpstreamServer {
             command.arg(format!("--{flag}={}", path.display()));
         }
         command
-            .arg(format!("--etcd-servers=http://{}", etcd.endpoints()[0]))
+            .arg(format!("--etcd-servers=http://{}", etcd.client_address))
             .arg(format!("--bind-address={}", address.ip()))
             .arg(format!("--secure-port={PORT}"))
             .arg(format!("--advertise-address={}", host::TEST_HOST_IP))
             .arg("--service-account-issuer=https://kubernetes.default.svc.cluster.local")
-            .arg("--service-cluster-ip-range=10.96.0.0/16")
+            .arg(format!(
+                "--service-cluster-ip-range={}",
+                DEFAULT_SERVICE_RANGES[0]
+            ))
+            .arg("--allow-privileged")
             .arg("--authorization-mode=Node,RBAC")
             .arg("--enable-admission-plugins=NodeRestriction")
             .stdin(Stdio::null())
@@ -83,30 +89,30 @@ impl UpstreamServer {
         ))
     }
 
-    pub(super) fn versions(&self) -> Result<String> {
+    pub(crate) fn versions(&self) -> Result<String> {
         let server = process::run(&self.program.to_string_lossy(), &["--version"])?;
-        Ok(format!("{}, etcd {}", server.trim(), self.etcd.version()))
+        let etcd = process::run("etcd", &["--version"])?;
+        let etcd = etcd.lines().next().unwrap_or_default();
+        Ok(format!("{}, {etcd}", server.trim()))
     }
 
-    pub(super) fn log_tail(&self) -> String {
+    pub(crate) fn log_tail(&self) -> String {
         process::log_tail(&self.dir.path().join("log"))
     }
 
-    pub(super) fn pids(&self) -> Vec<u32> {
-        let mut pids = self.etcd.pids();
-        pids.push(self.server.id());
-        pids
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        vec![self.etcd.process.id(), self.server.id()]
     }
 
     /// Ends the API server with SIGKILL.
-    pub(super) fn kill(&mut self) -> Result<()> {
+    pub(crate) fn kill(&mut self) -> Result<()> {
         self.server.kill()?;
         self.server.wait()?;
         Ok(())
     }
 
     /// Starts the API server again after [`UpstreamServer::kill`].
-    pub(super) fn restart(&mut self) -> Result<()> {
+    pub(crate) fn restart(&mut self) -> Result<()> {
         self.server = self.command.spawn()?;
         Ok(())
     }

@@ -1,0 +1,103 @@
+//! Differential testing of the API: sends generated objects and request sequences to Kontiki and to
+//! upstream's `kube-apiserver`, compares the answers, and shrinks each difference to a small case.
+//!
+//! `docs/reference/api-differences.md` describes its use. What is generated depends only on the
+//! seed and on the answers of the servers.
+
+// An answer without the values that differ from server to server.
+mod answer;
+mod compare;
+// The differences that the documentation lists with a reason.
+mod explained;
+// Groups differences, and prints them.
+mod findings;
+// Changes one field of an object, guided by its schema.
+mod mutate;
+// Grows objects of each kind, and updates them.
+mod objects;
+mod request;
+// Sequences of requests with all methods, options and media types.
+mod sequences;
+mod servers;
+mod shrink;
+// Plausible and invalid values, by type and field name.
+mod values;
+
+use std::path::PathBuf;
+
+use anyhow::{Result, ensure};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
+use sha2::{Digest, Sha256};
+
+use crate::host::TestHost;
+use findings::Findings;
+use servers::Servers;
+
+/// What to compare.
+#[derive(Clone, Debug)]
+pub struct DiffPlan {
+    /// The program `kontiki`.
+    pub kontiki: PathBuf,
+    /// Upstream's `kube-apiserver`. `etcd` has to be in the `PATH`.
+    pub reference: PathBuf,
+    /// The seed of everything that is generated.
+    pub seed: u64,
+    /// The number of objects, which the selected kinds share by the size of their schemas.
+    pub objects: usize,
+    /// The number of requests in sequences.
+    pub requests: usize,
+    /// Kinds or API groups (`core` for the one without a name), in any case. Empty selects all.
+    pub only: Vec<String>,
+}
+
+impl DiffPlan {
+    fn selects(&self, group: &str, kind: &str) -> bool {
+        let group = group.split('.').next().filter(|g| !g.is_empty());
+        let is_named = |name: &String| {
+            name.eq_ignore_ascii_case(kind) || name.eq_ignore_ascii_case(group.unwrap_or("core"))
+        };
+        self.only.is_empty() || self.only.iter().any(is_named)
+    }
+
+    /// A generator of its own for each part, so that a selection of kinds repeats their requests.
+    fn rng(&self, part: &str) -> StdRng {
+        StdRng::from_seed(Sha256::digest(format!("{} {part}", self.seed)).into())
+    }
+}
+
+/// Runs the comparison, prints its report, and returns the number of unexplained differences.
+///
+/// # Errors
+/// The plan selects no kind, or a server does not start or stops answering.
+pub fn run(plan: &DiffPlan, print: &mut dyn FnMut(&str)) -> Result<usize> {
+    let mut kinds = objects::kinds();
+    kinds.retain(|k| plan.selects(k.resource.group, k.resource.kind));
+    let mut subjects = sequences::subjects();
+    subjects.retain(|s| plan.selects(s.group(), s.kind()));
+    ensure!(
+        !kinds.is_empty() || !subjects.is_empty(),
+        "{:?} names no kind and no group",
+        plan.only
+    );
+    let _host = TestHost::enter_new_network_namespace()?;
+    let mut servers = Servers::start(&plan.kontiki, &plan.reference)?;
+    servers.create_fixtures(&sequences::fixtures())?;
+    print(&format!("seed {}, {}", plan.seed, servers.versions()?));
+
+    let mut findings = Findings::default();
+    let weights: usize = kinds.iter().map(objects::Kind::weight).sum();
+    for kind in kinds.iter().filter(|_| plan.objects > 0) {
+        let count = (plan.objects * kind.weight()).div_ceil(weights);
+        let name = format!("{} {}", kind.resource.api_version(), kind.resource.kind);
+        kind.explore(&mut servers, &mut findings, &mut plan.rng(&name), count)?;
+        print(&findings.progress(&name));
+    }
+    for subject in subjects.iter().filter(|_| plan.requests > 0) {
+        let count = plan.requests.div_ceil(subjects.len());
+        let name = format!("sequences on {}", subject.kind());
+        subject.explore(&mut servers, &mut findings, &mut plan.rng(&name), count)?;
+        print(&findings.progress(&name));
+    }
+    findings.report(&mut servers, print)
+}

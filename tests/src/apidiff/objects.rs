@@ -1,0 +1,221 @@
+//! Explores the rules of one kind. A round starts from a valid object of `objects.yaml`, and changes
+//! one field at a time: first in creates, then in updates of the stored object and of its
+//! subresources. A change that both servers accept is kept, so that objects grow. After a refusal,
+//! the next changes often aim at the refused field, to get past required and dependent fields.
+
+use anyhow::Result;
+use kontiki_api::catalogue::{self, Resource};
+use kontiki_api::object::{self, text};
+use kontiki_schema::{Schemas, yaml};
+use rand::Rng;
+use rand::rngs::StdRng;
+use rand::seq::{IndexedRandom, IteratorRandom};
+use serde_json::Value;
+
+use super::compare::{general, json_patch};
+use super::findings::Findings;
+use super::mutate::Fields;
+use super::request::{DRY_RUN, JSON, JSON_PATCH, NAMESPACE, Request, object_path};
+use super::servers::{Exchange, Servers};
+
+const CREATES_PER_ROUND: usize = 18;
+const UPDATES_PER_SUBRESOURCE: usize = 8;
+
+/// The number of changes that try to repair one refused object.
+const REPAIRS_MAX: usize = 3;
+
+/// The subresources that take the whole object, and the fields that each is for.
+const SUBRESOURCES: [(&str, &str); 4] = [
+    ("status", "status"),
+    ("approval", "status.conditions"),
+    ("ephemeralcontainers", "spec.ephemeralContainers"),
+    ("resize", "spec.containers.res"),
+];
+
+/// A built-in kind in one version.
+#[derive(Debug)]
+pub(super) struct Kind {
+    pub(super) resource: &'static Resource,
+    bases: Vec<Value>,
+    fields: Fields,
+}
+
+/// The kinds of `objects.yaml`.
+pub(super) fn kinds() -> Vec<Kind> {
+    let bases: Vec<Value> =
+        yaml::decode(include_str!("objects.yaml")).expect("the objects are valid");
+    let kind = |resource: &'static Resource| {
+        let is_of_kind =
+            |o: &&Value| o["kind"] == resource.kind && o["apiVersion"] == resource.api_version();
+        let bases: Vec<Value> = bases.iter().filter(is_of_kind).cloned().collect();
+        let schema = Schemas::builtin().get(resource.group, resource.version, resource.kind)?;
+        (!bases.is_empty()).then(|| Kind {
+            resource,
+            bases,
+            fields: Fields::of(schema),
+        })
+    };
+    catalogue::all().iter().filter_map(kind).collect()
+}
+
+impl Kind {
+    /// Its share of the objects.
+    pub(super) fn weight(&self) -> usize {
+        (self.fields.len() * self.bases.len()).isqrt()
+    }
+
+    /// Sends `count` objects.
+    pub(super) fn explore(
+        &self,
+        servers: &mut Servers,
+        findings: &mut Findings,
+        rng: &mut StdRng,
+        count: usize,
+    ) -> Result<()> {
+        let mut round = Round {
+            kind: self,
+            servers,
+            findings,
+            rng,
+            history: Vec::new(),
+            remaining: count,
+        };
+        while round.remaining > 0 {
+            round.run()?;
+            round.history.clear();
+            round.servers.reset()?;
+        }
+        Ok(())
+    }
+}
+
+struct Round<'a> {
+    kind: &'a Kind,
+    servers: &'a mut Servers,
+    findings: &'a mut Findings,
+    rng: &'a mut StdRng,
+    /// The writes of this round.
+    history: Vec<Request>,
+    remaining: usize,
+}
+
+impl Round<'_> {
+    fn run(&mut self) -> Result<()> {
+        let resource = self.kind.resource;
+        let base = self
+            .kind
+            .bases
+            .choose(self.rng)
+            .expect("a kind has objects");
+        let collection = resource.path(Some(NAMESPACE), None);
+        let create =
+            |object: &Value| Request::new("POST", &collection).with_body(JSON, object.clone());
+        let mut grown = self.grow(base, "", CREATES_PER_ROUND, &create)?;
+        if !resource.has_verb("patch") {
+            return Ok(());
+        }
+        let name = object::name(base);
+        object::map_mut(&mut grown, &["metadata"]).insert("name".into(), name.into());
+        let Some(mut stored) = self.write(create(&grown))? else {
+            return Ok(());
+        };
+        let mut parts = vec![("", "")];
+        parts.extend(
+            SUBRESOURCES
+                .iter()
+                .filter(|(s, _)| resource.subresource(s).is_some()),
+        );
+        // The second pass finds the rules for changes of what the first has written.
+        for (subresource, prefix) in parts.repeat(2) {
+            let path = format!("{}/{subresource}", object_path(&collection, name));
+            // A patch leaves each server its own uid, resourceVersion and allocated values.
+            let update = |object: &Value| {
+                Request::new("PATCH", path.trim_end_matches('/'))
+                    .with_body(JSON_PATCH, json_patch(&stored, object))
+            };
+            let grown = self.grow(&stored, prefix, UPDATES_PER_SUBRESOURCE, &update)?;
+            if grown != stored {
+                match self.write(update(&grown))? {
+                    Some(updated) => stored = updated,
+                    None => break,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends `count` changes as dry runs, and returns the object with the accepted ones.
+    fn grow(
+        &mut self,
+        start: &Value,
+        prefix: &str,
+        count: usize,
+        request: &dyn Fn(&Value) -> Request,
+    ) -> Result<Value> {
+        let fields = &self.kind.fields;
+        let mut accepted = start.clone();
+        let mut previous = None;
+        let mut repair: Option<(Value, usize)> = None;
+        let mut repairs = 0;
+        for _ in 0..count.min(self.remaining) {
+            let hostility = if repair.is_none() && self.rng.random_bool(0.4) {
+                0.7
+            } else {
+                0.0
+            };
+            repairs = if repair.is_some() { repairs + 1 } else { 0 };
+            let (mut object, field) = repair.take().unwrap_or_else(|| {
+                (
+                    accepted.clone(),
+                    fields.choose(self.rng, &accepted, prefix, previous),
+                )
+            });
+            fields.mutate(self.rng, &mut object, field, hostility);
+            previous = Some(field);
+            self.remaining -= 1;
+            let (exchange, _) = self.send(&request(&object).with_option(DRY_RUN))?;
+            let upstream = &exchange.answers.upstream;
+            if upstream.is_success() && exchange.answers.kontiki.is_success() {
+                accepted = object;
+            } else if hostility == 0.0 && repairs < REPAIRS_MAX {
+                let cause = upstream.causes().into_iter().choose(self.rng);
+                let field =
+                    cause.and_then(|(field, _)| fields.choose_below(self.rng, &general(field)));
+                repair = field.map(|field| (object, field));
+            }
+        }
+        Ok(accepted)
+    }
+
+    /// Stores an object, and returns upstream's if the round can go on.
+    fn write(&mut self, request: Request) -> Result<Option<Value>> {
+        let (exchange, is_equal) = self.send(&request)?;
+        self.history.push(request);
+        let is_stored = text(&exchange.object, &["kind"]) == self.kind.resource.kind;
+        Ok((is_equal && is_stored).then_some(exchange.object))
+    }
+
+    /// Also returns whether the answers are equal.
+    fn send(&mut self, request: &Request) -> Result<(Exchange, bool)> {
+        let exchange = self.servers.send(request)?;
+        let is_equal =
+            self.findings
+                .record(self.kind.resource.kind, &self.history, request, &exchange);
+        Ok((exchange, is_equal))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_served_kind_has_an_object() {
+        let kinds = kinds();
+        let is_served = |r: &&Resource| matches!(r.version, "v1" | "v2") && r.has_verb("create");
+        for resource in catalogue::all().iter().filter(is_served) {
+            let has_object = kinds.iter().any(|k| std::ptr::eq(k.resource, resource));
+            assert!(has_object, "{}", resource.kind);
+        }
+    }
+}

@@ -1,0 +1,233 @@
+//! [`Servers`]: starts Kontiki and upstream's API server, and sends each request to both.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+use kontiki_api::object;
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+
+use super::answer::{self, Answer, ServerValues};
+use super::compare::Answers;
+use super::explained;
+use super::request::{JSON, MERGE_PATCH, Request, object_path};
+use crate::bench::http::{ApiClientConfig, Connection};
+use crate::node::{Role, TestNode};
+use crate::reference::UpstreamServer;
+use crate::wait;
+
+const START_DEADLINE: Duration = Duration::from_secs(180);
+
+/// A request that takes longer, or has a larger response, counts as unanswered.
+const ANSWER_DEADLINE: Duration = Duration::from_secs(20);
+const ANSWER_BYTES_MAX: usize = 16 << 20;
+
+/// The result of one request.
+#[derive(Debug)]
+pub(super) struct Exchange {
+    /// Normalized, and without known differences.
+    pub(super) answers: Answers,
+    /// The names of the known differences.
+    pub(super) explained: Vec<&'static str>,
+    /// Upstream's body as it was received.
+    pub(super) object: Value,
+}
+
+/// Both servers. A *case* is the sequence of requests between two calls of [`Servers::reset`].
+pub(super) struct Servers {
+    upstream: Client,
+    kontiki: Client,
+    /// Single-threaded, because only the calling thread is in the network namespace.
+    runtime: Runtime,
+    reference: UpstreamServer,
+    node: TestNode,
+}
+
+impl Servers {
+    /// Starts both without controllers, and waits until they are ready.
+    pub(super) fn start(kontiki: &Path, reference: &Path) -> Result<Servers> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let (reference, access) = UpstreamServer::start(reference)?;
+        let node = TestNode::start(kontiki, Role::Server)?;
+        let mut upstream = Client::new(access);
+        let ready = wait::until("kube-apiserver is ready", START_DEADLINE, || {
+            runtime.block_on(upstream.expect_success(&Request::new("GET", "/readyz")))
+        });
+        ready.with_context(|| reference.log_tail())?;
+        Ok(Servers {
+            upstream,
+            kontiki: Client::new(ApiClientConfig::from_kubeconfig(&node.kubeconfig())?),
+            runtime,
+            reference,
+            node,
+        })
+    }
+
+    pub(super) fn versions(&self) -> Result<String> {
+        self.reference.versions()
+    }
+
+    /// Repeats each request until it succeeds. What they create stays for all cases.
+    pub(super) fn create_fixtures(&mut self, requests: &[Request]) -> Result<()> {
+        for client in [&mut self.upstream, &mut self.kontiki] {
+            for request in requests {
+                wait::until(&request.path, START_DEADLINE, || {
+                    self.runtime.block_on(client.expect_success(request))
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends the next request of the case.
+    pub(super) fn send(&mut self, request: &Request) -> Result<Exchange> {
+        let both = futures::future::join(self.upstream.send(request), self.kontiki.send(request));
+        let (upstream, kontiki) = self.runtime.block_on(both);
+        let mut answers = Answers {
+            upstream: upstream.with_context(|| self.reference.log_tail())?,
+            kontiki: kontiki.with_context(|| self.node.log_tail())?,
+        };
+        let object = answers.upstream.body.clone();
+        self.upstream.observe(request, &mut answers.upstream);
+        self.kontiki.observe(request, &mut answers.kontiki);
+        let explained = explained::remove(request, &mut answers);
+        Ok(Exchange {
+            answers,
+            explained,
+            object,
+        })
+    }
+
+    /// Ends the case: deletes its objects.
+    pub(super) fn reset(&mut self) -> Result<()> {
+        let both = futures::future::try_join(self.upstream.reset(), self.kontiki.reset());
+        self.runtime.block_on(both).map(drop)
+    }
+
+    /// Sends a whole case, and returns the answers to its last request.
+    pub(super) fn replay(&mut self, case: &[Request]) -> Result<Answers> {
+        let mut last = None;
+        for request in case {
+            last = Some(self.send(request)?.answers);
+        }
+        self.reset()?;
+        last.context("the case is empty")
+    }
+}
+
+/// The client of one server.
+struct Client {
+    access: ApiClientConfig,
+    connection: Option<Connection>,
+    values: ServerValues,
+    /// The paths of the objects of the case.
+    created: BTreeSet<String>,
+}
+
+impl Client {
+    fn new(access: ApiClientConfig) -> Client {
+        Client {
+            access,
+            connection: None,
+            values: ServerValues::default(),
+            created: BTreeSet::new(),
+        }
+    }
+
+    /// Fails only if the server refuses connections.
+    async fn send(&mut self, request: &Request) -> Result<Answer> {
+        let mut http = http::Request::builder()
+            .method(request.method)
+            .uri(
+                self.values
+                    .substitute(format!("https://server{}", request.path_and_query())),
+            )
+            .header("accept", request.accept)
+            .header("user-agent", "apidiff")
+            // Some answers name the user.
+            .header("impersonate-user", "apidiff")
+            .header("impersonate-group", "system:masters");
+        if !request.content_type.is_empty() {
+            http = http.header("content-type", request.content_type);
+        }
+        let body = request.encode_body(|text| self.values.substitute(text));
+        let http = http.body(Full::new(Bytes::from(body)))?;
+        let mut connection = match self.connection.take() {
+            Some(open) if !open.is_closed() => open,
+            _ => self.access.connect().await?,
+        };
+        let answer = tokio::time::timeout(ANSWER_DEADLINE, receive(&mut connection, http)).await;
+        self.connection = Some(connection);
+        Ok(answer
+            .unwrap_or_else(|e| Err(e.into()))
+            .unwrap_or_else(|e| Answer {
+                body: json!({"kind": "Status", "message": e.to_string()}),
+                ..Answer::default()
+            }))
+    }
+
+    async fn expect_success(&mut self, request: &Request) -> Result<()> {
+        let answer = self.send(request).await?;
+        ensure!(answer.is_success(), "{}", answer.body);
+        Ok(())
+    }
+
+    fn observe(&mut self, request: &Request, answer: &mut Answer) {
+        if answer.code == 201 && request.is_write() && !object::uid(&answer.body).is_empty() {
+            self.created.insert(match request.method {
+                "POST" => object_path(&request.path, object::name(&answer.body)),
+                _ => request.path.clone(),
+            });
+        }
+        self.values.normalize(&mut answer.body);
+    }
+
+    async fn reset(&mut self) -> Result<()> {
+        self.values = ServerValues::default();
+        for path in std::mem::take(&mut self.created) {
+            let delete = Request::new("DELETE", &path).with_option("gracePeriodSeconds=0");
+            let mut object = self.send(&delete).await?.body;
+            if !object::list(&object, &["metadata", "finalizers"]).is_empty() {
+                let patch = json!({"metadata": {"finalizers": null}});
+                let patch = Request::new("PATCH", &path).with_body(MERGE_PATCH, patch);
+                object = self.send(&patch).await?.body;
+            }
+            if object["kind"] == "Namespace" {
+                object["spec"] = json!({});
+                let finalize = Request::new("PUT", format!("{path}/finalize"));
+                self.send(&finalize.with_body(JSON, object)).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn receive(
+    connection: &mut Connection,
+    request: http::Request<Full<Bytes>>,
+) -> Result<Answer> {
+    let (head, body) = connection.send(request).await?.into_parts();
+    let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
+    let body = body.map_err(|e| anyhow::anyhow!(e))?.to_bytes();
+    let headers = |name: &str| {
+        let values = head.headers.get_all(name).into_iter();
+        values.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
+    };
+    let media_type = headers("content-type").next().unwrap_or_default();
+    let warning = |header: String| {
+        let quoted = header.trim_start_matches("299 - ");
+        serde_json::from_str(quoted).unwrap_or_else(|_| quoted.to_owned())
+    };
+    Ok(Answer {
+        code: head.status.as_u16(),
+        warnings: headers("warning").map(warning).collect(),
+        body: answer::decode(&media_type, &body),
+        media_type,
+    })
+}

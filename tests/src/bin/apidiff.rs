@@ -1,0 +1,48 @@
+//! The program behind `make apidiff`: compares the answers of Kontiki and of upstream's
+//! `kube-apiserver` to generated requests.
+
+#![allow(clippy::print_stdout, reason = "the program's output")]
+
+use std::process::ExitCode;
+
+use anyhow::{Context, Result, bail};
+use kontiki_tests::apidiff::{DiffPlan, run};
+
+const USAGE: &str = "apidiff --kontiki PATH --reference PATH/TO/kube-apiserver [--seed N] [--objects N] [--requests N] [--only KIND-OR-GROUP,…]";
+
+fn plan() -> Result<DiffPlan> {
+    let mut kontiki = None;
+    let mut reference = None;
+    let mut seed = std::time::UNIX_EPOCH.elapsed()?.as_secs();
+    let mut objects = 10_000;
+    let mut requests = None;
+    let mut only = Vec::new();
+    let mut args = std::env::args().skip(1);
+    while let Some(flag) = args.next() {
+        let value = args
+            .next()
+            .with_context(|| format!("{flag} takes a value\n{USAGE}"))?;
+        match flag.as_str() {
+            "--kontiki" => kontiki = Some(value.into()),
+            "--reference" => reference = Some(value.into()),
+            "--seed" => seed = value.parse()?,
+            "--objects" => objects = value.parse()?,
+            "--requests" => requests = Some(value.parse()?),
+            "--only" => only = value.split(',').map(str::to_owned).collect(),
+            _ => bail!("{flag} is not an option\n{USAGE}"),
+        }
+    }
+    Ok(DiffPlan {
+        kontiki: kontiki.context(USAGE)?,
+        reference: reference.context(USAGE)?,
+        seed,
+        objects,
+        requests: requests.unwrap_or(objects / 5),
+        only,
+    })
+}
+
+fn main() -> Result<ExitCode> {
+    let unexplained = run(&plan()?, &mut |line| println!("{line}"))?;
+    Ok(ExitCode::from(u8::from(unexplained > 0)))
+}
