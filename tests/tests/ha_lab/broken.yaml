@@ -28,7 +28,7 @@
 ---
 {kind: Pod, metadata: {name: scheduler, annotations: {why: "no scheduler with the name other"}}, spec: {schedulerName: other, containers: [{name: a}]}}
 ---
-{kind: Pod, metadata: {name: claim, annotations: {why: "the StorageClass absent of the claim data does not exist"}}, spec: {volumes: [{name: v, persistentVolumeClaim: {claimName: data}}], containers: [{name: a}]}}
+{kind: Pod, metadata: {name: claim, annotations: {why: "the StorageClass absent does not exist"}}, spec: {volumes: [{name: v, persistentVolumeClaim: {claimName: data}}], containers: [{name: a}]}}
 ---
 {kind: PersistentVolumeClaim, metadata: {name: data}, spec: {storageClassName: absent, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}
 ---
@@ -99,6 +99,21 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: repaired, annotations: {why: "does not get the image"}}
 spec: {selector: {matchLabels: {app: repaired}}, template: {metadata: {labels: {app: repaired}}, spec: {containers: [{name: a, image: "absent:1", imagePullPolicy: Never}]}}}
+---
+{kind: PersistentVolume, metadata: {name: released}, spec: {storageClassName: manual, claimRef: {namespace: default, name: again, uid: earlier}, capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], hostPath: {path: /a}}}
+---
+{kind: PersistentVolume, metadata: {name: small}, spec: {storageClassName: manual, capacity: {storage: 1Ki}, accessModes: [ReadWriteOnce], hostPath: {path: /a}}}
+---
+kind: PersistentVolumeClaim
+metadata: {name: again, annotations: {why: "released is Released: it still refers to a claim that was deleted; small has only 1Ki"}}
+spec: {storageClassName: manual, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
+---
+{kind: Pod, metadata: {name: done, labels: {app: done}}, spec: {restartPolicy: Never, containers: [{name: a, command: ["true"]}]}}
+---
+{kind: Service, metadata: {name: done, annotations: {why: "have completed"}}, spec: {selector: {app: done}, ports: [{port: 80}]}}
+---
+# A program that a probe stops may exit with 0 too, and the Event about that may be lost.
+{kind: Pod, metadata: {name: clean-end, annotations: {why: "by itself or because a probe"}}, spec: {containers: [{name: a, command: ["true"], livenessProbe: {tcpSocket: {port: 81}, initialDelaySeconds: 60}}]}}
 ---
 # For faults between the nodes.
 {kind: Pod, metadata: {name: near}, spec: {nodeName: worker-1, containers: [{name: a}]}}

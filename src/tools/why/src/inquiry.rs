@@ -22,7 +22,8 @@ const NOTES_MAX: usize = 5;
 /// So many nodes are asked whether they are still there.
 const NODES_MAX: usize = 8;
 /// The finalizers that Kubernetes removes by itself, when other objects are gone.
-const OWN_FINALIZERS: [&str; 4] = [
+const OWN_FINALIZERS: [&str; 5] = [
+    "kubernetes.io/pv-protection",
     "kubernetes.io/pvc-protection",
     "batch.kubernetes.io/job-tracking",
     "foregroundDeletion",

@@ -160,6 +160,7 @@ async fn explain(
             }
             Ok(())
         }
+        "PersistentVolume" => storage::explain_volume(inquiry, &inquiry::view(object)?),
         "Node" => {
             node::explain(inquiry, &inquiry::view(object)?, true)?;
             node::confirm(inquiry, kontiki_api::object::name(object)).await
@@ -176,7 +177,7 @@ async fn explain(
             )]))?;
             inquiry.enter(kind, &other.metadata, "exists")?;
             Err(Finding::unknown(format!(
-                "there are no rules for a {kind} that is not being deleted"
+                "only the finalizers of a {kind} are checked"
             )))
         }
     }

@@ -251,12 +251,14 @@ async fn explain_container(
     }
     if let Some(running) = &state.running {
         let running_for = Timestamp::now().duration_since(running.started_at);
-        // It has not outlasted its last run yet. `Unknown` is the end in a reboot.
+        // It has not outlasted its last run yet. `Unknown` is the end in a reboot, and one clean
+        // end may be that for another image or size.
         let is_repeating = |end: &&StateDetails| {
             running_for
                 < RECOVERY_TIME
                     .min(end.finished_at.duration_since(end.started_at) * 2 + SCHEDULER_TIME)
                 && end.reason != "Unknown"
+                && (end.exit_code != 0 || status.restart_count > 1)
         };
         if let Some(end) = status.last_state.terminated.as_ref().filter(is_repeating) {
             return Err(explain_end(inquiry, pod, status, end, events).await);
@@ -351,10 +353,10 @@ async fn explain_end(
 ) -> Finding {
     let name = &status.name;
     let during = |e: &&Event| e.is_about_container(name) && e.time() >= end.started_at;
-    let kill = events
-        .iter()
-        .filter(during)
-        .find(|e| e.reason == "Killing" && e.message.contains(" probe"));
+    let is_probe_kill = |e: &&Event| {
+        e.is_about_container(name) && e.reason == "Killing" && e.message.contains(" probe")
+    };
+    let last_kill = events.iter().find(is_probe_kill);
     let probe = events
         .iter()
         .filter(during)
@@ -363,16 +365,14 @@ async fn explain_end(
         .iter()
         .filter(during)
         .find(|e| e.reason == "FailedPostStartHook");
+    let container = pod.containers().find(|c| c.name == *name);
     if end.reason.ends_with("Unknown") {
         return Finding::unknown(format!(
             "the end of the container {name} was not seen, as happens when its node restarts"
         ));
     }
     if end.reason == "OOMKilled" {
-        let limit = pod
-            .containers()
-            .find(|c| c.name == *name)
-            .and_then(|c| c.resources.limits.get("memory"));
+        let limit = container.and_then(|c| c.resources.limits.get("memory"));
         let limit = limit.map_or("it has no limit".into(), |limit| {
             format!("its limit is {limit}")
         });
@@ -381,7 +381,8 @@ async fn explain_end(
             "Raise its memory limit and request, or make it use less.",
         );
     }
-    if let Some(kill) = kill {
+    // A kubelet drops Events of a pod that has many, so the last end may have none of its own.
+    if let Some(kill) = last_kill.filter(|kill| during(kill) || probe.is_some()) {
         return failing_probe(name, probe.unwrap_or(kill));
     }
     if let Some(hook) = hook {
@@ -396,7 +397,7 @@ async fn explain_end(
     if end.reason == "StartError" {
         return Finding::cause(
             format!("the container {name} cannot start: {}", end.message),
-            "Correct its command, its mounts or its security context.",
+            "Correct its command or its security context, or a mount that hides files of the image.",
         );
     }
     // The kubelet serves the log of a container that waits for its restart as the current one.
@@ -425,7 +426,15 @@ async fn explain_end(
         inquiry::arguments(&pod.metadata),
         if is_previous { " --previous" } else { "" }
     );
+    // A program that is stopped chooses its exit code, and often 0.
+    let can_be_stopped = container.is_some_and(|c| {
+        c.liveness_probe.is_some() || c.startup_probe.is_some() || c.lifecycle.post_start.is_some()
+    });
     match end.exit_code {
+        code if last_kill.is_some() || code == 0 && can_be_stopped => Finding::unknown(format!(
+            "the container {name} has ended with the exit code {code}, by itself or because a probe or hook has failed"
+        ))
+        .with_remedy(logs),
         0 => Finding::cause(
             format!(
                 "the program of the container {name} exits with 0, and is started again and again"

@@ -82,9 +82,10 @@ pub(crate) async fn explain(
         );
     }
     let mut pods: Vec<Pod> = inquiry.list(known::pods(), namespace, &selector).await?;
-    pods.retain(|pod| !pod.has_ended() && !pod.metadata.is_deleting());
+    let former =
+        Vec::from_iter(pods.extract_if(.., |pod| pod.has_ended() || pod.metadata.is_deleting()));
     if pods.is_empty() {
-        return Err(explain_missing_pods(inquiry, service).await?);
+        return Err(explain_missing_pods(inquiry, service, &former).await?);
     }
     let ready = Vec::from_iter(pods.iter().filter(|pod| {
         pod.is_ready() || spec.publish_not_ready_addresses && pod.status.phase == "Running"
@@ -188,7 +189,12 @@ fn target_port(pod: &Pod, port: &ServicePort) -> Option<u16> {
     }
 }
 
-async fn explain_missing_pods(inquiry: &mut Inquiry, service: &Service) -> Outcome<Finding> {
+/// `former` are the selected pods that have ended or are being deleted.
+async fn explain_missing_pods(
+    inquiry: &mut Inquiry,
+    service: &Service,
+    former: &[Pod],
+) -> Outcome<Finding> {
     let (namespace, wanted) = (&service.metadata.namespace, &service.spec.selector);
     for resource in
         ["deployments", "statefulsets", "daemonsets"].map(|plural| resource("apps", plural))
@@ -201,6 +207,13 @@ async fn explain_missing_pods(inquiry: &mut Inquiry, service: &Service) -> Outco
             workload::explain(inquiry, resource.kind, found).await?;
             return Ok(Finding::waiting("its pods are starting"));
         }
+    }
+    if !former.is_empty() {
+        pod::explain_any(inquiry, former).await?;
+        return Ok(Finding::cause(
+            "all pods that the Service selects have completed",
+            "Run them with a Deployment, and a command that keeps running.",
+        ));
     }
     let pods: Vec<Metadata> = inquiry.list(known::pods(), namespace, "").await?;
     let likeness = |pod: &&Metadata| {

@@ -68,7 +68,16 @@ views! {
     struct NodeAffinity { required_during_scheduling_ignored_during_execution: Option<NodeSelector> }
     struct Volume { name: String, persistent_volume_claim: Option<ClaimSource>, ephemeral: Option<Value> }
     struct ClaimSource { claim_name: String }
-    struct Container { name: String, restart_policy: String, ports: Vec<ContainerPort>, resources: Resources }
+    struct Container {
+        name: String,
+        restart_policy: String,
+        ports: Vec<ContainerPort>,
+        resources: Resources,
+        liveness_probe: Option<Value>,
+        startup_probe: Option<Value>,
+        lifecycle: Lifecycle,
+    }
+    struct Lifecycle { post_start: Option<Value> }
     struct ContainerPort { name: String, protocol: String, container_port: u16 }
     struct Resources { requests: BTreeMap<String, String>, limits: BTreeMap<String, String> }
     struct PodStatus {

@@ -24,7 +24,11 @@ views! {
 }
 
 /// A part of the refusal of a pod, and its remedy.
-const REMEDIES: [(&str, &str); 5] = [
+const REMEDIES: [(&str, &str); 6] = [
+    (
+        "must be less than or equal to",
+        "Give the container a limit that is not below its request. If the template has none, a LimitRange of the namespace has added it.",
+    ),
     (
         "must specify",
         "The namespace has a ResourceQuota: give each container these requests and limits.",
@@ -139,6 +143,23 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, kind: &str, workload: &Worklo
     }
     enter(inquiry, child_kind, &newest)?;
     explain_pods(inquiry, child_kind, &newest).await?;
+    if kind == "CronJob" && !conditions::is_true(&newest.status.conditions, "Complete") {
+        let events = inquiry
+            .events(&workload.metadata.namespace, &workload.metadata.uid)
+            .await?;
+        if events
+            .first()
+            .is_some_and(|e| e.reason == "JobAlreadyActive")
+        {
+            return Err(Finding::cause(
+                format!(
+                    "runs are skipped, as the Job {} still runs and concurrencyPolicy is Forbid",
+                    newest.metadata.name
+                ),
+                "See in its log what it waits for. activeDeadlineSeconds ends a Job that hangs.",
+            ));
+        }
+    }
     match workload.spec.replicas {
         Some(replicas) if workload.status.updated_replicas < replicas => {
             Err(Finding::waiting("the rollout is under way"))
