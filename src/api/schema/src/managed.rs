@@ -18,6 +18,7 @@ mod list_items;
 mod managers;
 mod merge;
 mod merge_configuration;
+mod scale;
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -27,6 +28,7 @@ use serde_json::Value;
 pub use fields::{FieldSet, FieldsError};
 pub use managers::{ManagerOperation, UPDATE_MANAGERS_MAX};
 pub use merge_configuration::merge_configuration;
+pub use scale::{ReplicasPath, copy_managers_from_scale, copy_managers_to_scale};
 
 use crate::cursor::SchemaCursor;
 use crate::json::{self, Parsed};

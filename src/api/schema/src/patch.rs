@@ -10,6 +10,8 @@ pub mod strategic;
 
 use serde_json::Value;
 
+use crate::json::Parsed;
+
 /// The limit for the operations of a JSON patch; longer ones are refused with 413.
 pub const JSON_PATCH_OPERATIONS_MAX: usize = 10_000;
 
@@ -51,9 +53,8 @@ impl PatchError {
 }
 
 /// Parses the bytes of a patch; errors have the text of Go's JSON decoder.
-pub(crate) fn parse(body: &[u8]) -> Result<Value, String> {
-    let parsed = crate::json::parse(body).map_err(|e| e.to_string())?;
-    Ok(parsed.value)
+pub(crate) fn parse(body: &[u8]) -> Result<Parsed, String> {
+    crate::json::parse(body).map_err(|e| e.to_string())
 }
 
 /// A value as Go prints it with `%v`, for error messages.

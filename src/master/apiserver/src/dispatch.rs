@@ -28,6 +28,7 @@ use crate::egress::aggregator::Aggregator;
 use crate::egress::resource_metrics::ResourceMetrics;
 use crate::egress::streams::{self, StreamUpstream};
 use crate::engine::options::{DeleteOptions, WriteOptions, WriteVerb};
+use crate::engine::patches::Patch;
 use crate::engine::request::{RequestQuery, ResourcePath};
 use crate::engine::{
     DeleteResponseBody, Engine, List, ListOptions, RequestContext, TargetObject, Watch,
@@ -456,12 +457,7 @@ impl AuthorizedOperation<'_> {
                 )
             }
             "patch" => {
-                let (patch_type, _) = decode::patch_type(self.content_type)?;
-                decode::check_patch_type(self.kind, patch_type)?;
-                let validation = self.context.options.field_validation;
-                let body = self.read_body(body).await?;
-                let (patch, warnings) = decode::patch(patch_type, body, validation)?;
-                self.context.warn(warnings);
+                let patch = self.read_patch(body).await?;
                 let target = self.target();
                 self.write_reply(self.engine.patch(target, part, &patch, &self.context).await)
             }
@@ -508,7 +504,22 @@ impl AuthorizedOperation<'_> {
         Ok(object)
     }
 
+    async fn read_patch(&self, body: ApiRequestBody<'_>) -> Result<Patch, ApiError> {
+        let (patch_type, _) = decode::patch_type(self.content_type)?;
+        decode::check_patch_type(self.kind, patch_type)?;
+        let validation = self.context.options.field_validation;
+        let body = self.read_body(body).await?;
+        let (patch, warnings) = decode::patch(patch_type, body, validation)?;
+        self.context.warn(warnings);
+        Ok(patch)
+    }
+
     async fn get(&self) -> Result<Reply, ApiError> {
+        if self.query.flag("export") {
+            return Err(ApiError::bad_request(
+                "the export parameter is no longer supported",
+            ));
+        }
         let revision = self.query.get("resourceVersion").parse().ok();
         let entry = self.engine.get(self.target(), revision).await?;
         let object = entry.bytes().clone();
@@ -576,6 +587,9 @@ impl AuthorizedOperation<'_> {
         }
         if self.kind.options.binds_pod_on_create {
             let pod = kontiki_api::object::name(&object).to_owned();
+            if pod.is_empty() {
+                return Err(ApiError::bad_request("a Binding needs the name of its pod"));
+            }
             return self.bind(&pod, &object).await;
         }
         let call = &self.context;

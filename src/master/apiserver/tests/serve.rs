@@ -50,8 +50,12 @@ mod masters;
 mod policies;
 #[path = "serve/quotas.rs"]
 mod quotas;
+#[path = "serve/requests.rs"]
+mod requests;
 #[path = "serve/resource_metrics.rs"]
 mod resource_metrics;
+#[path = "serve/stored_errors.rs"]
+mod stored_errors;
 #[path = "serve/streams.rs"]
 mod streams;
 #[path = "serve/tokens.rs"]

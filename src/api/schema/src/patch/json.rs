@@ -30,7 +30,8 @@ impl JsonPatch {
 /// Parses a JSON patch from the body of a request.
 pub fn parse_patch(body: &[u8]) -> Result<JsonPatch, PatchError> {
     let malformed = |e: String| PatchError::Malformed(format!("error decoding patch: {e}"));
-    let items = match parse(body).map_err(malformed)? {
+    let parsed = parse(body).map_err(malformed)?;
+    let items = match parsed.value {
         Value::Null => Vec::new(),
         Value::Array(items) => items,
         other => {
@@ -42,7 +43,12 @@ pub fn parse_patch(body: &[u8]) -> Result<JsonPatch, PatchError> {
     };
     let mut patch = JsonPatch {
         operations: Vec::with_capacity(items.len()),
-        warnings: Vec::new(),
+        warnings: Vec::from_iter(
+            parsed
+                .duplicates
+                .iter()
+                .map(|path| format!("json patch duplicate field {path:?}")),
+        ),
     };
     for (i, item) in items.into_iter().enumerate() {
         let Value::Object(operation) = item else {

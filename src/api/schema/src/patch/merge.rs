@@ -7,10 +7,16 @@ use crate::json::type_name;
 
 /// Parses a merge patch from the body of a request.
 pub fn parse_patch(body: &[u8]) -> Result<Value, PatchError> {
+    parse_patch_strictly(body).map(|(patch, _)| patch)
+}
+
+/// Like [`parse_patch`], but also returns the paths of duplicate fields.
+pub fn parse_patch_strictly(body: &[u8]) -> Result<(Value, Vec<String>), PatchError> {
     let malformed = |e: String| PatchError::Malformed(format!("error decoding patch: {e}"));
-    match parse(body).map_err(malformed)? {
+    let parsed = parse(body).map_err(malformed)?;
+    match parsed.value {
         Value::Null => Err(PatchError::Malformed("Invalid JSON Patch".into())),
-        patch @ Value::Object(_) => Ok(patch),
+        patch @ Value::Object(_) => Ok((patch, parsed.duplicates)),
         other => Err(malformed(format!(
             "json: cannot unmarshal {} into Go value of type map[string]interface {{}}",
             type_name(&other)

@@ -25,9 +25,15 @@ type JsonObject = Map<String, Value>;
 
 /// Parses a strategic merge patch from the body of a request.
 pub fn parse_patch(body: &[u8]) -> Result<Value, PatchError> {
-    match parse(body).map_err(PatchError::Malformed)? {
-        Value::Null => Ok(Value::Object(Map::new())),
-        patch @ Value::Object(_) => Ok(patch),
+    parse_patch_strictly(body).map(|(patch, _)| patch)
+}
+
+/// Like [`parse_patch`], but also returns the paths of duplicate fields.
+pub fn parse_patch_strictly(body: &[u8]) -> Result<(Value, Vec<String>), PatchError> {
+    let parsed = parse(body).map_err(PatchError::Malformed)?;
+    match parsed.value {
+        Value::Null => Ok((Value::Object(Map::new()), Vec::new())),
+        patch @ Value::Object(_) => Ok((patch, parsed.duplicates)),
         other => Err(PatchError::Malformed(format!(
             "json: cannot unmarshal {} into Go value of type map[string]interface {{}}",
             type_name(&other)

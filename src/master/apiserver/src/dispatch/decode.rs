@@ -32,12 +32,13 @@ pub(super) fn decode(
     expected: ExpectedKind<'_>,
     validation: FieldValidation,
 ) -> Result<(Value, Vec<String>), ApiError> {
+    let mut repeated = Vec::new();
     let DecodedObject { value, warnings } = match media_type(content_type) {
         "" | "application/json" => {
             kontiki_schema::decode(bytes, schema, expected, validation.into())?
         }
         "application/yaml" => {
-            let v = parse_yaml(bytes)?;
+            let v = parse_yaml(bytes, validation, &mut repeated)?;
             // Here and for protobuf, `&[]` is the list of duplicate fields.
             kontiki_schema::decode_value(v, &[], bytes, schema, expected, validation.into())?
         }
@@ -47,12 +48,28 @@ pub(super) fn decode(
         }
         _ => return Err(unsupported_media_type()),
     };
-    Ok((value, warnings))
+    Ok((value, [repeated, warnings].concat()))
 }
 
-fn parse_yaml(bytes: &[u8]) -> Result<Value, ApiError> {
-    kontiki_schema::yaml::parse(bytes)
-        .map_err(|e| ApiError::bad_request(format!("error converting YAML to JSON: yaml: {e}")))
+/// Parses YAML. Duplicate keys are refused, added to `warnings` or ignored.
+fn parse_yaml(
+    bytes: &[u8],
+    validation: FieldValidation,
+    warnings: &mut Vec<String>,
+) -> Result<Value, ApiError> {
+    let (value, repeated) = kontiki_schema::yaml::parse_strict(bytes)
+        .map_err(|e| ApiError::bad_request(format!("error converting YAML to JSON: yaml: {e}")))?;
+    match validation {
+        FieldValidation::Strict if !repeated.is_empty() => {
+            return Err(ApiError::bad_request(format!(
+                "error strict decoding YAML: yaml: unmarshal errors:\n  {}",
+                repeated.join("\n  ")
+            )));
+        }
+        FieldValidation::Warn => warnings.extend(repeated),
+        _ => {}
+    }
+    Ok(value)
 }
 
 /// Decodes an object of the resource: checked, defaulted, and in the version in which it is stored.
@@ -85,6 +102,7 @@ fn decode_custom(
     expected: ExpectedKind<'_>,
     validation: FieldValidation,
 ) -> Result<(Value, Vec<String>), ApiError> {
+    let mut repeated = Vec::new();
     let (value, duplicates) = match media_type(content_type) {
         "" | "application/json" => {
             let parsed = kontiki_schema::json::parse(bytes);
@@ -94,7 +112,7 @@ fn decode_custom(
             })?;
             (parsed.value, parsed.duplicates)
         }
-        "application/yaml" => (parse_yaml(bytes)?, Vec::new()),
+        "application/yaml" => (parse_yaml(bytes, validation, &mut repeated)?, Vec::new()),
         _ => return Err(unsupported_media_type()),
     };
     let schema = &resource.version().schema;
@@ -107,7 +125,7 @@ fn decode_custom(
         expected,
         strictness,
     )?;
-    Ok((decoded.value, decoded.warnings))
+    Ok((decoded.value, [repeated, decoded.warnings].concat()))
 }
 
 /// Whether a JSON body has an empty list of managed fields, which resets them. Decoding leaves such
@@ -180,19 +198,7 @@ pub(super) fn patch(
         PatchType::Json => Patch::Json(bytes),
         PatchType::Merge => Patch::Merge(bytes),
         PatchType::Strategic => Patch::Strategic(bytes),
-        PatchType::Apply => {
-            let (v, repeated) = kontiki_schema::yaml::parse_strict(&bytes)
-                .map_err(|e| ApiError::bad_request(format!("error decoding YAML: yaml: {e}")))?;
-            if !repeated.is_empty() && validation != FieldValidation::Ignore {
-                let why = format!("yaml: unmarshal errors:\n  {}", repeated.join("\n  "));
-                if validation == FieldValidation::Strict {
-                    let why = format!("error strict decoding YAML: {why}");
-                    return Err(ApiError::bad_request(why));
-                }
-                warnings.push(why);
-            }
-            Patch::Apply(v)
-        }
+        PatchType::Apply => Patch::Apply(parse_yaml(&bytes, validation, &mut warnings)?),
     };
     Ok((patch, warnings))
 }
@@ -211,7 +217,7 @@ pub(super) fn delete_options(content_type: &str, bytes: &Bytes) -> Result<Delete
                 .map_err(|e| refuse(e.to_string()))?
                 .value
         }
-        "application/yaml" => parse_yaml(bytes)?,
+        "application/yaml" => parse_yaml(bytes, FieldValidation::Ignore, &mut Vec::new())?,
         protobuf::MEDIA_TYPE => {
             protobuf::decode(bytes)
                 .map_err(|e| ApiError::bad_request(e.to_string()))?

@@ -9,9 +9,7 @@ use kontiki_schema::ExpectedKind;
 use kontiki_schema::managed::{self, WriteContext};
 use serde_json::{Value, json};
 
-use super::decode::PatchType;
 use super::{ApiRequestBody, AuthorizedOperation, Reply, decode, method_not_allowed};
-use crate::engine::patches::Patch;
 use crate::engine::{SCALE_KIND, TargetObject};
 use crate::kinds::schemas;
 use crate::server::table;
@@ -53,7 +51,7 @@ impl AuthorizedOperation<'_> {
                 Ok(self.scale_reply(scale))
             }
             ("scale", &Method::PATCH) => {
-                let patch = self.read_scale_patch(body).await?;
+                let patch = self.read_patch(body).await?;
                 let target = self.target();
                 let scale = self.engine.patch_scale(target, &patch, context).await?;
                 Ok(self.scale_reply(scale))
@@ -123,20 +121,6 @@ impl AuthorizedOperation<'_> {
         self.context.warn(warnings);
         kontiki_schema::default(schema, &mut object);
         Ok(object)
-    }
-
-    /// An apply patch is checked here, as scales have no managed fields to apply it with.
-    async fn read_scale_patch(&self, body: ApiRequestBody<'_>) -> Result<Patch, ApiError> {
-        let (patch_type, _) = decode::patch_type(self.content_type)?;
-        let bytes = self.read_body(body).await?;
-        let validation = self.context.options.field_validation;
-        if patch_type != PatchType::Apply {
-            return decode::patch(patch_type, bytes, validation).map(|(patch, _)| patch);
-        }
-        let schema = schemas::for_kind(SCALE_KIND.group, SCALE_KIND.version, SCALE_KIND.kind);
-        let (scale, _) =
-            decode::decode("application/yaml", &bytes, schema, SCALE_KIND, validation)?;
-        Ok(Patch::Apply(scale))
     }
 
     /// Binds a pod to a node.

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::write::{MUST_NOT_EXIST, WriteOutcome};
 use super::{
     CONFLICT_RETRIES_MAX, Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, TargetObject,
-    WriteResult, metadata, validate_without_blocking_others,
+    WriteResult, metadata, parse_resource_version, validate_without_blocking_others,
 };
 use crate::admission::{AdmissionOperation, AdmissionRequest};
 use crate::engine::managed_fields;
@@ -69,6 +69,7 @@ impl Engine {
     ) -> Result<(), ApiError> {
         let now = object::time_text(self.now());
         ensure_request_namespace(object, kind, namespace)?;
+        metadata::remove_system_fields(object);
         managed_fields::on_create(kind, object, &call.options.field_manager, &now);
         Ok(())
     }
@@ -82,6 +83,8 @@ impl Engine {
     ) -> Result<WriteResult, ApiError> {
         let now = object::time_text(self.now());
         ensure_request_namespace(&mut object, kind, namespace)?;
+        metadata::remove_system_fields(&mut object);
+        metadata::remove_duplicate_owners(&mut object, call);
         managed_fields::on_create(kind, &mut object, &call.options.field_manager, &now);
         self.store_with_retries(kind, namespace, &object, call, &now)
             .await
@@ -150,6 +153,7 @@ impl Engine {
         let mut new = request.object.take().unwrap_or_default();
         if admitted.is_mutated_by_admission {
             ensure_request_namespace(&mut new, kind, namespace)?;
+            metadata::remove_duplicate_owners(&mut new, call);
         }
         // The name is generated only now, because a webhook may set the name or change
         // `generateName`.
@@ -177,10 +181,7 @@ impl Engine {
         let validated = self.validate(&request, call).await?;
         let mut new = request.object.take().unwrap_or_default();
         call.add_object_warnings(kind, "", &new, None);
-        if !matches!(
-            object::text(&new, &["metadata", "resourceVersion"]),
-            "" | "0"
-        ) {
+        if parse_resource_version(&new).is_ok_and(|revision| revision > 0) {
             return Err(ApiError::new(
                 Reason::Unknown,
                 "resourceVersion should not be set on objects to be created",

@@ -178,9 +178,7 @@ impl Engine {
         options: &DeleteOptions,
         call: &RequestContext<'_>,
     ) -> Result<List, ApiError> {
-        // Upstream ignores the limit, and lists exactly at the requested resourceVersion, if there
-        // is one.
-        list_options.limit = 0;
+        // Upstream lists exactly at the requested resourceVersion, if there is one.
         if list_options.resource_version_match == ResourceVersionMatch::Unset
             && list_options.revision.is_some_and(|r| r > 0)
         {

@@ -53,6 +53,9 @@ pub(crate) struct List {
 impl ListOptions {
     /// Parses the options of a list.
     pub(crate) fn from_query(query: &RequestQuery, kind: &Kind) -> Result<ListOptions, ApiError> {
+        let limit = parse_integer(query, "limit")?;
+        parse_integer(query, "timeoutSeconds")?;
+        let (labels, fields) = parse_selectors(query, kind)?;
         let mut errors = Vec::new();
         let (revision, matching) = (
             query.get("resourceVersion"),
@@ -101,16 +104,11 @@ impl ListOptions {
         if !errors.is_empty() {
             return Err(ApiError::invalid("meta.k8s.io", "ListOptions", "", &errors));
         }
-        let (labels, fields) = parse_selectors(query, kind)?;
         if !token.is_empty() && !revision.is_empty() && revision != "0" {
             return Err(ApiError::bad_request(
                 "specifying resource version is not allowed when using continue",
             ));
         }
-        let limit = match query.get("limit") {
-            "" => 0,
-            n => n.parse::<i64>().map_err(|_| not_a_number(n))?,
-        };
         Ok(ListOptions {
             labels,
             fields,
@@ -122,8 +120,14 @@ impl ListOptions {
     }
 }
 
-fn not_a_number(n: &str) -> ApiError {
-    ApiError::bad_request(format!("strconv.ParseInt: parsing {n:?}: invalid syntax"))
+/// Parses an option that is a number; 0 if it is absent.
+pub(super) fn parse_integer(query: &RequestQuery, name: &str) -> Result<i64, ApiError> {
+    match query.get(name) {
+        "" => Ok(0),
+        n => n.parse().map_err(|_| {
+            ApiError::bad_request(format!("strconv.ParseInt: parsing {n:?}: invalid syntax"))
+        }),
+    }
 }
 
 /// Parses a resourceVersion; empty is `None`.

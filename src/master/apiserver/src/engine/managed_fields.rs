@@ -1,7 +1,7 @@
 //! Updates field ownership (`metadata.managedFields`) on writes and runs server-side apply, in the
 //! version of the request. No I/O.
 
-use kontiki_api::object::map_mut;
+use kontiki_api::object::{map_mut, text};
 use kontiki_api::{ApiError, Cause, Reason};
 use kontiki_schema::Strictness;
 use kontiki_schema::check::drop_empty_lists;
@@ -113,24 +113,9 @@ pub(crate) fn apply(
     };
     let live = live.map(|l| kind.to_served_version(l));
     let force = on_conflict == OnFieldConflict::Force;
-    let mut applied = managed::apply(kind.schema(), live.as_ref(), config, &ctx, force).map_err(
-        |e| match &e {
-            ApplyError::Conflicts(conflicts) => {
-                let mut conflict = ApiError::new(Reason::Conflict, e.to_string());
-                conflict.0.causes = conflicts
-                    .iter()
-                    .map(|c| Cause {
-                        reason: "FieldManagerConflict".into(),
-                        message: c.message(),
-                        field: c.field.clone(),
-                    })
-                    .collect();
-                conflict
-            }
-            ApplyError::BadRequest(_) => ApiError::bad_request(e.to_string()),
-            ApplyError::SchemaMismatch { .. } => ApiError::new(Reason::Unknown, e.to_string()),
-        },
-    )?;
+    check_applied_kind(config, kind.resource.kind)?;
+    let mut applied = managed::apply(kind.schema(), live.as_ref(), config, &ctx, force)
+        .map_err(|e| to_api_error(&e))?;
     // Apply configurations lack the zero values of fields that upstream always serializes. Both
     // checks also bring the object into canonical form, and drop unknown fields without reporting
     // them.
@@ -156,6 +141,38 @@ pub(crate) fn apply(
     // the kind.
     kind.to_engine_version_with_defaults(&mut applied);
     Ok(applied)
+}
+
+/// Refuses an apply configuration of another kind.
+pub(crate) fn check_applied_kind(config: &Value, expected: &str) -> Result<(), ApiError> {
+    let kind = text(config, &["kind"]);
+    if kind == expected {
+        return Ok(());
+    }
+    let api_version = text(config, &["apiVersion"]);
+    Err(ApiError::bad_request(format!(
+        "invalid object type: {api_version}, Kind={kind}"
+    )))
+}
+
+/// The response to an apply that has failed.
+pub(crate) fn to_api_error(error: &ApplyError) -> ApiError {
+    match error {
+        ApplyError::Conflicts(conflicts) => {
+            let mut conflict = ApiError::new(Reason::Conflict, error.to_string());
+            conflict.0.causes = conflicts
+                .iter()
+                .map(|c| Cause {
+                    reason: "FieldManagerConflict".into(),
+                    message: c.message(),
+                    field: c.field.clone(),
+                })
+                .collect();
+            conflict
+        }
+        ApplyError::BadRequest(_) => ApiError::bad_request(error.to_string()),
+        ApplyError::SchemaMismatch { .. } => ApiError::new(Reason::Unknown, error.to_string()),
+    }
 }
 
 /// Restores the times of managed fields if the write changes nothing else.

@@ -1,11 +1,14 @@
 //! Sets and validates the metadata of objects (upstream's `rest.BeforeCreate`, `rest.BeforeUpdate`
 //! and `ValidateObjectMeta`). No I/O.
 
+use std::collections::HashSet;
+
 use kontiki_api::field::{Error, Path};
 use kontiki_api::{names, object};
 use kontiki_registry::STANDARD_FINALIZERS;
 use serde_json::{Map, Value};
 
+use super::RequestContext;
 use crate::kinds::kind::Kind;
 
 /// The maximum total size of an object's annotations.
@@ -16,16 +19,24 @@ pub(crate) fn get_mut(object: &mut Value) -> &mut Map<String, Value> {
     object::map_mut(object, &["metadata"])
 }
 
-/// Sets the system fields of a new object.
-pub(super) fn set_system_fields(object: &mut Value, kind: &Kind, now: &str) {
+/// Removes the system fields that a client has sent for a new object, so that it does not own them.
+pub(super) fn remove_system_fields(object: &mut Value) {
     let meta = get_mut(object);
     for key in [
+        "uid",
+        "creationTimestamp",
         "deletionTimestamp",
         "deletionGracePeriodSeconds",
         "selfLink",
     ] {
         meta.remove(key);
     }
+}
+
+/// Sets the system fields of a new object.
+pub(super) fn set_system_fields(object: &mut Value, kind: &Kind, now: &str) {
+    remove_system_fields(object);
+    let meta = get_mut(object);
     meta.insert("creationTimestamp".into(), now.into());
     meta.insert("uid".into(), crate::uid::random().into());
     if kind.options.has_generation {
@@ -53,6 +64,25 @@ pub(super) fn keep_system_fields(new: &mut Value, old: &Value) {
         {
             meta.insert(key.into(), v.clone());
         }
+    }
+}
+
+/// Removes the owner references that equal an earlier one, with a warning.
+pub(super) fn remove_duplicate_owners(object: &mut Value, call: &RequestContext<'_>) {
+    let owners = get_mut(object).get_mut("ownerReferences");
+    let Some(owners) = owners.and_then(Value::as_array_mut).filter(|o| o.len() > 1) else {
+        return;
+    };
+    let mut seen = HashSet::new();
+    let duplicates = owners.extract_if(.., |owner| !seen.insert(owner.to_string()));
+    let uids: Vec<String> = duplicates
+        .map(|owner| object::text(&owner, &["uid"]).to_owned())
+        .collect();
+    if !uids.is_empty() {
+        call.warn(vec![format!(
+            ".metadata.ownerReferences has duplicate entries, which were removed; their UIDs: {}",
+            uids.join(", ")
+        )]);
     }
 }
 
@@ -126,7 +156,12 @@ pub(super) fn validate(object: &Value, kind: &Kind) -> Vec<Error> {
 }
 
 /// Validates labels, annotations, owner references and finalizers.
-fn validate_common_fields(object: &Value, meta: &Path, kind: &Kind, errors: &mut Vec<Error>) {
+pub(super) fn validate_common_fields(
+    object: &Value,
+    meta: &Path,
+    kind: &Kind,
+    errors: &mut Vec<Error>,
+) {
     let entries = |key: &str| {
         object::get(object, &["metadata", key])
             .and_then(Value::as_object)
@@ -167,9 +202,10 @@ fn validate_common_fields(object: &Value, meta: &Path, kind: &Kind, errors: &mut
         errors,
     );
     let path = meta.child("finalizers");
-    for f in object::list(object, &["metadata", "finalizers"])
+    for (i, f) in object::list(object, &["metadata", "finalizers"])
         .iter()
         .filter_map(Value::as_str)
+        .enumerate()
     {
         errors.extend(
             names::qualified_name_errors(f)
@@ -181,7 +217,7 @@ fn validate_common_fields(object: &Value, meta: &Path, kind: &Kind, errors: &mut
             && !STANDARD_FINALIZERS.contains(&f)
         {
             let detail = "name is neither a standard finalizer name nor is it fully qualified";
-            errors.push(Error::invalid(&path, f, detail));
+            errors.push(Error::invalid(&path.index(i), f, detail));
         }
     }
     let has_finalizer = |f: &str| {
@@ -207,7 +243,11 @@ fn validate_owner_references(refs: &[Value], path: &Path, errors: &mut Vec<Error
         let text = |k: &str| object::text(owner, &[k]);
         // Upstream's path has no index.
         let version = text("apiVersion");
-        if version.is_empty() {
+        let has_version = match version.split_once('/') {
+            Some((_, name)) => !name.is_empty() && !name.contains('/'),
+            None => !version.is_empty(),
+        };
+        if !has_version {
             errors.push(Error::invalid(
                 &path.child("apiVersion"),
                 version,

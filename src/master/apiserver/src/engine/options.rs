@@ -194,6 +194,11 @@ impl DeleteOptions {
         if !dry.is_empty() {
             fields.insert("dryRun".into(), Value::from(dry));
         }
+        let preconditions = ["uid", "resourceVersion"]
+            .into_iter()
+            .filter(|k| !query.get(k).is_empty());
+        let preconditions = preconditions.map(|k| (k, query.get(k))).collect();
+        fields.insert("preconditions".into(), preconditions);
         DeleteOptions::from_value(&Value::Object(fields))
     }
 

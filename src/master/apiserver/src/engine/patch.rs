@@ -4,10 +4,9 @@
 use kontiki_api::{ApiError, Reason, object};
 use serde_json::Value;
 
-use super::update::UpdateSource;
+use super::update::{UpdateSource, check_name};
 use super::{
     Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, TargetObject, WritablePart, WriteResult,
-    metadata,
 };
 use crate::engine::managed_fields::{self, ManagedWrite, OnFieldConflict};
 use crate::engine::patches::{self, Patch};
@@ -43,16 +42,6 @@ impl Engine {
         call: &RequestContext<'_>,
     ) -> Result<WriteResult, ApiError> {
         let now = object::time_text(self.now());
-        let config_name = object::name(config);
-        if !config_name.is_empty() && config_name != target.name {
-            return Err(ApiError::bad_request(format!(
-                "the name of the object ({config_name}) does not match the name on the URL ({})",
-                target.name
-            )));
-        }
-        let mut config = config.clone();
-        metadata::get_mut(&mut config).insert("name".into(), target.name.into());
-        super::create::ensure_request_namespace(&mut config, target.kind, target.namespace)?;
         let write = ManagedWrite {
             manager: &call.options.field_manager,
             subresource: part.subresource(),
@@ -74,8 +63,11 @@ impl Engine {
                     let why = "create not allowed while custom resource definition is terminating";
                     return Err(ApiError::forbidden(target.kind.resource, target.name, why));
                 }
-                let new =
-                    managed_fields::apply(target.kind, None, &config, write, on_conflict, &[])?;
+                let mut new =
+                    managed_fields::apply(target.kind, None, config, write, on_conflict, &[])?;
+                check_no_uid(&new, target)?;
+                super::create::ensure_request_namespace(&mut new, target.kind, target.namespace)?;
+                check_name(&new, target)?;
                 match self.create_from_apply(target, new, call).await {
                     // Another client has created the object meanwhile: the configuration is applied
                     // to it.
@@ -99,7 +91,7 @@ impl Engine {
             let new = managed_fields::apply(
                 target.kind,
                 Some(&live),
-                &config,
+                config,
                 write,
                 OnFieldConflict::Force,
                 &[],
@@ -122,7 +114,7 @@ impl Engine {
             managed_fields::apply(
                 target.kind,
                 Some(old),
-                &config,
+                config,
                 write,
                 on_conflict,
                 &versions,
@@ -130,5 +122,19 @@ impl Engine {
         };
         self.guaranteed_update(target, part, call, UpdateSource::Apply, &mut build_new)
             .await
+    }
+}
+
+/// Refuses to create an object whose configuration names the uid of one that is gone.
+fn check_no_uid(new: &Value, target: TargetObject<'_>) -> Result<(), ApiError> {
+    match object::uid(new) {
+        "" => Ok(()),
+        uid => Err(ApiError::conflict(
+            target.kind.resource,
+            target.name,
+            format!(
+                "uid mismatch: the configuration has the uid {uid}, and the object does not exist"
+            ),
+        )),
     }
 }

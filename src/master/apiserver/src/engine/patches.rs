@@ -71,41 +71,62 @@ pub(crate) fn apply_to_virtual_object(
     old: &Value,
     patch: &Patch,
     validation: FieldValidation,
-) -> Result<Value, ApiError> {
-    let (mut v, _) = apply_unchecked(schema, old.clone(), patch, validation)?;
-    check_patched_object(schema, expected, &mut v, validation)?;
-    Ok(v)
+) -> Result<(Value, Vec<String>), ApiError> {
+    let (mut new, mut warnings) = apply_unchecked(schema, old.clone(), patch, validation)?;
+    warnings.extend(check_patched_object(
+        schema, expected, &mut new, validation,
+    )?);
+    Ok((new, warnings))
 }
 
-/// The patched object, which is not checked yet.
+/// The patched object, which is not checked yet, and the warnings about the patch itself.
 fn apply_unchecked(
     schema: &Schema,
     mut value: Value,
     patch: &Patch,
     validation: FieldValidation,
 ) -> Result<(Value, Vec<String>), ApiError> {
-    let mut warnings = Vec::new();
-    match patch {
+    let duplicate_warnings = |paths: Vec<String>| {
+        paths
+            .iter()
+            .map(|path| format!("duplicate field {path:?}"))
+            .collect()
+    };
+    let warnings: Vec<String> = match patch {
         Patch::Json(body) => {
-            let p = json::parse_patch(body).map_err(|e| to_api_error(&e))?;
-            if validation != FieldValidation::Ignore {
-                warnings.clone_from(&p.warnings);
-            }
+            let mut p = json::parse_patch(body).map_err(|e| to_api_error(&e))?;
+            let warnings = std::mem::take(&mut p.warnings);
             json::apply(&mut value, p).map_err(|e| to_api_error(&e))?;
+            warnings
         }
         Patch::Merge(body) => {
-            merge::apply(
-                &mut value,
-                merge::parse_patch(body).map_err(|e| to_api_error(&e))?,
-            );
+            let (p, duplicates) =
+                merge::parse_patch_strictly(body).map_err(|e| to_api_error(&e))?;
+            merge::apply(&mut value, p);
+            duplicate_warnings(duplicates)
         }
         Patch::Strategic(body) => {
-            let p = strategic::parse_patch(body).map_err(|e| to_api_error(&e))?;
+            let (p, duplicates) =
+                strategic::parse_patch_strictly(body).map_err(|e| to_api_error(&e))?;
             strategic::apply(schema, &mut value, p).map_err(|e| to_api_error(&e))?;
+            duplicate_warnings(duplicates)
         }
-        Patch::Apply(config) => merge::apply(&mut value, config.clone()),
+        Patch::Apply(_) => unreachable!("the callers pass an apply to the field manager"),
+    };
+    match validation {
+        FieldValidation::Ignore => Ok((value, Vec::new())),
+        FieldValidation::Strict if !warnings.is_empty() => Err(invalid_patch(format!(
+            "strict decoding error: {}",
+            warnings.join(", ")
+        ))),
+        _ => Ok((value, warnings)),
     }
-    Ok((value, warnings))
+}
+
+/// Upstream reports the whole object as the invalid value, followed by the reason.
+fn invalid_patch(why: String) -> ApiError {
+    let error = Error::new(ErrorKind::Invalid, &Path::new("patch"), None, why);
+    ApiError::invalid("", "", "", &[error])
 }
 
 /// Checks a patched object, and returns warnings.
@@ -127,10 +148,7 @@ fn check_patched_object(
             Some((_, why)) if why.starts_with("strict decoding error") => why.to_owned(),
             _ => e.0.message.clone(),
         };
-        // Upstream reports the whole object as the invalid value, followed by the reason.
-        let patch = Path::new("patch");
-        let error = Error::new(ErrorKind::Invalid, &patch, None, why);
-        ApiError::invalid("", "", "", &[error])
+        invalid_patch(why)
     })?;
     *object = value;
     if resets_managed_fields {

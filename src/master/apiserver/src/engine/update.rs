@@ -2,6 +2,8 @@
 //! retrying on conflicts (upstream's `Store.Update` and `GuaranteedUpdate`).
 
 pub(super) mod scale;
+// Tolerates the errors that the stored object already has.
+mod validation;
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::{ApiError, Reason, object};
@@ -11,7 +13,6 @@ use super::write::ExtraTxnParts;
 use super::{
     CONFLICT_RETRIES_MAX, Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, TargetObject,
     WritablePart, WriteResult, create, metadata, parse_resource_version,
-    validate_without_blocking_others,
 };
 use crate::admission::{AdmissionOperation, AdmissionRequest};
 use crate::engine::managed_fields;
@@ -26,7 +27,7 @@ pub(super) enum UpdateSource {
     /// Server-side apply has merged into the stored object; the managed fields are already
     /// complete.
     Apply,
-    /// The client sent the `Scale` of the object.
+    /// The client wrote the `Scale` of the object; the managed fields are already complete.
     Scale,
 }
 
@@ -203,12 +204,9 @@ impl Engine {
         if !owns_all_sent_fields {
             part.reset_other_fields(kind, &mut new, old);
         }
-        if source != UpdateSource::Apply {
-            // Upstream records no time for the manager of a scale.
-            let (subresource, time) = match source {
-                UpdateSource::Scale => ("scale", ""),
-                _ => (part.subresource(), now.as_str()),
-            };
+        metadata::remove_duplicate_owners(&mut new, call);
+        if matches!(source, UpdateSource::Replace | UpdateSource::Patch) {
+            let subresource = part.subresource();
             let versions = self.field_changes_in_other_versions(kind, old, &new, subresource);
             // If the conversion webhook fails, managers keep their fields in other versions and the
             // write proceeds, as in upstream.
@@ -216,12 +214,9 @@ impl Engine {
             let write = managed_fields::ManagedWrite {
                 manager: &call.options.field_manager,
                 subresource,
-                time,
+                time: &now,
             };
             managed_fields::on_write(kind, Some(old), &mut new, write, &versions);
-            if source == UpdateSource::Scale {
-                scale::drop_manager_of_zero_replicas(kind, &mut new);
-            }
         }
         if owns_all_sent_fields {
             part.reset_other_fields(kind, &mut new, old);
@@ -242,6 +237,7 @@ impl Engine {
         if admitted.is_mutated_by_admission {
             part.reset_other_fields(kind, &mut new, old);
             metadata::keep_system_fields(&mut new, old);
+            metadata::remove_duplicate_owners(&mut new, call);
         }
         match part {
             WritablePart::Object => kind.strategy.prepare_for_update(&cx, &mut new, old),
@@ -253,14 +249,7 @@ impl Engine {
         if part != WritablePart::Status {
             metadata::update_generation(&mut new, old, kind);
         }
-        let mut errors = metadata::validate_update(&new, old, kind);
-        errors.extend(validate_without_blocking_others(kind, || match part {
-            WritablePart::Status | WritablePart::Approval => {
-                kind.strategy.validate_status_update(&cx, &new, old)
-            }
-            WritablePart::Finalize => kind.strategy.validate_finalize(&cx, &new),
-            _ => kind.strategy.validate_update(&cx, &new, old),
-        }));
+        let errors = validation::added_errors(kind, part, &cx, &new, old);
         if !errors.is_empty() {
             return Err(ApiError::invalid(
                 kind.storage_resource.group,

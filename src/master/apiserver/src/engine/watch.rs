@@ -11,7 +11,7 @@ use kontiki_api::{ApiError, Reason, field_selector, labels};
 use kontiki_raft::Store;
 
 use super::Engine;
-use super::list::{parse_revision, parse_selectors};
+use super::list::{parse_integer, parse_revision, parse_selectors};
 use crate::engine::request::RequestQuery;
 use crate::kinds::kind::Kind;
 use crate::storage::cache::{CacheFilter, ResourceScope, Subscription, WatchStart, WatcherEvent};
@@ -44,12 +44,22 @@ pub(crate) struct WatchOptions {
 impl WatchOptions {
     /// Parses the options of a watch.
     pub(crate) fn from_query(query: &RequestQuery, kind: &Kind) -> Result<WatchOptions, ApiError> {
+        parse_integer(query, "limit")?;
+        let timeout_seconds = u64::try_from(parse_integer(query, "timeoutSeconds")?);
         let mut errors = Vec::new();
-        let matching = query.get("resourceVersionMatch");
+        let mut matching = query.get("resourceVersionMatch");
         let path = Path::new("resourceVersionMatch");
-        let initial = query
+        let mut initial = query
             .has("sendInitialEvents")
             .then(|| query.flag("sendInitialEvents"));
+        // A watch without a revision is a streamed list, whose end a bookmark can mark.
+        if initial.is_none()
+            && matching.is_empty()
+            && matches!(query.get("resourceVersion"), "" | "0")
+        {
+            initial = Some(true);
+            matching = "NotOlderThan";
+        }
         match initial {
             Some(_) if matching != "NotOlderThan" => {
                 let detail =
@@ -62,13 +72,18 @@ impl WatchOptions {
             }
             _ => {}
         }
+        if !matches!(matching, "" | "NotOlderThan") {
+            errors.push(Error::not_supported(&path, matching, &["NotOlderThan"]));
+        }
+        if !matching.is_empty() && !query.get("continue").is_empty() {
+            let detail = "resourceVersionMatch is forbidden when continue is provided";
+            errors.push(Error::forbidden(&path, detail));
+        }
         if !errors.is_empty() {
             return Err(ApiError::invalid("meta.k8s.io", "ListOptions", "", &errors));
         }
         let (labels, fields) = parse_selectors(query, kind)?;
-        let timeout = query
-            .get("timeoutSeconds")
-            .parse()
+        let timeout = timeout_seconds
             .ok()
             .filter(|s| *s > 0)
             .map(Duration::from_secs);

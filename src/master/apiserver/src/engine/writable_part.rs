@@ -87,8 +87,11 @@ impl WritablePart {
             "metadata" => Some(All),
             _ => (name == section).then_some(writable),
         });
+        // A patch names the uid so that it is refused for another object of the same name.
+        let checks_uid = section == "status" && kind.custom_resource().is_none();
         reset_fields(&mut new["metadata"], &old["metadata"], &|name| {
-            (name == "managedFields" || metadata.contains(&name)).then_some(All)
+            let is_kept = name == "managedFields" || name == "uid" && checks_uid;
+            (is_kept || metadata.contains(&name)).then_some(All)
         });
     }
 }

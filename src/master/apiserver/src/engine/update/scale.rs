@@ -4,6 +4,8 @@
 use kontiki_api::field::{Error, Path};
 use kontiki_api::{ApiError, labels, object};
 use kontiki_apiextensions::ScalePaths;
+use kontiki_schema::Strictness;
+use kontiki_schema::managed::{self, WriteContext};
 use serde_json::{Map, Value, json};
 
 use crate::admission::AdmissionRequest;
@@ -11,9 +13,15 @@ use crate::engine::create::ensure_request_namespace;
 use crate::engine::patches::{self, Patch};
 use crate::engine::update::{UpdateSource, check_name};
 use crate::engine::write::ExtraTxnParts;
-use crate::engine::{Engine, RequestContext, TargetObject, WritablePart, metadata};
+use crate::engine::{Engine, RequestContext, TargetObject, WritablePart, managed_fields, metadata};
 use crate::kinds::kind::Kind;
 use crate::kinds::schemas;
+
+/// The replicas in the `Scale` of a custom resource that has none, until a write sets them.
+const UNSET_REPLICAS: i64 = i32::MIN as i64;
+
+/// Computes the `Scale` to write, with its managed fields, from the present one.
+type MakeScale<'a> = &'a (dyn Fn(&Value, &WriteContext<'_>) -> Result<Value, ApiError> + Sync);
 
 impl Engine {
     /// The scale of a workload.
@@ -39,8 +47,9 @@ impl Engine {
         check_name(&scale, target)?;
         let mut scale = scale;
         ensure_request_namespace(&mut scale, target.kind, target.namespace)?;
-        let mut build_scale = |_: &Value| Ok(scale.clone());
-        self.modify_scale(target, call, &mut build_scale).await
+        let replace =
+            |old: &Value, write: &WriteContext<'_>| Ok(updated(old, scale.clone(), write));
+        self.modify_scale(target, call, &replace).await
     }
 
     /// Patches the scale of a workload.
@@ -50,50 +59,64 @@ impl Engine {
         patch: &Patch,
         call: &RequestContext<'_>,
     ) -> Result<Value, ApiError> {
-        let schema = schemas::for_kind("autoscaling", "v1", "Scale");
-        let mut build_scale = |old: &Value| {
-            patches::apply_to_virtual_object(
-                schema,
+        let patched = |old: &Value, write: &WriteContext<'_>| {
+            if let Patch::Apply(config) = patch {
+                return applied(old, config, write, call.options.force);
+            }
+            let validation = call.options.field_validation;
+            let (new, warnings) = patches::apply_to_virtual_object(
+                scale_schema(),
                 SCALE_KIND,
                 old,
                 patch,
-                call.options.field_validation,
-            )
+                validation,
+            )?;
+            call.warn(warnings);
+            Ok(updated(old, new, write))
         };
-        self.modify_scale(target, call, &mut build_scale).await
+        self.modify_scale(target, call, &patched).await
     }
 
     async fn modify_scale(
         &self,
         target: TargetObject<'_>,
         call: &RequestContext<'_>,
-        make_scale: &mut (dyn FnMut(&Value) -> Result<Value, ApiError> + Send),
+        make_scale: MakeScale<'_>,
     ) -> Result<Value, ApiError> {
+        let kind = target.kind;
+        let write = WriteContext {
+            manager: &call.options.field_manager,
+            api_version: "autoscaling/v1",
+            subresource: "scale",
+            now: "",
+            ignored_fields: None,
+            changes_in_other_api_versions: &[],
+        };
         let mut make_workload = |old: &Value| {
-            let scale = make_scale(&scale_of(target.kind, old))?;
-            if let (Some(paths), None) = (custom_scale_paths(target.kind), replicas_of(&scale)) {
-                let path = &paths.spec_replicas.text;
-                return Err(ApiError::bad_request(format!(
-                    "the spec replicas field {path:?} cannot be empty"
-                )));
+            let path = |api_version: &str| replicas_path(kind, api_version);
+            let mut old_scale = scale_of(kind, old);
+            if kind.custom_resource().is_some() && replicas_of(&old_scale).is_none() {
+                old_scale["spec"]["replicas"] = UNSET_REPLICAS.into();
             }
-            let replicas = replicas_of(&scale).unwrap_or(0);
-            // The replicas of a custom resource are validated with the rest of the object.
-            if replicas < 0 && target.kind.custom_resource().is_none() {
-                let path = Path::new("spec").child("replicas");
-                let e = Error::invalid(&path, replicas, "must be greater than or equal to 0");
-                return Err(ApiError::invalid("autoscaling", "Scale", target.name, &[e]));
-            }
+            managed::copy_managers_to_scale(old, &mut old_scale, &path);
+            let mut scale = make_scale(&omit_zero_replicas(old_scale), &write)?;
+            ensure_request_namespace(&mut scale, kind, target.namespace)?;
+            check_name(&scale, target)?;
+            validate(&scale, target)?;
             let mut new = old.clone();
-            let revision = object::text(&scale, &["metadata", "resourceVersion"]);
-            if !revision.is_empty() {
-                metadata::get_mut(&mut new).insert("resourceVersion".into(), revision.into());
+            for key in ["resourceVersion", "uid"] {
+                let sent = object::text(&scale, &["metadata", key]);
+                if !sent.is_empty() {
+                    metadata::get_mut(&mut new).insert(key.into(), sent.into());
+                }
             }
-            let uid = object::uid(&scale);
-            if !uid.is_empty() {
-                metadata::get_mut(&mut new).insert("uid".into(), uid.into());
-            }
-            set_replicas(target.kind, &mut new, replicas);
+            set_replicas(kind, &mut new, replicas_of(&scale).unwrap_or(0));
+            managed::copy_managers_from_scale(
+                &scale,
+                &mut new,
+                &kind.resource.api_version(),
+                &path,
+            );
             Ok(new)
         };
         let written = self
@@ -156,14 +179,76 @@ fn set_replicas(kind: &Kind, workload: &mut Value, replicas: i64) {
     }
 }
 
-/// Removes the field manager of `replicas` after scaling to 0, which upstream encodes without the
-/// field. The next apply then has no conflict.
-pub(in crate::engine) fn drop_manager_of_zero_replicas(kind: &Kind, workload: &mut Value) {
-    let is_zero = replicas_of(&scale_of(kind, workload)) == Some(0);
-    let managers = metadata::get_mut(workload).get_mut("managedFields");
-    if let (true, Some(managers)) = (is_zero, managers.and_then(Value::as_array_mut)) {
-        managers.retain(|m| object::text(m, &["subresource"]) != "scale");
+fn scale_schema() -> &'static kontiki_schema::Schema {
+    schemas::for_kind(SCALE_KIND.group, SCALE_KIND.version, SCALE_KIND.kind)
+}
+
+/// A replaced or patched `Scale` with its managed fields. Zero replicas are an absent field, so
+/// they have no manager afterwards.
+fn updated(old: &Value, mut new: Value, write: &WriteContext<'_>) -> Value {
+    managed::update_managed_fields(scale_schema(), Some(old), &mut new, write);
+    new
+}
+
+fn applied(
+    old: &Value,
+    config: &Value,
+    write: &WriteContext<'_>,
+    force: bool,
+) -> Result<Value, ApiError> {
+    managed_fields::check_applied_kind(config, SCALE_KIND.kind)?;
+    let mut new = managed::apply(scale_schema(), Some(old), config, write, force)
+        .map_err(|e| managed_fields::to_api_error(&e))?;
+    kontiki_schema::check(scale_schema(), &mut new, Strictness::Ignore)
+        .map_err(|e| ApiError::bad_request(e.to_string()))?;
+    Ok(new)
+}
+
+fn validate(scale: &Value, target: TargetObject<'_>) -> Result<(), ApiError> {
+    let replicas = replicas_of(scale).unwrap_or(0);
+    // The replicas of a custom resource are validated with the rest of the object.
+    if let Some(paths) = custom_scale_paths(target.kind) {
+        let path = &paths.spec_replicas.text;
+        return match replicas {
+            UNSET_REPLICAS => Err(ApiError::bad_request(format!(
+                "the spec replicas field {path:?} cannot be empty"
+            ))),
+            _ => Ok(()),
+        };
     }
+    let mut errors = Vec::new();
+    metadata::validate_common_fields(scale, &Path::new("metadata"), target.kind, &mut errors);
+    if replicas < 0 {
+        let path = Path::new("spec").child("replicas");
+        errors.push(Error::invalid(
+            &path,
+            replicas,
+            "must be greater than or equal to 0",
+        ));
+    }
+    if errors.is_empty() {
+        return Ok(());
+    }
+    Err(ApiError::invalid(
+        "autoscaling",
+        "Scale",
+        target.name,
+        &errors,
+    ))
+}
+
+/// The path of the replicas in an API version of the kind, if that version has a scale.
+fn replicas_path<'a>(kind: &'a Kind, api_version: &str) -> Option<&'a str> {
+    let Some(custom) = kind.custom_resource() else {
+        return Some(".spec.replicas");
+    };
+    let (_, name) = api_version.split_once('/')?;
+    let version = custom
+        .definition()
+        .versions
+        .iter()
+        .find(|v| v.name == name)?;
+    Some(&version.scale.as_ref()?.spec_replicas.text)
 }
 
 /// The kind of the subresource.

@@ -1,0 +1,291 @@
+//! Tests of the answers to sequences of requests, as `make apidiff` has compared them with
+//! kube-apiserver's.
+
+use super::custom_resources::{WIDGETS, define_widgets, widget};
+use super::*;
+
+pub(super) const JSON: &str = "application/json";
+pub(super) const MERGE: &str = "application/merge-patch+json";
+const APPLY: &str = "application/apply-patch+yaml";
+const CONTROLLERS: &str = "/api/v1/namespaces/default/replicationcontrollers";
+
+/// Sends a request of the administrator, given as `METHOD PATH`.
+pub(super) async fn send(
+    c: &TestApiServer,
+    line: &str,
+    content_type: &str,
+    body: impl ToString,
+) -> TestResponse {
+    let (method, path) = line.split_once(' ').expect("a method and a path");
+    let request = Request::builder().method(method).uri(path);
+    let request = request
+        .header("host", "localhost")
+        .header("content-type", content_type);
+    let request = request.body(Full::new(body.to_string().into()));
+    let mut sender = c.connect(Some(&c.admin_identity())).await;
+    let response = sender.send_request(request.expect("a request")).await;
+    let (head, body) = response.expect("an answer").into_parts();
+    TestResponse {
+        status: head.status.as_u16(),
+        headers: head.headers,
+        body: body.collect().await.expect("a body").to_bytes(),
+    }
+}
+
+fn warning_count(response: &TestResponse) -> usize {
+    response.headers.get_all("warning").iter().count()
+}
+
+#[tokio::test]
+async fn writes_to_a_scale_share_the_managers_of_the_replicas() {
+    let c = start_apiserver().await;
+    define_widgets(&c).await;
+    let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    let controller = json!({"apiVersion": "v1", "kind": "ReplicationController", "metadata": {"name": "a"},
+        "spec": {"replicas": 1, "template": template}});
+    let scale = |replicas: u8| json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "a"}, "spec": {"replicas": replicas}});
+    for (collection, workload) in [
+        (CONTROLLERS, controller),
+        (WIDGETS, widget("a", json!({"replicas": 1}))),
+    ] {
+        let owners = async || {
+            let object = send(&c, &format!("GET {collection}/a"), JSON, "")
+                .await
+                .json();
+            let managers = object["metadata"]["managedFields"]
+                .as_array()
+                .into_iter()
+                .flatten();
+            let owners = managers.filter(|m| m["fieldsV1"]["f:spec"]["f:replicas"].is_object());
+            let mut names: Vec<String> = owners
+                .map(|m| format!("{} {}", m["manager"], m["operation"]).replace('"', ""))
+                .collect();
+            names.sort();
+            names
+        };
+        let apply = format!("PATCH {collection}/a?fieldManager=one");
+        assert_eq!(send(&c, &apply, APPLY, &workload).await.status, 201);
+        let apply = format!("PATCH {collection}/a/scale?fieldManager=two");
+        let refused = send(&c, &apply, APPLY, scale(2)).await;
+        assert_eq!(refused.status, 409, "{collection}");
+        assert_eq!(
+            refused.json()["details"]["causes"][0]["field"],
+            ".spec.replicas"
+        );
+        assert_eq!(send(&c, &apply, APPLY, scale(1)).await.status, 200);
+        assert_eq!(owners().await, ["one Apply", "two Apply"]);
+        assert_eq!(
+            send(&c, &format!("{apply}&force=true"), APPLY, scale(2))
+                .await
+                .status,
+            200
+        );
+        assert_eq!(owners().await, ["two Apply"]);
+        let update = format!("PUT {collection}/a/scale?fieldManager=three");
+        assert_eq!(send(&c, &update, JSON, scale(3)).await.status, 200);
+        assert_eq!(owners().await, ["three Update"]);
+        assert_eq!(send(&c, &update, JSON, scale(0)).await.status, 200);
+        assert_eq!(owners().await, [""; 0]);
+    }
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn an_apply_has_to_identify_its_object() {
+    let c = start_apiserver().await;
+    let apply = format!("PATCH {CONFIGMAPS}/a?fieldManager=m");
+    for (change, status) in [
+        (
+            json!({"metadata": {"name": "a", "uid": "of-a-deleted-object"}}),
+            409,
+        ),
+        (json!({"metadata": {}}), 400),
+        (json!({"kind": "Secret"}), 400),
+        (json!({"kind": null}), 400),
+        (json!({}), 201),
+    ] {
+        let mut config = configmap("a");
+        for (key, value) in change.as_object().expect("an object") {
+            config[key] = value.clone();
+        }
+        assert_eq!(
+            send(&c, &apply, APPLY, config).await.status,
+            status,
+            "{change}"
+        );
+    }
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn duplicate_keys_are_reported_in_every_kind_of_body() {
+    let c = start_apiserver().await;
+    define_widgets(&c).await;
+    let labels = r#"{"a": "1", "a": "2"}"#;
+    let patch = format!(r#"{{"metadata": {{"labels": {labels}}}}}"#);
+    let operations = format!(r#"[{{"op": "add", "path": "/metadata/labels", "value": {labels}}}]"#);
+    for (collection, object) in [
+        (CONFIGMAPS, configmap("a")),
+        (WIDGETS, widget("a", json!({}))),
+    ] {
+        assert_eq!(
+            send(&c, &format!("POST {collection}"), JSON, &object)
+                .await
+                .status,
+            201
+        );
+        let (api_version, kind) = (&object["apiVersion"], &object["kind"]);
+        let yaml = format!(
+            "apiVersion: {api_version}\nkind: {kind}\nmetadata: {{name: b, labels: {labels}}}"
+        );
+        let mut cases = vec![
+            (format!("POST {collection}"), "application/yaml", &yaml, 400),
+            (format!("PATCH {collection}/a"), MERGE, &patch, 422),
+            (
+                format!("PATCH {collection}/a"),
+                "application/json-patch+json",
+                &operations,
+                422,
+            ),
+        ];
+        if collection == CONFIGMAPS {
+            cases.push((
+                format!("PATCH {collection}/a"),
+                "application/strategic-merge-patch+json",
+                &patch,
+                422,
+            ));
+        }
+        for (line, content_type, body, status) in cases {
+            let validated = async |how| {
+                send(
+                    &c,
+                    &format!("{line}?dryRun=All&fieldValidation={how}"),
+                    content_type,
+                    body,
+                )
+                .await
+            };
+            assert_eq!(
+                validated("Strict").await.status,
+                status,
+                "{line} {content_type}"
+            );
+            assert_eq!(
+                warning_count(&validated("Warn").await),
+                1,
+                "{line} {content_type}"
+            );
+            assert_eq!(
+                warning_count(&validated("Ignore").await),
+                0,
+                "{line} {content_type}"
+            );
+        }
+    }
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn owner_references_need_a_version_and_are_stored_once() {
+    let c = start_apiserver().await;
+    let owned = |api_version: &str| {
+        let owner = json!({"apiVersion": api_version, "kind": "A", "name": "a", "uid": "a"});
+        json!({"metadata": {"name": "a", "ownerReferences": [owner, owner]}})
+    };
+    let create = format!("POST {CONFIGMAPS}");
+    assert_eq!(send(&c, &create, JSON, owned("a/b/c")).await.status, 422);
+    for (line, content_type) in [(create, JSON), (format!("PATCH {CONFIGMAPS}/a"), MERGE)] {
+        let written = send(&c, &line, content_type, owned("v1")).await;
+        assert_eq!(warning_count(&written), 1);
+        assert_eq!(
+            written.json()["metadata"]["ownerReferences"]
+                .as_array()
+                .map(Vec::len),
+            Some(1)
+        );
+    }
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn malformed_options_are_refused() {
+    let c = start_apiserver().await;
+    send(&c, &format!("POST {CONFIGMAPS}"), JSON, configmap("a")).await;
+    for (method, query, status) in [
+        ("GET", "/a?export=true", 400),
+        ("GET", "?timeoutSeconds=a", 400),
+        ("GET", "?watch=1&timeoutSeconds=1&limit=a", 400),
+        ("GET", "?watch=1&timeoutSeconds=1&continue=a", 422),
+        ("DELETE", "/a?uid=another", 409),
+        ("DELETE", "/a?resourceVersion=1", 409),
+    ] {
+        let response = send(&c, &format!("{method} {CONFIGMAPS}{query}"), JSON, "").await;
+        assert_eq!(response.status, status, "{method} {query}");
+    }
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn the_deletion_of_a_collection_respects_its_limit() {
+    let c = start_apiserver().await;
+    for name in ["a", "b"] {
+        send(&c, &format!("POST {CONFIGMAPS}"), JSON, configmap(name)).await;
+    }
+    send(&c, &format!("DELETE {CONFIGMAPS}?limit=1"), JSON, "").await;
+    for (name, status) in [("a", 404), ("b", 200)] {
+        assert_eq!(
+            send(&c, &format!("GET {CONFIGMAPS}/{name}"), JSON, "")
+                .await
+                .status,
+            status
+        );
+    }
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn the_metadata_of_a_new_object_is_handled_as_upstream_does() {
+    let c = start_apiserver().await;
+    let create = async |metadata: Value| {
+        send(
+            &c,
+            &format!("POST {CONFIGMAPS}"),
+            JSON,
+            json!({"metadata": metadata}),
+        )
+        .await
+        .json()
+    };
+    let refusal = create(json!({"name": "a", "finalizers": ["example.com/a", "a"]})).await;
+    assert_eq!(
+        refusal["details"]["causes"][0]["field"],
+        "metadata.finalizers[1]"
+    );
+    let created =
+        create(json!({"name": "a", "resourceVersion": "a", "deletionGracePeriodSeconds": 1})).await;
+    assert_eq!(created["metadata"]["name"], "a");
+    assert_eq!(created["metadata"].get("managedFields"), None);
+    let binding = json!({"target": {"name": "a"}});
+    assert_eq!(
+        send(
+            &c,
+            "POST /api/v1/namespaces/default/bindings",
+            JSON,
+            binding
+        )
+        .await
+        .status,
+        400
+    );
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn a_patch_of_the_status_is_refused_for_another_uid() {
+    let c = start_apiserver().await;
+    let patch = json!({"metadata": {"uid": "another"}});
+    let refused = send(&c, "PATCH /api/v1/namespaces/default/status", MERGE, patch).await;
+    assert_eq!(refused.status, 422);
+    c.tasks.stop().await;
+}
