@@ -186,11 +186,11 @@ fn summary(server: &str, answer: &Answer) -> Vec<String> {
         .unwrap_or(text(&answer.body, &["message"]));
     let message = if is_explained_by_message { message } else { "" };
     let mut lines = vec![format!("{server}: {} {message}", answer.code)];
-    lines.extend(causes.iter().map(|cause| {
+    let causes = causes.iter().map(|cause| {
         let [field, reason, message] = ["field", "reason", "message"].map(|k| text(cause, &[k]));
         format!("  {field} ({reason}) {message}")
-    }));
-    lines.dedup();
+    });
+    lines.extend(causes.collect::<BTreeSet<_>>());
     lines.extend(answer.warnings.iter().map(|w| format!("  warning: {w}")));
     lines
 }

@@ -6,7 +6,7 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use serde_json::{Value, json};
 
-use super::values::{Member, Values, concrete};
+use super::values::{Member, Values, WRITTEN_BY_SERVERS, concrete};
 
 /// How often a recursive type is on one path.
 const RECURSION_MAX: usize = 2;
@@ -19,14 +19,6 @@ const DRAWS_MAX: usize = 100;
 
 /// Lengths beyond the usual limits of lists.
 const LONG_LISTS: [usize; 5] = [4, 9, 17, 33, 65];
-
-/// The top-level fields that select the endpoint, and what the server writes.
-const UNCHANGED: [&str; 4] = [
-    "apiVersion",
-    "kind",
-    "metadata.managedFields",
-    "metadata.resourceVersion",
-];
 
 #[derive(Debug)]
 struct Field {
@@ -63,7 +55,8 @@ impl Fields {
             let path = [parents, &[Member { parent, property }]].concat();
             let names: Vec<&str> = path.iter().map(|m| m.property.name.as_ref()).collect();
             let name = names.join(".");
-            if !UNCHANGED.contains(&name.as_str()) && property.name != "managedFields" {
+            let selects_endpoint = matches!(name.as_str(), "apiVersion" | "kind");
+            if !selects_endpoint && !WRITTEN_BY_SERVERS.contains(&&*property.name) {
                 self.0.push(Field {
                     name,
                     path: path.clone(),

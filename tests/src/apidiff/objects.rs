@@ -110,7 +110,8 @@ impl Round<'_> {
         let collection = resource.path(Some(NAMESPACE), None);
         let create =
             |object: &Value| Request::new("POST", &collection).with_body(JSON, object.clone());
-        let mut grown = self.grow(base, "", CREATES_PER_ROUND, &create)?;
+        let creates = CREATES_PER_ROUND.min(self.remaining.div_ceil(2));
+        let mut grown = self.grow(base, "", creates, &create)?;
         if !resource.has_verb("patch") {
             return Ok(());
         }

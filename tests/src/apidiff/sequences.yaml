@@ -13,7 +13,7 @@ fixtures:
           - name: v1
             served: true
             storage: true
-            selectableFields: [{jsonPath: .spec.color}]
+            selectableFields: &selectable [{jsonPath: .spec.color}]
             subresources: &subresources {status: {}, scale: {specReplicasPath: .spec.replicas, statusReplicasPath: .status.replicas}}
             schema: &schema
               openAPIV3Schema:
@@ -34,7 +34,7 @@ fixtures:
                         x-kubernetes-list-map-keys: [name]
                         items: {type: object, required: [name], properties: {name: {type: string}, port: {type: integer}}}
                   status: {type: object, properties: {replicas: {type: integer}, phase: {type: string}}}
-          - {name: v2, served: true, storage: false, subresources: *subresources, schema: *schema}
+          - {name: v2, served: true, storage: false, selectableFields: *selectable, subresources: *subresources, schema: *schema}
 
 options:
   write: [dryRun=All, dryRun=All, dryRun=, dryRun=Some, fieldValidation=Strict, fieldValidation=Strict, fieldValidation=Strict, fieldValidation=Ignore, fieldValidation=Warn,

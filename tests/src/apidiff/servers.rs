@@ -179,9 +179,12 @@ impl Client {
     }
 
     fn observe(&mut self, request: &Request, answer: &mut Answer) {
-        if answer.code == 201 && request.is_write() && !object::uid(&answer.body).is_empty() {
+        if answer.code == 201 && request.is_write() {
+            // A Table has no name.
+            let names = [&answer.body, &request.body].map(object::name);
+            let name = names.into_iter().find(|name| !name.is_empty());
             self.created.insert(match request.method {
-                "POST" => object_path(&request.path, object::name(&answer.body)),
+                "POST" => object_path(&request.path, name.unwrap_or("unnamed")),
                 _ => request.path.clone(),
             });
         }

@@ -26,6 +26,7 @@ pub(super) fn shrink(
         differs,
         requests: 0,
     };
+    shrinker.attempt(|case| drop(case.drain(..case.len() - 1)))?;
     for step in (0..shrinker.case.len() - 1).rev() {
         shrinker.attempt(|case| drop(case.remove(step)))?;
     }

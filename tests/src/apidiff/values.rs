@@ -19,6 +19,9 @@ const BOUNDARY_LENGTHS: [usize; 16] = [
     15, 16, 32, 33, 52, 53, 63, 64, 65, 128, 129, 253, 254, 256, 257, 1025,
 ];
 
+/// The fields of metadata that only sequences of requests set.
+pub(super) const WRITTEN_BY_SERVERS: [&str; 3] = ["managedFields", "resourceVersion", "selfLink"];
+
 /// Values by a regular expression for the end of `Type.field`, in any case.
 type ByName = Vec<(String, Vec<Value>)>;
 
@@ -147,7 +150,7 @@ impl Values<'_> {
             let is_required = property.index_in_required_list.is_some();
             let is_chosen = depth < OPTIONAL_DEPTH_MAX
                 && self.rng.random_range(0..=parent.properties.len()) == 0;
-            if is_required || is_chosen {
+            if is_required || is_chosen && !WRITTEN_BY_SERVERS.contains(&&*property.name) {
                 let value = self.nested(Member { parent, property }, &property.schema, depth + 1);
                 fields.insert(property.name.to_string(), value);
             }
