@@ -16,6 +16,11 @@ use kontiki_api::names;
 
 pub(crate) type Errors = Vec<Error>;
 
+/// Refuses a request as a whole. Upstream prints the empty path as `[]`.
+pub(crate) fn forbidden_altogether(detail: &str) -> Error {
+    Error::forbidden(&Path::new("[]"), detail)
+}
+
 /// An `Invalid` error with the value as upstream prints its Go type.
 pub(crate) fn invalid_with_go_value(
     path: &Path,

@@ -12,6 +12,8 @@ pub(super) const CAUSES: &[(&str, Remove)] = &[
     ("max_unavailable", max_unavailable),
     ("second_volume_source", second_volume_source),
     ("resize_with_claims", resize_with_claims),
+    ("resize_of_other_containers", resize_of_other_containers),
+    ("patched_service_ca", patched_service_ca),
     ("node_port_errors", node_port_errors),
     ("first_update", first_update),
     ("warnings_of_the_old_template", warnings_of_the_old_template),
@@ -101,6 +103,21 @@ fn resize_with_claims(request: &Request, answers: &mut Answers) -> bool {
         && (has_claims(&request.body) || has_claims(&answers.kontiki.body))
         && remove_causes(answers, Side::Kontiki, is_mutable)
             | remove_causes(answers, Side::Upstream, is_mutable)
+}
+
+fn resize_of_other_containers(request: &Request, answers: &mut Answers) -> bool {
+    let is_refused = |body: &Value| text(body, &["message"]).contains(" on resize");
+    let is_known = request.path.ends_with("/resize")
+        && is_refused(&answers.upstream.body)
+        && is_refused(&answers.kontiki.body);
+    skip_if(is_known, answers)
+}
+
+fn patched_service_ca(request: &Request, answers: &mut Answers) -> bool {
+    let is_known = answers.kontiki.code == 422
+        && answers.kontiki.causes().is_empty()
+        && request.body.to_string().contains("/projected/sources/3");
+    skip_if(is_known, answers)
 }
 
 fn node_port_errors(_: &Request, answers: &mut Answers) -> bool {

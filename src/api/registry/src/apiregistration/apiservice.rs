@@ -64,13 +64,13 @@ impl Strategy for ApiService {
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
         let spec = APIService::of(object).spec();
-        let name = APIService::of(object).metadata().name();
+        let metadata = APIService::of(object).metadata();
         let wanted = format!("{}.{}", spec.version().get(), spec.group().get());
-        if name.get() != wanted {
-            errors.invalid(
-                name,
-                format!("must be `spec.version+\".\"+spec.group`: {wanted:?}"),
-            );
+        for name in [metadata.generate_name(), metadata.name()] {
+            if !name.is_empty() && name.get() != wanted {
+                let why = format!("must be `spec.version+\".\"+spec.group`: {wanted:?}");
+                errors.invalid(name, why);
+            }
         }
         if spec.group().is_empty() && spec.version().get() != "v1" {
             errors.required(
@@ -162,6 +162,7 @@ impl Strategy for ApiService {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::cases::assert_create_errors;
     use crate::testing::{defaulted, empty_cluster_context, error_paths};
 
     #[test]
@@ -180,6 +181,16 @@ mod tests {
                 "spec.insecureSkipTLSVerify"
             ]
         );
+    }
+
+    #[test]
+    fn names_follow_from_version_and_group() {
+        let base = json!({"metadata": {"name": "v1.g"}, "spec": {
+            "group": "g", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1}});
+        let cases = r#"{"generateName": "a"} => ~.generateName Invalid;
+            {"name": null} => ;
+        "#;
+        assert_create_errors(&ApiService, &base, "/metadata", cases);
     }
 
     #[test]

@@ -67,10 +67,14 @@ impl Strategy for StatefulSet {
         spec.pod_management_policy()
             .default_zero_to(PodManagementPolicyType::OrderedReady);
         let mut strategy = spec.update_strategy();
+        let has_type = !strategy.read().type_().is_empty();
         strategy
             .type_()
             .default_zero_to(StrategyType::RollingUpdate);
-        if strategy.read().type_().is(StrategyType::RollingUpdate) {
+        // A manifest with only the type can change it later, without a leftover `rollingUpdate`.
+        if strategy.read().type_().is(StrategyType::RollingUpdate)
+            && (!has_type || strategy.read().rolling_update().is_set())
+        {
             strategy.rolling_update().partition().default_to(0);
         }
         let mut retention = spec.persistent_volume_claim_retention_policy();
@@ -207,17 +211,20 @@ fn validate_spec(spec: Field<'_, StatefulSetSpec>) -> Errors {
 /// the same name, and `hostname` and `subdomain` are removed, because the controller sets them.
 fn template_of_pods(spec: Field<'_, StatefulSetSpec>) -> Value {
     let claims = spec.volume_claim_templates().iter();
-    let claims = BTreeSet::from_iter(claims.map(|claim| claim.metadata().name().get()));
-    let of_claims = claims
-        .iter()
-        .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+    let mut names = BTreeSet::new();
+    let of_claims: Vec<Value> = claims
+        .map(|claim| claim.metadata().name().get())
+        .filter(|name| names.insert(*name))
+        .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}))
+        .collect();
     let own = spec
         .template()
         .spec()
         .volumes()
         .iter()
-        .filter(|volume| !claims.contains(volume.name().get()));
-    let volumes = Value::from_iter(of_claims.chain(own.map(|volume| json!(volume.json()))));
+        .filter(|volume| !names.contains(volume.name().get()));
+    let own = own.map(|volume| json!(volume.json()));
+    let volumes = Value::from_iter(of_claims.into_iter().chain(own));
     let mut template = json!(spec.template().json());
     let mut fields = PodTemplateSpec::of_mut(&mut template);
     fields.spec().hostname().remove();
@@ -296,6 +303,22 @@ mod tests {
     }
 
     #[test]
+    fn a_strategy_with_only_its_type_gets_no_partition() {
+        for (strategy, partition) in [
+            (json!({}), json!(0)),
+            (json!({"type": "RollingUpdate"}), json!(null)),
+            (
+                json!({"type": "RollingUpdate", "rollingUpdate": {}}),
+                json!(0),
+            ),
+        ] {
+            let set = defaulted(&StatefulSet, json!({"spec": {"updateStrategy": strategy}}));
+            let rolling = &set["spec"]["updateStrategy"]["rollingUpdate"];
+            assert_eq!(rolling["partition"], partition, "{strategy}");
+        }
+    }
+
+    #[test]
     fn claim_templates_can_be_mounted_as_volumes() {
         let mut o = valid_statefulset();
         let pod = &mut o["spec"]["template"]["spec"];
@@ -350,10 +373,17 @@ mod tests {
     #[test]
     fn limits_and_collisions_are_validated() {
         let cases = r#"{"revisionHistoryLimit": -1} => ;
+            {"selector": {"matchExpressions": [{"key": "a", "operator": "In"}]}}
+                => ~.selector.matchExpressions[0].values Required, ~.selector Invalid;
+            {"selector": {"matchLabels": {"a": "-"}}}
+                => ~.selector.matchLabels Invalid, ~.selector Invalid;
             {"updateStrategy": {"rollingUpdate": {"maxUnavailable": 0}}}
                 => ~.updateStrategy.rollingUpdate.maxUnavailable Invalid;
         "#;
         assert_create_errors(&StatefulSet, &valid_statefulset(), "/spec", cases);
+        let claims = json!({"volumeClaimTemplates": [{"metadata": {"name": "b"}}, {}]});
+        let template = template_of_pods(StatefulSetSpec::of(&claims));
+        assert_eq!(template["spec"]["volumes"][0]["name"], "b");
         let old = json!({"status": {"collisionCount": 1}});
         assert_status_errors(
             &StatefulSet,

@@ -149,7 +149,7 @@ impl Strategy for Event {
         errors.check_immutable(new.type_(), old.type_());
         errors.check_immutable(new.event_time(), old.event_time());
         errors.check_immutable(new.action(), old.action());
-        errors.check_immutable(new.related(), old.related());
+        errors.check_immutable_pointer(new.related(), old.related());
         errors.check_immutable(reporter(new, true), old.reporting_component());
         errors.check_immutable(new.reporting_instance(), old.reporting_instance());
         errors
@@ -343,7 +343,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::cases::assert_create_errors;
+    use crate::testing::cases::{assert_create_errors, assert_update_errors};
     use crate::testing::defaulted;
     use crate::testing::{empty_cluster_context, error_paths};
 
@@ -461,6 +461,7 @@ mod tests {
             {"series": {"count": 1}} => series.count Invalid, series.lastObservedTime Required;
         "#;
         assert_create_errors(kind, &base, "", cases);
+        assert_update_errors(kind, &base, "", r#"{"related": {}} => related Invalid"#);
         let kind = &Event {
             is_events_group: false,
         };

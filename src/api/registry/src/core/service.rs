@@ -131,10 +131,6 @@ impl Strategy for Service {
     }
 
     fn begin_create(&self, cx: &Context<'_>, object: &mut Value) -> Errors {
-        // Malformed services are refused by `validate` and get no addresses.
-        if !validation::validate(object).is_empty() {
-            return Errors::new();
-        }
         allocation::allocate(cx, object, None)
     }
 
@@ -155,22 +151,20 @@ impl Strategy for Service {
             .status()
             .copy_from(core_v1::Service::of(old).status());
         allocation::restore_allocations(new, old);
-        if validation::validate(new).is_empty() && validation::validate_update(new, old).is_empty()
-        {
-            // If allocation fails, the Service stays as requested, and `validate_update` reports
-            // the error.
-            let mut allocated = new.clone();
-            if allocation::allocate(cx, &mut allocated, Some(old)).is_empty() {
-                *new = allocated;
-            }
+        // This does not depend on validity, because errors of the stored Service are tolerated. If
+        // allocation fails, the Service stays as requested, and `validate_update` reports why.
+        let mut allocated = new.clone();
+        if allocation::allocate(cx, &mut allocated, Some(old)).is_empty() {
+            *new = allocated;
         }
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
-        let mut errors = validation::validate_update(new, old);
-        errors.extend(validation::validate(new));
+        // Upstream allocates before it validates, and then reports nothing else.
+        let mut errors = allocation::allocate(cx, &mut new.clone(), Some(old));
         if errors.is_empty() {
-            errors = allocation::allocate(cx, &mut new.clone(), Some(old));
+            errors = validation::validate_update(new, old);
+            errors.extend(validation::validate(new));
         }
         errors
     }
@@ -282,7 +276,10 @@ mod tests {
     use kontiki_api::FakeObjectReader;
 
     use super::*;
-    use crate::testing::cases::{assert_create_errors, assert_status_errors, assert_warnings};
+    use crate::testing::cases::{
+        assert_create_errors, assert_errors, assert_status_errors, assert_update_errors,
+        assert_warnings,
+    };
     use crate::testing::{cx_with_objects, defaulted, empty_cluster_context, error_paths};
 
     fn service(spec: Value) -> Value {
@@ -392,6 +389,51 @@ mod tests {
         Service.default(&mut to_node_port);
         Service.prepare_for_update(&empty_cluster_context(), &mut to_node_port, &before_update);
         assert!(to_node_port["spec"]["ports"][0]["nodePort"].is_i64());
+    }
+
+    #[test]
+    fn a_service_with_a_stored_error_gets_new_node_ports() {
+        let mut old = created(json!({"type": "LoadBalancer"}));
+        old["spec"]["loadBalancerSourceRanges"] = json!(["10.0.0.1/8"]);
+        let mut new = old.clone();
+        new["spec"]["ports"] = json!([{"name": "b", "port": 81, "protocol": "TCP"}]);
+        Service.prepare_for_update(&empty_cluster_context(), &mut new, &old);
+        assert!(new["spec"]["ports"][0]["nodePort"].is_i64());
+    }
+
+    #[test]
+    fn a_dry_run_can_add_a_node_port() {
+        let old = created(json!({}));
+        let mut new = service(json!({"type": "NodePort"}));
+        let mut cx = empty_cluster_context();
+        cx.dry_run = true;
+        Service.prepare_for_update(&cx, &mut new, &old);
+        assert_eq!(Service.validate_update(&cx, &new, &old), []);
+    }
+
+    #[test]
+    fn allocation_comes_before_validation() {
+        let cases = r#"
+            {"selector": {"a": "-"}, "ipFamilies": ["IPv6"]} => ~.ipFamilies[0] Invalid;
+            {"selector": {"a": "-"}, "clusterIP": "x"} => ~.clusterIPs[0] Invalid;
+            {"ports": [{"port": 1, "nodePort": 1}, {"port": 2, "nodePort": 2}]}
+                => ~.ports[0].nodePort Invalid;
+            {"ports": [{"port": 1, "nodePort": 30001}, {"port": 2, "nodePort": 30001}]}
+                => ~.ports[1].nodePort Invalid;
+            {"type": "ClusterIP", "ports": [{"port": 1, "nodePort": 1}], "healthCheckNodePort": 1}
+                => ;
+        "#;
+        let base = service(json!({"type": "NodePort"}));
+        assert_errors(&base, "/spec", cases, |mut new| {
+            Service.prepare_for_create(&empty_cluster_context(), &mut new);
+            Service.begin_create(&empty_cluster_context(), &mut new)
+        });
+        let cases = r#"
+            {"clusterIP": "1.2.3.4", "clusterIPs": ["1.2.3.4"]} => ~.clusterIPs[0] Invalid;
+            {"healthCheckNodePort": 1} => ~.healthCheckNodePort Forbidden;
+        "#;
+        let old = created(json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local"}));
+        assert_update_errors(&Service, &old, "/spec", cases);
     }
 
     #[test]

@@ -36,7 +36,9 @@ pub(super) fn validate_containers(
     validate_host_ports(errors, spec.containers().iter());
     for container in spec.init_containers().iter() {
         validate_container(errors, container, spec, volumes);
-        restart_rules::validate(errors, container);
+        if restart_rules::validate_policy(errors, container) {
+            restart_rules::validate_rules(errors, container);
+        }
         let name = container.name();
         if names.contains(name.get()) {
             errors.duplicate(name);
@@ -95,8 +97,16 @@ fn validate_init_container(errors: &mut Errors, container: Field<'_, Container>)
     }
 }
 
+pub(super) fn validate_trimmed_image(errors: &mut Errors, container: Field<'_, Container>) {
+    let image = container.image();
+    if image.get().trim() != image.get() {
+        errors.invalid(image, "must not have leading or trailing whitespace");
+    }
+}
+
 fn validate_ephemeral_container(errors: &mut Errors, container: Field<'_, Container>) {
     const WHY: &str = "cannot be set for an Ephemeral Container";
+    validate_trimmed_image(errors, container);
     let collections: [Field<'_, Json>; 4] = [
         container.ports().cast(),
         container.resources().cast(),

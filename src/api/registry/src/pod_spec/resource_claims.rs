@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_api::field::{Error, Path};
+use kontiki_api::field::Error;
 use kontiki_api::names::{dns1123_label_errors, dns1123_subdomain_errors};
 use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_model::core_v1::{Pod, PodSpec, ResourceClaim};
@@ -11,9 +11,9 @@ use kontiki_model::meta_v1::ObjectMeta;
 use kontiki_model::{Field, List, Report};
 
 use super::{all_containers, lasting_containers};
-use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::seen::Seen;
+use crate::validation::{Errors, forbidden_altogether};
 
 /// The maximum number of names in an error message.
 const NAMES_SHOWN_MAX: usize = 32;
@@ -30,7 +30,7 @@ pub(super) fn validate_resource_claims(
         let is_repeated = !name.is_empty() && !names.insert(name.get());
         if pod.is_some_and(|pod| pod.annotations().entry(MIRROR_POD_ANNOTATION).is_set()) {
             let why = "static pods do not support resource claims";
-            errors.push(Error::forbidden(&Path::new(""), why));
+            errors.push(forbidden_altogether(why));
             continue;
         }
         match is_repeated {

@@ -12,15 +12,25 @@ const RULES_MAX: usize = 20;
 const EXIT_CODES_MAX: usize = 255;
 
 pub(super) fn validate(errors: &mut Errors, container: Field<'_, Container>) {
-    let rules = container.restart_policy_rules();
+    validate_policy(errors, container);
+    validate_rules(errors, container);
+}
+
+/// Returns whether the container has a policy.
+pub(super) fn validate_policy(errors: &mut Errors, container: Field<'_, Container>) -> bool {
     let policy = container.restart_policy();
     errors.check_known_if_set(policy);
-    if !policy.is_set() && !rules.is_empty() {
+    if !policy.is_set() && !container.restart_policy_rules().is_empty() {
         errors.required(
             policy,
             "must specify restartPolicy when restart rules are used",
         );
     }
+    policy.is_set()
+}
+
+pub(super) fn validate_rules(errors: &mut Errors, container: Field<'_, Container>) {
+    let rules = container.restart_policy_rules();
     errors.check_items(rules, RULES_MAX);
     for rule in rules.iter() {
         errors.check_one_of(rule.action(), ContainerRestartRuleAction::ALL);

@@ -13,8 +13,8 @@ use kontiki_model::meta_v1::ObjectMeta;
 use kontiki_model::{Enum, Field, Report};
 
 use super::{
-    affinity, all_containers, annotations, containers, env, operating_system, resource_claims,
-    resources, scheduling, security, volumes,
+    affinity, all_containers, annotations, containers, env, lasting_containers, operating_system,
+    resource_claims, resources, scheduling, security, volumes,
 };
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
@@ -57,10 +57,8 @@ pub(crate) fn validate_pod(errors: &mut Errors, pod: Field<'_, Pod>) {
         }
     }
     // Templates may have a blank image, which admission replaces.
-    for image in all_containers(spec).map(|container| container.image()) {
-        if image.get().trim() != image.get() {
-            errors.invalid(image, "must not have leading or trailing whitespace");
-        }
+    for container in lasting_containers(spec) {
+        containers::validate_trimmed_image(errors, container);
     }
 }
 

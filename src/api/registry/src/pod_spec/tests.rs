@@ -278,6 +278,29 @@ fn overlapping_files_and_malformed_preferences_have_warnings() {
 }
 
 #[test]
+fn an_unknown_container_stays_terminated() {
+    let mut old = created(json!({}));
+    let ended = |name| json!({"name": name, "state": {"terminated": {}}});
+    old["status"]["containerStatuses"] = json!([ended("c"), ended("unknown")]);
+    let case = r#"{"containerStatuses": [{"name": "c"}, {"name": "unknown"}]}
+        => ~.containerStatuses[1].state Forbidden"#;
+    assert_status_errors(&Pod, &old, case);
+}
+
+#[test]
+fn containers_of_templates() {
+    let cases = r#"
+        {"containers": [{"name": "c", "image": " "}]} => ;
+        {"ephemeralContainers": [{"name": "e", "image": " i"}]}
+            => ~.ephemeralContainers Forbidden, ~.ephemeralContainers[0].image Invalid;
+        {"initContainers": [{"name": "i", "image": "i", "restartPolicyRules": [{}]}]}
+            => ~.initContainers[0].restartPolicy Required;
+    "#;
+    let base = json!({"template": pod()});
+    assert_create_errors(&PodTemplate, &base, "/template/spec", cases);
+}
+
+#[test]
 fn ephemeral_containers() {
     let old = created(json!({}));
     let new = created(json!({"spec": {"ephemeralContainers": [{"name": "debug", "image": "i"}]}}));

@@ -41,8 +41,8 @@ impl Strategy for ResourceClaimTemplate {
         errors
     }
 
-    fn validate_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
-        let mut errors = Errors::new();
+    fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
+        let mut errors = self.validate(cx, new);
         let [new, old] = [new, old].map(resource_v1::ResourceClaimTemplate::of);
         errors.check_immutable(new.spec(), old.spec());
         errors
@@ -60,7 +60,7 @@ impl Strategy for ResourceClaimTemplate {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::cases::assert_create_errors;
+    use crate::testing::cases::{assert_create_errors, assert_update_errors};
     use crate::testing::defaulted;
     use serde_json::json;
 
@@ -72,5 +72,7 @@ mod tests {
             {"name": "a"} => ~.name Forbidden;
         "#;
         assert_create_errors(kind, &base, "/spec/metadata", cases);
+        let case = r#"{"name": "a"} => ~.name Forbidden, spec Invalid"#;
+        assert_update_errors(kind, &base, "/spec/metadata", case);
     }
 }

@@ -45,9 +45,14 @@ impl Strategy for PriorityClass {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["pc"],
-            has_generation: true,
             ..KindOptions::default()
         }
+    }
+
+    fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
+        // Updates do not increment it.
+        let mut class = scheduling_v1::PriorityClass::of_mut(object);
+        class.metadata().generation().set(1);
     }
 
     fn undeletable_reason(&self, name: &str) -> Option<&'static str> {
@@ -167,5 +172,13 @@ mod tests {
             )),
             ["value"]
         );
+    }
+
+    #[test]
+    fn the_generation_is_always_the_first() {
+        let mut class = json!({});
+        PriorityClass.prepare_for_create(&empty_cluster_context(), &mut class);
+        assert_eq!(class["metadata"]["generation"], 1);
+        assert!(!PriorityClass.options().has_generation);
     }
 }

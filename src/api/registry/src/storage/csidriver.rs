@@ -129,8 +129,14 @@ impl Strategy for CsiDriver {
             .remove();
     }
 
-    fn prepare_for_update(&self, cx: &Context<'_>, new: &mut Value, _old: &Value) {
+    fn prepare_for_update(&self, cx: &Context<'_>, new: &mut Value, old: &Value) {
         self.prepare_for_create(cx, new);
+        // Unlike other kinds, a CSIDriver has no generation until its spec changes.
+        let old = CSIDriver::of(old);
+        if !CSIDriver::of(new).spec().equals(old.spec()) {
+            let next = old.metadata().generation().get().saturating_add(1);
+            CSIDriver::of_mut(new).metadata().generation().set(next);
+        }
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -200,6 +206,16 @@ mod tests {
             error_paths(&CsiDriver.validate(&empty_cluster_context(), &o)),
             ["spec.volumeLifecycleModes", "spec.fsGroupPolicy"]
         );
+    }
+
+    #[test]
+    fn changes_of_the_spec_are_generations() {
+        let old = json!({"metadata": {}, "spec": {"seLinuxMount": false}});
+        for (mounts, generation) in [(false, json!(null)), (true, json!(1))] {
+            let mut new = json!({"metadata": {}, "spec": {"seLinuxMount": mounts}});
+            CsiDriver.prepare_for_update(&empty_cluster_context(), &mut new, &old);
+            assert_eq!(new["metadata"]["generation"], generation);
+        }
     }
 
     #[test]

@@ -41,7 +41,7 @@ impl Strategy for CsiStorageCapacity {
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
         let [new, old] = [new, old].map(CSIStorageCapacity::of);
-        errors.check_immutable(new.node_topology(), old.node_topology());
+        errors.check_immutable_pointer(new.node_topology(), old.node_topology());
         errors.check_immutable(new.storage_class_name(), old.storage_class_name());
         errors
     }
@@ -72,7 +72,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::cases::assert_warnings;
+    use crate::testing::cases::{assert_update_errors, assert_warnings};
     use crate::testing::defaulted;
     use crate::testing::{empty_cluster_context, error_paths};
 
@@ -107,5 +107,12 @@ mod tests {
             {"matchLabels": {"beta.kubernetes.io/os": "linux"}} => deprecated;
         "#;
         assert_warnings(kind, &base, "/nodeTopology", cases);
+    }
+
+    #[test]
+    fn a_capacity_for_no_node_cannot_become_one_for_all() {
+        let old = json!({"storageClassName": "a"});
+        let case = r#"{"nodeTopology": {}} => nodeTopology Invalid"#;
+        assert_update_errors(&CsiStorageCapacity, &old, "", case);
     }
 }

@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use kontiki_api::field::{Error, ErrorKind};
-use kontiki_model::{Enum, Field, Report, Text};
+use kontiki_model::{Enum, Field, FieldType, Report, Text};
 
 use super::Errors;
 use super::seen::Seen;
@@ -131,6 +131,13 @@ pub(crate) trait Checks: Report {
     fn check_unset<T: ?Sized>(&mut self, field: Field<'_, T>, detail: &str) {
         if field.is_set() {
             self.forbidden(field, detail);
+        }
+    }
+
+    /// For a pointer in Go, where an empty struct differs from a missing one.
+    fn check_immutable_pointer<T: FieldType>(&mut self, new: Field<'_, T>, old: Field<'_, T>) {
+        if new.is_set() != old.is_set() || !new.equals(old) {
+            self.invalid(new, "field is immutable");
         }
     }
 

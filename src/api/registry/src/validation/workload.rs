@@ -34,7 +34,10 @@ pub(crate) fn prepare_workload_for_update(new: &mut Value, old: &Value) {
 
 /// `None` for a malformed selector. A missing one matches nothing.
 pub(crate) fn parse_selector(selector: Field<'_, LabelSelector>) -> Option<Selector> {
+    let mut errors = Errors::new();
+    validate_label_selector(&mut errors, selector);
     match selector.json() {
+        Some(_) if !errors.is_empty() => None,
         Some(json) => labels::LabelSelector::deserialize(json)
             .ok()?
             .to_selector()

@@ -173,6 +173,13 @@ fn labels_managers_and_exit_codes_are_validated() {
         "/spec/template/spec",
         cases,
     );
+    let mut nameless = job(json!({"completionMode": "Indexed"}));
+    nameless["metadata"]["name"].take();
+    let errors = Job.validate(&empty_cluster_context(), &nameless);
+    assert!(error_paths(&errors).contains(&"metadata.name".into()));
+    let case = r#"{"podFailurePolicy": {}} => ~.podFailurePolicy Invalid"#;
+    let old = job(json!({"podReplacementPolicy": "Failed"}));
+    assert_update_errors(&Job, &old, "/spec", case);
 }
 
 #[test]

@@ -28,7 +28,7 @@ pub(super) fn validate(job: Field<'_, Job>) -> Errors {
     validate_spec(&mut errors, spec);
     // Host names of the pods are derived from the name of an indexed Job.
     let name = job.metadata().name();
-    if is_indexed(spec) && spec.completions().get() > 0 && !name.is_empty() {
+    if is_indexed(spec) && spec.completions().get() > 0 {
         let pod = format!("{}-{}", name.get(), spec.completions().get() - 1);
         if !dns1123_label_errors(&pod).is_empty() {
             errors.invalid(
@@ -142,7 +142,7 @@ pub(super) fn validate_update(job: Field<'_, Job>, old_job: Field<'_, Job>) -> E
         errors.invalid(new.template().spec(), "field is immutable");
     }
     errors.check_immutable(new.completion_mode(), old.completion_mode());
-    errors.check_immutable(new.pod_failure_policy(), old.pod_failure_policy());
+    errors.check_immutable_pointer(new.pod_failure_policy(), old.pod_failure_policy());
     errors.check_immutable(new.backoff_limit_per_index(), old.backoff_limit_per_index());
     errors.check_immutable(new.managed_by(), old.managed_by());
     errors.check_immutable(new.success_policy(), old.success_policy());

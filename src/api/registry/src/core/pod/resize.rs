@@ -1,7 +1,6 @@
 //! Validates the in-place resize of a pod: changes of its CPU and memory (upstream's
 //! `ValidatePodResize`).
 
-use kontiki_api::field::{Error, Path};
 use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_model::core_v1::{
     Container, ContainerRestartPolicy, OSName, Pod, PodSpec, ResourceRequirements,
@@ -12,7 +11,7 @@ use kontiki_model::{Field, Map, Quantity, Report};
 use super::qos_class;
 use crate::pod_spec::resources::is_cpu_or_memory;
 use crate::pod_spec::spec::validate_pod;
-use crate::validation::Errors;
+use crate::validation::{Errors, forbidden_altogether};
 
 type Resources<'a> = Field<'a, ResourceRequirements>;
 
@@ -25,16 +24,10 @@ pub(super) fn validate(pod: Field<'_, Pod>, old_pod: Field<'_, Pod>) -> Errors {
         .entry(MIRROR_POD_ANNOTATION)
         .is_set()
     {
-        return vec![Error::forbidden(
-            &Path::new(""),
-            "static pods cannot be resized",
-        )];
+        return vec![forbidden_altogether("static pods cannot be resized")];
     }
     if old.os().name().is(OSName::Windows) {
-        return vec![Error::forbidden(
-            &Path::new(""),
-            "windows pods cannot be resized",
-        )];
+        return vec![forbidden_altogether("windows pods cannot be resized")];
     }
     let mut errors = Errors::new();
     validate_pod(&mut errors, pod);
@@ -202,7 +195,10 @@ mod tests {
         let mut new = old.clone();
         new["spec"]["initContainers"] = old["spec"]["containers"].clone();
         new["spec"]["containers"][0]["name"] = "other".into();
-        let errors: Vec<String> = validate(&new, &old).iter().map(Error::to_string).collect();
+        let errors: Vec<String> = validate(&new, &old)
+            .iter()
+            .map(ToString::to_string)
+            .collect();
         let expected = [
             "spec.containers[0].name: Forbidden: containers may not be renamed or reordered on resize",
             "spec.initContainers: Forbidden: initContainers may not be added or removed on resize",
@@ -227,6 +223,13 @@ mod tests {
         other["limits"]["x.io/gpu"] = "2".into();
         let mutable = "spec: Forbidden: only cpu and memory resources are mutable";
         assert_eq!(resize_errors(small, other), [mutable]);
+    }
+
+    #[test]
+    fn windows_pods_cannot_be_resized() {
+        let pod = json!({"spec": {"os": {"name": "windows"}}});
+        let refusal = "[]: Forbidden: windows pods cannot be resized";
+        assert_eq!(validate(&pod, &pod)[0].to_string(), refusal);
     }
 
     #[test]

@@ -216,15 +216,9 @@ fn validate_transitions(
     }
     let containers = by_name(containers);
     for status in revived {
-        let container = containers
-            .get(status.name().get())
-            .copied()
-            .unwrap_or(Field::unset());
-        if !should_restart(
-            container,
-            spec,
-            status.state().terminated().exit_code().get(),
-        ) {
+        let code = status.state().terminated().exit_code().get();
+        let container = containers.get(status.name().get());
+        if !container.is_some_and(|container| should_restart(*container, spec, code)) {
             errors.forbidden(
                 status.state(),
                 "may not be transitioned to non-terminated state",
@@ -346,9 +340,10 @@ mod tests {
     #[test]
     fn terminated_containers_cannot_restart() {
         let restart_errors = |policy: &str, code: i64| {
-            let old = json!({"spec": {"restartPolicy": policy}, "status": {"containerStatuses":
+            let spec = json!({"restartPolicy": policy, "containers": [{"name": "c"}]});
+            let old = json!({"spec": spec, "status": {"containerStatuses":
                 [{"name": "c", "state": {"terminated": {"exitCode": code}}}]}});
-            let new = json!({"spec": {"restartPolicy": policy}, "status": {"containerStatuses":
+            let new = json!({"spec": spec, "status": {"containerStatuses":
                 [{"name": "c", "state": {"running": {}}}]}});
             validate_status(&new, &old).len()
         };

@@ -20,7 +20,7 @@ use super::ip_families::ServiceRanges;
 use super::node_ports::{needs_health_check_port, needs_node_ports};
 use super::{
     ip_families, is_externally_accessible, is_headless, is_load_balancer, needs_cluster_ip,
-    node_ports, spec_of,
+    node_ports, spec_of, validation,
 };
 use crate::strategy::Context;
 use crate::validation::Errors;
@@ -35,7 +35,8 @@ struct AllocatedIpsAndPorts {
 /// available.
 pub(super) fn allocate(cx: &Context<'_>, object: &mut Value, old: Option<&Value>) -> Errors {
     let mut errors = Errors::new();
-    if !needs_cluster_ip(spec_of(object)) {
+    validation::validate_cluster_ips(&mut errors, spec_of(object));
+    if !errors.is_empty() || !needs_cluster_ip(spec_of(object)) {
         return errors;
     }
     let old_spec = old.map_or(Field::unset(), spec_of);
@@ -128,10 +129,8 @@ fn allocate_cluster_ips(
             && !object().is_some_and(|o| ipaddress_reserves_its_address(&o))
     };
     let requested = spec.read().cluster_ips();
-    for text in requested
-        .texts()
-        .filter(|ip| !old_spec.cluster_ips().contains(ip))
-    {
+    // Validation refuses other addresses in the places of the old ones.
+    for text in requested.texts().skip(old_spec.cluster_ips().len()) {
         let why = match text.parse::<IpAddr>() {
             Ok(ip) if !ranges.iter().any(|r| r.contains(&ip)) => {
                 "the provided network does not match the current range"

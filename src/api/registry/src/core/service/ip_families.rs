@@ -368,7 +368,7 @@ mod tests {
             (
                 &single,
                 json!({"ipFamilies": ["IPv6"]}),
-                "spec.ipFamilies[0]",
+                "spec.clusterIPs[0]",
             ),
             (&dual, json!({"ipFamilyPolicy": SINGLE_STACK}), "IPv4"),
             (

@@ -13,8 +13,9 @@ use super::is_load_balancer;
 use crate::strategy::Context;
 use crate::validation::Errors;
 
-/// Dry runs allocate no node ports, and return the numbers after this one instead. These are above
-/// the default range (30000-32767), so that they cannot be mistaken for allocated ports.
+/// A create in a dry run returns the numbers after this one as node ports. These are above the
+/// default range (30000-32767), so that they cannot be mistaken for allocated ports. An update
+/// returns free ports, because its validation checks them again.
 const DRY_RUN_PORT_BASE: i64 = 32768;
 
 pub(super) fn needs_node_ports(spec: Field<'_, ServiceSpec>) -> bool {
@@ -62,17 +63,21 @@ pub(super) fn are_allocated(
         }
 }
 
-/// Allocates the requested and the missing node ports. `allocated` has the ports of other Services.
+/// Allocates the requested and the missing node ports, and returns the first error. `allocated` has
+/// the ports of other Services. Ports that the type does not allow are left to the validation.
 pub(super) fn allocate(
     cx: &Context<'_>,
     spec: &mut FieldMut<'_, ServiceSpec>,
     old: Field<'_, ServiceSpec>,
     allocated: HashSet<i64>,
 ) -> Errors {
+    if !spec.read().type_().is(ServiceType::NodePort) && !is_load_balancer(spec.read()) {
+        return Errors::new();
+    }
     let mut allocator = Allocator {
         cx,
         allocated,
-        last_dry_run_port: DRY_RUN_PORT_BASE,
+        last_dry_run_port: (cx.dry_run && !old.is_set()).then_some(DRY_RUN_PORT_BASE),
         errors: Errors::new(),
     };
     allocator.allocated.extend(all_node_ports(old));
@@ -83,15 +88,18 @@ pub(super) fn allocate(
         let Some(requested) = node_port(port) else {
             continue;
         };
+        let earlier = by_service_port.get(&port.port().get()).copied();
         by_service_port
             .entry(port.port().get())
             .or_insert(requested);
-        if own_ports.insert(requested) {
+        // In a new Service, only the protocols of one port can share a node port.
+        if own_ports.insert(requested) || (!old.is_set() && earlier != Some(requested)) {
             allocator.allocate_requested(port.node_port());
         }
     }
     let health = health_check_port(spec.read());
-    if health.is_some() && health != health_check_port(old) {
+    if health.is_some() && needs_health_check_port(spec.read()) && health_check_port(old).is_none()
+    {
         allocator.allocate_requested(spec.read().health_check_node_port());
     }
     if needs_node_ports(spec.read()) {
@@ -118,6 +126,7 @@ pub(super) fn allocate(
     {
         spec.health_check_node_port().set(found);
     }
+    allocator.errors.truncate(1);
     allocator.errors
 }
 
@@ -125,7 +134,7 @@ pub(super) fn allocate(
 struct Allocator<'a> {
     cx: &'a Context<'a>,
     allocated: HashSet<i64>,
-    last_dry_run_port: i64,
+    last_dry_run_port: Option<i64>,
     errors: Errors,
 }
 
@@ -148,9 +157,12 @@ impl Allocator<'_> {
 
     /// Allocates a random free port, or records an error.
     fn allocate_random(&mut self, field: Field<'_, i64>) -> Option<i64> {
-        if self.cx.dry_run {
-            self.last_dry_run_port += 1;
-            return Some(self.last_dry_run_port);
+        if !self.errors.is_empty() {
+            return None;
+        }
+        if let Some(last) = &mut self.last_dry_run_port {
+            *last += 1;
+            return Some(*last);
         }
         let range = self.cx.objects.node_port_range();
         let (low, high) = (*range.start(), *range.end());

@@ -125,7 +125,7 @@ fn validate_session_affinity(errors: &mut Errors, spec: Field<'_, ServiceSpec>) 
     }
 }
 
-fn validate_cluster_ips(errors: &mut Errors, spec: Field<'_, ServiceSpec>) {
+pub(super) fn validate_cluster_ips(errors: &mut Errors, spec: Field<'_, ServiceSpec>) {
     if spec.type_().is(ServiceType::ExternalName) {
         return;
     }
