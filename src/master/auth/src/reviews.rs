@@ -11,11 +11,21 @@ use crate::authenticator::RequestAuthenticator;
 use crate::authorizer::Authorizer;
 use crate::serviceaccount::ServiceAccountTokens;
 
+mod selectors;
 mod self_subject_rules_review;
 mod subject_access_review;
 mod token_review;
 
 const AUTHORIZATION_GROUP: &str = "authorization.k8s.io";
+
+/// The metadata that a create ignores.
+const SYSTEM_FIELDS: [&str; 5] = [
+    "creationTimestamp",
+    "deletionGracePeriodSeconds",
+    "deletionTimestamp",
+    "selfLink",
+    "uid",
+];
 
 /// Whether the resource is a review kind.
 pub fn is_review(group: &str, plural: &str) -> bool {
@@ -72,6 +82,8 @@ impl Reviewer<'_> {
             object::map_mut(&mut review, &["metadata"])
                 .insert("namespace".into(), namespace.into());
         }
+        object::map_mut(&mut review, &["metadata"])
+            .retain(|key, _| !SYSTEM_FIELDS.contains(&key.as_str()));
         review["status"] = match resource.plural {
             "selfsubjectreviews" => {
                 review["metadata"] = json!({"creationTimestamp": object::time_text(now)});

@@ -1,28 +1,64 @@
 //! Validates a `SubjectAccessReview`, `LocalSubjectAccessReview` or `SelfSubjectAccessReview`, and
 //! computes its status with the authorizer.
 
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, list, text};
+use kontiki_api::field::Error;
 use kontiki_api::user::UserInfo;
-use kontiki_api::{ApiError, Resource, field_selector};
+use kontiki_api::{ApiError, Resource};
+use kontiki_model::authorization_v1::{SubjectAccessReview, SubjectAccessReviewSpec};
+use kontiki_model::{Field, Json, Map, Report};
 use serde_json::{Value, json};
 
-use super::AUTHORIZATION_GROUP;
+use super::{AUTHORIZATION_GROUP, selectors};
 use crate::ConsistentReader;
 use crate::authorizer::{Attributes, Authorizer, Decision};
 
-/// Validates the spec of a review that is created in this namespace.
+/// Validates a review that is created in this namespace.
 pub(super) fn validate(
     resource: &Resource,
     namespace: &str,
     review: &Value,
 ) -> Result<(), ApiError> {
-    let mut errors = Vec::from_iter(validate_attributes(review));
-    if resource.plural != "selfsubjectaccessreviews" {
-        errors.extend(validate_subject(review));
+    let mut errors = Vec::new();
+    let review = SubjectAccessReview::of(review);
+    let spec = review.spec();
+    let attributes = spec.resource_attributes();
+    match (attributes.is_set(), spec.non_resource_attributes().is_set()) {
+        (true, true) => errors.push(non_resource_error(
+            spec,
+            "cannot be specified in combination with resourceAttributes",
+        )),
+        (false, false) => errors.push(Error::invalid(
+            &attributes.error_path(),
+            Value::Null,
+            "exactly one of nonResourceAttributes or resourceAttributes must be specified",
+        )),
+        _ => {}
     }
-    if resource.plural == "localsubjectaccessreviews" {
-        errors.extend(validate_namespace(review, namespace));
+    let has_subject = !spec.user().is_empty() || !spec.groups().is_empty();
+    if !has_subject && resource.plural != "selfsubjectaccessreviews" {
+        let why = "at least one of user or group must be specified";
+        errors.invalid(spec.user(), why);
+    }
+    selectors::validate(&mut errors, attributes);
+    let metadata = review.metadata().cast::<Map<Json>>();
+    let is_sent = |(key, field): (&str, Field<'_, Json>)| {
+        !matches!(key, "namespace" | "managedFields") && !field.equals(Field::unset())
+    };
+    if metadata.iter().any(is_sent) {
+        let why = match resource.namespaced {
+            true => "must be empty except for namespace",
+            false => "must be empty",
+        };
+        errors.invalid(review.metadata(), why);
+    }
+    if resource.namespaced && attributes.is_set() && attributes.namespace().get() != namespace {
+        errors.invalid(attributes.namespace(), "must match metadata.namespace");
+    }
+    if resource.namespaced && spec.non_resource_attributes().is_set() {
+        errors.push(non_resource_error(
+            spec,
+            "disallowed on this kind of request",
+        ));
     }
     if errors.is_empty() {
         return Ok(());
@@ -31,50 +67,11 @@ pub(super) fn validate(
     Err(ApiError::invalid(AUTHORIZATION_GROUP, "", "", &errors))
 }
 
-fn validate_attributes(review: &Value) -> Option<Error> {
-    let spec = Path::new("spec");
-    let has = |key| get(review, &["spec", key]).is_some_and(Value::is_object);
-    match (has("resourceAttributes"), has("nonResourceAttributes")) {
-        (true, true) => Some(Error::invalid(
-            &spec.child("nonResourceAttributes"),
-            non_resource_attributes(review),
-            "cannot be specified in combination with resourceAttributes",
-        )),
-        (false, false) => Some(Error::invalid(
-            &spec.child("resourceAttributes"),
-            Value::Null,
-            "exactly one of nonResourceAttributes or resourceAttributes must be specified",
-        )),
-        _ => None,
-    }
-}
-
-/// The attributes as upstream's messages show them.
-fn non_resource_attributes(review: &Value) -> Value {
-    let field = |key| text(review, &["spec", "nonResourceAttributes", key]);
-    json!({"Path": field("path"), "Verb": field("verb")})
-}
-
-fn validate_subject(review: &Value) -> Option<Error> {
-    let has_subject = !text(review, &["spec", "user"]).is_empty()
-        || !list(review, &["spec", "groups"]).is_empty();
-    let why = "at least one of user or group must be specified";
-    (!has_subject).then(|| Error::invalid(&Path::new("spec").child("user"), "", why))
-}
-
-fn validate_namespace(review: &Value, namespace: &str) -> Option<Error> {
-    let spec = Path::new("spec");
-    if get(review, &["spec", "nonResourceAttributes"]).is_some_and(Value::is_object) {
-        return Some(Error::invalid(
-            &spec.child("nonResourceAttributes"),
-            non_resource_attributes(review),
-            "disallowed on this kind of request",
-        ));
-    }
-    let requested = text(review, &["spec", "resourceAttributes", "namespace"]);
-    let path = spec.child("resourceAttributes").child("namespace");
-    (requested != namespace)
-        .then(|| Error::invalid(&path, requested, "must match metadata.namespace"))
+/// Upstream shows the attributes with the names of their fields in Go.
+fn non_resource_error(spec: Field<'_, SubjectAccessReviewSpec>, why: &str) -> Error {
+    let attributes = spec.non_resource_attributes();
+    let shown = json!({"Path": attributes.path().get(), "Verb": attributes.verb().get()});
+    Error::invalid(&attributes.error_path(), shown, why)
 }
 
 /// Whether the user may do what the review describes.
@@ -84,53 +81,76 @@ pub(super) async fn status(
     authorizer: &Authorizer,
     objects: &dyn ConsistentReader,
 ) -> Value {
-    let resource = |k| text(review, &["spec", "resourceAttributes", k]);
-    let non_resource = |k| text(review, &["spec", "nonResourceAttributes", k]);
-    let field_selector = field_selector(review);
-    let attributes = if non_resource("path").is_empty() {
+    let spec = SubjectAccessReview::of(review).spec();
+    let (resource, non_resource) = (spec.resource_attributes(), spec.non_resource_attributes());
+    let field_selector = selectors::field_selector(resource);
+    let attributes = if non_resource.path().is_empty() {
         Attributes {
-            verb: resource("verb"),
-            group: resource("group"),
-            namespace: resource("namespace"),
-            resource: resource("resource"),
-            subresource: resource("subresource"),
-            name: resource("name"),
+            verb: resource.verb().get(),
+            group: resource.group().get(),
+            namespace: resource.namespace().get(),
+            resource: resource.resource().get(),
+            subresource: resource.subresource().get(),
+            name: resource.name().get(),
             field_selector: &field_selector,
             path: "",
         }
     } else {
         Attributes {
-            verb: non_resource("verb"),
-            path: non_resource("path"),
+            verb: non_resource.verb().get(),
+            path: non_resource.path().get(),
             ..Attributes::default()
         }
     };
-    match authorizer.authorize(user, &attributes, objects).await {
+    let ignored = selectors::evaluation_error(resource);
+    let mut status = match authorizer.authorize(user, &attributes, objects).await {
         Decision::Allowed(Some(binding)) => {
             json!({"allowed": true, "reason": binding.allow_reason(user)})
         }
         Decision::Allowed(None) => json!({"allowed": true}),
         Decision::Denied(reason) if reason.is_empty() => json!({"allowed": false}),
         Decision::Denied(reason) => json!({"allowed": false, "reason": reason}),
+    };
+    if !ignored.is_empty() {
+        status["evaluationError"] = ignored.into();
     }
+    status
 }
 
-/// The field selector of the review in its text form.
-fn field_selector(review: &Value) -> String {
-    let path = ["spec", "resourceAttributes", "fieldSelector"];
-    let raw = text(review, &[&path[..], &["rawSelector"]].concat());
-    if !raw.is_empty() {
-        return raw.to_owned();
+#[cfg(test)]
+mod tests {
+    use kontiki_api::catalogue::known;
+
+    use super::*;
+
+    #[test]
+    fn metadata_and_selectors_are_validated() {
+        let fields = |metadata: Value, attributes: Value| {
+            let spec = json!({"user": "u", "resourceAttributes": attributes});
+            let review = json!({"metadata": metadata, "spec": spec});
+            let refusal = validate(known::subjectaccessreviews(), "", &review).err();
+            let causes = refusal.into_iter().flat_map(|refusal| refusal.0.causes);
+            let fields = Vec::from_iter(causes.map(|cause| cause.field));
+            fields.join(" ").replace("spec.resourceAttributes.", "")
+        };
+        assert_eq!(fields(json!({"name": ""}), json!({})), "");
+        assert_eq!(fields(json!({"name": "a"}), json!({})), "metadata");
+        for (attributes, expected) in [
+            (json!({"fieldSelector": {}}), "fieldSelector.requirements"),
+            (
+                json!({"fieldSelector": {"rawSelector": "a=b", "requirements": [{}]}}),
+                "fieldSelector.rawSelector fieldSelector.requirements[0].key",
+            ),
+            (
+                json!({"labelSelector": {"requirements": [{"key": "a", "operator": "In"}]}}),
+                "labelSelector.requirements[0].values",
+            ),
+            (
+                json!({"labelSelector": {"requirements": [{"key": "a", "values": ["-"]}]}}),
+                "labelSelector.requirements[0].values[0]",
+            ),
+        ] {
+            assert_eq!(fields(json!({}), attributes), expected);
+        }
     }
-    let term = |r: &Value| match (text(r, &["operator"]), list(r, &["values"])) {
-        (operator @ ("In" | "NotIn"), [value]) => Some(field_selector::Term {
-            field: text(r, &["key"]).to_owned(),
-            value: value.as_str().unwrap_or_default().to_owned(),
-            negated: operator == "NotIn",
-        }),
-        _ => None,
-    };
-    let requirements = list(review, &[&path[..], &["requirements"]].concat()).iter();
-    let terms = requirements.filter_map(term).collect();
-    field_selector::Selector { terms }.to_string()
 }
