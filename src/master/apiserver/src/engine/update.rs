@@ -2,6 +2,7 @@
 //! retrying on conflicts (upstream's `Store.Update` and `GuaranteedUpdate`).
 
 pub(super) mod scale;
+mod stored_form;
 // Tolerates the errors that the stored object already has.
 mod validation;
 
@@ -184,10 +185,14 @@ impl Engine {
         part: WritablePart,
         call: &RequestContext<'_>,
         source: UpdateSource,
-        old: &Value,
+        stored: &Value,
         mut new: Value,
     ) -> Result<UpdatePlan, ApiError> {
         let kind = target.kind;
+        let changes_spec = !matches!(part, WritablePart::Status | WritablePart::Approval);
+        let current = changes_spec.then(|| stored_form::current(kind, stored, &new));
+        let current = current.flatten();
+        let old = current.as_ref().unwrap_or(stored);
         let now = object::time_text(self.now());
         let cx = self.strategy_context(target.namespace, part.subresource(), call, &now);
         check_name(&new, target)?;
@@ -268,12 +273,15 @@ impl Engine {
             UpdateSource::Scale => ExtraTxnParts::default(),
             _ => self.validate(&request, call).await?,
         };
-        let new = request.object.take().unwrap_or_default();
+        let mut new = request.object.take().unwrap_or_default();
         call.add_object_warnings(kind, part.subresource(), &new, Some(old));
+        if let Some(current) = &current {
+            stored_form::restore(&mut new, current, stored);
+        }
         if is_ready_for_removal(&new) {
             return Ok(UpdatePlan::Remove(new));
         }
-        if new == *old {
+        if new == *stored {
             return Ok(UpdatePlan::Unchanged(new));
         }
         Ok(UpdatePlan::Put(new, admitted.merge(validated)))

@@ -189,3 +189,34 @@ async fn statusz_shows_the_version() {
     assert_eq!(c.send(None, Method::GET, "/statusz", "").await.status, 403);
     c.tasks.stop().await;
 }
+
+#[tokio::test]
+async fn a_default_that_a_stored_object_lacks_is_no_change() {
+    let c = start_apiserver().await;
+    let pod = json!({"restartPolicy": "Never", "containers": [{"name": "a", "image": "a"}]});
+    let job = json!({"metadata": {"name": "a"}, "spec": {"template": {"spec": pod}}});
+    let path = "/apis/batch/v1/namespaces/default/jobs";
+    c.send_as_admin(Method::POST, path, job).await;
+    let range = kontiki_raft::Range::prefix("/registry/");
+    let all = c.store.range(range, None, 0).expect("it is readable").kvs;
+    let stored = all.iter().find(|kv| kv.key.ends_with(b"jobs/default/a"));
+    let stored = stored.expect("the Job");
+    let earlier = String::from_utf8_lossy(&stored.value).replace(r#""dnsPolicy":"ClusterFirst","#, "");
+    let put = kontiki_raft::Op::Put {
+        key: stored.key.clone(),
+        value: earlier.into(),
+        ttl: None,
+    };
+    let txn = kontiki_raft::Txn {
+        preconditions: Vec::new(),
+        ops: vec![put],
+    };
+    c.store.txn(txn).await.expect("written");
+
+    let path = format!("{path}/a");
+    let merge = (CONTENT_TYPE, "application/merge-patch+json");
+    let patch = json!({"spec": {"parallelism": 2}});
+    let job = send_with_header(&c, (Method::PATCH, &path), merge, patch).await.json();
+    assert_eq!(job["spec"]["parallelism"], 2, "{job}");
+    assert_eq!(job["spec"]["template"]["spec"].get("dnsPolicy"), None);
+}
