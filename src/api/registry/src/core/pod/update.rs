@@ -11,7 +11,6 @@ use serde_json::{Value, json};
 
 use crate::pod_spec::annotations::validate_annotation_changes;
 use crate::pod_spec::change_lasting_containers;
-use crate::pod_spec::defaults::default_pod_spec;
 use crate::pod_spec::scheduling::toleration_identity;
 use crate::pod_spec::spec::validate_pod;
 use crate::validation::Errors;
@@ -120,8 +119,6 @@ pub(super) fn validate_ephemeral_containers(pod: Field<'_, Pod>, old: Field<'_, 
 fn immutable_part(spec: Field<'_, PodSpec>, is_gated: bool) -> Value {
     let mut copy = json!(spec.json());
     let mut spec = PodSpec::of_mut(&mut copy);
-    // A stored pod lacks the defaults that have been added since its creation.
-    default_pod_spec(spec.cast());
     spec.active_deadline_seconds().remove();
     spec.tolerations().remove();
     spec.scheduling_gates().remove();
@@ -236,6 +233,7 @@ fn diff(old: &Value, new: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::pod_spec::defaults::default_pod_spec;
     use crate::testing::error_paths;
 
     fn validate(new: &Value, old: &Value) -> Errors {
