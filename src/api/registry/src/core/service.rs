@@ -402,6 +402,16 @@ mod tests {
     }
 
     #[test]
+    fn an_alias_cannot_get_a_cluster_ip() {
+        let old = created(json!({"type": "ExternalName", "externalName": "example.com"}));
+        let case = r#"{"clusterIP": "10.96.0.9"} => ~.clusterIPs Forbidden"#;
+        assert_errors(&old, "/spec", case, |mut new| {
+            Service.prepare_for_update(&empty_cluster_context(), &mut new, &old);
+            Service.validate_update(&empty_cluster_context(), &new, &old)
+        });
+    }
+
+    #[test]
     fn a_dry_run_can_add_a_node_port() {
         let old = created(json!({}));
         let mut new = service(json!({"type": "NodePort"}));

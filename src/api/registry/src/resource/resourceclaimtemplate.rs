@@ -43,6 +43,8 @@ impl Strategy for ResourceClaimTemplate {
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
+        // The namespace's label for admin access counts only on creation.
+        errors.retain(|error| !error.field.ends_with(".adminAccess"));
         let [new, old] = [new, old].map(resource_v1::ResourceClaimTemplate::of);
         errors.check_immutable(new.spec(), old.spec());
         errors
@@ -74,5 +76,8 @@ mod tests {
         assert_create_errors(kind, &base, "/spec/metadata", cases);
         let case = r#"{"name": "a"} => ~.name Forbidden, spec Invalid"#;
         assert_update_errors(kind, &base, "/spec/metadata", case);
+        let case = r#"{"spec": {"devices": {"requests": [{"name": "a",
+            "exactly": {"deviceClassName": "a", "adminAccess": true}}]}}} => spec Invalid"#;
+        assert_update_errors(kind, &base, "/spec", case);
     }
 }

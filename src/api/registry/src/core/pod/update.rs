@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use kontiki_api::field::{Error, Path};
+use kontiki_api::field::Error;
 use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_model::core_v1::{NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec};
 use kontiki_model::{Field, List, Report};
@@ -13,8 +13,8 @@ use crate::pod_spec::annotations::validate_annotation_changes;
 use crate::pod_spec::change_lasting_containers;
 use crate::pod_spec::scheduling::toleration_identity;
 use crate::pod_spec::spec::validate_pod;
-use crate::validation::Errors;
 use crate::validation::seen::Seen;
+use crate::validation::{Errors, forbidden_altogether};
 
 const MUTABLE_FIELDS_MESSAGE: &str = "pod updates may not change fields other than \
     `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,\
@@ -94,7 +94,7 @@ pub(super) fn validate_ephemeral_containers(pod: Field<'_, Pod>, old: Field<'_, 
         .is_set()
     {
         let why = "static pods do not support ephemeral containers";
-        return vec![Error::forbidden(&Path::new(""), why)];
+        return vec![forbidden_altogether(why)];
     }
     let mut errors = Errors::new();
     validate_pod(&mut errors, pod);

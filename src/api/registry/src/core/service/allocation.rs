@@ -214,6 +214,7 @@ pub(super) fn restore_allocations(new: &mut Value, old: &Value) {
     if needs_cluster_ip(spec.read()) {
         restore_cluster_ips(&mut spec, old);
     }
+    default_cluster_ips(&mut spec);
     if needs_node_ports(spec.read()) && needs_node_ports(old) {
         node_ports::restore(&mut spec, old);
     } else if !spec.read().type_().is(ServiceType::NodePort) && !is_load_balancer(spec.read()) {
@@ -228,8 +229,8 @@ pub(super) fn restore_allocations(new: &mut Value, old: &Value) {
     }
 }
 
-/// Keeps the old cluster IP if the request has none. If only `clusterIP` is set, `clusterIPs`
-/// follows it.
+/// Keeps the old cluster IP if the request has none. If only `clusterIP` changes, `clusterIPs` is
+/// removed, so that it follows.
 fn restore_cluster_ips(spec: &mut FieldMut<'_, ServiceSpec>, old: Field<'_, ServiceSpec>) {
     if needs_cluster_ip(old) {
         if spec.read().cluster_ip().is_empty() {
@@ -247,7 +248,6 @@ fn restore_cluster_ips(spec: &mut FieldMut<'_, ServiceSpec>, old: Field<'_, Serv
             spec.ip_family_policy().copy_from(old.ip_family_policy());
         }
     }
-    default_cluster_ips(spec);
 }
 
 fn remove_if_unchanged<T: ?Sized>(mut field: FieldMut<'_, T>, old: Field<'_, T>) {
