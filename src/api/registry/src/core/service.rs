@@ -121,6 +121,8 @@ impl Strategy for Service {
         if needs_cluster_ip(spec.read()) {
             spec.internal_traffic_policy()
                 .default_to(ServiceInternalTrafficPolicy::Cluster);
+        } else if spec.read().internal_traffic_policy().variant().is_some() {
+            spec.internal_traffic_policy().remove();
         }
     }
 
@@ -318,7 +320,10 @@ mod tests {
         assert!((30000..=32767).contains(&port));
         let local = created(json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local"}));
         assert!(local["spec"]["healthCheckNodePort"].is_i64());
-        let name = created(json!({"type": "ExternalName", "externalName": "a.example.com"}));
+        let name = created(
+            json!({"type": "ExternalName", "externalName": "a.example.com",
+            "internalTrafficPolicy": "Local"}),
+        );
         assert!(
             name["spec"].get("clusterIP").is_none()
                 && name["spec"].get("internalTrafficPolicy").is_none()
