@@ -90,7 +90,7 @@ fn internal_errors(_: &Request, answers: &mut Answers) -> bool {
     let known = [
         "strconv.ParseUint",
         "content is not a list",
-        "failed to create manager for existing fields",
+        "invalid group/version: autoscaling/v1",
     ];
     let is_known = answers.upstream.code == 500 && known.iter().any(|k| message.contains(k));
     skip_if(is_known, answers)
