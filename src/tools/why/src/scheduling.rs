@@ -6,6 +6,7 @@ use kontiki_api::labels::Selector;
 use kontiki_api::taints::{Taint, is_tolerated};
 
 use crate::inquiry::{Finding, Inquiry};
+use crate::node;
 use crate::views::{Node, Pod, labels_text};
 
 const NAMES_MAX: usize = 5;
@@ -22,7 +23,7 @@ const REMEDIES: [(&str, &str); 11] = [
     ),
     (
         "PersistentVolume's node affinity",
-        "The volume is on another node; let the pod run there.",
+        "Its volume is tied to a node: remove what keeps the pod from that one.",
     ),
     (
         "persistent volumes to bind",
@@ -134,6 +135,11 @@ fn describe(pod: &Pod, nodes: &[Node], (count, reason): (usize, &str)) -> String
 
 /// `message` is that of the pod's condition `PodScheduled`.
 pub(crate) async fn explain(inquiry: &Inquiry, pod: &Pod, message: &str) -> Finding {
+    let nodes = inquiry.list(known::nodes(), "", "").await;
+    conclude(pod, &nodes.unwrap_or_default(), message)
+}
+
+fn conclude(pod: &Pod, nodes: &[Node], message: &str) -> Finding {
     let remedy = REMEDIES
         .iter()
         .find(|(part, _)| message.contains(part))
@@ -141,16 +147,23 @@ pub(crate) async fn explain(inquiry: &Inquiry, pod: &Pod, message: &str) -> Find
     let Some(reasons) = parse(message) else {
         return Finding::cause(format!("no node fits: {message}"), remedy);
     };
-    let nodes: Vec<Node> = inquiry
-        .list(known::nodes(), "", "")
-        .await
-        .unwrap_or_default();
     let parts = Vec::from_iter(
         reasons
             .into_iter()
-            .map(|reason| describe(pod, &nodes, reason)),
+            .map(|reason| describe(pod, nodes, reason)),
     );
-    Finding::cause(format!("no node fits: {}", parts.join("; ")), remedy)
+    let message = format!("no node fits: {}", parts.join("; "));
+    // The scheduler does not say whether the pod would fit on a node that is down.
+    match nodes.iter().find(|node| !node::is_ready(node)) {
+        Some(Node { metadata, .. }) => Finding::cause(
+            format!("{message}; the node {} is not ready", metadata.name),
+            format!(
+                "First bring that node back: `kontiki why node/{}`. If the pod does not need it: {remedy}",
+                metadata.name
+            ),
+        ),
+        None => Finding::cause(message, remedy),
+    }
 }
 
 #[cfg(test)]
@@ -179,5 +192,17 @@ mod tests {
             parse("0/3 nodes are available: persistentvolumeclaim \"d\" not found."),
             None
         );
+    }
+
+    #[test]
+    fn a_node_that_is_down_comes_before_other_remedies() {
+        let message = "0/2 nodes are available: 1 node(s) didn't match PersistentVolume's node affinity, 1 node(s) had untolerated taint(s).";
+        let remedy = |ready: &str| {
+            let node = json!({"metadata": {"name": "a"}, "status": {"conditions": [{"type": "Ready", "status": ready}]}});
+            let node = serde_json::from_value(node).expect("a node");
+            conclude(&Pod::default(), &[node], message).remedy
+        };
+        assert!(remedy("Unknown").starts_with("First bring that node back"));
+        assert!(remedy("True").starts_with("Its volume"));
     }
 }
