@@ -121,8 +121,6 @@ impl Strategy for Service {
         if needs_cluster_ip(spec.read()) {
             spec.internal_traffic_policy()
                 .default_to(ServiceInternalTrafficPolicy::Cluster);
-        } else if spec.read().internal_traffic_policy().variant().is_some() {
-            spec.internal_traffic_policy().remove();
         }
     }
 
@@ -130,6 +128,7 @@ impl Strategy for Service {
         let mut service = core_v1::Service::of_mut(object);
         service.status().set_json(json!({"loadBalancer": {}}));
         allocation::default_cluster_ips(&mut service.spec());
+        drop_traffic_policy_of_alias(object);
     }
 
     fn begin_create(&self, cx: &Context<'_>, object: &mut Value) -> Errors {
@@ -153,6 +152,7 @@ impl Strategy for Service {
             .status()
             .copy_from(core_v1::Service::of(old).status());
         allocation::restore_allocations(new, old);
+        drop_traffic_policy_of_alias(new);
         // This does not depend on validity, because errors of the stored Service are tolerated. If
         // allocation fails, the Service stays as requested, and `validate_update` reports why.
         let mut allocated = new.clone();
@@ -211,6 +211,15 @@ impl Strategy for Service {
         let mut row = row_with_name_and_age(object, now, cells);
         row.push(labels_cell(spec.selector()));
         row
+    }
+}
+
+/// An ExternalName Service has no `internalTrafficPolicy`. Validation refuses an unknown one.
+fn drop_traffic_policy_of_alias(object: &mut Value) {
+    let spec = spec_of(object);
+    if !needs_cluster_ip(spec) && spec.internal_traffic_policy().variant().is_some() {
+        let mut service = core_v1::Service::of_mut(object);
+        service.spec().internal_traffic_policy().remove();
     }
 }
 
