@@ -27,11 +27,11 @@ fn is_for(request: &Request, plural: &str) -> bool {
 }
 
 /// Removes the causes whose field and message match from one server's refusal. If they were its
-/// only ones, that server is taken to answer like the other, provided that this accepts.
+/// only ones and the other server accepts, both count as refusing, so that the change is not kept.
 fn remove_causes(answers: &mut Answers, of: Side, is_known: impl Fn(&str, &str) -> bool) -> bool {
     let (own, other) = match of {
-        Side::Upstream => (&mut answers.upstream, &answers.kontiki),
-        Side::Kontiki => (&mut answers.kontiki, &answers.upstream),
+        Side::Upstream => (&mut answers.upstream, &mut answers.kontiki),
+        Side::Kontiki => (&mut answers.kontiki, &mut answers.upstream),
     };
     let Some(Value::Array(causes)) = own.body.pointer_mut("/details/causes") else {
         return false;
@@ -44,7 +44,7 @@ fn remove_causes(answers: &mut Answers, of: Side, is_known: impl Fn(&str, &str) 
     });
     let is_removed = causes.len() < count;
     if is_removed && causes.is_empty() && other.is_success() {
-        own.clone_from(other);
+        other.clone_from(own);
     }
     is_removed
 }
@@ -92,8 +92,13 @@ fn second_volume_source(request: &Request, answers: &mut Answers) -> bool {
         field.ends_with(".flexVolume") && reason == "FieldValueForbidden"
     };
     let is_volume = is_for(request, "persistentvolumes") || is_for(request, "volumeattachments");
-    let is_known = is_volume && answers.kontiki.causes().iter().any(is_refused);
-    skip_if(is_known, answers)
+    let is_known = is_volume
+        && answers.kontiki.causes().iter().any(is_refused)
+        && !answers.differences().is_empty();
+    if is_known {
+        answers.upstream.clone_from(&answers.kontiki);
+    }
+    is_known
 }
 
 fn resize_with_claims(request: &Request, answers: &mut Answers) -> bool {
