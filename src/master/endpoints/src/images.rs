@@ -472,7 +472,10 @@ pub(crate) mod tests {
             path: dir.path().into(),
             eviction_bytes: 0,
         };
-        let blob = Blob::read(&b"abc"[..]).expect("read");
+        let blob = Blob {
+            digest: Digest::of(b"abc"),
+            size: 3,
+        };
         blobs.write(&blob, 0, b"abc").expect("written");
         let images = PushedImages::new(Arc::new(kontiki_raft::memory()), 1, blobs);
         let response = images.serve_blob(blob.digest, 2, "a").await;

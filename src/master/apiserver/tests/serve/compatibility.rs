@@ -201,7 +201,8 @@ async fn a_default_that_a_stored_object_lacks_is_no_change() {
     let all = c.store.range(range, None, 0).expect("it is readable").kvs;
     let stored = all.iter().find(|kv| kv.key.ends_with(b"jobs/default/a"));
     let stored = stored.expect("the Job");
-    let earlier = String::from_utf8_lossy(&stored.value).replace(r#""dnsPolicy":"ClusterFirst","#, "");
+    let earlier =
+        String::from_utf8_lossy(&stored.value).replace(r#""dnsPolicy":"ClusterFirst","#, "");
     let put = kontiki_raft::Op::Put {
         key: stored.key.clone(),
         value: earlier.into(),
@@ -216,7 +217,9 @@ async fn a_default_that_a_stored_object_lacks_is_no_change() {
     let path = format!("{path}/a");
     let merge = (CONTENT_TYPE, "application/merge-patch+json");
     let patch = json!({"spec": {"parallelism": 2}});
-    let job = send_with_header(&c, (Method::PATCH, &path), merge, patch).await.json();
+    let job = send_with_header(&c, (Method::PATCH, &path), merge, patch)
+        .await
+        .json();
     assert_eq!(job["spec"]["parallelism"], 2, "{job}");
     assert_eq!(job["spec"]["template"]["spec"].get("dnsPolicy"), None);
 }
