@@ -262,12 +262,14 @@ pub struct Property {
 }
 
 impl Property {
-    /// Whether the default has to be set. Zero defaults of fields that omit their zero value, or
-    /// are always encoded, have no effect.
+    /// Whether the default has to be set. It has no effect if it is the zero value of a field that
+    /// omits that, or what a field that is always encoded has anyway.
     fn sets_default(&self) -> bool {
-        self.default
-            .as_ref()
-            .is_some_and(|d| self.omit == Omit::IfNull || !is_zero(d))
+        self.default.as_ref().is_some_and(|d| match self.omit {
+            Omit::IfNull => true,
+            Omit::IfZero => !is_zero(d),
+            Omit::Never => self.json_when_empty.as_ref() != Some(d),
+        })
     }
 
     /// The map type of the property, or else the map type of its schema.
