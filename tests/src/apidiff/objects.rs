@@ -1,5 +1,5 @@
-//! Explores the rules of one kind. A round starts from a valid object of `objects.yaml`, and changes
-//! one field at a time: first in creates, then in updates of the stored object and of its
+//! Explores the rules of one kind. A round starts from a valid object of `objects.yaml`, and
+//! changes one field at a time: first in creates, then in updates of the stored object and of its
 //! subresources. A change that both servers accept is kept, so that objects grow. After a refusal,
 //! the next changes often aim at the refused field, to get past required and dependent fields.
 

@@ -1,5 +1,5 @@
-//! The tables from which `kontiki-schema` gets what `k8s-openapi` lacks. The rules are those of Go's
-//! `encoding/json`, and of upstream's generator of OpenAPI definitions.
+//! The tables from which `kontiki-schema` gets what `k8s-openapi` lacks. The rules are those of
+//! Go's `encoding/json`, and of upstream's generator of OpenAPI definitions.
 
 use anyhow::{Context, Result};
 
