@@ -114,7 +114,11 @@ async fn leadership_is_transferred_before_a_stop() {
     let cluster = TestCluster::with_voters(3).await;
     let leader = cluster.wait_for_leader().await;
     cluster.store(leader).transfer_leadership().await;
-    assert!(!cluster.store(leader).leadership().borrow().is_leader);
+    // Another task reports the change.
+    WAIT.until("the member has stepped down", async || {
+        (!cluster.store(leader).leadership().borrow().is_leader).then_some(())
+    })
+    .await;
     let next = cluster.wait_for_leader().await;
     assert_ne!(next, leader);
     cluster.put(leader, "k", "v").await;
