@@ -81,7 +81,7 @@ fn json_fields<'a>(
                 match (&field.ty, field.json_name()) {
                     (_, "-") => {}
                     (Type::Named(package, name), "") => {
-                        all.extend(json_fields(source, package, name)?)
+                        all.extend(json_fields(source, package, name)?);
                     }
                     _ => all.push((package, field)),
                 }
