@@ -397,7 +397,8 @@ fn a_master_starts_without_the_credentials_of_its_bucket_and_uses_them_later() -
     };
     provide()?;
     master.start(&arguments)?;
-    wait_for(&master, "machine/m1", "UpToDate")?;
+    // Until it has its assignment, a master counts as new, and checks its flags.
+    wait_for(&master, "machine/m1", r#""reason": "UpToDate""#)?;
     master.stop()?;
     bucket.set_nonblocking(true)?;
     while bucket.accept().is_ok() {}
