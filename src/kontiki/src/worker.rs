@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use kontiki_pki::RevocationList;
+use kontiki_reconcile::SharedInformerFactory;
 
 use kontiki_base::{Metrics, Tasks};
 use kontiki_client::RestClient;
@@ -121,7 +122,7 @@ pub(crate) fn pod_network_config(config: &KontikiConfig) -> NetworkConfig {
 #[derive(Clone)]
 struct NetworkContext {
     config: Arc<KontikiConfig>,
-    api: Arc<dyn Api>,
+    informers: SharedInformerFactory,
     host: HostNetwork,
     metrics: Metrics,
     tasks: Tasks,
@@ -134,7 +135,7 @@ impl NetworkContext {
         Started: Future<Output = Result<()>> + Send + 'static,
     {
         let components = NodeComponents {
-            api: &self.api,
+            api: self.informers.api(),
             node: &self.config.node_name,
             tasks: &self.tasks,
         };
@@ -166,12 +167,19 @@ impl NetworkContext {
             metrics_address: Some(config.proxy_metrics),
             ..ProxyConfig::new(&config.node_name, families)
         };
-        Proxy::start(proxy, &self.api, &self.host, &self.tasks, &self.metrics).await?;
+        Proxy::start(
+            proxy,
+            &self.informers,
+            &self.host,
+            &self.tasks,
+            &self.metrics,
+        )
+        .await?;
         Ok(())
     }
 
     async fn start_dns(self) -> Result<()> {
-        dns::start(&self.config, &self.api, &self.tasks, &self.metrics).await
+        dns::start(&self.config, &self.informers, &self.tasks, &self.metrics).await
     }
 
     /// With `--cni none`, removes the network of an earlier run instead.
@@ -192,16 +200,27 @@ impl NetworkContext {
             (Err(e), Ok(())) => tracing::warn!("{e:#}"),
             (Ok(()), _) => {}
         }
-        let started = PodNetwork::start(network.clone(), &self.api, host, &self.tasks).await?;
-        started.report_failures(&network.node_name, &self.api, &self.tasks);
+        let started =
+            PodNetwork::start(network.clone(), &self.informers, host, &self.tasks).await?;
+        started.report_failures(&network.node_name, self.informers.api(), &self.tasks);
         let conf_dir = network.cni_conf_dir.clone();
-        cni::report_conflicts(conf_dir, &network.node_name, &self.api, &self.tasks);
-        kontiki_network::host_firewall::start(network, &self.api, host.nft.clone(), &self.tasks);
+        cni::report_conflicts(
+            conf_dir,
+            &network.node_name,
+            self.informers.api(),
+            &self.tasks,
+        );
+        kontiki_network::host_firewall::start(
+            network,
+            self.informers.api(),
+            host.nft.clone(),
+            &self.tasks,
+        );
         Ok(())
     }
 
     async fn start_gateway(self) -> Result<()> {
-        gateway::start(&self.config, &self.api, &self.tasks)
+        gateway::start(&self.config, &self.informers, &self.tasks)
     }
 }
 
@@ -249,9 +268,10 @@ pub(crate) async fn start(
 ) -> Result<Worker> {
     protect_from_oom_killer();
     let host = HostNetwork::open_in_current_namespace(tasks)?;
+    let informers = SharedInformerFactory::new(api.clone(), tasks.clone());
     let network = NetworkContext {
         config: Arc::new(config.clone()),
-        api: api.clone(),
+        informers: informers.clone(),
         host: host.clone(),
         metrics: metrics.clone(),
         tasks: tasks.clone(),
@@ -273,7 +293,7 @@ pub(crate) async fn start(
     network
         .start("PodNetworkUnavailable", NetworkContext::start_pod_network)
         .await;
-    let network_policies = network_policies::start(config, api, &host, tasks).await?;
+    let network_policies = network_policies::start(config, &informers, &host, tasks).await?;
     network
         .start("GatewayUnavailable", NetworkContext::start_gateway)
         .await;
@@ -349,7 +369,7 @@ pub(crate) async fn start(
     cloud::configure(&mut kubelet, config).await?;
     let kubelet = Kubelet::start(
         kubelet,
-        api.clone(),
+        &informers,
         Host::with_real_kernel(),
         metrics,
         tasks,

@@ -21,7 +21,7 @@ use kontiki_pki::{Ca, CertificateProfile, Pki};
 use kontiki_raft::MemoryStore;
 use kontiki_reconcile::{
     Api, CallError, Client, Informer, ListPage, ListParams, Request, Selection,
-    SharedInformerFactory, View, WatchParams, WatchStream,
+    SharedInformerFactory, WatchParams, WatchStream,
 };
 use kontiki_scheduler::Scheduler;
 use serde::Deserialize;
@@ -127,11 +127,7 @@ struct ConfigMapMetadata {
     metadata: ObjectMeta,
 }
 
-impl View for ConfigMapMetadata {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(ConfigMapMetadata);
 
 fn configmap(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}})

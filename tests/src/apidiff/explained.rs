@@ -26,6 +26,10 @@ const CAUSES: &[(&str, Remove)] = &[
     ("repeated_warnings", repeated_warnings),
     ("unchanged_scale", unchanged_scale),
     ("old_etcd", old_etcd),
+    ("panics", panics),
+    ("zero_times", zero_times),
+    ("items_without_keys", items_without_keys),
+    ("form_of_refusals", form_of_refusals),
 ];
 
 /// Removes the known differences from the answers, and returns their names.
@@ -136,6 +140,47 @@ fn unchanged_scale(request: &Request, answers: &mut Answers) -> bool {
 fn old_etcd(_: &Request, answers: &mut Answers) -> bool {
     let message = text(&answers.upstream.body[0], &["object", "message"]);
     skip_if(message.contains("RequestWatchProgress"), answers)
+}
+
+fn panics(_: &Request, answers: &mut Answers) -> bool {
+    skip_if(
+        answers.upstream.code == 0 && answers.kontiki.code == 422,
+        answers,
+    )
+}
+
+fn zero_times(request: &Request, answers: &mut Answers) -> bool {
+    let is_about_times = |d: &Difference| {
+        d.detail.ends_with("upstream null, Kontiki absent")
+            || d.signature.starts_with("metadata.managedFields")
+            || d.signature.starts_with("metadata.resourceVersion")
+    };
+    let is_known = request.body.to_string().contains("0001-01-01T")
+        && answers.differences().iter().all(is_about_times);
+    skip_if(is_known, answers)
+}
+
+fn items_without_keys(_: &Request, answers: &mut Answers) -> bool {
+    let is_known = |d: &Difference| d.signature == "metadata.managedFields: value only in Kontiki";
+    let has_empty_item = answers.upstream.body.to_string().contains("{}");
+    skip_if(
+        has_empty_item && answers.differences().iter().all(is_known),
+        answers,
+    )
+}
+
+fn form_of_refusals(_: &Request, answers: &mut Answers) -> bool {
+    let is_form = |d: &Difference| {
+        ["media type", "details.kind"]
+            .iter()
+            .any(|s| d.signature.starts_with(s))
+            || d.signature.contains("(warning only")
+    };
+    let is_refused = answers.upstream.code >= 400 && answers.upstream.code == answers.kontiki.code;
+    skip_if(
+        is_refused && answers.differences().iter().all(is_form),
+        answers,
+    )
 }
 
 /// Makes two answers equal that differ as a whole, and returns whether they did.

@@ -179,7 +179,11 @@ impl Client {
     }
 
     fn observe(&mut self, request: &Request, answer: &mut Answer) {
-        if answer.code == 201 && request.is_write() {
+        // A server may create an object, and then fail to write the response.
+        if request.is_write()
+            && request.method != "DELETE"
+            && !matches!(answer.code, 200 | 404 | 409 | 422)
+        {
             // A Table has no name.
             let names = [&answer.body, &request.body].map(object::name);
             let name = names.into_iter().find(|name| !name.is_empty());
@@ -194,6 +198,16 @@ impl Client {
     async fn reset(&mut self) -> Result<()> {
         self.values = ServerValues::default();
         for path in std::mem::take(&mut self.created) {
+            if path.contains("/customresourcedefinitions/") {
+                // With a stored version that the spec lacks, the finalizer could not be removed.
+                let get = self.send(&Request::new("GET", &path)).await?.body;
+                let versions = object::list(&get, &["spec", "versions"]).iter();
+                let patch = json!({"status": {"storedVersions": Vec::from_iter(versions.map(|v| &v["name"]))}});
+                self.send(
+                    &Request::new("PATCH", format!("{path}/status")).with_body(MERGE_PATCH, patch),
+                )
+                .await?;
+            }
             let delete = Request::new("DELETE", &path).with_option("gracePeriodSeconds=0");
             let mut object = self.send(&delete).await?.body;
             if !object::list(&object, &["metadata", "finalizers"]).is_empty() {

@@ -69,7 +69,7 @@ async fn start(upstream: SocketAddr, tasks: &Tasks) -> Result<Dns> {
     config.upstreams = vec![upstream];
     let dns = Dns::start(
         config,
-        &fake_api_with_services().api(),
+        &fake_api_with_services().informers(tasks),
         tasks,
         &Metrics::default(),
     )

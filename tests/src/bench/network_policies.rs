@@ -133,8 +133,12 @@ pub fn run(print: &mut dyn FnMut(&str)) -> Result<()> {
     let (mut times, sent, lost) = node.host.block_on(|| async move {
         let tasks = Tasks::default();
         let nft: Arc<dyn Nft> = Arc::new(NftProgram::open());
-        let policies =
-            NetworkPolicies::start(NetworkPolicyConfig::new("n1"), &api.api(), &nft, &tasks);
+        let policies = NetworkPolicies::start(
+            NetworkPolicyConfig::new("n1"),
+            &api.informers(&tasks),
+            &nft,
+            &tasks,
+        );
         policies.wait_until_enforced().await;
         let measured = tokio::task::spawn_blocking(move || change_policy(&api, &pods)).await;
         tasks.stop().await;

@@ -173,7 +173,7 @@ fn connect_node(
     node.block_on(|| async {
         let tasks = Tasks::default();
         let host = HostNetwork::open_in_current_namespace(&tasks)?;
-        PodNetwork::start(config, &api.api(), &host, &tasks).await?;
+        PodNetwork::start(config, &api.informers(&tasks), &host, &tasks).await?;
         let deadline = Instant::now() + ROUTE_DEADLINE;
         while !node.ip("route").contains(&other) {
             ensure!(

@@ -108,7 +108,14 @@ impl ServiceProxy {
             ..ProxyConfig::new(node_name(0), ProxyFamily::ipv4(node_ip).into())
         };
         let begun = Instant::now();
-        let proxy = Proxy::start(config, &api, &host, &self.tasks, &Metrics::default()).await?;
+        let proxy = Proxy::start(
+            config,
+            &kontiki_reconcile::SharedInformerFactory::new(api.clone(), self.tasks.clone()),
+            &host,
+            &self.tasks,
+            &Metrics::default(),
+        )
+        .await?;
         proxy.synced().await;
         Ok(begun.elapsed())
     }

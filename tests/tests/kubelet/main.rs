@@ -98,7 +98,7 @@ impl KubeletFixture {
         let tasks = Tasks::default();
         self.tokio_runtime.block_on(Kubelet::start(
             config,
-            self.api.api(),
+            &self.api.informers(&tasks),
             kontiki_kubelet::Host::with_real_kernel(),
             &Metrics::default(),
             &tasks,

@@ -13,8 +13,6 @@ pub mod catalogue;
 pub mod claim_volume;
 pub mod conditions;
 pub mod cron;
-// The `DisruptionAllowed` condition of PodDisruptionBudgets.
-pub mod disruption;
 pub mod field;
 pub mod field_selector;
 pub mod go_duration;
@@ -28,15 +26,12 @@ pub mod names;
 pub mod node_labels;
 pub mod node_selector;
 pub mod object;
-// Translates Go's regular expressions to the syntax of the `regex` crate.
 pub mod own_kinds;
+// Translates Go's regular expressions to the syntax of the `regex` crate.
 pub mod pattern;
-pub mod pod_references;
 pub mod quantity;
-pub mod quota;
 mod reader;
 pub mod reserved_ports;
-pub mod resource_list;
 pub mod status;
 pub mod taints;
 pub mod user;
@@ -46,9 +41,8 @@ pub mod well_known;
 
 pub use catalogue::{GroupVersion, Resource};
 pub use meta::{ObjectMeta, OwnerReference};
-pub use pod_references::PodReferences;
 pub use quantity::Quantity;
-pub use reader::{FakeObjectReader, ObjectReader};
+pub use reader::{ObjectReader, PodReferences};
 pub use status::{ApiError, Cause, Reason, Status};
 pub use user::UserInfo;
 

@@ -6,7 +6,6 @@ use std::ops::RangeInclusive;
 use serde_json::Value;
 
 use crate::object;
-use crate::pod_references::{PodReferences, referenced_objects};
 
 /// Reads the objects of the cluster from this API server's watch cache.
 pub trait ObjectReader: Send + Sync {
@@ -68,39 +67,20 @@ pub trait ObjectReader: Send + Sync {
     }
 }
 
-/// A fixed set of objects for tests: group, plural name and object.
-pub struct FakeObjectReader(pub Vec<(&'static str, &'static str, Value)>);
+/// A pod, and the objects that it refers to.
+pub struct PodReferences<'a> {
+    /// Its namespace.
+    pub namespace: &'a str,
+    /// Its name.
+    pub name: &'a str,
+    /// The objects of its namespace that it refers to, as `plural/name`, one per line.
+    pub reference_lines: &'a str,
+}
 
-impl ObjectReader for FakeObjectReader {
-    fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Value> {
-        self.0
-            .iter()
-            .filter(|(g, p, _)| *g == group && *p == plural)
-            .find(|(_, _, o)| object::name(o) == name && object::namespace(o) == namespace)
-            .map(|(_, _, o)| o.clone())
-    }
-
-    fn for_each(&self, group: &str, plural: &str, visit: &mut dyn FnMut(&Value)) {
-        self.0
-            .iter()
-            .filter(|(g, p, _)| *g == group && *p == plural)
-            .for_each(|(_, _, o)| visit(o));
-    }
-
-    fn any_pod_on_node(
-        &self,
-        node: &str,
-        predicate: &mut dyn FnMut(&PodReferences<'_>) -> bool,
-    ) -> bool {
-        let pods = self.0.iter().filter(|(_, plural, _)| *plural == "pods");
-        let mut bound = pods.filter(|(_, _, o)| object::text(o, &["spec", "nodeName"]) == node);
-        bound.any(|(_, _, o)| {
-            predicate(&PodReferences {
-                namespace: object::namespace(o),
-                name: object::name(o),
-                // One `plural/name` per line.
-                reference_lines: &referenced_objects(o).join("\n"),
-            })
-        })
+impl<'a> PodReferences<'a> {
+    /// The names of the objects of this resource that it refers to.
+    pub fn referenced_names(&self, plural: &str) -> impl Iterator<Item = &'a str> {
+        let name = move |line: &'a str| line.strip_prefix(plural)?.strip_prefix('/');
+        self.reference_lines.lines().filter_map(name)
     }
 }

@@ -3,13 +3,11 @@
 
 use std::sync::Arc;
 
-use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_base::Tasks;
-use kontiki_reconcile::{Api, Informer, InformerEvent, Selection, View};
+use kontiki_reconcile::views::{EndpointSliceView, EndpointView};
+use kontiki_reconcile::{Api, Informer, InformerEvent, Selection};
 use parking_lot::Mutex;
-use serde::Deserialize;
-use serde_json::Value;
 
 use crate::SetupError;
 
@@ -106,22 +104,6 @@ pub(crate) fn parse_address(text: &str) -> Result<http::Uri, SetupError> {
     Ok(uri)
 }
 
-/// The EndpointSlice of the Service `kubernetes`.
-#[derive(Debug, Deserialize)]
-struct EndpointSliceView {
-    metadata: ObjectMeta,
-    #[serde(default)]
-    endpoints: Vec<Value>,
-    #[serde(default)]
-    ports: Vec<Value>,
-}
-
-impl View for EndpointSliceView {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
-
 /// Calls `on_change` with the masters that the cluster lists, now and with each change, until the
 /// task group ends.
 pub(crate) fn watch_masters(
@@ -144,17 +126,18 @@ pub(crate) fn watch_masters(
 }
 
 fn listed_masters(slice: &EndpointSliceView) -> Vec<http::Uri> {
-    let port = slice.ports.iter().find_map(|p| p["port"].as_u64());
-    let Some(port) = port.and_then(|p| u16::try_from(p).ok()) else {
+    let Some(port) = slice.ports.iter().find_map(|p| p.port) else {
         return Vec::new();
     };
-    let is_ready = |e: &&Value| e["conditions"]["ready"] != Value::Bool(false);
-    let uri = |e: &Value| {
-        let ip = e["addresses"][0].as_str()?.parse().ok()?;
+    let uri = |e: &EndpointView| {
+        let ip = e.addresses.first()?.parse().ok()?;
         parse_address(&format!("https://{}", std::net::SocketAddr::new(ip, port))).ok()
     };
-    let all = slice.endpoints.iter().filter(is_ready).filter_map(uri);
-    all.take(LISTED_MASTERS_MAX).collect()
+    let ready = slice
+        .endpoints
+        .iter()
+        .filter(|e| e.conditions.ready != Some(false));
+    ready.filter_map(uri).take(LISTED_MASTERS_MAX).collect()
 }
 
 #[cfg(test)]

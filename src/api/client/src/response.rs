@@ -1,7 +1,8 @@
 //! Parses API responses: errors, lists and watch events. No I/O.
 
 use bytes::{Buf, Bytes, BytesMut};
-use kontiki_api::{ApiError, Reason, Status, object};
+use kontiki_api::{ApiError, Reason, Status};
+use kontiki_model::metadata;
 use kontiki_reconcile::{CallError, ListPage, WatchEvent};
 use serde::Deserialize;
 use serde_json::Value;
@@ -133,7 +134,7 @@ fn parse_event(line: &Bytes) -> Result<WatchEvent, CallError> {
         "DELETED" => WatchEvent::Deleted(bytes),
         "BOOKMARK" => {
             let v: Value = serde_json::from_slice(&bytes).map_err(malformed)?;
-            WatchEvent::Bookmark(object::text(&v, &["metadata", "resourceVersion"]).to_owned())
+            WatchEvent::Bookmark(metadata(&v).resource_version().get().to_owned())
         }
         "ERROR" => WatchEvent::Error(api_error(500, &bytes)),
         other => {

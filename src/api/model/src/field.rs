@@ -61,6 +61,11 @@ impl<'a, T: ?Sized> Field<'a, T> {
         Field::new(Some(value), Trail::default())
     }
 
+    /// A value that may be missing, such as the old object of a write.
+    pub fn or_unset(value: Option<&'a Value>) -> Self {
+        Field::new(value, Trail::default())
+    }
+
     /// A field that is not set, such as the old object of a create.
     pub fn unset() -> Self {
         Field::new(None, Trail::default())
@@ -86,6 +91,11 @@ impl<'a, T: ?Sized> Field<'a, T> {
     #[inline]
     pub fn json(&self) -> Option<&'a Value> {
         self.value
+    }
+
+    /// A copy of the value; null if it is not set.
+    pub fn to_json(&self) -> Value {
+        self.value.cloned().unwrap_or_default()
     }
 
     /// Whether there is a value, be it empty. This is `!= nil` for a pointer in Go.
@@ -222,7 +232,8 @@ impl<'a> Field<'a, IntOrString> {
 }
 
 impl<'a, T: ?Sized> Field<'a, List<T>> {
-    fn items(&self) -> &'a [Value] {
+    /// The items as JSON.
+    pub fn items(&self) -> &'a [Value] {
         match self.value {
             Some(Value::Array(items)) => items,
             _ => &[],
@@ -243,6 +254,17 @@ impl<'a, T: ?Sized> Field<'a, List<T>> {
         Field::new(self.items().get(index), self.trail.index(index))
     }
 
+    /// The first item for which `is_wanted` holds; not set if there is none.
+    pub fn find(&self, mut is_wanted: impl FnMut(Field<'a, T>) -> bool) -> Field<'a, T> {
+        let found = self.iter().find(|item| is_wanted(*item));
+        found.unwrap_or_else(Field::unset)
+    }
+
+    /// The only item; `None` if there are none or several.
+    pub fn single(&self) -> Option<Field<'a, T>> {
+        (self.len() == 1).then(|| self.item(0))
+    }
+
     /// The number of items.
     pub fn len(&self) -> usize {
         self.items().len()
@@ -258,6 +280,11 @@ impl<'a, T: Text + ?Sized> Field<'a, List<T>> {
     /// The texts of the items.
     pub fn texts(&self) -> impl Iterator<Item = &'a str> + Clone + use<'a, T> {
         self.items().iter().map(|v| v.as_str().unwrap_or_default())
+    }
+
+    /// Copies of the texts.
+    pub fn to_strings(&self) -> Vec<String> {
+        self.texts().map(str::to_owned).collect()
     }
 
     /// Whether an item has this text.

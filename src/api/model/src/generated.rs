@@ -43,7 +43,7 @@ macro_rules! structure {
 
 macro_rules! enumeration {
     ($name:ident { $($variant:ident $text:literal),* }) => {
-        #[derive(Clone, Copy, PartialEq, Eq)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum $name { $($variant),* }
 
         impl FieldType for $name {

@@ -3,7 +3,8 @@
 //!
 //! Entry points: each struct of upstream has a type in the module of its API group. `of` and
 //! `of_mut` give a [`Field`] or a [`FieldMut`] for a JSON value, and these have a method for each
-//! field. [`Report`] adds errors of fields to a list.
+//! field. [`Report`] adds errors of fields to a list. The public modules without a version hold
+//! what several components compute from objects.
 //!
 //! ```
 //! use kontiki_model::Report;
@@ -25,15 +26,24 @@
 //! neither allocates nor fails: a field that is missing, null or of another type has Go's zero
 //! value. The types are generated from `facts/`, which `cargo xtask upstream` writes.
 
+// The `DisruptionAllowed` condition of PodDisruptionBudgets.
+pub mod disruption;
+mod fake;
 mod field;
 mod field_mut;
 mod generated;
+pub mod pod_references;
+pub mod quota;
 mod report;
+pub mod resource_list;
+mod shortcuts;
 mod trail;
 mod types;
 
+pub use fake::FakeObjectReader;
 pub use field::Field;
 pub use field_mut::FieldMut;
 pub use generated::*;
 pub use report::Report;
+pub use shortcuts::{metadata, metadata_mut};
 pub use types::{Bytes, Enum, FieldType, IntOrString, Json, List, Map, Quantity, Text, Time};

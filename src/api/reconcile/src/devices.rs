@@ -23,8 +23,6 @@ pub use slice::{
     DeviceCapacity, NodeSelection, RequestPolicy, ResourcePool, ResourceSlice, ResourceSliceSpec,
 };
 
-use crate::informer::View;
-
 /// The finalizer of claims that the scheduler has allocated.
 pub const CLAIM_FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 /// The maximum number of consumers of a claim.
@@ -60,11 +58,7 @@ pub struct DeviceClass {
     pub spec: DeviceClassSpec,
 }
 
-impl View for DeviceClass {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+crate::impl_view!(DeviceClass);
 
 /// The spec of a DeviceClass.
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -25,6 +25,7 @@ use crate::api::{
     Api, CallError, ListPage, ListParams, PatchKind, Request, Verb, WatchEvent, WatchParams,
     WatchStream,
 };
+use crate::shared_informer_factory::SharedInformerFactory;
 
 /// Group, plural name, namespace, name.
 type FakeObjectKey = (&'static str, &'static str, String, String);
@@ -111,6 +112,11 @@ impl FakeApi {
     /// The API as the trait object that components take.
     pub fn api(&self) -> Arc<dyn Api> {
         Arc::new(self.clone())
+    }
+
+    /// New informers of this API.
+    pub fn informers(&self, tasks: &kontiki_base::Tasks) -> SharedInformerFactory {
+        SharedInformerFactory::new(self.api(), tasks.clone())
     }
 
     /// Calls `reactor` before each call. If it returns an error, the call fails with it.

@@ -24,6 +24,18 @@ pub trait View: DeserializeOwned + Send + Sync + 'static {
     fn metadata(&self) -> &ObjectMeta;
 }
 
+/// Implements [`View`] for structs that have the field `metadata`.
+#[macro_export]
+macro_rules! impl_view {
+    ($($name:ty),* $(,)?) => {
+        $(impl $crate::View for $name {
+            fn metadata(&self) -> &::kontiki_api::ObjectMeta {
+                &self.metadata
+            }
+        })*
+    };
+}
+
 /// Selects the objects of an informer.
 #[derive(Clone, Debug, Default, Eq, Hash, PartialEq)]
 pub struct Selection {

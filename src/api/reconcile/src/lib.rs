@@ -28,6 +28,7 @@ mod node_components;
 mod node_events;
 mod node_patcher;
 pub mod shared_informer_factory;
+pub mod views;
 pub mod volumes;
 pub mod work_queue;
 

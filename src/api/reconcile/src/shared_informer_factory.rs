@@ -1,5 +1,5 @@
 //! [`SharedInformerFactory`]: one informer for each view (the Rust type of the cached objects) and
-//! selection, shared by all controllers.
+//! selection, shared by the components of a process.
 //!
 //! Informers run on every master, while controllers run on one master only, the leader. A new
 //! leader therefore starts with complete informers. The handlers of its controllers are removed
@@ -83,6 +83,11 @@ impl SharedInformerFactory {
             tasks,
             informers: Arc::default(),
         }
+    }
+
+    /// The API that the informers read.
+    pub fn api(&self) -> &Arc<dyn Api> {
+        &self.api
     }
 
     /// The informer for a view and a selection. Handlers that are added through it are called until
@@ -171,11 +176,7 @@ mod tests {
         metadata: ObjectMeta,
     }
 
-    impl View for Thing {
-        fn metadata(&self) -> &ObjectMeta {
-            &self.metadata
-        }
-    }
+    crate::impl_view!(Thing);
 
     fn put(fake: &FakeApi, name: &str) {
         let r = known::configmaps();

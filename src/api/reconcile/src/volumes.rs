@@ -16,8 +16,6 @@ use kontiki_api::{ObjectMeta, Quantity};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::informer::View;
-
 /// The annotation of a claim with the node that the scheduler has selected for its first pod.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 /// The annotation of a claim that was bound once. Such a claim is never bound to another volume.
@@ -197,17 +195,7 @@ pub struct TopologySelectorRequirement {
     pub values: Vec<String>,
 }
 
-macro_rules! views {
-    ($($name:ty),*) => {
-        $(impl View for $name {
-            fn metadata(&self) -> &ObjectMeta {
-                &self.metadata
-            }
-        })*
-    };
-}
-
-views!(PersistentVolume, PersistentVolumeClaim, StorageClass);
+crate::impl_view!(PersistentVolume, PersistentVolumeClaim, StorageClass);
 
 fn storage(amounts: &BTreeMap<String, String>) -> Option<Quantity> {
     amounts.get("storage")?.parse().ok()

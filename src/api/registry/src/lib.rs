@@ -148,3 +148,4 @@ pub use printers::Column;
 pub use scheduling::priorityclass::SYSTEM as SYSTEM_PRIORITY_CLASSES;
 pub use strategy::{Context, GarbageCollectionPolicy, KindOptions, Strategy};
 pub use unsupported::Unsupported;
+pub use validation::labels::validate_template_metadata as validate_labels_and_annotations;

@@ -282,5 +282,10 @@ pub trait Strategy: Send + Sync + 'static {
 }
 
 /// The metadata that clients write. Most kinds let an update of the status change it.
-pub(crate) const CLIENT_WRITABLE_METADATA_FIELDS: &[&str] =
-    &["labels", "annotations", "finalizers", "ownerReferences"];
+pub(crate) const CLIENT_WRITABLE_METADATA_FIELDS: &[&str] = &[
+    "labels",
+    "annotations",
+    "finalizers",
+    "ownerReferences",
+    "generateName",
+];

@@ -4,9 +4,9 @@ pub(crate) mod cases;
 
 use std::sync::LazyLock;
 
-use kontiki_api::FakeObjectReader;
 use kontiki_api::field::Error;
 use kontiki_api::user::{AUTHENTICATED, UserInfo};
+use kontiki_model::FakeObjectReader;
 use serde_json::Value;
 
 use crate::strategy::{Context, Strategy};

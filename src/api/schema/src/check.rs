@@ -309,6 +309,9 @@ fn type_error(schema: &Schema, value: &Value, frame: Option<&PathFrame<'_>>) -> 
     }
 }
 
+/// Go's zero time, which stands for a time that is not set.
+const ZERO_TIMES: [&str; 2] = ["0001-01-01T00:00:00Z", "0001-01-01T00:00:00.000000Z"];
+
 struct SchemaChecker {
     reports_unknown: bool,
     unknown: Vec<String>,
@@ -332,6 +335,8 @@ impl SchemaChecker {
             | (SchemaType::Number, Value::Number(_))
             | (SchemaType::IntOrString, Value::String(_))
             | (SchemaType::RawObject, Value::Object(_)) => Ok(()),
+            // The validation of each such field says that it has to be an object.
+            (SchemaType::RawObject, _) if schema.name.ends_with("RawExtension") => Ok(()),
             (SchemaType::Struct, Value::Object(map)) => self.object(schema, map, frame),
             (SchemaType::Map, Value::Object(map)) => self.map(schema, map, frame),
             (SchemaType::Array, Value::Array(items)) => self.array(schema, items, frame),
@@ -505,6 +510,12 @@ impl SchemaChecker {
             return Ok(prop.schema.nullable);
         }
         self.value(&prop.schema, value, Some(frame))?;
+        if matches!(prop.schema.ty, SchemaType::Time | SchemaType::MicroTime)
+            && ZERO_TIMES.iter().any(|zero| value == zero)
+        {
+            *value = Value::Null;
+            return Ok(prop.schema.nullable);
+        }
         if is_zero(value)
             && frame.is_in_list()
             && empty_lists::is_null_if_empty(frame.struct_name(), prop)

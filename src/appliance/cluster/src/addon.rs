@@ -4,7 +4,6 @@
 
 use kontiki_api::ObjectMeta;
 use kontiki_api::conditions::Condition;
-use kontiki_reconcile::View;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -15,11 +14,7 @@ pub struct Addon {
     pub status: AddonStatus,
 }
 
-impl View for Addon {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(Addon);
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]

@@ -8,7 +8,6 @@ use jiff::Timestamp;
 use kontiki_api::ObjectMeta;
 use kontiki_api::conditions::Condition;
 use kontiki_pki::RotationPhase;
-use kontiki_reconcile::View;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -41,11 +40,7 @@ pub struct ClusterConfig {
     pub status: ClusterStatus,
 }
 
-impl View for ClusterConfig {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(ClusterConfig);
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]

@@ -7,7 +7,6 @@ use kontiki_api::ObjectMeta;
 use kontiki_api::conditions::Condition;
 use kontiki_machine::MachineRole;
 use kontiki_pki::CertificateSummary;
-use kontiki_reconcile::View;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -19,11 +18,7 @@ pub struct Machine {
     pub status: MachineStatus,
 }
 
-impl View for Machine {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(Machine);
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]

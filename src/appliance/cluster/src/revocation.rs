@@ -5,7 +5,6 @@
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::ObjectMeta;
 use kontiki_pki::Revocation;
-use kontiki_reconcile::View;
 use serde::Deserialize;
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -15,11 +14,7 @@ pub struct RevocationObject {
     pub spec: RevocationSpec,
 }
 
-impl View for RevocationObject {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(RevocationObject);
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]

@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use kontiki_api::catalogue::known;
 use kontiki_base::DualStack;
+use kontiki_model::core_v1::ConfigMap;
 use kontiki_schema::yaml;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -64,7 +65,10 @@ pub struct PodNetworkOptions {
 pub fn objects(config: &ClusterConfiguration, version: &str) -> Vec<BootstrapObject> {
     let cluster = cluster_configuration(config, version);
     let mut cluster = config_map(KUBEADM_CONFIG, CLUSTER_KEY, &cluster);
-    cluster.object["data"][POD_NETWORK_KEY] = format!("{:#}\n", json!(config.pod_network)).into();
+    ConfigMap::of_mut(&mut cluster.object).data().insert(
+        POD_NETWORK_KEY,
+        format!("{:#}\n", json!(config.pod_network)),
+    );
     let kubelet = kubelet_configuration(config);
     let mut all = vec![cluster, config_map(KUBELET_CONFIG, KUBELET_KEY, &kubelet)];
     all.extend(roles());
@@ -222,7 +226,11 @@ struct KubeletConfigurationText {
 /// # Errors
 /// A message that names the invalid field.
 pub fn pod_network(cluster: &Value) -> Result<PodNetworkOptions, String> {
-    if cluster["data"][POD_NETWORK_KEY].is_null() {
+    if !ConfigMap::of(cluster)
+        .data()
+        .entry(POD_NETWORK_KEY)
+        .is_set()
+    {
         return Ok(PodNetworkOptions::default());
     }
     parse(cluster, KUBEADM_CONFIG, POD_NETWORK_KEY)
@@ -263,7 +271,7 @@ pub fn parse_config_maps(cluster: &Value, kubelet: &Value) -> Result<ClusterConf
 }
 
 fn parse<T: for<'de> Deserialize<'de>>(map: &Value, name: &str, key: &str) -> Result<T, String> {
-    let text = kontiki_api::object::text(map, &["data", key]);
+    let text = ConfigMap::of(map).data().entry(key).get();
     yaml::decode_leniently(text).map_err(|e| format!("{key} of {name} cannot be read: {e}"))
 }
 

@@ -14,6 +14,7 @@ use kontiki_kubelet::{Host, Kubelet};
 use kontiki_lab::FAKE_NODE_LABEL;
 use kontiki_pki::tls::{self, ReloadableCertificate};
 use kontiki_reconcile::Api;
+use kontiki_reconcile::SharedInformerFactory;
 
 use crate::version::VERSION;
 
@@ -96,7 +97,8 @@ pub(crate) async fn run(args: &FakeNodesArgs) -> Result<()> {
             ..kontiki_kubelet::KubeletConfig::new(&name, loopback, server.clone())
         };
         let metrics = Metrics::default();
-        Kubelet::start(kubelet, api, Host::fake(), &metrics, &tasks)
+        let informers = SharedInformerFactory::new(api, tasks.clone());
+        Kubelet::start(kubelet, &informers, Host::fake(), &metrics, &tasks)
             .await
             .with_context(|| format!("the kubelet of {name} does not start"))?;
     }

@@ -8,14 +8,13 @@ use futures::StreamExt;
 use hickory_proto::rr::RecordType;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
-use kontiki_base::HasIpFamily;
 use kontiki_client::RestClient;
 use kontiki_cluster::some_of;
 use kontiki_host::links::vxlan_link_address;
 use kontiki_host::neighbours::ping::ping;
 use kontiki_network::node_view::MTU_ANNOTATION;
 use kontiki_network::{NetworkMode, TUNNEL_PORT};
-use kontiki_networkpolicy::views::NodeView;
+use kontiki_networkpolicy::views::PeerNodeView;
 use kontiki_reconcile::{Client, ListParams};
 
 use super::Severity::{Failed, Warning};
@@ -99,14 +98,14 @@ pub(super) async fn traffic(
     only: Option<&str>,
 ) -> Found {
     let nodes = Client::new(Arc::new(masters.clone()), "kontiki")
-        .list::<NodeView>(known::nodes(), ListParams::default())
+        .list::<PeerNodeView>(known::nodes(), ListParams::default())
         .await;
     let nodes = nodes.map_err(|e| (Failed, format!("the nodes cannot be listed: {e}")))?;
     let (own, mut others): (Vec<_>, Vec<_>) = nodes
         .into_iter()
         .partition(|node| node.metadata.name == config.node_name);
     others.retain(|node| only.is_none_or(|name| name == node.metadata.name));
-    let mtu = |node: &NodeView| {
+    let mtu = |node: &PeerNodeView| {
         node.metadata
             .annotations
             .get(MTU_ANNOTATION)?
@@ -126,7 +125,7 @@ pub(super) async fn traffic(
     }) {
         let address = match has_tunnel {
             true => node.pod_range(family).map(vxlan_link_address),
-            false => node.addresses().find(|address| address.family() == family),
+            false => node.addresses(family).next(),
         };
         let bytes = own.first().and_then(mtu).min(mtu(node)).unwrap_or_default();
         targets.extend(address.map(|address| (node.metadata.name.clone(), address, bytes)));

@@ -91,6 +91,7 @@ impl LeaderCallbacks for ControlPlane {
                 GatewayControllers::start(
                     (ports.http_port, ports.https_port),
                     &api,
+                    informers,
                     &clock,
                     group,
                 )?;

@@ -3,14 +3,13 @@
 
 use std::net::SocketAddr;
 use std::process::Stdio;
-use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use kontiki_base::{Metrics, Tasks};
 use kontiki_dns::{Dns, DnsConfig, ListenSockets};
 use kontiki_host::pid_file::PidFile;
 use kontiki_proxy::{LocalVip, Protocol};
-use kontiki_reconcile::Api;
+use kontiki_reconcile::SharedInformerFactory;
 
 use crate::config::KontikiConfig;
 
@@ -33,7 +32,7 @@ pub(super) fn local_vips(config: &KontikiConfig) -> Vec<LocalVip> {
 /// Starts the server, after the service proxy has assigned its address.
 pub(super) async fn start(
     config: &KontikiConfig,
-    api: &Arc<dyn Api>,
+    informers: &SharedInformerFactory,
     tasks: &Tasks,
     metrics: &Metrics,
 ) -> Result<()> {
@@ -48,7 +47,7 @@ pub(super) async fn start(
         state_file: Some(config.data_dir.join("dns/cluster.json")),
         ..DnsConfig::new(vec![SocketAddr::new(config.cluster_dns, SERVICE_PORT)])
     };
-    Dns::start_on(vec![sockets(config).await?], dns, api, tasks, metrics)?;
+    Dns::start_on(vec![sockets(config).await?], dns, informers, tasks, metrics)?;
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::Result;
 use kontiki_base::Tasks;
 use kontiki_gateway::{Gateway, GatewayOptions, GatewayProxy, GatewayProxyOptions};
-use kontiki_reconcile::Api;
+use kontiki_reconcile::SharedInformerFactory;
 
 use crate::config::KontikiConfig;
 
@@ -16,12 +16,16 @@ const METRICS_ADDRESS: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 10254);
 
 /// Starts the gateway. If the gateway is turned off, removes what an earlier run has left instead.
-pub(crate) fn start(config: &KontikiConfig, api: &Arc<dyn Api>, tasks: &Tasks) -> Result<()> {
+pub(crate) fn start(
+    config: &KontikiConfig,
+    informers: &SharedInformerFactory,
+    tasks: &Tasks,
+) -> Result<()> {
     let Some(gateway) = config.gateway else {
         GatewayProxy::kill_process(&config.run_dir);
         // This annotation of the Node lists the ports that its gateway serves. The addresses of
         // Ingresses are derived from it.
-        Gateway::remove_ports_annotation(&config.node_name, api, tasks);
+        Gateway::remove_ports_annotation(&config.node_name, informers.api(), tasks);
         return Ok(());
     };
     let mut options = GatewayProxyOptions::new(&config.run_dir)
@@ -36,6 +40,6 @@ pub(crate) fn start(config: &KontikiConfig, api: &Arc<dyn Api>, tasks: &Tasks) -
         http_port: gateway.http_port,
         https_port: gateway.https_port,
     };
-    Gateway::start(&options, api, Arc::new(proxy), tasks)?;
+    Gateway::start(&options, informers, Arc::new(proxy), tasks)?;
     Ok(())
 }

@@ -12,7 +12,7 @@ use kontiki_host::HostNetwork;
 use kontiki_kubelet::NetworkAdmission;
 use kontiki_network::SourceFilter;
 use kontiki_networkpolicy::{NetworkPolicies, NetworkPolicyConfig};
-use kontiki_reconcile::Api;
+use kontiki_reconcile::SharedInformerFactory;
 
 use crate::config::{KontikiConfig, NetworkPolicyMode};
 
@@ -36,7 +36,7 @@ impl NetworkAdmission for PolicyAdmission {
 /// and returns `None`.
 pub(crate) async fn start(
     config: &KontikiConfig,
-    api: &Arc<dyn Api>,
+    informers: &SharedInformerFactory,
     host: &HostNetwork,
     tasks: &Tasks,
 ) -> Result<Option<Arc<dyn NetworkAdmission>>> {
@@ -53,7 +53,7 @@ pub(crate) async fn start(
         log_dropped: config.network_policies == NetworkPolicyMode::EnforceAndLog,
         ..NetworkPolicyConfig::new(&config.node_name)
     };
-    let policies = NetworkPolicies::start(policies, api, &host.nft, tasks);
+    let policies = NetworkPolicies::start(policies, informers, &host.nft, tasks);
     let sources = SourceFilter::start(
         super::pod_network_config(config).ipam_dir,
         host.nft.clone(),

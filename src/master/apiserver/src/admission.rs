@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use jiff::Timestamp;
-use kontiki_api::object::{self, map_mut, text};
+use kontiki_api::object::{self, text};
 use kontiki_api::{ApiError, ObjectReader, Resource, UserInfo};
+use kontiki_model::Field;
 use serde_json::Value;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
@@ -151,6 +152,14 @@ impl<'a> AdmissionRequest<'a> {
     /// The object after the write, for plugins that handle no deletions.
     fn object_mut(&mut self) -> &mut Value {
         self.object.get_or_insert_default()
+    }
+
+    /// The new and the old object; one that the request lacks is not set.
+    fn objects<T>(&self) -> (Field<'_, T>, Field<'_, T>) {
+        (
+            Field::or_unset(self.object.as_ref()),
+            Field::or_unset(self.old_object),
+        )
     }
 
     fn forbidden(&self, reason: impl std::fmt::Display) -> ApiError {
@@ -423,17 +432,6 @@ impl AdmissionChain {
         }
         timer.record_phase(validated.is_err());
         validated
-    }
-}
-
-/// Appends an item to a list of the object, which is created if it is missing.
-fn append_to_list(object: &mut Value, path: &[&str], key: &str, item: Value) {
-    let list = map_mut(object, path).entry(key).or_insert(Value::Null);
-    if list.is_null() {
-        *list = Value::Array(Vec::new());
-    }
-    if let Some(list) = list.as_array_mut() {
-        list.push(item);
     }
 }
 

@@ -17,6 +17,7 @@ use kontiki_api::{ApiError, Reason};
 use kontiki_auth::authorizer::rbac::reconcile::{self, ReconcileAction};
 use kontiki_auth::authorizer::rbac::{GROUP as RBAC, bootstrap_policy};
 use kontiki_flowcontrol::defaults;
+use kontiki_model::networking_v1::ServiceCIDR;
 use kontiki_pki::bootstrap::{CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE};
 use kontiki_pki::kubeconfig;
 use serde_json::{Value, json};
@@ -246,10 +247,13 @@ async fn add_secondary_service_cidr(engine: &Engine, cidrs: Vec<Value>) -> Resul
     let Some(mut object) = kind.cache.get("", "kubernetes").map(|e| e.decode()) else {
         return Ok(());
     };
-    if cidrs.len() < 2 || kontiki_api::object::list(&object, &["spec", "cidrs"]) != &cidrs[..1] {
+    if cidrs.len() < 2 || ServiceCIDR::of(&object).spec().cidrs().items() != &cidrs[..1] {
         return Ok(());
     }
-    object["spec"]["cidrs"] = cidrs.into();
+    ServiceCIDR::of_mut(&mut object)
+        .spec()
+        .cidrs()
+        .set_json(cidrs);
     let target = TargetObject {
         kind: &kind,
         namespace: "",
@@ -276,8 +280,7 @@ async fn set_service_cidr_ready(engine: &Engine) -> Result<(), ApiError> {
         .kinds()
         .kind_in_storage_version("networking.k8s.io", "servicecidrs")
         .expect("the resource is in the catalogue");
-    let has_conditions =
-        |e: &Entry| kontiki_api::object::get(&e.decode(), &["status", "conditions"]).is_some();
+    let has_conditions = |e: &Entry| ServiceCIDR::of(&e.decode()).status().conditions().is_set();
     if kind
         .cache
         .get("", "kubernetes")

@@ -370,6 +370,7 @@ fn check_verb(
     let is_collection = path.name.is_empty();
     let method_fits_path = match *method {
         Method::GET => true,
+        Method::HEAD => kind.custom_resource().is_some(),
         Method::POST => is_collection == path.subresource.is_empty(),
         Method::PUT | Method::PATCH => !is_collection,
         Method::DELETE => true,
@@ -427,6 +428,7 @@ impl AuthorizedOperation<'_> {
         method: &Method,
         body: ApiRequestBody<'_>,
     ) -> Result<Reply, ApiError> {
+        self.check_read_options(verb)?;
         let Some(part) = WritablePart::from_subresource(&self.path.subresource) else {
             return Box::pin(self.run_subresource(method, body)).await;
         };
@@ -437,6 +439,25 @@ impl AuthorizedOperation<'_> {
             // Boxed, so that the futures of reads are not as large as those of writes.
             _ => Box::pin(self.write(verb, part, body)).await,
         }
+    }
+
+    fn check_read_options(&self, verb: &str) -> Result<(), ApiError> {
+        // A proxied request has the parameters of its backend.
+        if verb == "get" && !self.path.is_streaming_subresource() && self.query.flag("export") {
+            return Err(ApiError::bad_request(
+                "the export parameter is no longer supported",
+            ));
+        }
+        let include = self.query.get("includeObject");
+        if matches!(verb, "get" | "list")
+            && self.accepted_media_type.transform == Transform::Table
+            && !matches!(include, "" | "None" | "Metadata" | "Object")
+        {
+            return Err(ApiError::bad_request(format!(
+                "Unable to convert to Table as requested: includeObject: Invalid value: {include:?}: must be 'Metadata', 'Object', 'None', or empty"
+            )));
+        }
+        Ok(())
     }
 
     async fn write(
@@ -515,11 +536,6 @@ impl AuthorizedOperation<'_> {
     }
 
     async fn get(&self) -> Result<Reply, ApiError> {
-        if self.query.flag("export") {
-            return Err(ApiError::bad_request(
-                "the export parameter is no longer supported",
-            ));
-        }
         let revision = self.query.get("resourceVersion").parse().ok();
         let entry = self.engine.get(self.target(), revision).await?;
         let object = entry.bytes().clone();
@@ -528,14 +544,7 @@ impl AuthorizedOperation<'_> {
 
     async fn list(&self) -> Result<Reply, ApiError> {
         let options = ListOptions::from_query(self.query, self.kind)?;
-        let include = self.query.get("includeObject");
-        if self.accepted_media_type.transform == Transform::Table
-            && !matches!(include, "" | "None" | "Metadata" | "Object")
-        {
-            return Err(ApiError::bad_request(format!(
-                "Unable to convert to Table as requested: includeObject: Invalid value: {include:?}: must be 'Metadata', 'Object', 'None', or empty"
-            )));
-        }
+
         let list = self
             .engine
             .list(self.kind, &self.path.namespace, &options)

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use kontiki_api::conditions;
 use kontiki_api::{ObjectMeta, Resource, catalogue, interned, versions};
-use kontiki_reconcile::{Informer, View};
+use kontiki_reconcile::Informer;
 use parking_lot::Mutex;
 use serde::Deserialize;
 
@@ -55,11 +55,7 @@ struct DefinitionStatus {
     conditions: Option<Vec<Condition>>,
 }
 
-impl View for CustomResourceDefinition {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(CustomResourceDefinition);
 
 impl CustomResourceDefinition {
     /// The API group.

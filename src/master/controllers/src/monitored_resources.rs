@@ -2,7 +2,7 @@
 //! metadata-only informers for them.
 
 use kontiki_api::{ObjectMeta, Resource, catalogue};
-use kontiki_reconcile::{Informer, Selection, View};
+use kontiki_reconcile::{Informer, Selection};
 use serde::Deserialize;
 
 use crate::context::ControllerContext;
@@ -38,11 +38,7 @@ impl From<RawOwnershipMetadata> for OwnershipMetadata {
     }
 }
 
-impl View for OwnershipMetadata {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(OwnershipMetadata);
 
 /// An informer for the metadata of a resource. It is empty if the server does not serve the
 /// resource.

@@ -31,14 +31,15 @@ pub use job::{
     SuccessPolicyRule, UncountedTerminatedPods,
 };
 pub use kontiki_api::conditions::Condition;
-pub use node::{AttachedVolume, Lease, NodeAddress, NodeView};
+pub use kontiki_reconcile::views::{
+    AttachedVolume, EndpointConditions, EndpointHints, HintTarget, NodeAddress, NodeView,
+    ServicePort, ServiceView as Service,
+};
+pub use node::Lease;
 pub use pod::{Pod, PodPort};
 pub use policy::{PodDisruptionBudget, PodDisruptionBudgetSpec, ResourceQuota};
 pub use revision::ControllerRevision;
-pub use service::{
-    Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, Endpoints,
-    HintTarget, Service, ServicePort, TargetRef,
-};
+pub use service::{Endpoint, EndpointPort, EndpointSlice, Endpoints, TargetRef};
 pub use statefulset::{
     ClaimRetentionPolicy, StatefulSet, StatefulSetOrdinals, StatefulSetRollingUpdate,
     StatefulSetSpec, StatefulSetStatus, StatefulSetUpdateStrategy,
@@ -59,7 +60,6 @@ pub use workload::{
 };
 
 use kontiki_api::ObjectMeta;
-use kontiki_reconcile::View;
 pub use kontiki_reconcile::volumes::{PersistentVolume, PersistentVolumeClaim, StorageClass};
 use serde::Deserialize;
 
@@ -134,23 +134,12 @@ pub struct ConfigMap {
     pub data: std::collections::BTreeMap<String, String>,
 }
 
-macro_rules! views {
-    ($($name:ty),*) => {
-        $(impl View for $name {
-            fn metadata(&self) -> &ObjectMeta {
-                &self.metadata
-            }
-        })*
-    };
-}
-
-views!(VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent);
-views!(
+kontiki_reconcile::impl_view!(VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent);
+kontiki_reconcile::impl_view!(
     PartialObjectMetadata,
     Namespace,
     ConfigMap,
     Pod,
-    NodeView,
     Lease,
     CertificateSigningRequest,
     ControllerRevision,
@@ -161,7 +150,6 @@ views!(
     Job,
     ReplicaSet,
     StatefulSet,
-    Service,
     EndpointSlice,
     Endpoints,
     BootstrapTokenSecret,

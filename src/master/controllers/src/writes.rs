@@ -4,6 +4,7 @@
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::{ObjectMeta, Resource, object};
+use kontiki_model::metadata_mut;
 use kontiki_reconcile::{CallError, Client, DeleteOptions, Informer, PatchKind, View};
 use serde_json::{Value, json};
 
@@ -27,9 +28,10 @@ pub(crate) async fn patch_if_unchanged<V: View>(
     mut patch: Value,
 ) -> Result<Option<Value>, CallError> {
     let m = observed.metadata();
-    let metadata = object::map_mut(&mut patch, &["metadata"]);
-    metadata.insert("uid".into(), m.uid.as_str().into());
-    metadata.insert("resourceVersion".into(), m.resource_version.as_str().into());
+    metadata_mut(&mut patch).uid().set(&m.uid);
+    metadata_mut(&mut patch)
+        .resource_version()
+        .set(&m.resource_version);
     let object_key = (m.namespace.as_str(), m.name.as_str());
     match client
         .patch(resource, object_key, subresource, PatchKind::Merge, &patch)

@@ -5,7 +5,9 @@
 //! reset to the server's default; with `false` the operator's changes are kept. The specs of the
 //! mandatory objects are always reset.
 
-use kontiki_api::object::{get, int, list, name, text};
+use kontiki_api::object::name;
+use kontiki_model::flowcontrol_v1::{FlowSchema, PriorityLevelConfiguration};
+use kontiki_model::{metadata, metadata_mut};
 use serde_json::{Value, json};
 
 use crate::defaults::{
@@ -66,7 +68,11 @@ pub fn plan(schemas: &[&Value], levels: &[&Value], now: &str) -> Vec<FlowControl
 
 /// The value of the annotation `autoupdate-spec`, if it is a boolean.
 fn autoupdate_annotation(object: &Value) -> Option<bool> {
-    match text(object, &["metadata", "annotations", AUTOUPDATE_ANNOTATION]) {
+    match metadata(object)
+        .annotations()
+        .entry(AUTOUPDATE_ANNOTATION)
+        .get()
+    {
         "1" | "t" | "T" | "TRUE" | "true" | "True" => Some(true),
         "0" | "f" | "F" | "FALSE" | "false" | "False" => Some(false),
         _ => None,
@@ -77,7 +83,7 @@ fn autoupdate_annotation(object: &Value) -> Option<bool> {
 fn desired_update(plural: &str, current: &Value, default: &Value) -> Option<Value> {
     let is_mandatory = defaults::is_mandatory(name(default));
     // Without a valid annotation, an object that was never changed is updated automatically.
-    let is_unchanged = || int(current, &["metadata", "generation"]) == Some(1);
+    let is_unchanged = || metadata(current).generation().opt() == Some(1);
     let is_auto_updated =
         is_mandatory || autoupdate_annotation(current).unwrap_or_else(is_unchanged);
     let mut revised = current.clone();
@@ -85,14 +91,22 @@ fn desired_update(plural: &str, current: &Value, default: &Value) -> Option<Valu
         revised["spec"] = default["spec"].clone();
         if plural == PRIORITY_LEVELS && name(default) == EXEMPT {
             // The operator may configure the seats of the exempt level.
-            if let Some(exempt) = get(current, &["spec", "exempt"]) {
-                revised["spec"]["exempt"] = exempt.clone();
+            if let Some(exempt) = PriorityLevelConfiguration::of(current)
+                .spec()
+                .exempt()
+                .present()
+            {
+                PriorityLevelConfiguration::of_mut(&mut revised)
+                    .spec()
+                    .exempt()
+                    .copy_from(exempt);
             }
         }
     }
     if autoupdate_annotation(current) != Some(is_auto_updated) {
-        revised["metadata"]["annotations"][AUTOUPDATE_ANNOTATION] =
-            is_auto_updated.to_string().into();
+        metadata_mut(&mut revised)
+            .annotations()
+            .insert(AUTOUPDATE_ANNOTATION, is_auto_updated.to_string());
     }
     (revised != *current).then_some(revised)
 }
@@ -103,7 +117,11 @@ fn dangling_condition_change(
     levels: &[&Value],
     now: &str,
 ) -> Option<FlowControlWrite> {
-    let level = text(schema, &["spec", "priorityLevelConfiguration", "name"]);
+    let level = FlowSchema::of(schema)
+        .spec()
+        .priority_level_configuration()
+        .name()
+        .get();
     let prefix =
         format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?}");
     // A default level that is missing is created by the same plan.
@@ -117,16 +135,15 @@ fn dangling_condition_change(
             format!("{prefix} but there is no such object"),
         )
     };
-    let is_current = |c: &Value| {
-        text(c, &["type"]) == "Dangling"
-            && text(c, &["status"]) == status
-            && text(c, &["reason"]) == reason
-            && text(c, &["message"]) == message
-    };
-    if list(schema, &["status", "conditions"])
-        .iter()
-        .any(is_current)
-    {
+    let mut conditions = FlowSchema::of(schema).status().conditions().iter();
+    if conditions.any(|c| {
+        [
+            c.type_().get(),
+            c.status().get(),
+            c.reason().get(),
+            c.message().get(),
+        ] == ["Dangling", status, reason, &message]
+    }) {
         return None;
     }
     Some(FlowControlWrite::ApplyStatus(json!({
@@ -140,6 +157,7 @@ fn dangling_condition_change(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kontiki_api::object::text;
 
     const NOW: &str = "2026-01-01T00:00:00Z";
 

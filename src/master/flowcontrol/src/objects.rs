@@ -3,7 +3,12 @@
 
 use std::sync::Arc;
 
-use kontiki_api::object::{get, int, list, name, text, uid};
+use kontiki_api::object::{name, uid};
+use kontiki_model::Field;
+use kontiki_model::flowcontrol_v1::{
+    self, FlowDistinguisherMethodType, LimitedPriorityLevelConfiguration,
+    PriorityLevelConfiguration, PriorityLevelEnablement,
+};
 use serde_json::Value;
 
 use crate::rules::{FlowSchemaRule, RequestAttributes};
@@ -34,21 +39,18 @@ enum Distinguisher {
 impl FlowSchema {
     /// Reads a valid object.
     pub fn new(object: &Value) -> FlowSchema {
-        let level = text(object, &["spec", "priorityLevelConfiguration", "name"]);
+        let spec = flowcontrol_v1::FlowSchema::of(object).spec();
         FlowSchema {
             name: name(object).into(),
             uid: uid(object).to_owned(),
-            level_name: level.into(),
-            precedence: int(object, &["spec", "matchingPrecedence"]).unwrap_or(i64::MAX),
-            distinguisher: match text(object, &["spec", "distinguisherMethod", "type"]) {
-                "ByUser" => Distinguisher::User,
-                "ByNamespace" => Distinguisher::Namespace,
+            level_name: spec.priority_level_configuration().name().get().into(),
+            precedence: spec.matching_precedence().opt().unwrap_or(i64::MAX),
+            distinguisher: match spec.distinguisher_method().type_().variant() {
+                Some(FlowDistinguisherMethodType::ByUser) => Distinguisher::User,
+                Some(FlowDistinguisherMethodType::ByNamespace) => Distinguisher::Namespace,
                 _ => Distinguisher::None,
             },
-            rules: list(object, &["spec", "rules"])
-                .iter()
-                .map(FlowSchemaRule::new)
-                .collect(),
+            rules: spec.rules().iter().map(FlowSchemaRule::new).collect(),
         }
     }
 
@@ -105,39 +107,39 @@ pub enum LimitResponse {
 impl PriorityLevel {
     /// Reads a valid object.
     pub fn new(object: &Value) -> PriorityLevel {
-        let (settings, response) = match get(object, &["spec", "limited"]) {
-            Some(limited) if text(object, &["spec", "type"]) == "Limited" => {
+        let spec = PriorityLevelConfiguration::of(object).spec();
+        let (settings, response) = match spec.limited().present() {
+            Some(limited) if spec.type_().is(PriorityLevelEnablement::Limited) => {
                 (limited, limit_response(limited))
             }
-            _ => (
-                get(object, &["spec", "exempt"]).unwrap_or(&Value::Null),
-                LimitResponse::Exempt,
-            ),
+            _ => (spec.exempt().cast(), LimitResponse::Exempt),
         };
-        let number = |key: &str| int(settings, &[key]).and_then(|n| u32::try_from(n).ok());
         PriorityLevel {
             name: name(object).into(),
             uid: uid(object).to_owned(),
-            shares: number("nominalConcurrencyShares").unwrap_or(0),
-            lendable_percent: number("lendablePercent").unwrap_or(0).min(100),
-            borrowing_limit_percent: number("borrowingLimitPercent"),
+            shares: number(settings.nominal_concurrency_shares()).unwrap_or(0),
+            lendable_percent: number(settings.lendable_percent()).unwrap_or(0).min(100),
+            borrowing_limit_percent: number(settings.borrowing_limit_percent()),
             limit_response: response,
         }
     }
 }
 
-fn limit_response(limited: &Value) -> LimitResponse {
-    let Some(queuing) = get(limited, &["limitResponse", "queuing"]) else {
+fn limit_response(limited: Field<'_, LimitedPriorityLevelConfiguration>) -> LimitResponse {
+    let Some(queuing) = limited.limit_response().queuing().present() else {
         return LimitResponse::Reject;
     };
-    let at_least_one = |key: &str| {
-        let n = int(queuing, &[key]).and_then(|n| u32::try_from(n).ok());
-        n.unwrap_or(1).max(1)
-    };
-    let queues = at_least_one("queues");
+    let at_least_one = |field| number(field).unwrap_or(1).max(1);
+    let queues = at_least_one(queuing.queues());
     LimitResponse::Queue {
         queues,
-        hand_size: at_least_one("handSize").min(queues).min(HAND_SIZE_MAX),
-        queue_length_max: at_least_one("queueLengthLimit"),
+        hand_size: at_least_one(queuing.hand_size())
+            .min(queues)
+            .min(HAND_SIZE_MAX),
+        queue_length_max: at_least_one(queuing.queue_length_limit()),
     }
+}
+
+fn number(field: Field<'_, i64>) -> Option<u32> {
+    u32::try_from(field.opt()?).ok()
 }

@@ -2,8 +2,8 @@
 //! request. No I/O.
 
 use kontiki_api::UserInfo;
-use kontiki_api::object::{get, list, text};
-use serde_json::Value;
+use kontiki_model::flowcontrol_v1::{PolicyRulesWithSubjects, Subject, SubjectKind};
+use kontiki_model::{Field, List};
 
 /// The attributes of a request that FlowSchemas match on.
 #[derive(Clone, Copy, Debug)]
@@ -51,8 +51,8 @@ enum RuleNames {
 }
 
 impl RuleNames {
-    fn new(rule: &Value, key: &str) -> RuleNames {
-        let names = strings(rule, key);
+    fn new(names: Field<'_, List<str>>) -> RuleNames {
+        let names = names.to_strings();
         if names == ["*"] {
             RuleNames::All
         } else {
@@ -68,11 +68,6 @@ impl RuleNames {
     }
 }
 
-fn strings(value: &Value, key: &str) -> Vec<String> {
-    let items = list(value, &[key]).iter().filter_map(Value::as_str);
-    items.map(str::to_owned).collect()
-}
-
 #[derive(Clone, Debug)]
 enum FlowSubject {
     Any,
@@ -84,25 +79,24 @@ enum FlowSubject {
 
 impl FlowSubject {
     /// Parses a subject; `None` if it is incomplete and so matches no user.
-    fn new(value: &Value) -> Option<FlowSubject> {
-        Some(match text(value, &["kind"]) {
-            "User" => match text(get(value, &["user"])?, &["name"]) {
+    fn new(value: Field<'_, Subject>) -> Option<FlowSubject> {
+        Some(match value.kind().variant()? {
+            SubjectKind::User => match value.user().name().opt()? {
                 "*" => FlowSubject::Any,
                 name => FlowSubject::User(name.to_owned()),
             },
-            "Group" => match text(get(value, &["group"])?, &["name"]) {
+            SubjectKind::Group => match value.group().name().opt()? {
                 "*" => FlowSubject::Any,
                 name => FlowSubject::Group(name.to_owned()),
             },
-            "ServiceAccount" => {
-                let account = get(value, &["serviceAccount"])?;
-                let prefix = format!("system:serviceaccount:{}:", text(account, &["namespace"]));
-                match text(account, &["name"]) {
+            SubjectKind::ServiceAccount => {
+                let account = value.service_account().present()?;
+                let prefix = format!("system:serviceaccount:{}:", account.namespace().get());
+                match account.name().get() {
                     "*" => FlowSubject::UserPrefix(prefix),
                     name => FlowSubject::User(prefix + name),
                 }
             }
-            _ => return None,
         })
     }
 
@@ -142,27 +136,28 @@ pub(crate) struct FlowSchemaRule {
 }
 
 impl FlowSchemaRule {
-    pub(crate) fn new(rule: &Value) -> FlowSchemaRule {
-        let subjects = list(rule, &["subjects"]).iter();
-        let resources = list(rule, &["resourceRules"]).iter();
-        let paths = list(rule, &["nonResourceRules"]).iter();
+    pub(crate) fn new(rule: Field<'_, PolicyRulesWithSubjects>) -> FlowSchemaRule {
+        let subjects = rule.subjects().iter();
+        let resources = rule.resource_rules().iter();
+        let paths = rule.non_resource_rules().iter();
         FlowSchemaRule {
             subjects: subjects.filter_map(FlowSubject::new).collect(),
             resources: resources
                 .map(|r| ResourceRule {
-                    verbs: RuleNames::new(r, "verbs"),
-                    groups: RuleNames::new(r, "apiGroups"),
-                    resources: RuleNames::new(r, "resources"),
-                    namespaces: RuleNames::new(r, "namespaces"),
-                    cluster_scope: r["clusterScope"] == true,
+                    verbs: RuleNames::new(r.verbs()),
+                    groups: RuleNames::new(r.api_groups()),
+                    resources: RuleNames::new(r.resources()),
+                    namespaces: RuleNames::new(r.namespaces()),
+                    cluster_scope: r.cluster_scope().get(),
                 })
                 .collect(),
             paths: paths
                 .map(|r| PathRule {
-                    verbs: RuleNames::new(r, "verbs"),
-                    paths: RuleNames::new(r, "nonResourceURLs"),
-                    prefixes: strings(r, "nonResourceURLs")
-                        .iter()
+                    verbs: RuleNames::new(r.verbs()),
+                    paths: RuleNames::new(r.non_resource_urls()),
+                    prefixes: r
+                        .non_resource_urls()
+                        .texts()
                         .map(|p| format!("{}/", p.trim_end_matches('*').trim_end_matches('/')))
                         .collect(),
                 })

@@ -9,6 +9,8 @@ use std::time::Duration;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
 use kontiki_base::{Clock, Metrics, Tasks, error_chain};
+use kontiki_model::coordination_v1::Lease;
+use kontiki_model::metadata;
 use kontiki_reconcile::{Api, CallError, Client, PatchKind};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -96,7 +98,7 @@ async fn renew(client: &Client, name: &str, holder: &str, now: &str) -> Result<(
             client.create(resource, NAMESPACE, &body).await.map(drop)
         }
         Some(old) => {
-            let revision = object::text(&old, &["metadata", "resourceVersion"]);
+            let revision = metadata(&old).resource_version().get();
             let patch = json!({"metadata": {"resourceVersion": revision}, "spec": spec});
             let key = (NAMESPACE, name);
             let patched = client
@@ -112,9 +114,9 @@ fn spec(old: Option<&Value>, holder: &str, now: &str) -> Value {
     let mut spec = json!({
         "holderIdentity": holder, "leaseDurationSeconds": LEASE_DURATION_SECONDS, "renewTime": now,
     });
-    let previous_holder = old.map(|o| object::text(o, &["spec", "holderIdentity"]));
+    let previous_holder = old.map(|o| Lease::of(o).spec().holder_identity().get());
     if previous_holder != Some(holder) {
-        let transitions = old.and_then(|o| object::int(o, &["spec", "leaseTransitions"]));
+        let transitions = old.and_then(|o| Lease::of(o).spec().lease_transitions().opt());
         spec["acquireTime"] = now.into();
         spec["leaseTransitions"] = transitions.map_or(0, |n| n + 1).into();
     }

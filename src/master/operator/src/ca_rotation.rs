@@ -2,8 +2,9 @@
 
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
-use kontiki_api::object::text;
 use kontiki_client::Kubeconfig;
+use kontiki_model::core_v1::ConfigMap;
+use kontiki_model::metadata;
 use kontiki_pki::bootstrap::SECRET_TYPE;
 use kontiki_pki::bootstrap::{
     CLUSTER_INFO_FORMER_CAS, CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE,
@@ -92,14 +93,26 @@ pub(crate) async fn publish(client: &Client, keys: &ClusterKeys) -> Result<(), C
         Err(e) if e.is_not_found() => return Ok(()),
         found => found?,
     };
-    let published = Kubeconfig::parse(text(&info, &["data", CLUSTER_INFO_KUBECONFIG]), "".as_ref())
-        .map_err(internal)?;
+    let published = Kubeconfig::parse(
+        ConfigMap::of(&info)
+            .data()
+            .entry(CLUSTER_INFO_KUBECONFIG)
+            .get(),
+        "".as_ref(),
+    )
+    .map_err(internal)?;
     let (trusted, former) = (keys.trust().ca_pem, keys.cross_signing_cas_pem());
-    if published.ca_pem == trusted && text(&info, &["data", CLUSTER_INFO_FORMER_CAS]) == former {
+    if published.ca_pem == trusted
+        && ConfigMap::of(&info)
+            .data()
+            .entry(CLUSTER_INFO_FORMER_CAS)
+            .get()
+            == former
+    {
         return Ok(());
     }
     let patch = json!({
-        "metadata": {"resourceVersion": info["metadata"]["resourceVersion"]},
+        "metadata": {"resourceVersion": metadata(&info).resource_version().get()},
         "data": {
             CLUSTER_INFO_KUBECONFIG: kubeconfig::without_user(&published.server, &trusted),
             CLUSTER_INFO_FORMER_CAS: (!former.is_empty()).then_some(former),

@@ -13,7 +13,7 @@ use kontiki_join::drain;
 use kontiki_membership::join_request::format_member_id;
 use kontiki_monitoring::member_problem;
 use kontiki_raft::{MemberRole, MemberStatus};
-use kontiki_reconcile::{CallError, Client, DeleteOptions, ListParams, PatchKind, View};
+use kontiki_reconcile::{CallError, Client, DeleteOptions, ListParams, PatchKind};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -55,11 +55,7 @@ struct NodeCondition {
     message: String,
 }
 
-impl View for Node {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(Node);
 
 impl Node {
     /// The status and the message of the condition `Ready`.

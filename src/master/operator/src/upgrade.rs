@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 
 use kontiki_api::catalogue;
-use kontiki_api::object::{int, list, name, namespace, text};
+use kontiki_api::object::{name, namespace};
 use kontiki_base::{error_chain, files};
 use kontiki_cluster::{UpgradeCheck, UpgradePlan, is_older, some_of};
 use kontiki_machine::boot_entry::{KERNEL_FILE, ROOT_FILE};
 use kontiki_machine::release::{MANIFEST_FILE, PROGRAM_FILE, ReleaseManifest, SIGNATURE_FILE};
+use kontiki_model::metadata;
+use kontiki_model::policy_v1::PodDisruptionBudget;
 use kontiki_monitoring::member_problem;
 use kontiki_pushedimages::release::{
     DOCUMENT_BYTES_MAX, ReleaseFiles, SignedManifest, UPGRADE_FILES,
@@ -292,11 +294,11 @@ impl Upgrade<'_> {
                 .list::<Value>(resource, ListParams::default())
                 .await?
             {
-                let mut managers = list(&object, &["metadata", "managedFields"]).iter();
-                if let Some(entry) =
-                    managers.find(|m| m["apiVersion"] == api_version && m["subresource"].is_null())
+                let mut managers = metadata(&object).managed_fields().iter();
+                if let Some(entry) = managers
+                    .find(|m| m.api_version().get() == api_version && m.subresource().is_empty())
                 {
-                    let manager = text(entry, &["manager"]);
+                    let manager = entry.manager().get();
                     obstacles.push(format!(
                         "{manager} writes {} as {api}, which the release removes",
                         qualified_name(&object)
@@ -323,10 +325,11 @@ impl Upgrade<'_> {
             .client
             .list::<Value>(resource, ListParams::default())
             .await?;
-        let number = |budget: &Value, field| int(budget, &["status", field]).unwrap_or_default();
-        let blocking = budgets
-            .iter()
-            .filter(|b| number(b, "disruptionsAllowed") == 0 && number(b, "currentHealthy") > 0);
+
+        let blocking = budgets.iter().filter(|b| {
+            let status = PodDisruptionBudget::of(b).status();
+            status.disruptions_allowed().get() == 0 && status.current_healthy().get() > 0
+        });
         let obstacles = blocking.map(|b| {
             format!(
                 "the PodDisruptionBudget {} allows no eviction, and would block a drain",

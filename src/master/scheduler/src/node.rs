@@ -3,7 +3,6 @@
 use kontiki_api::ObjectMeta;
 use kontiki_api::meta::null_is_default;
 use kontiki_api::taints::Taint;
-use kontiki_reconcile::View;
 use serde::Deserialize;
 
 use crate::resources::{ResourceList, Resources};
@@ -119,8 +118,4 @@ impl From<RawNode> for SchedulerNode {
     }
 }
 
-impl View for SchedulerNode {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(SchedulerNode);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use kontiki_api::meta::null_is_default;
 use kontiki_api::taints::Toleration;
 use kontiki_api::{ObjectMeta, Quantity};
-use kontiki_reconcile::View;
+use kontiki_model::core_v1::{ConditionStatus, PodCondition, PodConditionType};
 use kontiki_reconcile::devices::PodResourceClaim;
 use serde::Deserialize;
 use serde_json::Value;
@@ -242,8 +242,10 @@ struct RawContainerStatus {
 impl RawSchedulingStatus {
     /// Whether the node can never satisfy the requested resize.
     fn is_resize_infeasible(&self) -> bool {
-        let marks_infeasible =
-            |c: &Value| c["type"] == "PodResizePending" && c["reason"] == "Infeasible";
+        let marks_infeasible = |c: &Value| {
+            let c = PodCondition::of(c);
+            c.type_().is(PodConditionType::PodResizePending) && c.reason().get() == "Infeasible"
+        };
         self.conditions.iter().any(marks_infeasible)
     }
 
@@ -429,9 +431,10 @@ impl From<RawPod> for Pod {
             extended_requests(&s.init_containers, &s.containers)
         };
         let is_preemption = |c: &Value| {
-            c["type"] == "DisruptionTarget"
-                && c["status"] == "True"
-                && c["reason"] == PREEMPTION_REASON
+            let c = PodCondition::of(c);
+            c.type_().is(PodConditionType::DisruptionTarget)
+                && c.status().is(ConditionStatus::True)
+                && c.reason().get() == PREEMPTION_REASON
         };
         let is_preempted =
             metadata.is_deleting() && raw.status.conditions.iter().any(is_preemption);
@@ -465,11 +468,7 @@ fn extended_requests(init: &[RawContainer], main: &[RawContainer]) -> Vec<Extend
     )
 }
 
-impl View for Pod {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(Pod);
 
 #[cfg(test)]
 mod tests {

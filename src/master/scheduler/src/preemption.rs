@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use kontiki_api::ObjectMeta;
 use kontiki_api::labels::{LabelSelector, Selector};
-use kontiki_reconcile::View;
 use serde::Deserialize;
 
 use crate::cache::{NodeInfo, SchedulerCache};
@@ -71,11 +70,7 @@ impl From<RawBudget> for PodDisruptionBudget {
     }
 }
 
-impl View for PodDisruptionBudget {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(PodDisruptionBudget);
 
 impl PodDisruptionBudget {
     fn protects(&self, pod: &Pod) -> bool {

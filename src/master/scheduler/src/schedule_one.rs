@@ -18,7 +18,7 @@ use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_base::{CancellationToken, Clock, Tasks, error_chain};
 use kontiki_reconcile::devices::ResourceClaim;
-use kontiki_reconcile::{Client, EventRecorder, EventType, Informer, ObjectRef, View};
+use kontiki_reconcile::{Client, EventRecorder, EventType, Informer, ObjectRef};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
@@ -52,11 +52,7 @@ pub(crate) struct Namespace {
     metadata: ObjectMeta,
 }
 
-impl View for Namespace {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(Namespace);
 
 /// Why a pod was not scheduled, and the result of the preemption.
 struct SchedulingFailure {

@@ -1,7 +1,7 @@
 //! The size of a pod for the scheduler, which matches its affinity terms against every other pod.
 
-use kontiki_api::object::list;
 use kontiki_base::budget::Budget;
+use kontiki_model::core_v1;
 use serde_json::Value;
 
 /// Quotas limit the pods of a namespace.
@@ -13,15 +13,18 @@ pub const BUDGET: Budget = Budget {
 
 /// The size of a pod in the unit of [`BUDGET`].
 pub fn size_of_object(pod: &Value) -> u64 {
-    let mut terms = list(pod, &["spec", "topologySpreadConstraints"]).len();
-    for kind in ["podAffinity", "podAntiAffinity"] {
-        let lists = pod["spec"]["affinity"][kind]
-            .as_object()
-            .into_iter()
-            .flatten();
-        terms += lists
-            .map(|(_, terms)| list(terms, &[]).len())
-            .sum::<usize>();
+    let spec = core_v1::Pod::of(pod).spec();
+    let mut terms = spec.topology_spread_constraints().len();
+    for kind in [
+        spec.affinity().pod_affinity(),
+        spec.affinity().pod_anti_affinity().cast(),
+    ] {
+        terms += kind
+            .required_during_scheduling_ignored_during_execution()
+            .len();
+        terms += kind
+            .preferred_during_scheduling_ignored_during_execution()
+            .len();
     }
     terms as u64
 }

@@ -6,6 +6,9 @@ use std::io;
 use bytes::Bytes;
 use futures::Stream;
 use kontiki_apiserver::storage::encryption::{ObjectDecoder, StoredObjectName};
+use kontiki_model::batch_v1::Job;
+use kontiki_model::core_v1::{Secret, SecretType};
+use kontiki_model::{metadata, metadata_mut};
 use serde_json::Value;
 
 use crate::error::Result;
@@ -156,16 +159,17 @@ fn rank(object: &StoredObjectName<'_>) -> usize {
 /// Whether a controller creates the object again from others. What an operator owns, such as a
 /// generated password, may exist nowhere else.
 fn is_derived(name: &StoredObjectName<'_>, object: &Value) -> bool {
-    let owners = object["metadata"]["ownerReferences"].as_array();
-    let is_controlled = owners.is_some_and(|all| all.iter().any(|o| o["controller"] == true));
-    let labels = &object["metadata"]["labels"];
+    let (is_controlled, labels) = (
+        metadata(object).controller().is_set(),
+        metadata(object).labels(),
+    );
     match (name.group, name.resource) {
         ("core" | "events.k8s.io", "events") | ("coordination.k8s.io", "leases") => true,
         ("core", "pods")
         | ("apps", "replicasets" | "controllerrevisions")
         | ("batch", "jobs")
         | ("discovery.k8s.io", "endpointslices") => is_controlled,
-        ("core", "endpoints") => labels["endpoints.kubernetes.io/managed-by"].is_string(),
+        ("core", "endpoints") => labels.entry("endpoints.kubernetes.io/managed-by").is_set(),
         ("core", "configmaps") => name.name == "kube-root-ca.crt",
         _ => false,
     }
@@ -175,7 +179,7 @@ fn is_derived(name: &StoredObjectName<'_>, object: &Value) -> bool {
 fn manifest(mut object: Value) -> Value {
     let kind = object["kind"].as_str().unwrap_or_default().to_owned();
     // The selector of such a Job is not generated again.
-    let has_own_selector = kind == "Job" && object["spec"]["manualSelector"] == true;
+    let has_own_selector = kind == "Job" && Job::of(&object).spec().manual_selector().get();
     let mut remove = |pointer: &str, names: &[&str]| {
         if let Some(Value::Object(fields)) = object.pointer_mut(pointer) {
             fields.retain(|name, value| {
@@ -193,11 +197,15 @@ fn manifest(mut object: Value) -> Value {
     match kind.as_str() {
         "Service" => remove("/spec", &["clusterIP", "clusterIPs"]),
         // The token names the UID of the former ServiceAccount.
-        "Secret" if object["type"] == "kubernetes.io/service-account-token" => {
+        "Secret"
+            if Secret::of(&object)
+                .type_()
+                .is(SecretType::KubernetesIoServiceAccountToken) =>
+        {
             object["data"].take();
-            if let Some(Value::Object(annotations)) = object.pointer_mut("/metadata/annotations") {
-                annotations.remove("kubernetes.io/service-account.uid");
-            }
+            metadata_mut(&mut object)
+                .annotations()
+                .remove_key("kubernetes.io/service-account.uid");
         }
         _ => {}
     }

@@ -7,15 +7,15 @@ use std::sync::Arc;
 
 use kontiki_api::catalogue::known;
 use kontiki_base::Tasks;
-use kontiki_reconcile::{Api, Informer, Selection};
+use kontiki_reconcile::views::{
+    EndpointSliceView, EndpointView, NamespaceView, ServicePort, ServiceView,
+};
+use kontiki_reconcile::{Informer, Selection, SharedInformerFactory};
 use parking_lot::Mutex;
 
-use crate::views::{
-    ConfigMapView, EndpointSliceView, EndpointView, NamespaceView, PortView, ServiceView,
-};
+use crate::views::ConfigMapView;
 
 const SERVICE_BY_IP: &str = "ip";
-const SLICE_BY_SERVICE: &str = "service";
 const SLICE_BY_ADDRESS: &str = "address";
 /// The namespace of the ConfigMap with the settings.
 pub(crate) const CONFIG_NAMESPACE: &str = "kube-system";
@@ -40,25 +40,37 @@ pub(crate) struct EndpointHost {
     pub(crate) ip: IpAddr,
     /// The endpoint's DNS label below the service's name.
     pub(crate) dns_label: String,
-    pub(crate) ports: Vec<PortView>,
+    pub(crate) ports: Vec<ServicePort>,
 }
 
 impl Default for ClusterCache {
     /// Empty caches without a watch.
     fn default() -> Self {
+        ClusterCache::new(
+            Informer::default(),
+            Informer::default(),
+            Informer::default(),
+        )
+    }
+}
+
+impl ClusterCache {
+    fn new(
+        services: Informer<ServiceView>,
+        slices: Informer<EndpointSliceView>,
+        namespaces: Informer<NamespaceView>,
+    ) -> ClusterCache {
         let cluster = ClusterCache {
-            services: Informer::default(),
-            slices: Informer::default(),
-            namespaces: Informer::default(),
+            services,
+            slices: slices.indexed_by_service(),
+            namespaces,
             settings_config_map: Informer::default(),
             hosts: Arc::default(),
         };
         cluster.services.add_indexer(SERVICE_BY_IP, |s| {
             s.cluster_ips().map(|ip| ip.to_string()).collect()
         });
-        cluster
-            .slices
-            .add_indexer(SLICE_BY_SERVICE, |s| s.service_key().into_iter().collect());
+
         cluster.slices.add_indexer(SLICE_BY_ADDRESS, |s| {
             let all = s.endpoints.iter().flat_map(|e| e.addresses.clone());
             all.collect()
@@ -78,25 +90,31 @@ impl Default for ClusterCache {
         });
         cluster
     }
-}
 
-impl ClusterCache {
-    /// Keeps the caches current until the task group stops.
-    pub(crate) fn start_watches(&self, tasks: &Tasks, api: &Arc<dyn Api>) {
-        let everything = Selection::default();
-        self.services
-            .run(tasks, api, known::services(), everything.clone());
-        self.slices
-            .run(tasks, api, known::endpointslices(), everything.clone());
-        self.namespaces
-            .run(tasks, api, known::namespaces(), everything);
+    /// Caches that are current until the task group stops. They begin with the settings of `saved`.
+    pub(crate) fn watch(
+        saved: &ClusterCache,
+        informers: &SharedInformerFactory,
+        tasks: &Tasks,
+    ) -> ClusterCache {
+        let slices = informers.endpoint_slices(Selection::default(), tasks);
+        let cluster = ClusterCache {
+            settings_config_map: saved.settings_config_map.clone(),
+            ..ClusterCache::new(
+                informers.services(tasks),
+                slices,
+                informers.namespaces(tasks),
+            )
+        };
         let settings_only = Selection {
             namespace: CONFIG_NAMESPACE.into(),
             field_selector: format!("metadata.name={CONFIG_NAME}"),
             ..Selection::default()
         };
-        self.settings_config_map
-            .run(tasks, api, known::configmaps(), settings_only);
+        cluster
+            .settings_config_map
+            .run(tasks, informers.api(), known::configmaps(), settings_only);
+        cluster
     }
 
     /// Waits until Services, EndpointSlices and Namespaces are synced.
@@ -119,7 +137,7 @@ impl ClusterCache {
         if let Some(hosts) = cached_hosts.get(&key) {
             return hosts.clone();
         }
-        let slices = self.slices.by_index(SLICE_BY_SERVICE, &key);
+        let slices = self.slices.of_service(&key);
         let hosts: Arc<[EndpointHost]> = endpoint_hosts(service, &slices).into();
         cached_hosts.insert(key, hosts.clone());
         hosts
@@ -139,7 +157,7 @@ impl ClusterCache {
         let mut found = Vec::new();
         for slice in self.slices.by_index(SLICE_BY_ADDRESS, &ip.to_string()) {
             let service = slice
-                .service_name()
+                .service()
                 .and_then(|s| self.services.get(&slice.metadata.namespace, s));
             let Some(service) = service.filter(|s| s.is_headless()) else {
                 continue;
@@ -153,19 +171,18 @@ impl ClusterCache {
     }
 }
 
-impl EndpointSliceView {
-    fn service_key(&self) -> Option<String> {
-        let name = self.service_name()?;
-        Some(format!("{}/{name}", self.metadata.namespace))
-    }
-}
-
 fn endpoint_hosts(service: &ServiceView, slices: &[Arc<EndpointSliceView>]) -> Vec<EndpointHost> {
     let mut hosts = Vec::new();
     for slice in slices {
+        let ports = Vec::from_iter(slice.ports.iter().map(|p| ServicePort {
+            name: p.name.clone().unwrap_or_default(),
+            protocol: p.protocol.clone().unwrap_or_default(),
+            port: p.port.unwrap_or_default(),
+            ..ServicePort::default()
+        }));
         for e in slice.endpoints.iter().filter(|e| is_published(service, e)) {
             if let Some(ip) = first_address(e) {
-                let (label, ports) = (endpoint_label(e, ip), slice.ports.clone());
+                let (label, ports) = (endpoint_label(e, ip), ports.clone());
                 hosts.push(EndpointHost {
                     ip,
                     dns_label: label,

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use hickory_proto::rr::Name;
 use kontiki_base::{Metrics, Tasks, error_chain};
-use kontiki_reconcile::{Api, Client};
+use kontiki_reconcile::Client;
+use kontiki_reconcile::SharedInformerFactory;
 use tokio::sync::watch;
 
 use crate::cluster_cache::ClusterCache;
@@ -52,7 +53,7 @@ impl Dns {
     /// The domain is not valid, or the server cannot listen on an address.
     pub async fn start(
         config: DnsConfig,
-        api: &Arc<dyn Api>,
+        informers: &SharedInformerFactory,
         tasks: &Tasks,
         metrics: &Metrics,
     ) -> Result<Dns, DnsError> {
@@ -60,7 +61,7 @@ impl Dns {
         for address in &config.listen {
             sockets.push(ListenSockets::bind(*address).await?);
         }
-        Dns::start_on(sockets, config, api, tasks, metrics)
+        Dns::start_on(sockets, config, informers, tasks, metrics)
     }
 
     /// As [`Dns::start`], on sockets to which the addresses of the configuration lead.
@@ -70,15 +71,14 @@ impl Dns {
     pub fn start_on(
         sockets: Vec<ListenSockets>,
         config: DnsConfig,
-        api: &Arc<dyn Api>,
+        informers: &SharedInformerFactory,
         tasks: &Tasks,
         metrics: &Metrics,
     ) -> Result<Dns, DnsError> {
         let domain = parse_domain(&config.domain)?;
         let addresses: Vec<SocketAddr> = sockets.iter().map(|s| s.address).collect();
 
-        let cluster = ClusterCache::default();
-        let is_synced = start_caches(&cluster, config.state_file, api, tasks);
+        let (cluster, usable) = start_caches(config.state_file, informers, tasks);
         let metrics = DnsMetrics::new(metrics);
         let forwarder = Forwarder::new(metrics.clone(), tasks.clone());
         let (configured, is_configured) = watch::channel(false);
@@ -94,7 +94,7 @@ impl Dns {
             },
             own_addresses: [addresses.clone(), config.listen].concat(),
             configured_sender: configured,
-            client: Client::new(api.clone(), "kontiki-dns"),
+            client: Client::new(informers.api().clone(), "kontiki-dns"),
         };
         tasks.spawn_until_cancelled("dns-settings", configurator.run());
 
@@ -105,10 +105,10 @@ impl Dns {
             cluster_cidrs: config.cluster_cidrs,
         };
         let readiness = ResolverReadiness {
-            is_synced,
+            cluster: usable,
             is_configured,
         };
-        let resolver = DnsResolver::new(zone, cluster.clone(), forwarder, readiness);
+        let resolver = DnsResolver::new(zone, forwarder, readiness);
         let server = DnsListener::new(resolver, metrics, tasks.clone());
         for s in sockets {
             let listen_address = s.address;
@@ -145,16 +145,15 @@ fn parse_domain(text: &str) -> Result<Name, DnsError> {
     }
 }
 
-/// Loads the saved state and starts the watches. The receiver becomes `true` when names of the
-/// cluster can be answered: the caches are synced, or the timeout has passed and there is a saved
-/// state.
+/// Loads the saved state and starts the watches. The receiver has the caches to answer from: the
+/// watched ones once they are synced, and the saved ones if that takes too long.
 fn start_caches(
-    cluster: &ClusterCache,
     state_file: Option<PathBuf>,
-    api: &Arc<dyn Api>,
+    informers: &SharedInformerFactory,
     tasks: &Tasks,
-) -> watch::Receiver<bool> {
-    let load = |path| saved_state::load(path, cluster);
+) -> (ClusterCache, watch::Receiver<Option<Arc<ClusterCache>>>) {
+    let saved = ClusterCache::default();
+    let load = |path| saved_state::load(path, &saved);
     let loaded = state_file.as_deref().map_or(Ok(false), load);
     let has_saved_state = loaded.unwrap_or_else(|e| {
         tracing::warn!(
@@ -163,24 +162,18 @@ fn start_caches(
         );
         false
     });
-    cluster.start_watches(tasks, api);
-    let (synced, is_synced) = watch::channel(false);
-    let (c, token) = (cluster.clone(), tasks.token().clone());
-    tasks.spawn_transient("dns-sync", async move {
-        let limit = if has_saved_state {
-            SYNC_TIMEOUT
-        } else {
-            Duration::MAX
-        };
-        let syncing = tokio::time::timeout(limit, c.wait_for_sync());
-        match token.run_until_cancelled(syncing).await {
-            None => return,
-            Some(Ok(())) => {}
-            Some(Err(_)) => tracing::warn!(
+    let cluster = ClusterCache::watch(&saved, informers, tasks);
+    let ((usable, receiver), watched) = (watch::channel(None), cluster.clone());
+    tasks.spawn_transient_until_cancelled("dns-sync", async move {
+        let synced = tokio::time::timeout(SYNC_TIMEOUT, watched.wait_for_sync()).await;
+        if synced.is_err() && has_saved_state {
+            tracing::warn!(
                 "no master can be reached; names of the cluster are answered from the saved state"
-            ),
+            );
+            usable.send_replace(Some(Arc::new(saved)));
         }
-        synced.send_replace(true);
+        watched.wait_for_sync().await;
+        usable.send_replace(Some(Arc::new(watched)));
     });
     if let Some(path) = state_file {
         let token = tasks.token().clone();
@@ -189,5 +182,5 @@ fn start_caches(
             saved_state::save_on_changes(path, cluster.clone(), token),
         );
     }
-    is_synced
+    (cluster, receiver)
 }

@@ -12,7 +12,7 @@ use hickory_proto::rr::{Name, RData, Record, RecordType};
 use ipnet::IpNet;
 
 use crate::cluster_cache::{ClusterCache, ip_from_dashed_label};
-use crate::views::ServiceView;
+use kontiki_reconcile::views::ServiceView;
 
 /// The version of the Kubernetes DNS specification.
 const SCHEMA_VERSION: &str = "1.1.0";

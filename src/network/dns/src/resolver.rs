@@ -19,10 +19,10 @@ use crate::upstream;
 const READY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The conditions that must hold before requests are answered.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct ResolverReadiness {
-    /// Whether the cluster's services, endpoints and namespaces are known.
-    pub(crate) is_synced: watch::Receiver<bool>,
+    /// The caches to answer names of the cluster from, once there are any.
+    pub(crate) cluster: watch::Receiver<Option<Arc<ClusterCache>>>,
     /// Whether the resolvers of other names are configured.
     pub(crate) is_configured: watch::Receiver<bool>,
 }
@@ -31,7 +31,6 @@ pub(crate) struct ResolverReadiness {
 pub(crate) struct DnsResolver {
     zone: DnsZone,
     zone_metric_label: Arc<str>,
-    cluster: ClusterCache,
     forwarder: Arc<Forwarder>,
     readiness: ResolverReadiness,
 }
@@ -39,14 +38,12 @@ pub(crate) struct DnsResolver {
 impl DnsResolver {
     pub(crate) fn new(
         zone: DnsZone,
-        cluster: ClusterCache,
         forwarder: Arc<Forwarder>,
         readiness: ResolverReadiness,
     ) -> DnsResolver {
         DnsResolver {
             zone_metric_label: zone.domain.to_ascii().into(),
             zone,
-            cluster,
             forwarder,
             readiness,
         }
@@ -65,11 +62,40 @@ impl DnsResolver {
         }
     }
 
-    fn readiness_for(&self, name: &Name) -> &watch::Receiver<bool> {
+    /// Looks a name up in the cluster's zone; `None` while the caches or the other resolvers that
+    /// it needs are not ready.
+    fn look_up(&self, request: &DnsRequest, limit_bytes: u16) -> Option<LookupResult> {
+        if !self.zone.is_authoritative_for(request.query().name())
+            && !*self.readiness.is_configured.borrow()
+        {
+            return None;
+        }
+        let cluster = self.readiness.cluster.borrow().clone();
+        match cluster {
+            Some(cluster) => Some(
+                self.zone
+                    .answer(&cluster, &record_query(request, limit_bytes)),
+            ),
+            None if self.zone.is_authoritative_for(request.query().name()) => None,
+            None => Some(LookupResult::NotInZone),
+        }
+    }
+
+    async fn wait_until_ready_for(&self, name: &Name) {
         if self.zone.is_authoritative_for(name) {
-            &self.readiness.is_synced
+            _ = self
+                .readiness
+                .cluster
+                .clone()
+                .wait_for(Option::is_some)
+                .await;
         } else {
-            &self.readiness.is_configured
+            _ = self
+                .readiness
+                .is_configured
+                .clone()
+                .wait_for(|is| *is)
+                .await;
         }
     }
 
@@ -88,13 +114,7 @@ impl DnsResolver {
                 ResponseCode::Refused,
             ));
         }
-        if !*self.readiness_for(name).borrow() {
-            return None;
-        }
-        match self
-            .zone
-            .answer(&self.cluster, &record_query(request, limit_bytes))
-        {
+        match self.look_up(request, limit_bytes)? {
             LookupResult::Authoritative(answer) if answer.unresolved_alias_target.is_none() => {
                 Some(message::authoritative_answer(request, answer))
             }
@@ -113,15 +133,11 @@ impl DnsResolver {
     /// The answer, waiting for the caches and other resolvers if necessary.
     pub(crate) async fn answer(&self, request: &DnsRequest, limit_bytes: u16) -> Message {
         let name = request.query().name();
-        let mut ready = self.readiness_for(name).clone();
-        let waiting = async { ready.wait_for(|r| *r).await.is_ok() };
-        if !matches!(tokio::time::timeout(READY_TIMEOUT, waiting).await, Ok(true)) {
+        _ = tokio::time::timeout(READY_TIMEOUT, self.wait_until_ready_for(name)).await;
+        let Some(found) = self.look_up(request, limit_bytes) else {
             return message::empty_response(&request.message, ResponseCode::ServFail);
-        }
-        match self
-            .zone
-            .answer(&self.cluster, &record_query(request, limit_bytes))
-        {
+        };
+        match found {
             LookupResult::Authoritative(mut answer) => {
                 match answer.unresolved_alias_target.take() {
                     Some(target) => self.follow_alias(request, answer, &target).await,

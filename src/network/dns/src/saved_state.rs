@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use kontiki_base::files;
 use kontiki_base::{CancellationToken, error_chain};
+use kontiki_reconcile::views::{EndpointSliceView, NamespaceView, ServiceView};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use crate::cluster_cache::ClusterCache;
-use crate::views::{ConfigMapView, EndpointSliceView, NamespaceView, ServiceView};
+use crate::views::ConfigMapView;
 
 /// The version of the file format. Files of other versions are ignored.
 const VERSION: u32 = 1;

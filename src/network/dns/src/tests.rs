@@ -172,7 +172,7 @@ impl TestServer {
 
     async fn start_with(config: DnsConfig, api: FakeApi) -> TestServer {
         let (tasks, metrics) = (Tasks::default(), Metrics::default());
-        let dns = Dns::start(config, &api.api(), &tasks, &metrics)
+        let dns = Dns::start(config, &api.informers(&tasks), &tasks, &metrics)
             .await
             .expect("it starts");
         TestServer {

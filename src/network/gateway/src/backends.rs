@@ -113,7 +113,7 @@ impl BackendRef {
         let name = &self.service;
         let missing = || Problem::new("ServiceNotFound", format!("Service {name} does not exist"));
         let service = service.ok_or_else(missing)?;
-        if service.spec.type_ == "ExternalName" {
+        if service.spec.kind == "ExternalName" {
             let message =
                 format!("Service {name} has the type ExternalName, which has no endpoints");
             return Err(Problem::new("UnsupportedBackend", message));

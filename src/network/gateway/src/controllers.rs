@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_base::{Clock, SystemClock, Tasks};
+use kontiki_reconcile::SharedInformerFactory;
 use kontiki_reconcile::{Api, ChangeTracker, Client, EventRecorder};
 
 use crate::certificates;
@@ -43,6 +44,7 @@ impl GatewayControllers {
     pub fn start(
         (http_port, https_port): (u16, u16),
         api: &Arc<dyn Api>,
+        informers: &SharedInformerFactory,
         clock: &Arc<dyn Clock>,
         tasks: &Tasks,
     ) -> Result<GatewayControllers, kontiki_pki::Error> {
@@ -50,7 +52,7 @@ impl GatewayControllers {
         let is_gateway_enabled = true;
         ingress_class::start(api, is_gateway_enabled, tasks);
         gateway_class::start(api, clock, tasks);
-        let addresses = GatewayAddresses::default();
+        let addresses = GatewayAddresses::watch(informers, tasks);
         let recorder = start_recorder(api, clock, tasks);
         let served_ingresses = ingress_status::start(
             api,
@@ -64,18 +66,18 @@ impl GatewayControllers {
         addresses.add_change_handler(move || {
             tracker.add(GatewayObjectChange::Nodes);
         });
-        addresses.run(api, tasks);
+
         let client = Client::new(api.clone(), COMPONENT);
         let options = PlanOptions {
             http_port,
             https_port,
             default_certificate: certificates::self_signed_default()?,
         };
-        let (api, group, clock) = (api.clone(), tasks.clone(), clock.clone());
+        let (informers, group, clock) = (informers.clone(), tasks.clone(), clock.clone());
         tasks.spawn_restarting("gateway-status", move || {
             let watches = group.child();
             let updater = PlanUpdater {
-                api: api.clone(),
+                informers: informers.clone(),
                 tasks: watches.clone(),
                 clock: clock.clone(),
                 options: options.clone(),
@@ -209,7 +211,14 @@ mod tests {
             json!({"metadata": {"name": "kontiki"}, "spec": {"controllerName": GATEWAY_CONTROLLER_NAME}}),
         );
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-        GatewayControllers::start((80, 443), &api.api(), &clock, &tasks).expect("they start");
+        GatewayControllers::start(
+            (80, 443),
+            &api.api(),
+            &api.informers(&tasks),
+            &clock,
+            &tasks,
+        )
+        .expect("they start");
         for kind in ["Ingress", "Gateway"] {
             for (name, text) in [
                 ("mismatched", "does not match"),
@@ -250,7 +259,14 @@ mod tests {
             }
         };
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-        GatewayControllers::start((80, 443), &api.api(), &clock, &tasks).expect("they start");
+        GatewayControllers::start(
+            (80, 443),
+            &api.api(),
+            &api.informers(&tasks),
+            &clock,
+            &tasks,
+        )
+        .expect("they start");
         put("evil", 2026);
         api.wait_for(ingresses(), "got an address", only_in("evil"))
             .await;
@@ -269,7 +285,14 @@ mod tests {
         api.put(known::nodes(), node("n1", "192.0.2.1", true));
         api.put(known::nodes(), node("n2", "192.0.2.2", false));
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-        GatewayControllers::start((80, 443), &api.api(), &clock, &tasks).expect("they start");
+        GatewayControllers::start(
+            (80, 443),
+            &api.api(),
+            &api.informers(&tasks),
+            &clock,
+            &tasks,
+        )
+        .expect("they start");
         let is_created = |classes: &[Value]| classes.len() == 1;
         api.wait_for(ingress_class_resource(), "created", is_created)
             .await;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_api::reserved_ports::{self, GATEWAY_PORTS_ANNOTATION};
 use kontiki_base::{Clock, SystemClock, Tasks};
+use kontiki_reconcile::SharedInformerFactory;
 use kontiki_reconcile::{Api, Client, EventRecorder, NodeField, NodePatcher, ObjectRef};
 
 use crate::certificates;
@@ -47,11 +48,11 @@ impl Gateway {
     /// The default certificate cannot be created.
     pub fn start(
         options: &GatewayOptions,
-        api: &Arc<dyn Api>,
+        informers: &SharedInformerFactory,
         proxy: Arc<dyn ConfigReceiver>,
         tasks: &Tasks,
     ) -> Result<Gateway, kontiki_pki::Error> {
-        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+        let (api, clock): (_, Arc<dyn Clock>) = (informers.api(), Arc::new(SystemClock));
         let client = Client::new(api.clone(), "kontiki-gateway");
         let node = options.node_name.clone();
         let events = EventRecorder::start(tasks, client, "kontiki-gateway", node, clock.clone());
@@ -67,13 +68,13 @@ impl Gateway {
             events,
             ports_annotator,
         });
-        let (api, group) = (api.clone(), tasks.clone());
+        let (informers, group) = (informers.clone(), tasks.clone());
         tasks.spawn_restarting("gateway", move || {
             // The informers stop with this task, so that they do not accumulate when it is
             // restarted.
             let watches = group.child();
             let updater = PlanUpdater {
-                api: api.clone(),
+                informers: informers.clone(),
                 tasks: watches.clone(),
                 clock: clock.clone(),
                 options: plan.clone(),
@@ -174,7 +175,7 @@ mod tests {
     use super::*;
     use crate::config::{HostKey, TlsMode};
     use crate::plan::fake::{service_with_slice, tls_secret};
-    use crate::plan_updater::{endpoint_slices, ingress_class_resource, ingresses};
+    use crate::plan_updater::{ingress_class_resource, ingresses};
     use kontiki_api::reserved_ports::GATEWAY_PORTS_ANNOTATION;
 
     /// A proxy that records the last configuration, and reports port 443 as in use.
@@ -206,7 +207,7 @@ mod tests {
         let metadata = json!({"name": "n1", "annotations": {GATEWAY_PORTS_ANNOTATION: "80,443"}});
         api.put(known::nodes(), json!({"metadata": metadata}));
         let proxy = Arc::new(FakeProxy(watch::Sender::new(None)));
-        Gateway::start(&options, &api.api(), proxy.clone(), &tasks).expect("it starts");
+        Gateway::start(&options, &api.informers(&tasks), proxy.clone(), &tasks).expect("it starts");
         let is_cleared = |nodes: &[Value]| {
             nodes[0]["metadata"]["annotations"][GATEWAY_PORTS_ANNOTATION].is_null()
         };
@@ -237,7 +238,7 @@ mod tests {
         );
         let proxy = Arc::new(FakeProxy(watch::Sender::new(None)));
         let mut applied = proxy.0.subscribe();
-        Gateway::start(&options, &api.api(), proxy, &tasks).expect("it starts");
+        Gateway::start(&options, &api.informers(&tasks), proxy, &tasks).expect("it starts");
         for (labels, ports) in [
             (json!({}), 0),
             (json!({"node-role.kubernetes.io/edge": ""}), 2),
@@ -269,11 +270,11 @@ mod tests {
         let class = json!({"metadata": {"name": "kontiki"}, "spec": {"controller": GATEWAY_CONTROLLER_NAME}});
         api.put(ingress_class_resource(), class);
         let proxy = Arc::new(FakeProxy(configs));
-        Gateway::start(&options, &api.api(), proxy, &tasks).expect("it starts");
+        Gateway::start(&options, &api.informers(&tasks), proxy, &tasks).expect("it starts");
 
         let [(_, web), (_, slice)] = service_with_slice("web", "10.244.0.5");
         api.put(known::services(), in_shop_namespace(web));
-        api.put(endpoint_slices(), in_shop_namespace(slice.clone()));
+        api.put(known::endpointslices(), in_shop_namespace(slice.clone()));
         let (_, secret) = tls_secret("tls", "a.example.com");
         api.put(known::secrets(), in_shop_namespace(secret));
         let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
@@ -310,7 +311,7 @@ mod tests {
 
         let mut relabelled = in_shop_namespace(slice);
         relabelled["metadata"]["labels"]["kubernetes.io/service-name"] = "other".into();
-        api.put(endpoint_slices(), relabelled);
+        api.put(known::endpointslices(), relabelled);
         let has_no_endpoints = |config: &Option<GatewayConfig>| {
             let config = config.as_ref();
             config.is_some_and(|c| c.backends["shop/web:80"].endpoints.is_empty())

@@ -13,11 +13,15 @@ use kontiki_api::Resource;
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use kontiki_base::{Clock, Tasks};
-use kontiki_reconcile::{Api, ChangeTracker, Informer, InformerEvent, Selection, View};
+use kontiki_reconcile::SharedInformerFactory;
+use kontiki_reconcile::views::NodeView;
+use kontiki_reconcile::{ChangeTracker, Informer, InformerEvent, Selection, View};
 
 use crate::gateway_api;
 use crate::ingress::class::ServedClasses;
-use crate::node::NodeView;
+use crate::node;
+use crate::views::service_of;
+
 use crate::objects::GatewayObjects;
 use crate::plan::{GatewayObjectChange, GatewayPlan, PlanOptions};
 use crate::referenced_objects::ReferencedObjects;
@@ -34,8 +38,6 @@ use crate::views::{
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How long startup waits for the Gateway API resources, whose CRDs may be missing.
 const CRD_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
-/// The index of EndpointSlices by their Service.
-const BY_SERVICE: &str = "service";
 
 /// The resource `ingresses`.
 pub(crate) fn ingresses() -> &'static Resource {
@@ -46,12 +48,6 @@ pub(crate) fn ingresses() -> &'static Resource {
 /// The resource `ingressclasses`.
 pub(crate) fn ingress_class_resource() -> &'static Resource {
     let resource = catalogue::by_name("networking.k8s.io", "v1", "ingressclasses");
-    resource.expect("the resource is in the catalogue")
-}
-
-/// The resource `endpointslices`.
-pub(crate) fn endpoint_slices() -> &'static Resource {
-    let resource = catalogue::by_name("discovery.k8s.io", "v1", "endpointslices");
     resource.expect("the resource is in the catalogue")
 }
 
@@ -90,7 +86,7 @@ impl RootInformers {
         let mut all = classes.list();
         if let Some(informer) = &self.node {
             let node = informer.list().pop().unwrap_or_default();
-            all.retain(|class| node.serves(class.metadata()));
+            all.retain(|class| node::serves(&node, class.metadata()));
         }
         all
     }
@@ -177,7 +173,7 @@ impl GatewayObjects for CachedObjects {
     }
 
     fn endpoint_slices(&self, service: &ObjectName) -> Vec<Arc<EndpointSliceView>> {
-        self.slices.by_index(BY_SERVICE, &service.to_string())
+        self.slices.of_service(&service.to_string())
     }
 
     fn secret(&self, name: &ObjectName) -> ReferencedObjectState {
@@ -187,7 +183,7 @@ impl GatewayObjects for CachedObjects {
 
 /// Watches the objects, and keeps the plan up to date.
 pub(crate) struct PlanUpdater {
-    pub(crate) api: Arc<dyn Api>,
+    pub(crate) informers: SharedInformerFactory,
     pub(crate) tasks: Tasks,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) options: PlanOptions,
@@ -247,7 +243,7 @@ impl PlanUpdater {
             Some(GatewayObjectChange::GatewaysOrGrants)
         });
         let select_all = Selection::default;
-        let (api, tasks) = (&self.api, &self.tasks);
+        let (api, tasks) = (self.informers.api(), &self.tasks);
         let classes = &roots.gateway_classes;
         classes.run(tasks, api, gateway_api::gateway_classes(), select_all());
         roots
@@ -293,20 +289,18 @@ impl PlanUpdater {
 
     /// Watches the roles of the local Node, which decide the classes that it serves.
     async fn watch_local_node(&self) -> Option<Informer<NodeView>> {
-        let selection = Selection {
-            field_selector: format!("metadata.name={}", self.node_name.as_ref()?),
-            ..Selection::default()
-        };
-        let node = Informer::<NodeView>::default();
+        let node = self
+            .informers
+            .own_node(self.node_name.as_ref()?, &self.tasks);
         for change in [
             GatewayObjectChange::IngressClasses,
             GatewayObjectChange::GatewaysOrGrants,
         ] {
             track_changes(&node, &self.changes, move |e| {
-                e.changes(NodeView::roles).then(|| change.clone())
+                e.changes(node::roles).then(|| change.clone())
             });
         }
-        node.run(&self.tasks, &self.api, known::nodes(), selection);
+
         node.wait_for_sync().await;
         Some(node)
     }
@@ -318,38 +312,33 @@ impl PlanUpdater {
         changes: &Arc<ChangeTracker<GatewayObjectChange>>,
         tasks: &Tasks,
     ) -> CachedObjects {
-        let services = Informer::<ServiceView>::default();
+        let services = self.informers.services(tasks);
         track_changes(&services, changes, |e| {
             let is_same = matches!(e, InformerEvent::Updated { old, new } if old.spec == new.spec);
             let name = ObjectName::of(&e.object().metadata);
             (!is_same).then_some(GatewayObjectChange::Service(name))
         });
-        let slices = Informer::<EndpointSliceView>::default();
-        slices.add_indexer(BY_SERVICE, |s| {
-            let service = s.service_name().map(|name| name.to_string());
-            service.into_iter().collect()
-        });
+        let slices = self.informers.endpoint_slices(Selection::default(), tasks);
         track_changes(&slices, changes, |e| {
             let is_same = |old: &EndpointSliceView, new: &EndpointSliceView| {
                 (&old.endpoints, &old.ports) == (&new.endpoints, &new.ports)
-                    && old.service_name() == new.service_name()
+                    && service_of(old) == service_of(new)
             };
             let is_unchanged =
                 matches!(e, InformerEvent::Updated { old, new } if is_same(old, new));
-            let service = e.object().service_name().filter(|_| !is_unchanged);
+            let service = service_of(e.object()).filter(|_| !is_unchanged);
             service.map(GatewayObjectChange::Endpoints)
         });
         // A slice whose label changes leaves its former Service.
         track_changes(&slices, changes, |e| match e {
-            InformerEvent::Updated { old, new } if old.service_name() != new.service_name() => {
-                old.service_name().map(GatewayObjectChange::Endpoints)
+            InformerEvent::Updated { old, new } if service_of(old) != service_of(new) => {
+                service_of(old).map(GatewayObjectChange::Endpoints)
             }
             _ => None,
         });
         let select_all = Selection::default;
-        services.run(tasks, &self.api, known::services(), select_all());
-        slices.run(tasks, &self.api, endpoint_slices(), select_all());
-        let namespaces = Informer::<NamespaceView>::default();
+
+        let namespaces = self.informers.namespaces(tasks);
         track_changes(&namespaces, changes, |e| {
             let is_same = |old: &NamespaceView, new: &NamespaceView| {
                 old.metadata.labels == new.metadata.labels
@@ -358,14 +347,14 @@ impl PlanUpdater {
                 matches!(e, InformerEvent::Updated { old, new } if is_same(old, new));
             (!is_unchanged).then_some(GatewayObjectChange::Namespaces)
         });
-        namespaces.run(tasks, &self.api, known::namespaces(), select_all());
+
         let grants = Informer::<ReferenceGrantView>::default();
         track_changes(&grants, changes, |_| {
             Some(GatewayObjectChange::GatewaysOrGrants)
         });
         grants.run(
             tasks,
-            &self.api,
+            self.informers.api(),
             gateway_api::reference_grants(),
             select_all(),
         );
@@ -374,7 +363,7 @@ impl PlanUpdater {
             Some(GatewayObjectChange::TlsPolicies)
         });
         let resource = gateway_api::backend_tls_policies();
-        tls_policies.run(tasks, &self.api, resource, select_all());
+        tls_policies.run(tasks, self.informers.api(), resource, select_all());
         let routes = RouteKind::ALL.map(|kind| {
             let informer = Informer::<RouteView>::default();
             track_changes(&informer, changes, move |e| {
@@ -383,7 +372,7 @@ impl PlanUpdater {
             });
             informer.run(
                 tasks,
-                &self.api,
+                self.informers.api(),
                 gateway_api::route_resource(kind),
                 select_all(),
             );
@@ -411,13 +400,13 @@ impl PlanUpdater {
             tls_policies,
             secrets: ReferencedObjects::new(
                 (known::secrets(), GatewayObjectChange::Secret),
-                &self.api,
+                self.informers.api(),
                 tasks,
                 changes,
             ),
             config_maps: ReferencedObjects::new(
                 (known::configmaps(), GatewayObjectChange::ConfigMap),
-                &self.api,
+                self.informers.api(),
                 tasks,
                 changes,
             ),

@@ -11,8 +11,10 @@ use std::sync::{Arc, OnceLock};
 use kontiki_api::ObjectMeta;
 use kontiki_api::host_claims::{HOSTS_ADDED_ANNOTATION, SHARE_HOSTS_ANNOTATION};
 use kontiki_api::meta::null_is_default;
-use kontiki_api::well_known::{INGRESS_CLASS_ANNOTATION, SERVICE_NAME_LABEL};
-use kontiki_reconcile::View;
+use kontiki_api::well_known::INGRESS_CLASS_ANNOTATION;
+pub use kontiki_reconcile::views::{
+    EndpointSliceView, EndpointView, NamespaceView, ServicePort, ServiceView,
+};
 use serde::{Deserialize, Deserializer};
 
 /// The prefix of the annotations of ingress-nginx.
@@ -169,88 +171,6 @@ pub struct IngressClassSpec {
     pub controller: String,
 }
 
-/// A Service.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
-pub struct ServiceView {
-    /// The object's metadata.
-    #[serde(deserialize_with = "metadata_without_annotations")]
-    pub metadata: ObjectMeta,
-    /// The object's spec.
-    #[serde(deserialize_with = "null_is_default")]
-    pub spec: ServiceSpec,
-}
-
-/// `ServiceSpec`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
-pub struct ServiceSpec {
-    #[serde(rename = "type")]
-    pub type_: String,
-    #[serde(deserialize_with = "null_is_default")]
-    pub ports: Vec<ServicePort>,
-    #[serde(rename = "ipFamilies", deserialize_with = "null_is_default")]
-    pub ip_families: Vec<String>,
-}
-
-/// `ServicePort`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct ServicePort {
-    pub name: String,
-    pub port: u16,
-    pub protocol: String,
-    pub app_protocol: Option<String>,
-}
-
-/// An EndpointSlice.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct EndpointSliceView {
-    #[serde(deserialize_with = "metadata_without_annotations")]
-    pub metadata: ObjectMeta,
-    pub address_type: String,
-    #[serde(deserialize_with = "null_is_default")]
-    pub endpoints: Vec<EndpointView>,
-    #[serde(deserialize_with = "null_is_default")]
-    pub ports: Vec<EndpointPort>,
-}
-
-/// `Endpoint`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
-pub struct EndpointView {
-    #[serde(deserialize_with = "null_is_default")]
-    pub addresses: Vec<String>,
-    #[serde(deserialize_with = "null_is_default")]
-    pub conditions: EndpointConditions,
-}
-
-/// `EndpointConditions`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
-pub struct EndpointConditions {
-    pub ready: Option<bool>,
-    pub serving: Option<bool>,
-}
-
-/// `EndpointPort`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
-pub struct EndpointPort {
-    pub name: Option<String>,
-    pub protocol: Option<String>,
-    pub port: Option<u16>,
-}
-
-impl EndpointSliceView {
-    /// The Service of the slice, if it has one.
-    pub fn service_name(&self) -> Option<ObjectName> {
-        let service = self.metadata.labels.get(SERVICE_NAME_LABEL)?;
-        Some(ObjectName::new(&self.metadata.namespace, service))
-    }
-}
-
 /// A Secret or a ConfigMap; the values of Secrets are in Base64.
 #[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
@@ -285,14 +205,6 @@ pub enum ReferencedObjectState {
     Found(Arc<SecretOrConfigMapView>),
 }
 
-/// A Namespace with its labels.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
-pub struct NamespaceView {
-    /// The object's metadata.
-    pub metadata: ObjectMeta,
-}
-
 fn ingress_metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ObjectMeta, D::Error> {
     let mut metadata = ObjectMeta::deserialize(deserializer)?;
     let kept = [
@@ -306,32 +218,19 @@ fn ingress_metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Object
     Ok(metadata)
 }
 
-/// The metadata without annotations, which can be as large as the object. The only label that is
-/// kept names a slice's Service.
+/// The metadata without labels and annotations, which can be as large as the object.
 fn metadata_without_annotations<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<ObjectMeta, D::Error> {
     let mut metadata = ObjectMeta::deserialize(deserializer)?;
     metadata.annotations.clear();
-    metadata.labels.retain(|key, _| key == SERVICE_NAME_LABEL);
+    metadata.labels.clear();
     Ok(metadata)
 }
 
-macro_rules! views {
-    ($($name:ty),*) => {
-        $(impl View for $name {
-            fn metadata(&self) -> &ObjectMeta {
-                &self.metadata
-            }
-        })*
-    };
-}
+kontiki_reconcile::impl_view!(IngressView, IngressClassView, SecretOrConfigMapView);
 
-views!(
-    IngressView,
-    IngressClassView,
-    ServiceView,
-    EndpointSliceView,
-    SecretOrConfigMapView,
-    NamespaceView
-);
+/// The Service of a slice, if it has one.
+pub(crate) fn service_of(slice: &EndpointSliceView) -> Option<ObjectName> {
+    Some(ObjectName::new(&slice.metadata.namespace, slice.service()?))
+}

@@ -10,7 +10,9 @@ use ipnet::IpNet;
 use kontiki_api::catalogue::known;
 use kontiki_base::{Backoff, DualStack, HasIpFamily, IpFamily, SystemClock, Tasks, error_chain};
 use kontiki_host::{HostNetwork, WireGuard, WireGuardPrivateKey, WireGuardPublicKey, nft};
+use kontiki_reconcile::SharedInformerFactory;
 use kontiki_reconcile::events::ObjectRef;
+use kontiki_reconcile::views::{EndpointSliceView, PeerNodeView};
 use kontiki_reconcile::{
     Api, Client, EventRecorder, Informer, InformerEvent, NodeField, NodePatcher, PatchKind,
     Selection,
@@ -21,7 +23,7 @@ use crate::cni::{self, CniConfig};
 use crate::config::{NetworkConfig, NodeIpAndCidrs};
 use crate::error::NetworkError;
 use crate::links::TunnelLink;
-use crate::node_view::{MasterEndpoints, NetworkNode, NodeView};
+use crate::node_view::{self, NetworkNode};
 use crate::plan::{self, ExclusionReason, LocalNode, NetworkPlan};
 use crate::preflight::{check_no_foreign_routes, find_underlays, load_private_key};
 use crate::routing_state::{
@@ -61,7 +63,7 @@ impl PodNetwork {
     /// The configuration does not fit the machine; nothing was changed.
     pub async fn start(
         config: NetworkConfig,
-        api: &Arc<dyn Api>,
+        informers: &SharedInformerFactory,
         host: &HostNetwork,
         tasks: &Tasks,
     ) -> Result<PodNetwork, NetworkError> {
@@ -77,25 +79,26 @@ impl PodNetwork {
         }
         let private_key = load_private_key(&config, host).await?;
 
-        let (nodes, changed) = (Informer::<NodeView>::default(), Arc::new(Notify::new()));
+        let (nodes, changed) = (informers.peer_nodes(tasks), Arc::new(Notify::new()));
         let notify = changed.clone();
         nodes.add_event_handler(move |e| {
-            if !matches!(e, InformerEvent::Updated { old, new } if old.has_same_network_fields(new))
+            if !matches!(e, InformerEvent::Updated { old, new } if node_view::has_same_network_fields(old, new))
             {
                 notify.notify_one();
             }
         });
-        nodes.run(tasks, api, known::nodes(), Selection::default());
+
         // The masters' addresses are needed because packets to them never use the pod network: a
         // master that runs no pods is not part of it.
-        let (masters, notify) = (Informer::<MasterEndpoints>::default(), changed.clone());
-        masters.add_event_handler(move |_| notify.notify_one());
+
         let selection = Selection {
             namespace: "default".into(),
             field_selector: "metadata.name=kubernetes".into(),
             ..Selection::default()
         };
-        masters.run(tasks, api, known::endpointslices(), selection);
+        let (masters, notify) = (informers.endpoint_slices(selection, tasks), changed.clone());
+        masters.add_event_handler(move |_| notify.notify_one());
+        let api = informers.api();
         let client = Client::new(api.clone(), "kontiki-network");
         let clock = Arc::new(SystemClock);
         let name = config.node_name.clone();
@@ -168,8 +171,8 @@ struct PodNetworkReconciler {
     host: HostNetwork,
     client: Client,
     recorder: EventRecorder,
-    nodes: Informer<NodeView>,
-    masters: Informer<MasterEndpoints>,
+    nodes: Informer<PeerNodeView>,
+    masters: Informer<EndpointSliceView>,
     changed: Arc<Notify>,
     status: Arc<watch::Sender<NetworkStatus>>,
     /// The commands of the last update of each nftables table.
@@ -273,7 +276,7 @@ impl PodNetworkReconciler {
     async fn reconcile(&mut self) -> Result<bool, NetworkError> {
         self.watched_links = None;
         let node = self.nodes.get("", &self.config.node_name);
-        let Some(node) = node.filter(|n| !n.pod_cidr().is_empty()) else {
+        let Some(node) = node.filter(|n| !n.spec.pod_cidr.is_empty()) else {
             // A recreated Node has no range until controllers allocate one. Until then running pods
             // keep their network.
             return Ok(true);
@@ -281,7 +284,7 @@ impl PodNetworkReconciler {
         let config = self.config.clone();
         let families = config.families.families();
         let primary = node.pod_range(families.primary());
-        let primary = primary.ok_or_else(|| NetworkError::PodCidr(node.pod_cidr().to_owned()))?;
+        let primary = primary.ok_or_else(|| NetworkError::PodCidr(node.spec.pod_cidr.clone()))?;
         // The Node gets a range in an added address family only once the masters have that family.
         // Until then its pods have one address.
         let pod_cidr = DualStack::new(
@@ -391,7 +394,7 @@ impl PodNetworkReconciler {
         let (nodes, masters) = (self.nodes.list(), self.masters.list());
         let nodes = nodes
             .iter()
-            .filter_map(|n| n.network_node(family.family(), tunnel_address.family()));
+            .filter_map(|n| node_view::network_node(n, family.family(), tunnel_address.family()));
         let nodes: Vec<NetworkNode> = nodes.collect();
         let local = LocalNode {
             name: &config.node_name,
@@ -399,7 +402,12 @@ impl PodNetworkReconciler {
             cluster_cidr: family.cluster_cidr,
             underlay,
             tunnel_address,
-            master_addresses: &masters.iter().flat_map(|m| m.addresses()).collect(),
+            master_addresses: &masters
+                .iter()
+                .flat_map(|m| &m.endpoints)
+                .flat_map(|e| &e.addresses)
+                .filter_map(|a| a.parse().ok())
+                .collect(),
             mode: config.mode,
             mtu_bytes,
         };
@@ -439,11 +447,12 @@ impl PodNetworkReconciler {
     /// Publishes mode, MTU and public key of this node as annotations. Returns false on failure.
     async fn annotate_node(
         &self,
-        node: &NodeView,
+        node: &PeerNodeView,
         mtu_bytes: u32,
         key: Option<WireGuardPublicKey>,
     ) -> bool {
-        let Some(patch) = node.annotation_patch(self.config.mode, mtu_bytes, key) else {
+        let Some(patch) = node_view::annotation_patch(node, self.config.mode, mtu_bytes, key)
+        else {
             return true;
         };
         let name = ("", &*self.config.node_name);

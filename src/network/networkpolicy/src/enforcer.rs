@@ -10,7 +10,8 @@ use kontiki_api::catalogue::{self, Resource, known};
 use kontiki_base::budget::NamespaceBudgets;
 use kontiki_base::{Backoff, IpFamily, Tasks, error_chain};
 use kontiki_host::{Nft, NftError, nft};
-use kontiki_reconcile::{Api, EventRecorder, Informer, InformerEvent, ObjectRef, Selection};
+use kontiki_reconcile::SharedInformerFactory;
+use kontiki_reconcile::{EventRecorder, Informer, InformerEvent, ObjectRef, Selection};
 use tokio::time::Instant;
 
 use crate::config::NetworkPolicyConfig;
@@ -19,7 +20,7 @@ use crate::plan::{
     HOOK_CHAIN, ObjectName, PolicyPlan, TABLE_NAME, TableOptions, block_unused_family_commands,
 };
 use crate::size;
-use crate::views::{NamespaceView, NodeView, PodView, PolicyView};
+use crate::views::{NamespaceView, PeerNodeView, PodView, PolicyView};
 
 const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
@@ -33,7 +34,7 @@ pub(crate) fn resource() -> &'static Resource {
 /// Watches the policies, and enforces them while there are any.
 pub(crate) struct Enforcer {
     pub(crate) config: NetworkPolicyConfig,
-    pub(crate) api: Arc<dyn Api>,
+    pub(crate) informers: SharedInformerFactory,
     pub(crate) nft: Arc<dyn Nft>,
     pub(crate) tasks: Tasks,
     pub(crate) policies: Informer<PolicyView>,
@@ -46,7 +47,7 @@ pub(crate) struct Enforcer {
 struct WatchedObjects {
     pods: Informer<PodView>,
     namespaces: Informer<NamespaceView>,
-    nodes: Informer<NodeView>,
+    nodes: Informer<PeerNodeView>,
 }
 
 /// The state of the tables in the kernel.
@@ -141,22 +142,24 @@ impl Enforcer {
                 progress.changes.add(ChangedObject::Pod(name));
             }
         });
-        let (namespaces, progress) = (Informer::<NamespaceView>::default(), self.progress.clone());
+        let (namespaces, progress) = (self.informers.namespaces(tasks), self.progress.clone());
         namespaces.add_event_handler(move |e| {
             let name = e.object().metadata.name.clone();
             progress.changes.add(ChangedObject::Namespace(name));
         });
-        let (nodes, progress) = (Informer::<NodeView>::default(), self.progress.clone());
+        let (nodes, progress) = (self.informers.peer_nodes(tasks), self.progress.clone());
         nodes.add_event_handler(move |e| {
             if !matches!(e, InformerEvent::Updated { old, new } if old.is_equivalent(new)) {
                 let name = e.object().metadata.name.clone();
                 progress.changes.add(ChangedObject::Node(name));
             }
         });
-        let all = Selection::default;
-        pods.run(tasks, &self.api, known::podaddresses(), all());
-        namespaces.run(tasks, &self.api, known::namespaces(), all());
-        nodes.run(tasks, &self.api, known::nodes(), all());
+        pods.run(
+            tasks,
+            self.informers.api(),
+            known::podaddresses(),
+            Selection::default(),
+        );
         pods.wait_for_sync().await;
         namespaces.wait_for_sync().await;
         nodes.wait_for_sync().await;

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use kontiki_base::{SystemClock, Tasks};
 use kontiki_host::Nft;
-use kontiki_reconcile::{Api, Client, EventRecorder, Informer, InformerEvent, Selection};
+use kontiki_reconcile::SharedInformerFactory;
+use kontiki_reconcile::{Client, EventRecorder, Informer, InformerEvent, Selection};
 
 use crate::config::NetworkPolicyConfig;
 use crate::enforcer::{Enforcer, resource};
@@ -41,11 +42,11 @@ impl NetworkPolicies {
     /// they are replaced.
     pub fn start(
         config: NetworkPolicyConfig,
-        api: &Arc<dyn Api>,
+        informers: &SharedInformerFactory,
         nft: &Arc<dyn Nft>,
         tasks: &Tasks,
     ) -> NetworkPolicies {
-        let progress = Arc::new(EnforcerProgress::default());
+        let (api, progress) = (informers.api(), Arc::new(EnforcerProgress::default()));
         let (policies, handler_state) = (Informer::<PolicyView>::default(), progress.clone());
         policies.add_event_handler(move |e| {
             if !matches!(e, InformerEvent::Updated { old, new } if old.spec == new.spec) {
@@ -63,12 +64,12 @@ impl NetworkPolicies {
             &config.node_name,
             Arc::new(SystemClock),
         );
-        let (group, api, nft) = (tasks.clone(), api.clone(), nft.clone());
+        let (group, informers, nft) = (tasks.clone(), informers.clone(), nft.clone());
         let enforcer_state = progress.clone();
         tasks.spawn_restarting("network-policies", move || {
             let enforcer = Enforcer {
                 config: config.clone(),
-                api: api.clone(),
+                informers: informers.clone(),
                 nft: nft.clone(),
                 tasks: group.clone(),
                 policies: policies.clone(),
@@ -165,7 +166,12 @@ mod tests {
 
     fn start(api: &FakeApi, nft: &Arc<FakeNft>, tasks: &Tasks) -> NetworkPolicies {
         let nft: Arc<dyn Nft> = nft.clone();
-        NetworkPolicies::start(NetworkPolicyConfig::new("n1"), &api.api(), &nft, tasks)
+        NetworkPolicies::start(
+            NetworkPolicyConfig::new("n1"),
+            &api.informers(tasks),
+            &nft,
+            tasks,
+        )
     }
 
     #[tokio::test]

@@ -15,7 +15,7 @@ use kontiki_host::gateway_source::gateway_source_address;
 use kontiki_host::links::vxlan_link_address;
 
 use crate::policy::{Direction, MergedRules, NodeAddresses, ParsedNetworkPolicy};
-use crate::views::{NodeView, PodView, PolicyView};
+use crate::views::{PeerNodeView, PodView, PolicyView};
 
 mod elements;
 mod rules;
@@ -176,12 +176,12 @@ impl PolicyPlan {
     }
 
     /// Adds or replaces a Node, or removes it with `None`.
-    pub fn set_node(&mut self, name: &str, node: Option<&NodeView>) {
+    pub fn set_node(&mut self, name: &str, node: Option<&PeerNodeView>) {
         let family = self.family();
         let addresses = node.and_then(|n| {
             let range = n.pod_range(family)?;
             Some(NodeAddresses {
-                addresses: n.addresses().filter(|a| a.family() == family).collect(),
+                addresses: n.addresses(family).collect(),
                 pod_network_address: vxlan_link_address(range),
                 gateway_address: gateway_source_address(range),
             })

@@ -5,13 +5,11 @@
 
 use std::net::IpAddr;
 
-use ipnet::IpNet;
 use kontiki_api::ObjectMeta;
 use kontiki_api::labels::LabelSelector;
 use kontiki_api::meta::null_is_default;
-use kontiki_base::IpFamily;
 use kontiki_host::Protocol;
-use kontiki_reconcile::View;
+pub use kontiki_reconcile::views::{NamespaceView, PeerNodeView};
 use serde::Deserialize;
 
 /// A NetworkPolicy.
@@ -87,25 +85,7 @@ pub enum PortOrName {
     Name(String),
 }
 
-impl View for PolicyView {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
-
-/// A Namespace.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
-pub struct NamespaceView {
-    /// The object's metadata.
-    pub metadata: ObjectMeta,
-}
-
-impl View for NamespaceView {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(PolicyView);
 
 /// A named port of a container.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -133,11 +113,7 @@ pub struct PodView {
     pub ports: Vec<NamedPort>,
 }
 
-impl View for PodView {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(PodView);
 
 impl PodView {
     /// Whether this pod and `other` are equal in all fields that policies use.
@@ -240,71 +216,5 @@ impl From<ApiPod> for PodView {
             addresses: ips.filter_map(|i| i.ip.parse().ok()).collect(),
             ports: ports.collect(),
         }
-    }
-}
-
-/// A Node.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
-pub struct NodeView {
-    /// The object's metadata.
-    pub metadata: ObjectMeta,
-    /// The object's spec.
-    pub spec: NodeSpec,
-    /// The object's status.
-    pub status: NodeStatus,
-}
-
-/// `NodeStatus`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
-pub struct NodeStatus {
-    /// The node's addresses, of all types.
-    #[serde(deserialize_with = "null_is_default")]
-    pub addresses: Vec<NodeAddress>,
-}
-
-/// `NodeAddress`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
-pub struct NodeAddress {
-    /// The address, or a name.
-    pub address: String,
-}
-
-/// `NodeSpec`.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(default)]
-pub struct NodeSpec {
-    /// The node's pod range; empty until controllers have allocated it.
-    #[serde(rename = "podCIDR")]
-    pub pod_cidr: String,
-    /// The node's pod ranges in all families.
-    #[serde(rename = "podCIDRs", deserialize_with = "null_is_default")]
-    pub pod_cidrs: Vec<String>,
-}
-
-impl View for NodeView {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
-
-impl NodeView {
-    /// The node's pod range in a family, if it has one.
-    pub fn pod_range(&self, family: IpFamily) -> Option<IpNet> {
-        let mut all = self.spec.pod_cidrs.iter().chain([&self.spec.pod_cidr]);
-        all.find_map(|range| family.parse_in_family(range))
-    }
-
-    /// The node's IP addresses.
-    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> + '_ {
-        let all = self.status.addresses.iter();
-        all.filter_map(|a| a.address.parse().ok())
-    }
-
-    /// Whether this node has the same pod ranges and addresses as `other`.
-    pub fn is_equivalent(&self, other: &NodeView) -> bool {
-        (&self.spec, &self.status) == (&other.spec, &other.status)
     }
 }

@@ -7,7 +7,8 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::ZONE_LABEL;
 use kontiki_base::Tasks;
-use kontiki_reconcile::{Api, Informer, InformerEvent, Selection};
+use kontiki_reconcile::SharedInformerFactory;
+use kontiki_reconcile::{Informer, InformerEvent, Selection};
 
 use crate::change_tracker::ServiceChangeTracker;
 use crate::config::{ProxyConfig, ProxyMode};
@@ -15,14 +16,12 @@ use crate::metrics::ProxyMetrics;
 use crate::proxy_health::{ProxyHealth, TO_BE_DELETED_TAINT};
 use crate::service_name::ServiceName;
 use crate::views::{
-    EndpointSliceView, NodeView, PROXY_NAME, PROXY_NAME_LABEL, ServiceView, TRIGGER_TIME_ANNOTATION,
+    EndpointSliceView, NodeView, PROXY_NAME, PROXY_NAME_LABEL, ServiceView,
+    TRIGGER_TIME_ANNOTATION, service_of,
 };
 
-/// The index of slices by the name of their Service.
-pub(crate) const BY_SERVICE: &str = "service";
-
 /// The objects that the proxy depends on.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct ClusterState {
     pub(crate) services: Informer<ServiceView>,
     pub(crate) slices: Informer<EndpointSliceView>,
@@ -53,16 +52,22 @@ impl ClusterState {
     /// Starts the watches.
     pub(crate) fn watch(
         config: &ProxyConfig,
-        api: &Arc<dyn Api>,
+        informers: &SharedInformerFactory,
         tasks: &Tasks,
         health: &ProxyHealth,
         metrics: &ProxyMetrics,
     ) -> ClusterState {
-        let state = ClusterState::default();
-        state.slices.add_indexer(BY_SERVICE, |s| {
-            let service = s.service_name();
-            service.iter().map(ToString::to_string).collect()
-        });
+        let mut served = Selection::default();
+        if config.mode == ProxyMode::None {
+            // Other proxies leave these Services alone. That of the cluster's DNS is one.
+            served.label_selector = format!("{PROXY_NAME_LABEL}={PROXY_NAME}");
+        }
+        let state = ClusterState {
+            services: informers.get(known::services(), served.clone(), tasks.token()),
+            slices: informers.endpoint_slices(served, tasks),
+            nodes: informers.own_node(&config.node_name, tasks),
+            changes: Arc::default(),
+        };
         let recorder = ChangeRecorder {
             changes: state.changes.clone(),
             health: health.clone(),
@@ -82,20 +87,6 @@ impl ClusterState {
         state
             .nodes
             .add_event_handler(move |e| on_node_event(&recorder, &services, e));
-        let all = Selection::default;
-        let local_node = Selection {
-            field_selector: format!("metadata.name={}", config.node_name),
-            ..all()
-        };
-        state.nodes.run(tasks, api, known::nodes(), local_node);
-        let mut served = all();
-        if config.mode == ProxyMode::None {
-            // Other proxies leave these Services alone. That of the cluster's DNS is one.
-            served.label_selector = format!("{PROXY_NAME_LABEL}={PROXY_NAME}");
-        }
-        let (services, slices) = (known::services(), known::endpointslices());
-        state.services.run(tasks, api, services, served.clone());
-        state.slices.run(tasks, api, slices, served);
         state
     }
 }
@@ -116,7 +107,7 @@ fn on_slice_event(recorder: &ChangeRecorder, event: &InformerEvent<EndpointSlice
     let triggered_at = new.and_then(|s| trigger_time(s));
     let triggered_at = triggered_at.filter(|t| before != Some(*t));
     for slice in old.into_iter().chain(new) {
-        if let Some(service) = slice.service_name() {
+        if let Some(service) = service_of(slice) {
             recorder.record(service, triggered_at);
         }
     }

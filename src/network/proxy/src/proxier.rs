@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use crate::backend::BackendError;
 use crate::change_tracker::ChangedServices;
-use crate::cluster_state::{BY_SERVICE, ClusterState};
+use crate::cluster_state::ClusterState;
 use crate::config::{ProxyConfig, ProxyMode};
 use crate::conntrack_cleaner::ConntrackCleaner;
 use crate::family_state::FamilyState;
@@ -137,7 +137,7 @@ impl Proxier {
             .as_ref()
             .is_some_and(|n| n.is_excluded_from_load_balancers());
         let zone = node.and_then(|n| n.metadata.labels.get(ZONE_LABEL).cloned());
-        let masters = self.state.slices.by_index(BY_SERVICE, "default/kubernetes");
+        let masters = self.state.slices.of_service("default/kubernetes");
         let masters = masters
             .iter()
             .flat_map(|slice| &slice.endpoints)
@@ -202,7 +202,7 @@ impl Proxier {
     ) -> BTreeMap<Arc<ServiceName>, Option<(Arc<ServiceView>, SizedService)>> {
         let read = |name: &Arc<ServiceName>| {
             let service = self.state.services.get(&name.namespace, &name.name);
-            let slices = self.state.slices.by_index(BY_SERVICE, &name.to_string());
+            let slices = self.state.slices.of_service(&name.to_string());
             let sized = service.map(|s| (s.clone(), SizedService::new(&s, slices)));
             (name.clone(), sized)
         };
@@ -486,7 +486,7 @@ mod tests {
         let client = Client::new(api.api(), "test");
         Proxier {
             families: vec![family_state],
-            state: ClusterState::watch(&config, &api.api(), tasks, &health, &metrics),
+            state: ClusterState::watch(&config, &api.informers(tasks), tasks, &health, &metrics),
             budgets: NamespaceBudgets::new(plan::BUDGET),
             service_health: ServiceHealthServer::new(family.node_ip, tasks.clone(), health.clone()),
             conntrack_cleaner: ConntrackCleaner::start(tasks, host.conntrack.clone()),

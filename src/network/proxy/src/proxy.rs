@@ -8,7 +8,8 @@ use hyper::StatusCode;
 use ipnet::IpNet;
 use kontiki_base::{Clock, DualStack, IpFamily, Metrics, SystemClock, Tasks, error_chain, metrics};
 use kontiki_host::HostNetwork;
-use kontiki_reconcile::{Api, Client, EventRecorder, NodeComponents};
+use kontiki_reconcile::SharedInformerFactory;
+use kontiki_reconcile::{Client, EventRecorder, NodeComponents};
 use tokio::net::TcpListener;
 
 use crate::cluster_state::ClusterState;
@@ -45,12 +46,12 @@ impl Proxy {
     /// condition instead.
     pub async fn start(
         config: ProxyConfig,
-        api: &Arc<dyn Api>,
+        informers: &SharedInformerFactory,
         host: &HostNetwork,
         tasks: &Tasks,
         metrics: &Metrics,
     ) -> Result<Proxy, ProxyError> {
-        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+        let (api, clock): (_, Arc<dyn Clock>) = (informers.api(), Arc::new(SystemClock));
         let families = config.families.families();
         let health = ProxyHealth::new(families, clock.clone());
         let proxy_metrics = ProxyMetrics::new(metrics, families.primary());
@@ -103,7 +104,7 @@ impl Proxy {
         components.start("ServiceProxyPortInUse", serve).await;
 
         let client = Client::new(api.clone(), COMPONENT);
-        let state = ClusterState::watch(&config, api, tasks, &health, &proxy_metrics);
+        let state = ClusterState::watch(&config, informers, tasks, &health, &proxy_metrics);
         // Publishes the name of the backend in an annotation of this Node.
         node_annotation::start(tasks, &state.nodes, &client, &config.node_name, mode);
         let recorder = EventRecorder::start(tasks, client, COMPONENT, &*config.node_name, clock);

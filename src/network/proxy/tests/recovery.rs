@@ -35,7 +35,7 @@ async fn failed_updates_are_retried_and_removed_rules_restored() {
     let (host, fakes) = HostNetwork::fake();
     let (api, tasks, metrics) = (FakeApi::default(), Tasks::default(), Metrics::default());
     put_service(&api, "a", "198.51.100.1");
-    let proxy = Proxy::start(config(), &api.api(), &host, &tasks, &metrics)
+    let proxy = Proxy::start(config(), &api.informers(&tasks), &host, &tasks, &metrics)
         .await
         .expect("it starts");
     // The Services have no endpoints, so programming one adds its external IP to the set of
@@ -82,7 +82,14 @@ async fn the_proxy_does_not_start_if_it_cannot_reject_packets() {
     let (host, fakes) = HostNetwork::fake();
     let (api, tasks) = (FakeApi::default(), Tasks::default());
     fakes.nft.fail_next(1);
-    let result = Proxy::start(config(), &api.api(), &host, &tasks, &Metrics::default()).await;
+    let result = Proxy::start(
+        config(),
+        &api.informers(&tasks),
+        &host,
+        &tasks,
+        &Metrics::default(),
+    )
+    .await;
     assert!(result.is_err());
     assert!(
         kontiki_host::Links::link(&*fakes.links, "kontiki-svc")
@@ -106,7 +113,14 @@ async fn a_health_check_port_in_use_is_opened_later() {
         "spec": {"type": "LoadBalancer", "clusterIP": "10.96.0.20", "externalTrafficPolicy": "Local",
                  "healthCheckNodePort": port, "ports": [{"port": 80}]}}),
     );
-    let proxy = Proxy::start(config(), &api.api(), &host, &tasks, &Metrics::default()).await;
+    let proxy = Proxy::start(
+        config(),
+        &api.informers(&tasks),
+        &host,
+        &tasks,
+        &Metrics::default(),
+    )
+    .await;
     proxy.expect("it starts").synced().await;
     drop(taken);
     WAIT.until("the proxy has recovered", async || {
@@ -134,7 +148,7 @@ async fn a_node_that_registers_again_does_not_keep_its_zone() {
         "addressType": "IPv4", "ports": [{"name": "", "protocol": "TCP", "port": 80}],
         "endpoints": [endpoint("10.244.1.1", "a"), endpoint("10.244.2.1", "b")]}),
     );
-    let proxy = Proxy::start(config(), &api.api(), &host, &tasks, &metrics)
+    let proxy = Proxy::start(config(), &api.informers(&tasks), &host, &tasks, &metrics)
         .await
         .expect("it starts");
     let is_used = |ip: &str| format!("{:?}", fakes.nft.table("ip", "kontiki-proxy")).contains(ip);
@@ -170,9 +184,15 @@ async fn a_start_tunes_conntrack_and_keeps_the_flows_of_waiting_dns_requests() {
         port: 53,
         target_port: 10053,
     });
-    Proxy::start(config, &api.api(), &host, &tasks, &Metrics::default())
-        .await
-        .expect("it starts");
+    Proxy::start(
+        config,
+        &api.informers(&tasks),
+        &host,
+        &tasks,
+        &Metrics::default(),
+    )
+    .await
+    .expect("it starts");
     let value = Sysctls::get(&*fakes.sysctls, timeout).expect("it is a fake");
     assert_eq!(value, "3600");
     let has_deleted = async || !fakes.conntrack.deleted().is_empty();

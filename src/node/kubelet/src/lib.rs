@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_base::{CancellationToken, Metrics, Tasks};
-use kontiki_reconcile::Api;
+use kontiki_reconcile::SharedInformerFactory;
 
 // Waits for file operations on tokio's blocking threads.
 mod blocking;
@@ -140,7 +140,7 @@ impl Kubelet {
     /// that the configuration forbids.
     pub async fn start(
         mut config: KubeletConfig,
-        api: Arc<dyn Api>,
+        informers: &SharedInformerFactory,
         host: Host,
         metrics: &Metrics,
         tasks: &Tasks,
@@ -186,9 +186,10 @@ impl Kubelet {
             relabel_plugin_dirs(&config.root_dir);
         }
         resources::resource_manager::check(&config, &machine).map_err(Error::Assignments)?;
+        let api = informers.api().clone();
         let workers = PodWorkers::new(WorkerContext::new(
             config,
-            &api,
+            informers,
             host.mounts,
             host.cgroups,
             metrics,
@@ -243,7 +244,7 @@ impl Kubelet {
             context.config.local_volumes_dir(),
             (&context.volumes, context.cgroups.clone()),
         );
-        volumes::local_volumes::start(&context.config, root, disk, context.client.clone(), tasks);
+        volumes::local_volumes::start(&context.config, root, disk, informers, tasks);
         node::lease::start(node, tasks);
         Ok(Kubelet { address, workers })
     }
@@ -289,7 +290,8 @@ mod tests {
         config.pod_logs_dir = disk.join("logs");
         config.cri_socket = disk.join("cri.sock");
         let (api, metrics, tasks) = (FakeApi::default(), Metrics::default(), Tasks::default());
-        let start = Kubelet::start(config, api.api(), Host::fake(), &metrics, &tasks);
+        let informers = api.informers(&tasks);
+        let start = Kubelet::start(config, &informers, Host::fake(), &metrics, &tasks);
         let kubelet = Box::pin(start).await.expect("started");
         assert_eq!(
             kubelet.workers.context.volumes.pod_dir("u"),

@@ -52,7 +52,13 @@ impl Server {
         let mut config = DnsConfig::new(vec![LOOPBACK.into()]);
         config.upstreams = vec![upstream.local_addr().expect("an address")];
         let (api, tasks, metrics) = (cluster().api(), Tasks::default(), Metrics::default());
-        let dns = Dns::start(config, &api, &tasks, &metrics).await;
+        let dns = Dns::start(
+            config,
+            &kontiki_reconcile::SharedInformerFactory::new(api.clone(), tasks.clone()),
+            &tasks,
+            &metrics,
+        )
+        .await;
         let address = dns.expect("it starts").addresses()[0];
         let client = UdpSocket::bind(LOOPBACK).await.expect("a socket");
         client.connect(address).await.expect("connected");

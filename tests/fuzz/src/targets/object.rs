@@ -4,7 +4,8 @@
 
 use jiff::Timestamp;
 use kontiki_api::object::text;
-use kontiki_api::{FakeObjectReader, Resource, UserInfo, catalogue};
+use kontiki_api::{Resource, UserInfo, catalogue};
+use kontiki_model::FakeObjectReader;
 use kontiki_registry::{Context, Strategy, convert, storage_resource, strategy};
 use kontiki_schema::check::drop_empty_lists;
 use kontiki_schema::patch::merge;

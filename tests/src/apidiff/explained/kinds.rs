@@ -20,6 +20,9 @@ pub(super) const CAUSES: &[(&str, Remove)] = &[
     ("dropped_device_fields", dropped_device_fields),
     ("empty_scaling_policies", empty_scaling_policies),
     ("order_in_annotations", order_in_annotations),
+    ("inside_unsupported_keywords", inside_unsupported_keywords),
+    ("generate_name_in_updates", generate_name_in_updates),
+    ("echoed_status", echoed_status),
 ];
 
 fn is_for(request: &Request, plural: &str) -> bool {
@@ -156,7 +159,7 @@ fn warnings_of_the_old_template(request: &Request, answers: &mut Answers) -> boo
 
 fn dropped_device_fields(request: &Request, answers: &mut Answers) -> bool {
     let generation = |body: &Value| body["metadata"]["generation"].as_i64();
-    is_for(request, "resourceslices")
+    (is_for(request, "resourceslices") || is_for(request, "endpointslices"))
         && generation(&answers.upstream.body) > generation(&answers.kontiki.body)
         && adopt(answers, "/metadata/generation") | adopt(answers, "/metadata/resourceVersion")
 }
@@ -171,11 +174,43 @@ fn order_in_annotations(_: &Request, answers: &mut Answers) -> bool {
     let mut is_found = false;
     for name in ["behavior", "conditions", "current-metrics", "metrics"] {
         let pointer = format!("/metadata/annotations/autoscaling.alpha.kubernetes.io~1{name}");
-        let parsed = |body: &Value| body.pointer(&pointer)?.as_str()?.parse::<Value>().ok();
+        let parsed = |body: &Value| {
+            let text = body.pointer(&pointer)?.as_str()?;
+            text.replace(r#","currentAverageValue":"0""#, "")
+                .replace(r#""currentAverageValue":"0","#, "")
+                .parse::<Value>()
+                .ok()
+        };
         let expected = parsed(&answers.upstream.body);
         if expected.is_some() && expected == parsed(&answers.kontiki.body) {
             is_found |= adopt(answers, &pointer);
         }
     }
     is_found
+}
+
+fn inside_unsupported_keywords(request: &Request, answers: &mut Answers) -> bool {
+    let keywords = [
+        ".definitions[",
+        ".dependencies[",
+        ".patternProperties[",
+        ".additionalItems.",
+    ];
+    is_for(request, "customresourcedefinitions")
+        && remove_causes(answers, Side::Upstream, |field, _| {
+            keywords.iter().any(|k| field.contains(k))
+        })
+}
+
+fn generate_name_in_updates(request: &Request, answers: &mut Answers) -> bool {
+    request.method == "PATCH"
+        && remove_causes(answers, Side::Upstream, |field, _| {
+            field == "metadata.generateName"
+        })
+}
+
+fn echoed_status(request: &Request, answers: &mut Answers) -> bool {
+    is_for(request, "tokenreviews")
+        && request.body["status"].is_object()
+        && adopt(answers, "/status")
 }

@@ -12,7 +12,7 @@ use kontiki_api::catalogue::known;
 use kontiki_api::object::{list, name};
 use kontiki_base::Tasks;
 use kontiki_client::RestClient;
-use kontiki_reconcile::{Api, Client, Informer, Selection, View};
+use kontiki_reconcile::{Api, Client, Informer, Selection};
 use kube::api::AttachParams;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde::Deserialize;
@@ -30,11 +30,7 @@ struct PodProgress {
     status: Value,
 }
 
-impl View for PodProgress {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(PodProgress);
 
 /// A pod whose container sleeps.
 pub(super) fn pod(name: &str) -> Value {

@@ -2,6 +2,7 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use kontiki_model::apiextensions_v1::CustomResourceDefinition;
 
 const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const END: &str = "-----END CERTIFICATE-----";
@@ -49,6 +50,12 @@ fn is_sequence(der: &[u8]) -> bool {
             value == Some(rest.len())
         }
     }
+}
+
+/// The bundle of a CRD's conversion webhook, or empty.
+pub(super) fn of(definition: &serde_json::Value) -> &str {
+    let conversion = CustomResourceDefinition::of(definition).spec().conversion();
+    conversion.webhook().client_config().ca_bundle().get()
 }
 
 #[cfg(test)]

@@ -1,66 +1,63 @@
 //! Sets the defaults of a CRD (upstream's `SetDefaults_CustomResourceDefinition`). No I/O.
 
-use kontiki_api::object::{get, list, map_mut, text};
+use kontiki_model::apiextensions_v1::CustomResourceDefinition;
 use serde_json::{Value, json};
 
 /// The port of a conversion webhook's Service.
-const WEBHOOK_PORT: u16 = 443;
+const WEBHOOK_PORT: i64 = 443;
 
 /// Fills in names, the conversion strategy and the stored versions.
 pub fn set_defaults(definition: &mut Value) {
     if !definition.is_object() {
         return;
     }
-    let kind = text(definition, &["spec", "names", "kind"]).to_owned();
-    let mut default = |path: &[&str], key: &str, value: Value| {
-        let missing = match get(definition, path).and_then(|v| v.get(key)) {
-            None | Some(Value::Null) => true,
-            Some(Value::String(s)) => s.is_empty(),
-            Some(Value::Array(items)) => items.is_empty(),
-            Some(_) => false,
-        };
-        if missing {
-            map_mut(definition, path).insert(key.to_owned(), value);
-        }
-    };
+    let mut crd = CustomResourceDefinition::of_mut(definition);
+    let mut spec = crd.spec();
+    let kind = spec.read().names().kind().get().to_owned();
     if !kind.is_empty() {
-        let names = ["spec", "names"];
-        default(&names, "singular", kind.to_lowercase().into());
-        default(&names, "listKind", format!("{kind}List").into());
+        spec.names()
+            .singular()
+            .default_zero_to(&kind.to_lowercase());
+        spec.names()
+            .list_kind()
+            .default_zero_to(&format!("{kind}List"));
     }
-    default(&["spec"], "conversion", json!({"strategy": "None"}));
-    let service = ["spec", "conversion", "webhook", "clientConfig", "service"];
-    if get(definition, &service).is_some_and(Value::is_object) {
-        let port = map_mut(definition, &service).entry("port");
-        let port = port.or_insert(Value::Null);
-        if port.is_null() {
-            *port = WEBHOOK_PORT.into();
-        }
+    spec.conversion()
+        .default_to_json(json!({"strategy": "None"}));
+    if let Some(mut service) = spec
+        .conversion()
+        .webhook()
+        .client_config()
+        .service()
+        .present()
+    {
+        service.port().default_to(WEBHOOK_PORT);
     }
-    if list(definition, &["status", "storedVersions"]).is_empty() {
+    if crd.read().status().stored_versions().is_empty() {
         record_storage_version(definition);
     }
 }
 
 /// Adds the storage version to `status.storedVersions`.
 pub fn record_storage_version(definition: &mut Value) {
-    let Some(storage) = storage_version(definition).map(Value::from) else {
-        return;
-    };
-    let stored = map_mut(definition, &["status"]).entry("storedVersions");
-    let stored = stored.or_insert(Value::Null);
-    match stored {
-        Value::Array(names) if names.contains(&storage) => {}
-        Value::Array(names) => names.push(storage),
-        _ => *stored = Value::Array(vec![storage]),
+    let stored = CustomResourceDefinition::of(definition)
+        .status()
+        .stored_versions();
+    if let Some(storage) = storage_version(definition)
+        .filter(|name| !stored.contains(name))
+        .map(Value::from)
+    {
+        CustomResourceDefinition::of_mut(definition)
+            .status()
+            .stored_versions()
+            .push_json(storage);
     }
 }
 
 /// The name of the first version that is marked as storage version.
 pub(super) fn storage_version(definition: &Value) -> Option<&str> {
-    let mut versions = list(definition, &["spec", "versions"]).iter();
-    let storage = versions.find(|v| v.get("storage") == Some(&true.into()))?;
-    Some(text(storage, &["name"]))
+    let versions = CustomResourceDefinition::of(definition).spec().versions();
+    Some(versions.find(|v| v.storage().get()).present()?.name().get())
 }
 
 #[cfg(test)]

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 
 use kontiki_api::catalogue;
 use kontiki_api::conditions;
-use kontiki_api::object::{get, list, text};
+use kontiki_api::object::{list, text};
+use kontiki_model::apiextensions_v1::{CustomResourceDefinition, CustomResourceDefinitionStatus};
+use kontiki_model::metadata;
 use serde_json::{Map, Value, json};
 
 use super::approval::{self, Approval};
@@ -48,7 +50,7 @@ pub fn updated_status(definition: &Value, others: &[&Value], now: &str) -> Optio
         accepted.message = "no conflicts found".to_owned();
     }
     let established = established_condition(definition, accepted.status == "True");
-    let mut conditions = list(old, &["conditions"]).to_vec();
+    let mut conditions = conditions::of(definition).to_vec();
     set_condition(&mut conditions, accepted, now);
     if let Some(established) = established {
         set_condition(&mut conditions, established, now);
@@ -56,7 +58,7 @@ pub fn updated_status(definition: &Value, others: &[&Value], now: &str) -> Optio
     if let Some(approved) = approval_condition(definition) {
         set_condition(&mut conditions, approved, now);
     }
-    let is_terminating = !text(definition, &["metadata", "deletionTimestamp"]).is_empty();
+    let is_terminating = metadata(definition).is_deleting();
     if is_terminating && conditions::find(&conditions, "Terminating").is_none() {
         set_condition(
             &mut conditions,
@@ -65,7 +67,9 @@ pub fn updated_status(definition: &Value, others: &[&Value], now: &str) -> Optio
         );
     }
     status.insert("conditions".to_owned(), Value::Array(conditions));
-    if list(old, &["storedVersions"]).is_empty()
+    if CustomResourceDefinitionStatus::of(old)
+        .stored_versions()
+        .is_empty()
         && let Some(storage) = storage_version(definition)
     {
         status.insert("storedVersions".to_owned(), json!([storage]));
@@ -78,7 +82,7 @@ pub fn updated_status(definition: &Value, others: &[&Value], now: &str) -> Optio
 /// nothing changes.
 pub fn cleanup_status(definition: &Value, cleanup: Cleanup, now: &str) -> Option<Value> {
     let old = definition.get("status").unwrap_or(&Value::Null);
-    let mut conditions = list(old, &["conditions"]).to_vec();
+    let mut conditions = conditions::of(definition).to_vec();
     set_condition(&mut conditions, terminating_condition(cleanup), now);
     let mut status = old.as_object().cloned().unwrap_or_default();
     status.insert("conditions".to_owned(), Value::Array(conditions));
@@ -93,14 +97,30 @@ pub fn is_condition_true(definition: &Value, kind: &str) -> bool {
 
 /// The accepted names, and the condition `NamesAccepted`.
 fn accept_names(definition: &Value, others: &[&Value]) -> (Map<String, Value>, Condition) {
-    let requested = get(definition, &["spec", "names"]).unwrap_or(&Value::Null);
-    let current = get(definition, &["status", "acceptedNames"]).unwrap_or(&Value::Null);
-    let group = text(definition, &["spec", "group"]);
+    let requested = CustomResourceDefinition::of(definition)
+        .spec()
+        .names()
+        .json()
+        .unwrap_or(&Value::Null);
+    let current = CustomResourceDefinition::of(definition)
+        .status()
+        .accepted_names()
+        .json()
+        .unwrap_or(&Value::Null);
+    let group = CustomResourceDefinition::of(definition)
+        .spec()
+        .group()
+        .get();
     let others = others
         .iter()
-        .filter(|o| text(o, &["spec", "group"]) == group);
+        .filter(|o| CustomResourceDefinition::of(o).spec().group().get() == group);
     let others: Vec<&Value> = others
-        .filter_map(|o| get(o, &["status", "acceptedNames"]))
+        .filter_map(|o| {
+            CustomResourceDefinition::of(o)
+                .status()
+                .accepted_names()
+                .json()
+        })
         .collect();
     let used = |keys: [&str; 2]| {
         let names = others
@@ -171,12 +191,11 @@ fn names_in_field(field: Option<&Value>) -> impl Iterator<Item = &str> {
 /// The `Established` condition, if it changes. It stays true even if the names are later changed to
 /// conflicting ones.
 fn established_condition(definition: &Value, names_accepted: bool) -> Option<Condition> {
-    let conditions = list(definition, &["status", "conditions"]);
+    let conditions = conditions::of(definition);
     if is_condition_true(definition, "Established") {
         return None;
     }
-    let bundle = ["spec", "conversion", "webhook", "clientConfig", "caBundle"];
-    let bundle = text(definition, &bundle);
+    let bundle = ca_bundle::of(definition);
     let (status, reason, message) = if !names_accepted {
         if conditions::find(conditions, "Established").is_some() {
             return None;
@@ -199,7 +218,12 @@ fn established_condition(definition: &Value, names_accepted: bool) -> Option<Con
 
 /// The API approval condition of CRDs in the protected Kubernetes groups.
 fn approval_condition(definition: &Value) -> Option<Condition> {
-    if !approval::is_protected(text(definition, &["spec", "group"])) {
+    if !approval::is_protected(
+        CustomResourceDefinition::of(definition)
+            .spec()
+            .group()
+            .get(),
+    ) {
         return None;
     }
     let (state, message) = approval::classify(approval::annotation(definition));

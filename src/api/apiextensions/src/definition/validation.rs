@@ -9,7 +9,12 @@ use std::collections::BTreeSet;
 
 use kontiki_api::field::{Error, ErrorKind};
 use kontiki_api::names::{dns1035_label_errors, dns1123_subdomain_errors};
-use kontiki_api::object::{get, list, name, text};
+use kontiki_api::object::name;
+use kontiki_model::apiextensions_v1::{
+    CustomResourceDefinition, CustomResourceDefinitionNames, CustomResourceDefinitionSpec,
+    CustomResourceDefinitionVersion,
+};
+use kontiki_model::{Field, List};
 use kontiki_schema::DEPTH_MAX;
 use serde_json::{Value, json};
 
@@ -23,13 +28,9 @@ use super::{ca_bundle, conversion_rules, version_rules};
 /// Validates a new CRD.
 pub fn validate(definition: &Value) -> Vec<Error> {
     let mut errors = DefinitionErrors::default();
-    let spec = get(definition, &["spec"]).unwrap_or(&Value::Null);
-    let expected_name = format!(
-        "{}.{}",
-        text(spec, &["names", "plural"]),
-        text(spec, &["group"])
-    );
-    if name(definition) != expected_name {
+    let spec = CustomResourceDefinition::of(definition).spec();
+    let expected_name = format!("{}.{}", spec.names().plural().get(), spec.group().get());
+    if !name(definition).is_empty() && name(definition) != expected_name {
         let why = "must be spec.names.plural+\".\"+spec.group";
         errors.invalid(
             &FieldPath::new("metadata").child("name"),
@@ -69,7 +70,12 @@ fn validate_object(errors: &mut DefinitionErrors, definition: &Value, old: Optio
     validate_accepted_names(errors, definition);
     validate_stored_versions(errors, definition);
     validate_approval(errors, definition, old);
-    let preserves = |v: &Value| get(v, &["spec", "preserveUnknownFields"]) == Some(&true.into());
+    let preserves = |v: &Value| {
+        CustomResourceDefinition::of(v)
+            .spec()
+            .preserve_unknown_fields()
+            .get()
+    };
     if preserves(definition) && !old.is_some_and(preserves) {
         let why = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
         errors.invalid(&at.child("preserveUnknownFields"), true, why);
@@ -78,19 +84,27 @@ fn validate_object(errors: &mut DefinitionErrors, definition: &Value, old: Optio
 
 fn validate_immutable(errors: &mut DefinitionErrors, at: &FieldPath<'_>, new: &Value, old: &Value) {
     let is_served = is_condition_true(old, "Established");
-    let mut validate = |at: &FieldPath<'_>, path: &[&str]| {
-        let field = |v| get(v, &["spec"]).map_or("", |spec| text(spec, path));
-        if field(new) != field(old) {
-            errors.invalid(at, field(new), "field is immutable");
+    let [new, old] = [new, old].map(|crd| CustomResourceDefinition::of(crd).spec());
+    let mut validate = |at: &FieldPath<'_>, new: &str, old: &str| {
+        if new != old {
+            errors.invalid(at, new, "field is immutable");
         }
     };
     let names = at.child("names");
     if is_served {
-        validate(&at.child("scope"), &["scope"]);
-        validate(&names.child("kind"), &["names", "kind"]);
+        validate(&at.child("scope"), new.scope().get(), old.scope().get());
+        validate(
+            &names.child("kind"),
+            new.names().kind().get(),
+            old.names().kind().get(),
+        );
     }
-    validate(&at.child("group"), &["group"]);
-    validate(&names.child("plural"), &["names", "plural"]);
+    validate(&at.child("group"), new.group().get(), old.group().get());
+    validate(
+        &names.child("plural"),
+        new.names().plural().get(),
+        old.names().plural().get(),
+    );
 }
 
 fn validate_spec(
@@ -99,27 +113,27 @@ fn validate_spec(
     definition: &Value,
     old: Option<&Value>,
 ) {
-    let spec = get(definition, &["spec"]).unwrap_or(&Value::Null);
-    let versions = list(spec, &["versions"]);
+    let spec = CustomResourceDefinition::of(definition).spec();
+    let versions = spec.versions();
     validate_group_and_scope(errors, at, spec);
     let versions_at = at.child("versions");
-    let old_versions = old.map_or(&[][..], |old| list(old, &["spec", "versions"]));
-    let compared_versions = Versions::new(versions, old_versions);
+    let old_versions = Field::<CustomResourceDefinition>::or_unset(old)
+        .spec()
+        .versions();
+    let compared_versions = Versions::new(versions.items(), old_versions.items());
     for (i, version) in versions.iter().enumerate() {
-        if get(version, &["schema", "openAPIV3Schema"]).is_none_or(Value::is_null) {
+        if !version.schema().open_apiv3_schema().is_set() {
             let at = versions_at.index(i);
             errors.required(&at.child("schema").child("openAPIV3Schema"), "");
         }
     }
     for (i, version) in versions.iter().enumerate() {
         let at = versions_at.index(i);
-        validate_label(errors, &at.child("name"), text(version, &["name"]));
-        version_rules::validate_version(errors, &at, &compared_versions, version);
+        validate_label(errors, &at.child("name"), version.name().get());
+        version_rules::validate_version(errors, &at, &compared_versions, &versions.items()[i]);
     }
-    let names: BTreeSet<&str> = versions.iter().map(|v| text(v, &["name"])).collect();
-    let storage = versions
-        .iter()
-        .filter(|v| v.get("storage") == Some(&true.into()));
+    let names: BTreeSet<&str> = versions.iter().map(|v| v.name().get()).collect();
+    let storage = versions.iter().filter(|v| v.storage().get());
     let mut invalid = |why: &str| {
         errors.add(&versions_at, |p| Error {
             value: Some(format_versions_for_error(spec, &compared_versions)),
@@ -132,23 +146,31 @@ fn validate_spec(
     if storage.count() != 1 {
         invalid("must have exactly one version marked as storage version");
     }
-    if let Some(first) = versions.first().map(|v| text(v, &["name"])) {
+    if let Some(first) = versions
+        .item(0)
+        .name()
+        .opt()
+        .filter(|name| !name.is_empty())
+    {
         validate_label(errors, &at.child("version"), first);
     }
-    let names = get(spec, &["names"]).unwrap_or(&Value::Null);
-    let names_at = at.child("names");
-    for key in ["plural", "singular", "kind", "listKind"] {
-        if text(names, &[key]).is_empty() {
+    let (names, names_at) = (spec.names(), at.child("names"));
+    for (key, name) in [
+        ("plural", names.plural()),
+        ("singular", names.singular()),
+        ("kind", names.kind()),
+        ("listKind", names.list_kind()),
+    ] {
+        if name.is_empty() {
             errors.required(&names_at.child(key), "");
         }
     }
     validate_names(errors, &names_at, names);
     version_rules::validate_fields_equal_in_all_versions(errors, at, &compared_versions);
-    if let Some(conversion) = SchemaNode(spec).object_field("conversion") {
+    if let Some(conversion) = spec.conversion().json().map(SchemaNode) {
         // An invalid CA bundle is tolerated until it has once been replaced by a valid one.
         let requires_ca_bundle = old.is_some_and(|old| {
-            let path = ["spec", "conversion", "webhook", "clientConfig", "caBundle"];
-            let bundle = text(old, &path);
+            let bundle = ca_bundle::of(old);
             let was_valid = bundle.is_empty() || ca_bundle::check(bundle).is_ok();
             is_condition_true(old, "Established") && was_valid
         });
@@ -157,8 +179,12 @@ fn validate_spec(
     }
 }
 
-fn validate_group_and_scope(errors: &mut DefinitionErrors, at: &FieldPath<'_>, spec: &Value) {
-    let (group, group_at) = (text(spec, &["group"]), at.child("group"));
+fn validate_group_and_scope(
+    errors: &mut DefinitionErrors,
+    at: &FieldPath<'_>,
+    spec: Field<'_, CustomResourceDefinitionSpec>,
+) {
+    let (group, group_at) = (spec.group().get(), at.child("group"));
     let problems = dns1123_subdomain_errors(group);
     if group.is_empty() {
         errors.required(&group_at, "");
@@ -168,7 +194,7 @@ fn validate_group_and_scope(errors: &mut DefinitionErrors, at: &FieldPath<'_>, s
         errors.invalid(&group_at, group, "should be a domain with at least one dot");
     }
     let scope_at = at.child("scope");
-    match text(spec, &["scope"]) {
+    match spec.scope().get() {
         "" => errors.required(&scope_at, ""),
         "Cluster" | "Namespaced" => {}
         other => errors.not_supported(&scope_at, other, &["Cluster", "Namespaced"]),
@@ -183,39 +209,50 @@ fn validate_label(errors: &mut DefinitionErrors, at: &FieldPath<'_>, value: &str
     }
 }
 
-fn validate_names(errors: &mut DefinitionErrors, at: &FieldPath<'_>, names: &Value) {
-    for key in ["plural", "singular"] {
-        let value = text(names, &[key]);
+fn validate_names(
+    errors: &mut DefinitionErrors,
+    at: &FieldPath<'_>,
+    names: Field<'_, CustomResourceDefinitionNames>,
+) {
+    for (key, value) in [
+        ("plural", names.plural().get()),
+        ("singular", names.singular().get()),
+    ] {
         if !value.is_empty() {
             validate_label(errors, &at.child(key), value);
         }
     }
-    for key in ["kind", "listKind"] {
-        let value = text(names, &[key]);
+    for (key, value) in [
+        ("kind", names.kind().get()),
+        ("listKind", names.list_kind().get()),
+    ] {
         let problems = dns1035_label_errors(&value.to_lowercase());
         if !value.is_empty() && !problems.is_empty() {
             let why = "may have mixed case, but should otherwise match: ";
             errors.invalid(&at.child(key), value, why.to_owned() + &problems.join(","));
         }
     }
-    let validate_list = |errors: &mut DefinitionErrors, key: &str| {
+    let validate_list = |errors: &mut DefinitionErrors, key: &str, values: Field<'_, List<str>>| {
         let at = at.child(key);
-        let values = list(names, &[key]).iter().filter_map(Value::as_str);
-        for (i, value) in values.enumerate() {
+        for (i, value) in values.texts().enumerate() {
             validate_label(errors, &at.index(i), value);
         }
     };
-    validate_list(errors, "shortNames");
-    let (kind, list_kind) = (text(names, &["kind"]), text(names, &["listKind"]));
+    validate_list(errors, "shortNames", names.short_names());
+    let (kind, list_kind) = (names.kind().get(), names.list_kind().get());
     if !kind.is_empty() && kind == list_kind {
         let why = "kind and listKind may not be the same";
         errors.invalid(&at.child("listKind"), list_kind, why);
     }
-    validate_list(errors, "categories");
+    validate_list(errors, "categories", names.categories());
 }
 
 fn validate_accepted_names(errors: &mut DefinitionErrors, definition: &Value) {
-    if let Some(names) = get(definition, &["status", "acceptedNames"]) {
+    if let Some(names) = CustomResourceDefinition::of(definition)
+        .status()
+        .accepted_names()
+        .present()
+    {
         validate_names(
             errors,
             &FieldPath::new("status").child("acceptedNames"),
@@ -226,26 +263,28 @@ fn validate_accepted_names(errors: &mut DefinitionErrors, definition: &Value) {
 
 /// Checks that every version in `status.storedVersions` is still in the spec.
 fn validate_stored_versions(errors: &mut DefinitionErrors, definition: &Value) {
-    let stored = list(definition, &["status", "storedVersions"]);
+    let stored = CustomResourceDefinition::of(definition)
+        .status()
+        .stored_versions();
     let status = FieldPath::new("status");
     let at = status.child("storedVersions");
-    let stored_value = || Value::from(stored.to_vec());
+    let stored_value = || stored.to_json();
     if stored.is_empty() {
         let why = "must have at least one stored version";
         errors.invalid(&at, &Value::Null, why);
         return;
     }
-    let versions = list(definition, &["spec", "versions"]);
-    let stored_names: BTreeSet<&str> = stored.iter().filter_map(Value::as_str).collect();
-    for version in versions {
-        let name = text(version, &["name"]);
-        if version.get("storage") == Some(&true.into()) && !stored_names.contains(name) {
+    let versions = CustomResourceDefinition::of(definition).spec().versions();
+    let stored_names: BTreeSet<&str> = stored.texts().collect();
+    for version in versions.iter() {
+        let name = version.name().get();
+        if version.storage().get() && !stored_names.contains(name) {
             let why = format!("must have the storage version {name}");
             errors.add(&at, |p| Error::invalid(p, stored_value(), why));
         }
     }
-    let existing: BTreeSet<&str> = versions.iter().map(|v| text(v, &["name"])).collect();
-    for (i, name) in stored.iter().filter_map(Value::as_str).enumerate() {
+    let existing: BTreeSet<&str> = versions.iter().map(|v| v.name().get()).collect();
+    for (i, name) in stored.texts().enumerate() {
         if !existing.contains(name) {
             let why = format!(
                 "missing from spec.versions; {name} was previously a storage version, and must remain in spec.versions until a storage migration ensures no data remains persisted in {name} and removes {name} from status.storedVersions"
@@ -258,7 +297,12 @@ fn validate_stored_versions(errors: &mut DefinitionErrors, definition: &Value) {
 /// Validates the annotation `api-approved.kubernetes.io`, which CRDs in Kubernetes' own API groups
 /// need: the URL of an approval, or a reason why there is none (`Bypassed`).
 fn validate_approval(errors: &mut DefinitionErrors, definition: &Value, old: Option<&Value>) {
-    if !approval::is_protected(text(definition, &["spec", "group"])) {
+    if !approval::is_protected(
+        CustomResourceDefinition::of(definition)
+            .spec()
+            .group()
+            .get(),
+    ) {
         return;
     }
     let annotation = approval::annotation(definition);
@@ -277,23 +321,25 @@ fn validate_approval(errors: &mut DefinitionErrors, definition: &Value, old: Opt
 
 /// The versions as upstream prints them in errors, without the fields that are equal in all of
 /// them.
-fn format_versions_for_error(spec: &Value, compared_versions: &Versions<'_>) -> String {
-    let Some(versions) = spec.get("versions").and_then(Value::as_array) else {
+fn format_versions_for_error(
+    spec: Field<'_, CustomResourceDefinitionSpec>,
+    compared_versions: &Versions<'_>,
+) -> String {
+    let Some(versions) = spec.versions().present().map(|all| all.items()) else {
         return "null".to_owned();
     };
     let shown = versions.iter().map(|version| {
-        let is_true = |key: &str| version.get(key) == Some(&true.into());
+        let typed = CustomResourceDefinitionVersion::of(version);
         let mut fields = vec![
-            ("Name".to_owned(), json!(text(version, &["name"]))),
-            ("Served".to_owned(), json!(is_true("served"))),
-            ("Storage".to_owned(), json!(is_true("storage"))),
-            ("Deprecated".to_owned(), json!(is_true("deprecated"))),
+            ("Name".to_owned(), json!(typed.name().get())),
+            ("Served".to_owned(), json!(typed.served().get())),
+            ("Storage".to_owned(), json!(typed.storage().get())),
+            ("Deprecated".to_owned(), json!(typed.deprecated().get())),
+            (
+                "DeprecationWarning".to_owned(),
+                typed.deprecation_warning().to_json(),
+            ),
         ];
-        let warning = version.get("deprecationWarning");
-        fields.push((
-            "DeprecationWarning".to_owned(),
-            warning.cloned().unwrap_or_default(),
-        ));
         for part in PerVersionField::ALL {
             let mut shown = part.key().to_owned();
             shown[..1].make_ascii_uppercase();

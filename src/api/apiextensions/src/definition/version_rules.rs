@@ -4,7 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_api::field::Error;
-use kontiki_api::object::{get, text};
+use kontiki_api::object::get;
+use kontiki_model::apiextensions_v1::{CustomResourceDefinitionVersion, SelectableField};
 use serde_json::Value;
 
 use super::errors::{DefinitionErrors, FieldPath};
@@ -120,7 +121,7 @@ impl<'a> Versions<'a> {
             let schema = PerVersionField::Schema
                 .in_version(v)
                 .and_then(openapi_schema);
-            Some((text(v, &["name"]), schema?))
+            Some((CustomResourceDefinitionVersion::of(v).name().get(), schema?))
         });
         Versions {
             all,
@@ -132,7 +133,9 @@ impl<'a> Versions<'a> {
     /// Whether the version had this schema before the update. An unchanged schema is not validated
     /// again.
     fn had_schema(&self, version: &Value, schema: &Value) -> bool {
-        self.old_schemas.get(text(version, &["name"])) == Some(&schema)
+        self.old_schemas
+            .get(CustomResourceDefinitionVersion::of(version).name().get())
+            == Some(&schema)
     }
 
     /// A part of this version, unless it is equal in all versions.
@@ -263,15 +266,19 @@ fn openapi_schema(validation: &Value) -> Option<&Value> {
 }
 
 fn has_status(version: &Value) -> bool {
-    get(version, &["subresources", "status"]).is_some_and(|s| !s.is_null())
+    CustomResourceDefinitionVersion::of(version)
+        .subresources()
+        .status()
+        .is_set()
 }
 
 fn validate_deprecation(errors: &mut DefinitionErrors, at: &FieldPath<'_>, version: &Value) {
-    let Some(warning) = version.get("deprecationWarning").and_then(Value::as_str) else {
+    let version = CustomResourceDefinitionVersion::of(version);
+    let Some(warning) = version.deprecation_warning().opt() else {
         return;
     };
     let at = at.child("deprecationWarning");
-    if version.get("deprecated") != Some(&true.into()) {
+    if !version.deprecated().get() {
         errors.invalid(&at, warning, "can only be set for deprecated versions");
         return;
     }
@@ -357,7 +364,7 @@ fn validate_selectable(
 ) {
     let mut seen = BTreeSet::new();
     for (i, field) in fields.iter().enumerate() {
-        let (path, at) = (text(field, &["jsonPath"]), at.index(i));
+        let (path, at) = (SelectableField::of(field).json_path().get(), at.index(i));
         let at = at.child("jsonPath");
         if path.is_empty() {
             errors.required(&at, "");

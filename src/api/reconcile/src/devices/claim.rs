@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{CLAIM_FINALIZER, CONSUMERS_MAX, DeviceSelector, SerdeQuantity};
-use crate::informer::View;
 
 /// A ResourceClaim.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -25,11 +24,7 @@ pub struct ResourceClaim {
     pub status: ResourceClaimStatus,
 }
 
-impl View for ResourceClaim {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+crate::impl_view!(ResourceClaim);
 
 impl ResourceClaim {
     /// The allocated devices.

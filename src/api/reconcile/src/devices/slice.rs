@@ -11,7 +11,6 @@ use kontiki_api::taints::Taint;
 use serde::{Deserialize, Serialize};
 
 use super::SerdeQuantity;
-use crate::informer::View;
 
 /// A ResourceSlice.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -21,11 +20,7 @@ pub struct ResourceSlice {
     pub spec: ResourceSliceSpec,
 }
 
-impl View for ResourceSlice {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+crate::impl_view!(ResourceSlice);
 
 impl ResourceSlice {
     /// The nodes that can access a device of this slice.

@@ -17,11 +17,7 @@ struct Thing {
     count: u32,
 }
 
-impl View for Thing {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+crate::impl_view!(Thing);
 
 fn thing(ns: &str, name: &str, app: &str) -> Thing {
     let labels = [("app".to_owned(), app.to_owned())].into();

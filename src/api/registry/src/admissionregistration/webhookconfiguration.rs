@@ -17,9 +17,10 @@ use super::admission_rules::{
 use super::match_conditions;
 use crate::printers::{AGE, Column, NAME, integer_column, row_with_name_and_age};
 use crate::strategy::{Context, KindOptions, Strategy};
+use crate::validation::Errors;
 use crate::validation::checks::Checks;
+use crate::validation::network::validate_service_reference_port;
 use crate::validation::seen::Seen;
-use crate::validation::{Errors, PORT_RANGE_MESSAGE, is_valid_port};
 
 pub(crate) struct WebhookConfiguration {
     /// Whether these are mutating webhooks.
@@ -155,16 +156,7 @@ fn validate_client_config(errors: &mut Errors, config: Field<'_, WebhookClientCo
     // Upstream confuses the two fields.
     errors.check_not_empty(service.namespace().reported_as(service.name()));
     errors.check_not_empty(service.name().reported_as(service.namespace()));
-    if service
-        .port()
-        .opt()
-        .is_some_and(|port| !is_valid_port(port))
-    {
-        errors.invalid(
-            service.port(),
-            format!("port is not valid: {PORT_RANGE_MESSAGE}"),
-        );
-    }
+    validate_service_reference_port(errors, service.port());
     validate_service_path(errors, service.path());
 }
 

@@ -8,8 +8,9 @@ use serde_json::{Value, json};
 
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
 use crate::strategy::{Context, KindOptions, Strategy};
+use crate::validation::Errors;
 use crate::validation::checks::Checks;
-use crate::validation::{Errors, PORT_RANGE_MESSAGE, is_valid_port};
+use crate::validation::network::validate_service_reference_port;
 
 pub(crate) struct ApiService;
 
@@ -106,16 +107,7 @@ impl Strategy for ApiService {
         };
         errors.check_not_empty(service.namespace());
         errors.check_not_empty(service.name());
-        if service
-            .port()
-            .opt()
-            .is_some_and(|port| !is_valid_port(port))
-        {
-            errors.invalid(
-                service.port(),
-                format!("port is not valid: {PORT_RANGE_MESSAGE}"),
-            );
-        }
+        validate_service_reference_port(&mut errors, service.port());
         if insecure.get() && !spec.ca_bundle().is_empty() {
             errors.invalid(insecure, "may not be true if caBundle is present");
         }

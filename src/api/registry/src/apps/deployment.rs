@@ -130,7 +130,12 @@ impl Strategy for Deployment {
     }
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        &["annotations", "finalizers", "ownerReferences"]
+        &[
+            "annotations",
+            "finalizers",
+            "ownerReferences",
+            "generateName",
+        ]
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {

@@ -19,7 +19,7 @@ use crate::pod_spec::disabled_fields::drop_disabled_fields;
 use crate::pod_spec::resources::CPU_AND_MEMORY;
 use crate::pod_spec::spec::validate_pod;
 use crate::pod_spec::warnings::pod_warnings;
-use crate::pod_spec::{annotations, defaults, lasting_containers};
+use crate::pod_spec::{annotations, defaults};
 use crate::printers::Column;
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::unsupported::{Unsupported, VOLUME_NOT_MOUNTED_WARNING};
@@ -115,7 +115,7 @@ impl Strategy for Pod {
 
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
         // Status updates cannot change owner references, because old kubelets corrupt them.
-        &["labels", "annotations", "finalizers"]
+        &["labels", "annotations", "finalizers", "generateName"]
     }
 
     fn prepare_for_status_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
@@ -141,7 +141,7 @@ impl Strategy for Pod {
     }
 
     fn referenced_objects(&self, object: &Value) -> Vec<String> {
-        kontiki_api::pod_references::referenced_objects(object)
+        kontiki_model::pod_references::referenced_objects(object)
     }
 
     fn selectable_field_value<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
@@ -248,7 +248,9 @@ fn qos_class(spec: Field<'_, PodSpec>) -> PodQOSClass {
     // Pod-level resources take precedence over container resources.
     match spec.resources().present() {
         Some(resources) => count(resources),
-        None => lasting_containers(spec).for_each(|container| count(container.resources())),
+        None => spec
+            .lasting_containers()
+            .for_each(|container| count(container.resources())),
     }
     match (has_resources, requests_equal_limits) {
         (false, _) => PodQOSClass::BestEffort,

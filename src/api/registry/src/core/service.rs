@@ -284,7 +284,7 @@ fn spec_of(service: &Value) -> Field<'_, ServiceSpec> {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_api::FakeObjectReader;
+    use kontiki_model::FakeObjectReader;
 
     use super::*;
     use crate::testing::cases::{

@@ -15,7 +15,6 @@ use serde_json::{Value, json};
 
 use super::scheduling::validate_tolerations;
 use super::security::validate_app_armor_profile;
-use super::{all_containers, change_all_containers};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::seen::Seen;
@@ -57,7 +56,7 @@ pub(crate) fn validate_annotations(
                 errors.invalid(field.reported_at(&path), "must be a valid seccomp profile");
             }
         } else if let Some(container) = key.strip_prefix(APP_ARMOR_ANNOTATION_PREFIX) {
-            let names = || Seen::from_iter(all_containers(spec).map(|c| c.name().get()));
+            let names = || Seen::from_iter(spec.all_containers().map(|c| c.name().get()));
             if !containers.get_or_insert_with(names).contains(container) {
                 errors.invalid_showing(field, container, "container not found");
             }
@@ -140,7 +139,7 @@ pub(crate) fn validate_profiles_agree(
         POD_SECCOMP_ANNOTATION,
         of_pod.seccomp_profile().cast(),
     );
-    for container in all_containers(spec) {
+    for container in spec.all_containers() {
         let name = container.name().get();
         let context = container.security_context();
         let key = format!("{CONTAINER_SECCOMP_ANNOTATION_PREFIX}{name}");
@@ -173,7 +172,7 @@ pub(crate) fn apply_app_armor_annotations(pod: &mut FieldMut<'_, Pod>) {
     if profiles.is_empty() || pod.read().spec().os().name().is(OSName::Windows) {
         return;
     }
-    change_all_containers(&mut pod.spec(), |mut container| {
+    pod.spec().change_all_containers(|mut container| {
         if let Some(profile) = profiles.get(container.read().name().get()) {
             container
                 .security_context()

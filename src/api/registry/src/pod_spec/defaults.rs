@@ -2,19 +2,16 @@
 //! `SetDefaults_Volume` and others).
 
 use kontiki_api::names::dns1123_label_errors;
-use kontiki_api::resource_list::ResourceField;
 use kontiki_model::core_v1::{
     AzureDataDiskCachingMode, AzureDataDiskKind, Container, DNSPolicy, EnvVarSource, HTTPGetAction,
     HostPathType, PodSpec, PodTemplateSpec, Probe, Protocol, PullPolicy, ResourceRequirements,
     RestartPolicy, TerminationMessagePolicy, URIScheme, Volume, VolumeSource,
 };
+use kontiki_model::resource_list::{ResourceField, containers_total};
 use kontiki_model::{FieldMut, Json, Map, Quantity};
 use serde_json::{Value, json};
 
-use super::resources::{
-    container_totals, is_cpu_or_memory, is_huge_pages, is_pod_level_resource, round_to_millis,
-};
-use super::{change_all_containers, change_lasting_containers};
+use super::resources::{is_cpu_or_memory, is_huge_pages, is_pod_level_resource, round_to_millis};
 use crate::validation::pvc_spec::default_claim_spec;
 
 /// The default mode of projected files.
@@ -66,7 +63,7 @@ pub(crate) fn default_pod_spec(mut spec: FieldMut<'_, PodSpec>) {
         spec.service_account_name().set(&name);
         spec.service_account().set(&name);
     }
-    change_all_containers(&mut spec, default_container);
+    spec.change_all_containers(default_container);
     spec.volumes().items().for_each(default_volume);
     round_to_millis(spec.overhead());
     round_resources(spec.resources());
@@ -80,7 +77,7 @@ fn round_resources(mut resources: FieldMut<'_, ResourceRequirements>) {
 /// Sets the defaults that only pods get.
 pub(crate) fn default_pod_only_fields(mut spec: FieldMut<'_, PodSpec>) {
     let is_host_network = spec.read().host_network().get();
-    change_lasting_containers(&mut spec, |mut container| {
+    spec.change_lasting_containers(|mut container| {
         default_requests_to_limits(container.resources(), |_| true);
         for mut port in container.ports().items().filter(|_| is_host_network) {
             let number = port.read().container_port().get();
@@ -119,7 +116,7 @@ fn default_pod_level_resources(spec: &mut FieldMut<'_, PodSpec>) {
     if resources.limits().is_empty() && resources.requests().is_empty() {
         return;
     }
-    for (name, total) in container_totals(spec.read(), ResourceField::Limits) {
+    for (name, total) in containers_total(spec.read(), ResourceField::Limits) {
         if is_huge_pages(&name) && !spec.read().resources().requests().entry(&name).is_set() {
             add(spec.resources().limits(), &name, total);
         }
@@ -127,7 +124,7 @@ fn default_pod_level_resources(spec: &mut FieldMut<'_, PodSpec>) {
     if spec.read().resources().limits().is_empty() {
         return;
     }
-    for (name, total) in container_totals(spec.read(), ResourceField::Requests) {
+    for (name, total) in containers_total(spec.read(), ResourceField::Requests) {
         if is_cpu_or_memory(&name) {
             add(spec.resources().requests(), &name, total);
         }
@@ -222,9 +219,6 @@ fn default_probe(probe: FieldMut<'_, Probe>) {
     probe.success_threshold().default_zero_to(1);
     probe.failure_threshold().default_zero_to(3);
     default_http_get(probe.http_get());
-    if let Some(mut grpc) = probe.grpc().present() {
-        grpc.service().default_to("");
-    }
 }
 
 fn default_http_get(get: FieldMut<'_, HTTPGetAction>) {

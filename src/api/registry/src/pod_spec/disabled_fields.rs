@@ -4,16 +4,17 @@
 use kontiki_model::core_v1::PodSpec;
 use kontiki_model::{Field, FieldMut};
 
-use super::{all_containers, change_all_containers};
-
 /// An object that already has such a field keeps it, because most specs are immutable. `old` is not
 /// set for a new object.
 pub(crate) fn drop_disabled_fields(mut spec: FieldMut<'_, PodSpec>, old: Field<'_, PodSpec>) {
     if !old.scheduling_group().is_set() {
         spec.scheduling_group().remove();
     }
-    if !all_containers(old).any(|c| c.lifecycle().stop_signal().is_set()) {
-        change_all_containers(&mut spec, |mut container| {
+    if !old
+        .all_containers()
+        .any(|c| c.lifecycle().stop_signal().is_set())
+    {
+        spec.change_all_containers(|mut container| {
             let had_signal = container.lifecycle().stop_signal().remove().is_some();
             if had_signal && container.read().lifecycle().equals(Field::unset()) {
                 container.lifecycle().remove();

@@ -7,7 +7,6 @@ use kontiki_model::core_v1::{
 };
 use kontiki_model::{Field, List, Report};
 
-use super::all_containers;
 use crate::validation::checks::Checks;
 use crate::validation::seen::Seen;
 use crate::validation::values::validate_path_no_backsteps;
@@ -129,7 +128,9 @@ fn validate_value_from(errors: &mut Errors, variable: Field<'_, EnvVar>) {
 
 /// Validates that each `fileKeyRef` refers to an `emptyDir` volume of the pod.
 pub(super) fn validate_file_key_ref_volumes(errors: &mut Errors, spec: Field<'_, PodSpec>) {
-    let variables = all_containers(spec).flat_map(|container| container.env().iter());
+    let variables = spec
+        .all_containers()
+        .flat_map(|container| container.env().iter());
     let mut references = variables
         .filter_map(|v| v.value_from().file_key_ref().present())
         .peekable();

@@ -5,7 +5,6 @@ use kontiki_api::names::{dns1123_label_errors, dns1123_subdomain_errors};
 use kontiki_model::core_v1::{OSName, PodSpec, SecurityContext, WindowsSecurityContextOptions};
 use kontiki_model::{Enum, Field, Json, Report};
 
-use super::all_containers;
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 
@@ -21,7 +20,9 @@ pub(super) fn validate(errors: &mut Errors, spec: Field<'_, PodSpec>) {
     if !os.is_set() || !errors.check_not_empty(os.name()) {
         return;
     }
-    let of_containers = all_containers(spec).map(|container| container.security_context());
+    let of_containers = spec
+        .all_containers()
+        .map(|container| container.security_context());
     let contexts = std::iter::once(spec.security_context().cast()).chain(of_containers);
     match errors.check_one_of(os.name().reported_as(os), OSName::ALL) {
         Some(OSName::Linux) => {
@@ -83,7 +84,7 @@ fn validate_host_process(errors: &mut Errors, spec: Field<'_, PodSpec>) {
         .opt();
     let mut has_host_process = false;
     let mut has_other = false;
-    for container in all_containers(spec) {
+    for container in spec.all_containers() {
         let own = container
             .security_context()
             .windows_options()

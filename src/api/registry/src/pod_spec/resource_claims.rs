@@ -10,7 +10,6 @@ use kontiki_model::core_v1::{Pod, PodSpec, ResourceClaim};
 use kontiki_model::meta_v1::ObjectMeta;
 use kontiki_model::{Field, List, Report};
 
-use super::{all_containers, lasting_containers};
 use crate::validation::checks::Checks;
 use crate::validation::seen::Seen;
 use crate::validation::{Errors, forbidden_altogether};
@@ -53,7 +52,8 @@ pub(super) fn validate_resource_claims(
             errors.check_text_if_set(source, dns1123_subdomain_errors);
         }
     }
-    let resources = all_containers(spec)
+    let resources = spec
+        .all_containers()
         .map(|c| c.resources())
         .chain([spec.resources()]);
     for claims in resources
@@ -130,7 +130,7 @@ fn validate_extended_resource_status(errors: &mut Errors, pod: Field<'_, Pod>) {
         );
     }
     let containers =
-        BTreeMap::from_iter(lasting_containers(pod.spec()).map(|c| (c.name().get(), c)));
+        BTreeMap::from_iter(pod.spec().lasting_containers().map(|c| (c.name().get(), c)));
     let mut seen = Seen::new();
     for mapping in status.request_mappings().iter() {
         let resource = mapping.resource_name();

@@ -1,13 +1,12 @@
 //! Validation of resource requests and limits.
 
 use kontiki_api::names::qualified_name_errors;
-use kontiki_api::resource_list::{self, ResourceField, ResourceList};
 use kontiki_model::core_v1::{
     ContainerResizePolicy, OSName, PodSpec, ResourceName, ResourceRequirements,
     ResourceResizeRestartPolicy as ResizeRestart,
 };
+use kontiki_model::resource_list::{ResourceField, containers_total};
 use kontiki_model::{Enum, Field, FieldMut, List, Map, Quantity, Report};
-use serde_json::json;
 
 use crate::validation::checks::Checks;
 use crate::validation::seen::Seen;
@@ -232,7 +231,7 @@ pub(super) fn validate_pod_resources(errors: &mut Errors, spec: Field<'_, PodSpe
         (ResourceField::Requests, resources.requests(), "requests"),
         (ResourceField::Limits, resources.limits(), "limits"),
     ] {
-        for (name, total) in container_totals(spec, field) {
+        for (name, total) in containers_total(spec, field) {
             // The limits of the containers may exceed that of the pod, except for huge pages.
             let is_bounded = field == ResourceField::Requests || is_huge_pages(&name);
             let amount = amounts.entry(&name);
@@ -258,11 +257,6 @@ pub(super) fn validate_pod_resources(errors: &mut Errors, spec: Field<'_, PodSpe
             }
         }
     }
-}
-
-/// The requests or limits of the containers that run at the same time.
-pub(super) fn container_totals(spec: Field<'_, PodSpec>, field: ResourceField) -> ResourceList {
-    resource_list::containers_total(&json!({"spec": spec.json()}), field)
 }
 
 pub(super) fn validate_resize_policy(
@@ -295,6 +289,7 @@ mod tests {
     use super::*;
     use crate::testing::cases::errors_at;
     use serde_json::Value;
+    use serde_json::json;
 
     fn error_fields(r: Value) -> Vec<String> {
         let e = errors_at("r", &r, validate_container_resources);

@@ -13,8 +13,8 @@ use kontiki_model::meta_v1::ObjectMeta;
 use kontiki_model::{Enum, Field, Report};
 
 use super::{
-    affinity, all_containers, annotations, containers, env, lasting_containers, operating_system,
-    resource_claims, resources, scheduling, security, volumes,
+    affinity, annotations, containers, env, operating_system, resource_claims, resources,
+    scheduling, security, volumes,
 };
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
@@ -57,7 +57,7 @@ pub(crate) fn validate_pod(errors: &mut Errors, pod: Field<'_, Pod>) {
         }
     }
     // Templates may have a blank image, which admission replaces.
-    for container in lasting_containers(spec) {
+    for container in spec.lasting_containers() {
         containers::validate_trimmed_image(errors, container);
     }
 }
@@ -138,7 +138,10 @@ fn validate_host_users(errors: &mut Errors, spec: Field<'_, PodSpec>) {
         }
     }
     // Block devices cannot be ID-mapped into a user namespace.
-    for container in all_containers(spec).filter(|c| !c.volume_devices().is_empty()) {
+    for container in spec
+        .all_containers()
+        .filter(|c| !c.volume_devices().is_empty())
+    {
         errors.forbidden(container.volume_devices(), WHY);
     }
 }

@@ -15,7 +15,6 @@ use kontiki_model::{Enum, Field, Json, List, Map, Quantity};
 use serde_json::Value;
 
 use super::affinity::pod_affinities;
-use super::all_containers;
 use super::annotations::app_armor_field;
 use crate::validation::network::ip_warning;
 use crate::validation::node_labels::{add_node_label_warning, node_label_deprecation};
@@ -126,7 +125,7 @@ fn add_warnings(out: &mut Vec<String>, template: Field<'_, PodTemplateSpec>, is_
         out.warn(name, "invalid empty name \"\"");
     }
     add_byte_warnings(out, spec.overhead());
-    for container in all_containers(spec) {
+    for container in spec.all_containers() {
         add_byte_warnings(out, container.resources().limits());
         add_byte_warnings(out, container.resources().requests());
         add_env_warnings(out, container.env());
@@ -238,7 +237,7 @@ fn add_annotation_warnings(
     if !spec.security_context().seccomp_profile().is_set() {
         warn_if_set(POD_SECCOMP_ANNOTATION, SECCOMP);
     }
-    for container in all_containers(spec) {
+    for container in spec.all_containers() {
         let name = container.name().get();
         let context = container.security_context();
         if !context.seccomp_profile().is_set() {

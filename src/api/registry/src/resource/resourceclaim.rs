@@ -216,7 +216,7 @@ mod tests {
         let refused = error_paths(&ResourceClaim.validate(&empty_cluster_context(), &o));
         assert_eq!(refused, ["spec.devices.requests[0].adminAccess"]);
         let namespace = json!({"metadata": {"name": "ns", "labels": {"resource.kubernetes.io/admin-access": "true"}}});
-        let objects = kontiki_api::FakeObjectReader(vec![("", "namespaces", namespace)]);
+        let objects = kontiki_model::FakeObjectReader(vec![("", "namespaces", namespace)]);
         assert_eq!(ResourceClaim.validate(&cx_with_objects(&objects), &o), []);
     }
 

@@ -42,7 +42,8 @@ pub(crate) fn validate_annotations(errors: &mut Errors, annotations: Field<'_, M
     }
 }
 
-pub(crate) fn validate_template_metadata(errors: &mut Errors, metadata: Field<'_, ObjectMeta>) {
+/// Validates labels and annotations.
+pub fn validate_template_metadata(errors: &mut Errors, metadata: Field<'_, ObjectMeta>) {
     validate_labels(errors, metadata.labels());
     validate_annotations(errors, metadata.annotations());
 }

@@ -162,6 +162,13 @@ pub(crate) fn domain_prefixed_path_errors(text: &str) -> Vec<String> {
     messages
 }
 
+/// Validates the port, if it is set, of the Service of a webhook or of an extension server.
+pub(crate) fn validate_service_reference_port(errors: &mut Errors, port: Field<'_, i64>) {
+    if port.opt().is_some_and(|port| !is_valid_port(port)) {
+        errors.invalid(port, format!("port is not valid: {PORT_RANGE_MESSAGE}"));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,12 +1,11 @@
 //! Rules that all workload kinds share: selectors, pod templates and status counts.
 
 use kontiki_api::field::{Error, ErrorKind};
-use kontiki_api::labels::{self, Selector};
+use kontiki_api::labels::Selector;
 use kontiki_model::apps_v1::{ReplicaSet, ReplicaSetStatus};
 use kontiki_model::core_v1::{PodTemplateSpec, RestartPolicy};
 use kontiki_model::meta_v1::LabelSelector;
 use kontiki_model::{Field, Report};
-use serde::Deserialize;
 use serde_json::Value;
 
 use super::checks::Checks;
@@ -36,14 +35,8 @@ pub(crate) fn prepare_workload_for_update(new: &mut Value, old: &Value) {
 pub(crate) fn parse_selector(selector: Field<'_, LabelSelector>) -> Option<Selector> {
     let mut errors = Errors::new();
     validate_label_selector(&mut errors, selector);
-    match selector.json() {
-        Some(_) if !errors.is_empty() => None,
-        Some(json) => labels::LabelSelector::deserialize(json)
-            .ok()?
-            .to_selector()
-            .ok(),
-        None => Some(Selector::nothing()),
-    }
+    let parsed = selector.parse().ok().filter(|_| errors.is_empty())?;
+    Some(parsed.unwrap_or_else(Selector::nothing))
 }
 
 /// Validates a selector that is set. `kind` is the name of the kind in upstream's message.

@@ -20,8 +20,8 @@ use crate::egress::service_endpoints::{EndpointDialer, EndpointStream, ServiceEn
 use crate::egress::webhook_client::WebhookClient;
 use crate::engine::options::WriteOptions;
 use crate::metrics::AdmissionMetrics;
-use kontiki_api::FakeObjectReader;
 use kontiki_auth::authorizer::rbac::RbacAuthorizer;
+use kontiki_model::FakeObjectReader;
 
 /// A fake [`KindVersions`]: Events are served under two groups; every other kind has one version.
 pub(super) struct FakeKindVersions;

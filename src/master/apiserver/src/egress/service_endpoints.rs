@@ -7,6 +7,8 @@ use hyper::rt::Executor;
 use kontiki_api::catalogue::known;
 use kontiki_api::{ApiError, ObjectReader, Reason, object};
 use kontiki_base::Tasks;
+use kontiki_model::core_v1::{Pod, Service, ServiceType};
+use kontiki_model::discovery_v1::EndpointSlice;
 use rand::seq::SliceRandom;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -60,10 +62,18 @@ pub(crate) fn resolve(
 ) -> Result<ServiceEndpoint, String> {
     let service = objects.get("", "services", namespace, name);
     let service = service.ok_or_else(|| format!("service {name:?} not found"))?;
-    if object::text(&service, &["spec", "type"]) == "ExternalName" {
+    if Service::of(&service)
+        .spec()
+        .type_()
+        .is(ServiceType::ExternalName)
+    {
         return Ok(ServiceEndpoint {
             node: String::new(),
-            host: object::text(&service, &["spec", "externalName"]).to_owned(),
+            host: Service::of(&service)
+                .spec()
+                .external_name()
+                .get()
+                .to_owned(),
             port: u16::try_from(port).map_err(|e| e.to_string())?,
         });
     }
@@ -87,8 +97,11 @@ pub(crate) fn find_for_proxy(
         objects
             .get("", "pods", namespace, target)
             .is_some_and(|pod| {
-                let mut addresses = object::list(&pod, &["status", "podIPs"]).iter();
-                addresses.any(|address| object::text(address, &["ip"]) == host)
+                Pod::of(&pod)
+                    .status()
+                    .pod_ips()
+                    .iter()
+                    .any(|a| a.ip().get() == host)
             })
     };
     ready_endpoint(objects, service, port, &is_pod)?.ok_or_else(|| {
@@ -131,46 +144,16 @@ fn ready_endpoint(
     is_allowed: &dyn Fn(&str, &str) -> bool,
 ) -> Result<Option<ServiceEndpoint>, ApiError> {
     let (namespace, name) = (object::namespace(service), object::name(service));
-    let ports = object::list(service, &["spec", "ports"]);
-    let service_port = ports.iter().find(|p| {
-        port.is_empty()
-            || object::text(p, &["name"]) == port
-            || object::int(p, &["port"]).is_some_and(|n| n.to_string() == port)
-    });
-    if service_port.is_none() && port.parse::<u16>().is_ok() {
+    let service_port = Service::of(service)
+        .spec()
+        .ports()
+        .find(|p| port.is_empty() || p.name().get() == port || p.port().get().to_string() == port);
+    if !service_port.is_set() && port.parse::<u16>().is_ok() {
         let why = format!("no service port {port} found for service {name:?}");
         return Err(ApiError::new(Reason::ServiceUnavailable, why));
     }
-    let port_name = service_port.map_or("", |p| object::text(p, &["name"]));
-    let mut ready = Vec::new();
-    objects.for_each_in_namespace(
-        "discovery.k8s.io",
-        "endpointslices",
-        namespace,
-        &mut |slice| {
-            if object::text(slice, &["metadata", "labels", "kubernetes.io/service-name"]) != name {
-                return;
-            }
-            let mut ports = object::list(slice, &["ports"]).iter();
-            let port = ports
-                .find(|p| object::text(p, &["name"]) == port_name)
-                .and_then(|p| u16::try_from(object::int(p, &["port"])?).ok());
-            let Some(port) = port else { return };
-            for endpoint in object::list(slice, &["endpoints"]) {
-                let is_ready =
-                    object::get(endpoint, &["conditions", "ready"]).and_then(Value::as_bool);
-                let address = object::list(endpoint, &["addresses"]).first();
-                if let (true, Some(host)) =
-                    (is_ready.unwrap_or(true), address.and_then(Value::as_str))
-                {
-                    let target = object::text(endpoint, &["targetRef", "name"]).to_owned();
-                    let node = object::text(endpoint, &["nodeName"]).to_owned();
-                    let host = host.to_owned();
-                    ready.push((target, ServiceEndpoint { node, host, port }));
-                }
-            }
-        },
-    );
+    let mut ready =
+        ready_endpoints(objects, (namespace, name), service_port.name().get()).unwrap_or_default();
     ready.shuffle(&mut rand::rng());
     let found = ready
         .into_iter()
@@ -178,9 +161,53 @@ fn ready_endpoint(
     Ok(found.map(|(_, endpoint)| endpoint))
 }
 
+/// The ready endpoints behind the port with this name, each with the name in its `targetRef`.
+/// `None` if the Service has no EndpointSlice.
+pub(super) fn ready_endpoints(
+    objects: &dyn ObjectReader,
+    (namespace, name): (&str, &str),
+    port_name: &str,
+) -> Option<Vec<(String, ServiceEndpoint)>> {
+    let mut ready = None::<Vec<_>>;
+    let visit = &mut |slice: &Value| {
+        let slice = EndpointSlice::of(slice);
+        if slice
+            .metadata()
+            .labels()
+            .entry("kubernetes.io/service-name")
+            .get()
+            != name
+        {
+            return;
+        }
+        let ready = ready.get_or_insert_default();
+        let port = slice
+            .ports()
+            .find(|p| p.name().get() == port_name)
+            .port()
+            .opt();
+        let Some(port) = port.and_then(|port| u16::try_from(port).ok()) else {
+            return;
+        };
+        for endpoint in slice.endpoints().iter() {
+            if let Some(host) = endpoint.addresses().item(0).opt()
+                && endpoint.conditions().ready().opt() != Some(false)
+            {
+                let (node, host) = (endpoint.node_name().get().into(), host.into());
+                ready.push((
+                    endpoint.target_ref().name().get().into(),
+                    ServiceEndpoint { node, host, port },
+                ));
+            }
+        }
+    };
+    objects.for_each_in_namespace("discovery.k8s.io", "endpointslices", namespace, visit);
+    ready
+}
+
 #[cfg(test)]
 mod tests {
-    use kontiki_api::FakeObjectReader;
+    use kontiki_model::FakeObjectReader;
     use serde_json::json;
 
     use super::*;

@@ -14,11 +14,11 @@ use hyper::client::conn::{http1, http2};
 use hyper::rt::Executor;
 use hyper_util::rt::TokioIo;
 use kontiki_api::ObjectReader;
-use kontiki_api::object::{int, text};
 use kontiki_base::Tasks;
+use kontiki_model::admissionregistration_v1::WebhookClientConfig;
+use kontiki_model::{Field, List};
 use parking_lot::Mutex;
 use rustls_pki_types::ServerName;
-use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -137,8 +137,8 @@ struct BufferedResponse {
 
 impl ReviewVersion {
     /// Returns the first supported version in a webhook's list of review versions.
-    pub(crate) fn first_supported(versions: &[Value]) -> Option<ReviewVersion> {
-        versions.iter().find_map(|version| match version.as_str()? {
+    pub(crate) fn first_supported(versions: Field<'_, List<str>>) -> Option<ReviewVersion> {
+        versions.texts().find_map(|version| match version {
             "v1" => Some(ReviewVersion::V1),
             "v1beta1" => Some(ReviewVersion::V1Beta1),
             _ => None,
@@ -160,18 +160,18 @@ impl ReviewVersion {
 
 impl WebhookEndpoint {
     /// The server of a `clientConfig`.
-    pub(crate) fn new(config: &Value) -> WebhookEndpoint {
-        let (address, authority, path) = match (config.get("service"), text(config, &["url"])) {
-            (Some(service), _) if !service.is_null() => {
-                let (namespace, name) = (text(service, &["namespace"]), text(service, &["name"]));
-                let port = int(service, &["port"]).unwrap_or(i64::from(HTTPS_PORT));
+    pub(crate) fn new(config: Field<'_, WebhookClientConfig>) -> WebhookEndpoint {
+        let (address, authority, path) = match (config.service().present(), config.url().get()) {
+            (Some(service), _) => {
+                let (namespace, name) = (service.namespace().get(), service.name().get());
+                let port = service.port().opt().unwrap_or(i64::from(HTTPS_PORT));
                 let address = WebhookAddress::Service {
                     namespace: namespace.to_owned(),
                     name: name.to_owned(),
                     port,
                 };
                 let authority = format!("{name}.{namespace}.svc:{port}");
-                (address, authority, text(service, &["path"]).to_owned())
+                (address, authority, service.path().get().to_owned())
             }
             (_, url) => match url.parse::<Uri>() {
                 Ok(uri) if uri.host().is_some() => {
@@ -198,7 +198,7 @@ impl WebhookEndpoint {
                 ),
             },
         };
-        let ca_bundle = BASE64_STANDARD.decode(text(config, &["caBundle"]));
+        let ca_bundle = BASE64_STANDARD.decode(config.ca_bundle().get());
         let ca_bundle = ca_bundle.ok().filter(|b| !b.trim_ascii().is_empty());
         WebhookEndpoint {
             address,

@@ -2,6 +2,8 @@
 //! store.
 
 use kontiki_api::{ApiError, Reason, object};
+use kontiki_model::Report;
+use kontiki_model::core_v1::{Binding, Pod, PodConditionType};
 use serde_json::{Value, json};
 
 use super::{Engine, RequestContext, TargetObject, metadata};
@@ -18,37 +20,29 @@ impl Engine {
             let why = "name in URL does not match name in Binding object";
             return Err(ApiError::bad_request(why));
         }
-        let admitted = self.admit_subresource(pod, "binding", binding, call).await;
-        let binding = &admitted?;
-        let target_field = |k: &str| object::text(binding, &["target", k]);
-        let node = target_field("name").to_owned();
-        let path = kontiki_api::field::Path::new("target");
-        let mut errors = Vec::new();
-        if !matches!(target_field("kind"), "" | "Node") {
-            errors.push(kontiki_api::field::Error::not_supported(
-                &path.child("kind"),
-                target_field("kind"),
-                &["Node", "<empty>"],
-            ));
+        if ![pod.namespace, ""].contains(&object::namespace(binding)) {
+            let why = "the namespace of the provided object does not match the namespace sent on the request";
+            return Err(ApiError::bad_request(why));
         }
-        if node.is_empty() {
-            errors.push(kontiki_api::field::Error::required(&path.child("name"), ""));
+        let admitted = self.admit_subresource(pod, "binding", binding, call).await;
+        let admitted = admitted?;
+        let (sent, target) = (
+            Binding::of(&admitted).metadata(),
+            Binding::of(&admitted).target(),
+        );
+        let mut errors = Vec::new();
+        if !matches!(target.kind().get(), "" | "Node") {
+            errors.not_supported(target.kind(), &["Node", "<empty>"]);
+        }
+        if target.name().is_empty() {
+            errors.required(target.name(), "");
         }
         if !errors.is_empty() {
             // Upstream returns 500 here.
             let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
             return Err(ApiError::new(Reason::Unknown, messages.join(", ")));
         }
-        let (uid, revision) = (
-            object::uid(binding),
-            object::text(binding, &["metadata", "resourceVersion"]),
-        );
-        let annotations = object::get(binding, &["metadata", "annotations"])
-            .and_then(Value::as_object)
-            .cloned();
-        let labels = object::get(binding, &["metadata", "labels"])
-            .and_then(Value::as_object)
-            .cloned();
+        let (uid, revision) = (sent.uid().get(), sent.resource_version().get());
         let now = object::time_text(self.now());
         let conflict = |why: String| {
             let mut e = ApiError::conflict(pod.kind.resource, pod.name, &why);
@@ -62,39 +56,46 @@ impl Engine {
         let mut build_new = |old: &Value| {
             if (!uid.is_empty() && uid != object::uid(old))
                 || (!revision.is_empty()
-                    && revision != object::text(old, &["metadata", "resourceVersion"]))
+                    && revision != Pod::of(old).metadata().resource_version().get())
             {
                 return Err(conflict(
                     "the pod has changed since it was scheduled".into(),
                 ));
             }
-            if object::get(old, &["metadata", "deletionTimestamp"]).is_some() {
+            if Pod::of(old).metadata().is_deleting() {
                 return Err(conflict(format!(
                     "pod {} is being deleted, cannot be assigned to a host",
                     pod.name
                 )));
             }
-            let current = object::text(old, &["spec", "nodeName"]);
+            let current = Pod::of(old).spec().node_name().get();
             if !current.is_empty() {
                 return Err(conflict(format!(
                     "pod {} is already assigned to node {current:?}",
                     pod.name
                 )));
             }
-            if !object::list(old, &["spec", "schedulingGates"]).is_empty() {
+            if !Pod::of(old).spec().scheduling_gates().is_empty() {
                 return Err(conflict(format!(
                     "pod {} has non-empty .spec.schedulingGates",
                     pod.name
                 )));
             }
             let mut new = old.clone();
-            object::map_mut(&mut new, &["spec"]).insert("nodeName".into(), node.as_str().into());
-            for (key, added) in [("annotations", &annotations), ("labels", &labels)] {
-                if let Some(added) = added {
-                    object::map_mut(&mut new, &["metadata", key]).extend(added.clone());
-                }
+            let mut bound = Pod::of_mut(&mut new);
+            bound.spec().node_name().copy_from(target.name());
+            for (key, value) in sent.annotations().iter() {
+                bound.metadata().annotations().insert(key, value.get());
             }
-            set_pod_scheduled_condition(&mut new, &now);
+            for (key, value) in sent.labels().iter() {
+                bound.metadata().labels().insert(key, value.get());
+            }
+            let mut status = bound.status();
+            status.nominated_node_name().remove();
+            status
+                .conditions()
+                .retain(|c| !c.type_().is(PodConditionType::PodScheduled));
+            status.conditions().push_json(json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": now}));
             Ok(new)
         };
         self.update_without_validation(pod, call, &mut build_new)
@@ -135,15 +136,4 @@ impl Engine {
             super::OBJECT_MODIFIED_MESSAGE,
         ))
     }
-}
-
-fn set_pod_scheduled_condition(pod: &mut Value, now: &str) {
-    let status = object::map_mut(pod, &["status"]);
-    status.remove("nominatedNodeName");
-    let conditions = status.entry("conditions").or_insert_with(|| json!([]));
-    let Some(list) = conditions.as_array_mut() else {
-        return;
-    };
-    list.retain(|c| object::text(c, &["type"]) != "PodScheduled");
-    list.push(json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": now}));
 }

@@ -1,7 +1,10 @@
 //! The `eviction` subresource: deletes a pod unless a PodDisruptionBudget forbids it, and updates
 //! the budget's status (upstream's `pkg/registry/core/pod/storage/eviction.go`).
 
-use kontiki_api::{ApiError, Cause, disruption, labels, object};
+use kontiki_api::{ApiError, Cause, object};
+use kontiki_model::core_v1::{Pod, PodConditionType, PodPhase};
+use kontiki_model::policy_v1::{Eviction, PodDisruptionBudget, UnhealthyPodEvictionPolicyType};
+use kontiki_model::{disruption, metadata};
 use serde_json::{Value, json};
 
 use super::delete::check_preconditions;
@@ -43,8 +46,12 @@ impl Engine {
             let why = "name in URL does not match name in Eviction object";
             return Err(ApiError::bad_request(why));
         }
-        let mut options =
-            DeleteOptions::from_value(eviction.get("deleteOptions").unwrap_or(&Value::Null))?;
+        let mut options = DeleteOptions::from_value(
+            Eviction::of(eviction)
+                .delete_options()
+                .json()
+                .unwrap_or(&Value::Null),
+        )?;
         options.dry_run |= call.options.dry_run;
         let eviction_call = &RequestContext::new(
             call.user,
@@ -159,12 +166,11 @@ impl Engine {
         pod: &Value,
         call: &RequestContext<'_>,
     ) -> Result<EvictionGrounds, ApiError> {
-        let phase = object::text(pod, &["status", "phase"]);
-        let deleting = object::get(pod, &["metadata", "deletionTimestamp"]).is_some();
-        if deleting || matches!(phase, "Succeeded" | "Failed") {
+        let (object, pod) = (pod, Pod::of(pod));
+        if pod.metadata().is_deleting() || pod.has_finished() {
             return Ok(EvictionGrounds::Budget);
         }
-        if phase == "Pending" {
+        if pod.status().phase().is(PodPhase::Pending) {
             return Ok(EvictionGrounds::PodState);
         }
         let budgets = self
@@ -175,7 +181,7 @@ impl Engine {
             .cache
             .snapshot(&CacheFilter::namespaced(pod_target.namespace));
         let budgets_of_namespace = snapshot.entries.iter().map(|e| e.decode());
-        let mut matching = budgets_of_namespace.filter(|b| selects(b, pod));
+        let mut matching = budgets_of_namespace.filter(|b| selects(b, object));
         let Some(budget) = matching.next() else {
             return Ok(EvictionGrounds::Budget);
         };
@@ -183,11 +189,16 @@ impl Engine {
             let why = "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.";
             return Err(ApiError::internal(why));
         }
-        if !is_ready(pod) {
-            let count = |key: &str| object::int(&budget, &["status", key]).unwrap_or(0);
-            let always_allows =
-                object::text(&budget, &["spec", "unhealthyPodEvictionPolicy"]) == "AlwaysAllow";
-            let (healthy, desired) = (count("currentHealthy"), count("desiredHealthy"));
+        if !pod.has_condition(PodConditionType::Ready) {
+            let status = PodDisruptionBudget::of(&budget).status();
+            let always_allows = PodDisruptionBudget::of(&budget)
+                .spec()
+                .unhealthy_pod_eviction_policy()
+                .is(UnhealthyPodEvictionPolicyType::AlwaysAllow);
+            let (healthy, desired) = (
+                status.current_healthy().get(),
+                status.desired_healthy().get(),
+            );
             // Budgets protect ready pods only.
             if always_allows || (healthy >= desired && desired > 0) {
                 return Ok(EvictionGrounds::PodState);
@@ -218,18 +229,11 @@ impl Engine {
 }
 
 fn selects(budget: &Value, pod: &Value) -> bool {
-    let selector = object::get(budget, &["spec", "selector"]).cloned();
-    let selector = serde_json::from_value::<labels::LabelSelector>(selector.unwrap_or_default());
-    let no_labels = json!({});
-    let labels = object::get(pod, &["metadata", "labels"]).unwrap_or(&no_labels);
-    let selector = selector.ok().and_then(|s| s.to_selector().ok());
-    selector.is_some_and(|s| s.matches(labels))
-}
-
-fn is_ready(pod: &Value) -> bool {
-    let mut conditions = object::list(pod, &["status", "conditions"]).iter();
-    conditions
-        .any(|c| object::text(c, &["type"]) == "Ready" && object::text(c, &["status"]) == "True")
+    let selector = PodDisruptionBudget::of(budget).spec().selector().parse();
+    selector
+        .ok()
+        .flatten()
+        .is_some_and(|s| s.matches(&metadata(pod).labels()))
 }
 
 fn budget_exceeded_error(budget: &str, retry_after_seconds: u32, why: String) -> ApiError {
@@ -250,21 +254,20 @@ fn budget_exceeded_error(budget: &str, retry_after_seconds: u32, why: String) ->
 /// The budget after it has allowed the disruption of this pod.
 fn consume_disruption(budget: &Value, pod: &str, now: jiff::Timestamp) -> Result<Value, ApiError> {
     let name = object::name(budget);
-    let count = |key: &str| object::int(budget, &["status", key]).unwrap_or(0);
+    let status = PodDisruptionBudget::of(budget).status();
     let forbidden = |why: &str| {
         let r = kontiki_api::catalogue::by_name("policy", "v1", "poddisruptionbudgets");
         Err(ApiError::forbidden(r.expect("they are served"), name, why))
     };
-    let generation = object::int(budget, &["metadata", "generation"]).unwrap_or(0);
-    if count("observedGeneration") < generation {
+    let generation = metadata(budget).generation().get();
+    if status.observed_generation().get() < generation {
         return Err(budget_exceeded_error(name, RETRY_SECONDS, String::new()));
     }
-    let allowed = count("disruptionsAllowed");
+    let allowed = status.disruptions_allowed().get();
     if allowed < 0 {
         return forbidden("pdb disruptions allowed is negative");
     }
-    let disrupted = object::get(budget, &["status", "disruptedPods"]).and_then(Value::as_object);
-    if disrupted.is_some_and(|d| d.len() > DISRUPTED_PODS_MAX) {
+    if status.disrupted_pods().len() > DISRUPTED_PODS_MAX {
         return forbidden(
             "DisruptedPods map too big - too many evictions not confirmed by PDB controller",
         );
@@ -273,42 +276,42 @@ fn consume_disruption(budget: &Value, pod: &str, now: jiff::Timestamp) -> Result
         return Err(budget_exceeded_error(name, 0, explain_budget(budget)));
     }
     let mut new = budget.clone();
-    let status = object::map_mut(&mut new, &["status"]);
-    status.insert("disruptionsAllowed".into(), (allowed - 1).into());
+    PodDisruptionBudget::of_mut(&mut new)
+        .status()
+        .disruptions_allowed()
+        .set(allowed - 1);
     if allowed == 1 {
         disruption::set_disruption_allowed_condition(&mut new["status"], None, now);
     }
     // The disruption controller does not count a listed pod as healthy while its deletion is
     // pending.
-    object::map_mut(&mut new, &["status", "disruptedPods"])
-        .insert(pod.to_owned(), object::time_text(now).into());
+    PodDisruptionBudget::of_mut(&mut new)
+        .status()
+        .disrupted_pods()
+        .insert(pod, object::time_text(now));
     Ok(new)
 }
 
 /// Upstream's explanation of a budget that allows no disruption.
 fn explain_budget(budget: &Value) -> String {
     let name = object::name(budget);
-    let count = |key: &str| object::int(budget, &["status", key]).unwrap_or(0);
-    let (have, need) = (count("currentHealthy"), count("desiredHealthy"));
-    let mut conditions = object::list(budget, &["status", "conditions"]).iter();
-    let condition =
-        conditions.find(|c| object::text(c, &["type"]) == disruption::DISRUPTION_ALLOWED);
-    let condition_text = |key: &str| condition.map_or("", |c| object::text(c, &[key]));
+    let status = PodDisruptionBudget::of(budget).status();
+    let (have, need) = (
+        status.current_healthy().get(),
+        status.desired_healthy().get(),
+    );
+    let condition = status
+        .conditions()
+        .find(|c| c.type_().get() == disruption::DISRUPTION_ALLOWED);
+    let (reason, message) = (condition.reason().get(), condition.message().get());
     let start = format!("The disruption budget {name} does not allow evicting pods currently");
-    let has_message = condition_text("status") == "False" && !condition_text("message").is_empty();
-    if has_message && condition_text("reason") == disruption::SYNC_FAILED {
-        format!(
-            "{start} because it failed sync: {}",
-            condition_text("message")
-        )
+    let has_message = condition.status().get() == "False" && !message.is_empty();
+    if has_message && reason == disruption::SYNC_FAILED {
+        format!("{start} because it failed sync: {message}")
     } else if have <= need {
         format!("The disruption budget {name} needs {need} healthy pods and has {have} currently")
     } else if has_message {
-        format!(
-            "{start} ({}): {}",
-            condition_text("reason"),
-            condition_text("message")
-        )
+        format!("{start} ({reason}): {message}")
     } else {
         start
     }
@@ -316,20 +319,14 @@ fn explain_budget(budget: &Value) -> String {
 
 /// Sets the condition `DisruptionTarget`.
 fn set_disruption_target_condition(pod: &mut Value, now: &str) {
-    let status = object::map_mut(pod, &["status"]);
-    let conditions = status.entry("conditions").or_insert_with(|| json!([]));
-    let Some(list) = conditions.as_array_mut() else {
-        return;
-    };
-    let kind = "DisruptionTarget";
-    let is_set =
-        |c: &Value| object::text(c, &["type"]) == kind && object::text(c, &["status"]) == "True";
-    if list.iter().any(is_set) {
+    let kind = PodConditionType::DisruptionTarget;
+    if Pod::of(pod).has_condition(kind) {
         return;
     }
-    list.retain(|c| object::text(c, &["type"]) != kind);
-    list.push(json!({
-        "type": kind, "status": "True", "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting",
+    let mut pod = Pod::of_mut(pod);
+    pod.status().conditions().retain(|c| !c.type_().is(kind));
+    pod.status().conditions().push_json(json!({
+        "type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting",
         "lastProbeTime": null, "lastTransitionTime": now,
     }));
 }

@@ -3,16 +3,15 @@
 
 use std::collections::HashSet;
 
-use kontiki_api::field::{Error, Path};
+use kontiki_api::field::Error;
 use kontiki_api::{names, object};
-use kontiki_registry::STANDARD_FINALIZERS;
+use kontiki_model::meta_v1::{ObjectMeta, OwnerReference};
+use kontiki_model::{Field, List, Report, metadata};
+use kontiki_registry::{STANDARD_FINALIZERS, validate_labels_and_annotations};
 use serde_json::{Map, Value};
 
 use super::RequestContext;
 use crate::kinds::kind::Kind;
-
-/// The maximum total size of an object's annotations.
-const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 
 /// Returns the metadata of an object, creating it if it is missing.
 pub(crate) fn get_mut(object: &mut Value) -> &mut Map<String, Value> {
@@ -91,7 +90,7 @@ pub(super) fn update_generation(new: &mut Value, old: &Value, kind: &Kind) {
     if !kind.options.has_generation {
         return;
     }
-    let generation = object::int(old, &["metadata", "generation"]).unwrap_or(0);
+    let generation = metadata(old).generation().get();
     let other_fields_change_generation = kind.strategy.other_fields_change_generation(new, old);
     let changed =
         i64::from(other_fields_change_generation || desired_state(new).ne(desired_state(old)));
@@ -106,168 +105,88 @@ fn desired_state(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
 
 /// Validates the metadata of a new object.
 pub(super) fn validate(object: &Value, kind: &Kind) -> Vec<Error> {
-    let meta = Path::new("metadata");
-    let mut errors = Vec::new();
-    let generate = object::text(object, &["metadata", "generateName"]);
-    if !generate.is_empty() {
-        let path = meta.child("generateName");
-        errors.extend(
-            kind.strategy
-                .validate_name(generate, true)
-                .into_iter()
-                .map(|m| Error::invalid(&path, generate, m)),
-        );
+    let (meta, mut errors) = (metadata(object), Vec::new());
+    let (prefix, name, namespace) = (meta.generate_name(), meta.name(), meta.namespace());
+    if !prefix.is_empty() {
+        errors.invalid_each(prefix, kind.strategy.validate_name(prefix.get(), true));
     }
-    let name = object::name(object);
-    let path = meta.child("name");
     if name.is_empty() {
-        errors.push(Error::required(&path, "name or generateName is required"));
+        errors.required(name, "name or generateName is required");
     } else {
-        errors.extend(
-            kind.strategy
-                .validate_name(name, false)
-                .into_iter()
-                .map(|m| Error::invalid(&path, name, m)),
-        );
+        errors.invalid_each(name, kind.strategy.validate_name(name.get(), false));
     }
-    let namespace = object::namespace(object);
-    let path = meta.child("namespace");
-    if !kind.resource.namespaced && !namespace.is_empty() {
-        errors.push(Error::forbidden(&path, "not allowed on this type"));
-    } else if kind.resource.namespaced && namespace.is_empty() {
-        errors.push(Error::required(&path, ""));
-    } else if kind.resource.namespaced {
-        errors.extend(
-            names::dns1123_label_errors(namespace)
-                .into_iter()
-                .map(|m| Error::invalid(&path, namespace, m)),
-        );
+    match (kind.resource.namespaced, namespace.get()) {
+        (false, "") => {}
+        (false, _) => errors.forbidden(namespace, "not allowed on this type"),
+        (true, "") => errors.required(namespace, ""),
+        (true, text) => errors.invalid_each(namespace, names::dns1123_label_errors(text)),
     }
-    if object::int(object, &["metadata", "generation"]).is_some_and(|g| g < 0) {
-        let g = object::int(object, &["metadata", "generation"]);
-        errors.push(Error::invalid(
-            &meta.child("generation"),
-            g,
-            "must be greater than or equal to 0",
-        ));
+    if meta.generation().get() < 0 {
+        errors.invalid(meta.generation(), "must be greater than or equal to 0");
     }
-    validate_common_fields(object, &meta, kind, &mut errors);
+    validate_common_fields(meta, kind, &mut errors);
     errors
 }
 
 /// Validates labels, annotations, owner references and finalizers.
 pub(super) fn validate_common_fields(
-    object: &Value,
-    meta: &Path,
+    meta: Field<'_, ObjectMeta>,
     kind: &Kind,
     errors: &mut Vec<Error>,
 ) {
-    let entries = |key: &str| {
-        object::get(object, &["metadata", key])
-            .and_then(Value::as_object)
-            .into_iter()
-            .flatten()
-    };
-    let path = meta.child("labels");
-    for (k, value) in entries("labels") {
-        errors.extend(
-            names::qualified_name_errors(k)
-                .into_iter()
-                .map(|m| Error::invalid(&path, k.as_str(), m)),
-        );
-        let value = value.as_str().unwrap_or_default();
-        errors.extend(
-            names::label_value_errors(value)
-                .into_iter()
-                .map(|m| Error::invalid(&path, value, m)),
-        );
-    }
-    let path = meta.child("annotations");
-    let mut bytes = 0;
-    for (k, value) in entries("annotations") {
-        // Upstream lowercases the key first, so that uppercase prefixes are valid.
-        errors.extend(
-            names::qualified_name_errors(&k.to_lowercase())
-                .into_iter()
-                .map(|m| Error::invalid(&path, k.as_str(), m)),
-        );
-        bytes += k.len() + value.as_str().map_or(0, str::len);
-    }
-    if bytes > ANNOTATIONS_BYTES_MAX {
-        errors.push(Error::too_long(&path, ANNOTATIONS_BYTES_MAX));
-    }
-    validate_owner_references(
-        object::list(object, &["metadata", "ownerReferences"]),
-        &meta.child("ownerReferences"),
-        errors,
-    );
-    let path = meta.child("finalizers");
-    for (i, f) in object::list(object, &["metadata", "finalizers"])
-        .iter()
-        .filter_map(Value::as_str)
-        .enumerate()
-    {
-        errors.extend(
-            names::qualified_name_errors(f)
-                .into_iter()
-                .map(|m| Error::invalid(&path, f, m)),
+    validate_labels_and_annotations(errors, meta);
+    validate_owner_references(meta.owner_references(), errors);
+    let finalizers = meta.finalizers();
+    for finalizer in finalizers.iter() {
+        let name = finalizer.get();
+        errors.invalid_each(
+            finalizer.reported_as(finalizers),
+            names::qualified_name_errors(name),
         );
         if !kind.options.allow_unqualified_finalizers
-            && !f.contains('/')
-            && !STANDARD_FINALIZERS.contains(&f)
+            && !name.contains('/')
+            && !STANDARD_FINALIZERS.contains(&name)
         {
-            let detail = "name is neither a standard finalizer name nor is it fully qualified";
-            errors.push(Error::invalid(&path.index(i), f, detail));
+            errors.invalid(
+                finalizer,
+                "name is neither a standard finalizer name nor is it fully qualified",
+            );
         }
     }
-    let has_finalizer = |f: &str| {
-        object::list(object, &["metadata", "finalizers"])
-            .iter()
-            .any(|x| x == f)
-    };
-    if has_finalizer("orphan") && has_finalizer("foregroundDeletion") {
-        let finalizers = object::get(object, &["metadata", "finalizers"])
-            .cloned()
-            .unwrap_or_default();
-        errors.push(Error::invalid(
-            &path,
+    if finalizers.contains("orphan") && finalizers.contains("foregroundDeletion") {
+        errors.invalid(
             finalizers,
             "finalizer orphan and foregroundDeletion cannot be both set",
-        ));
+        );
     }
 }
 
-fn validate_owner_references(refs: &[Value], path: &Path, errors: &mut Vec<Error>) {
+fn validate_owner_references(owners: Field<'_, List<OwnerReference>>, errors: &mut Vec<Error>) {
     let mut controllers = Vec::new();
-    for owner in refs {
-        let text = |k: &str| object::text(owner, &[k]);
-        // Upstream's path has no index.
-        let version = text("apiVersion");
+    // Upstream's paths have no index.
+    for owner in owners.iter().map(|owner| owner.reported_as(owners)) {
+        let version = owner.api_version().get();
         let has_version = match version.split_once('/') {
             Some((_, name)) => !name.is_empty() && !name.contains('/'),
             None => !version.is_empty(),
         };
         if !has_version {
-            errors.push(Error::invalid(
-                &path.child("apiVersion"),
-                version,
-                "version must not be empty",
-            ));
+            errors.invalid(owner.api_version(), "version must not be empty");
         }
-        for field in ["kind", "name", "uid"] {
-            if text(field).is_empty() {
-                errors.push(Error::invalid(&path.child(field), "", "must not be empty"));
+        for field in [owner.kind(), owner.name(), owner.uid()] {
+            if field.is_empty() {
+                errors.invalid(field, "must not be empty");
             }
         }
-        if version == "v1" && text("kind") == "Event" {
+        if version == "v1" && owner.kind().get() == "Event" {
             errors.push(Error::invalid(
-                path,
+                &owners.error_path(),
                 "v1, Kind=Event",
                 "is disallowed from being an owner",
             ));
         }
-        if object::is_true(owner, &["controller"]) {
-            controllers.push(format!("{}/{}", text("kind"), text("name")));
+        if owner.controller().get() {
+            controllers.push(format!("{}/{}", owner.kind().get(), owner.name().get()));
         }
     }
     // Only one error is reported, because each would contain the whole list of owners.
@@ -275,59 +194,44 @@ fn validate_owner_references(refs: &[Value], path: &Path, errors: &mut Vec<Error
         let detail = format!(
             "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {second}"
         );
-        errors.push(Error::invalid(path, Value::Array(refs.to_vec()), detail));
+        errors.invalid(owners, detail);
     }
 }
 
 /// Validates the metadata of an update.
 pub(super) fn validate_update(new: &Value, old: &Value, kind: &Kind) -> Vec<Error> {
-    let meta = Path::new("metadata");
-    let mut errors = Vec::new();
-    let field = |v: &Value, k: &str| {
-        object::get(v, &["metadata", k])
-            .cloned()
-            .unwrap_or_default()
-    };
-    if !field(old, "deletionTimestamp").is_null() {
-        let before = object::list(old, &["metadata", "finalizers"]);
-        let added: Vec<&str> = object::list(new, &["metadata", "finalizers"])
-            .iter()
-            .filter(|f| !before.contains(f))
-            .filter_map(Value::as_str)
-            .collect();
+    let (new, old, mut errors) = (metadata(new), metadata(old), Vec::new());
+    if old.is_deleting() {
+        let added = Vec::from_iter(
+            new.finalizers()
+                .texts()
+                .filter(|f| !old.finalizers().contains(f)),
+        );
         if !added.is_empty() {
             let quoted: Vec<String> = added.iter().map(|f| format!("{f:?}")).collect();
             let detail = format!(
                 "no new finalizers can be added if the object is being deleted, found new finalizers []string{{{}}}",
                 quoted.join(", ")
             );
-            errors.push(Error::forbidden(&meta.child("finalizers"), detail));
+            errors.forbidden(new.finalizers(), detail);
         }
     }
-    for key in [
-        "name",
-        "namespace",
-        "uid",
-        "creationTimestamp",
-        "deletionTimestamp",
-        "deletionGracePeriodSeconds",
-    ] {
-        let (new_value, old_value) = (field(new, key), field(old, key));
-        if new_value != old_value {
-            errors.push(Error::invalid(
-                &meta.child(key),
-                new_value,
-                "field is immutable",
-            ));
-        }
-    }
+    errors.check_immutable(new.name(), old.name());
+    errors.check_immutable(new.namespace(), old.namespace());
+    errors.check_immutable(new.uid(), old.uid());
+    errors.check_immutable(new.creation_timestamp(), old.creation_timestamp());
+    errors.check_immutable(new.deletion_timestamp(), old.deletion_timestamp());
+    errors.check_immutable(
+        new.deletion_grace_period_seconds(),
+        old.deletion_grace_period_seconds(),
+    );
     // Upstream reports the errors above twice for the kinds whose labels and annotations it
     // validates more than twice.
     if kind.options.metadata_error_repeats > 2 {
         errors.extend(errors.clone());
     }
     for _ in 0..kind.options.metadata_error_repeats {
-        validate_common_fields(new, &meta, kind, &mut errors);
+        validate_common_fields(new, kind, &mut errors);
     }
     errors
 }

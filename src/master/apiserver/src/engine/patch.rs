@@ -2,6 +2,7 @@
 //! to an object, and stores the result.
 
 use kontiki_api::{ApiError, Reason, object};
+use kontiki_model::metadata_mut;
 use serde_json::Value;
 
 use super::update::{UpdateSource, check_name};
@@ -66,6 +67,8 @@ impl Engine {
                 let mut new =
                     managed_fields::apply(target.kind, None, config, write, on_conflict, &[])?;
                 check_no_uid(&new, target)?;
+                // An exported object may be applied to a cluster that lacks it.
+                metadata_mut(&mut new).resource_version().remove();
                 super::create::ensure_request_namespace(&mut new, target.kind, target.namespace)?;
                 check_name(&new, target)?;
                 match self.create_from_apply(target, new, call).await {
@@ -111,13 +114,21 @@ impl Engine {
                     OBJECT_MODIFIED_MESSAGE,
                 ));
             }
-            managed_fields::apply(
-                target.kind,
-                Some(old),
-                config,
-                write,
+            let apply = |on_conflict, versions: &[_]| {
+                managed_fields::apply(target.kind, Some(old), config, write, on_conflict, versions)
+            };
+            if self.other_built_in_versions(target.kind, old).is_empty() {
+                return apply(on_conflict, &versions);
+            }
+            let trial = apply(OnFieldConflict::Force, &[])?;
+            apply(
                 on_conflict,
-                &versions,
+                &self.field_changes_in_other_built_in_versions(
+                    target.kind,
+                    old,
+                    &trial,
+                    part.subresource(),
+                ),
             )
         };
         self.guaranteed_update(target, part, call, UpdateSource::Apply, &mut build_new)

@@ -8,6 +8,7 @@ mod validation;
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::{ApiError, Reason, object};
+use kontiki_model::core_v1::Namespace;
 use serde_json::Value;
 
 use super::write::ExtraTxnParts;
@@ -53,6 +54,8 @@ impl Engine {
         if target.kind.options.allow_create_on_update && part == WritablePart::Object {
             match self.get_cached_syncing_on_miss(target).await {
                 Err(e) if e.is_not_found() => {
+                    // An object with a uid is meant for one that is gone.
+                    check_uid(&new, &Value::Null, target)?;
                     self.authorize_creation(target, call).await?;
                     let mut to_create = new.clone();
                     metadata::get_mut(&mut to_create).remove("resourceVersion");
@@ -245,11 +248,13 @@ impl Engine {
             metadata::remove_duplicate_owners(&mut new, call);
         }
         match part {
-            WritablePart::Object => kind.strategy.prepare_for_update(&cx, &mut new, old),
+            WritablePart::Object | WritablePart::EphemeralContainers => {
+                kind.strategy.prepare_for_update(&cx, &mut new, old);
+            }
             WritablePart::Status | WritablePart::Approval => {
                 kind.strategy.prepare_for_status_update(&cx, &mut new, old);
             }
-            WritablePart::Finalize | WritablePart::EphemeralContainers | WritablePart::Resize => {}
+            WritablePart::Finalize | WritablePart::Resize => {}
         }
         if part != WritablePart::Status {
             metadata::update_generation(&mut new, old, kind);
@@ -290,11 +295,11 @@ impl Engine {
 
 /// Whether a deleted object has neither a grace period nor finalizers left.
 pub(super) fn is_ready_for_removal(object: &Value) -> bool {
-    let has_items = |path: &[&str]| !object::list(object, path).is_empty();
-    object::get(object, &["metadata", "deletionTimestamp"]).is_some()
-        && object::int(object, &["metadata", "deletionGracePeriodSeconds"]).unwrap_or(0) == 0
-        && !has_items(&["metadata", "finalizers"])
-        && !(object::text(object, &["kind"]) == "Namespace" && has_items(&["spec", "finalizers"]))
+    let (meta, namespace) = (kontiki_model::metadata(object), Namespace::of(object));
+    meta.is_deleting()
+        && meta.deletion_grace_period_seconds().get() == 0
+        && meta.finalizers().is_empty()
+        && (namespace.kind().get() != "Namespace" || namespace.spec().finalizers().is_empty())
 }
 
 pub(super) fn without_resource_version(v: &Value) -> Value {

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use kontiki_api::{ApiError, Resource, object};
+use kontiki_api::{ApiError, Resource, catalogue, object};
 use kontiki_schema::check::drop_empty_lists;
 use kontiki_schema::managed::{VersionChanges, manager_api_versions, merge_configuration};
 use kontiki_schema::{ExpectedKind, Schema, Schemas, Strictness};
@@ -130,8 +130,43 @@ impl KindVersions for Engine {
 }
 
 impl Engine {
+    /// The versions of a built-in kind, other than that of the request, in which managers own
+    /// fields of an object.
+    pub(super) fn other_built_in_versions(&self, kind: &Kind, object: &Value) -> Vec<Arc<Kind>> {
+        let resource = kind.resource;
+        let is_other = |r: &&Resource| {
+            (r.group, r.plural) == (resource.group, resource.plural)
+                && r.version != resource.version
+        };
+        let others = catalogue::all().iter().filter(is_other);
+        let used = others.filter(|r| {
+            manager_api_versions(object)
+                .iter()
+                .any(|v| *v == r.api_version())
+        });
+        used.filter_map(|r| self.kinds.for_resource(r)).collect()
+    }
+
+    /// The changes that a write makes in [`Engine::other_built_in_versions`].
+    pub(super) fn field_changes_in_other_built_in_versions(
+        &self,
+        kind: &Kind,
+        old: &Value,
+        new: &Value,
+        subresource: &str,
+    ) -> Vec<VersionChanges> {
+        let changes = |other: Arc<Kind>| {
+            let [before, after] = [old, new].map(|object| other.to_served_version(object));
+            managed_fields::changes(&other, &before, &after, subresource)
+        };
+        self.other_built_in_versions(kind, old)
+            .into_iter()
+            .map(changes)
+            .collect()
+    }
+
     /// Returns the changes that a write makes in each other version that a field manager has used.
-    /// Without a conversion webhook, fields have the same names in all versions.
+    /// Without a conversion webhook, custom resources have the same names in all versions.
     ///
     /// # Errors
     /// The webhook has failed.
@@ -142,7 +177,7 @@ impl Engine {
         new: &Value,
         subresource: &str,
     ) -> Result<Vec<VersionChanges>, ApiError> {
-        let mut found = Vec::new();
+        let mut found = self.field_changes_in_other_built_in_versions(kind, old, new, subresource);
         if kind
             .crd_converter
             .as_ref()

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use kontiki_api::object::{int, is_true, list, text};
 use kontiki_api::well_known::SERVICE_NAME_LABEL;
 use kontiki_api::{Resource, catalogue, interned};
+use kontiki_model::apiregistration_v1::{APIService, APIServiceConditionType};
 use kontiki_reconcile::WorkQueue;
 use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
@@ -98,33 +98,37 @@ pub(crate) struct ServerReference {
 
 impl ApiService {
     fn parse(object: &Value) -> ApiService {
-        let spec_field = |key: &str| text(object, &["spec", key]);
+        let (spec, status) = (
+            APIService::of(object).spec(),
+            APIService::of(object).status(),
+        );
         let (group, version) = (
-            interned::text(spec_field("group")),
-            interned::text(spec_field("version")),
+            interned::text(spec.group().get()),
+            interned::text(spec.version().get()),
         );
         // An APIService cannot take over a built-in group version, because repairing the cluster
         // needs those resources.
         let mut built_in = catalogue::all().iter();
         let is_built_in = built_in.any(|r| (r.group, r.version) == (group, version));
-        let service = object["spec"].get("service").filter(|s| !s.is_null());
+        let service = spec.service().present();
         let server = service.filter(|_| !is_built_in).map(|s| ServerReference {
-            namespace: text(s, &["namespace"]).to_owned(),
-            name: text(s, &["name"]).to_owned(),
-            port: int(s, &["port"]).unwrap_or(443),
-            ca_bundle: spec_field("caBundle").to_owned(),
-            skips_verification: is_true(object, &["spec", "insecureSkipTLSVerify"]),
+            namespace: s.namespace().get().to_owned(),
+            name: s.name().get().to_owned(),
+            port: s.port().opt().unwrap_or(443),
+            ca_bundle: spec.ca_bundle().get().to_owned(),
+            skips_verification: spec.insecure_skip_tls_verify().get(),
         });
-        let mut conditions = list(object, &["status", "conditions"]).iter();
+        let mut conditions = status.conditions().iter();
         ApiService {
             name: kontiki_api::object::name(object).into(),
             group,
             version,
-            group_priority: int(object, &["spec", "groupPriorityMinimum"]).unwrap_or(0),
-            version_priority: int(object, &["spec", "versionPriority"]).unwrap_or(0),
+            group_priority: spec.group_priority_minimum().get(),
+            version_priority: spec.version_priority().get(),
             extension_server: server,
-            is_available: conditions
-                .any(|c| text(c, &["type"]) == "Available" && text(c, &["status"]) == "True"),
+            is_available: conditions.any(|c| {
+                c.type_().is(APIServiceConditionType::Available) && c.status().get() == "True"
+            }),
         }
     }
 

@@ -116,7 +116,7 @@ fn is_last_certificate_of_node(
 
 #[cfg(test)]
 mod tests {
-    use kontiki_api::FakeObjectReader;
+    use kontiki_model::FakeObjectReader;
     use serde_json::json;
 
     use super::*;

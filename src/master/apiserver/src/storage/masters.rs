@@ -18,10 +18,12 @@ use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::{ObjectMeta, Resource};
 use kontiki_base::{CancellationToken, Tasks, error_chain};
+use kontiki_model::core_v1::ConfigMap;
+use kontiki_model::discovery_v1;
+use kontiki_model::{metadata, metadata_mut};
 use kontiki_pki::bootstrap::{CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE};
 use kontiki_reconcile::{
     Api, CallError, Client, DeleteOptions, Informer, PatchKind, Selection, SharedInformerFactory,
-    View,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -80,23 +82,11 @@ struct Endpoints {
     subsets: Vec<Value>,
 }
 
-impl View for IdentityLease {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(IdentityLease);
 
-impl View for Slice {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(Slice);
 
-impl View for Endpoints {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(Endpoints);
 
 struct MasterInformers {
     leases: Informer<IdentityLease>,
@@ -253,15 +243,16 @@ async fn update_cluster_info(
         Err(e) if e.is_not_found() => return Ok(()),
         answer => answer?,
     };
-    let text = info["data"][CLUSTER_INFO_KUBECONFIG]
-        .as_str()
-        .unwrap_or_default();
+    let text = ConfigMap::of(&info)
+        .data()
+        .entry(CLUSTER_INFO_KUBECONFIG)
+        .get();
     let server = |a: &SocketAddr| format!("\"https://{a}\"");
     let Some(old) = removed.find(|a| text.contains(&server(a))) else {
         return Ok(());
     };
     let text = text.replace(&server(old), &server(&reachable));
-    let resource_version = &info["metadata"]["resourceVersion"];
+    let resource_version = metadata(&info).resource_version().get();
     let patch = json!({"metadata": {"resourceVersion": resource_version}, "data": {CLUSTER_INFO_KUBECONFIG: text}});
     let object_key = (CLUSTER_INFO_NAMESPACE, CLUSTER_INFO_NAME);
     client
@@ -284,10 +275,18 @@ fn master_from_lease(lease: &IdentityLease) -> Option<RegisteredMaster> {
 
 /// The addresses in an EndpointSlice.
 fn slice_addresses(slice: &Slice) -> BTreeSet<SocketAddr> {
-    let port = slice.ports.iter().find_map(|p| p["port"].as_u64());
+    let port = slice
+        .ports
+        .iter()
+        .find_map(|p| discovery_v1::EndpointPort::of(p).port().opt());
     let port = port.and_then(|p| u16::try_from(p).ok()).unwrap_or(0);
     let addresses = slice.endpoints.iter().filter_map(|e| {
-        let ip = e["addresses"][0].as_str()?.parse().ok()?;
+        let ip = discovery_v1::Endpoint::of(e)
+            .addresses()
+            .item(0)
+            .opt()?
+            .parse()
+            .ok()?;
         Some(SocketAddr::new(ip, port))
     });
     addresses.collect()
@@ -327,7 +326,9 @@ async fn create_or_update(
     match existing {
         None => client.create(resource, NAMESPACE, &body).await,
         Some(m) => {
-            body["metadata"]["resourceVersion"] = m.resource_version.as_str().into();
+            metadata_mut(&mut body)
+                .resource_version()
+                .set(&m.resource_version);
             client.update(resource, (NAMESPACE, NAME), "", &body).await
         }
     }

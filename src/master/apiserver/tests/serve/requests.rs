@@ -289,3 +289,133 @@ async fn a_patch_of_the_status_is_refused_for_another_uid() {
     assert_eq!(refused.status, 422);
     c.tasks.stop().await;
 }
+
+#[tokio::test]
+async fn an_exported_object_is_applied_but_does_not_replace_a_deleted_one() {
+    let c = start_apiserver().await;
+    let leases = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
+    let lease = |metadata| json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata});
+    let gone = lease(json!({"name": "a", "uid": "gone"}));
+    assert_eq!(
+        send(&c, &format!("PUT {leases}/a"), JSON, gone)
+            .await
+            .status,
+        409
+    );
+    let exported = lease(json!({"name": "a", "resourceVersion": "7"}));
+    let apply = format!("PATCH {leases}/a?fieldManager=one");
+    assert_eq!(send(&c, &apply, APPLY, exported).await.status, 201);
+}
+
+#[tokio::test]
+async fn managers_of_an_autoscaler_conflict_across_its_versions() {
+    let c = start_apiserver().await;
+    let apply = async |version: &str, options: &str, field: &str, value: Value| {
+        let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "a"});
+        let autoscaler = json!({"apiVersion": format!("autoscaling/{version}"), "kind": "HorizontalPodAutoscaler",
+            "metadata": {"name": "a"}, "spec": {"maxReplicas": 3, "scaleTargetRef": target, field: value}});
+        let path =
+            format!("/apis/autoscaling/{version}/namespaces/default/horizontalpodautoscalers/a");
+        send(
+            &c,
+            &format!("PATCH {path}?fieldManager={options}"),
+            APPLY,
+            autoscaler,
+        )
+        .await
+    };
+    let metrics = |percent: u8| json!([{"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": percent}}}]);
+    let field = "targetCPUUtilizationPercentage";
+    assert_eq!(apply("v1", "one", field, json!(50)).await.status, 201);
+    assert_eq!(apply("v2", "two", "metrics", metrics(50)).await.status, 200);
+    let refused = apply("v2", "two", "metrics", metrics(60)).await.json();
+    assert_eq!(
+        refused["details"]["causes"][0]["field"],
+        format!(".spec.{field}"),
+        "{refused}"
+    );
+    assert_eq!(
+        apply("v2", "two&force=true", "metrics", metrics(60))
+            .await
+            .status,
+        200
+    );
+}
+
+#[tokio::test]
+async fn zero_times_and_raw_extensions_are_decoded_as_in_go() {
+    let c = start_apiserver().await;
+    let event = json!({"metadata": {"name": "a"}, "involvedObject": {"namespace": "default"}, "firstTimestamp": "0001-01-01T00:00:00Z"});
+    let created = send(&c, "POST /api/v1/namespaces/default/events", JSON, event).await;
+    assert_eq!(
+        (created.status, created.json().get("firstTimestamp")),
+        (201, Some(&Value::Null))
+    );
+    let revision = json!({"metadata": {"name": "a"}, "data": "text"});
+    let refused = send(
+        &c,
+        "POST /apis/apps/v1/namespaces/default/controllerrevisions",
+        JSON,
+        revision,
+    )
+    .await;
+    assert_eq!(refused.json()["details"]["causes"][0]["field"], "data");
+}
+
+#[tokio::test]
+async fn subresources_of_pods_drop_disabled_fields_and_check_the_namespace() {
+    let c = start_apiserver().await;
+    let (accounts, pods) = (
+        "/api/v1/namespaces/default/serviceaccounts",
+        "/api/v1/namespaces/default/pods",
+    );
+    send(
+        &c,
+        &format!("POST {accounts}"),
+        JSON,
+        json!({"metadata": {"name": "default"}}),
+    )
+    .await;
+    let pod =
+        json!({"metadata": {"name": "a"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    assert_eq!(
+        send(&c, &format!("POST {pods}"), JSON, pod).await.status,
+        201
+    );
+    let debugger = json!({"name": "d", "image": "i", "lifecycle": {"stopSignal": "SIGHUP"}});
+    let patch = json!({"spec": {"ephemeralContainers": [debugger]}});
+    assert_eq!(
+        send(
+            &c,
+            &format!("PATCH {pods}/a/ephemeralcontainers"),
+            MERGE,
+            patch
+        )
+        .await
+        .status,
+        200
+    );
+    let binding = json!({"metadata": {"name": "a", "namespace": "other"}, "target": {"name": "n"}});
+    assert_eq!(
+        send(&c, &format!("POST {pods}/a/binding"), JSON, binding)
+            .await
+            .status,
+        400
+    );
+}
+
+#[tokio::test]
+async fn reads_of_custom_resources_take_head_and_check_their_options() {
+    let c = start_apiserver().await;
+    define_widgets(&c).await;
+    assert_eq!(
+        send(&c, &format!("HEAD {WIDGETS}"), JSON, "").await.status,
+        200
+    );
+    assert_eq!(
+        send(&c, &format!("GET {WIDGETS}/a/scale?export=true"), JSON, "")
+            .await
+            .status,
+        400
+    );
+}

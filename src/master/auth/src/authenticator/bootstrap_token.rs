@@ -11,8 +11,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use kontiki_api::user::{AUTHENTICATED, UserInfo};
-use kontiki_api::{ApiError, Reason, object};
+use kontiki_api::{ApiError, Reason};
 use kontiki_base::Clock;
+use kontiki_model::core_v1::Secret;
+use kontiki_model::metadata;
 use kontiki_pki::BootstrapToken;
 use kontiki_pki::bootstrap::{
     BOOTSTRAPPERS_GROUP, NAMESPACE, SECRET_PREFIX, SECRET_TYPE, USER_PREFIX, is_valid_extra_group,
@@ -64,11 +66,11 @@ fn validate(
 ) -> Result<UserInfo, ApiError> {
     let secret = secret.ok_or_else(unauthorized)?;
     let value = |key: &str| {
-        let text = object::text(secret, &["data", key]);
+        let text = Secret::of(secret).data().entry(key).get();
         String::from_utf8(STANDARD.decode(text).unwrap_or_default()).unwrap_or_default()
     };
-    let is_token = object::text(secret, &["type"]) == SECRET_TYPE
-        && object::get(secret, &["metadata", "deletionTimestamp"]).is_none()
+    let is_token = Secret::of(secret).type_().get() == SECRET_TYPE
+        && !metadata(secret).is_deleting()
         && value("token-id") == token.id();
     if !token.has_secret(value("token-secret").as_bytes()) || !is_token {
         return Err(unauthorized());

@@ -163,7 +163,7 @@ fn has_reference_grant(from: &str, to: &str, secret: &str, objects: &dyn ObjectR
 
 #[cfg(test)]
 mod tests {
-    use kontiki_api::FakeObjectReader;
+    use kontiki_model::FakeObjectReader;
     use serde_json::json;
 
     use super::*;

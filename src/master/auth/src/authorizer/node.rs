@@ -7,10 +7,12 @@
 
 use std::sync::LazyLock;
 
-use kontiki_api::object::text;
 use kontiki_api::own_kinds;
 use kontiki_api::user::UserInfo;
 use kontiki_api::{ObjectReader, field_selector};
+use kontiki_model::core_v1::{PersistentVolume, PersistentVolumeClaim};
+use kontiki_model::resource_v1::ResourceSlice;
+use kontiki_model::storage_v1::VolumeAttachment;
 use serde_json::Value;
 
 use super::rbac::{PolicyRule, bootstrap_policy};
@@ -137,14 +139,22 @@ fn authorize_related_object(
             attributes.name,
         )
     };
-    let is_on_node = |path: &[&str]| object().is_some_and(|o| text(&o, path) == node);
+
     let is_related = match attributes.resource {
         "persistentvolumes" => object().is_some_and(|v| {
-            let claim = |key| text(&v, &["spec", "claimRef", key]);
-            is_used("persistentvolumeclaims", claim("namespace"), claim("name"))
+            let claim = PersistentVolume::of(&v).spec().claim_ref();
+            is_used(
+                "persistentvolumeclaims",
+                claim.namespace().get(),
+                claim.name().get(),
+            )
         }),
-        "volumeattachments" => is_on_node(&["spec", "nodeName"]),
-        "resourceslices" => is_on_node(&["spec", "nodeName"]),
+        "volumeattachments" => {
+            object().is_some_and(|a| VolumeAttachment::of(&a).spec().node_name().get() == node)
+        }
+        "resourceslices" => {
+            object().is_some_and(|s| ResourceSlice::of(&s).spec().node_name().get() == node)
+        }
         "pods" => objects.any_pod_on_node(node, &mut |p| {
             (p.namespace, p.name) == (attributes.namespace, attributes.name)
         }),
@@ -182,12 +192,17 @@ fn is_volume_secret(node: &str, namespace: &str, name: &str, objects: &dyn Objec
             // A user can write the name of any volume into a claim. Only the volume's `claimRef`
             // shows that the two are bound.
             let is_bound = |volume: &Value| {
-                let bound = |key| text(volume, &["spec", "claimRef", key]);
-                bound("namespace") == p.namespace && bound("name") == claim
+                let bound = PersistentVolume::of(volume).spec().claim_ref();
+                bound.namespace().get() == p.namespace && bound.name().get() == claim
             };
             let claim = core("persistentvolumeclaims", p.namespace, claim);
-            let volume = claim
-                .and_then(|c| core("persistentvolumes", "", text(&c, &["spec", "volumeName"])));
+            let volume = claim.and_then(|c| {
+                core(
+                    "persistentvolumes",
+                    "",
+                    PersistentVolumeClaim::of(&c).spec().volume_name().get(),
+                )
+            });
             volume.is_some_and(|v| {
                 is_bound(&v) && references_secret(&v, p.namespace, namespace, name)
             })
@@ -198,32 +213,27 @@ fn is_volume_secret(node: &str, namespace: &str, name: &str, objects: &dyn Objec
 /// Whether a PersistentVolume references the Secret for mounting; its namespace defaults to that of
 /// the claim.
 fn references_secret(volume: &Value, claim_namespace: &str, namespace: &str, name: &str) -> bool {
-    let sources = volume.get("spec").and_then(Value::as_object);
-    let fields = sources.into_iter().flat_map(|s| s.values());
-    fields.filter(|k| k.is_object()).any(|source| {
-        let reference = |key| {
-            let ref_namespace = text(source, &[key, "namespace"]);
-            let secret_namespace = if ref_namespace.is_empty() {
-                claim_namespace
-            } else {
-                ref_namespace
-            };
-            text(source, &[key, "name"]) == name && secret_namespace == namespace
-        };
-        [
-            "secretRef",
-            "nodePublishSecretRef",
-            "nodeStageSecretRef",
-            "nodeExpandSecretRef",
-        ]
-        .into_iter()
-        .any(reference)
-            || (text(source, &["secretName"]) == name
-                && [text(source, &["secretNamespace"]), claim_namespace]
-                    .into_iter()
-                    .find(|n| !n.is_empty())
-                    == Some(namespace))
-    })
+    let spec = PersistentVolume::of(volume).spec();
+    let (csi, azure) = (spec.csi(), spec.azure_file());
+    let references = [
+        csi.node_publish_secret_ref(),
+        csi.node_stage_secret_ref(),
+        csi.node_expand_secret_ref(),
+        spec.cephfs().secret_ref(),
+        spec.cinder().secret_ref(),
+        spec.flex_volume().secret_ref(),
+        spec.iscsi().secret_ref(),
+        spec.rbd().secret_ref(),
+        spec.scale_io().secret_ref(),
+        spec.storageos().secret_ref().cast(),
+    ];
+    let references = references.into_iter().map(|r| (r.namespace(), r.name()));
+    references
+        .chain([(azure.secret_namespace(), azure.secret_name())])
+        .any(|(of_secret, secret)| {
+            let of_secret = of_secret.opt().filter(|n| !n.is_empty());
+            secret.get() == name && of_secret.unwrap_or(claim_namespace) == namespace
+        })
 }
 
 fn authorize_lease(node: &str, attributes: &Attributes<'_>) -> Result<(), String> {
@@ -334,7 +344,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use kontiki_api::FakeObjectReader;
+    use kontiki_model::FakeObjectReader;
 
     fn cluster() -> FakeObjectReader {
         let pod = |namespace: &str, name: &str, node: &str, secret: &str, claim: &str| {

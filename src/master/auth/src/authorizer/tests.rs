@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::rbac::bootstrap_policy;
 use super::rbac::testing::rbac_with;
 use super::*;
-use kontiki_api::FakeObjectReader;
+use kontiki_model::FakeObjectReader;
 
 /// The default roles and bindings, as (plural, object).
 fn default_policy() -> Vec<(&'static str, Value)> {

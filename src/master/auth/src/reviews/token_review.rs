@@ -2,8 +2,8 @@
 //! audiences.
 
 use kontiki_api::ApiError;
-use kontiki_api::object::{list, text};
 use kontiki_api::user::AUTHENTICATED;
+use kontiki_model::authentication_v1::TokenReview;
 use serde_json::{Value, json};
 
 use crate::authenticator::RequestAuthenticator;
@@ -14,14 +14,14 @@ pub(super) async fn status(
     tokens: &ServiceAccountTokens,
     authenticator: &RequestAuthenticator,
 ) -> Result<Value, ApiError> {
-    let token = text(review, &["spec", "token"]);
+    let token = TokenReview::of(review).spec().token().get();
     if token.is_empty() {
         return Err(ApiError::bad_request(
             "token is required for TokenReview in authentication",
         ));
     }
-    let audiences = list(review, &["spec", "audiences"]).iter();
-    let audiences: Vec<&str> = audiences.filter_map(Value::as_str).collect();
+    let audiences = TokenReview::of(review).spec().audiences();
+    let audiences = Vec::from_iter(audiences.texts());
     let error = match tokens.review(token, &audiences) {
         Ok((mut user, audiences)) => {
             if !user.is_in_group(AUTHENTICATED) {

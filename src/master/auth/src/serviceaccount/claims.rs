@@ -7,6 +7,7 @@
 use jiff::Timestamp;
 use kontiki_api::user::{CREDENTIAL_ID, UserInfo};
 use kontiki_api::{ObjectReader, object};
+use kontiki_model::metadata;
 use serde_json::Value;
 
 use super::TokenIssuer;
@@ -41,8 +42,7 @@ pub(super) fn find_unless_deleted_before(
     deleted_before: Timestamp,
 ) -> Option<Value> {
     let object = objects.get("", plural, namespace, name)?;
-    let deleted = object::text(&object, &["metadata", "deletionTimestamp"]);
-    let deleted = deleted.parse::<Timestamp>().ok();
+    let deleted = metadata(&object).deletion_timestamp().timestamp();
     deleted
         .is_none_or(|t| t >= deleted_before)
         .then_some(object)

@@ -10,6 +10,8 @@ use jiff::Timestamp;
 use kontiki_api::user::UserInfo;
 use kontiki_api::well_known::{LEGACY_TOKEN_INVALID_SINCE_LABEL, LEGACY_TOKEN_LAST_USED_LABEL};
 use kontiki_api::{ApiError, ObjectReader, object};
+use kontiki_model::core_v1::Secret;
+use kontiki_model::metadata;
 use serde_json::{Value, json};
 
 use super::ServiceAccountTokens;
@@ -83,11 +85,10 @@ pub(super) fn user(token: &str, claims: &Value, objects: &dyn ObjectReader) -> O
         |plural, name| find_unless_deleted_before(objects, plural, namespace, name, Timestamp::MAX);
     let secret = find("secrets", claim(SECRET_NAME_CLAIM))?;
     let is_valid = has_token(&secret, token)
-        && object::text(
-            &secret,
-            &["metadata", "labels", LEGACY_TOKEN_INVALID_SINCE_LABEL],
-        )
-        .is_empty();
+        && metadata(&secret)
+            .labels()
+            .entry(LEGACY_TOKEN_INVALID_SINCE_LABEL)
+            .is_empty();
     let (name, uid) = (claim(ACCOUNT_NAME_CLAIM), claim(ACCOUNT_UID_CLAIM));
     if !is_valid || object::uid(&find("serviceaccounts", name)?) != uid {
         return None;
@@ -107,16 +108,15 @@ pub(super) fn is_invalidated(token: &str, claims: &Value, objects: &dyn ObjectRe
     );
     secret.is_some_and(|s| {
         has_token(&s, token)
-            && !object::text(
-                &s,
-                &["metadata", "labels", LEGACY_TOKEN_INVALID_SINCE_LABEL],
-            )
-            .is_empty()
+            && !metadata(&s)
+                .labels()
+                .entry(LEGACY_TOKEN_INVALID_SINCE_LABEL)
+                .is_empty()
     })
 }
 
 fn has_token(secret: &Value, token: &str) -> bool {
-    let stored = STANDARD.decode(object::text(secret, &["data", "token"]));
+    let stored = STANDARD.decode(Secret::of(secret).data().entry("token").get());
     stored.is_ok_and(|t| t == token.as_bytes())
 }
 
@@ -134,10 +134,11 @@ pub(super) async fn record_use(
         .get("", "secrets", namespace, name)
         .unwrap_or_default();
     // A master whose clock is ahead may have recorded tomorrow.
-    if object::text(
-        &secret,
-        &["metadata", "labels", LEGACY_TOKEN_LAST_USED_LABEL],
-    ) >= today.as_str()
+    if metadata(&secret)
+        .labels()
+        .entry(LEGACY_TOKEN_LAST_USED_LABEL)
+        .get()
+        >= today.as_str()
     {
         return;
     }

@@ -3,6 +3,8 @@
 
 use jiff::Timestamp;
 use kontiki_api::{ApiError, ObjectReader, Reason, catalogue, field, object};
+use kontiki_model::authentication_v1::TokenRequest;
+use kontiki_model::core_v1::Pod;
 use serde_json::{Value, json};
 
 use super::claims::PRIVATE_CLAIMS;
@@ -42,11 +44,10 @@ struct BoundObject {
 
 /// Sets the defaults of a decoded `TokenRequest`.
 pub fn set_defaults(request: &mut Value) {
-    let spec = object::map_mut(request, &["spec"]);
-    let seconds = spec.entry("expirationSeconds").or_insert(Value::Null);
-    if seconds.is_null() {
-        *seconds = EXPIRATION_SECONDS_DEFAULT.into();
-    }
+    TokenRequest::of_mut(request)
+        .spec()
+        .expiration_seconds()
+        .default_to(EXPIRATION_SECONDS_DEFAULT);
 }
 
 impl ServiceAccountTokens {
@@ -59,7 +60,11 @@ impl ServiceAccountTokens {
         check_uid(account, request)?;
         let requested_seconds = expiration_seconds(request)?;
         let expiration_seconds = requested_seconds.min(LIFETIME_SECONDS_MAX);
-        let mut audiences: Vec<Value> = object::list(request, &["spec", "audiences"]).to_vec();
+        let mut audiences: Vec<Value> = TokenRequest::of(request)
+            .spec()
+            .audiences()
+            .items()
+            .to_vec();
         if audiences.is_empty() {
             audiences.push(self.issuer.url.as_str().into());
         }
@@ -97,16 +102,21 @@ impl ServiceAccountTokens {
         });
         let expiration = Timestamp::from_second(expires_at).map_err(ApiError::internal)?;
         let mut response = request.clone();
-        let metadata = object::map_mut(&mut response, &["metadata"]);
-        metadata.insert("name".into(), name.into());
-        metadata.insert("namespace".into(), namespace.into());
-        metadata.insert("uid".into(), object::uid(account).into());
-        metadata.insert("creationTimestamp".into(), object::time_text(now).into());
-        let spec = object::map_mut(&mut response, &["spec"]);
-        spec.insert("expirationSeconds".into(), expiration_seconds.into());
-        spec.insert("audiences".into(), audiences.into());
-        spec.entry("boundObjectRef").or_insert(Value::Null);
-        response["status"] = json!({"token": self.sign(&claims)?, "expirationTimestamp": object::time_text(expiration)});
+        let mut issued = TokenRequest::of_mut(&mut response);
+        issued.metadata().name().set(name);
+        issued.metadata().namespace().set(namespace);
+        issued.metadata().uid().set(object::uid(account));
+        issued
+            .metadata()
+            .creation_timestamp()
+            .set(&object::time_text(now));
+        issued.spec().expiration_seconds().set(expiration_seconds);
+        issued.spec().audiences().set_json(audiences);
+        issued
+            .spec()
+            .bound_object_ref()
+            .default_to_json(Value::Null);
+        issued.status().set_json(json!({"token": self.sign(&claims)?, "expirationTimestamp": object::time_text(expiration)}));
         let is_shortened = expiration_seconds < requested_seconds;
         let warning = is_shortened.then(|| {
             format!("requested expiration of {requested_seconds} seconds shortened to {expiration_seconds} seconds")
@@ -147,8 +157,11 @@ fn conflict((group, kind): (&str, &str), name: &str, why: &str) -> ApiError {
 }
 
 fn expiration_seconds(request: &Value) -> Result<i64, ApiError> {
-    let seconds =
-        object::int(request, &["spec", "expirationSeconds"]).unwrap_or(EXPIRATION_SECONDS_DEFAULT);
+    let seconds = TokenRequest::of(request)
+        .spec()
+        .expiration_seconds()
+        .opt()
+        .unwrap_or(EXPIRATION_SECONDS_DEFAULT);
     let why = if seconds < EXPIRATION_SECONDS_MIN {
         "may not specify a duration less than 10 minutes"
     } else if seconds > EXPIRATION_SECONDS_MAX {
@@ -173,14 +186,20 @@ fn bound_object(
     objects: &dyn ObjectReader,
 ) -> Result<Option<BoundObject>, ApiError> {
     let namespace = object::namespace(account);
-    let Some(reference) =
-        object::get(request, &["spec", "boundObjectRef"]).filter(|r| r.is_object())
+    let Some(reference) = TokenRequest::of(request)
+        .spec()
+        .bound_object_ref()
+        .present()
     else {
         return Ok(None);
     };
-    let text = |k: &str| object::text(reference, &[k]).to_owned();
-    let (kind, name, uid) = (text("kind"), text("name"), text("uid"));
-    let api_version = text("apiVersion");
+    let [kind, name, uid, api_version] = [
+        reference.kind(),
+        reference.name(),
+        reference.uid(),
+        reference.api_version(),
+    ]
+    .map(|field| field.get().to_owned());
     let (plural, namespace) = match kind.as_str() {
         "Pod" => ("pods", namespace),
         "Secret" => ("secrets", namespace),
@@ -196,7 +215,7 @@ fn bound_object(
     let bound = objects
         .get("", plural, namespace, &name)
         .ok_or_else(|| ApiError::not_found(resource, &name))?;
-    let pod_account = object::text(&bound, &["spec", "serviceAccountName"]);
+    let pod_account = Pod::of(&bound).spec().service_account_name().get();
     if kind == "Pod" && pod_account != object::name(account) {
         return Err(ApiError::bad_request(format!(
             "cannot bind token for serviceaccount {:?} to pod running with different serviceaccount name.",
@@ -213,6 +232,6 @@ fn bound_object(
         kind,
         name,
         uid: object::uid(&bound).to_owned(),
-        node_name: object::text(&bound, &["spec", "nodeName"]).to_owned(),
+        node_name: Pod::of(&bound).spec().node_name().get().to_owned(),
     }))
 }

@@ -40,11 +40,7 @@ struct PolicyStatus {
     observed_generation: i64,
 }
 
-impl View for ValidatingPolicyView {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(ValidatingPolicyView);
 
 struct PolicyStatusController {
     policies: Informer<ValidatingPolicyView>,

@@ -10,8 +10,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::future::join_all;
+use kontiki_api::Resource;
 use kontiki_api::catalogue::{self, known};
-use kontiki_api::{Resource, object};
+use kontiki_model::metadata_mut;
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, InformerEvent, Reconciler, run,
 };
@@ -235,10 +236,13 @@ impl DaemonSetController {
     ) -> Result<(), CallError> {
         let owner = Owner::new(daemonsets(), &set.metadata);
         let mut pod = pod_from_template(owner, with_daemon_tolerations(set.template()));
-        let labels = object::map_mut(&mut pod, &["metadata", "labels"]);
-        labels.insert(REVISION_HASH_LABEL.into(), hash.into());
+        metadata_mut(&mut pod)
+            .labels()
+            .insert(REVISION_HASH_LABEL, hash);
         if let Some(generation) = set.metadata.annotations.get(TEMPLATE_GENERATION) {
-            labels.insert(POD_TEMPLATE_GENERATION.into(), generation.as_str().into());
+            metadata_mut(&mut pod)
+                .labels()
+                .insert(POD_TEMPLATE_GENERATION, generation.as_str());
         }
         let nodes = &plan.create[..plan.create.len().min(BURST_REPLICAS)];
         let create = |i: usize| {

@@ -15,6 +15,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
+use kontiki_model::{metadata, metadata_mut};
 use kontiki_reconcile::{
     Action, CallError, Client, DeleteOptions, EventRecorder, Informer, InformerEvent,
     NO_SUBRESOURCE, ObjectRef, Reconciler, run,
@@ -277,7 +278,9 @@ impl DeploymentController {
         let written =
             patch_if_unchanged(&self.client, informer, r, &*deployment, subresource, patch).await?;
         if let Some(written) = written {
-            object::text(&written, &["metadata", "resourceVersion"])
+            metadata(&written)
+                .resource_version()
+                .get()
                 .clone_into(&mut deployment.metadata.resource_version);
         }
         Ok(())
@@ -302,16 +305,19 @@ fn new_replica_set(
     annotations: &BTreeMap<String, String>,
 ) -> Value {
     let mut template = deployment.template();
-    object::map_mut(&mut template, &["metadata", "labels"])
+    metadata_mut(&mut template)
+        .labels()
+        .insert(POD_TEMPLATE_HASH, hash);
+    let mut selector = deployment.spec.selector.clone().unwrap_or_default();
+    selector
+        .match_labels
         .insert(POD_TEMPLATE_HASH.into(), hash.into());
-    let mut selector = json!(deployment.spec.selector);
-    object::map_mut(&mut selector, &["matchLabels"]).insert(POD_TEMPLATE_HASH.into(), hash.into());
     let owner = Owner::new(known::deployments(), &deployment.metadata);
     json!({
         "apiVersion": known::replicasets().api_version(), "kind": known::replicasets().kind,
         "metadata": {
             "namespace": deployment.metadata.namespace, "name": replica_set_name(&deployment.metadata.name, hash),
-            "labels": template["metadata"]["labels"], "annotations": annotations,
+            "labels": metadata(&template).labels().json(), "annotations": annotations,
             "ownerReferences": [owner.controller_ref()],
         },
         "spec": {

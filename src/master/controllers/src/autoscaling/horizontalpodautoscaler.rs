@@ -18,8 +18,8 @@ use async_trait::async_trait;
 use kontiki_api::Resource;
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::labels::Selector;
-use kontiki_api::object::text;
 use kontiki_base::error_chain;
+use kontiki_model::autoscaling_v2::{MetricSourceType, MetricSpec};
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, InformerEvent, ListParams, ObjectRef,
     Reconciler, WorkQueue, run,
@@ -262,14 +262,11 @@ impl HorizontalController {
 
     /// The resource of a metric's `describedObject`.
     fn described_object_resource(&self, metric: &Value) -> Result<String, String> {
-        let described_field = |key| text(metric, &["object", "describedObject", key]);
-        let resource = scale_target::resolve_resource(
-            &self.definitions,
-            described_field("apiVersion"),
-            described_field("kind"),
-        );
+        let described = MetricSpec::of(metric).object().described_object();
+        let (api_version, kind) = (described.api_version().get(), described.kind().get());
+        let resource = scale_target::resolve_resource(&self.definitions, api_version, kind);
         let resource = resource.map_err(|why| {
-            let kind = described_field("kind");
+
             format!("unable to fetch metrics from custom metrics API: unable to map kind {kind} to resource: {why}")
         });
         resource.map(Resource::group_resource)
@@ -302,5 +299,8 @@ impl HorizontalController {
 }
 
 fn is_resource_metric(metric: &Value) -> bool {
-    matches!(text(metric, &["type"]), "Resource" | "ContainerResource")
+    matches!(
+        MetricSpec::of(metric).type_().variant(),
+        Some(MetricSourceType::Resource | MetricSourceType::ContainerResource)
+    )
 }

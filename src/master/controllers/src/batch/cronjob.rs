@@ -8,7 +8,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
-use kontiki_api::object::{self, map_mut, time_text};
+use kontiki_api::object::{self, time_text};
+use kontiki_model::batch_v1;
+use kontiki_model::{metadata, metadata_mut};
 use kontiki_reconcile::{
     Action, CallError, Client, DeleteOptions, EventRecorder, Informer, InformerEvent, ObjectRef,
     Reconciler, run,
@@ -167,14 +169,16 @@ impl CronJobController {
             }
         };
         self.jobs.cache_write_response(&job);
-        let owners = object::list(&job, &["metadata", "ownerReferences"]);
-        let is_owned = owners.iter().any(|o| o["uid"] == *cron_job.metadata.uid);
+        let owners = metadata(&job).owner_references();
+        let is_owned = owners
+            .iter()
+            .any(|o| o.uid().get() == cron_job.metadata.uid);
         Ok(is_owned.then(|| ActiveJob {
             api_version: known::jobs().api_version(),
             kind: known::jobs().kind.to_owned(),
             namespace: namespace.clone(),
             uid: object::uid(&job).to_owned(),
-            resource_version: object::text(&job, &["metadata", "resourceVersion"]).to_owned(),
+            resource_version: metadata(&job).resource_version().get().to_owned(),
             name,
         }))
     }
@@ -190,19 +194,24 @@ fn new_job(cron_job: &CronJob, scheduled: Timestamp) -> Value {
     } else {
         local.strftime("%Y-%m-%dT%H:%M:%S%:z").to_string()
     };
-    map_mut(&mut template, &["metadata", "annotations"])
-        .insert(SCHEDULED_TIMESTAMP.into(), time.into());
+    metadata_mut(&mut template)
+        .annotations()
+        .insert(SCHEDULED_TIMESTAMP, time);
     let owner = Owner::new(known::cronjobs(), &cron_job.metadata);
-    let mut metadata = json!({
-        "name": plan::job_name(cron_job, scheduled),
-        "namespace": cron_job.metadata.namespace,
+    let mut job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {
+        "name": plan::job_name(cron_job, scheduled), "namespace": cron_job.metadata.namespace,
         "ownerReferences": [owner.controller_ref()],
-    });
-    for field in ["labels", "annotations"] {
-        let value = template["metadata"][field].take();
-        if !value.is_null() {
-            metadata[field] = value;
-        }
-    }
-    json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": template["spec"].take()})
+    }});
+    let (mut new, template) = (
+        batch_v1::Job::of_mut(&mut job),
+        batch_v1::JobTemplateSpec::of(&template),
+    );
+    new.metadata()
+        .labels()
+        .copy_from(template.metadata().labels());
+    new.metadata()
+        .annotations()
+        .copy_from(template.metadata().annotations());
+    new.spec().copy_from(template.spec());
+    job
 }

@@ -17,7 +17,8 @@ use async_trait::async_trait;
 use futures::future::join_all;
 use kontiki_api::catalogue::known;
 use kontiki_api::names::GENERATE_NAME_BYTES_MAX;
-use kontiki_api::object::map_mut;
+use kontiki_model::core_v1::{Container, PodTemplateSpec};
+use kontiki_model::{FieldMut, metadata_mut};
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, NO_SUBRESOURCE, ObjectRef, Reconciler, run,
 };
@@ -285,34 +286,31 @@ async fn remove_tracking_finalizer(
 /// The template of the pods of a Job.
 fn pod_template(job: &Job) -> Value {
     let mut template = job.template();
-    let metadata = map_mut(&mut template, &["metadata"]);
-    let finalizers = metadata.entry("finalizers").or_insert_with(|| json!([]));
-    if let Some(list) = finalizers.as_array_mut()
-        && !list.iter().any(|f| f == TRACKING_FINALIZER)
+    let mut pod = PodTemplateSpec::of_mut(&mut template);
+    if !pod
+        .read()
+        .metadata()
+        .finalizers()
+        .contains(TRACKING_FINALIZER)
     {
-        list.push(TRACKING_FINALIZER.into());
+        pod.metadata().finalizers().push_json(TRACKING_FINALIZER);
     }
     if job.is_indexed() {
-        let spec = map_mut(&mut template, &["spec"]);
-        for field in ["initContainers", "containers"] {
-            let containers = spec.get_mut(field).and_then(Value::as_array_mut);
-            containers
-                .into_iter()
-                .flatten()
-                .for_each(add_index_variable);
-        }
+        pod.spec().change_lasting_containers(add_index_variable);
     }
     template
 }
 
-fn add_index_variable(container: &mut Value) {
+fn add_index_variable(mut container: FieldMut<'_, Container>) {
     let path = format!("metadata.labels['{COMPLETION_INDEX}']");
     let variable =
         json!({"name": COMPLETION_INDEX_VARIABLE, "valueFrom": {"fieldRef": {"fieldPath": path}}});
-    match container.get_mut("env").and_then(Value::as_array_mut) {
-        Some(env) if env.iter().any(|v| v["name"] == COMPLETION_INDEX_VARIABLE) => {}
-        Some(env) => env.push(variable),
-        None => container["env"] = json!([variable]),
+    let env = container.read().env();
+    if !env
+        .iter()
+        .any(|v| v.name().get() == COMPLETION_INDEX_VARIABLE)
+    {
+        container.env().push_json(variable);
     }
 }
 
@@ -326,18 +324,21 @@ fn new_pod(job: &Job, template: &Value, new: &NewPod) -> Value {
     let suffix = format!("-{index}-");
     let length = GENERATE_NAME_BYTES_MAX.saturating_sub(suffix.len());
     let base = name.get(..length).unwrap_or(name);
-    pod["metadata"]["generateName"] = format!("{base}{suffix}").into();
-    pod["spec"]["hostname"] = format!("{name}-{index}").into();
-    let index = index.to_string();
-    map_mut(&mut pod, &["metadata", "labels"])
-        .insert(COMPLETION_INDEX.into(), index.clone().into());
-    let annotations = map_mut(&mut pod, &["metadata", "annotations"]);
-    annotations.insert(COMPLETION_INDEX.into(), index.into());
+    PodTemplateSpec::of_mut(&mut pod)
+        .spec()
+        .hostname()
+        .set(&format!("{name}-{index}"));
+    let mut metadata = metadata_mut(&mut pod);
+    metadata.generate_name().set(&format!("{base}{suffix}"));
+    metadata
+        .labels()
+        .insert(COMPLETION_INDEX, index.to_string());
+    let mut annotations = metadata.annotations();
+    annotations.insert(COMPLETION_INDEX, index.to_string());
     if let Some(IndexFailures { counted, ignored }) = new.index_failures {
-        annotations.insert(INDEX_FAILURE_COUNT.into(), counted.to_string().into());
+        annotations.insert(INDEX_FAILURE_COUNT, counted.to_string());
         if ignored > 0 {
-            let key = INDEX_IGNORED_FAILURE_COUNT.into();
-            annotations.insert(key, ignored.to_string().into());
+            annotations.insert(INDEX_IGNORED_FAILURE_COUNT, ignored.to_string());
         }
     }
     pod

@@ -13,8 +13,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use kontiki_api::catalogue::known;
-use kontiki_api::object::{self, time_text};
+use kontiki_api::object::time_text;
 use kontiki_base::Clock;
+use kontiki_model::authorization_v1::SubjectAccessReview;
 use kontiki_pki::ca::SubjectAltNames;
 use kontiki_pki::csr::Pkcs10Request;
 use kontiki_reconcile::{
@@ -252,7 +253,7 @@ impl CsrApprovingController {
         let r = known::subjectaccessreviews();
         let review = json!({"apiVersion": r.api_version(), "kind": r.kind, "spec": spec});
         let response = self.client.create(r, "", &review).await?;
-        Ok(object::get(&response, &["status", "allowed"]).is_some_and(|a| a == true))
+        Ok(SubjectAccessReview::of(&response).status().allowed().get())
     }
 
     async fn write_condition(

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use kontiki_api::labels::Selector;
 use kontiki_api::{ObjectMeta, OwnerReference, Resource};
+use kontiki_model::metadata_mut;
 use kontiki_reconcile::{
     CallError, Client, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef, View, WorkQueue,
 };
@@ -185,7 +186,7 @@ impl<'a, V: View> ControllerRefManager<'a, V> {
         if let Some(managed) = self.finalizer {
             let others = object.metadata().finalizers.iter().map(String::as_str);
             let finalizers: Vec<&str> = others.filter(|f| *f != managed).chain(finalizer).collect();
-            patch["metadata"]["finalizers"] = json!(finalizers);
+            metadata_mut(&mut patch).finalizers().set_json(finalizers);
         }
         let written = patch_if_unchanged(
             self.client,

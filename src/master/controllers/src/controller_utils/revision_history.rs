@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use kontiki_api::labels::Selector;
 use kontiki_api::{Resource, catalogue};
+use kontiki_model::metadata;
 use kontiki_reconcile::{CallError, Client, Informer, NO_SUBRESOURCE};
 use serde_json::{Value, json};
 
@@ -98,7 +99,7 @@ impl RevisionHistory {
         revisions: &mut Vec<Arc<ControllerRevision>>,
         collision_count: &mut i32,
     ) -> Result<Arc<ControllerRevision>, CallError> {
-        let labels = template["metadata"]["labels"].clone();
+        let labels = metadata(&template).labels().to_json();
         let data = template_patch(template);
         let number = match plan(revisions, &data) {
             RevisionStep::Keep(newest) => return Ok(revisions[newest].clone()),

@@ -13,8 +13,7 @@ use kontiki_pki::bootstrap::{
     CLUSTER_INFO_KUBECONFIG, CLUSTER_INFO_NAME, CLUSTER_INFO_NAMESPACE, SIGNATURE_PREFIX,
 };
 use kontiki_reconcile::{
-    Action, CallError, Client, Informer, NO_SUBRESOURCE, Reconciler, Selection, View, WorkQueue,
-    run,
+    Action, CallError, Client, Informer, NO_SUBRESOURCE, Reconciler, Selection, WorkQueue, run,
 };
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -34,11 +33,7 @@ struct ClusterInfo {
     data: BTreeMap<String, String>,
 }
 
-impl View for ClusterInfo {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(ClusterInfo);
 
 struct BootstrapSigner {
     cluster_info: Informer<ClusterInfo>,

@@ -10,10 +10,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
-use kontiki_api::object;
-use kontiki_api::pod_references::referenced_objects;
 use kontiki_api::well_known::{LEGACY_TOKEN_INVALID_SINCE_LABEL, LEGACY_TOKEN_LAST_USED_LABEL};
 use kontiki_base::Clock;
+use kontiki_model::core_v1::ConfigMap;
+use kontiki_model::pod_references::referenced_objects;
 use kontiki_reconcile::{
     Action, CallError, Client, Informer, ListParams, NO_SUBRESOURCE, Reconciler, WorkQueue, run,
 };
@@ -109,7 +109,7 @@ impl Reconciler<()> for LegacyTokenCleaner {
             Err(e) => return Err(e),
         };
         // A token only counts as unused if uses have been recorded for the whole clean-up period.
-        let since = object::text(&tracking, &["data", "since"]);
+        let since = ConfigMap::of(&tracking).data().entry("since").get();
         if !is_date(since) || since >= cutoff_date.as_str() {
             return requeue;
         }

@@ -10,8 +10,10 @@ use futures::future::join_all;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
-use kontiki_api::{ObjectMeta, Resource, object};
+use kontiki_api::{ObjectMeta, Resource};
 use kontiki_base::Backoff;
+use kontiki_model::core_v1;
+use kontiki_model::{metadata, metadata_mut};
 use kontiki_reconcile::{
     Action, CallError, Client, DeleteOptions, Informer, InformerEvent, ListParams, Reconciler,
     WorkQueue, run,
@@ -225,7 +227,7 @@ impl Reconciler<String> for NamespaceController {
             &remaining_content,
             self.context.clock.now(),
         );
-        let mut metadata = ns.metadata.clone();
+        let mut observed = ns.metadata.clone();
         if conditions != ns.status.conditions {
             let (informer, r) = (&self.namespaces, known::namespaces());
             let patch = json!({"status": {"conditions": conditions}});
@@ -234,8 +236,10 @@ impl Reconciler<String> for NamespaceController {
             let Some(written) = written else {
                 return Ok(Action::AwaitChange);
             };
-            object::text(&written, &["metadata", "resourceVersion"])
-                .clone_into(&mut metadata.resource_version);
+            metadata(&written)
+                .resource_version()
+                .get()
+                .clone_into(&mut observed.resource_version);
         }
         let is_complete = remaining_content.failures.is_empty()
             && remaining_content.undiscovered_group_versions.is_empty();
@@ -256,9 +260,14 @@ impl Reconciler<String> for NamespaceController {
             // The update replaces labels, annotations and `metadata.finalizers` too, so it needs
             // the whole object.
             let mut body: Value = self.client.get(known::namespaces(), "", key).await?;
-            body["metadata"]["uid"] = json!(metadata.uid);
-            body["metadata"]["resourceVersion"] = json!(metadata.resource_version);
-            body["spec"] = json!({"finalizers": finalizers});
+            metadata_mut(&mut body).uid().set(&observed.uid);
+            metadata_mut(&mut body)
+                .resource_version()
+                .set(&observed.resource_version);
+            core_v1::Namespace::of_mut(&mut body)
+                .spec()
+                .finalizers()
+                .set_json(json!(finalizers));
             let object_key = ("", key.as_str());
             self.client
                 .update(known::namespaces(), object_key, "finalize", &body)

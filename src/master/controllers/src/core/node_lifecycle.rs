@@ -12,6 +12,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
+use kontiki_model::core_v1::{self, ConditionStatus, PodConditionType};
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
     PatchKind, Reconciler, Selection, WorkQueue, run,
@@ -218,23 +219,34 @@ impl NodeLifecycleController {
         let pods = pods_on_node(&self.pods, &node.metadata.name);
         for pod in pods.iter().filter(|p| p.ready) {
             let pod_key = (pod.metadata.namespace.as_str(), pod.metadata.name.as_str());
-            let current: Value = match self.client.get(known::pods(), pod_key.0, pod_key.1).await {
-                Err(e) if e.is_not_found() => continue,
-                result => result?,
-            };
-            let mut conditions = object::list(&current, &["status", "conditions"]).to_vec();
-            let Some(c) = conditions
-                .iter_mut()
-                .find(|c| c["type"] == "Ready" && c["status"] == "True")
-            else {
+            let mut current: Value =
+                match self.client.get(known::pods(), pod_key.0, pod_key.1).await {
+                    Err(e) if e.is_not_found() => continue,
+                    result => result?,
+                };
+            if !core_v1::Pod::of(&current).has_condition(PodConditionType::Ready) {
                 continue;
-            };
-            c["status"] = "False".into();
-            c["reason"] = "NodeNotReady".into();
-            c["message"] = "Node is not ready".into();
-            c["lastTransitionTime"] = object::time_text(self.context.clock.now()).into();
-            let metadata = json!({"uid": object::uid(&current), "resourceVersion": current["metadata"]["resourceVersion"]});
-            let patch = json!({"metadata": metadata, "status": {"conditions": conditions}});
+            }
+            let now = object::time_text(self.context.clock.now());
+            for mut c in core_v1::Pod::of_mut(&mut current)
+                .status()
+                .conditions()
+                .items()
+            {
+                if c.read().type_().is(PodConditionType::Ready) {
+                    c.status().set(ConditionStatus::False);
+                    c.reason().set("NodeNotReady");
+                    c.message().set("Node is not ready");
+                    c.last_transition_time().set(&now);
+                }
+            }
+            let current = core_v1::Pod::of(&current);
+            let (uid, version) = (
+                current.metadata().uid().get(),
+                current.metadata().resource_version().get(),
+            );
+            let patch = json!({"metadata": {"uid": uid, "resourceVersion": version},
+                "status": {"conditions": current.status().conditions().items()}});
             match self
                 .client
                 .patch(known::pods(), pod_key, "status", PatchKind::Merge, &patch)

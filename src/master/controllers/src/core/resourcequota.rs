@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::{self, known};
-use kontiki_api::object::get;
-use kontiki_api::quota::{self, ExtendedResourceUsageInputs};
-use kontiki_api::resource_list::{self, ResourceList};
 use kontiki_api::{Quantity, Resource};
+use kontiki_model::core_v1::{ResourceQuotaSpec, ResourceQuotaStatus};
+use kontiki_model::quota::{self, ExtendedResourceUsageInputs};
+use kontiki_model::resource_list::{self, ResourceList};
+use kontiki_model::{Field, Map};
 use kontiki_reconcile::{
     Action, CallError, Client, Informer, InformerEvent, ListParams, PatchKind, Reconciler, View,
     WorkQueue, run,
@@ -157,8 +158,7 @@ fn recount_on_changes(
 
 /// Whether a quota limits a resource.
 fn limits_resource(quota: &ResourceQuota, resource: &Resource) -> bool {
-    let hard = get(&quota.spec, &["hard"]).and_then(Value::as_object);
-    let mut names = hard.into_iter().flat_map(|h| h.keys());
+    let mut names = ResourceQuotaSpec::of(&quota.spec).hard().keys();
     names.any(|name| quota::limit_applies_to_resource(resource, name))
 }
 
@@ -178,9 +178,9 @@ fn enqueue_quotas(
 
 /// Whether the status has the limits of the spec, and a usage for each of them.
 fn is_status_complete(q: &ResourceQuota, definitions: &Informer<CustomResourceDefinition>) -> bool {
-    let hard = resource_list::from_json(get(&q.spec, &["hard"]));
-    let status_hard = resource_list::from_json(get(&q.status, &["hard"]));
-    let used = resource_list::from_json(get(&q.status, &["used"]));
+    let hard = ResourceQuotaSpec::of(&q.spec).hard().amounts();
+    let status_hard = ResourceQuotaStatus::of(&q.status).hard().amounts();
+    let used = ResourceQuotaStatus::of(&q.status).used().amounts();
     let mut missing = hard.keys().filter(|n| !used.contains_key(*n)).peekable();
     if hard != status_hard || missing.peek().is_none() {
         return hard == status_hard;
@@ -210,20 +210,20 @@ impl Reconciler<ControllerKey> for ResourceQuotaController {
             Err(e) if e.is_not_found() => return Ok(Action::AwaitChange),
             Err(e) => return Err(e),
         };
-        let hard = resource_list::from_json(get(&quota.spec, &["hard"]));
-        let mut used = resource_list::from_json(get(&quota.status, &["used"]));
+        let hard = ResourceQuotaSpec::of(&quota.spec).hard().amounts();
+        let mut used = ResourceQuotaStatus::of(&quota.status).used().amounts();
         used.retain(|name, _| hard.contains_key(name));
         let (counted, objects, failure) = self.calculate_usage(&quota, &hard).await?;
         used.extend(counted);
         // After a count of many objects, the next count of this quota is delayed in proportion to
         // their number.
         self.throttle.delay_next_reconcile(key, objects);
-        let status_hard = resource_list::from_json(get(&quota.status, &["hard"]));
-        let is_new = status_hard != hard || quota.status.get("hard").is_none();
-        if is_new || resource_list::from_json(get(&quota.status, &["used"])) != used {
+        let old = ResourceQuotaStatus::of(&quota.status);
+        let is_new = old.hard().amounts() != hard || !old.hard().is_set();
+        if is_new || old.used().amounts() != used {
             let status = json!({
-                "hard": map_patch(&quota.status, "hard", &hard),
-                "used": map_patch(&quota.status, "used", &used),
+                "hard": map_patch(old.hard(), &hard),
+                "used": map_patch(old.used(), &used),
             });
             let patch = json!({"metadata": uid_and_version_precondition(&quota.metadata), "status": status});
             let quota_key = (key.0.as_str(), key.1.as_str());
@@ -245,10 +245,9 @@ impl Reconciler<ControllerKey> for ResourceQuotaController {
 }
 
 /// The merge patch that replaces a map of the status.
-fn map_patch(status: &Value, key: &str, new: &ResourceList) -> Value {
+fn map_patch(old: Field<'_, Map<Quantity>>, new: &ResourceList) -> Value {
     let mut patch = resource_list::to_json(new);
-    let old = get(status, &[key]).and_then(Value::as_object);
-    for old_name in old.into_iter().flat_map(|o| o.keys()) {
+    for old_name in old.keys() {
         if !new.contains_key(old_name) {
             patch[old_name] = Value::Null;
         }

@@ -25,13 +25,12 @@ use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::discovery::endpointslice::plan::MANAGED_BY_VALUE;
 use crate::discovery::managed_endpointslices::ManagedEndpointSlices;
 use crate::views::NodeView;
+use crate::views::Service;
 use crate::writes::uid_and_version_precondition;
 
 pub mod plan;
-pub mod service;
 
 use plan::{IngressNode, LoadBalancerCluster, LoadBalancerPlan};
-use service::Service;
 
 /// One worker, so that no address is assigned twice.
 const WORKERS: usize = 1;

@@ -10,10 +10,10 @@ use base64::engine::general_purpose::STANDARD;
 use kontiki_api::catalogue::known;
 use kontiki_api::meta::null_is_default;
 use kontiki_api::well_known::SERVICE_ACCOUNT_NAME_ANNOTATION;
-use kontiki_api::{ApiError, ObjectMeta, object};
+use kontiki_api::{ApiError, ObjectMeta};
+use kontiki_model::core_v1::ObjectReference;
 use kontiki_reconcile::{
-    Action, CallError, Client, Informer, InformerEvent, NO_SUBRESOURCE, Reconciler, Selection,
-    View, run,
+    Action, CallError, Client, Informer, InformerEvent, NO_SUBRESOURCE, Reconciler, Selection, run,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -56,17 +56,9 @@ pub(crate) struct Account {
     secrets: Vec<Value>,
 }
 
-impl View for TokenSecret {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(TokenSecret);
 
-impl View for Account {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(Account);
 
 impl TokenSecret {
     /// The name of the Secret's ServiceAccount.
@@ -89,7 +81,7 @@ impl Account {
     /// tokens.
     pub(crate) fn lists_secret(&self, secret: &str) -> bool {
         let mut secrets = self.secrets.iter();
-        secrets.any(|s| object::text(s, &["name"]) == secret)
+        secrets.any(|s| ObjectReference::of(s).name().get() == secret)
     }
 }
 
@@ -223,7 +215,7 @@ impl TokensController {
         &self,
         (namespace, secret): &ControllerKey,
     ) -> Result<(), CallError> {
-        let is_secret = |s: &&Value| object::text(s, &["name"]) == secret;
+        let is_secret = |s: &&Value| ObjectReference::of(s).name().get() == secret;
         for account in self.accounts.in_namespace(namespace) {
             if !account.lists_secret(secret) {
                 continue;

@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
+use kontiki_model::metadata_mut;
 use kontiki_reconcile::{Action, CallError, EventRecorder, Informer, ObjectRef, Reconciler, run};
-use serde_json::json;
 
 use crate::context::{ControllerContext, ControllerKey, key_of, queue_of_keys};
 use crate::discovery::managed_endpointslices::ManagedEndpointSlices;
 use crate::views::{Endpoints, Service};
-use crate::writes::{is_namespace_terminating, uid_and_version_precondition};
+use crate::writes::is_namespace_terminating;
 
 use plan::{MANAGED_BY_LABEL_VALUE, MirrorResult, MirroringCommand};
 
@@ -122,19 +122,21 @@ impl EndpointSliceMirroringController {
             MirroringCommand::Delete(slice) => self.slices.delete(&slice).await,
             MirroringCommand::Create(new) => {
                 let mut slice = plan::slice_object(endpoints, &new);
-                slice["metadata"]["generateName"] = format!("{}-", endpoints.metadata.name).into();
+                metadata_mut(&mut slice)
+                    .generate_name()
+                    .set(&format!("{}-", endpoints.metadata.name));
                 self.slices
                     .create(&endpoints.metadata.namespace, &slice)
                     .await
             }
             MirroringCommand::Update(old, new) => {
                 let mut slice = plan::slice_object(endpoints, &new);
-                let metadata = slice["metadata"]
-                    .as_object_mut()
-                    .expect("a new slice has metadata");
-                metadata.insert("name".into(), json!(old.metadata.name));
-                let precondition = uid_and_version_precondition(&old.metadata);
-                metadata.extend(precondition.as_object().cloned().unwrap_or_default());
+                let mut metadata = metadata_mut(&mut slice);
+                metadata.name().set(&old.metadata.name);
+                metadata.uid().set(&old.metadata.uid);
+                metadata
+                    .resource_version()
+                    .set(&old.metadata.resource_version);
                 self.slices.update(&old, &slice).await
             }
         }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_api::catalogue::{by_name, known};
 use kontiki_api::{ObjectMeta, Resource};
-use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, View, WorkQueue, run};
+use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, WorkQueue, run};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -51,11 +51,7 @@ pub struct ParentReference {
     pub name: String,
 }
 
-impl View for IpAddress {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(IpAddress);
 
 struct IpAddressController {
     resource: &'static Resource,

@@ -16,8 +16,7 @@ use kontiki_api::meta::null_is_default;
 use kontiki_api::{ObjectMeta, Resource};
 use kontiki_base::Clock;
 use kontiki_reconcile::{
-    Action, CallError, Client, Informer, InformerEvent, NO_SUBRESOURCE, Reconciler, View,
-    WorkQueue, run,
+    Action, CallError, Client, Informer, InformerEvent, NO_SUBRESOURCE, Reconciler, WorkQueue, run,
 };
 use serde::Deserialize;
 use serde_json::json;
@@ -55,11 +54,7 @@ pub struct ServiceCidrStatus {
     pub conditions: Vec<Condition>,
 }
 
-impl View for ServiceCidr {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(ServiceCidr);
 
 impl ServiceCidr {
     fn contains(&self, ip: IpAddr) -> bool {

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use kontiki_api::labels::{LabelSelector, Selector};
 use kontiki_api::{ObjectMeta, Resource, catalogue};
 use kontiki_reconcile::{
-    Action, CallError, Client, Informer, NO_SUBRESOURCE, Reconciler, View, WorkQueue, run,
+    Action, CallError, Client, Informer, NO_SUBRESOURCE, Reconciler, WorkQueue, run,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -44,11 +44,7 @@ pub struct AggregationRule {
     pub cluster_role_selectors: Vec<LabelSelector>,
 }
 
-impl View for ClusterRole {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(ClusterRole);
 
 struct ClusterRoleAggregationController {
     roles: Informer<ClusterRole>,

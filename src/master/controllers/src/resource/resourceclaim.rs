@@ -11,7 +11,7 @@ use kontiki_api::catalogue::known;
 use kontiki_reconcile::devices::{ClaimConsumer, PodResourceClaim, ResourceClaim};
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
-    Reconciler, View, WorkQueue, run,
+    Reconciler, WorkQueue, run,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -39,11 +39,7 @@ struct Template {
     spec: Value,
 }
 
-impl View for Template {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(Template);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum QueueKey {

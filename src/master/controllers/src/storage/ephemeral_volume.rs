@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
-use kontiki_api::object::{get, list, text};
+use kontiki_model::core_v1::{self, PersistentVolumeClaimTemplate};
+use kontiki_model::{Field, metadata};
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler,
     WorkQueue, run,
@@ -70,20 +71,20 @@ fn may_have_ephemeral_volume(pod: &Pod) -> bool {
 }
 
 /// The claim of a volume of a pod, as upstream's controller creates it.
-fn new_claim(pod: &Pod, name: &str, template: &Value) -> Value {
+fn new_claim(pod: &Pod, name: &str, template: Field<'_, PersistentVolumeClaimTemplate>) -> Value {
     let m = &pod.metadata;
     json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim",
         "metadata": {
             "name": name,
             "namespace": m.namespace,
-            "labels": get(template, &["metadata", "labels"]),
-            "annotations": get(template, &["metadata", "annotations"]),
+            "labels": template.metadata().labels().json(),
+            "annotations": template.metadata().annotations().json(),
             "ownerReferences": [{
                 "apiVersion": "v1", "kind": "Pod", "name": m.name, "uid": m.uid, "controller": true, "blockOwnerDeletion": true,
             }],
         },
-        "spec": template.get("spec"),
+        "spec": template.spec().json(),
     })
 }
 
@@ -110,15 +111,14 @@ impl Reconciler<ControllerKey> for EphemeralVolumeController {
             Err(e) if e.is_not_found() => return Ok(Action::AwaitChange),
             object => object?,
         };
-        if text(&object, &["metadata", "uid"]) != pod.metadata.uid {
+        if metadata(&object).uid().get() != pod.metadata.uid {
             return Ok(Action::AwaitChange);
         }
-        for volume in list(&object, &["spec", "volumes"]) {
-            let template = get(volume, &["ephemeral", "volumeClaimTemplate"]);
-            let Some(template) = template.filter(|t| !t.is_null()) else {
+        for volume in core_v1::Pod::of(&object).spec().volumes().iter() {
+            let Some(template) = volume.ephemeral().volume_claim_template().present() else {
                 continue;
             };
-            let volume = text(volume, &["name"]);
+            let volume = volume.name().get();
             let name = format!("{}-{volume}", key.1);
             let report_failure = |why: &str| {
                 let pod_ref = ObjectRef::new(known::pods(), &pod.metadata);

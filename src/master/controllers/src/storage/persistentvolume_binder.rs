@@ -17,6 +17,7 @@ use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
 use kontiki_api::well_known::NO_PROVISIONER;
+use kontiki_model::metadata_mut;
 use kontiki_reconcile::volumes::{BIND_COMPLETED, BOUND_BY_CONTROLLER};
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, EventType, Informer, InformerEvent, NO_SUBRESOURCE,
@@ -282,7 +283,9 @@ impl VolumeBinder {
             });
             let mut patch = json!({"spec": {"claimRef": reference}});
             if reserved.is_none() {
-                patch["metadata"]["annotations"][BOUND_BY_CONTROLLER] = "yes".into();
+                metadata_mut(&mut patch)
+                    .annotations()
+                    .insert(BOUND_BY_CONTROLLER, "yes");
             }
             if self
                 .patch_volume(volume, NO_SUBRESOURCE, patch)
@@ -298,9 +301,13 @@ impl VolumeBinder {
         let is_complete = m.annotations.contains_key(BIND_COMPLETED);
         if !is_complete || claim.spec.volume_name.is_empty() {
             let mut patch = json!({"spec": {"volumeName": volume.metadata.name}});
-            patch["metadata"]["annotations"][BIND_COMPLETED] = "yes".into();
+            metadata_mut(&mut patch)
+                .annotations()
+                .insert(BIND_COMPLETED, "yes");
             if claim.spec.volume_name.is_empty() {
-                patch["metadata"]["annotations"][BOUND_BY_CONTROLLER] = "yes".into();
+                metadata_mut(&mut patch)
+                    .annotations()
+                    .insert(BOUND_BY_CONTROLLER, "yes");
             }
             self.patch_claim(claim, NO_SUBRESOURCE, patch).await?;
         }

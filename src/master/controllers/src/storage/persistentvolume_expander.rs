@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
-use kontiki_api::object::{text, time_text};
+use kontiki_api::object::time_text;
 use kontiki_base::Clock;
 use kontiki_reconcile::{
     Action, CallError, Client, EventRecorder, Informer, NO_SUBRESOURCE, ObjectRef, Reconciler,
@@ -96,8 +96,7 @@ impl Reconciler<ControllerKey> for VolumeExpander {
             .await?;
         }
         let conditions = &claim.status.conditions;
-        let is_pending = |c: &&Value| text(c, &["type"]) == RESIZE_PENDING_CONDITION;
-        if conditions.iter().any(|c| is_pending(&c)) {
+        if kontiki_api::conditions::find(conditions, RESIZE_PENDING_CONDITION).is_some() {
             return Ok(Action::AwaitChange);
         }
         let pending = json!({

@@ -1,69 +1,13 @@
-//! Typed views of [`Service`], [`EndpointSlice`] and [`Endpoints`] objects: the fields that the
+//! Typed views of [`EndpointSlice`] and [`Endpoints`] objects: the fields that the
 //! controllers read. No I/O.
 
 #![allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 
-use std::collections::BTreeMap;
-use std::net::IpAddr;
-
 use kontiki_api::ObjectMeta;
 use kontiki_api::meta::null_is_default;
+use kontiki_reconcile::views::{EndpointConditions, EndpointHints};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-/// A Service.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub struct Service {
-    pub metadata: ObjectMeta,
-    pub spec: ServiceSpec,
-}
-
-/// The spec of a Service.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct ServiceSpec {
-    #[serde(rename = "type")]
-    pub kind: String,
-    #[serde(rename = "clusterIP")]
-    pub cluster_ip: String,
-    #[serde(rename = "clusterIPs", deserialize_with = "null_is_default")]
-    pub cluster_ips: Vec<String>,
-    #[serde(rename = "ipFamilies", deserialize_with = "null_is_default")]
-    pub ip_families: Vec<String>,
-    #[serde(deserialize_with = "null_is_default")]
-    pub selector: BTreeMap<String, String>,
-    #[serde(deserialize_with = "null_is_default")]
-    pub ports: Vec<ServicePort>,
-    pub publish_not_ready_addresses: bool,
-    pub traffic_distribution: Option<String>,
-}
-
-/// A port of a Service.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct ServicePort {
-    pub name: String,
-    pub protocol: String,
-    pub port: i32,
-    pub target_port: Option<Value>,
-    pub app_protocol: Option<String>,
-}
-
-impl Service {
-    /// The cluster IPs, one for each family.
-    pub fn cluster_ips(&self) -> impl Iterator<Item = IpAddr> {
-        let secondary = self.spec.cluster_ips.iter().skip(1);
-        std::iter::once(&self.spec.cluster_ip)
-            .chain(secondary)
-            .filter_map(|ip| ip.parse().ok())
-    }
-
-    /// Whether the Service has no cluster IP.
-    pub fn is_headless(&self) -> bool {
-        self.spec.cluster_ip == "None"
-    }
-}
 
 /// An EndpointSlice.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -93,42 +37,6 @@ pub struct Endpoint {
     pub zone: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hints: Option<EndpointHints>,
-}
-
-/// The zones and nodes whose clients an endpoint is for.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub struct EndpointHints {
-    #[serde(
-        skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "null_is_default"
-    )]
-    pub for_zones: Vec<HintTarget>,
-    #[serde(
-        skip_serializing_if = "Vec::is_empty",
-        deserialize_with = "null_is_default"
-    )]
-    pub for_nodes: Vec<HintTarget>,
-}
-
-/// `ForZone` and `ForNode`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(default)]
-pub struct HintTarget {
-    /// The name of the zone or node.
-    pub name: String,
-}
-
-/// The conditions of an endpoint.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(default)]
-pub struct EndpointConditions {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub ready: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub serving: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub terminating: Option<bool>,
 }
 
 /// The pod that an endpoint refers to.

@@ -7,11 +7,11 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
-use kontiki_api::object::text;
 use kontiki_api::own_kinds::AUTHOR_ANNOTATION;
 use kontiki_base::error_chain;
 use kontiki_cluster::rollout::Outcome;
 use kontiki_cluster::{ClusterConfig, Login, RETRY_ANNOTATION, cluster_configs, is_older, reason};
+use kontiki_model::core_v1::Secret;
 use kontiki_pki::RotationPhase;
 use kontiki_reconcile::{CallError, ObjectRef};
 use serde_json::Value;
@@ -91,8 +91,12 @@ impl ClusterController {
                 found => found?,
             };
             let value = |key| {
-                let decoded =
-                    String::from_utf8(STANDARD.decode(text(&secret, &["data", key])).ok()?).ok()?;
+                let decoded = String::from_utf8(
+                    STANDARD
+                        .decode(Secret::of(&secret).data().entry(key).get())
+                        .ok()?,
+                )
+                .ok()?;
                 Some(decoded.trim_end_matches('\n').to_owned()).filter(|value| !value.is_empty())
             };
             let Some((username, password)) = value("username").zip(value("password")) else {

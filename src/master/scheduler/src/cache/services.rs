@@ -3,39 +3,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use kontiki_api::ObjectMeta;
 use kontiki_api::labels::Selector;
-use kontiki_api::meta::null_is_default;
-use kontiki_reconcile::View;
-use serde::Deserialize;
+pub use kontiki_reconcile::views::ServiceView as Service;
 
 use super::selectors::SelectorIndex;
 use crate::cache_update::CacheUpdate;
 use crate::pod::Pod;
-
-/// A Service.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
-pub struct Service {
-    pub metadata: ObjectMeta,
-    pub spec: ServiceSpec,
-}
-
-/// The spec of a Service.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
-pub struct ServiceSpec {
-    #[serde(deserialize_with = "null_is_default")]
-    pub selector: BTreeMap<String, String>,
-}
-
-impl View for Service {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
 
 #[derive(Debug, Default)]
 struct ServicesOfNamespace {

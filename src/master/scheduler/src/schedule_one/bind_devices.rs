@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use kontiki_api::catalogue::known;
 use kontiki_base::error_chain;
+use kontiki_model::metadata_mut;
 use kontiki_reconcile::devices::{AllocationResult, CLAIM_FINALIZER, ResourceClaim};
 use kontiki_reconcile::{CallError, EventType, ObjectRef, PatchKind};
 use serde_json::{Value, json};
@@ -266,8 +267,10 @@ impl SchedulingLoop {
         mut patch: Value,
     ) -> Result<Arc<ResourceClaim>, CallError> {
         let m = &claim.metadata;
-        patch["metadata"]["uid"] = json!(m.uid);
-        patch["metadata"]["resourceVersion"] = json!(m.resource_version);
+        metadata_mut(&mut patch).uid().set(&m.uid);
+        metadata_mut(&mut patch)
+            .resource_version()
+            .set(&m.resource_version);
         let (r, namespaced_name) = (known::resourceclaims(), (&*m.namespace, &*m.name));
         let written = self
             .client

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::catalogue::known;
+use kontiki_model::metadata_mut;
 use kontiki_reconcile::volumes::{
     BOUND_BY_CONTROLLER, PersistentVolume, PersistentVolumeClaim, SELECTED_NODE,
 };
@@ -163,7 +164,9 @@ impl SchedulingLoop {
             "metadata": {"uid": volume_meta.uid, "resourceVersion": volume_meta.resource_version}, "spec": {"claimRef": reference},
         });
         if volume.spec.claim_ref.is_none() {
-            patch["metadata"]["annotations"] = json!({BOUND_BY_CONTROLLER: "yes"});
+            metadata_mut(&mut patch)
+                .annotations()
+                .insert(BOUND_BY_CONTROLLER, "yes");
         }
         let (r, at) = (known::persistentvolumes(), ("", &*volume_meta.name));
         let written = self.client.patch(r, at, "", PatchKind::Merge, &patch);

@@ -4,6 +4,7 @@
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
 use kontiki_api::object;
+use kontiki_model::core_v1::PodCondition;
 use kontiki_reconcile::{CallError, PatchKind};
 use serde_json::{Value, json};
 
@@ -94,7 +95,9 @@ impl SchedulingLoop {
 fn with_pod_scheduled(pod: &Pod, message: &str, now: &str) -> Option<Vec<Value>> {
     let old = conditions::find(&pod.conditions, "PodScheduled");
     let is_up_to_date = |c: &Value| {
-        c["status"] == "False" && c["reason"] == "Unschedulable" && c["message"] == message
+        let c = PodCondition::of(c);
+        [c.status().get(), c.reason().get(), c.message().get()]
+            == ["False", "Unschedulable", message]
     };
     if old.is_some_and(is_up_to_date) {
         return None;

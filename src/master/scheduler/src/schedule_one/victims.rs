@@ -4,8 +4,10 @@
 use std::sync::Arc;
 
 use kontiki_api::catalogue::known;
-use kontiki_api::object::{self, get, list, text};
+use kontiki_api::object::{self};
 use kontiki_base::error_chain;
+use kontiki_model::core_v1::{self, PodConditionType};
+use kontiki_model::metadata;
 use kontiki_reconcile::{CallError, DeleteOptions, EventType, ObjectRef, PatchKind};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -81,7 +83,7 @@ impl SchedulingLoop {
             let Some(conditions) = with_disruption_target(&current, scheduler, &now) else {
                 break;
             };
-            let revision = get(&current, &["metadata", "resourceVersion"]);
+            let revision = metadata(&current).resource_version().json();
             let patch = json!({
                 "metadata": {"uid": m.uid, "resourceVersion": revision},
                 "status": {"conditions": conditions},
@@ -105,21 +107,18 @@ impl SchedulingLoop {
 
 /// The conditions with `DisruptionTarget` for a preemption. `None` if they have it already.
 fn with_disruption_target(pod: &Value, scheduler: &str, now: &str) -> Option<Vec<Value>> {
-    let mut conditions = list(pod, &["status", "conditions"]).to_vec();
-    let is_disruption_target = |c: &Value| text(c, &["type"]) == DISRUPTION_TARGET;
-    if conditions
-        .iter()
-        .any(|c| is_disruption_target(c) && text(c, &["reason"]) == PREEMPTION_REASON)
-    {
+    let (pod, kind) = (core_v1::Pod::of(pod), PodConditionType::DisruptionTarget);
+    if pod.condition(kind).reason().get() == PREEMPTION_REASON {
         return None;
     }
-    conditions.retain(|c| !is_disruption_target(c));
+    let mut conditions = pod.status().conditions().items().to_vec();
+    kontiki_api::conditions::remove(&mut conditions, DISRUPTION_TARGET);
     let mut condition = json!({
         "type": DISRUPTION_TARGET, "status": "True", "reason": PREEMPTION_REASON,
         "message": format!("{scheduler}: preempting to accommodate a higher priority pod"),
         "lastProbeTime": null, "lastTransitionTime": now,
     });
-    if let Some(generation) = get(pod, &["metadata", "generation"]).and_then(Value::as_i64) {
+    if let Some(generation) = pod.metadata().generation().opt() {
         condition["observedGeneration"] = generation.into();
     }
     conditions.push(condition);

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use kontiki_api::labels::LabelSelector;
 use kontiki_api::meta::null_is_default;
 use kontiki_api::{ObjectMeta, Quantity};
-use kontiki_reconcile::View;
 use serde::Deserialize;
 
 use crate::cache_update::CacheUpdate;
@@ -115,17 +114,7 @@ pub struct AttachmentSource {
     pub persistent_volume_name: Option<String>,
 }
 
-macro_rules! views {
-    ($($name:ty),*) => {
-        $(impl View for $name {
-            fn metadata(&self) -> &ObjectMeta {
-                &self.metadata
-            }
-        })*
-    };
-}
-
-views!(CsiNode, CsiDriver, CsiStorageCapacity, VolumeAttachment);
+kontiki_reconcile::impl_view!(CsiNode, CsiDriver, CsiStorageCapacity, VolumeAttachment);
 
 /// The objects of CSI drivers.
 #[derive(Clone, Debug, Default)]

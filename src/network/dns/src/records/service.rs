@@ -6,10 +6,10 @@ use std::net::IpAddr;
 
 use hickory_proto::rr::rdata::SRV;
 use hickory_proto::rr::{Name, RData, RecordType};
+use kontiki_reconcile::views::{ServicePort, ServiceView};
 
 use super::{DnsZone, RecordQuery, ZoneLookup, fully_qualified};
 use crate::cluster_cache::{ClusterCache, EndpointHost};
-use crate::views::{PortView, ServiceView};
 
 /// The sum of the equal weights of a service's SRV records, up to rounding.
 const WEIGHTS_SUM: usize = 100;
@@ -62,7 +62,7 @@ impl DnsZone {
                     .spec
                     .ports
                     .iter()
-                    .any(|p| p.has_protocol(&label[1..]));
+                    .any(|p| uses_protocol(p, &label[1..]));
                 if has_protocol {
                     ZoneLookup::Data(Vec::new())
                 } else {
@@ -84,10 +84,10 @@ impl DnsZone {
             }
             ([port, protocol], _) if port.starts_with('_') && protocol.starts_with('_') => {
                 let (port, protocol) = (&port[1..], &protocol[1..]);
-                let matches = |p: &PortView| {
+                let matches = |p: &ServicePort| {
                     !port.is_empty()
                         && p.name.eq_ignore_ascii_case(port)
-                        && p.has_protocol(protocol)
+                        && uses_protocol(p, protocol)
                 };
                 let (ports, addresses) = self.srv_records(service, hosts, query, matches);
                 if ports.is_empty() {
@@ -106,12 +106,12 @@ impl DnsZone {
         service: &ServiceView,
         hosts: Option<&[EndpointHost]>,
         query: &RecordQuery<'_>,
-        matches: impl Fn(&PortView) -> bool,
+        matches: impl Fn(&ServicePort) -> bool,
     ) -> (Vec<RData>, Vec<(Name, IpAddr)>) {
         let Some(service_name) = self.service_name(service) else {
             return (Vec::new(), Vec::new());
         };
-        let matches = |p: &&PortView| p.port > 0 && matches(p);
+        let matches = |p: &&ServicePort| p.port > 0 && matches(p);
         // The label of the endpoint, which is empty for the service itself, and the port.
         let mut targets: Vec<(&str, u16)> = match hosts {
             Some(hosts) => {
@@ -190,4 +190,9 @@ fn alias_target(external_name: &str) -> Option<Name> {
         return None;
     }
     Name::from_ascii(external_name).ok().map(fully_qualified)
+}
+
+/// Whether the port has the protocol of an SRV name: `tcp` for `_tcp`.
+fn uses_protocol(port: &ServicePort, protocol: &str) -> bool {
+    port.protocol_and_number().0.eq_ignore_ascii_case(protocol)
 }

@@ -56,9 +56,14 @@ async fn start_with_gated_api(config: DnsConfig) -> (watch::Sender<bool>, Dns, T
     let api = sample_objects().to_fake_api();
     let api: Arc<dyn Api> = Arc::new(GatedApi { api, gate });
     let tasks = Tasks::default();
-    let dns = Dns::start(config, &api, &tasks, &Metrics::default())
-        .await
-        .expect("it starts");
+    let dns = Dns::start(
+        config,
+        &kontiki_reconcile::SharedInformerFactory::new(api.clone(), tasks.clone()),
+        &tasks,
+        &Metrics::default(),
+    )
+    .await
+    .expect("it starts");
     (opener, dns, tasks)
 }
 
@@ -138,7 +143,13 @@ async fn an_invalid_domain_is_refused() {
     for domain in ["not a domain..", "", "."] {
         config.domain = domain.into();
         let (api, tasks) = (sample_objects().to_fake_api().api(), Tasks::default());
-        let error = Dns::start(config.clone(), &api, &tasks, &Metrics::default()).await;
+        let error = Dns::start(
+            config.clone(),
+            &kontiki_reconcile::SharedInformerFactory::new(api.clone(), tasks.clone()),
+            &tasks,
+            &Metrics::default(),
+        )
+        .await;
         assert!(
             matches!(error, Err(DnsError::Domain(_))),
             "{domain:?}: {error:?}"

@@ -192,7 +192,12 @@ pub(crate) async fn measure(
         },
         https_port: reserve_tcp_port()?.port(),
     };
-    Gateway::start(&options, &api.api(), Arc::new(proxy.clone()), &tasks)?;
+    Gateway::start(
+        &options,
+        &api.informers(&tasks),
+        Arc::new(proxy.clone()),
+        &tasks,
+    )?;
     wait_until_served(port, ROUTES - 1, "/0", Instant::now()).await?;
 
     let is_done = Arc::new(AtomicBool::new(false));

@@ -144,7 +144,7 @@ impl GatewayObjects for FakeObjects {
 
     fn endpoint_slices(&self, service: &ObjectName) -> Vec<Arc<EndpointSliceView>> {
         let all = self.all::<EndpointSliceView>("EndpointSlice").into_iter();
-        all.filter(|s| s.service_name().as_ref() == Some(service))
+        all.filter(|s| crate::views::service_of(s).as_ref() == Some(service))
             .collect()
     }
 

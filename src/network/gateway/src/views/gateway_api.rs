@@ -6,7 +6,6 @@
 use kontiki_api::ObjectMeta;
 use kontiki_api::labels::LabelSelector;
 use kontiki_api::meta::null_is_default;
-use kontiki_reconcile::View;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -380,17 +379,7 @@ pub struct TlsValidation {
     pub subject_alt_names: Vec<Value>,
 }
 
-macro_rules! views {
-    ($($name:ty),*) => {
-        $(impl View for $name {
-            fn metadata(&self) -> &ObjectMeta {
-                &self.metadata
-            }
-        })*
-    };
-}
-
-views!(
+kontiki_reconcile::impl_view!(
     GatewayClassView,
     GatewayView,
     RouteView,

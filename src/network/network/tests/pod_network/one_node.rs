@@ -40,7 +40,7 @@ async fn the_network_waits_for_a_pod_range_and_is_removed_completely() {
     let api = FakeApi::default();
     api.put(known::nodes(), node_object("n1", ADDRESS.into(), ""));
     let tasks = Tasks::default();
-    let network = PodNetwork::start(config.clone(), &api.api(), &host, &tasks).await;
+    let network = PodNetwork::start(config.clone(), &api.informers(&tasks), &host, &tasks).await;
     let network = network.expect("the configuration fits the machine");
     assert!(
         matches!(network.status(), NetworkStatus::NotReady(r) if r.contains("no pod range yet"))
@@ -133,7 +133,8 @@ async fn invalid_configurations_are_refused_without_changes() {
     };
     let refused = async |config: &NetworkConfig| -> NetworkError {
         let (api, tasks) = (FakeApi::default(), Tasks::default());
-        let started = PodNetwork::start(config.clone(), &api.api(), &host, &tasks).await;
+        let started =
+            PodNetwork::start(config.clone(), &api.informers(&tasks), &host, &tasks).await;
         started.expect_err("the configuration does not fit the machine")
     };
     let no_plugins = NetworkConfig {

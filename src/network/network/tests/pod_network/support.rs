@@ -61,7 +61,8 @@ pub(crate) fn run_pod_network_until_ready_and(
     ns.block_on(|| async {
         let tasks = Tasks::default();
         let host = HostNetwork::open_in_current_namespace(&tasks).expect("a netlink socket");
-        let network = PodNetwork::start(config.clone(), &api.api(), &host, &tasks).await;
+        let network =
+            PodNetwork::start(config.clone(), &api.informers(&tasks), &host, &tasks).await;
         wait_until_ready(&network.expect("the configuration fits the machine")).await;
         let deadline = tokio::time::Instant::now() + TIMEOUT;
         while !until() {

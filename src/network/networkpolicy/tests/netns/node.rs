@@ -206,7 +206,12 @@ impl Enforcement {
                     families,
                     ..NetworkPolicyConfig::new("n1")
                 };
-                let policies = NetworkPolicies::start(config, &api, &nft, &tasks);
+                let policies = NetworkPolicies::start(
+                    config,
+                    &kontiki_reconcile::SharedInformerFactory::new(api.clone(), tasks.clone()),
+                    &nft,
+                    &tasks,
+                );
                 policies.wait_until_enforced().await;
                 ready.send(()).expect("the test waits");
                 loop {

@@ -8,7 +8,7 @@ use kontiki_api::well_known::HEADLESS_SERVICE_LABEL;
 use kontiki_base::HasIpFamily;
 
 use super::{NodeTopology, PacketTarget, PlannedEndpoint, Protocol};
-use crate::views::{EndpointSliceView, EndpointView, ServicePortView};
+use crate::views::{EndpointSliceView, EndpointView, ServicePort};
 
 /// The maximum number of endpoints per port; upstream supports 250. Further endpoints, in address
 /// order, are ignored.
@@ -21,12 +21,12 @@ struct EndpointCandidate {
     ready: bool,
     /// Terminating, but still serving: used if no endpoint is ready.
     serving_terminating: bool,
-    hints: TopologyHints,
+    hints: HintTargets,
 }
 
 /// The hints of an endpoint in relation to this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct TopologyHints {
+struct HintTargets {
     has_node_hints: bool,
     names_this_node: bool,
     has_zone_hints: bool,
@@ -54,7 +54,7 @@ pub(super) struct CategorizedEndpoints {
 impl CategorizedEndpoints {
     pub(super) fn new(
         slices: &[Arc<EndpointSliceView>],
-        port: &ServicePortView,
+        port: &ServicePort,
         protocol: Protocol,
         node: &NodeTopology,
     ) -> CategorizedEndpoints {
@@ -105,7 +105,7 @@ fn ready_or_terminating(candidates: &[EndpointCandidate]) -> Vec<PlannedEndpoint
 /// (<https://kubernetes.io/docs/reference/networking/virtual-ips/#traffic-distribution>)
 fn apply_hints(endpoints: &[EndpointCandidate]) -> Vec<EndpointCandidate> {
     let ready = || endpoints.iter().filter(|c| c.ready);
-    let select = |has_hint: fn(&TopologyHints) -> bool, matches: fn(&TopologyHints) -> bool| {
+    let select = |has_hint: fn(&HintTargets) -> bool, matches: fn(&HintTargets) -> bool| {
         let is_usable = ready().all(|c| has_hint(&c.hints)) && ready().any(|c| matches(&c.hints));
         is_usable.then(|| {
             let selected = endpoints.iter().filter(|c| !c.ready || matches(&c.hints));
@@ -119,7 +119,7 @@ fn apply_hints(endpoints: &[EndpointCandidate]) -> Vec<EndpointCandidate> {
 
 fn candidates(
     slices: &[Arc<EndpointSliceView>],
-    port: &ServicePortView,
+    port: &ServicePort,
     protocol: Protocol,
     node: &NodeTopology,
 ) -> Vec<EndpointCandidate> {
@@ -170,7 +170,7 @@ fn candidate(view: &EndpointView, port: u16, node: &NodeTopology) -> Option<Endp
         },
         ready,
         serving_terminating: !ready && serving && view.conditions.terminating == Some(true),
-        hints: TopologyHints {
+        hints: HintTargets {
             has_node_hints: !nodes.is_empty(),
             names_this_node: nodes.iter().any(|n| n.name == node.node_name),
             has_zone_hints: !zones.is_empty(),

@@ -15,7 +15,7 @@ use super::{
     Frontend, Masquerade, NodeTopology, PacketTarget, Protocol, SCHEDULER_ANNOTATION, Scheduler,
     ServiceName, ServiceRoute,
 };
-use crate::views::{EndpointSliceView, PROXY_NAME, PROXY_NAME_LABEL, ServicePortView, ServiceView};
+use crate::views::{EndpointSliceView, PROXY_NAME, PROXY_NAME_LABEL, ServicePort, ServiceView};
 
 /// The default of `clientIP.timeoutSeconds` in the API.
 const AFFINITY_SECONDS_DEFAULT: u32 = 10_800;
@@ -62,7 +62,7 @@ pub fn plan_service(
     };
     let family = node.service_cidr.family();
     let cluster_ips = parse_addresses(family, all_ips.iter().map(String::as_str));
-    if has_other_proxy || spec.type_ == "ExternalName" || cluster_ips.is_empty() {
+    if has_other_proxy || spec.kind == "ExternalName" || cluster_ips.is_empty() {
         return ServicePlan::default();
     }
     let name = Arc::new(ServiceName::of(&service.metadata));
@@ -115,7 +115,7 @@ pub fn plan_service(
     if is_built_in && is_announced {
         out.announced_ips = load_balancer_ips(family, service);
     }
-    let has_health_check = spec.type_ == "LoadBalancer" && spec.external_traffic_policy == "Local";
+    let has_health_check = spec.kind == "LoadBalancer" && spec.external_traffic_policy == "Local";
     out.health_check =
         (has_health_check && spec.health_check_node_port > 0).then_some(HealthCheck {
             port: spec.health_check_node_port,
@@ -129,7 +129,7 @@ struct PortRoutes<'a> {
     family: IpFamily,
     service: &'a ServiceView,
     name: &'a Arc<ServiceName>,
-    port: &'a ServicePortView,
+    port: &'a ServicePort,
     protocol: Protocol,
     endpoints: &'a CategorizedEndpoints,
     master_ips: &'a [IpAddr],
@@ -187,7 +187,7 @@ impl PortRoutes<'_> {
                 first.map(|ip| SocketAddr::new(*ip, self.port.port));
             route
         };
-        let has_node_port = matches!(spec.type_.as_str(), "NodePort" | "LoadBalancer");
+        let has_node_port = matches!(spec.kind.as_str(), "NodePort" | "LoadBalancer");
         let unrestricted = Arc::new(route.clone());
         // Rules outlive the agent, so one for a master's port would keep it from ever coming back.
         let is_reserved = reserved_ports::component(&self.port.protocol, self.port.port).is_some();
@@ -201,7 +201,7 @@ impl PortRoutes<'_> {
             frontends.push(self.frontend(None, self.port.node_port));
         }
         out.extend(frontends.into_iter().map(|f| (f, unrestricted.clone())));
-        if spec.type_ == "LoadBalancer" {
+        if spec.kind == "LoadBalancer" {
             route.source_ranges =
                 parse_source_ranges(self.family, &spec.load_balancer_source_ranges);
             let route = Arc::new(route);
@@ -252,7 +252,7 @@ fn parse_range(family: IpFamily, text: &str) -> Option<IpNet> {
 /// The addresses of the load balancer, without those with `ipMode: Proxy`, whose packets arrive
 /// with another destination.
 fn load_balancer_ips(family: IpFamily, service: &ServiceView) -> Vec<IpAddr> {
-    if service.spec.type_ != "LoadBalancer" {
+    if service.spec.kind != "LoadBalancer" {
         return Vec::new();
     }
     let ingress = service.status.load_balancer.ingress.iter();

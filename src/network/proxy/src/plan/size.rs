@@ -22,11 +22,11 @@ const AFFINITY_RULES: usize = 8;
 
 fn size(service: &ServiceView, endpoints: usize) -> u64 {
     let spec = &service.spec;
-    if spec.cluster_ip == "None" || spec.type_ == "ExternalName" {
+    if spec.cluster_ip == "None" || spec.kind == "ExternalName" {
         return 0;
     }
     let balancers = service.status.load_balancer.ingress.len();
-    let has_node_port = matches!(spec.type_.as_str(), "NodePort" | "LoadBalancer");
+    let has_node_port = matches!(spec.kind.as_str(), "NodePort" | "LoadBalancer");
     let addresses = 1 + usize::from(has_node_port) + spec.external_ips.len() + balancers;
     let per_endpoint = if spec.session_affinity == "ClientIP" {
         AFFINITY_RULES

@@ -64,9 +64,15 @@ impl TestProxy {
                 let tasks = Tasks::default();
                 let host =
                     HostNetwork::open_in_current_namespace(&tasks).expect("a netlink socket");
-                let proxy = Proxy::start(config, &api, &host, &tasks, &Metrics::default())
-                    .await
-                    .expect("it starts");
+                let proxy = Proxy::start(
+                    config,
+                    &kontiki_reconcile::SharedInformerFactory::new(api.clone(), tasks.clone()),
+                    &host,
+                    &tasks,
+                    &Metrics::default(),
+                )
+                .await
+                .expect("it starts");
                 proxy.synced().await;
                 ready.send(()).expect("the test waits");
                 while stopped.try_recv() == Err(mpsc::TryRecvError::Empty) {

@@ -109,7 +109,8 @@ impl FaultyNode {
             stats: Arc::new(FakeStats::without_pressure()),
         };
         let (executor, tasks, metrics) = (executor(), Tasks::default(), Metrics::default());
-        let start = Kubelet::start(self.config.clone(), self.api.api(), host, &metrics, &tasks);
+        let informers = self.api.informers(&tasks);
+        let start = Kubelet::start(self.config.clone(), &informers, host, &metrics, &tasks);
         let started = executor.block_on(Box::pin(start));
         started.expect("the kubelet starts");
         self.kubelet = Some(KubeletProcess {

@@ -11,6 +11,7 @@ use kontiki_api::conditions::keep_transition_time;
 use kontiki_api::object::time_text;
 use kontiki_api::{ObjectMeta, Quantity};
 use kontiki_base::{Backoff, Clock, Tasks, error_chain};
+use kontiki_model::core_v1::{self, NodeSpec, NodeStatus};
 use kontiki_reconcile::events::{EventRecorder, ObjectRef};
 use kontiki_reconcile::{CallError, Client, PatchKind};
 use serde::Deserialize;
@@ -422,10 +423,16 @@ async fn report(
                 "spec": {},
             });
             if !config.provider_id.is_empty() {
-                object["spec"]["providerID"] = config.provider_id.as_str().into();
+                core_v1::Node::of_mut(&mut object)
+                    .spec()
+                    .provider_id()
+                    .set(&config.provider_id);
             }
             if !taints.is_empty() {
-                object["spec"]["taints"] = taints.into();
+                core_v1::Node::of_mut(&mut object)
+                    .spec()
+                    .taints()
+                    .set_json(taints);
             }
             match context.client.create(nodes, "", &object).await {
                 Ok(_) => tracing::info!(node = config.node_name, "the node is registered"),
@@ -445,38 +452,43 @@ async fn report(
         .collect();
     let mut resource_version = node.metadata.resource_version.clone();
     // A provider ID cannot be changed.
-    let lacks_provider_id = !config.provider_id.is_empty() && node.spec["providerID"].is_null();
+    let lacks_provider_id =
+        !config.provider_id.is_empty() && !NodeSpec::of(&node.spec).provider_id().is_set();
     if !missing.is_empty() || lacks_provider_id {
         let mut patch = json!({"metadata": {"labels": missing}});
         if lacks_provider_id {
-            patch["spec"] = json!({"providerID": config.provider_id});
+            core_v1::Node::of_mut(&mut patch)
+                .spec()
+                .provider_id()
+                .set(&config.provider_id);
         }
         let response = context
             .client
             .patch(nodes, ("", &config.node_name), "", PatchKind::Merge, &patch)
             .await?;
-        kontiki_api::object::text(&response, &["metadata", "resourceVersion"])
+        kontiki_model::metadata(&response)
+            .resource_version()
+            .get()
             .clone_into(&mut resource_version);
     }
     let mut status = status(config, &context.machine, runtime, kubelet_port);
+    allocate_extended_resources(&mut status, &node.status);
+    let mut new = NodeStatus::of_mut(&mut status);
     if let Some((handlers, features)) = runtime.features.clone() {
-        status["runtimeHandlers"] = handlers;
-        status["features"] = features;
+        new.runtime_handlers().set_json(handlers);
+        new.features().set_json(features);
     }
     if config.has_external_cloud_provider && node.status.addresses.is_array() {
-        status["addresses"] = node.status.addresses.clone();
+        new.addresses().set_json(node.status.addresses.clone());
     }
-    allocate_extended_resources(&mut status, &node.status);
     for (resource, count) in devices {
-        status["capacity"][resource] = count.capacity.to_string().into();
-        status["allocatable"][resource] = count.allocatable.to_string().into();
+        new.capacity().insert(resource, count.capacity.to_string());
+        new.allocatable()
+            .insert(resource, count.allocatable.to_string());
     }
-    status["conditions"] = json!(conditions(
-        &node.status.conditions,
-        runtime.error.as_deref(),
-        health,
-        context.clock.now()
-    ));
+    let (error, now) = (runtime.error.as_deref(), context.clock.now());
+    let conditions = conditions(&node.status.conditions, error, health, now);
+    new.conditions().set_json(json!(conditions));
     // The status repeats conditions that other components own, so it must not overwrite a newer
     // version.
     let patch = json!({"metadata": {"resourceVersion": resource_version}, "status": status});
@@ -498,7 +510,10 @@ async fn report(
 fn allocate_extended_resources(patch: &mut Value, current: &NodeStatusView) {
     let names = current.capacity.keys().chain(current.allocatable.keys());
     for name in names.filter(|name| is_extended_resource(name)) {
-        patch["allocatable"][name] = current.capacity.get(name).cloned().unwrap_or_default();
+        let capacity = current.capacity.get(name).cloned().unwrap_or_default();
+        NodeStatus::of_mut(patch)
+            .allocatable()
+            .insert(name, capacity);
     }
 }
 
@@ -585,7 +600,8 @@ mod tests {
         config.pod_logs_dir = dir.path().join("logs");
         FakeRuntime::serve(&config.cri_socket, [10, 244, 0, 0].into()).expect("a free socket");
         let (api, metrics, tasks) = (FakeApi::default(), Metrics::default(), Tasks::default());
-        let start = Kubelet::start(config, api.api(), Host::fake(), &metrics, &tasks);
+        let informers = api.informers(&tasks);
+        let start = Kubelet::start(config, &informers, Host::fake(), &metrics, &tasks);
         Box::pin(start).await.expect("the kubelet starts");
         let allocatable = |nodes: &[Value], name: &str| {
             let node = nodes.first()?;

@@ -3,6 +3,7 @@
 
 use crate::pod::view::{Container, Pod};
 use crate::runtime::runtime_status::PodRuntimeStatus;
+use kontiki_model::core_v1;
 
 /// The exit code of a container that vanished while it ran.
 pub(crate) const EXIT_CODE: i32 = 137;
@@ -18,11 +19,11 @@ pub(crate) fn final_exit_code(
     if observed.latest_container(&container.name).is_some() {
         return None;
     }
-    let state = &pod.container_status(&container.name)?.state;
-    let code = if state["running"].is_object() {
+    let state = core_v1::ContainerState::of(&pod.container_status(&container.name)?.state);
+    let code = if state.running().is_set() {
         EXIT_CODE
     } else {
-        i32::try_from(state["terminated"]["exitCode"].as_i64()?).ok()?
+        i32::try_from(state.terminated().exit_code().opt()?).ok()?
     };
     let mut containers = pod.spec.containers.iter();
     let is_init = containers.clone().all(|c| c.name != container.name);

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 
 use jiff::Timestamp;
 use kontiki_api::object::time_text;
+use kontiki_model::core_v1::{self, RecursiveReadOnlyMode, VolumeMountStatus};
 use serde_json::{Map, Value, json};
 
 use crate::resources::allocation::PodResources;
@@ -298,16 +299,15 @@ fn waiting_state(input: &StatusInput<'_>, container: &Container) -> Value {
 
 fn ephemeral_status(input: &StatusInput<'_>, container: &Container) -> Value {
     let mut status = container_status(input, container, ContainerLifetime::LongRunning);
-    status["ready"] = false.into();
-    if let Some(status) = status.as_object_mut() {
-        status.remove("resources");
-    }
+    let mut new = core_v1::ContainerStatus::of_mut(&mut status);
+    new.ready().set(false);
+    new.resources().remove();
     let last_written = input.pod.container_status(&container.name);
     match input.observed().latest_container(&container.name) {
         // The pod's restart policy does not apply, so an exit is final.
         Some(latest) if latest.state == ContainerState::Exited => {
-            status["state"] = terminated_state(input, latest);
-            status["lastState"] = json!({});
+            new.state().set_json(terminated_state(input, latest));
+            new.last_state().set_json(json!({}));
             return status;
         }
         Some(_) => {}
@@ -316,15 +316,18 @@ fn ephemeral_status(input: &StatusInput<'_>, container: &Container) -> Value {
         None => {
             if let Some(recorded) = last_written.filter(|recorded| recorded.was_created()) {
                 let id = recorded.container_id.as_deref().unwrap_or_default();
-                status["containerID"] = id.into();
-                status["state"] = vanished_state(id);
+                new.container_id().set(id);
+                new.state().set_json(vanished_state(id));
             }
         }
     }
     // The API server refuses a status in which a terminated ephemeral container has another state.
-    if let Some(recorded) = last_written.filter(|recorded| recorded.state["terminated"].is_object())
-    {
-        status["state"] = recorded.state.clone();
+    if let Some(recorded) = last_written.filter(|recorded| {
+        core_v1::ContainerState::of(&recorded.state)
+            .terminated()
+            .is_set()
+    }) {
+        new.state().set_json(recorded.state.clone());
     }
     status
 }
@@ -446,16 +449,19 @@ fn container_status(
         "state": state,
         "lastState": last_state,
     });
+    let mut new = core_v1::ContainerStatus::of_mut(&mut out);
     if !container.volume_mounts.is_empty() {
         let features = &input.state.runtime.features;
         let mounts = container.volume_mounts.iter();
-        out["volumeMounts"] = mounts.map(|m| mount_status(m, features)).collect();
+        new.volume_mounts()
+            .set_json(Vec::from_iter(mounts.map(|m| mount_status(m, features))));
     }
     if let Some(u) = latest.and_then(|s| s.user.as_ref()) {
-        out["user"] = json!({"linux": {"uid": u.uid, "gid": u.gid, "supplementalGroups": u.supplemental_groups}});
+        let user = json!({"uid": u.uid, "gid": u.gid, "supplementalGroups": u.supplemental_groups});
+        new.user().linux().set_json(user);
     }
     if let Some(s) = latest {
-        out["containerID"] = runtime_id(&s.id).into();
+        new.container_id().set(&runtime_id(&s.id));
         let applied = input
             .applied_resources
             .containers
@@ -468,7 +474,8 @@ fn container_status(
         );
     } else if let Some(recorded) = last_written.filter(|recorded| recorded.was_created()) {
         // The old ID is kept so that the next container continues the restart count.
-        out["containerID"] = recorded.container_id.as_deref().into();
+        new.container_id()
+            .set_json(recorded.container_id.as_deref());
     }
     out
 }
@@ -477,13 +484,12 @@ fn mount_status(mount: &VolumeMount, features: &PodRuntimeFeatures) -> Value {
     let mut out = json!({"name": mount.name, "mountPath": mount.mount_path});
     if mount.read_only {
         let is_recursive_read_only = features.is_recursive_read_only(mount) == Ok(true);
-        out["readOnly"] = true.into();
-        out["recursiveReadOnly"] = if is_recursive_read_only {
-            "Enabled"
-        } else {
-            "Disabled"
-        }
-        .into();
+        let mut new = VolumeMountStatus::of_mut(&mut out);
+        new.read_only().set(true);
+        new.recursive_read_only().set(match is_recursive_read_only {
+            true => RecursiveReadOnlyMode::Enabled,
+            false => RecursiveReadOnlyMode::Disabled,
+        });
     }
     out
 }

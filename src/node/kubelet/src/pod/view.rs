@@ -9,7 +9,6 @@ use kontiki_api::conditions::StatusCondition;
 use kontiki_api::meta::null_is_default;
 use kontiki_api::taints::Toleration;
 use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
-use kontiki_reconcile::View;
 use kontiki_reconcile::devices::{ExtendedResourceClaimStatus, PodResourceClaim};
 use serde::{Deserialize, Serialize};
 
@@ -50,11 +49,7 @@ pub struct Pod {
     pub is_static: bool,
 }
 
-impl View for Pod {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(Pod);
 
 /// `core/v1` PodSpec.
 #[derive(Clone, Debug, Default, Deserialize)]

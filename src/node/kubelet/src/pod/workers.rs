@@ -102,7 +102,7 @@ impl PodWorkers {
             field_selector: format!("spec.nodeName={}", context.config.node_name),
             ..Selection::default()
         };
-        self.admission.run_informers(api);
+        self.admission.follow_pod_ranges();
         self.executor.run_informers(api);
         let workers = self.clone();
         let assigned_pods = &context.pods.assigned_in_api;

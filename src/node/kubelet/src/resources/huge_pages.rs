@@ -8,8 +8,8 @@ use std::fs;
 use std::path::Path;
 
 use kontiki_api::Quantity;
-use kontiki_api::resource_list::HUGE_PAGES_PREFIX;
 use kontiki_host::cgroups::huge_page_size_name;
+use kontiki_model::resource_list::HUGE_PAGES_PREFIX;
 
 use crate::pod::view::resources::pod_request;
 use crate::pod::view::{Container, Pod, ResourceRequirements};

@@ -6,9 +6,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 
-use kontiki_api::{ObjectMeta, Quantity};
-use kontiki_reconcile::View;
-use serde::Deserialize;
+use kontiki_api::Quantity;
+use kontiki_reconcile::views::{ServicePort, ServiceView};
 
 use crate::pod::config_cache::ConfigObjects;
 use crate::pod::view::{Container, EnvVarSource, FileKeyRef, KeyRef, Pod};
@@ -146,47 +145,16 @@ impl VariableExpander {
     }
 }
 
-/// A view of `core/v1` Service.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub struct Service {
-    pub metadata: ObjectMeta,
-    pub spec: ServiceSpec,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub struct ServiceSpec {
-    #[serde(rename = "clusterIP")]
-    pub cluster_ip: Option<String>,
-    #[serde(deserialize_with = "kontiki_api::meta::null_is_default")]
-    pub ports: Vec<ServicePort>,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub struct ServicePort {
-    pub name: Option<String>,
-    pub port: u16,
-    pub protocol: Option<String>,
-}
-
-impl View for Service {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
-
 /// Returns the variables for Services: `<NAME>_SERVICE_HOST` and so on, and the Docker link
 /// variables.
 pub fn service_variables<'a>(
-    services: impl Iterator<Item = &'a Service>,
+    services: impl Iterator<Item = &'a ServiceView>,
 ) -> BTreeMap<String, String> {
     let mut out = BTreeMap::new();
     for service in services {
-        let ip = match service.spec.cluster_ip.as_deref() {
-            None | Some("" | "None") => continue,
-            Some(ip) => ip,
+        let ip = match &*service.spec.cluster_ip {
+            "" | "None" => continue,
+            ip => ip,
         };
         let upper = |t: &str| t.to_uppercase().replace('-', "_");
         let name = upper(&service.metadata.name);
@@ -199,20 +167,20 @@ pub fn service_variables<'a>(
             ip.to_owned()
         };
         let url = |p: &ServicePort| {
-            let protocol = p.protocol.as_deref().unwrap_or("TCP").to_lowercase();
+            let protocol = p.protocol_and_number().0.to_lowercase();
             format!("{protocol}://{host}:{}", p.port)
         };
         out.insert(format!("{name}_SERVICE_HOST"), ip.to_owned());
         out.insert(format!("{name}_SERVICE_PORT"), first.port.to_string());
         out.insert(format!("{name}_PORT"), url(first));
         for p in &service.spec.ports {
-            if let Some(port_name) = p.name.as_deref().filter(|n| !n.is_empty()) {
+            if !p.name.is_empty() {
                 out.insert(
-                    format!("{name}_SERVICE_PORT_{}", upper(port_name)),
+                    format!("{name}_SERVICE_PORT_{}", upper(&p.name)),
                     p.port.to_string(),
                 );
             }
-            let protocol = p.protocol.as_deref().unwrap_or("TCP");
+            let protocol = p.protocol_and_number().0;
             let prefix = format!("{name}_PORT_{}_{}", p.port, protocol.to_uppercase());
             out.insert(format!("{prefix}_PROTO"), protocol.to_lowercase());
             out.insert(format!("{prefix}_PORT"), p.port.to_string());
@@ -451,7 +419,7 @@ mod tests {
         assert_eq!(variables.err(), Some(EnvError::TooLarge));
     }
 
-    fn service(name: &str, ip: &str) -> Service {
+    fn service(name: &str, ip: &str) -> ServiceView {
         serde_json::from_value(json!({
             "metadata": {"name": name, "namespace": "default"},
             "spec": {"clusterIP": ip, "ports": [{"name": "http-web", "port": 80, "protocol": "TCP"}]},

@@ -1,7 +1,7 @@
 //! Looks up the runtime handler for a pod in the informer cache of RuntimeClasses.
 
 use kontiki_api::{ObjectMeta, Resource, catalogue};
-use kontiki_reconcile::{Informer, View};
+use kontiki_reconcile::Informer;
 use serde::Deserialize;
 
 use crate::pod::view::Pod;
@@ -15,11 +15,7 @@ pub(crate) struct RuntimeClass {
     pub handler: String,
 }
 
-impl View for RuntimeClass {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(RuntimeClass);
 
 /// `runtimeclasses.node.k8s.io`
 pub(crate) fn resource() -> &'static Resource {

@@ -12,11 +12,13 @@ use std::time::Duration;
 use http::{HeaderMap, Method};
 use kontiki_api::catalogue::{Resource, by_name, known};
 use kontiki_api::user::UserInfo;
-use kontiki_api::{ApiError, Reason, object};
+use kontiki_api::{ApiError, Reason};
 use kontiki_auth::authenticator::bearer_token;
 use kontiki_auth::expiring_cache::{CacheKey, ExpiringCache, cache_key};
 use kontiki_auth::reviews::parse_user;
 use kontiki_base::Clock;
+use kontiki_model::authentication_v1::TokenReviewStatus;
+use kontiki_model::authorization_v1::SubjectAccessReviewStatus;
 use kontiki_reconcile::{Api, CallError, Client};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
@@ -120,7 +122,7 @@ impl AccessControl {
             tracing::warn!(error = %e, "a token for the kubelet cannot be reviewed");
             unauthorized()
         })?;
-        let is_valid = object::get(&status, &["authenticated"]) == Some(&Value::Bool(true));
+        let is_valid = TokenReviewStatus::of(&status).authenticated().get();
         // `username` is the field that holds the user's name in a TokenReview.
         let user = is_valid.then(|| Arc::new(parse_user(&status["user"], "username")));
         self.users.insert(key, user.clone(), now, now + USER_TTL);
@@ -150,7 +152,7 @@ impl AccessControl {
             return Ok(is_allowed);
         }
         let status = self.review(known::subjectaccessreviews(), spec).await?;
-        let is_allowed = object::get(&status, &["allowed"]) == Some(&Value::Bool(true));
+        let is_allowed = SubjectAccessReviewStatus::of(&status).allowed().get();
         let ttl = if is_allowed { ALLOWED_TTL } else { DENIED_TTL };
         self.decisions.insert(key, is_allowed, now, now + ttl);
         Ok(is_allowed)

@@ -7,6 +7,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::{BufMut, Bytes, BytesMut};
+use kontiki_model::meta_v1::Status;
 use serde_json::Value;
 use tokio_tungstenite::tungstenite::Message;
 
@@ -126,12 +127,8 @@ impl ChannelProtocol {
         let Ok(parsed) = serde_json::from_slice::<Value>(&status) else {
             return Some(status);
         };
-        let succeeded = kontiki_api::object::text(&parsed, &["status"]) == "Success";
-        (!succeeded).then(|| {
-            kontiki_api::object::text(&parsed, &["message"])
-                .to_owned()
-                .into()
-        })
+        let succeeded = Status::of(&parsed).status().get() == "Success";
+        (!succeeded).then(|| Status::of(&parsed).message().get().to_owned().into())
     }
 }
 

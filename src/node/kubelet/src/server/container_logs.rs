@@ -9,7 +9,7 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use jiff::Timestamp;
 use kontiki_api::{ApiError, Reason};
-use serde_json::Value;
+use kontiki_model::core_v1;
 
 use super::ServerState;
 use super::containers::ContainerRef;
@@ -61,9 +61,10 @@ fn options(query: &KubeletQuery, now: Timestamp) -> Result<LogOptions, ApiError>
 /// The id of the previous container according to the pod's status.
 fn previous_id(pod: Option<&Pod>, container: &str) -> Option<String> {
     let last = &pod?.container_status(container)?.last_state;
-    let id = last
-        .pointer("/terminated/containerID")
-        .and_then(Value::as_str)?;
+    let id = core_v1::ContainerState::of(last)
+        .terminated()
+        .container_id()
+        .opt()?;
     Some(id.split_once("://").map_or(id, |(_, id)| id).to_owned())
 }
 
@@ -114,10 +115,12 @@ fn not_found(
             "previous terminated container {container:?} in pod {name:?} not found"
         ));
     }
-    let waiting = pod
-        .container_status(container)
-        .and_then(|s| s.state.pointer("/waiting/reason"))
-        .and_then(Value::as_str);
+    let waiting = pod.container_status(container).and_then(|s| {
+        core_v1::ContainerState::of(&s.state)
+            .waiting()
+            .reason()
+            .opt()
+    });
     ApiError::bad_request(match waiting {
         Some(reason) => {
             format!("container {container:?} in pod {name:?} is waiting to start: {reason}")
@@ -215,6 +218,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use serde_json::Value;
 
     fn pod(statuses: &Value) -> Pod {
         serde_json::from_value(json!({

@@ -48,14 +48,14 @@ impl TestKubelet {
         let runtime =
             FakeRuntime::serve(&config.cri_socket, [10, 244, 0, 0].into()).expect("a free socket");
         let cgroups = Arc::new(FakeCgroups::default());
-        let metrics = Metrics::default();
+        let (metrics, tasks) = (Metrics::default(), Tasks::default());
         let workers = PodWorkers::new(WorkerContext::new(
             config,
-            &api.api(),
+            &api.informers(&tasks),
             Arc::new(FakeMounts::default()),
             cgroups.clone(),
             &metrics,
-            &Tasks::default(),
+            &tasks,
         ));
         workers.run(&api.api());
         TestKubelet {

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
-use kontiki_api::object::text;
 use kontiki_base::error_chain;
+use kontiki_model::core_v1::PersistentVolumeClaimCondition;
 use kontiki_reconcile::PatchKind;
 use kontiki_reconcile::events::ObjectRef;
 use serde_json::{Value, json};
@@ -352,7 +352,9 @@ impl Volumes {
         self.report_expanded(pod, bound);
         let others = claim.status.conditions.iter();
         let others: Vec<&Value> = others
-            .filter(|c| !RESIZE_CONDITIONS.contains(&text_of(c, "type")))
+            .filter(|c| {
+                !RESIZE_CONDITIONS.contains(&PersistentVolumeClaimCondition::of(c).type_().get())
+            })
             .collect();
         let status = json!({
             "capacity": {"storage": new.get("storage")},
@@ -381,7 +383,10 @@ impl Volumes {
         let claim = patched
             .await
             .map_err(|e| VolumeError::Api("the status of the claim", e))?;
-        Ok(text(&claim, &["metadata", "resourceVersion"]).to_owned())
+        Ok(kontiki_model::metadata(&claim)
+            .resource_version()
+            .get()
+            .to_owned())
     }
 
     async fn expand_file_system(
@@ -424,8 +429,4 @@ impl Volumes {
 fn pod_and_claim_refs(pod: &Pod, bound: &BoundClaim) -> [ObjectRef; 2] {
     let claim = ObjectRef::new(known::persistentvolumeclaims(), &bound.claim.metadata);
     [events::pod_ref(pod), claim]
-}
-
-fn text_of<'a>(condition: &'a Value, key: &str) -> &'a str {
-    text(condition, &[key])
 }

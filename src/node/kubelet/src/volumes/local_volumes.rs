@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes::{
     COPY_REQUESTS, COPY_RESULTS, CopyRequest, CopyResult, DISCARD_REQUESTS, DISCARD_RESULTS,
@@ -24,12 +23,12 @@ use kontiki_api::local_volumes::{
 use kontiki_base::{Tasks, error_chain};
 use kontiki_host::cgroups::Cgroups;
 use kontiki_host::reflink::reflink_tree;
+use kontiki_reconcile::SharedInformerFactory;
+use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::{
-    Action, CallError, Client, Informer, ListParams, PatchKind, Reconciler, Selection, View,
-    WorkQueue, run,
+    Action, CallError, Client, Informer, ListParams, PatchKind, Reconciler, WorkQueue, run,
 };
 use parking_lot::Mutex;
-use serde::Deserialize;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -44,22 +43,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The delay after other failures of a copy. Each attempt can freeze pods.
 const COPY_RETRY_DELAY: Duration = Duration::from_secs(600);
 
-/// The annotations of the node's own Node object.
-#[derive(Debug, Deserialize)]
-struct NodeAnnotations {
-    metadata: ObjectMeta,
-}
-
-impl View for NodeAnnotations {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
-
 struct LocalVolumeRequests {
     directories: Arc<Directories>,
     cgroup_root: String,
-    node: Informer<NodeAnnotations>,
+    node: Informer<NodeView>,
     client: Client,
     /// The message of each requested copy that has failed, and the time of its next attempt.
     failures: Mutex<HashMap<String, (String, Instant)>>,
@@ -70,7 +57,7 @@ pub(crate) fn start(
     config: &KubeletConfig,
     root: PathBuf,
     (volumes, cgroups): (&Volumes, Arc<dyn Cgroups>),
-    client: Client,
+    informers: &SharedInformerFactory,
     tasks: &Tasks,
 ) {
     let directories = Directories {
@@ -79,21 +66,23 @@ pub(crate) fn start(
         cgroups,
         copy_tree: Box::new(reflink_tree),
     };
-    watch_requests(config, directories, client, tasks);
+    watch_requests(config, directories, informers, tasks);
 }
 
-fn watch_requests(config: &KubeletConfig, directories: Directories, client: Client, tasks: &Tasks) {
+fn watch_requests(
+    config: &KubeletConfig,
+    directories: Directories,
+    informers: &SharedInformerFactory,
+    tasks: &Tasks,
+) {
     // Pods are still frozen if the kubelet was killed during a copy.
     directories.thaw_pods();
-    let node: Informer<NodeAnnotations> = Informer::default();
+    let node = informers.own_node(&config.node_name, tasks);
+    let client = Client::new(informers.api().clone(), "kubelet");
     let queue: WorkQueue<String> = WorkQueue::default();
     let q = queue.clone();
     node.add_event_handler(move |e| q.add(e.object().metadata.name.clone()));
-    let this_node = Selection {
-        field_selector: format!("metadata.name={}", config.node_name),
-        ..Selection::default()
-    };
-    node.run(tasks, client.api(), known::nodes(), this_node);
+
     let requests = LocalVolumeRequests {
         directories: Arc::new(directories),
         cgroup_root: config.cgroup_root.clone(),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_base::{Clock, SystemClock};
+use kontiki_model::authentication_v1::TokenRequest;
 use kontiki_reconcile::{CallError, Client};
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -163,10 +164,10 @@ impl TokenCache {
                 &body,
             )
             .await?;
-        let field = |key| kontiki_api::object::text(&response, &["status", key]).to_owned();
+        let status = TokenRequest::of(&response).status();
         let token = ServiceAccountToken {
-            token: field("token"),
-            expiration_timestamp: field("expirationTimestamp"),
+            token: status.token().get().into(),
+            expiration_timestamp: status.expiration_timestamp().get().into(),
         };
         if token.token.is_empty() {
             return Err(CallError::Malformed(

@@ -10,7 +10,6 @@ use kontiki_model::{Field, Report};
 
 use super::indexes::count_indexes;
 use super::{INDEXES_MAX, LARGE_JOB_INDEXES_MAX, is_indexed};
-use crate::pod_spec::lasting_containers;
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::seen::Seen;
@@ -78,8 +77,12 @@ pub(super) fn validate_index_limits(errors: &mut Errors, spec: Field<'_, JobSpec
 pub(super) fn validate_failure_policy(errors: &mut Errors, spec: Field<'_, JobSpec>) {
     let rules = spec.pod_failure_policy().rules();
     errors.check_items(rules, RULES_MAX);
-    let containers =
-        Seen::from_iter(lasting_containers(spec.template().spec()).map(|c| c.name().get()));
+    let containers = Seen::from_iter(
+        spec.template()
+            .spec()
+            .lasting_containers()
+            .map(|c| c.name().get()),
+    );
     for rule in rules.iter() {
         let action = rule.action();
         if action.is_empty() {

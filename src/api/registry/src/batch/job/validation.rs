@@ -9,7 +9,6 @@ use kontiki_model::{Enum, Field, Report};
 use serde_json::{Value, json};
 
 use super::{generated_labels, is_indexed, policies, true_condition};
-use crate::pod_spec::change_lasting_containers;
 use crate::pod_spec::spec::validate_pod_template;
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
@@ -157,7 +156,7 @@ fn immutable_part(spec: Field<'_, PodSpec>) -> Value {
     spec.tolerations().remove();
     spec.scheduling_gates().remove();
     spec.affinity().ensure().node_affinity().remove();
-    change_lasting_containers(&mut spec, |mut container| {
+    spec.change_lasting_containers(|mut container| {
         drop(container.resources().remove());
     });
     copy

@@ -11,7 +11,6 @@ use kontiki_model::core_v1::{
 use kontiki_model::{Field, FieldMut, List, Report};
 
 use crate::pod_spec::annotations::{validate_annotation_changes, validate_annotations};
-use crate::pod_spec::lasting_containers;
 use crate::pod_spec::resource_claims::validate_resource_claim_statuses;
 use crate::pod_spec::security::validate_id;
 use crate::validation::Errors;
@@ -207,7 +206,9 @@ fn validate_transitions(
         return;
     }
     let (spec, containers) = restartable.unwrap_or((Field::unset(), Field::unset()));
-    let mut rules = lasting_containers(spec).flat_map(|c| c.restart_policy_rules().iter());
+    let mut rules = spec
+        .lasting_containers()
+        .flat_map(|c| c.restart_policy_rules().iter());
     if rules.any(|rule| {
         rule.action()
             .is(ContainerRestartRuleAction::RestartAllContainers)

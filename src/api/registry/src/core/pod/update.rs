@@ -10,7 +10,6 @@ use kontiki_model::{Field, List, Report};
 use serde_json::{Value, json};
 
 use crate::pod_spec::annotations::validate_annotation_changes;
-use crate::pod_spec::change_lasting_containers;
 use crate::pod_spec::scheduling::toleration_identity;
 use crate::pod_spec::spec::validate_pod;
 use crate::validation::seen::Seen;
@@ -122,7 +121,7 @@ fn immutable_part(spec: Field<'_, PodSpec>, is_gated: bool) -> Value {
     spec.active_deadline_seconds().remove();
     spec.tolerations().remove();
     spec.scheduling_gates().remove();
-    change_lasting_containers(&mut spec, |mut container| drop(container.image().remove()));
+    spec.change_lasting_containers(|mut container| drop(container.image().remove()));
     if is_gated {
         // `validate_node_constraints_only_added` checks these.
         spec.node_selector().remove();

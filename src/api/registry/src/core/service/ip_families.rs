@@ -206,7 +206,7 @@ fn fit_to_policy<T: ?Sized>(
 
 #[cfg(test)]
 mod tests {
-    use kontiki_api::FakeObjectReader;
+    use kontiki_model::FakeObjectReader;
     use serde_json::json;
 
     use super::super::Service;

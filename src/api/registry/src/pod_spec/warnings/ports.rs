@@ -5,7 +5,6 @@ use std::collections::HashMap;
 use kontiki_model::Field;
 use kontiki_model::core_v1::{ContainerPort, PodSpec};
 
-use crate::pod_spec::all_containers;
 use crate::validation::warnings::Warn;
 
 /// How many earlier definitions of the same port a port is compared with.
@@ -28,7 +27,10 @@ fn collision(
 }
 
 pub(super) fn add_warnings(out: &mut Vec<String>, spec: Field<'_, PodSpec>) {
-    let ports = || all_containers(spec).flat_map(|container| container.ports().iter());
+    let ports = || {
+        spec.all_containers()
+            .flat_map(|container| container.ports().iter())
+    };
     let mut earlier_ports = HashMap::<_, Vec<_>>::new();
     for port in ports() {
         let number = port.container_port().get();

@@ -3,8 +3,7 @@
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
-use kontiki_api::object::get;
-use serde_json::Value;
+use kontiki_model::certificates_v1::CertificateSigningRequest;
 
 use super::signers;
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
@@ -28,13 +27,11 @@ impl AdmissionPlugin for CertificateSigning {
         request: &AdmissionRequest<'_>,
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
-        let status = |object: Option<&Value>, key| {
-            let value = object.and_then(|o| get(o, &["status", key]));
-            value.cloned().unwrap_or_default()
-        };
-        let is_changed =
-            |key| status(request.object.as_ref(), key) != status(request.old_object, key);
-        if is_changed("certificate") || is_changed("conditions") {
+        let (new, old) = request.objects::<CertificateSigningRequest>();
+        let (new, old) = (new.status(), old.status());
+        if !new.certificate().equals(old.certificate())
+            || !new.conditions().equals(old.conditions())
+        {
             return signers::authorize(request, "sign", cx);
         }
         Ok(())

@@ -3,8 +3,8 @@
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
-use kontiki_api::object::text;
 use kontiki_api::user::MASTERS;
+use kontiki_model::certificates_v1::CertificateSigningRequest;
 use serde_json::Value;
 
 use super::signers;
@@ -32,7 +32,12 @@ impl AdmissionPlugin for CertificateSubjectRestriction {
         _cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
         let object = request.object.as_ref().unwrap_or(&Value::Null);
-        if text(object, &["spec", "signerName"]) != CLIENT_SIGNER {
+        if CertificateSigningRequest::of(object)
+            .spec()
+            .signer_name()
+            .get()
+            != CLIENT_SIGNER
+        {
             return Ok(());
         }
         let subject = read_certificate_request(object)

@@ -3,7 +3,8 @@
 use std::cmp::Reverse;
 
 use kontiki_api::ObjectReader;
-use kontiki_api::object::{name, text};
+use kontiki_api::object::name;
+use kontiki_model::metadata;
 
 /// Returns the class with this annotation. If there are several, the newest wins, then the first by
 /// name. `built_in` names a class that Kontiki itself creates; it is chosen only if no other class
@@ -16,8 +17,8 @@ pub(in crate::admission) fn default_class(
 ) -> Option<String> {
     let mut defaults = Vec::new();
     objects.for_each(group, plural, &mut |class| {
-        if text(class, &["metadata", "annotations", annotation]) == "true" {
-            let (name, created) = (name(class), text(class, &["metadata", "creationTimestamp"]));
+        if metadata(class).annotations().entry(annotation).get() == "true" {
+            let (name, created) = (name(class), metadata(class).creation_timestamp().get());
             defaults.push((
                 Some(name) != built_in,
                 created.to_owned(),

@@ -3,8 +3,8 @@
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
-use kontiki_api::object::{get, map_mut};
 use kontiki_api::well_known::{DEFAULT_INGRESS_CLASS_ANNOTATION, INGRESS_CLASS_ANNOTATION};
+use kontiki_model::networking_v1::Ingress;
 
 use super::default_class::default_class;
 use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
@@ -26,10 +26,10 @@ impl AdmissionPlugin for DefaultIngressClass {
         request: &mut AdmissionRequest<'_>,
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
-        let ingress = request.object_mut();
-        let is_set = |path: &[&str]| get(ingress, path).is_some_and(|v| !v.is_null());
-        if is_set(&["spec", "ingressClassName"])
-            || is_set(&["metadata", "annotations", INGRESS_CLASS_ANNOTATION])
+        let mut ingress = Ingress::of_mut(request.object_mut());
+        let annotations = ingress.read().metadata().annotations();
+        if ingress.read().spec().ingress_class_name().is_set()
+            || annotations.entry(INGRESS_CLASS_ANNOTATION).is_set()
         {
             return Ok(());
         }
@@ -38,7 +38,7 @@ impl AdmissionPlugin for DefaultIngressClass {
         if let Some(class) =
             default_class(cx.objects, classes, DEFAULT_INGRESS_CLASS_ANNOTATION, None)
         {
-            map_mut(ingress, &["spec"]).insert("ingressClassName".into(), class.into());
+            ingress.spec().ingress_class_name().set(&class);
         }
         Ok(())
     }

@@ -2,9 +2,9 @@
 //! PersistentVolumeClaim that names no class.
 
 use async_trait::async_trait;
-use kontiki_api::object::{get, map_mut};
 use kontiki_api::well_known::{DEFAULT_STORAGE_CLASS_ANNOTATION, STORAGE_CLASS_ANNOTATION};
 use kontiki_api::{ApiError, local_volumes};
+use kontiki_model::core_v1::PersistentVolumeClaim;
 
 use super::default_class::default_class;
 use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
@@ -26,10 +26,10 @@ impl AdmissionPlugin for DefaultStorageClass {
         request: &mut AdmissionRequest<'_>,
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
-        let claim = request.object_mut();
-        let is_set = |path: &[&str]| get(claim, path).is_some_and(|class| !class.is_null());
-        if is_set(&["spec", "storageClassName"])
-            || is_set(&["metadata", "annotations", STORAGE_CLASS_ANNOTATION])
+        let mut claim = PersistentVolumeClaim::of_mut(request.object_mut());
+        let annotations = claim.read().metadata().annotations();
+        if claim.read().spec().storage_class_name().is_set()
+            || annotations.entry(STORAGE_CLASS_ANNOTATION).is_set()
         {
             return Ok(());
         }
@@ -42,7 +42,7 @@ impl AdmissionPlugin for DefaultStorageClass {
             DEFAULT_STORAGE_CLASS_ANNOTATION,
             Some(local_volumes::BUILT_IN_CLASS_NAME),
         ) {
-            map_mut(claim, &["spec"]).insert("storageClassName".into(), class.into());
+            claim.spec().storage_class_name().set(&class);
         }
         Ok(())
     }

@@ -3,13 +3,11 @@
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
-use kontiki_api::object::{list, text};
 use kontiki_api::taints::{NO_EXECUTE, NOT_READY, UNREACHABLE};
+use kontiki_model::core_v1::Pod;
 use serde_json::json;
 
-use crate::admission::{
-    AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest, append_to_list,
-};
+use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 
 pub(in crate::admission) struct DefaultTolerationSeconds;
 
@@ -32,16 +30,16 @@ impl AdmissionPlugin for DefaultTolerationSeconds {
         request: &mut AdmissionRequest<'_>,
         _cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
-        let pod = request.object_mut();
+        let mut pod = Pod::of_mut(request.object_mut());
         for taint in [NOT_READY, UNREACHABLE] {
-            let is_tolerated = list(pod, &["spec", "tolerations"]).iter().any(|t| {
-                let (key, effect) = (text(t, &["key"]), text(t, &["effect"]));
+            let is_tolerated = pod.read().spec().tolerations().iter().any(|t| {
+                let (key, effect) = (t.key().get(), t.effect().get());
                 (key == taint || key.is_empty()) && (effect == NO_EXECUTE || effect.is_empty())
             });
             if !is_tolerated {
                 let toleration = json!({"key": taint, "operator": "Exists", "effect": NO_EXECUTE,
                     "tolerationSeconds": TOLERATION_SECONDS});
-                append_to_list(pod, &["spec"], "tolerations", toleration);
+                pod.spec().tolerations().push_json(toleration);
             }
         }
         Ok(())

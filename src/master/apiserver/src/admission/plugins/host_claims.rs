@@ -4,8 +4,8 @@
 use async_trait::async_trait;
 use kontiki_api::ApiError;
 use kontiki_api::host_claims::{HOSTS_ADDED_ANNOTATION, hosts_added};
-use kontiki_api::object::{map_mut, time_text};
-use serde_json::Value;
+use kontiki_api::object::time_text;
+use kontiki_model::metadata_mut;
 
 use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
 
@@ -39,16 +39,15 @@ impl AdmissionPlugin for HostClaims {
         let object = request.object_mut();
         match old.and_then(|old| hosts_added(old, object, &time_text(cx.now))) {
             Some(added) => {
-                map_mut(object, &["metadata", "annotations"])
-                    .insert(HOSTS_ADDED_ANNOTATION.into(), added.into());
+                metadata_mut(object)
+                    .annotations()
+                    .insert(HOSTS_ADDED_ANNOTATION, added);
             }
-            None => {
-                if let Some(Value::Object(annotations)) =
-                    object.pointer_mut("/metadata/annotations")
-                {
-                    annotations.remove(HOSTS_ADDED_ANNOTATION);
-                }
-            }
+            None => drop(
+                metadata_mut(object)
+                    .annotations()
+                    .remove_key(HOSTS_ADDED_ANNOTATION),
+            ),
         }
         Ok(())
     }
@@ -62,6 +61,7 @@ mod tests {
 
     use super::*;
     use crate::admission::testing;
+    use serde_json::Value;
 
     #[test]
     fn a_client_cannot_backdate_or_remove_the_time_of_a_hostname() {

@@ -4,9 +4,12 @@
 use std::collections::BTreeSet;
 
 use async_trait::async_trait;
-use kontiki_api::object::{get, list, map_mut, text};
-use kontiki_api::resource_list::{self, ResourceField, ResourceList};
 use kontiki_api::{ApiError, Quantity};
+use kontiki_model::core_v1::{
+    Container, LimitRange, LimitRangeItem, LimitType, PersistentVolumeClaim, Pod,
+};
+use kontiki_model::resource_list::{self, ResourceField, ResourceList};
+use kontiki_model::{Field, FieldMut, List, Map, metadata};
 use serde_json::Value;
 
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
@@ -52,9 +55,12 @@ impl AdmissionPlugin for LimitRanger {
         request: &AdmissionRequest<'_>,
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
-        let is_deleted = |o: &Value| get(o, &["metadata", "deletionTimestamp"]).is_some();
         match &request.object {
-            Some(object) if !request.old_object.is_some_and(is_deleted) => {
+            Some(object)
+                if !request
+                    .old_object
+                    .is_some_and(|old| metadata(old).is_deleting()) =>
+            {
                 check(request, object, cx)
             }
             _ => Ok(()),
@@ -72,62 +78,44 @@ fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value)
     objects.for_each_in_namespace("", "limitranges", namespace, &mut |range| {
         effects.make_write_depend_on(("", "limitranges"), range);
         let (mut requests, mut limits) = (ResourceList::new(), ResourceList::new());
-        let is_for_containers = |l: &&Value| text(l, &["type"]) == "Container";
-        for limit in list(range, &["spec", "limits"])
-            .iter()
-            .filter(is_for_containers)
-        {
-            requests.extend(resource_list::from_json(limit.get("defaultRequest")));
-            limits.extend(resource_list::from_json(limit.get("default")));
+        let items = LimitRange::of(range).spec().limits().iter();
+        for limit in items.filter(|l| l.type_().is(LimitType::Container)) {
+            requests.extend(limit.default_request().amounts());
+            limits.extend(limit.default().amounts());
         }
         let mut notes = Vec::new();
-        for (key, container_kind) in [
-            ("containers", "container"),
-            ("initContainers", "init container"),
-        ] {
-            let containers = pod.pointer_mut(&format!("/spec/{key}"));
-            for container in containers
-                .and_then(Value::as_array_mut)
-                .into_iter()
-                .flatten()
-            {
-                for (field, field_singular, defaults) in [
-                    ("requests", "request", &requests),
-                    ("limits", "limit", &limits),
-                ] {
-                    let added = add_missing_defaults(container, field, defaults);
-                    if !added.is_empty() {
-                        let name = text(container, &["name"]);
-                        notes.push(format!(
-                            "{} {field_singular} for {container_kind} {name}",
-                            added.join(", ")
-                        ));
-                    }
+        let mut add_to = |containers: FieldMut<'_, List<Container>>, noun: &str| {
+            for mut container in containers.items() {
+                let name = container.read().name().get().to_owned();
+                let mut resources = container.resources();
+                let added = [
+                    ("request", add_missing(resources.requests(), &requests)),
+                    ("limit", add_missing(resources.limits(), &limits)),
+                ];
+                for (field, names) in added.iter().filter(|(_, names)| !names.is_empty()) {
+                    notes.push(format!("{} {field} for {noun} {name}", names.join(", ")));
                 }
             }
-        }
+        };
+        let mut pod = Pod::of_mut(pod);
+        add_to(pod.spec().containers(), "container");
+        add_to(pod.spec().init_containers(), "init container");
         if !notes.is_empty() {
             let note = format!("LimitRanger plugin set: {}", notes.join("; "));
-            map_mut(pod, &["metadata", "annotations"]).insert(ANNOTATION.into(), note.into());
+            pod.metadata().annotations().insert(ANNOTATION, note);
         }
     });
 }
 
 /// Adds the default requests or limits that a container lacks, and returns the names of the added
 /// resources.
-fn add_missing_defaults(
-    container: &mut Value,
-    field: &str,
-    defaults: &ResourceList,
-) -> Vec<String> {
-    let missing: Vec<_> = defaults
-        .iter()
-        .filter(|(name, _)| get(container, &["resources", field, name]).is_none())
-        .collect();
+fn add_missing(mut amounts: FieldMut<'_, Map<Quantity>>, defaults: &ResourceList) -> Vec<String> {
+    let mut missing = defaults.clone();
+    missing.retain(|name, _| !amounts.read().entry(name).is_set());
     for (name, q) in &missing {
-        map_mut(container, &["resources", field]).insert((*name).clone(), q.to_string().into());
+        amounts.insert(name, q.to_string());
     }
-    missing.into_iter().map(|(name, _)| name.clone()).collect()
+    missing.into_keys().collect()
 }
 
 /// Refuses a pod or a claim that requests less or more than its namespace allows.
@@ -144,7 +132,7 @@ fn check(
     }
     let visit = &mut |range: &Value| {
         effects.make_write_depend_on(("", "limitranges"), range);
-        let limits = list(range, &["spec", "limits"]).iter();
+        let limits = LimitRange::of(range).spec().limits().iter();
         let violations: BTreeSet<String> = limits
             .flat_map(|limit| violations(request.resource.plural, limit, object))
             .collect();
@@ -163,39 +151,53 @@ fn check(
 }
 
 /// Returns a message for each bound of a LimitRange item that the object violates.
-fn violations(plural: &str, limit: &Value, object: &Value) -> Vec<String> {
-    let kind = text(limit, &["type"]);
-    let bounds = |key: &str| resource_list::from_json(limit.get(key)).into_iter();
+fn violations(plural: &str, limit: Field<'_, LimitRangeItem>, object: &Value) -> Vec<String> {
+    let kind = limit.type_().get();
+
     let within = |requests: &ResourceList, limits: &ResourceList| -> Vec<String> {
-        let min = bounds("min")
+        let min = limit
+            .min()
+            .amounts()
+            .into_iter()
             .filter_map(|(n, q)| check_min(kind, &n, q, requests.get(&n), limits.get(&n)));
-        let max = bounds("max")
+        let max = limit
+            .max()
+            .amounts()
+            .into_iter()
             .filter_map(|(n, q)| check_max(kind, &n, q, requests.get(&n), limits.get(&n)));
-        let ratio = bounds("maxLimitRequestRatio")
+        let ratio = limit
+            .max_limit_request_ratio()
+            .amounts()
+            .into_iter()
             .filter_map(|(n, q)| check_ratio(kind, &n, q, requests.get(&n), limits.get(&n)));
         min.chain(max).chain(ratio).collect()
     };
-    match (kind, plural) {
-        ("Container", "pods") => {
-            let containers = ["containers", "initContainers"].iter();
-            let containers = containers.flat_map(|key| list(object, &["spec", key]));
-            let specified =
-                |c: &Value, field: &str| resource_list::from_json(get(c, &["resources", field]));
-            containers
-                .flat_map(|c| within(&specified(c, "requests"), &specified(c, "limits")))
+    match (limit.type_().variant(), plural) {
+        (Some(LimitType::Container), "pods") => {
+            let all = Pod::of(object)
+                .spec()
+                .lasting_containers()
+                .map(|c| c.resources());
+            all.flat_map(|r| within(&r.requests().amounts(), &r.limits().amounts()))
                 .collect()
         }
-        ("Pod", "pods") => within(
+        (Some(LimitType::Pod), "pods") => within(
             &resource_list::pod_total_without_overhead(object, ResourceField::Requests),
             &resource_list::pod_total_without_overhead(object, ResourceField::Limits),
         ),
-        ("PersistentVolumeClaim", "persistentvolumeclaims") => {
-            let requests =
-                resource_list::from_json(get(object, &["spec", "resources", "requests"]));
-            let min =
-                bounds("min").filter_map(|(n, q)| check_min(kind, &n, q, requests.get(&n), None));
+        (Some(LimitType::PersistentVolumeClaim), "persistentvolumeclaims") => {
+            let requests = PersistentVolumeClaim::of(object)
+                .spec()
+                .resources()
+                .requests()
+                .amounts();
+            let min = limit
+                .min()
+                .amounts()
+                .into_iter()
+                .filter_map(|(n, q)| check_min(kind, &n, q, requests.get(&n), None));
             // A claim has requests only, and the maximum applies to them.
-            let max = bounds("max").filter_map(|(n, q)| {
+            let max = limit.max().amounts().into_iter().filter_map(|(n, q)| {
                 let start = format!("maximum {n} usage per {kind} is {q}");
                 match requests.get(&n) {
                     None => Some(format!("{start}.  No request is specified")),

@@ -2,9 +2,9 @@
 //! namespace, and deleting system namespaces.
 
 use async_trait::async_trait;
-use kontiki_api::object::text;
 use kontiki_api::{ApiError, Cause, catalogue};
 use kontiki_auth::reviews::is_review;
+use kontiki_model::core_v1::{Namespace, NamespacePhase};
 
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 
@@ -48,7 +48,11 @@ impl AdmissionPlugin for NamespaceLifecycle {
         let Some(namespace) = cx.namespaces.namespace(name) else {
             return Err(ApiError::not_found(resource, name));
         };
-        if text(&namespace, &["status", "phase"]) != "Terminating" {
+        if !Namespace::of(&namespace)
+            .status()
+            .phase()
+            .is(NamespacePhase::Terminating)
+        {
             // The write commits only if the Namespace is unchanged. Otherwise an object could be
             // stored after the namespace controller has emptied the namespace.
             cx.effects

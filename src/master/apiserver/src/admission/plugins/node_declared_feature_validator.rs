@@ -3,7 +3,8 @@
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
-use kontiki_api::object::{get, int, list, text};
+use kontiki_model::core_v1::{Node, Pod};
+use kontiki_model::metadata;
 use serde_json::Value;
 
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
@@ -43,10 +44,8 @@ impl AdmissionPlugin for NodeDeclaredFeatureValidator {
             return Err(request.forbidden(format!("node {node:?} not found")));
         };
         cx.effects.make_write_depend_on(("", "nodes"), &node);
-        let declared = list(&node, &["status", "declaredFeatures"]);
-        let missing = required
-            .into_iter()
-            .filter(|f| !declared.iter().any(|d| d == f));
+        let declared = Node::of(&node).status().declared_features();
+        let missing = required.into_iter().filter(|f| !declared.contains(f));
         let missing: Vec<&str> = missing.collect();
         if missing.is_empty() {
             return Ok(());
@@ -65,23 +64,19 @@ pub(in crate::admission) fn bound_pod_spec_change<'a>(
     request: &'a AdmissionRequest<'_>,
 ) -> Option<(&'a Value, &'a Value, &'a str)> {
     let (new, old) = (request.object.as_ref()?, request.old_object?);
-    let generation = |pod: &Value| int(pod, &["metadata", "generation"]);
-    let node = text(new, &["spec", "nodeName"]);
+    let generation = |pod| metadata(pod).generation().opt();
+    let node = Pod::of(new).spec().node_name().get();
     (!node.is_empty() && generation(new) != generation(old)).then_some((new, old, node))
 }
 
 fn required_features(new: &Value, old: &Value) -> Vec<&'static str> {
-    let pod_resources = |pod| {
-        get(pod, &["spec", "resources"])
-            .cloned()
-            .unwrap_or_default()
-    };
-    let init = |pod| list(pod, &["spec", "initContainers"]).iter();
-    let is_sidecar = |c: &Value| text(c, &["restartPolicy"]) == "Always";
-    let mut pairs = init(old).zip(init(new));
-    let resizes_init =
-        pairs.any(|(a, b)| !is_sidecar(a) && a.get("resources") != b.get("resources"));
-    let resizes_pod = pod_resources(new) != pod_resources(old);
+    let (new, old) = (Pod::of(new).spec(), Pod::of(old).spec());
+    let mut pairs = old
+        .init_containers()
+        .iter()
+        .zip(new.init_containers().iter());
+    let resizes_init = pairs.any(|(a, b)| !a.is_sidecar() && !a.resources().equals(b.resources()));
+    let resizes_pod = new.resources().json() != old.resources().json();
     let features = [
         (resizes_pod, POD_LEVEL_RESIZE),
         (resizes_init, INIT_CONTAINER_RESIZE),

@@ -3,16 +3,22 @@
 //! for its pods.
 
 use async_trait::async_trait;
-use kontiki_api::object::{self, get, is_true, list, text};
+use kontiki_api::object::{self, text};
 use kontiki_api::own_kinds;
 use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_api::{ApiError, catalogue};
+use kontiki_model::authentication_v1::TokenRequest;
+use kontiki_model::certificates_v1::CertificateSigningRequest;
+use kontiki_model::core_v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use kontiki_model::metadata;
+use kontiki_model::resource_v1::ResourceSlice;
+use kontiki_model::storage_v1::CSIDriver;
 use serde_json::Value;
 
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
-use kontiki_api::pod_references::{referenced_objects, unnamed_projected_resource};
 use kontiki_auth::authorizer::Attributes;
 use kontiki_auth::authorizer::node::{NODE_LEASE_NAMESPACE, NODE_USER_PREFIX, node_identity};
+use kontiki_model::pod_references::{claim_of, referenced_objects, unnamed_projected_resource};
 use kontiki_registry::read_certificate_request;
 
 pub(in crate::admission) mod addresses;
@@ -142,7 +148,7 @@ fn check_pod(
     request: &AdmissionRequest<'_>,
     cx: &AdmissionContext<'_>,
 ) -> Result<(), Refusal> {
-    let runs_here = |pod: &Value| text(pod, &["spec", "nodeName"]) == node;
+    let runs_here = |pod: &Value| Pod::of(pod).spec().node_name().get() == node;
     let can_only = |action: &str| {
         forbid(format!(
             "node {node:?} can only {action} with spec.nodeName set to itself"
@@ -168,23 +174,24 @@ fn check_pod(
 /// Rejects status updates that change labels (Services and policies select by them) or resource
 /// claims (they grant devices).
 fn check_pod_status(node: &str, new: &Value, old: &Value) -> Result<(), Refusal> {
-    for (path, subject) in [
-        (["metadata", "labels"], "labels through pod status"),
-        (
-            ["status", "resourceClaimStatuses"],
-            "resource claim statues",
-        ),
-        (
-            ["status", "extendedResourceClaimStatus"],
-            "extended resource claim status",
-        ),
-    ] {
-        let field = |o| get(o, &path).cloned().unwrap_or_default();
-        if field(new) != field(old) {
-            return forbid(format!("node {node:?} cannot update {subject}"));
-        }
+    let parts = |pod| {
+        let (labels, status) = (metadata(pod).labels(), Pod::of(pod).status());
+        [
+            ("labels through pod status", labels.json()),
+            (
+                "resource claim statues",
+                status.resource_claim_statuses().json(),
+            ),
+            (
+                "extended resource claim status",
+                status.extended_resource_claim_status().json(),
+            ),
+        ]
+    };
+    match parts(new).into_iter().zip(parts(old)).find(|(a, b)| a != b) {
+        Some(((subject, _), _)) => forbid(format!("node {node:?} cannot update {subject}")),
+        None => Ok(()),
     }
-    Ok(())
 }
 
 /// Checks that a pod created by a kubelet is a mirror pod and refers to no API objects.
@@ -194,32 +201,35 @@ fn check_mirror_pod(node: &str, pod: &Value, cx: &AdmissionContext<'_>) -> Resul
             "node {node:?} can only create pods with {requirement}"
         ))
     };
-    if get(pod, &["metadata", "annotations", MIRROR_POD_ANNOTATION]).is_none() {
+    if !metadata(pod)
+        .annotations()
+        .entry(MIRROR_POD_ANNOTATION)
+        .is_set()
+    {
         return forbid(format!(
             "pod does not have {MIRROR_POD_ANNOTATION:?} annotation, node {node:?} can only create mirror pods"
         ));
     }
-    if text(pod, &["spec", "nodeName"]) != node {
+    if Pod::of(pod).spec().node_name().get() != node {
         return requires("spec.nodeName set to itself");
     }
-    let [owner] = list(pod, &["metadata", "ownerReferences"]) else {
+    let Some(owner) = metadata(pod).owner_references().single() else {
         return requires("a single owner reference set to itself");
     };
-    let owner_has = |key, value| text(owner, &[key]) == value;
-    if !(owner_has("apiVersion", "v1") && owner_has("kind", "Node") && owner_has("name", node)) {
+    if [owner.api_version(), owner.kind(), owner.name()].map(|f| f.get()) != ["v1", "Node", node] {
         return requires("an owner reference set to itself");
     }
-    if !is_true(owner, &["controller"]) {
+    if !owner.controller().get() {
         return requires("a controller owner reference set to itself");
     }
-    if is_true(owner, &["blockOwnerDeletion"]) {
+    if owner.block_owner_deletion().get() {
         return forbid(format!(
             "node {node:?} must not set blockOwnerDeletion on an owner reference"
         ));
     }
     let object = cx.objects.get_metadata("", "nodes", "", node);
     let object = object.ok_or_else(|| ApiError::not_found(catalogue::known::nodes(), node))?;
-    let (uid, owner_uid) = (object::uid(&object), text(owner, &["uid"]));
+    let (uid, owner_uid) = (object::uid(&object), owner.uid().get());
     if uid != owner_uid {
         return forbid(format!(
             "node {node} UID mismatch: expected {owner_uid} got {uid}"
@@ -257,11 +267,19 @@ fn check_node(node: &str, request: &AdmissionRequest<'_>) -> Result<(), Refusal>
             ))
         };
     };
-    for (path, field_name) in [
-        (["spec", "taints"], "taints"),
-        (["metadata", "ownerReferences"], "ownerReferences"),
+    let (sent, stored) = request.objects::<Node>();
+    let owners = sent.metadata().owner_references();
+    for (is_same, field_name) in [
+        (
+            sent.spec().taints().equals(stored.spec().taints()),
+            "taints",
+        ),
+        (
+            owners.equals(stored.metadata().owner_references()),
+            "ownerReferences",
+        ),
     ] {
-        if list(new, &path) != list(old, &path) {
+        if !is_same {
             return forbid(format!(
                 "node {node:?} is not allowed to modify {field_name}"
             ));
@@ -281,20 +299,16 @@ fn check_claim(node: &str, request: &AdmissionRequest<'_>) -> Result<(), Refusal
         return forbid("may only update PVC status");
     };
     let other_fields = |claim: &Value| {
-        let mut claim = claim.clone();
-        let status = object::map_mut(&mut claim, &["status"]);
-        for key in [
-            "capacity",
-            "conditions",
-            "allocatedResources",
-            "allocatedResourceStatuses",
-        ] {
-            status.remove(key);
-        }
-        let metadata = object::map_mut(&mut claim, &["metadata"]);
-        metadata.remove("resourceVersion");
-        metadata.remove("managedFields");
-        claim
+        let mut rest = claim.clone();
+        let mut claim = PersistentVolumeClaim::of_mut(&mut rest);
+        let mut status = claim.status().ensure();
+        status.capacity().remove();
+        status.conditions().remove();
+        status.allocated_resources().remove();
+        status.allocated_resource_statuses().remove();
+        claim.metadata().resource_version().remove();
+        claim.metadata().managed_fields().remove();
+        rest
     };
     if other_fields(new) == other_fields(old) {
         return Ok(());
@@ -311,12 +325,13 @@ fn check_token_request(
     request: &AdmissionRequest<'_>,
     cx: &AdmissionContext<'_>,
 ) -> Result<(), Refusal> {
-    let token_request = request.object.as_ref().unwrap_or(&Value::Null);
-    let bound = |key| text(token_request, &["spec", "boundObjectRef", key]);
-    if (bound("apiVersion"), bound("kind")) != ("v1", "Pod") || bound("name").is_empty() {
+    let spec = request.objects::<TokenRequest>().0.spec();
+    let bound = spec.bound_object_ref();
+    let (name, uid) = (bound.name().get(), bound.uid().get());
+    if (bound.api_version().get(), bound.kind().get()) != ("v1", "Pod") || name.is_empty() {
         return forbid("node requested token not bound to a pod");
     }
-    let (name, uid) = (bound("name"), bound("uid"));
+
     if uid.is_empty() {
         return forbid("node requested token with a pod binding without a uid");
     }
@@ -327,14 +342,13 @@ fn check_token_request(
             "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have been deleted and then recreated"
         ));
     }
-    if text(&pod, &["spec", "nodeName"]) != node {
+    if Pod::of(&pod).spec().node_name().get() != node {
         return forbid("node requested token bound to a pod scheduled on a different node");
     }
-    let audience = match list(token_request, &["spec", "audiences"]) {
-        [] => "",
-        [one] => one.as_str().unwrap_or_default(),
-        _ => return forbid("node may only request 0 or 1 audiences"),
-    };
+    if spec.audiences().len() > 1 {
+        return forbid("node may only request 0 or 1 audiences");
+    }
+    let audience = spec.audiences().item(0).get();
     let is_authorized = || {
         (cx.is_authorized)(&Attributes {
             verb: "request-serviceaccounts-token-audience",
@@ -363,31 +377,36 @@ fn needs_audience(pod: &Value, audience: &str, cx: &AdmissionContext<'_>) -> boo
         let volume = get_core(
             "persistentvolumes",
             "",
-            text(&claim, &["spec", "volumeName"]),
+            PersistentVolumeClaim::of(&claim).spec().volume_name().get(),
         )?;
-        Some(text(&volume, &["spec", "csi", "driver"]).to_owned())
+        Some(
+            PersistentVolume::of(&volume)
+                .spec()
+                .csi()
+                .driver()
+                .get()
+                .to_owned(),
+        )
     };
     let driver_needs = |driver: &str| {
         let driver = cx.objects.get("storage.k8s.io", "csidrivers", "", driver);
         driver.is_some_and(|d| {
-            let token_requests = list(&d, &["spec", "tokenRequests"]).iter();
-            token_requests
-                .clone()
-                .any(|t| text(t, &["audience"]) == audience)
+            let mut requests = CSIDriver::of(&d).spec().token_requests().iter();
+            requests.any(|t| t.audience().get() == audience)
         })
     };
-    list(pod, &["spec", "volumes"]).iter().any(|v| {
-        let sources = list(v, &["projected", "sources"]).iter();
-        let mut tokens = sources.filter_map(|s| s.get("serviceAccountToken"));
-        if tokens.any(|t| text(t, &["audience"]) == audience) {
+    Pod::of(pod).spec().volumes().iter().any(|v| {
+        let mut tokens = v
+            .projected()
+            .sources()
+            .iter()
+            .filter_map(|s| s.service_account_token().present());
+        if tokens.any(|t| t.audience().get() == audience) {
             return true;
         }
-        let driver = match (v.get("csi"), v.get("ephemeral")) {
-            (Some(csi), _) => Some(text(csi, &["driver"]).to_owned()),
-            (_, Some(_)) => {
-                driver_of_claim(&format!("{}-{}", object::name(pod), text(v, &["name"])))
-            }
-            _ => driver_of_claim(text(v, &["persistentVolumeClaim", "claimName"])),
+        let driver = match v.csi().present() {
+            Some(csi) => Some(csi.driver().get().to_owned()),
+            None => driver_of_claim(&claim_of(Pod::of(pod), v)),
         };
         driver.is_some_and(|d| driver_needs(&d))
     })
@@ -399,7 +418,7 @@ fn check_resource_slice(node: &str, request: &AdmissionRequest<'_>) -> Result<()
         (None, Some(old)) => (old, "delete"),
         _ => return Ok(()),
     };
-    if text(slice, &["spec", "nodeName"]) == node {
+    if ResourceSlice::of(slice).spec().node_name().get() == node {
         return Ok(());
     }
     forbid(format!(
@@ -412,7 +431,12 @@ fn check_certificate_request(node: &str, request: &AdmissionRequest<'_>) -> Resu
     let (Some(csr), None, "") = (&request.object, request.old_object, request.subresource) else {
         return Ok(());
     };
-    if !NODE_SIGNERS.contains(&text(csr, &["spec", "signerName"])) {
+    if !NODE_SIGNERS.contains(
+        &CertificateSigningRequest::of(csr)
+            .spec()
+            .signer_name()
+            .get(),
+    ) {
         return Ok(());
     }
     let subject = read_certificate_request(csr).map_err(|e| format!("unable to parse csr: {e}"))?;

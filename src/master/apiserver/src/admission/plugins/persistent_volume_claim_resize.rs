@@ -2,9 +2,10 @@
 //! and its StorageClass allows expansion.
 
 use async_trait::async_trait;
-use kontiki_api::object::{get, is_true, text};
-use kontiki_api::well_known::STORAGE_CLASS_ANNOTATION;
-use kontiki_api::{ApiError, Quantity, resource_list};
+use kontiki_model::core_v1::{PersistentVolumeClaim, PersistentVolumeClaimPhase};
+use kontiki_model::storage_v1::StorageClass;
+
+use kontiki_api::ApiError;
 use serde_json::Value;
 
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
@@ -28,20 +29,20 @@ impl AdmissionPlugin for PersistentVolumeClaimResize {
         request: &AdmissionRequest<'_>,
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
-        let (Some(new), Some(old)) = (&request.object, request.old_object) else {
-            return Ok(());
-        };
-        if requested_size(new) <= requested_size(old) {
+        let (new, old) = request.objects::<PersistentVolumeClaim>();
+        let [size, old_size] =
+            [new, old].map(|c| c.spec().resources().requests().entry("storage").get());
+        if size <= old_size {
             return Ok(());
         }
-        if text(old, &["status", "phase"]) != "Bound" {
+        if !old.status().phase().is(PersistentVolumeClaimPhase::Bound) {
             return Err(request.forbidden("Only bound persistent volume claims can be expanded"));
         }
         let (group, plural) = ("storage.k8s.io", "storageclasses");
-        let class = cx.objects.get(group, plural, "", storage_class_name(new));
-        let allows = |class: &Value| is_true(class, &["allowVolumeExpansion"]);
+        let class = cx.objects.get(group, plural, "", new.class());
+        let allows = |class: &Value| StorageClass::of(class).allow_volume_expansion().get();
         if let Some(class) = class.filter(allows)
-            && storage_class_name(new) == storage_class_name(old)
+            && new.class() == old.class()
         {
             cx.effects.make_write_depend_on((group, plural), &class);
             return Ok(());
@@ -49,21 +50,6 @@ impl AdmissionPlugin for PersistentVolumeClaimResize {
         Err(request.forbidden(
             "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize",
         ))
-    }
-}
-
-fn requested_size(claim: &Value) -> Quantity {
-    let mut requests = resource_list::from_json(get(claim, &["spec", "resources", "requests"]));
-    requests.remove("storage").unwrap_or(Quantity::ZERO)
-}
-
-fn storage_class_name(claim: &Value) -> &str {
-    match text(
-        claim,
-        &["metadata", "annotations", STORAGE_CLASS_ANNOTATION],
-    ) {
-        "" => text(claim, &["spec", "storageClassName"]),
-        class => class,
     }
 }
 

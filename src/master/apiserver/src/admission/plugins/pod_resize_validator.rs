@@ -2,9 +2,10 @@
 //! resources of its Node.
 
 use async_trait::async_trait;
-use kontiki_api::object::{get, text};
-use kontiki_api::resource_list::{self, ResourceField, ResourceList};
 use kontiki_api::{ApiError, Cause, Quantity};
+use kontiki_model::core_v1::{Node, Pod};
+use kontiki_model::metadata;
+use kontiki_model::resource_list::{self, ResourceField, ResourceList};
 use serde_json::{Value, json};
 
 use super::node_declared_feature_validator::bound_pod_spec_change;
@@ -51,7 +52,7 @@ impl AdmissionPlugin for PodResizeValidator {
             });
             Err(e)
         };
-        let os = text(&node, &["metadata", "labels", OS]);
+        let os = metadata(&node).labels().entry(OS).get();
         if !matches!(os, "" | "linux") {
             let why = format!(
                 "pod resize is only supported on linux nodes, node {node_name:?} is {os:?}"
@@ -73,9 +74,9 @@ impl AdmissionPlugin for PodResizeValidator {
 /// Describes each request of the pod that exceeds the allocatable resources of the node.
 fn requests_exceeding_allocatable(pod: &Value, node: &Value) -> Vec<String> {
     // Without the status only the desired resources count.
-    let desired = json!({"spec": pod.get("spec")});
+    let desired = json!({"spec": Pod::of(pod).spec().json()});
     let requests = resource_list::pod_total(&desired, ResourceField::Requests);
-    let allocatable = resource_list::from_json(get(node, &["status", "allocatable"]));
+    let allocatable = Node::of(node).status().allocatable().amounts();
     let mut out = Vec::new();
     for name in ["cpu", "memory"] {
         let to_number = |q: Quantity| match name {

@@ -7,8 +7,10 @@
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use kontiki_api::object::{get, list, text};
 use kontiki_api::{ApiError, field};
+use kontiki_model::Field;
+use kontiki_model::batch_v1::{CronJob, Job};
+use kontiki_model::core_v1::{Pod, PodTemplate, PodTemplateSpec};
 use serde_json::Value;
 
 use crate::admission::pod_security_standards::{
@@ -26,22 +28,6 @@ mod existing_pods;
 
 /// The time for checking the existing pods of a namespace.
 const EXISTING_PODS_TIME_MAX: Duration = Duration::from_secs(1);
-
-/// The group and plural of each workload resource, and the path of its pod template.
-const POD_TEMPLATE_PATHS: [(&str, &str, &[&str]); 8] = [
-    ("", "podtemplates", &["template"]),
-    ("", "replicationcontrollers", &["spec", "template"]),
-    ("apps", "replicasets", &["spec", "template"]),
-    ("apps", "deployments", &["spec", "template"]),
-    ("apps", "statefulsets", &["spec", "template"]),
-    ("apps", "daemonsets", &["spec", "template"]),
-    ("batch", "jobs", &["spec", "template"]),
-    (
-        "batch",
-        "cronjobs",
-        &["spec", "jobTemplate", "spec", "template"],
-    ),
-];
 
 /// Subresources of pods whose body is no pod, or does not change its spec.
 const IGNORED_POD_SUBRESOURCES: [&str; 8] = [
@@ -74,7 +60,7 @@ impl AdmissionPlugin for PodSecurity {
         let is_checked = if request.is_for("", "pods") {
             !IGNORED_POD_SUBRESOURCES.contains(&request.subresource)
         } else {
-            let has_template = template_path(request).is_some();
+            let has_template = template(request).is_some();
             request.subresource.is_empty() && (has_template || request.is_for("", "namespaces"))
         };
         is_write && is_checked
@@ -103,17 +89,29 @@ impl AdmissionPlugin for PodSecurity {
             annotate(cx, "exempt", exemption);
             return Ok(());
         }
-        match template_path(request) {
-            Some(path) => self.check_template(request, get(object, path), cx),
+        match template(request) {
+            Some(template) => self.check_template(request, template.json(), cx),
             None => self.check_pod(request, object, cx),
         }
     }
 }
 
-fn template_path(request: &AdmissionRequest<'_>) -> Option<&'static [&'static str]> {
-    let mut templates = POD_TEMPLATE_PATHS.iter();
-    let found = templates.find(|(group, plural, _)| request.is_for(group, plural));
-    found.map(|(_, _, path)| *path)
+/// The pod template of a workload; `None` for other resources.
+fn template<'a>(request: &'a AdmissionRequest<'_>) -> Option<Field<'a, PodTemplateSpec>> {
+    let job = request.objects::<Job>().0;
+    Some(match (request.resource.group, request.resource.plural) {
+        ("", "podtemplates") => job.cast::<PodTemplate>().template(),
+        ("batch", "cronjobs") => job
+            .cast::<CronJob>()
+            .spec()
+            .job_template()
+            .spec()
+            .template(),
+        ("", "replicationcontrollers")
+        | ("apps", "replicasets" | "deployments" | "statefulsets" | "daemonsets")
+        | ("batch", "jobs") => job.spec().template(),
+        _ => return None,
+    })
 }
 
 /// Returns the metric labels of the request.
@@ -206,8 +204,8 @@ impl PodSecurity {
         }
         self.annotate_errors(request, &errors, cx);
         annotate(cx, "enforce-policy", policy.enforce.to_string());
-        let (metadata, spec) = metadata_and_spec(pod);
-        let enforced = evaluate(policy.enforce, metadata, spec);
+
+        let enforced = evaluate(policy.enforce, pod);
         let decision = if enforced.is_empty() {
             PodSecurityDecision::Allow
         } else {
@@ -249,7 +247,7 @@ impl PodSecurity {
         if errors.is_empty() && [policy.warn, policy.audit].iter().all(is_privileged) {
             return Ok(());
         }
-        let Some(template) = template.filter(|t| !t.is_null()) else {
+        let Some(template) = template else {
             return Ok(());
         };
         if !self.exempts_runtime_class(request, template, cx) {
@@ -300,8 +298,7 @@ impl PodSecurity {
         pod: &Value,
         cx: &mut AdmissionContext<'_>,
     ) {
-        let (metadata, spec) = metadata_and_spec(pod);
-        let violations = evaluate(policy, metadata, spec);
+        let violations = evaluate(policy, pod);
         if violations.is_empty() {
             return;
         }
@@ -365,29 +362,19 @@ impl PodSecurity {
     }
 }
 
-/// The metadata and the spec of a pod or of a pod template.
-fn metadata_and_spec(pod: &Value) -> (&Value, &Value) {
-    let part = |key: &str| pod.get(key).unwrap_or(&Value::Null);
-    (part("metadata"), part("spec"))
-}
-
 /// Whether an update changes what the checks depend on: it adds a container, or gives one another
 /// image. Other fields that matter cannot be changed.
 fn is_significant_update(new: &Value, old: &Value) -> bool {
-    let image = |c: &Value| text(c, &["image"]).to_owned();
-    let images = |pod: &Value, key: &str| -> Vec<String> {
-        list(pod, &["spec", key]).iter().map(image).collect()
-    };
-    let changes = |key: &&str| images(new, key) != images(old, key);
-    let ephemeral = |pod: &'_ Value| -> Vec<(String, String)> {
-        let containers = list(pod, &["spec", "ephemeralContainers"]).iter();
-        containers
-            .map(|c| (text(c, &["name"]).to_owned(), image(c)))
-            .collect()
-    };
-    let known = ephemeral(old);
-    ["containers", "initContainers"].iter().any(changes)
-        || ephemeral(new).iter().any(|c| !known.contains(c))
+    let (new, old) = (Pod::of(new).spec(), Pod::of(old).spec());
+    let [images, old_images] =
+        [new, old].map(|spec| spec.lasting_containers().map(|c| c.image().get()));
+    let [mut ephemeral, known] = [new, old].map(|spec| {
+        spec.ephemeral_containers()
+            .iter()
+            .map(|c| (c.name().get(), c.image().get()))
+    });
+    let known = Vec::from_iter(known);
+    !images.eq(old_images) || ephemeral.any(|c| !known.contains(&c))
 }
 
 #[cfg(test)]

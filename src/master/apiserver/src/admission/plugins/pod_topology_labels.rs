@@ -3,7 +3,8 @@
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
-use kontiki_api::object::{get, map_mut, text};
+use kontiki_model::core_v1::{Binding, Pod};
+use kontiki_model::{metadata, metadata_mut};
 
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
 
@@ -34,20 +35,19 @@ impl AdmissionPlugin for PodTopologyLabels {
         let is_binding = request.subresource == "binding";
         // The labels of a Binding are later copied to its pod.
         let object = request.object_mut();
-        let node = if !is_binding {
-            text(object, &["spec", "nodeName"])
-        } else if text(object, &["target", "kind"]) == "Node" {
-            text(object, &["target", "name"])
-        } else {
-            ""
+        let target = Binding::of(object).target();
+        let node = match (is_binding, target.kind().get()) {
+            (false, _) => Pod::of(object).spec().node_name().get(),
+            (true, "Node") => target.name().get(),
+            (true, _) => "",
         };
         let node = (!node.is_empty()).then(|| cx.objects.get_metadata("", "nodes", "", node));
         let Some(node) = node.flatten() else {
             return Ok(());
         };
         for label in LABELS {
-            if let Some(value) = get(&node, &["metadata", "labels", label]) {
-                map_mut(object, &["metadata", "labels"]).insert(label.into(), value.clone());
+            if let Some(value) = metadata(&node).labels().entry(label).opt() {
+                metadata_mut(object).labels().insert(label, value);
             }
         }
         Ok(())

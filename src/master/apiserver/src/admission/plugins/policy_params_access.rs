@@ -5,10 +5,12 @@
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
-use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, text};
+use kontiki_api::field::Error;
 use kontiki_auth::authorizer::Attributes;
-use serde_json::Value;
+use kontiki_model::Field;
+use kontiki_model::admissionregistration_v1::{
+    ParamKind, ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
+};
 
 use crate::admission::webhook::ADMISSION_REGISTRATION_GROUP;
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
@@ -48,13 +50,10 @@ impl AdmissionPlugin for PolicyParamsAccess {
         request: &AdmissionRequest<'_>,
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
-        let Some(object) = &request.object else {
-            return Ok(());
-        };
         let plural = request.resource.plural;
         let refused = match POLICIES.iter().find(|(_, bindings)| *bindings == plural) {
-            Some((policies, _)) => check_binding(policies, object, request, cx),
-            None => check_policy(object, request, cx),
+            Some((policies, _)) => check_binding(policies, request, cx),
+            None => check_policy(request, cx),
         };
         refused.map_err(|error| {
             let (group, kind) = (request.resource.group, request.resource.kind);
@@ -63,33 +62,25 @@ impl AdmissionPlugin for PolicyParamsAccess {
     }
 }
 
-/// Returns the new value at this path, or `None` if it is unset or unchanged.
-fn changed_value<'a>(object: &'a Value, old: Option<&Value>, path: &[&str]) -> Option<&'a Value> {
-    let value = get(object, path).filter(|v| v.is_object())?;
-    let before = old.and_then(|old| get(old, path));
-    (before != Some(value)).then_some(value)
-}
-
 /// Returns the group and resource of a `paramKind`, with `*` for unknown parts.
-fn param_resource(kind: Option<&Value>, cx: &AdmissionContext<'_>) -> (String, String) {
-    let Some(kind) = kind else {
+fn param_resource(kind: Field<'_, ParamKind>, cx: &AdmissionContext<'_>) -> (String, String) {
+    if !kind.is_set() {
         return ("*".into(), "*".into());
-    };
-    let (api_version, kind) = (text(kind, &["apiVersion"]), text(kind, &["kind"]));
+    }
+    let (api_version, kind) = (kind.api_version().get(), kind.kind().get());
     let group = api_version.split_once('/').map_or("", |(group, _)| group);
     let resource = cx.version_converter.resource_for_kind(api_version, kind);
     (group.into(), resource.map_or("*", |r| r.plural).into())
 }
 
-fn check_policy(
-    object: &Value,
-    request: &AdmissionRequest<'_>,
-    cx: &AdmissionContext<'_>,
-) -> Result<(), Error> {
-    let Some(param) = changed_value(object, request.old_object, &["spec", "paramKind"]) else {
+fn check_policy(request: &AdmissionRequest<'_>, cx: &AdmissionContext<'_>) -> Result<(), Error> {
+    // Mutating policies and their bindings have the same fields for parameters.
+    let (new, old) = request.objects::<ValidatingAdmissionPolicy>();
+    let param = new.spec().param_kind();
+    if !param.is_set() || param.json() == old.spec().param_kind().json() {
         return Ok(());
-    };
-    let (group, resource) = param_resource(Some(param), cx);
+    }
+    let (group, resource) = param_resource(param, cx);
     let can_read = (cx.is_authorized)(&Attributes {
         verb: "get",
         group: &group,
@@ -101,38 +92,38 @@ fn check_policy(
     if can_read {
         return Ok(());
     }
-    let (user, kind) = (&request.user.name, text(param, &["kind"]));
-    let version = text(param, &["apiVersion"]);
+    let (user, kind) = (&request.user.name, param.kind().get());
+    let version = param.api_version().get();
     let why = format!(
         "user {user} must have \"get\" permission on all objects of the referenced paramKind (kind={kind}, apiVersion={version})"
     );
-    Err(Error::forbidden(&Path::new("spec").child("paramKind"), why))
+    Err(Error::forbidden(&param.error_path(), why))
 }
 
 fn check_binding(
     policies: &str,
-    object: &Value,
     request: &AdmissionRequest<'_>,
     cx: &AdmissionContext<'_>,
 ) -> Result<(), Error> {
-    let policy = text(object, &["spec", "policyName"]);
-    let has_other_policy = |old: &&Value| text(old, &["spec", "policyName"]) != policy;
-    let old = request.old_object.filter(|old| !has_other_policy(old));
-    let Some(reference) = changed_value(object, old, &["spec", "paramRef"]) else {
+    let (new, old) = request.objects::<ValidatingAdmissionPolicyBinding>();
+    let (policy, reference) = (new.spec().policy_name().get(), new.spec().param_ref());
+    let is_unchanged = policy == old.spec().policy_name().get()
+        && reference.json() == old.spec().param_ref().json();
+    if !reference.is_set() || is_unchanged {
         return Ok(());
-    };
+    }
     let policy = cx
         .objects
         .get(ADMISSION_REGISTRATION_GROUP, policies, "", policy);
-    let kind = policy.as_ref().and_then(|p| get(p, &["spec", "paramKind"]));
-    let (group, resource) = param_resource(kind.filter(|k| k.is_object()), cx);
-    let name = text(reference, &["name"]);
+    let policy = Field::<ValidatingAdmissionPolicy>::or_unset(policy.as_ref());
+    let (group, resource) = param_resource(policy.spec().param_kind(), cx);
+    let name = reference.name().get();
     let verb = if name.is_empty() { "list" } else { "get" };
     let can_read = (cx.is_authorized)(&Attributes {
         verb,
         group: &group,
         resource: &resource,
-        namespace: text(reference, &["namespace"]),
+        namespace: reference.namespace().get(),
         name,
         ..Attributes::default()
     });
@@ -143,7 +134,7 @@ fn check_binding(
     let why = format!(
         "user {user} does not have \"{verb}\" permission on the object referenced by paramRef"
     );
-    Err(Error::forbidden(&Path::new("spec").child("paramRef"), why))
+    Err(Error::forbidden(&reference.error_path(), why))
 }
 
 #[cfg(test)]
@@ -154,6 +145,7 @@ mod tests {
     use super::*;
     use crate::admission::testing;
     use crate::engine::options::WriteOptions;
+    use serde_json::Value;
 
     /// Whether a user with only the `allowed` permission can write the object.
     fn is_admitted(plural: &str, spec: &Value, allowed: (&str, &str, &str)) -> bool {

@@ -3,7 +3,10 @@
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
-use kontiki_api::object::{get, int, is_true, map_mut, name, text};
+use kontiki_api::object::name;
+use kontiki_model::Enum;
+use kontiki_model::core_v1::{Pod, PreemptionPolicy};
+use kontiki_model::scheduling_v1::PriorityClass;
 use serde_json::{Value, json};
 
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
@@ -35,7 +38,7 @@ impl AdmissionPlugin for Priority {
             return Ok(());
         }
         let pod = request.object_mut();
-        let class = match text(pod, &["spec", "priorityClassName"]) {
+        let class = match Pod::of(pod).spec().priority_class_name().get() {
             "" => default_class(cx),
             class => match find_class(cx, class) {
                 Some(found) => Some(found),
@@ -46,43 +49,40 @@ impl AdmissionPlugin for Priority {
             },
         }
         .unwrap_or_default();
-        let value = int(&class, &["value"]).unwrap_or_default();
-        let policy = match text(&class, &["preemptionPolicy"]) {
-            "" => "PreemptLowerPriority",
-            policy => policy,
-        };
-        if let Some(requested) = int(pod, &["spec", "priority"]).filter(|n| *n != value) {
+        let value = PriorityClass::of(&class).value().get();
+        let policy = PriorityClass::of(&class).preemption_policy().variant();
+        let default = policy.unwrap_or(PreemptionPolicy::PreemptLowerPriority);
+        let policy = default.as_str();
+        if let Some(requested) = Pod::of(pod).spec().priority().opt().filter(|n| *n != value) {
             return Err(request.forbidden(format!(
                 "the integer value of priority ({requested}) must not be provided in pod spec; priority admission controller computed {value} from the given PriorityClass name"
             )));
         }
-        let requested = text(pod, &["spec", "preemptionPolicy"]);
+        let requested = Pod::of(pod).spec().preemption_policy().get();
         if !requested.is_empty() && requested != policy {
             let reason = format!(
                 "the string value of PreemptionPolicy ({requested}) must not be provided in pod spec; priority admission controller computed {policy} from the given PriorityClass name"
             );
             return Err(request.forbidden(reason));
         }
-        let spec = map_mut(pod, &["spec"]);
+        let mut pod = Pod::of_mut(pod);
         if !class.is_null() {
-            spec.insert("priorityClassName".into(), name(&class).into());
+            pod.spec().priority_class_name().set(name(&class));
         }
-        spec.insert("priority".into(), value.into());
-        spec.insert("preemptionPolicy".into(), policy.into());
+        pod.spec().priority().set(value);
+        pod.spec().preemption_policy().set(default);
         Ok(())
     }
 }
 
 /// Restores the priority fields that an update omits. Validation rejects changed values.
 fn keep_priority(pod: &mut Value, old: &Value) {
-    for key in ["priority", "preemptionPolicy"] {
-        let is_set = get(pod, &["spec", key]).is_some_and(|v| !v.is_null());
-        if let Some(value) = get(old, &["spec", key])
-            && !is_set
-            && !value.is_null()
-        {
-            map_mut(pod, &["spec"]).insert(key.into(), value.clone());
-        }
+    let (mut pod, old) = (Pod::of_mut(pod), Pod::of(old).spec());
+    if let Some(priority) = old.priority().opt() {
+        pod.spec().priority().default_to(priority);
+    }
+    if let Some(policy) = old.preemption_policy().variant() {
+        pod.spec().preemption_policy().default_to(policy);
     }
 }
 
@@ -90,8 +90,8 @@ fn keep_priority(pod: &mut Value, old: &Value) {
 fn default_class(cx: &AdmissionContext<'_>) -> Option<Value> {
     let mut lowest: Option<Value> = None;
     cx.objects.for_each(GROUP, "priorityclasses", &mut |class| {
-        let value = |c: &Value| int(c, &["value"]).unwrap_or_default();
-        if is_true(class, &["globalDefault"])
+        let value = |c: &Value| PriorityClass::of(c).value().get();
+        if PriorityClass::of(class).global_default().get()
             && lowest.as_ref().is_none_or(|l| value(class) < value(l))
         {
             lowest = Some(class.clone());

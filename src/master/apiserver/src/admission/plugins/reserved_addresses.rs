@@ -9,11 +9,13 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
-use kontiki_api::object::{int, list, map_mut, text};
+use kontiki_api::object::uid;
 use kontiki_api::reserved_ports::{
     self, GATEWAY_PORTS_ANNOTATION, GRANTED_PORTS_ANNOTATION, INGRESS_PORTS, NODE_PORTS_ANNOTATIONS,
 };
 use kontiki_auth::authorizer::Attributes;
+use kontiki_model::core_v1::{Node, Service, ServiceType};
+use kontiki_model::{metadata, metadata_mut};
 use serde_json::Value;
 
 use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
@@ -25,24 +27,27 @@ pub(in crate::admission) struct ReservedAddresses {
 
 /// The protocols and numbers of a Service's ports.
 fn ports(service: &Value) -> BTreeSet<(&str, u16)> {
-    let number = |port| u16::try_from(int(port, &["port"])?).ok();
-    let all = list(service, &["spec", "ports"]).iter();
-    all.filter_map(|port| Some((text(port, &["protocol"]), number(port)?)))
-        .collect()
+    let all = Service::of(service).spec().ports().iter();
+    all.filter_map(|port| {
+        Some((
+            port.protocol().get(),
+            u16::try_from(port.port().opt()?).ok()?,
+        ))
+    })
+    .collect()
 }
 
 fn external_ips(service: &Value) -> BTreeSet<&str> {
-    list(service, &["spec", "externalIPs"])
-        .iter()
-        .filter_map(Value::as_str)
-        .collect()
+    Service::of(service).spec().external_ips().texts().collect()
 }
 
 fn granted_ports(service: &Value) -> BTreeSet<u16> {
-    reserved_ports::parse(text(
-        service,
-        &["metadata", "annotations", GRANTED_PORTS_ANNOTATION],
-    ))
+    reserved_ports::parse(
+        metadata(service)
+            .annotations()
+            .entry(GRANTED_PORTS_ANNOTATION)
+            .get(),
+    )
 }
 
 fn may_use(subresource: &str, request: &AdmissionRequest<'_>, cx: &AdmissionContext<'_>) -> bool {
@@ -63,10 +68,10 @@ fn node_addresses_and_ports(
 ) -> (BTreeSet<String>, BTreeSet<u16>) {
     let (mut addresses, mut ports) = (BTreeSet::new(), BTreeSet::new());
     cx.objects.for_each("", "nodes", &mut |node| {
-        let all = list(node, &["status", "addresses"]).iter();
-        addresses.extend(all.map(|address| text(address, &["address"]).to_owned()));
+        let all = Node::of(node).status().addresses().iter();
+        addresses.extend(all.map(|address| address.address().get().to_owned()));
         for key in annotations {
-            let value = text(node, &["metadata", "annotations", key]);
+            let value = metadata(node).annotations().entry(key).get();
             ports.extend(reserved_ports::parse(value));
         }
     });
@@ -91,7 +96,10 @@ impl AdmissionPlugin for ReservedAddresses {
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
         let load_balancer_ports = |service: &Value| -> BTreeSet<u16> {
-            let is_load_balancer = text(service, &["spec", "type"]) == "LoadBalancer";
+            let is_load_balancer = Service::of(service)
+                .spec()
+                .type_()
+                .is(ServiceType::LoadBalancer);
             let all = ports(service).into_iter().map(|(_, port)| port);
             let node_ports = self.node_ports.0..=self.node_ports.1;
             all.filter(|port| {
@@ -114,8 +122,9 @@ impl AdmissionPlugin for ReservedAddresses {
         let (_, gateway_ports) = node_addresses_and_ports(cx, &[GATEWAY_PORTS_ANNOTATION]);
         if gateway_ports.is_disjoint(&wanted) {
             let value = reserved_ports::format(wanted.union(&granted).copied());
-            map_mut(request.object_mut(), &["metadata", "annotations"])
-                .insert(GRANTED_PORTS_ANNOTATION.into(), value.into());
+            metadata_mut(request.object_mut())
+                .annotations()
+                .insert(GRANTED_PORTS_ANNOTATION, value);
         }
         Ok(())
     }
@@ -153,17 +162,20 @@ impl AdmissionPlugin for ReservedAddresses {
             }
         }
         // The nodes serve a new port at the present addresses before a controller sees it.
-        let ingress = list(old, &["status", "loadBalancer", "ingress"]);
+        let ingress = Service::of(old).status().load_balancer().ingress();
         if added_ports.is_empty()
             || ingress.is_empty()
-            || text(new, &["spec", "type"]) != "LoadBalancer"
+            || !Service::of(new)
+                .spec()
+                .type_()
+                .is(ServiceType::LoadBalancer)
         {
             return Ok(());
         }
         let (addresses, used_ports) = node_addresses_and_ports(cx, &NODE_PORTS_ANNOTATIONS);
         if !ingress
             .iter()
-            .any(|entry| addresses.contains(text(entry, &["ip"])))
+            .any(|entry| addresses.contains(entry.ip().get()))
         {
             return Ok(());
         }
@@ -179,11 +191,11 @@ impl AdmissionPlugin for ReservedAddresses {
         };
         let mut in_use = None;
         cx.objects.for_each("", "services", &mut |other| {
-            let entries = list(other, &["status", "loadBalancer", "ingress"]);
+            let entries = Service::of(other).status().load_balancer().ingress();
             if entries
                 .iter()
-                .any(|entry| addresses.contains(text(entry, &["ip"])))
-                && other["metadata"]["uid"] != old["metadata"]["uid"]
+                .any(|entry| addresses.contains(entry.ip().get()))
+                && uid(other) != uid(old)
                 && let Some((_, port)) = ports(other)
                     .iter()
                     .find(|port| added_ports.binary_search(port).is_ok())

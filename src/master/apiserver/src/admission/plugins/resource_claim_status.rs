@@ -9,10 +9,11 @@ use std::collections::BTreeSet;
 use async_trait::async_trait;
 use kontiki_api::ApiError;
 use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{list, text};
 use kontiki_api::well_known::NODE_NAME_USER_EXTRA;
 use kontiki_auth::authorizer::Attributes;
-use serde_json::Value;
+use kontiki_model::Field;
+use kontiki_model::core_v1::NodeSelectorOperator;
+use kontiki_model::resource_v1::{self, AllocationResult};
 
 use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
 
@@ -36,10 +37,8 @@ impl AdmissionPlugin for ResourceClaimStatus {
         request: &AdmissionRequest<'_>,
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
-        let (Some(new), Some(old)) = (&request.object, request.old_object) else {
-            return Ok(());
-        };
-        let (new, old) = (&new["status"], &old["status"]);
+        let (new, old) = request.objects::<resource_v1::ResourceClaim>();
+        let (new, old) = (new.status(), old.status());
         // `update` and `patch` can make the same changes, so a permission for either is enough.
         // `prefix` precedes the verb, as in `associated-node:update`.
         let may = |prefix: &str, subresource: &str, namespace: &str, name: &str| {
@@ -65,13 +64,13 @@ impl AdmissionPlugin for ResourceClaimStatus {
             let error = Error::forbidden(&Path::new("status").child(field), why);
             ApiError::invalid(GROUP, "ResourceClaim", request.name, &[error])
         };
-        let is_rebound = new["allocation"] != old["allocation"]
-            || list(new, &["reservedFor"]) != list(old, &["reservedFor"]);
+        let is_rebound = new.allocation().json() != old.allocation().json()
+            || !new.reserved_for().equals(old.reserved_for());
         if is_rebound && !may("", "binding", "", "") {
             let changed = "status.allocation or status.reservedFor";
             return Err(refuse("allocation", changed, "binding", "update", ""));
         }
-        let is_on_node = allocated_node(&new["allocation"]).is_some_and(|node| {
+        let is_on_node = allocated_node(new.allocation()).is_some_and(|node| {
             let mut extra = request.user.extra.iter();
             request.user.name.starts_with("system:serviceaccount:")
                 && extra.any(|(key, values)| key == NODE_NAME_USER_EXTRA && values[..] == [node])
@@ -94,30 +93,28 @@ impl AdmissionPlugin for ResourceClaimStatus {
 
 /// The drivers whose entries in `status.devices` differ, apart from those of devices that are no
 /// longer allocated.
-fn changed_drivers<'a>(new: &'a Value, old: &'a Value) -> BTreeSet<&'a str> {
-    let (new_devices, old_devices) = (list(new, &["devices"]), list(old, &["devices"]));
-    let added = new_devices.iter().filter(|d| !old_devices.contains(d));
-    let removed = old_devices
+fn changed_drivers<'a>(
+    new: Field<'a, resource_v1::ResourceClaimStatus>,
+    old: Field<'a, resource_v1::ResourceClaimStatus>,
+) -> BTreeSet<&'a str> {
+    let added = new
+        .devices()
         .iter()
-        .filter(|d| !new["allocation"].is_null() && !new_devices.contains(d));
-    added.chain(removed).map(|d| text(d, &["driver"])).collect()
+        .filter(|d| !old.devices().iter().any(|o| o.json() == d.json()));
+    let removed = old.devices().iter().filter(|d| {
+        new.allocation().is_set() && !new.devices().iter().any(|n| n.json() == d.json())
+    });
+    added.chain(removed).map(|d| d.driver().get()).collect()
 }
 
 /// Returns the node of an allocation that is restricted to a single node.
-fn allocated_node(allocation: &Value) -> Option<&str> {
-    let [term] = list(allocation, &["nodeSelector", "nodeSelectorTerms"]) else {
-        return None;
-    };
-    let ([field], []) = (
-        list(term, &["matchFields"]),
-        list(term, &["matchExpressions"]),
-    ) else {
-        return None;
-    };
-    match list(field, &["values"]) {
-        [node] if field["key"] == "metadata.name" && field["operator"] == "In" => node.as_str(),
-        _ => None,
-    }
+fn allocated_node(allocation: Field<'_, AllocationResult>) -> Option<&str> {
+    let term = allocation.node_selector().node_selector_terms().single()?;
+    let field = term.match_fields().single()?;
+    let is_by_name = field.key().get() == "metadata.name"
+        && field.operator().is(NodeSelectorOperator::In)
+        && term.match_expressions().is_empty();
+    field.values().single()?.opt().filter(|_| is_by_name)
 }
 
 #[cfg(test)]
@@ -129,6 +126,7 @@ mod tests {
     use super::*;
     use crate::admission::{AdmissionOperation, testing};
     use crate::engine::options::WriteOptions;
+    use serde_json::Value;
 
     /// Whether a pod on `node` may change the status with only the permission `permission` (verb,
     /// subresource and name).

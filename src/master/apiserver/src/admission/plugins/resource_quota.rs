@@ -2,10 +2,12 @@
 //! quota's `status.used` in the same transaction as the write.
 
 use async_trait::async_trait;
-use kontiki_api::object::{get, list, map_mut, name, text};
-use kontiki_api::quota::{self, ExtendedResourceUsageInputs};
-use kontiki_api::resource_list::{self, ResourceList};
+use kontiki_api::object::name;
 use kontiki_api::{ApiError, ObjectReader, Quantity, catalogue};
+use kontiki_model::core_v1::ResourceQuota;
+use kontiki_model::metadata;
+use kontiki_model::quota::{self, ExtendedResourceUsageInputs};
+use kontiki_model::resource_list::{self, ResourceList};
 use serde_json::Value;
 
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
@@ -100,7 +102,7 @@ fn extended_resource_usage_inputs(
         found.classes.push(class.clone());
     });
     if let Some(owner) = quota::owner_of_extended_resource_claim(claim) {
-        let pod = objects.get("", "pods", namespace, text(owner, &["name"]));
+        let pod = objects.get("", "pods", namespace, owner.name().get());
         found.pods.extend(pod);
         objects.for_each_in_namespace("resource.k8s.io", "resourceclaims", namespace, &mut |c| {
             if quota::owner_of_extended_resource_claim(c).is_some() {
@@ -114,8 +116,7 @@ fn extended_resource_usage_inputs(
 /// Whether an update changes nothing that quotas count.
 fn is_exempt_update(request: &AdmissionRequest<'_>, new: &Value, old: &Value) -> bool {
     // Removing the last finalizer of a terminating object deletes the object.
-    let is_removed = get(new, &["metadata", "deletionTimestamp"]).is_some()
-        && list(new, &["metadata", "finalizers"]).is_empty();
+    let is_removed = metadata(new).is_deleting() && metadata(new).finalizers().is_empty();
     let is_pod = request.resource.plural == "pods" && request.subresource.is_empty();
     // `activeDeadlineSeconds` decides between the quota scopes `Terminating` and `NotTerminating`.
     let keeps_scope = is_pod && quota::has_active_deadline(new) == quota::has_active_deadline(old);
@@ -133,19 +134,23 @@ fn charge(
     usage: impl Fn(&Value) -> ResourceList,
 ) -> Result<Option<Value>, ApiError> {
     let resource = request.resource;
-    let hard = resource_list::from_json(get(quota, &["status", "hard"]));
+    let (spec, status) = (
+        ResourceQuota::of(quota).spec(),
+        ResourceQuota::of(quota).status(),
+    );
+    let hard = status.hard().amounts();
     let names = hard.keys().map(String::as_str);
     let tracked: Vec<&str> = names
         .filter(|n| quota::limit_applies_to_resource(resource, n))
         .collect();
-    let scopes = quota::scopes(quota.get("spec").unwrap_or(&Value::Null));
+    let scopes = quota::scopes(spec.json().unwrap_or(&Value::Null));
     if tracked.is_empty() || !quota::matches_scopes(resource, object, &scopes) {
         return Ok(None);
     }
     if resource.plural == "pods" {
         check_required_resources(request, object, quota, &tracked)?;
     }
-    let used = resource_list::from_json(get(quota, &["status", "used"]));
+    let used = status.used().amounts();
     if tracked.iter().any(|n| !used.contains_key(*n)) {
         return Err(request.forbidden(format!(
             "status unknown for quota: {}, resources: {}",
@@ -185,7 +190,10 @@ fn charge(
         )));
     }
     let mut charged = quota.clone();
-    map_mut(&mut charged, &["status"]).insert("used".into(), resource_list::to_json(&total));
+    ResourceQuota::of_mut(&mut charged)
+        .status()
+        .used()
+        .set_json(resource_list::to_json(&total));
     Ok(Some(charged))
 }
 

@@ -3,10 +3,11 @@
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
-use kontiki_api::object::{get, list, map_mut, text};
+use kontiki_model::core_v1::Pod;
+use kontiki_model::node_v1::RuntimeClass;
 use serde_json::Value;
 
-use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest, append_to_list};
+use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
 
 pub(in crate::admission) struct RuntimeClassAdmission;
 
@@ -31,51 +32,41 @@ impl AdmissionPlugin for RuntimeClassAdmission {
 }
 
 fn apply(pod: &mut Value, cx: &mut AdmissionContext<'_>) -> Result<(), String> {
-    let non_empty = |v: Option<&Value>| {
-        v.and_then(Value::as_object)
-            .filter(|m| !m.is_empty())
-            .cloned()
-    };
-    let pod_overhead = get(pod, &["spec", "overhead"]);
-    let name = text(pod, &["spec", "runtimeClassName"]);
+    let spec = Pod::of(pod).spec();
+    let (pod_overhead, name) = (spec.overhead(), spec.runtime_class_name().get());
     if name.is_empty() {
-        return match non_empty(pod_overhead) {
-            None => Ok(()),
-            Some(_) => {
-                Err("pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead".into())
-            }
-        };
+        return match pod_overhead.is_empty() { true => Ok(()), false => Err("pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead".into()) };
     }
     let Some(class) = cx.objects.get("node.k8s.io", "runtimeclasses", "", name) else {
         return Err(format!("pod rejected: RuntimeClass {name:?} not found"));
     };
     cx.effects
         .make_write_depend_on(("node.k8s.io", "runtimeclasses"), &class);
-    let overhead = get(&class, &["overhead", "podFixed"]);
-    if pod_overhead.is_some() && non_empty(pod_overhead) != non_empty(overhead) {
+    let class = RuntimeClass::of(&class);
+    let overhead = class.overhead().pod_fixed();
+    if pod_overhead.is_set() && !pod_overhead.equals(overhead) {
         return Err(
             "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead".into(),
         );
     }
-    let selector = get(&class, &["scheduling", "nodeSelector"]).and_then(Value::as_object);
-    for (key, value) in selector.into_iter().flatten() {
-        let pod_selector = map_mut(pod, &["spec", "nodeSelector"]);
-        if pod_selector.get(key).is_some_and(|v| v != value) {
+    let mut pod = Pod::of_mut(pod);
+    let mut spec = pod.spec();
+    for (key, value) in class.scheduling().node_selector().iter() {
+        let (value, own) = (value.get(), spec.read().node_selector().entry(key).opt());
+        if let Some(own) = own.filter(|own| *own != value) {
             return Err(format!(
-                "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {}; pod.spec.nodeSelector[{key}] = {}",
-                value.as_str().unwrap_or_default(),
-                text(pod, &["spec", "nodeSelector", key])
+                "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {value}; pod.spec.nodeSelector[{key}] = {own}"
             ));
         }
-        pod_selector.insert(key.clone(), value.clone());
+        spec.node_selector().insert(key, value);
     }
-    for toleration in list(&class, &["scheduling", "tolerations"]) {
-        if !list(pod, &["spec", "tolerations"]).contains(toleration) {
-            append_to_list(pod, &["spec"], "tolerations", toleration.clone());
+    for toleration in class.scheduling().tolerations().items() {
+        if !spec.read().tolerations().items().contains(toleration) {
+            spec.tolerations().push_json(toleration.clone());
         }
     }
-    if let Some(overhead) = overhead {
-        map_mut(pod, &["spec"]).insert("overhead".into(), overhead.clone());
+    if overhead.is_set() {
+        spec.overhead().copy_from(overhead);
     }
     Ok(())
 }

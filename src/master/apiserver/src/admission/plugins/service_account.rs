@@ -2,14 +2,15 @@
 //! token volume and image pull secrets. It also limits the Secrets that the pod may use.
 
 use async_trait::async_trait;
-use kontiki_api::object::{get, list, map_mut, text};
-use kontiki_api::pod_references::referenced_objects;
 use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
 use kontiki_api::{ApiError, names};
 use kontiki_auth::serviceaccount::token_request::POD_TOKEN_SECONDS;
+use kontiki_model::core_v1::{self, Pod, PodSpec};
+use kontiki_model::pod_references::referenced_objects;
+use kontiki_model::{FieldMut, metadata};
 use serde_json::{Value, json};
 
-use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest, append_to_list};
+use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
 
 mod secrets;
 
@@ -44,7 +45,7 @@ impl AdmissionPlugin for ServiceAccount {
         if is_mirror_pod(pod) {
             return check_mirror_pod(pod).map_err(|why| request.forbidden(why));
         }
-        let name = match text(pod, &["spec", "serviceAccountName"]) {
+        let name = match Pod::of(pod).spec().service_account_name().get() {
             "" => "default".to_owned(),
             name => name.to_owned(),
         };
@@ -53,21 +54,18 @@ impl AdmissionPlugin for ServiceAccount {
                 "error looking up service account {namespace}/{name}: serviceaccount {name:?} not found"
             )));
         };
-        let spec = map_mut(pod, &["spec"]);
-        // `serviceAccount` is the deprecated alias of `serviceAccountName`.
-        for key in ["serviceAccountName", "serviceAccount"] {
-            spec.insert(key.into(), name.as_str().into());
+        let (mut pod, account) = (Pod::of_mut(pod), core_v1::ServiceAccount::of(&account));
+        let mut spec = pod.spec();
+        spec.service_account_name().set(&name);
+        // The deprecated alias.
+        spec.service_account().set(&name);
+        let automount = spec.read().automount_service_account_token().opt();
+        if automount.or(account.automount_service_account_token().opt()) != Some(false) {
+            mount_token(&mut spec);
         }
-        let automount = |v: &Value| get(v, &["automountServiceAccountToken"])?.as_bool();
-        if automount(&pod["spec"])
-            .or_else(|| automount(&account))
-            .unwrap_or(true)
-        {
-            mount_token(pod);
-        }
-        let pull_secrets = list(&account, &["imagePullSecrets"]);
-        if list(pod, &["spec", "imagePullSecrets"]).is_empty() && !pull_secrets.is_empty() {
-            map_mut(pod, &["spec"]).insert("imagePullSecrets".into(), pull_secrets.into());
+        let pull_secrets = account.image_pull_secrets();
+        if spec.read().image_pull_secrets().is_empty() && !pull_secrets.is_empty() {
+            spec.image_pull_secrets().copy_from(pull_secrets);
         }
         Ok(())
     }
@@ -86,7 +84,7 @@ impl AdmissionPlugin for ServiceAccount {
         if uses.is_empty() {
             return Ok(());
         }
-        let name = text(pod, &["spec", "serviceAccountName"]);
+        let name = Pod::of(pod).spec().service_account_name().get();
         let account = cx
             .objects
             .get("", "serviceaccounts", request.namespace, name);
@@ -98,58 +96,49 @@ impl AdmissionPlugin for ServiceAccount {
 
 /// Whether the pod has the annotation of mirror pods, with any value.
 fn is_mirror_pod(pod: &Value) -> bool {
-    get(pod, &["metadata", "annotations", MIRROR_POD_ANNOTATION]).is_some()
+    metadata(pod)
+        .annotations()
+        .entry(MIRROR_POD_ANNOTATION)
+        .is_set()
 }
 
 /// Checks that a mirror pod references no credentials, which would become readable for its node.
 fn check_mirror_pod(pod: &Value) -> Result<(), &'static str> {
-    if !text(pod, &["spec", "serviceAccountName"]).is_empty() {
+    if !Pod::of(pod).spec().service_account_name().is_empty() {
         return Err("a mirror pod may not reference service accounts");
     }
     let references = referenced_objects(pod);
     if references.iter().any(|r| r.starts_with("secrets/")) {
         return Err("a mirror pod may not reference secrets");
     }
-    let volumes = list(pod, &["spec", "volumes"]).iter();
-    let mut sources = volumes.flat_map(|volume| list(volume, &["projected", "sources"]));
-    if sources.any(|source| source["serviceAccountToken"].is_object()) {
+    let volumes = Pod::of(pod).spec().volumes().iter();
+    let mut sources = volumes.flat_map(|volume| volume.projected().sources().iter());
+    if sources.any(|source| source.service_account_token().is_set()) {
         return Err("a mirror pod may not use ServiceAccountToken volume projections");
     }
     Ok(())
 }
 
 /// Mounts the token into each container that mounts nothing at its path.
-fn mount_token(pod: &mut Value) {
-    let volumes = list(pod, &["spec", "volumes"]).iter();
-    let mut names = volumes.map(|v| text(v, &["name"]));
-    let existing_volume = names
-        .find(|n| n.starts_with(TOKEN_VOLUME))
-        .map(str::to_owned);
+fn mount_token(spec: &mut FieldMut<'_, PodSpec>) {
+    let existing = spec
+        .read()
+        .volumes()
+        .find(|v| v.name().get().starts_with(TOKEN_VOLUME));
+    let existing_volume = existing.name().opt().map(str::to_owned);
     let volume = match &existing_volume {
         Some(name) => name.clone(),
         None => format!("{TOKEN_VOLUME}{}", names::random_suffix()),
     };
     let mut is_mounted = false;
-    for key in ["containers", "initContainers"] {
-        let containers = pod.pointer_mut(&format!("/spec/{key}"));
-        for container in containers
-            .and_then(Value::as_array_mut)
-            .into_iter()
-            .flatten()
-        {
-            let mut mounts = list(container, &["volumeMounts"]).iter();
-            if mounts.any(|m| text(m, &["mountPath"]) == TOKEN_PATH) {
-                continue;
-            }
+    spec.change_lasting_containers(|mut container| {
+        let mounts = container.read().volume_mounts();
+        if !mounts.iter().any(|m| m.mount_path().get() == TOKEN_PATH) {
             is_mounted = true;
-            append_to_list(
-                container,
-                &[],
-                "volumeMounts",
-                json!({"name": volume, "readOnly": true, "mountPath": TOKEN_PATH}),
-            );
+            let mount = json!({"name": volume, "readOnly": true, "mountPath": TOKEN_PATH});
+            container.volume_mounts().push_json(mount);
         }
-    }
+    });
     if !is_mounted || existing_volume.is_some() {
         return;
     }
@@ -159,12 +148,8 @@ fn mount_token(pod: &mut Value) {
         {"downwardAPI": {"items": [{"path": "namespace",
             "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}]}},
     ]});
-    append_to_list(
-        pod,
-        &["spec"],
-        "volumes",
-        json!({"name": volume, "projected": source}),
-    );
+    spec.volumes()
+        .push_json(json!({"name": volume, "projected": source}));
 }
 
 #[cfg(test)]

@@ -2,8 +2,7 @@
 //! `CertificateSigning` share.
 
 use kontiki_api::ApiError;
-use kontiki_api::object::text;
-use serde_json::Value;
+use kontiki_model::certificates_v1::CertificateSigningRequest;
 
 use crate::admission::{AdmissionContext, AdmissionRequest};
 use kontiki_auth::authorizer::Attributes;
@@ -16,10 +15,8 @@ pub(in crate::admission) fn authorize(
     verb: &str,
     cx: &AdmissionContext<'_>,
 ) -> Result<(), ApiError> {
-    let signer = text(
-        request.old_object.unwrap_or(&Value::Null),
-        &["spec", "signerName"],
-    );
+    let old = request.objects::<CertificateSigningRequest>().1;
+    let signer = old.spec().signer_name().get();
     // The permission may name one signer, or all signers of a domain.
     let domain = signer.split_once('/').map_or(signer, |(domain, _)| domain);
     let is_authorized = [signer, &format!("{domain}/*")].into_iter().any(|name| {
@@ -42,6 +39,7 @@ pub(in crate::admission) fn authorize(
 #[cfg(test)]
 pub(in crate::admission) mod testing {
     use kontiki_api::{UserInfo, catalogue};
+    use serde_json::Value;
 
     use super::*;
     use crate::admission::{AdmissionOperation, AdmissionPlugin, testing};

@@ -3,9 +3,9 @@
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
-use kontiki_api::object::list;
+use kontiki_model::metadata_mut;
 
-use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest, append_to_list};
+use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
 
 pub(in crate::admission) struct StorageObjectInUseProtection;
 
@@ -40,12 +40,9 @@ impl AdmissionPlugin for StorageObjectInUseProtection {
         _cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
         if let Some(finalizer) = finalizer(request) {
-            let object = request.object_mut();
-            if !list(object, &["metadata", "finalizers"])
-                .iter()
-                .any(|f| f == finalizer)
-            {
-                append_to_list(object, &["metadata"], "finalizers", finalizer.into());
+            let mut metadata = metadata_mut(request.object_mut());
+            if !metadata.read().finalizers().contains(finalizer) {
+                metadata.finalizers().push_json(finalizer);
             }
         }
         Ok(())

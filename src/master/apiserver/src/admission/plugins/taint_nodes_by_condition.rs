@@ -3,11 +3,11 @@
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
-use kontiki_api::object::{list, text};
 use kontiki_api::taints::{NO_SCHEDULE, NOT_READY};
+use kontiki_model::core_v1::{Node, TaintEffect};
 use serde_json::json;
 
-use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest, append_to_list};
+use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
 
 pub(in crate::admission) struct TaintNodesByCondition;
 
@@ -26,13 +26,14 @@ impl AdmissionPlugin for TaintNodesByCondition {
         request: &mut AdmissionRequest<'_>,
         _cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
-        let node = request.object_mut();
-        let mut taints = list(node, &["spec", "taints"]).iter();
-        let is_tainted =
-            taints.any(|t| text(t, &["key"]) == NOT_READY && text(t, &["effect"]) == NO_SCHEDULE);
+        let mut node = Node::of_mut(request.object_mut());
+        let taints = node.read().spec().taints();
+        let is_tainted = taints
+            .iter()
+            .any(|t| t.key().get() == NOT_READY && t.effect().is(TaintEffect::NoSchedule));
         if !is_tainted {
             let taint = json!({"key": NOT_READY, "effect": NO_SCHEDULE});
-            append_to_list(node, &["spec"], "taints", taint);
+            node.spec().taints().push_json(taint);
         }
         Ok(())
     }

@@ -1,6 +1,8 @@
 //! The table of all Pod Security Standards checks, with the Kubernetes versions that introduced or
 //! changed them, and [`evaluate`], which runs them on a pod. No I/O.
 
+use kontiki_model::core_v1::Pod;
+use kontiki_model::metadata;
 use serde_json::Value;
 
 use super::pod::PodMetadataAndSpec;
@@ -101,10 +103,10 @@ const CHECKS: [Check; 19] = [
     baseline(
         "sysctls",
         &[
-            (0, sysctls::forbidden_in_v1_0),
-            (27, sysctls::forbidden_in_v1_27),
-            (29, sysctls::forbidden_in_v1_29),
-            (32, sysctls::forbidden_in_v1_32),
+            (0, |pod| sysctls::forbidden_in_minor_version(pod, 0)),
+            (27, |pod| sysctls::forbidden_in_minor_version(pod, 27)),
+            (29, |pod| sysctls::forbidden_in_minor_version(pod, 29)),
+            (32, |pod| sysctls::forbidden_in_minor_version(pod, 32)),
         ],
     ),
     baseline("windowsHostProcess", &[(0, host::windows_process)]),
@@ -222,7 +224,7 @@ impl Violations {
 }
 
 /// Checks a pod, or the template of a workload's pods.
-pub(crate) fn evaluate(policy: LevelVersion, metadata: &Value, spec: &Value) -> Violations {
+pub(crate) fn evaluate(policy: LevelVersion, pod: &Value) -> Violations {
     let active = CHECKS.iter().filter(|c| c.level <= policy.level);
     let active: Vec<(&Check, CheckFn)> = active
         .filter_map(|c| Some((c, c.for_version(policy.version)?)))
@@ -232,7 +234,10 @@ pub(crate) fn evaluate(policy: LevelVersion, metadata: &Value, spec: &Value) -> 
             .iter()
             .any(|(c, _)| c.replaced_baseline_id == Some(id))
     };
-    let pod = PodMetadataAndSpec { metadata, spec };
+    let pod = PodMetadataAndSpec {
+        annotations: metadata(pod).annotations(),
+        spec: Pod::of(pod).spec(),
+    };
     let checks = active.iter().filter(|(c, _)| !is_replaced(c.id));
     Violations(checks.filter_map(|(_, check)| check(pod)).collect())
 }

@@ -3,49 +3,47 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_api::object::{self, list, text};
-use serde_json::Value;
+use kontiki_model::core_v1::{Container, OSName, PodSpec, SecurityContext};
+use kontiki_model::{Field, Map};
 
-/// Metadata and spec of a pod.
+/// A pod, or the template of one.
 #[derive(Clone, Copy)]
 pub(super) struct PodMetadataAndSpec<'a> {
-    pub(super) metadata: &'a Value,
-    pub(super) spec: &'a Value,
+    pub(super) annotations: Field<'a, Map<str>>,
+    pub(super) spec: Field<'a, PodSpec>,
 }
 
 impl<'a> PodMetadataAndSpec<'a> {
-    /// Init containers, containers and ephemeral containers.
-    pub(super) fn containers(self) -> impl Iterator<Item = &'a Value> {
-        let kinds = ["initContainers", "containers", "ephemeralContainers"];
-        kinds.into_iter().flat_map(move |k| list(self.spec, &[k]))
-    }
-
     /// The names of the containers for which `is_bad` holds.
     pub(super) fn container_names_where(
         self,
-        mut is_bad: impl FnMut(&'a Value) -> bool,
+        mut is_bad: impl FnMut(Field<'a, Container>) -> bool,
     ) -> Vec<&'a str> {
-        let bad = self.containers().filter(|c| is_bad(c));
-        bad.map(|c| text(c, &["name"])).collect()
+        let bad = self.spec.all_containers().filter(|c| is_bad(*c));
+        bad.map(|c| c.name().get()).collect()
+    }
+
+    /// Names the pod and the containers for whose security context `is_bad` holds; `None` if there
+    /// are none. It may read only the fields that the contexts of pods and containers share.
+    pub(super) fn violators(
+        self,
+        mut is_bad: impl FnMut(Field<'a, SecurityContext>) -> bool,
+    ) -> Option<String> {
+        let pod = is_bad(self.spec.security_context().cast()).then(|| "pod".to_owned());
+        let names = self.container_names_where(|c| is_bad(c.security_context()));
+        let containers = (!names.is_empty()).then(|| noun_with_names("container", &names));
+        let all = Vec::from_iter(pod.into_iter().chain(containers));
+        (!all.is_empty()).then(|| all.join(" and "))
     }
 
     /// Whether the pod runs in a user namespace of its own.
     pub(super) fn has_user_namespace(self) -> bool {
-        self.spec.get("hostUsers") == Some(&Value::Bool(false))
+        self.spec.host_users().opt() == Some(false)
     }
 
     pub(super) fn is_for_windows(self) -> bool {
-        text(self.spec, &["os", "name"]) == "windows"
+        self.spec.os().name().is(OSName::Windows)
     }
-}
-
-/// A field of the `securityContext` of a pod's spec or of a container, if it is set.
-pub(super) fn security_context_field<'a>(
-    spec_or_container: &'a Value,
-    path: &[&str],
-) -> Option<&'a Value> {
-    let context = spec_or_container.get("securityContext")?;
-    object::get(context, path).filter(|v| !v.is_null())
 }
 
 /// Quotes the items, and separates them by commas.
@@ -66,15 +64,6 @@ pub(super) fn noun_with_names(noun: &str, names: &[&str]) -> String {
 /// Returns the noun in singular or plural for this count.
 pub(super) fn singular_or_plural(noun: &str, n: usize) -> String {
     format!("{noun}{}", if n == 1 { "" } else { "s" })
-}
-
-/// Names the source of a forbidden value in a message: the pod, containers, or both. `None` if
-/// neither sets it.
-pub(super) fn describe_violators(includes_pod: bool, containers: &[&str]) -> Option<String> {
-    let includes_pod = includes_pod.then(|| "pod".to_owned());
-    let containers = (!containers.is_empty()).then(|| noun_with_names("container", containers));
-    let all: Vec<String> = includes_pod.into_iter().chain(containers).collect();
-    (!all.is_empty()).then(|| all.join(" and "))
 }
 
 /// Values in alphabetical order, without duplicates.

@@ -6,8 +6,12 @@ use std::sync::{Arc, OnceLock};
 
 use kontiki_api::Resource;
 use kontiki_api::labels::Selector;
-use kontiki_api::object::{get, list, name, text};
+use kontiki_api::object::name;
 use kontiki_auth::reviews::is_review;
+use kontiki_model::admissionregistration_v1::{
+    FailurePolicyType, MutatingAdmissionPolicy, ParameterNotFoundActionType,
+    ReinvocationPolicyType, ValidatingAdmissionPolicyBinding, ValidationAction,
+};
 use kontiki_registry::PolicyExpressions;
 use parking_lot::RwLock;
 use serde_json::Value;
@@ -33,19 +37,19 @@ pub(in crate::admission) struct ParsedAdmissionPolicy {
 
 impl ParsedAdmissionPolicy {
     fn new(definition: Value) -> ParsedAdmissionPolicy {
-        let spec = definition.get("spec").unwrap_or(&Value::Null);
-        let param_kind = get(spec, &["paramKind"]).filter(|p| p.is_object());
+        // A validating policy has the same fields, apart from `reinvocationPolicy`.
+        let spec = MutatingAdmissionPolicy::of(&definition).spec();
         ParsedAdmissionPolicy {
             name: name(&definition).to_owned(),
-            criteria: MatchCriteria::from_policy(
-                spec.get("matchConstraints").unwrap_or(&Value::Null),
-            ),
-            ignores_failures: text(spec, &["failurePolicy"]) == "Ignore",
-            reinvokes_if_needed: text(spec, &["reinvocationPolicy"]) == "IfNeeded",
-            param_kind: param_kind.map(|p| {
-                let part = |key| text(p, &[key]).to_owned();
-                (part("apiVersion"), part("kind"))
-            }),
+            criteria: MatchCriteria::from_policy(spec.match_constraints()),
+            ignores_failures: spec.failure_policy().is(FailurePolicyType::Ignore),
+            reinvokes_if_needed: spec
+                .reinvocation_policy()
+                .is(ReinvocationPolicyType::IfNeeded),
+            param_kind: spec
+                .param_kind()
+                .present()
+                .map(|p| (p.api_version().get().into(), p.kind().get().into())),
             expressions: OnceLock::new(),
             definition,
         }
@@ -82,27 +86,28 @@ pub(super) struct ParamsReference {
 
 impl PolicyBinding {
     fn new(object: &Value) -> PolicyBinding {
-        let spec = object.get("spec").unwrap_or(&Value::Null);
-        let actions = list(spec, &["validationActions"]);
-        let has_action = |action: &str| actions.iter().any(|a| a == action);
-        let is_set = |v: &&Value| !v.is_null();
+        let spec = ValidatingAdmissionPolicyBinding::of(object).spec();
+        let actions = spec.validation_actions();
+        let has_action = |action| actions.iter().any(|a| a.is(action));
         PolicyBinding {
             name: name(object).to_owned(),
-            policy: text(spec, &["policyName"]).to_owned(),
-            criteria: (spec.get("matchResources").filter(is_set)).map(MatchCriteria::from_policy),
-            param_ref: spec
-                .get("paramRef")
-                .filter(is_set)
-                .map(|r| ParamsReference {
-                    name: text(r, &["name"]).to_owned(),
-                    namespace: text(r, &["namespace"]).to_owned(),
-                    selector: parse_selector(r.get("selector")),
-                    denies_if_not_found: text(r, &["parameterNotFoundAction"]) == "Deny",
-                }),
-            denies: has_action("Deny"),
-            warns: has_action("Warn"),
-            audits: has_action("Audit"),
-            actions: actions.to_vec(),
+            policy: spec.policy_name().get().to_owned(),
+            criteria: spec
+                .match_resources()
+                .present()
+                .map(MatchCriteria::from_policy),
+            param_ref: spec.param_ref().present().map(|r| ParamsReference {
+                name: r.name().get().to_owned(),
+                namespace: r.namespace().get().to_owned(),
+                selector: parse_selector(r.selector()),
+                denies_if_not_found: r
+                    .parameter_not_found_action()
+                    .is(ParameterNotFoundActionType::Deny),
+            }),
+            denies: has_action(ValidationAction::Deny),
+            warns: has_action(ValidationAction::Warn),
+            audits: has_action(ValidationAction::Audit),
+            actions: actions.items().to_vec(),
         }
     }
 }

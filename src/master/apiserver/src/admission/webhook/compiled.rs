@@ -5,7 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::Resource;
-use kontiki_api::object::{int, list, name, text};
+use kontiki_api::object::name;
+use kontiki_model::Field;
+use kontiki_model::admissionregistration_v1::{
+    FailurePolicyType, MutatingWebhook, MutatingWebhookConfiguration, ReinvocationPolicyType,
+    SideEffectClass,
+};
 use kontiki_registry::MatchConditions;
 use serde_json::{Value, json};
 
@@ -38,31 +43,40 @@ pub(crate) struct Webhook {
 impl Webhook {
     /// Parses all webhooks of a configuration.
     pub(super) fn parse_all(configuration: &Value) -> Vec<Arc<Webhook>> {
-        let webhooks = list(configuration, &["webhooks"]).iter().enumerate();
+        // A validating webhook has the same fields, apart from `reinvocationPolicy`.
+        let webhooks = MutatingWebhookConfiguration::of(configuration)
+            .webhooks()
+            .iter()
+            .enumerate();
         webhooks
             .map(|(i, webhook)| {
-                let id = format!("{}/{}/{i}", name(configuration), name_of(webhook));
+                let id = format!("{}/{}/{i}", name(configuration), webhook.name().get());
                 Arc::new(Webhook::new(id.into(), webhook))
             })
             .collect()
     }
 
-    fn new(id: Arc<str>, webhook: &Value) -> Webhook {
-        let timeout = int(webhook, &["timeoutSeconds"]).and_then(|s| u64::try_from(s).ok());
+    fn new(id: Arc<str>, webhook: Field<'_, MutatingWebhook>) -> Webhook {
+        let timeout = webhook
+            .timeout_seconds()
+            .opt()
+            .and_then(|s| u64::try_from(s).ok());
         Webhook {
             id,
-            name: name_of(webhook).to_owned(),
+            name: webhook.name().get().to_owned(),
             criteria: MatchCriteria::from_webhook(webhook),
-            match_conditions: MatchConditions::new(webhook),
-            ignores_failures: text(webhook, &["failurePolicy"]) == "Ignore",
-            supports_dry_run: matches!(text(webhook, &["sideEffects"]), "None" | "NoneOnDryRun"),
-            reinvokes_if_needed: text(webhook, &["reinvocationPolicy"]) == "IfNeeded",
+            match_conditions: MatchConditions::new(webhook.json().unwrap_or(&Value::Null)),
+            ignores_failures: webhook.failure_policy().is(FailurePolicyType::Ignore),
+            supports_dry_run: matches!(
+                webhook.side_effects().variant(),
+                Some(SideEffectClass::None | SideEffectClass::NoneOnDryRun)
+            ),
+            reinvokes_if_needed: webhook
+                .reinvocation_policy()
+                .is(ReinvocationPolicyType::IfNeeded),
             timeout: Duration::from_secs(timeout.unwrap_or(TIMEOUT_DEFAULT_SECONDS)),
-            review_version: ReviewVersion::first_supported(list(
-                webhook,
-                &["admissionReviewVersions"],
-            )),
-            endpoint: WebhookEndpoint::new(webhook.get("clientConfig").unwrap_or(&Value::Null)),
+            review_version: ReviewVersion::first_supported(webhook.admission_review_versions()),
+            endpoint: WebhookEndpoint::new(webhook.client_config()),
         }
     }
 
@@ -77,8 +91,4 @@ impl Webhook {
     pub(super) fn has_rule_for(&self, resource: &Resource) -> bool {
         self.criteria.has_rule_for(resource)
     }
-}
-
-fn name_of(webhook: &Value) -> &str {
-    text(webhook, &["name"])
 }

@@ -1,9 +1,13 @@
 //! [`MatchCriteria`]: matches a request against the resource rules, namespace selector and object
 //! selector of a webhook or an admission policy. Reads Namespaces from the watch cache.
 
-use kontiki_api::labels::{LabelSelector, Selector};
-use kontiki_api::object::{get, list, text};
+use kontiki_api::labels::Selector;
 use kontiki_api::{ApiError, Resource, catalogue};
+use kontiki_model::admissionregistration_v1::{
+    MatchPolicyType, MatchResources, MutatingWebhook, NamedRuleWithOperations,
+};
+use kontiki_model::meta_v1::LabelSelector;
+use kontiki_model::{Field, List, metadata};
 use serde_json::Value;
 
 use super::KindVersions;
@@ -26,32 +30,22 @@ pub(in crate::admission) struct MatchCriteria {
 
 impl MatchCriteria {
     /// Parses the criteria of a webhook.
-    pub(super) fn from_webhook(webhook: &Value) -> MatchCriteria {
-        MatchCriteria::new(webhook, Some(parse_rules(webhook, "rules")), Vec::new())
+    pub(super) fn from_webhook(webhook: Field<'_, MutatingWebhook>) -> MatchCriteria {
+        // A webhook has the policy and the selectors of `MatchResources`, and other rules.
+        MatchCriteria {
+            rules: Some(parse_rules(webhook.rules().cast())),
+            ..MatchCriteria::from_policy(webhook.cast())
+        }
     }
 
     /// Parses the criteria of a policy or a binding; a binding may have no rules.
-    pub(in crate::admission) fn from_policy(resources: &Value) -> MatchCriteria {
-        let included =
-            Some(parse_rules(resources, "resourceRules")).filter(|rules| !rules.is_empty());
-        MatchCriteria::new(
-            resources,
-            included,
-            parse_rules(resources, "excludeResourceRules"),
-        )
-    }
-
-    fn new(
-        value: &Value,
-        rules: Option<Vec<WebhookRule>>,
-        excluded: Vec<WebhookRule>,
-    ) -> MatchCriteria {
+    pub(in crate::admission) fn from_policy(resources: Field<'_, MatchResources>) -> MatchCriteria {
         MatchCriteria {
-            rules,
-            excluded_rules: excluded,
-            matches_equivalents: text(value, &["matchPolicy"]) != "Exact",
-            namespace_selector: parse_selector(value.get("namespaceSelector")),
-            object_selector: parse_selector(value.get("objectSelector")),
+            rules: Some(parse_rules(resources.resource_rules())).filter(|r| !r.is_empty()),
+            excluded_rules: parse_rules(resources.exclude_resource_rules()),
+            matches_equivalents: !resources.match_policy().is(MatchPolicyType::Exact),
+            namespace_selector: parse_selector(resources.namespace_selector()),
+            object_selector: parse_selector(resources.object_selector()),
         }
     }
 
@@ -158,21 +152,18 @@ impl MatchCriteria {
     }
 }
 
-fn parse_rules(value: &Value, key: &str) -> Vec<WebhookRule> {
-    list(value, &[key]).iter().map(WebhookRule::new).collect()
+/// Parses a label selector. A missing one matches everything.
+pub(in crate::admission) fn parse_selector(
+    selector: Field<'_, LabelSelector>,
+) -> Result<Selector, String> {
+    Ok(selector.parse()?.unwrap_or_default())
 }
 
-/// Parses a label selector. A missing one matches everything.
-pub(in crate::admission) fn parse_selector(selector: Option<&Value>) -> Result<Selector, String> {
-    match selector {
-        None | Some(Value::Null) => Ok(Selector::everything()),
-        Some(selector) => serde_json::from_value::<LabelSelector>(selector.clone())
-            .map_err(|e| e.to_string())?
-            .to_selector(),
-    }
+fn parse_rules(rules: Field<'_, List<NamedRuleWithOperations>>) -> Vec<WebhookRule> {
+    rules.iter().map(WebhookRule::new).collect()
 }
 
 /// Whether a selector selects an object.
 pub(in crate::admission) fn matches_object_labels(selector: &Selector, object: &Value) -> bool {
-    selector.matches(get(object, &["metadata", "labels"]).unwrap_or(&Value::Null))
+    selector.matches(&metadata(object).labels())
 }

@@ -2,8 +2,8 @@
 //! (upstream's `predicates/rules`). No I/O.
 
 use kontiki_api::Resource;
-use kontiki_api::object::{list, text};
-use serde_json::Value;
+use kontiki_model::Field;
+use kontiki_model::admissionregistration_v1::NamedRuleWithOperations;
 
 use crate::admission::AdmissionOperation;
 
@@ -37,19 +37,18 @@ fn contains_or_wildcard(items: &[String], wanted: &str) -> bool {
 
 impl WebhookRule {
     /// Parses a rule of a configuration.
-    pub(super) fn new(rule: &Value) -> WebhookRule {
-        let texts = |key: &str| list(rule, &[key]).iter().filter_map(Value::as_str);
+    pub(super) fn new(rule: Field<'_, NamedRuleWithOperations>) -> WebhookRule {
         let split = |resource: &str| {
             let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
             (resource.to_owned(), subresource.to_owned())
         };
         WebhookRule {
-            operations: texts("operations").map(str::to_owned).collect(),
-            groups: texts("apiGroups").map(str::to_owned).collect(),
-            versions: texts("apiVersions").map(str::to_owned).collect(),
-            resources: texts("resources").map(split).collect(),
-            names: texts("resourceNames").map(str::to_owned).collect(),
-            scope: match text(rule, &["scope"]) {
+            operations: rule.operations().to_strings(),
+            groups: rule.api_groups().to_strings(),
+            versions: rule.api_versions().to_strings(),
+            resources: rule.resources().texts().map(split).collect(),
+            names: rule.resource_names().to_strings(),
+            scope: match rule.scope().get() {
                 "" | ANY => WebhookRuleScope::All,
                 "Cluster" => WebhookRuleScope::Cluster,
                 "Namespaced" => WebhookRuleScope::Namespaced,
@@ -109,12 +108,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use serde_json::Value;
 
     #[test]
     fn rules_match_by_operation_resource_and_scope() {
         use AdmissionOperation::{Connect, Create, Delete, Update};
         let matches = |rule: &Value, operation, resource, subresource| {
-            WebhookRule::new(rule).matches(operation, resource, subresource)
+            WebhookRule::new(Field::root(rule)).matches(operation, resource, subresource)
         };
         let rule = |operations: Value, resources: Value, scope: &str| json!({"operations": operations, "apiGroups": [""], "apiVersions": ["v1"], "resources": resources, "scope": scope});
         let (pods, nodes) = (known::pods(), known::nodes());

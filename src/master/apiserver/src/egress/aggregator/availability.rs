@@ -11,14 +11,17 @@ use async_trait::async_trait;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kontiki_api::conditions;
-use kontiki_api::object::{self, int, list, text, time_text};
+use kontiki_api::object::time_text;
 use kontiki_api::{ObjectReader, UserInfo};
 use kontiki_base::Backoff;
+use kontiki_model::apiregistration_v1::APIServiceStatus;
+use kontiki_model::core_v1::{Service, ServiceType};
 use kontiki_reconcile::{Action, CallError, Reconciler, run};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::{Aggregator, ExtensionRequest, privileged_aggregator_user};
+use crate::egress::service_endpoints::ready_endpoints;
 use crate::engine::options::WriteOptions;
 use crate::engine::{RequestContext, SERVER_FIELD_MANAGER, TargetObject, WritablePart};
 use crate::kinds::api_services::{APIREGISTRATION_GROUP, ApiService, ServerReference};
@@ -78,48 +81,34 @@ fn check_service_and_endpoints(
         return Some(Availability::unavailable("ServiceNotFound", message));
     };
     // Services of other types may point outside the cluster, and have no endpoints to check.
-    if text(&service, &["spec", "type"]) != "ClusterIP" {
+    if !Service::of(&service)
+        .spec()
+        .type_()
+        .is(ServiceType::ClusterIP)
+    {
         return None;
     }
-    let mut ports = list(&service, &["spec", "ports"]).iter();
-    let Some(port) = ports.find(|p| int(p, &["port"]) == Some(*port)) else {
+    let ports = Service::of(&service).spec().ports();
+    let Some(port) = ports.iter().find(|p| p.port().get() == *port) else {
         let message = format!("service/{name} in {namespace:?} is not listening on port {port}");
         return Some(Availability::unavailable("ServicePortError", message));
     };
-    let port_name = text(port, &["name"]);
-    let (mut has_slice, mut has_endpoint) = (false, false);
-    objects.for_each_in_namespace(
-        "discovery.k8s.io",
-        "endpointslices",
-        namespace,
-        &mut |slice| {
-            if text(slice, &["metadata", "labels", "kubernetes.io/service-name"]) != name {
-                return;
-            }
-            has_slice = true;
-            let is_ready = |e: &Value| {
-                let ready = object::get(e, &["conditions", "ready"]).and_then(Value::as_bool);
-                ready.unwrap_or(true)
-            };
-            let has_port =
-                |p: &Value| text(p, &["name"]) == port_name && int(p, &["port"]).is_some();
-            has_endpoint |= list(slice, &["endpoints"]).iter().any(is_ready)
-                && list(slice, &["ports"]).iter().any(has_port);
-        },
-    );
-    if !has_slice {
+    let port_name = port.name().get();
+    let Some(ready) = ready_endpoints(objects, (namespace, name), port_name) else {
         let message = format!("cannot find endpointslices for service/{name} in {namespace:?}");
         return Some(Availability::unavailable("EndpointsNotFound", message));
-    }
+    };
     let message = format!(
         "endpointslices for service/{name} in {namespace:?} have no addresses with port name {port_name:?}"
     );
-    (!has_endpoint).then(|| Availability::unavailable("MissingEndpoints", message))
+    ready
+        .is_empty()
+        .then(|| Availability::unavailable("MissingEndpoints", message))
 }
 
 /// Returns the status with this condition set, or `None` if it is unchanged.
 fn with_condition(status: &Value, new: &Availability, now: &str) -> Option<Value> {
-    let mut conditions = list(status, &["conditions"]).to_vec();
+    let mut conditions = APIServiceStatus::of(status).conditions().items().to_vec();
     let condition = json!({
         "type": "Available", "status": new.status, "lastTransitionTime": now,
         "reason": new.reason, "message": new.message,
@@ -128,7 +117,9 @@ fn with_condition(status: &Value, new: &Availability, now: &str) -> Option<Value
         return None;
     }
     let mut status = status.clone();
-    status["conditions"] = conditions.into();
+    APIServiceStatus::of_mut(&mut status)
+        .conditions()
+        .set_json(conditions);
     Some(status)
 }
 
@@ -313,7 +304,7 @@ fn url(objects: &dyn ObjectReader, service: &ApiService, server: &ServerReferenc
     let object = objects
         .get("", "services", namespace, name)
         .unwrap_or_default();
-    let host = match text(&object, &["spec", "clusterIP"]) {
+    let host = match Service::of(&object).spec().cluster_ip().get() {
         "" | "None" => format!("{name}.{namespace}.svc"),
         ip if ip.contains(':') => format!("[{ip}]"),
         ip => ip.to_owned(),
@@ -323,7 +314,7 @@ fn url(objects: &dyn ObjectReader, service: &ApiService, server: &ServerReferenc
 
 #[cfg(test)]
 mod tests {
-    use kontiki_api::FakeObjectReader;
+    use kontiki_model::FakeObjectReader;
 
     use super::*;
 

@@ -8,9 +8,10 @@ use bytes::Bytes;
 use http::header::{HOST, HeaderValue};
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Empty, Limited};
+use kontiki_model::core_v1::{ConditionStatus, Node, NodeConditionType};
 
 use kontiki_api::ObjectReader;
-use kontiki_api::object::{list, name, text};
+use kontiki_api::object::name;
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -41,10 +42,8 @@ pub(super) fn reachable_kubelets(objects: &dyn ObjectReader) -> Vec<StreamUpstre
 
 /// The kubelet of a node; `None` if the node's `Ready` condition is `Unknown`.
 fn kubelet(node: &Value) -> Option<StreamUpstream> {
-    let mut conditions = list(node, &["status", "conditions"]).iter();
-    let is_readiness_unknown =
-        |c: &Value| text(c, &["type"]) == "Ready" && text(c, &["status"]) == "Unknown";
-    if conditions.any(is_readiness_unknown) {
+    let readiness = Node::of(node).condition(NodeConditionType::Ready).status();
+    if readiness.is(ConditionStatus::Unknown) {
         return None;
     }
     let (host, port) = streams::kubelet_address(node).ok()?;

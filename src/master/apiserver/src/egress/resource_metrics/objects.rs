@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use kontiki_api::go_duration;
 use kontiki_api::object::{list, name, text, time_text};
 use kontiki_api::{ApiError, Quantity, Reason, field_selector, labels};
+use kontiki_model::core_v1::{Pod, PodPhase};
 use kontiki_registry::{Column, Strategy};
 use serde_json::{Map, Value, json};
 
@@ -213,7 +214,12 @@ impl ResourceMetrics {
             MeasuredResource::Nodes => (entry, "nodemetrics", path.name.clone()),
             MeasuredResource::Pods => {
                 // Like metrics-server, report only running pods.
-                let is_running = |e: &_| text(&Entry::decode(e), &["status", "phase"]) == "Running";
+                let is_running = |e: &_| {
+                    Pod::of(&Entry::decode(e))
+                        .status()
+                        .phase()
+                        .is(PodPhase::Running)
+                };
                 let name = format!("{}/{}", path.namespace, path.name);
                 (entry.filter(|e| is_running(e)), "podmetrics", name)
             }

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use kontiki_api::{ApiError, Reason, catalogue, object};
+use kontiki_model::core_v1::{Node, NodeAddressType, Pod};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
@@ -18,7 +19,12 @@ use kontiki_api::ObjectReader;
 /// The default kubelet port, used if the Node reports none.
 const KUBELET_PORT: u16 = 10250;
 /// The types of node addresses by preference.
-const ADDRESS_ORDER: [&str; 4] = ["InternalIP", "InternalDNS", "Hostname", "ExternalIP"];
+const ADDRESS_ORDER: [NodeAddressType; 4] = [
+    NodeAddressType::InternalIP,
+    NodeAddressType::InternalDNS,
+    NodeAddressType::Hostname,
+    NodeAddressType::ExternalIP,
+];
 /// The parameters that are forwarded to the kubelet for logs.
 const LOG_PARAMETERS: [&str; 8] = [
     "follow",
@@ -76,7 +82,7 @@ pub(crate) async fn locate_upstream(
             })
         }
         ("pods", "proxy") => {
-            let host = object::text(&stored, &["status", "podIP"]).to_owned();
+            let host = Pod::of(&stored).status().pod_ip().get().to_owned();
             if host.is_empty() {
                 return Err(ApiError::bad_request("address not allowed"));
             }
@@ -85,7 +91,7 @@ pub(crate) async fn locate_upstream(
                 requested => port_number(kind, &path.name, requested)?,
             };
             Ok(StreamUpstream {
-                node: object::text(&stored, &["spec", "nodeName"]).to_owned(),
+                node: Pod::of(&stored).spec().node_name().get().to_owned(),
                 backend: StreamBackend::Pod,
                 host,
                 port,
@@ -138,23 +144,16 @@ fn port_number(kind: &Kind, name: &str, port: &str) -> Result<u16, ApiError> {
 }
 
 fn first_port(pod: &Value) -> Option<u16> {
-    let containers = object::list(pod, &["spec", "containers"]);
-    let port = containers
-        .iter()
-        .flat_map(|c| object::list(c, &["ports"]))
-        .find_map(|p| object::int(p, &["containerPort"]));
-    port.and_then(|p| u16::try_from(p).ok())
+    let containers = Pod::of(pod).spec().containers().iter();
+    let port = containers.flat_map(|c| c.ports().iter()).next()?;
+    u16::try_from(port.container_port().opt()?).ok()
 }
 
 /// Address and port of a node's kubelet.
 pub(crate) fn kubelet_address(node: &Value) -> Result<(String, u16), ApiError> {
-    let addresses = object::list(node, &["status", "addresses"]);
-    let address_of_type = |t: &&str| {
-        addresses
-            .iter()
-            .find(|a| object::text(a, &["type"]) == *t)
-            .map(|a| object::text(a, &["address"]))
-    };
+    let addresses = Node::of(node).status().addresses();
+    let address_of_type =
+        |t: &NodeAddressType| addresses.find(|a| a.type_().is(*t)).address().opt();
     let host = ADDRESS_ORDER
         .iter()
         .find_map(address_of_type)
@@ -166,10 +165,12 @@ pub(crate) fn kubelet_address(node: &Value) -> Result<(String, u16), ApiError> {
         );
         return Err(ApiError::new(Reason::Unknown, why));
     };
-    let port = object::int(
-        node,
-        &["status", "daemonEndpoints", "kubeletEndpoint", "Port"],
-    );
+    let port = Node::of(node)
+        .status()
+        .daemon_endpoints()
+        .kubelet_endpoint()
+        .port()
+        .opt();
     let port = port
         .and_then(|p| u16::try_from(p).ok())
         .filter(|p| *p != 0)
@@ -185,18 +186,13 @@ fn kubelet_upstream_for_pod(
     query: &RequestQuery,
 ) -> Result<StreamUpstream, ApiError> {
     let (namespace, name) = (object::namespace(pod), object::name(pod));
-    let node_name = object::text(pod, &["spec", "nodeName"]);
+    let node_name = Pod::of(pod).spec().node_name().get();
     let container = if subresource == "portforward" {
         String::new()
     } else {
         select_container(pod, query, subresource)?
     };
     if node_name.is_empty() {
-        if subresource == "log" {
-            return Err(ApiError::bad_request(format!(
-                "pod {name} does not have a host assigned"
-            )));
-        }
         return Err(ApiError::bad_request(format!(
             "pod {name} does not have a host assigned"
         )));
@@ -265,23 +261,12 @@ fn select_container(
     subresource: &str,
 ) -> Result<String, ApiError> {
     let name = object::name(pod);
-    let names = |key: &str| -> Vec<String> {
-        object::list(pod, &["spec", key])
-            .iter()
-            .map(|c| object::text(c, &["name"]).to_owned())
-            .collect()
-    };
-    let (regular, init, ephemeral) = (
-        names("containers"),
-        names("initContainers"),
-        names("ephemeralContainers"),
-    );
+    let spec = Pod::of(pod).spec();
+    let [regular, init] = [spec.containers(), spec.init_containers()]
+        .map(|all| Vec::from_iter(all.iter().map(|c| c.name().get())));
     let requested = query.get("container");
     if !requested.is_empty() {
-        if [&regular, &init, &ephemeral]
-            .iter()
-            .any(|l| l.iter().any(|c| c == requested))
-        {
+        if spec.all_containers().any(|c| c.name().get() == requested) {
             return Ok(requested.to_owned());
         }
         return Err(ApiError::bad_request(match subresource {
@@ -290,7 +275,7 @@ fn select_container(
         }));
     }
     match &regular[..] {
-        [one] => Ok(one.clone()),
+        [one] => Ok((*one).to_owned()),
         [] => Err(ApiError::bad_request(format!(
             "a container name must be specified for pod {name}"
         ))),

@@ -4,15 +4,16 @@
 use std::net::Ipv4Addr;
 
 use async_trait::async_trait;
-use kontiki_api::FakeObjectReader;
 use kontiki_base::Metrics;
 use kontiki_listener::{HttpListener, HttpRequest, HttpTransport};
+use kontiki_model::{FakeObjectReader, Field};
 use kontiki_pki::{Ca, CertificateProfile};
 use serde_json::json;
 use tokio::net::TcpListener;
 
 use super::*;
 use crate::egress::service_endpoints::ServiceEndpoint;
+use serde_json::Value;
 
 #[test]
 fn addresses_have_upstreams_defaults() {
@@ -23,13 +24,13 @@ fn addresses_have_upstreams_defaults() {
         (json!({"url": "https://[::1]:9/x/y"}), "[::1]:9", "/x/y"),
         (json!({"url": "https://a.example"}), "a.example", "/"),
     ] {
-        let endpoint = WebhookEndpoint::new(&config);
+        let endpoint = WebhookEndpoint::new(Field::root(&config));
         assert_eq!((&*endpoint.authority, &*endpoint.path), (authority, path));
     }
-    let local = WebhookEndpoint::new(&json!({"url": "https://[::1]:9"}));
+    let local = WebhookEndpoint::new(Field::root(&json!({"url": "https://[::1]:9"})));
     assert!(matches!(&local.address, WebhookAddress::Url { host, port: 9 } if is_loopback(host)));
     for invalid in [json!({}), json!(null), json!({"url": "https:// x"})] {
-        let endpoint = WebhookEndpoint::new(&invalid);
+        let endpoint = WebhookEndpoint::new(Field::root(&invalid));
         assert!(
             matches!(endpoint.address, WebhookAddress::Invalid(_)),
             "{invalid}"
@@ -115,7 +116,7 @@ async fn a_service_is_dialled_at_its_endpoint_and_verified_by_its_dns_name() {
             tasks: tasks.clone(),
             metrics: AdmissionMetrics::new(&Metrics::default()),
         };
-        let endpoint = WebhookEndpoint::new(&service);
+        let endpoint = WebhookEndpoint::new(Field::root(&service));
         let post = async || {
             let post = WebhookPost {
                 body: Bytes::from_static(b"{}"),

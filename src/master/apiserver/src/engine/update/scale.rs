@@ -217,7 +217,7 @@ fn validate(scale: &Value, target: TargetObject<'_>) -> Result<(), ApiError> {
         };
     }
     let mut errors = Vec::new();
-    metadata::validate_common_fields(scale, &Path::new("metadata"), target.kind, &mut errors);
+    metadata::validate_common_fields(kontiki_model::metadata(scale), target.kind, &mut errors);
     if replicas < 0 {
         let path = Path::new("spec").child("replicas");
         errors.push(Error::invalid(

@@ -10,7 +10,7 @@ use kontiki_api::{ObjectMeta, Resource, catalogue};
 use kontiki_base::Tasks;
 use kontiki_reconcile::{
     Action, Api, CallError, Client, DeleteOptions, Informer, InformerEvent, PatchKind, Reconciler,
-    Selection, View, WorkQueue,
+    Selection, WorkQueue,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -29,11 +29,7 @@ struct ApiServiceView {
     spec: Value,
 }
 
-impl View for ApiServiceView {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(ApiServiceView);
 
 impl ApiServiceView {
     fn is_automanaged(&self) -> bool {

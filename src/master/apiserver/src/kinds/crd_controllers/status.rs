@@ -8,13 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kontiki_api::object::{list, text, time_text};
+use kontiki_api::object::time_text;
 use kontiki_api::{ObjectMeta, Resource, catalogue};
 use kontiki_apiextensions::names::{self, CLEANUP_FINALIZER, Cleanup};
 use kontiki_base::{Clock, SystemClock, Tasks};
+use kontiki_model::apiextensions_v1::CustomResourceDefinition;
 use kontiki_reconcile::{
     Action, Api, CallError, Client, Informer, InformerEvent, PatchKind, Reconciler, Selection,
-    View, WorkQueue,
+    WorkQueue,
 };
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -84,21 +85,23 @@ impl From<StoredDefinition> for DefinitionView {
     }
 }
 
-impl View for DefinitionView {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(DefinitionView);
 
 impl DefinitionView {
     pub(super) fn group(&self) -> &str {
-        text(&self.definition, &["spec", "group"])
+        CustomResourceDefinition::of(&self.definition)
+            .spec()
+            .group()
+            .get()
     }
 
     /// The names of the versions, and whether each is served.
     pub(super) fn versions(&self) -> impl Iterator<Item = (&str, bool)> {
-        let versions = list(&self.definition, &["spec", "versions"]).iter();
-        versions.map(|v| (text(v, &["name"]), v["served"] == true))
+        let versions = CustomResourceDefinition::of(&self.definition)
+            .spec()
+            .versions()
+            .iter();
+        versions.map(|v| (v.name().get(), v.served().get()))
     }
 
     fn accepted_names(&self) -> &Value {
@@ -114,13 +117,21 @@ impl DefinitionView {
     /// The resource in a served version; the storage version is preferred because it needs no
     /// conversion webhook.
     fn served_resource(&self) -> Option<CustomResource> {
-        let versions = list(&self.definition, &["spec", "versions"]).iter();
-        let served = versions.filter(|v| v["served"] == true);
-        let served = served.max_by_key(|v| v["storage"] == true)?;
+        let versions = CustomResourceDefinition::of(&self.definition)
+            .spec()
+            .versions()
+            .iter();
+        let served = versions.filter(|v| v.served().get());
+        let served = served.max_by_key(|v| v.storage().get())?;
         Some(CustomResource {
             group: self.group().to_owned(),
-            version: text(served, &["name"]).to_owned(),
-            plural: text(&self.definition, &["spec", "names", "plural"]).to_owned(),
+            version: served.name().get().to_owned(),
+            plural: CustomResourceDefinition::of(&self.definition)
+                .spec()
+                .names()
+                .plural()
+                .get()
+                .to_owned(),
         })
     }
 }
@@ -279,8 +290,11 @@ impl StatusController {
     }
 
     async fn serve_storage_version(&self, definition: &DefinitionView) -> Result<(), CallError> {
-        let mut versions = list(&definition.definition, &["spec", "versions"]).iter();
-        let Some(storage) = versions.position(|v| v["storage"] == true) else {
+        let mut versions = CustomResourceDefinition::of(&definition.definition)
+            .spec()
+            .versions()
+            .iter();
+        let Some(storage) = versions.position(|v| v.storage().get()) else {
             return Ok(());
         };
         let served = format!("/spec/versions/{storage}/served");

@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use kontiki_api::ObjectReader;
-use kontiki_api::object::{list, text};
+use kontiki_api::object::text;
+use kontiki_model::apiextensions_v1::WebhookConversion;
 use serde_json::Value;
 
 use super::review;
@@ -26,9 +27,10 @@ pub(crate) struct ConversionWebhook {
 
 impl ConversionWebhook {
     pub(super) fn new(config: &Value) -> ConversionWebhook {
+        let config = WebhookConversion::of(config);
         ConversionWebhook {
-            endpoint: WebhookEndpoint::new(config.get("clientConfig").unwrap_or(&Value::Null)),
-            version: ReviewVersion::first_supported(list(config, &["conversionReviewVersions"])),
+            endpoint: WebhookEndpoint::new(config.client_config().cast()),
+            version: ReviewVersion::first_supported(config.conversion_review_versions()),
         }
     }
 

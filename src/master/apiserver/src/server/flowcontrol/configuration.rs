@@ -14,7 +14,7 @@ use kontiki_flowcontrol::maintenance::{self, FlowControlWrite};
 use kontiki_flowcontrol::{FlowSchema, PriorityLevel};
 use kontiki_raft::Leadership;
 use kontiki_reconcile::{
-    Api, CallError, Client, DeleteOptions, Informer, PatchKind, Request, Selection, Verb, View,
+    Api, CallError, Client, DeleteOptions, Informer, PatchKind, Request, Selection, Verb,
 };
 use serde::Deserialize;
 use serde_json::Value;
@@ -53,11 +53,7 @@ impl From<Value> for ConfigurationObject {
     }
 }
 
-impl View for ConfigurationObject {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(ConfigurationObject);
 
 fn resource(plural: &str) -> &'static Resource {
     catalogue::by_name(GROUP, "v1", plural).expect("the kind is built in")

@@ -1,8 +1,10 @@
 //! Parses RoleBindings and ClusterRoleBindings into their subjects and role reference, for the RBAC
 //! index. No I/O.
 
-use kontiki_api::object::{self, list, text};
+use kontiki_api::object::{self};
 use kontiki_api::user::UserInfo;
+use kontiki_model::Field;
+use kontiki_model::rbac_v1::{RoleBinding, Subject};
 use serde_json::Value;
 
 use crate::serviceaccount;
@@ -44,9 +46,9 @@ impl RoleRef {
 
     /// Reads the `roleRef` of a binding in this namespace.
     pub fn from_binding(binding: &Value, namespace: &str) -> RoleRef {
-        let is_role = text(binding, &["roleRef", "kind"]) == "Role";
+        let is_role = RoleBinding::of(binding).role_ref().kind().get() == "Role";
         let namespace = if is_role { namespace } else { "" };
-        RoleRef::new(namespace, text(binding, &["roleRef", "name"]))
+        RoleRef::new(namespace, RoleBinding::of(binding).role_ref().name().get())
     }
 
     /// The name of the role.
@@ -85,8 +87,8 @@ impl RoleRef {
 
 impl RbacSubject {
     /// Reads a subject of a binding in this namespace; `None` if it can match no user.
-    fn parse(value: &Value, binding_namespace: &str) -> Option<RbacSubject> {
-        let (kind, name) = (text(value, &["kind"]), text(value, &["name"]));
+    fn parse(value: Field<'_, Subject>, binding_namespace: &str) -> Option<RbacSubject> {
+        let (kind, name) = (value.kind().get(), value.name().get());
         let subject = |is_group| RbacSubject {
             is_group,
             name: name.into(),
@@ -96,7 +98,7 @@ impl RbacSubject {
             "User" => Some(subject(false)),
             "Group" => Some(subject(true)),
             "ServiceAccount" => {
-                let namespace = match text(value, &["namespace"]) {
+                let namespace = match value.namespace().get() {
                     "" => binding_namespace,
                     explicit => explicit,
                 };
@@ -122,7 +124,7 @@ impl RbacSubject {
 impl RbacBinding {
     pub(super) fn new(binding: &Value) -> RbacBinding {
         let namespace = object::namespace(binding);
-        let subjects = list(binding, &["subjects"]).iter();
+        let subjects = RoleBinding::of(binding).subjects().iter();
         RbacBinding {
             namespace: namespace.into(),
             name: object::name(binding).into(),

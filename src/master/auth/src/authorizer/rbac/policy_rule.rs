@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use kontiki_api::object::list;
+use kontiki_model::rbac_v1;
 use serde_json::{Map, Value};
 
 use crate::authorizer::Attributes;
@@ -28,22 +28,21 @@ pub struct PolicyRule {
 impl PolicyRule {
     /// Reads a rule of a role.
     pub fn parse(value: &Value) -> PolicyRule {
-        let texts = |key| {
-            let all = list(value, &[key]).iter();
-            all.filter_map(Value::as_str).map(str::to_owned).collect()
-        };
+        let rule = rbac_v1::PolicyRule::of(value);
         PolicyRule {
-            verbs: texts("verbs"),
-            api_groups: texts("apiGroups"),
-            resources: texts("resources"),
-            resource_names: texts("resourceNames"),
-            non_resource_urls: texts("nonResourceURLs"),
+            verbs: rule.verbs().to_strings(),
+            api_groups: rule.api_groups().to_strings(),
+            resources: rule.resources().to_strings(),
+            resource_names: rule.resource_names().to_strings(),
+            non_resource_urls: rule.non_resource_urls().to_strings(),
         }
     }
 
     /// Reads the rules of a role.
     pub fn parse_all(role: &Value) -> Vec<PolicyRule> {
-        list(role, &["rules"])
+        rbac_v1::Role::of(role)
+            .rules()
+            .items()
             .iter()
             .map(PolicyRule::parse)
             .collect()

@@ -2,7 +2,8 @@
 //! auto-reconciliation at each start: missing rules and subjects are added, additional ones are
 //! kept. Objects with the annotation `autoupdate: "false"` are not changed. No I/O.
 
-use kontiki_api::object::{get, list, map_mut, text};
+use kontiki_model::rbac_v1::{ClusterRole, RoleBinding};
+use kontiki_model::{Field, FieldMut, List, Map, metadata, metadata_mut};
 use serde_json::Value;
 
 use super::PolicyRule;
@@ -24,45 +25,47 @@ pub enum ReconcileAction {
 
 /// Compares an existing object with its counterpart in the default policy.
 pub fn plan(existing: &Value, expected: &Value) -> ReconcileAction {
-    if text(existing, &["metadata", "annotations", AUTOUPDATE]) == "false" {
+    if metadata(existing).annotations().entry(AUTOUPDATE).get() == "false" {
         return ReconcileAction::None;
     }
-    let role = |o: &Value| {
-        let part = |key| text(o, &["roleRef", key]).to_owned();
-        (part("kind"), part("name"))
+    let role = |binding| {
+        let role = RoleBinding::of(binding).role_ref();
+        (role.kind().get(), role.name().get())
     };
     if role(existing) != role(expected) {
         return ReconcileAction::Recreate;
     }
     let mut new = existing.clone();
-    for key in ["labels", "annotations"] {
-        let expected = get(expected, &["metadata", key]).and_then(Value::as_object);
-        for (k, v) in expected.into_iter().flatten() {
-            let map = map_mut(&mut new, &["metadata", key]);
-            map.entry(k.clone()).or_insert_with(|| v.clone());
-        }
-    }
+    add_missing_entries(metadata_mut(&mut new).labels(), metadata(expected).labels());
+    add_missing_entries(
+        metadata_mut(&mut new).annotations(),
+        metadata(expected).annotations(),
+    );
     // The ClusterRole aggregation controller writes the rules of aggregated roles.
-    if get(expected, &["aggregationRule"]).is_none() {
+    if !ClusterRole::of(expected).aggregation_rule().is_set() {
         let missing = uncovered_rules(
             &PolicyRule::parse_all(existing),
             &PolicyRule::parse_all(expected),
         );
-        let missing = merge_verbs(missing);
-        append_to_list(
-            &mut new,
-            &[],
-            "rules",
-            missing.iter().map(PolicyRule::to_value),
-        );
+        for rule in merge_verbs(missing) {
+            ClusterRole::of_mut(&mut new)
+                .rules()
+                .push_json(rule.to_value());
+        }
     }
-    let selectors = ["aggregationRule", "clusterRoleSelectors"];
-    for (parents, key) in [(&selectors[..1], selectors[1]), (&[][..], "subjects")] {
-        let path = [parents, &[key]].concat();
-        let absent = |x: &&Value| !list(existing, &path).contains(x);
-        let missing = list(expected, &path).iter().filter(absent).cloned();
-        append_to_list(&mut new, parents, key, missing);
-    }
+    let selectors = ClusterRole::of(expected)
+        .aggregation_rule()
+        .cluster_role_selectors();
+    add_missing_items(
+        ClusterRole::of_mut(&mut new)
+            .aggregation_rule()
+            .cluster_role_selectors(),
+        selectors,
+    );
+    add_missing_items(
+        RoleBinding::of_mut(&mut new).subjects(),
+        RoleBinding::of(expected).subjects(),
+    );
     if new == *existing {
         ReconcileAction::None
     } else {
@@ -70,20 +73,19 @@ pub fn plan(existing: &Value, expected: &Value) -> ReconcileAction {
     }
 }
 
-fn append_to_list(
-    object: &mut Value,
-    parents: &[&str],
-    key: &str,
-    items: impl Iterator<Item = Value>,
-) {
-    let items: Vec<Value> = items.collect();
-    if items.is_empty() {
-        return;
+fn add_missing_entries(mut map: FieldMut<'_, Map<str>>, expected: Field<'_, Map<str>>) {
+    for (key, value) in expected.iter() {
+        if !map.read().entry(key).is_set() {
+            map.insert(key, value.get());
+        }
     }
-    let field = map_mut(object, parents).entry(key).or_insert(Value::Null);
-    match field.as_array_mut() {
-        Some(field) => field.extend(items),
-        None => *field = items.into(),
+}
+
+fn add_missing_items<T>(mut list: FieldMut<'_, List<T>>, expected: Field<'_, List<T>>) {
+    for item in expected.items() {
+        if !list.read().items().contains(item) {
+            list.push_json(item.clone());
+        }
     }
 }
 

@@ -7,10 +7,10 @@ use kontiki_api::ObjectMeta;
 use kontiki_api::labels::Selector;
 use kontiki_api::meta::null_is_default;
 use kontiki_api::node_selector::NodeSelector;
-use kontiki_api::object;
 use kontiki_api::taints::{
     NO_EXECUTE, NO_SCHEDULE, NOT_READY, Toleration, UNREACHABLE, UNSCHEDULABLE, is_tolerated,
 };
+use kontiki_model::core_v1::PodTemplateSpec;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -67,17 +67,19 @@ pub(super) enum NodeFit {
 
 /// The template with the tolerations of daemon pods.
 pub(super) fn with_daemon_tolerations(mut template: Value) -> Value {
-    let is_host_network = object::is_true(&template, &["spec", "hostNetwork"]);
+    let mut pod = PodTemplateSpec::of_mut(&mut template);
+    let is_host_network = pod.read().spec().host_network().get();
     let network = is_host_network.then_some((NETWORK_UNAVAILABLE, NO_SCHEDULE));
-    let mut tolerations = object::list(&template, &["spec", "tolerations"]).to_vec();
+
     for (key, effect) in TOLERATIONS.into_iter().chain(network) {
         let toleration = json!({"key": key, "operator": "Exists", "effect": effect});
         // Replaces a toleration of the same taint: its `tolerationSeconds` would get the pod
         // evicted.
-        tolerations.retain(|t| t["key"] != key || t["effect"] != effect);
-        tolerations.push(toleration);
+        pod.spec()
+            .tolerations()
+            .retain(|t| t.key().get() != key || t.effect().get() != effect);
+        pod.spec().tolerations().push_json(toleration);
     }
-    object::map_mut(&mut template, &["spec"]).insert("tolerations".into(), tolerations.into());
     template
 }
 
@@ -85,19 +87,18 @@ pub(super) fn with_daemon_tolerations(mut template: Value) -> Value {
 pub(super) fn assign_to_node(pod: &mut Value, node: &str) {
     let field = json!({"key": "metadata.name", "operator": "In", "values": [node]});
     let required = json!({"nodeSelectorTerms": [{"matchFields": [field]}]});
-    let affinity = object::map_mut(pod, &["spec", "affinity", "nodeAffinity"]);
-    affinity.insert(
-        "requiredDuringSchedulingIgnoredDuringExecution".into(),
-        required,
-    );
+    PodTemplateSpec::of_mut(pod)
+        .spec()
+        .affinity()
+        .node_affinity()
+        .required_during_scheduling_ignored_during_execution()
+        .set_json(required);
 }
 
 impl Placement {
     /// Reads a template, which has the tolerations of daemon pods.
     pub(super) fn from_template(template: &Value) -> Placement {
-        let spec = object::get(template, &["spec"])
-            .cloned()
-            .unwrap_or_default();
+        let spec = PodTemplateSpec::of(template).spec().to_json();
         serde_json::from_value(spec).unwrap_or_default()
     }
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kontiki_model::metadata_mut;
 use serde_json::Value;
 
 use super::annotations::{
@@ -58,9 +59,9 @@ pub(super) fn creation_order(set: &ReplicaSet) -> (String, String) {
 /// A template in the form in which two are compared: without the hash label and without empty
 /// values.
 fn normalize_template(mut template: Value) -> Value {
-    if let Some(labels) = template["metadata"]["labels"].as_object_mut() {
-        labels.remove(POD_TEMPLATE_HASH);
-    }
+    metadata_mut(&mut template)
+        .labels()
+        .remove_key(POD_TEMPLATE_HASH);
     remove_empty_values(&mut template);
     if let Some(m) = template["metadata"].as_object_mut() {
         m.retain(|_, v| v.as_object().is_none_or(|o| !o.is_empty()));

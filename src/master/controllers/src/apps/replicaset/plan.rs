@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use kontiki_model::metadata;
 
 use crate::controller_utils::{BURST_REPLICAS, plan_ownership, sort_for_deletion};
 use crate::views::{Pod, ReplicaSet, ReplicaSetStatus};
@@ -134,7 +135,7 @@ pub(super) fn status(
     now: Timestamp,
 ) -> ReplicaSetStatus {
     let (selector, template) = (set.selector(), set.template());
-    let template_labels = template["metadata"]["labels"].as_object();
+    let template_labels = metadata(&template).labels();
     let is_terminating =
         |p: &Pod| p.metadata.is_deleting() || expected_deletions.contains(&p.metadata.uid);
     let matching = owned
@@ -145,11 +146,9 @@ pub(super) fn status(
         i32::try_from(active.iter().filter(|p| keep(p)).count()).unwrap_or(i32::MAX)
     };
     let fully_labeled = |p: &Pod| {
-        template_labels.is_none_or(|labels| {
-            labels
-                .iter()
-                .all(|(k, v)| p.metadata.labels.get(k).map(String::as_str) == v.as_str())
-        })
+        template_labels
+            .iter()
+            .all(|(k, v)| p.metadata.labels.get(k).map(String::as_str) == v.opt())
     };
     ReplicaSetStatus {
         replicas: count(&|_| true),

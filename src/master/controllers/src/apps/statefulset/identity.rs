@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 
 use kontiki_api::{ObjectMeta, Resource, catalogue, object};
+use kontiki_model::core_v1;
+use kontiki_model::metadata_mut;
 use serde_json::{Value, json};
 
 use crate::controller_utils::{Owner, pod_from_template};
@@ -89,13 +91,12 @@ pub(super) fn new_claims(set: &StatefulSet, ordinal: i64) -> Vec<Value> {
     let claim = |template: &Value| {
         let name = claim_name(&set.metadata, template, ordinal);
         let mut claim = template.clone();
-        object::map_mut(&mut claim, &[]).remove("status");
-        let metadata = object::map_mut(&mut claim, &["metadata"]);
-        metadata.insert("name".into(), name.into());
-        metadata.insert("namespace".into(), json!(set.metadata.namespace));
-        let labels = object::map_mut(&mut claim, &["metadata", "labels"]);
+        let mut new = core_v1::PersistentVolumeClaim::of_mut(&mut claim);
+        new.status().remove();
+        new.metadata().name().set(&name);
+        new.metadata().namespace().set(&set.metadata.namespace);
         for (key, value) in selector.into_iter().flat_map(|s| &s.match_labels) {
-            labels.insert(key.clone(), json!(value));
+            new.metadata().labels().insert(key, value.as_str());
         }
         claim
     };
@@ -107,28 +108,37 @@ pub(super) fn new_pod(set: &StatefulSet, revision: &ControllerRevision, ordinal:
     let owner = Owner::new(statefulsets(), &set.metadata);
     let mut pod = pod_from_template(owner, revision.template());
     let name = pod_name(&set.metadata, ordinal);
-    let metadata = object::map_mut(&mut pod, &["metadata"]);
-    metadata.remove("generateName");
-    metadata.insert("name".into(), name.as_str().into());
-    let labels = object::map_mut(&mut pod, &["metadata", "labels"]);
-    labels.insert(REVISION_LABEL.into(), json!(revision.metadata.name));
+    let mut metadata = metadata_mut(&mut pod);
+    metadata.generate_name().remove();
+    metadata.name().set(&name);
+    metadata
+        .labels()
+        .insert(REVISION_LABEL, revision.metadata.name.as_str());
     for (key, value) in identity_labels(&name, ordinal) {
-        labels.insert(key.into(), value.into());
+        metadata.labels().insert(key, value);
     }
     let mut volumes: Vec<Value> = Vec::new();
     for template in &set.spec.volume_claim_templates {
         let claim = json!({"claimName": claim_name(&set.metadata, template, ordinal)});
         volumes.push(json!({"name": object::name(template), "persistentVolumeClaim": claim}));
     }
-    let is_replaced = |v: &Value| volumes.iter().any(|c| c["name"] == v["name"]);
-    let other_volumes = object::list(&pod, &["spec", "volumes"]).iter();
-    let other_volumes: Vec<Value> = other_volumes.filter(|v| !is_replaced(v)).cloned().collect();
-    volumes.extend(other_volumes);
-    let spec = object::map_mut(&mut pod, &["spec"]);
-    spec.insert("hostname".into(), name.into());
-    spec.insert("subdomain".into(), json!(set.spec.service_name));
+    let is_replaced = |name| {
+        set.spec
+            .volume_claim_templates
+            .iter()
+            .any(|t| object::name(t) == name)
+    };
+    let others = core_v1::Pod::of(&pod).spec().volumes().iter();
+    volumes.extend(
+        others
+            .filter(|v| !is_replaced(v.name().get()))
+            .map(|v| v.to_json()),
+    );
+    let mut new = core_v1::Pod::of_mut(&mut pod);
+    new.spec().hostname().set(&name);
+    new.spec().subdomain().set(&set.spec.service_name);
     if !volumes.is_empty() {
-        spec.insert("volumes".into(), volumes.into());
+        new.spec().volumes().set_json(volumes);
     }
     pod
 }

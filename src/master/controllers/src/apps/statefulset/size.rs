@@ -1,7 +1,7 @@
 //! The expanded size of a StatefulSet: each claim of a pod gets all labels of the selector.
 
-use kontiki_api::object;
 use kontiki_base::budget::Budget;
+use kontiki_model::apps_v1;
 use serde_json::Value;
 
 use crate::views::StatefulSet;
@@ -24,8 +24,6 @@ pub(super) fn size(set: &StatefulSet) -> u64 {
 
 /// The size of a StatefulSet in the unit of [`BUDGET`].
 pub fn size_of_object(set: &Value) -> u64 {
-    let labels = set["spec"]["selector"]["matchLabels"]
-        .as_object()
-        .map_or(0, serde_json::Map::len);
-    (labels * object::list(set, &["spec", "volumeClaimTemplates"]).len()) as u64
+    let spec = apps_v1::StatefulSet::of(set).spec();
+    (spec.selector().match_labels().len() * spec.volume_claim_templates().len()) as u64
 }

@@ -8,15 +8,16 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
-use kontiki_api::labels::LabelSelector;
 use kontiki_api::object::{get, int, list, name, text};
 use kontiki_api::{Resource, interned};
+use kontiki_model::Field;
+use kontiki_model::autoscaling_v2::{MetricSourceType, MetricSpec};
 use kontiki_reconcile::{Api, CallError, NO_SUBRESOURCE, Request, Verb};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use super::pods::{PodMetric, PodMetrics, parse_milli_value};
-use super::proposal::{MetricMeasurement, source_field};
+use super::proposal::MetricMeasurement;
 
 /// The default window of custom metrics.
 const CUSTOM_WINDOW: SignedDuration = SignedDuration::from_secs(60);
@@ -123,22 +124,27 @@ impl MetricsReader<'_> {
         pods: &Result<Value, String>,
         described_resource: Result<String, String>,
     ) -> Result<MetricMeasurement, String> {
-        let field = source_field(metric);
-        let source = &metric[field];
-        let metric = text(source, &["metric", "name"]);
-        let selector = get(source, &["metric", "selector"]).cloned();
-        let selector: Option<LabelSelector> = selector.and_then(|s| serde_json::from_value(s).ok());
-        let selector = match selector {
-            None => String::new(),
-            Some(selector) => selector.to_selector()?.to_string(),
+        let spec = MetricSpec::of(metric);
+        let mut all = [
+            spec.pods().metric(),
+            spec.object().metric(),
+            spec.external().metric(),
+        ]
+        .into_iter();
+        let identifier = all.find(Field::is_set).unwrap_or_else(Field::unset);
+        let (metric, selector) = (identifier.name().get(), identifier.selector().parse()?);
+        let selector = selector.map(|s| s.to_string()).unwrap_or_default();
+        let of_resource = |name: &str, container| {
+            pod_metrics(pods.as_ref().map_err(Clone::clone)?, name, container)
+                .map(MetricMeasurement::Pods)
         };
-        match field {
-            "resource" | "containerResource" => {
-                let pods = pods.as_ref().map_err(Clone::clone)?;
-                pod_metrics(pods, text(source, &["name"]), text(source, &["container"]))
-                    .map(MetricMeasurement::Pods)
+        match spec.type_().variant() {
+            Some(MetricSourceType::Resource) => of_resource(spec.resource().name().get(), ""),
+            Some(MetricSourceType::ContainerResource) => {
+                let source = spec.container_resource();
+                of_resource(source.name().get(), source.container().get())
             }
-            "pods" => {
+            Some(MetricSourceType::Pods) => {
                 let query = vec![
                     ("labelSelector", self.selector.to_owned()),
                     ("metricLabelSelector", selector),
@@ -148,9 +154,9 @@ impl MetricsReader<'_> {
                     .await?;
                 custom_pod_metrics(&found).map(MetricMeasurement::Pods)
             }
-            "object" => {
+            Some(MetricSourceType::Object) => {
                 let described_resource = described_resource?;
-                let object = text(source, &["describedObject", "name"]);
+                let object = spec.object().described_object().name().get();
                 let path = match &*described_resource {
                     "namespaces" => vec!["metrics", metric],
                     resource => vec![resource, object, metric],

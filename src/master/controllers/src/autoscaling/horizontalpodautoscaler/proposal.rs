@@ -3,7 +3,12 @@
 
 use jiff::Timestamp;
 use kontiki_api::Quantity;
-use kontiki_api::object::{get, int, list, text};
+use kontiki_model::Field;
+use kontiki_model::autoscaling_v2::{
+    ContainerResourceMetricSource, ExternalMetricSource, MetricSourceType, MetricSpec,
+    MetricTargetType, ObjectMetricSource, PodsMetricSource,
+};
+use kontiki_model::meta_v1;
 use serde_json::{Value, json};
 
 use super::pods::{self, MeasuredPod, PerPodTarget, PodMetrics, Tolerances, parse_milli_value};
@@ -47,30 +52,18 @@ pub(super) struct MetricFailure {
     pub(super) combined_error_text: String,
 }
 
-/// The name of the field that holds a metric's source, which depends on the metric's type.
-pub(super) fn source_field(metric: &Value) -> &'static str {
-    match text(metric, &["type"]) {
-        "Resource" => "resource",
-        "ContainerResource" => "containerResource",
-        "Pods" => "pods",
-        "Object" => "object",
-        "External" => "external",
-        _ => "",
-    }
-}
-
 /// A label selector as upstream prints it.
-pub(super) fn selector_text(selector: Option<&Value>) -> String {
-    let Some(selector) = selector.filter(|s| !s.is_null()) else {
+pub(super) fn selector_text(selector: Field<'_, meta_v1::LabelSelector>) -> String {
+    if !selector.is_set() {
         return "nil".into();
-    };
-    let labels = get(selector, &["matchLabels"]).and_then(Value::as_object);
-    let labels = labels.into_iter().flatten();
-    let labels = labels.map(|(k, v)| format!("{k}: {},", v.as_str().unwrap_or_default()));
-    let expressions = list(selector, &["matchExpressions"]).iter().map(|e| {
-        let values = list(e, &["values"]).iter().filter_map(Value::as_str);
-        let values = values.collect::<Vec<_>>().join(" ");
-        let (key, operator) = (text(e, &["key"]), text(e, &["operator"]));
+    }
+    let labels = selector
+        .match_labels()
+        .iter()
+        .map(|(k, v)| format!("{k}: {},", v.get()));
+    let expressions = selector.match_expressions().iter().map(|e| {
+        let values = e.values().to_strings().join(" ");
+        let (key, operator) = (e.key().get(), e.operator().get());
         format!("LabelSelectorRequirement{{Key:{key},Operator:{operator},Values:[{values}],}},")
     });
     format!(
@@ -106,52 +99,55 @@ impl ProposalContext<'_> {
         metric: &Value,
         measured: Result<MetricMeasurement, String>,
     ) -> Result<Proposal, MetricFailure> {
-        let field = source_field(metric);
-        let source = &metric[field];
+        let metric = MetricSpec::of(metric);
         let failure = |reason, cause: String, summary: String| MetricFailure {
             reason,
             cause,
             combined_error_text: summary,
         };
-        match field {
-            "resource" | "containerResource" => {
-                let proposal = self.propose_for_resource(field, source, measured);
-                proposal.map_err(|cause| match field {
-                    "resource" => {
-                        let summary = format!(
-                            "failed to get {} resource metric value: {cause}",
-                            text(source, &["name"])
-                        );
-                        failure("FailedGetResourceMetric", cause, summary)
-                    }
-                    _ => {
-                        let container = text(source, &["container"]);
-                        let summary =
-                            format!("failed to get {container} container metric value: {cause}");
-                        failure("FailedGetContainerResourceMetric", cause, summary)
-                    }
-                })
-            }
-            "pods" => self.propose_for_pods(source, measured).map_err(|cause| {
-                let summary = format!("failed to get pods metric value: {cause}");
-                failure("FailedGetPodsMetric", cause, summary)
-            }),
-            "object" => self.propose_for_object(source, measured).map_err(|cause| {
-                let is_value = text(source, &["target", "type"]) == "Value";
-                let name = text(source, &["metric", "name"]);
-                let detail = if is_value {
-                    String::new()
-                } else {
-                    format!("failed to get {name} object metric: ")
-                };
-                let summary = format!("failed to get object metric value: {detail}{cause}");
-                failure("FailedGetObjectMetric", cause, summary)
-            }),
-            "external" => self
-                .propose_for_external(source, measured)
+        match metric.type_().variant() {
+            Some(kind @ MetricSourceType::Resource) => self
+                .propose_for_resource(kind, metric.resource().cast(), measured)
                 .map_err(|cause| {
-                    let name = text(source, &["metric", "name"]);
-                    let detail = match get(source, &["target", "averageValue"]) {
+                    let name = metric.resource().name().get();
+                    let summary = format!("failed to get {name} resource metric value: {cause}");
+                    failure("FailedGetResourceMetric", cause, summary)
+                }),
+            Some(kind @ MetricSourceType::ContainerResource) => self
+                .propose_for_resource(kind, metric.container_resource(), measured)
+                .map_err(|cause| {
+                    let container = metric.container_resource().container().get();
+                    let summary =
+                        format!("failed to get {container} container metric value: {cause}");
+                    failure("FailedGetContainerResourceMetric", cause, summary)
+                }),
+            Some(MetricSourceType::Pods) => {
+                self.propose_for_pods(metric.pods(), measured)
+                    .map_err(|cause| {
+                        let summary = format!("failed to get pods metric value: {cause}");
+                        failure("FailedGetPodsMetric", cause, summary)
+                    })
+            }
+            Some(MetricSourceType::Object) => self
+                .propose_for_object(metric.object(), measured)
+                .map_err(|cause| {
+                    let source = metric.object();
+                    let is_value = source.target().type_().is(MetricTargetType::Value);
+                    let name = source.metric().name().get();
+                    let detail = if is_value {
+                        String::new()
+                    } else {
+                        format!("failed to get {name} object metric: ")
+                    };
+                    let summary = format!("failed to get object metric value: {detail}{cause}");
+                    failure("FailedGetObjectMetric", cause, summary)
+                }),
+            Some(MetricSourceType::External) => self
+                .propose_for_external(metric.external(), measured)
+                .map_err(|cause| {
+                    let source = metric.external();
+                    let name = source.metric().name().get();
+                    let detail = match source.target().average_value().json() {
                         Some(_) => format!("failed to get {name} external metric"),
                         None => format!("failed to get external metric {name}"),
                     };
@@ -160,7 +156,7 @@ impl ProposalContext<'_> {
                     failure("FailedGetExternalMetric", cause, summary)
                 }),
             _ => {
-                let why = format!("unknown metric source type {:?}", text(metric, &["type"]));
+                let why = format!("unknown metric source type {:?}", metric.type_().get());
                 Err(failure("InvalidMetricSourceType", why.clone(), why))
             }
         }
@@ -168,13 +164,17 @@ impl ProposalContext<'_> {
 
     fn propose_for_resource(
         &self,
-        field: &str,
-        source: &Value,
+        kind: MetricSourceType,
+        source: Field<'_, ContainerResourceMetricSource>,
         measured: Result<MetricMeasurement, String>,
     ) -> Result<Proposal, String> {
-        let (resource, container) = (text(source, &["name"]), text(source, &["container"]));
-        let average = get(source, &["target", "averageValue"]).and_then(parse_milli_value);
-        let percent = int(source, &["target", "averageUtilization"]);
+        let (resource, container) = (source.name().get(), source.container().get());
+        let average = source
+            .target()
+            .average_value()
+            .json()
+            .and_then(parse_milli_value);
+        let percent = source.target().average_utilization().opt();
         let (target, target_kind) = match (average, percent) {
             (Some(milli_value), _) => (
                 PerPodTarget::Average {
@@ -213,24 +213,24 @@ impl ProposalContext<'_> {
         if let Some(utilization) = proposal.utilization {
             current["averageUtilization"] = utilization.into();
         }
-        let name = match (proposal.utilization, field) {
+        let name = match (proposal.utilization, kind) {
             (None, _) => format!("{resource} resource"),
-            (_, "resource") => format!("{resource} resource utilization (percentage of request)"),
+            (_, MetricSourceType::Resource) => {
+                format!("{resource} resource utilization (percentage of request)")
+            }
             _ => format!("{resource} container resource utilization (percentage of request)"),
         };
         let mut status = json!({"name": resource, "current": current});
-        if field == "containerResource" {
-            status["container"] = container.into();
-        }
-        let kind = if field == "resource" {
-            "Resource"
+        let status = if kind == MetricSourceType::Resource {
+            json!({"type": "Resource", "resource": status})
         } else {
-            "ContainerResource"
+            status["container"] = container.into();
+            json!({"type": "ContainerResource", "containerResource": status})
         };
         Ok(Proposal {
             replicas: proposal.replicas,
             name,
-            status: json!({"type": kind, field: status}),
+            status,
         })
     }
 
@@ -254,12 +254,16 @@ impl ProposalContext<'_> {
 
     fn propose_for_pods(
         &self,
-        source: &Value,
+        source: Field<'_, PodsMetricSource>,
         measured: Result<MetricMeasurement, String>,
     ) -> Result<Proposal, String> {
-        let name = text(source, &["metric", "name"]);
+        let name = source.metric().name().get();
         let measured = measured.map_err(|why| format!("unable to get metric {name}: {why}"))?;
-        let milli_value = get(source, &["target", "averageValue"]).and_then(parse_milli_value);
+        let milli_value = source
+            .target()
+            .average_value()
+            .json()
+            .and_then(parse_milli_value);
         let target = PerPodTarget::Average {
             milli_value: milli_value.unwrap_or(0),
             // A custom metric measures no resource, so the special rule for the CPU usage of
@@ -271,22 +275,32 @@ impl ProposalContext<'_> {
         Ok(Proposal {
             replicas: proposal.replicas,
             name: format!("pods metric {name}"),
-            status: json!({"type": "Pods", "pods": {"metric": source["metric"], "current": current}}),
+            status: json!({"type": "Pods", "pods": {"metric": source.metric().json(), "current": current}}),
         })
     }
 
     fn propose_for_object(
         &self,
-        source: &Value,
+        source: Field<'_, ObjectMetricSource>,
         measured: Result<MetricMeasurement, String>,
     ) -> Result<Proposal, String> {
-        let name = text(source, &["metric", "name"]);
-        let object = &source["describedObject"];
-        let kind = text(object, &["kind"]);
-        let target = |key: &str| get(source, &["target", key]).and_then(parse_milli_value);
-        let has_target_type = |kind: &str| text(source, &["target", "type"]) == kind;
-        let value = target("value").filter(|_| has_target_type("Value"));
-        let average = target("averageValue").filter(|_| has_target_type("AverageValue"));
+        let name = source.metric().name().get();
+        let object = source.described_object();
+        let kind = object.kind().get();
+
+        let has_target_type = |kind| source.target().type_().is(kind);
+        let value = source
+            .target()
+            .value()
+            .json()
+            .and_then(parse_milli_value)
+            .filter(|_| has_target_type(MetricTargetType::Value));
+        let average = source
+            .target()
+            .average_value()
+            .json()
+            .and_then(parse_milli_value)
+            .filter(|_| has_target_type(MetricTargetType::AverageValue));
         if value.or(average).is_none() {
             let why = "invalid object metric source: neither a value target nor an average value target was set";
             return Err(why.into());
@@ -295,7 +309,7 @@ impl ProposalContext<'_> {
             Ok(MetricMeasurement::Object(usage)) => usage,
             Ok(_) => return Err("the measurement is not an Object metric".into()),
             Err(why) => {
-                let (namespace, object) = (self.namespace, text(object, &["name"]));
+                let (namespace, object) = (self.namespace, object.name().get());
                 return Err(format!(
                     "unable to get metric {name}: {why} on {kind} {namespace}/{object}"
                 ));
@@ -310,13 +324,12 @@ impl ProposalContext<'_> {
             None => {
                 let (replicas, usage) =
                     self.replicas_for_average_target(usage, average.unwrap_or(0));
-                let selector = selector_text(get(source, &["metric", "selector"]));
+                let selector = selector_text(source.metric().selector());
                 let name = format!("external metric {name}({selector})");
                 (replicas, json!({"averageValue": milli_text(usage)}), name)
             }
         };
-        let status =
-            json!({"describedObject": object, "metric": source["metric"], "current": current});
+        let status = json!({"describedObject": object.json(), "metric": source.metric().json(), "current": current});
         Ok(Proposal {
             replicas,
             name,
@@ -326,13 +339,20 @@ impl ProposalContext<'_> {
 
     fn propose_for_external(
         &self,
-        source: &Value,
+        source: Field<'_, ExternalMetricSource>,
         measured: Result<MetricMeasurement, String>,
     ) -> Result<Proposal, String> {
-        let name = text(source, &["metric", "name"]);
-        let selector = selector_text(get(source, &["metric", "selector"]));
-        let target = |key: &str| get(source, &["target", key]).and_then(parse_milli_value);
-        let (average, value) = (target("averageValue"), target("value"));
+        let name = source.metric().name().get();
+        let selector = selector_text(source.metric().selector());
+
+        let (average, value) = (
+            source
+                .target()
+                .average_value()
+                .json()
+                .and_then(parse_milli_value),
+            source.target().value().json().and_then(parse_milli_value),
+        );
         if average.or(value).is_none() {
             let why = "invalid external metric source: neither a value target nor an average value target was set";
             return Err(why.into());
@@ -360,7 +380,7 @@ impl ProposalContext<'_> {
                 (replicas, json!({"value": milli_text(usage)}))
             }
         };
-        let status = json!({"metric": source["metric"], "current": current});
+        let status = json!({"metric": source.metric().json(), "current": current});
         Ok(Proposal {
             replicas,
             name: format!("external metric {name}({selector})"),

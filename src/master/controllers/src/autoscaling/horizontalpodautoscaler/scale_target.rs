@@ -2,8 +2,9 @@
 //! `scale` of that object.
 
 use bytes::Bytes;
-use kontiki_api::object::{int, map_mut, text};
 use kontiki_api::{Resource, catalogue};
+use kontiki_model::autoscaling_v1;
+use kontiki_model::metadata;
 use kontiki_reconcile::{CallError, Client, Informer, Request, Verb};
 use serde_json::Value;
 
@@ -73,26 +74,25 @@ impl Scale {
 
     /// The selector of the object's pods, as text.
     pub(super) fn selector(&self) -> &str {
-        text(&self.object, &["status", "selector"])
+        autoscaling_v1::Scale::of(&self.object)
+            .status()
+            .selector()
+            .get()
     }
 
     /// The uid of the object and its `spec.replicas`.
     pub(crate) fn uid_and_replicas(&self) -> (String, i32) {
         (
-            text(&self.object, &["metadata", "uid"]).to_owned(),
+            metadata(&self.object).uid().get().to_owned(),
             self.replicas().spec,
         )
     }
 
     pub(super) fn replicas(&self) -> Replicas {
-        let replicas_in = |part| {
-            let replicas = int(&self.object, &[part, "replicas"]).unwrap_or(0);
-            i32::try_from(replicas).unwrap_or(i32::MAX)
-        };
-        Replicas {
-            spec: replicas_in("spec"),
-            status: replicas_in("status"),
-        }
+        let scale = autoscaling_v1::Scale::of(&self.object);
+        let [spec, status] = [scale.spec().replicas(), scale.status().replicas()]
+            .map(|n| i32::try_from(n.get()).unwrap_or(i32::MAX));
+        Replicas { spec, status }
     }
 
     /// Scales the object. After a conflict the write is retried with the newest resourceVersion.
@@ -104,7 +104,10 @@ impl Scale {
     ) -> Result<(), CallError> {
         let mut retries = 0;
         loop {
-            map_mut(&mut self.object, &["spec"]).insert("replicas".into(), replicas.into());
+            autoscaling_v1::Scale::of_mut(&mut self.object)
+                .spec()
+                .replicas()
+                .set(replicas.into());
             let written = client.update(self.resource, (namespace, name), "scale", &self.object);
             match written.await {
                 Err(e) if e.is_conflict() && retries < CONFLICT_RETRIES_MAX => {

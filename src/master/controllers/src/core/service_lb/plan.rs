@@ -11,7 +11,7 @@ use kontiki_api::reserved_ports::{self, GRANTED_PORTS_ANNOTATION};
 use kontiki_api::well_known::{ANNOUNCED_BY_ANNOTATION, LOAD_BALANCER_CLASS};
 use kontiki_base::{DualStack, HasIpFamily, ip};
 
-use super::service::{Service, ServicePort};
+use crate::views::{Service, ServicePort};
 
 /// A node that can accept external traffic.
 #[derive(Clone, Debug, PartialEq, Eq)]

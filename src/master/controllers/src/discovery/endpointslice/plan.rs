@@ -256,7 +256,7 @@ fn target_port(p: &ServicePort, pod: &Pod) -> Option<i32> {
             .as_i64()
             .and_then(|n| i32::try_from(n).ok())
             .filter(|n| *n != 0)
-            .or(Some(p.port)),
+            .or(Some(p.port.into())),
         Some(Value::String(name)) if !name.is_empty() => {
             let named = |c: &&crate::views::PodPort| {
                 c.name == *name
@@ -265,7 +265,7 @@ fn target_port(p: &ServicePort, pod: &Pod) -> Option<i32> {
             };
             pod.ports.iter().find(named).map(|c| c.container_port)
         }
-        _ => Some(p.port),
+        _ => Some(p.port.into()),
     }
 }
 

@@ -6,9 +6,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use kontiki_api::catalogue::known;
-use kontiki_api::object::{list, text};
 use kontiki_api::well_known::SERVICE_NAME_LABEL;
 use kontiki_base::budget::Budget;
+use kontiki_model::Field;
+use kontiki_model::core_v1::{self, EndpointAddress, EndpointSubset};
 use serde_json::{Value, json};
 
 use crate::controller_utils::Owner;
@@ -91,13 +92,16 @@ pub(super) fn size(endpoints: &Endpoints) -> u64 {
         .map(|(k, v)| k.len() + v.len())
         .sum();
     let subset_bytes = |subset| {
-        let addresses = list(subset, &["addresses"])
+        let subset = EndpointSubset::of(subset);
+        let addresses = subset
+            .addresses()
+            .items()
             .iter()
-            .chain(list(subset, &["notReadyAddresses"]));
+            .chain(subset.not_ready_addresses().items());
         let address_bytes: usize = addresses
             .map(|address| ENTRY_BYTES + address.to_string().len())
             .sum();
-        list(subset, &["ports"]).len().max(1) * (address_bytes + metadata_bytes)
+        subset.ports().len().max(1) * (address_bytes + metadata_bytes)
     };
     endpoints.subsets.iter().map(subset_bytes).sum::<usize>() as u64 >> 10
 }
@@ -115,17 +119,20 @@ pub(super) fn mirror_subsets(subsets: &[Value]) -> MirrorResult {
     // if it is ready in each subset.
     let mut by_port: BTreeMap<Option<EndpointPort>, BTreeMap<String, MirroredAddress<'_>>> =
         BTreeMap::new();
-    for subset in subsets {
-        let ports: Vec<Option<EndpointPort>> = match list(subset, &["ports"]) {
+    for subset in subsets.iter().map(EndpointSubset::of) {
+        let ports: Vec<Option<EndpointPort>> = match subset.ports().items() {
             [] => vec![None],
             ports => ports.iter().map(|p| Some(port(p))).collect(),
         };
-        for (key, ready) in [("addresses", true), ("notReadyAddresses", false)] {
-            for address in list(subset, &[key]) {
+        for (addresses, ready) in [
+            (subset.addresses(), true),
+            (subset.not_ready_addresses(), false),
+        ] {
+            for address in addresses.items() {
                 let id = format!(
                     "{} {}",
-                    text(address, &["ip"]),
-                    text(address, &["targetRef", "uid"])
+                    EndpointAddress::of(address).ip().get(),
+                    EndpointAddress::of(address).target_ref().uid().get()
                 );
                 for port in &ports {
                     let port_addresses = by_port.entry(port.clone()).or_default();
@@ -155,7 +162,7 @@ pub(super) fn mirror_subsets(subsets: &[Value]) -> MirrorResult {
         let mut families = [("IPv4", Vec::new()), ("IPv6", Vec::new())];
         let mut capacity = SUBSET_ADDRESSES_MAX;
         for (_, address, ready) in addresses {
-            let Ok(ip) = text(address, &["ip"]).parse::<IpAddr>() else {
+            let Ok(ip) = EndpointAddress::of(address).ip().get().parse::<IpAddr>() else {
                 result.invalid_addresses += 1;
                 continue;
             };
@@ -183,31 +190,33 @@ pub(super) fn mirror_subsets(subsets: &[Value]) -> MirrorResult {
     result
 }
 
-fn port(p: &Value) -> EndpointPort {
-    let field = |key: &str| Some(text(p, &[key]).to_owned());
+fn port(port: &Value) -> EndpointPort {
+    let port = core_v1::EndpointPort::of(port);
     EndpointPort {
-        name: field("name"),
-        protocol: field("protocol"),
-        port: p
-            .get("port")
-            .and_then(Value::as_i64)
-            .and_then(|n| i32::try_from(n).ok()),
-        app_protocol: field("appProtocol").filter(|a| !a.is_empty()),
+        name: Some(port.name().get().into()),
+        protocol: Some(port.protocol().get().into()),
+        port: port.port().opt().and_then(|n| i32::try_from(n).ok()),
+        app_protocol: non_empty(port.app_protocol()),
     }
 }
 
+fn non_empty(text: Field<'_, str>) -> Option<String> {
+    (!text.is_empty()).then(|| text.get().to_owned())
+}
+
 fn endpoint(ip: IpAddr, address: &Value, ready: bool) -> Endpoint {
-    let field = |key: &str| Some(text(address, &[key]).to_owned()).filter(|t| !t.is_empty());
+    let address = EndpointAddress::of(address);
     Endpoint {
         addresses: vec![ip.to_string()],
         conditions: EndpointConditions {
             ready: Some(ready),
             ..EndpointConditions::default()
         },
-        hostname: field("hostname"),
-        node_name: field("nodeName"),
+        hostname: non_empty(address.hostname()),
+        node_name: non_empty(address.node_name()),
         target_ref: address
-            .get("targetRef")
+            .target_ref()
+            .json()
             .and_then(|r| serde_json::from_value(r.clone()).ok()),
         zone: None,
         hints: None,

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use kontiki_api::disruption;
-use kontiki_api::object::get;
+use kontiki_model::disruption;
+use kontiki_model::policy_v1::PodDisruptionBudgetStatus;
 use serde_json::{Value, json};
 
 use crate::controller_utils::{Rounding, scaled_value};
@@ -49,7 +49,9 @@ pub(super) fn plan(
     let expected = match expected {
         Ok(n) => n,
         Err(why) => {
-            status["disruptionsAllowed"] = 0.into();
+            PodDisruptionBudgetStatus::of_mut(&mut status)
+                .disruptions_allowed()
+                .set(0);
             disruption::set_disruption_allowed_condition(&mut status, Some(&why), now);
             return DisruptionPlan {
                 patch: status_patch(&budget.status, status),
@@ -62,7 +64,10 @@ pub(super) fn plan(
     let mut healthy = 0;
     for pod in pods.iter().filter(|p| !p.metadata.is_deleting()) {
         let name = pod.metadata.name.as_str();
-        let since = get(&budget.status, &["disruptedPods", name]).and_then(Value::as_str);
+        let since = PodDisruptionBudgetStatus::of(&budget.status)
+            .disrupted_pods()
+            .entry(name)
+            .opt();
         let time = since.and_then(|s| s.parse::<Timestamp>().ok());
         match since.zip(time.and_then(|t| t.checked_add(DELETION_TIMEOUT).ok())) {
             Some((since, deletion_deadline)) if deletion_deadline >= now => {
@@ -92,16 +97,13 @@ pub(super) fn plan(
     } else {
         0
     };
-    for (key, n) in [
-        ("currentHealthy", healthy),
-        ("desiredHealthy", desired),
-        ("expectedPods", expected),
-        ("disruptionsAllowed", allowed),
-    ] {
-        status[key] = n.into();
-    }
-    status["observedGeneration"] = budget.metadata.generation.into();
-    status["disruptedPods"] = json!(disrupted);
+    let mut counts = PodDisruptionBudgetStatus::of_mut(&mut status);
+    counts.current_healthy().set(healthy.into());
+    counts.desired_healthy().set(desired.into());
+    counts.expected_pods().set(expected.into());
+    counts.disruptions_allowed().set(allowed.into());
+    counts.observed_generation().set(budget.metadata.generation);
+    counts.disrupted_pods().set_json(json!(disrupted));
     disruption::set_disruption_allowed_condition(&mut status, None, now);
     result.patch = status_patch(&budget.status, status);
     result
@@ -109,22 +111,24 @@ pub(super) fn plan(
 
 /// The merge patch between two statuses, if they differ.
 fn status_patch(old: &Value, mut new: Value) -> Option<Value> {
-    let empty = serde_json::Map::new();
-    let before = get(old, &["disruptedPods"]).and_then(Value::as_object);
-    let before = before.unwrap_or(&empty);
-    let after = get(&new, &["disruptedPods"]).and_then(Value::as_object);
-    let same_pods = before == after.unwrap_or(&empty);
-    let other_fields = |v: &Value| {
-        let mut v = v.as_object().cloned().unwrap_or_default();
-        v.remove("disruptedPods");
-        v
+    let before = PodDisruptionBudgetStatus::of(old).disrupted_pods();
+    let other_fields = |status: &Value| {
+        let mut rest = status.clone();
+        PodDisruptionBudgetStatus::of_mut(&mut rest)
+            .ensure()
+            .disrupted_pods()
+            .remove();
+        rest
     };
-    if same_pods && other_fields(old) == other_fields(&new) {
+    if before.equals(PodDisruptionBudgetStatus::of(&new).disrupted_pods())
+        && other_fields(old) == other_fields(&new)
+    {
         return None;
     }
-    if let Some(pods) = new.get_mut("disruptedPods").and_then(Value::as_object_mut) {
-        for name in before.keys() {
-            pods.entry(name.clone()).or_insert(Value::Null);
+    let mut status = PodDisruptionBudgetStatus::of_mut(&mut new);
+    for name in before.keys() {
+        if !status.read().disrupted_pods().entry(name).is_set() {
+            status.disrupted_pods().insert(name, Value::Null);
         }
     }
     Some(json!({"status": new}))

@@ -2,7 +2,7 @@
 //! I/O.
 
 use kontiki_api::ObjectMeta;
-use kontiki_api::object::get;
+use kontiki_model::{metadata, metadata_mut};
 use kontiki_reconcile::devices::{CLAIM_FINALIZER, ClaimConsumer, ResourceClaim};
 use serde_json::{Value, json};
 
@@ -36,13 +36,15 @@ pub fn claim_from_template(pod: &ObjectMeta, entry: &str, template: &Value) -> V
         "metadata": {
             "generateName": prefix,
             "namespace": pod.namespace,
-            "labels": get(template, &["metadata", "labels"]),
-            "annotations": get(template, &["metadata", "annotations"]),
+            "labels": metadata(template).labels().json(),
+            "annotations": metadata(template).annotations().json(),
             "ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": pod.name, "uid": pod.uid, "controller": true}],
         },
         "spec": template.get("spec").unwrap_or(&json!({})),
     });
-    claim["metadata"]["annotations"][POD_CLAIM_NAME_ANNOTATION] = entry.into();
+    metadata_mut(&mut claim)
+        .annotations()
+        .insert(POD_CLAIM_NAME_ANNOTATION, entry);
     claim
 }
 

@@ -4,6 +4,8 @@
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
 use kontiki_api::well_known::HOSTNAME_LABEL;
+use kontiki_model::core_v1;
+use kontiki_model::metadata_mut;
 use kontiki_reconcile::volumes::SELECTED_NODE;
 use kontiki_reconcile::{CallError, EventType, NO_SUBRESOURCE};
 use serde_json::json;
@@ -127,11 +129,15 @@ impl VolumeBinder {
             },
         });
         if !class.mount_options.is_empty() {
-            volume["spec"]["mountOptions"] = json!(class.mount_options);
+            core_v1::PersistentVolume::of_mut(&mut volume)
+                .spec()
+                .mount_options()
+                .set_json(json!(class.mount_options));
         }
         if let Some(source) = source {
-            volume["metadata"]["annotations"][local_volumes::COPY_SOURCE_ANNOTATION] =
-                source.directory.into();
+            metadata_mut(&mut volume)
+                .annotations()
+                .insert(local_volumes::COPY_SOURCE_ANNOTATION, source.directory);
         }
         match self
             .client

@@ -37,7 +37,8 @@ fn has_wireguard() -> bool {
     let refusal = node.block_on(|| async {
         let tasks = Tasks::default();
         let host = HostNetwork::open_in_current_namespace(&tasks).expect("a netlink socket");
-        let started = PodNetwork::start(config, &FakeApi::default().api(), &host, &tasks).await;
+        let started =
+            PodNetwork::start(config, &FakeApi::default().informers(&tasks), &host, &tasks).await;
         tasks.stop().await;
         started.err().map(|e| error_chain(&e))
     });

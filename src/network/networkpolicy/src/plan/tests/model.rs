@@ -12,7 +12,7 @@ use kontiki_api::labels::LabelSelector;
 
 use super::{GATEWAY, NODE, POD_RANGE};
 use crate::plan::ObjectName;
-use crate::views::{NodeView, PeerView, PodView, PolicyView, PortOrName, PortView, RuleView};
+use crate::views::{PeerNodeView, PeerView, PodView, PolicyView, PortOrName, PortView, RuleView};
 
 type Labels = BTreeMap<String, String>;
 
@@ -30,7 +30,7 @@ pub(super) struct Cluster {
     policies: BTreeMap<ObjectName, PolicyView>,
     namespaces: BTreeMap<String, Labels>,
     pods: BTreeMap<ObjectName, Arc<PodView>>,
-    node: Option<NodeView>,
+    node: Option<PeerNodeView>,
 }
 
 fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
@@ -74,7 +74,7 @@ impl Cluster {
         set(&mut self.namespaces, name, labels);
     }
 
-    pub(super) fn set_node(&mut self, node: Option<NodeView>) {
+    pub(super) fn set_node(&mut self, node: Option<PeerNodeView>) {
         self.node = node;
     }
 
@@ -177,7 +177,8 @@ impl Cluster {
                 n.pod_range(kontiki_base::IpFamily::V4)
                     .is_some_and(|r| r.network() == ip || ip == GATEWAY)
             });
-            return contains(ip) || node.is_some_and(|n| n.addresses().any(contains));
+            return contains(ip)
+                || node.is_some_and(|n| n.addresses(kontiki_base::IpFamily::V4).any(contains));
         }
         let Some(pod) = self.pod_with_address(ip) else {
             return false;

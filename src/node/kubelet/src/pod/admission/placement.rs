@@ -1,124 +1,87 @@
 //! Checks a new pod against the labels and taints of its Node, because a pod that is created with
 //! `nodeName` has not passed the scheduler. No I/O.
 
-use std::collections::BTreeMap;
-
 use ipnet::IpNet;
 use jiff::Timestamp;
 use kontiki_api::ObjectMeta;
-use kontiki_api::meta::null_is_default;
 use kontiki_api::taints::{NO_EXECUTE, Taint, is_tolerated};
-use kontiki_reconcile::View;
-use serde::Deserialize;
+use kontiki_reconcile::views::{NodeSpec, NodeStatus, NodeView};
 use serde_json::Value;
 
 use crate::config::KubeletConfig;
 use crate::node::machine_info::MachineInfo;
 use crate::node::status as node_status;
 use crate::pod::state::StatusReason;
-use crate::pod::view::{Condition, Pod};
+use crate::pod::view::Pod;
 use crate::resources::device_manager::is_extended_resource;
 
-/// The labels, taints, pod ranges, capacity and conditions of a Node.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(crate) struct NodePlacement {
-    metadata: ObjectMeta,
-    spec: NodeSpec,
-    status: NodeStatus,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-struct NodeStatus {
-    capacity: BTreeMap<String, Value>,
-    #[serde(deserialize_with = "null_is_default")]
-    conditions: Vec<Condition>,
-}
-
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-struct NodeSpec {
-    #[serde(deserialize_with = "null_is_default")]
-    taints: Vec<Taint>,
-    #[serde(rename = "podCIDRs", deserialize_with = "null_is_default")]
-    pod_ranges: Vec<IpNet>,
-}
-
-impl View for NodePlacement {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
+/// The Node as the kubelet would register it.
+pub(crate) fn as_at_registration(config: &KubeletConfig, machine: &MachineInfo) -> NodeView {
+    NodeView {
+        metadata: ObjectMeta {
+            name: config.node_name.clone(),
+            labels: node_status::labels(config, machine).into_iter().collect(),
+            ..ObjectMeta::default()
+        },
+        spec: NodeSpec {
+            taints: config.node_taints.clone(),
+            ..NodeSpec::default()
+        },
+        status: NodeStatus::default(),
     }
 }
 
-impl NodePlacement {
-    /// The Node as the kubelet would register it.
-    pub(crate) fn as_at_registration(
-        config: &KubeletConfig,
-        machine: &MachineInfo,
-    ) -> NodePlacement {
-        NodePlacement {
-            metadata: ObjectMeta {
-                name: config.node_name.clone(),
-                labels: node_status::labels(config, machine).into_iter().collect(),
-                ..ObjectMeta::default()
-            },
-            spec: NodeSpec {
-                taints: config.node_taints.clone(),
-                pod_ranges: Vec::new(),
-            },
-            status: NodeStatus::default(),
-        }
-    }
+/// The extended resources in the Node's capacity.
+pub(crate) fn extended_resources(node: &NodeView) -> Vec<(&String, &Value)> {
+    let capacity = node.status.capacity.iter();
+    capacity
+        .filter(|(name, _)| is_extended_resource(name))
+        .collect()
+}
 
-    /// The extended resources in the Node's capacity.
-    pub(crate) fn extended_resources(&self) -> Vec<(&String, &Value)> {
-        let capacity = self.status.capacity.iter();
-        capacity
-            .filter(|(name, _)| is_extended_resource(name))
-            .collect()
-    }
+/// Whether the node controller has replaced the status, because the node was silent.
+pub(crate) fn is_status_unknown(node: &NodeView) -> bool {
+    node.condition("Ready")
+        .is_some_and(|c| c.status == "Unknown")
+}
 
-    /// Whether the node controller has replaced the status, because the node was silent.
-    pub(crate) fn is_status_unknown(&self) -> bool {
-        let mut conditions = self.status.conditions.iter();
-        conditions.any(|c| c.kind == "Ready" && c.status == "Unknown")
-    }
+pub(crate) fn pod_ranges(node: &NodeView) -> Vec<IpNet> {
+    node.spec
+        .pod_cidrs
+        .iter()
+        .filter_map(|range| range.parse().ok())
+        .collect()
+}
 
-    pub(crate) fn pod_ranges(&self) -> &[IpNet] {
-        &self.spec.pod_ranges
-    }
+pub(crate) fn created_at(node: &NodeView) -> Option<Timestamp> {
+    node.metadata.creation_timestamp.as_ref()?.parse().ok()
+}
 
-    pub(crate) fn created_at(&self) -> Option<Timestamp> {
-        self.metadata.creation_timestamp.as_ref()?.parse().ok()
+/// Returns the reason for rejecting a new pod, or `None` to admit it.
+pub(crate) fn rejection(node: &NodeView, pod: &Pod) -> Option<StatusReason> {
+    let failed = |predicate: &str, cause: &str| {
+        Some(StatusReason {
+            reason: predicate.to_owned(),
+            message: format!("Predicate {predicate} failed: {cause}"),
+        })
+    };
+    let mut selector = pod.spec.node_selector.iter();
+    let is_selected = selector.all(|(key, value)| node.metadata.labels.get(key) == Some(value));
+    if !is_selected || !pod.spec.affinity.allows(&node.metadata) {
+        return failed(
+            "NodeAffinity",
+            "node(s) didn't match Pod's node affinity/selector",
+        );
     }
-
-    /// Returns the reason for rejecting a new pod, or `None` to admit it.
-    pub(crate) fn rejection(&self, pod: &Pod) -> Option<StatusReason> {
-        let failed = |predicate: &str, cause: &str| {
-            Some(StatusReason {
-                reason: predicate.to_owned(),
-                message: format!("Predicate {predicate} failed: {cause}"),
-            })
-        };
-        let mut selector = pod.spec.node_selector.iter();
-        let is_selected = selector.all(|(key, value)| self.metadata.labels.get(key) == Some(value));
-        if !is_selected || !pod.spec.affinity.allows(&self.metadata) {
-            return failed(
-                "NodeAffinity",
-                "node(s) didn't match Pod's node affinity/selector",
-            );
-        }
-        let is_untolerated =
-            |t: &Taint| t.effect == NO_EXECUTE && !is_tolerated(&pod.spec.tolerations, t);
-        if !pod.is_static && self.spec.taints.iter().any(is_untolerated) {
-            return failed(
-                "TaintToleration",
-                "node(s) had taints that the pod didn't tolerate",
-            );
-        }
-        None
+    let is_untolerated =
+        |t: &Taint| t.effect == NO_EXECUTE && !is_tolerated(&pod.spec.tolerations, t);
+    if !pod.is_static && node.spec.taints.iter().any(is_untolerated) {
+        return failed(
+            "TaintToleration",
+            "node(s) had taints that the pod didn't tolerate",
+        );
     }
+    None
 }
 
 #[cfg(test)]
@@ -133,10 +96,10 @@ mod tests {
             let node = json!({
                 "metadata": {"name": "n", "labels": {"zone": "a"}}, "spec": {"taints": [{"key": "k", "effect": effect}]},
             });
-            let node: NodePlacement = serde_json::from_value(node).expect("a node");
+            let node: NodeView = serde_json::from_value(node).expect("a node");
             let mut pod: Pod = serde_json::from_value(json!({"spec": spec})).expect("a pod");
             pod.is_static = is_static;
-            node.rejection(&pod).map(|r| r.reason).unwrap_or_default()
+            rejection(&node, &pod).map(|r| r.reason).unwrap_or_default()
         };
         for (zone, expected) in [("a", ""), ("b", "NodeAffinity")] {
             let term =

@@ -5,9 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use kontiki_api::object::{self, list, map_mut, text};
-use kontiki_api::pod_references::{referenced_objects, unnamed_projected_resource};
+use kontiki_api::object::{self, text};
 use kontiki_api::{ObjectReader, PodReferences, UserInfo, names};
+use kontiki_model::core_v1;
+use kontiki_model::meta_v1;
+use kontiki_model::metadata;
+use kontiki_model::pod_references::{referenced_objects, unnamed_projected_resource};
 use kontiki_registry::Context;
 use kontiki_schema::{ExpectedKind, Schemas, Strictness, yaml};
 use serde_json::{Value, json};
@@ -144,33 +147,27 @@ fn set_static_pod_fields(pod: &mut Value, uid: &str, source: ManifestSource<'_>)
         "" => "default",
         namespace => namespace,
     };
-    let mut metadata = json!({
-        "name": format!("{}-{}", object::name(pod), node.to_lowercase()),
-        "namespace": namespace,
-        "uid": uid,
-    });
-    for member in ["labels", "annotations"] {
-        if let Some(entries) = object::get(pod, &["metadata", member]) {
-            metadata[member] = entries.clone();
-        }
-    }
-    let annotations = map_mut(&mut metadata, &["annotations"]);
-    for (name, value) in [
-        (SOURCE_ANNOTATION, "file".to_owned()),
-        (SEEN_ANNOTATION, source.now.to_string()),
-        (HASH_ANNOTATION, uid.to_owned()),
-    ] {
-        annotations.insert(name.into(), value.into());
-    }
-    let mut tolerations = list(pod, &["spec", "tolerations"]).to_vec();
+    let mut fixed = json!({"name": format!("{}-{}", object::name(pod), node.to_lowercase()), "namespace": namespace, "uid": uid});
+    let mut new = meta_v1::ObjectMeta::of_mut(&mut fixed);
+    new.labels().copy_from(metadata(pod).labels());
+    new.annotations().copy_from(metadata(pod).annotations());
+    new.annotations().insert(SOURCE_ANNOTATION, "file");
+    new.annotations()
+        .insert(SEEN_ANNOTATION, source.now.to_string());
+    new.annotations().insert(HASH_ANNOTATION, uid);
+    let mut pod = core_v1::Pod::of_mut(pod);
+    pod.metadata().set_json(fixed);
+    pod.spec().node_name().set(node);
     let no_execute = json!({"operator": "Exists", "effect": "NoExecute"});
-    if !tolerations.contains(&no_execute) {
-        tolerations.push(no_execute);
+    if !pod
+        .read()
+        .spec()
+        .tolerations()
+        .items()
+        .contains(&no_execute)
+    {
+        pod.spec().tolerations().push_json(no_execute);
     }
-    map_mut(pod, &[]).insert("metadata".into(), metadata);
-    let spec = map_mut(pod, &["spec"]);
-    spec.insert("nodeName".into(), node.into());
-    spec.insert("tolerations".into(), tolerations.into());
 }
 
 fn complete_and_validate(pod: &mut Value, source: ManifestSource<'_>) -> Result<(), ManifestError> {

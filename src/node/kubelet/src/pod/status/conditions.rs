@@ -2,6 +2,7 @@
 
 use kontiki_api::conditions::keep_transition_time;
 use kontiki_api::object::time_text;
+use kontiki_model::core_v1;
 use serde_json::Value;
 
 use super::StatusInput;
@@ -27,17 +28,17 @@ pub(super) fn conditions(
         statuses
             .iter()
             .filter(|s| !predicate(s))
-            .map(|s| kontiki_api::object::text(s, &["name"]).to_owned())
+            .map(|s| core_v1::ContainerStatus::of(s).name().get().to_owned())
             .collect()
     };
-    let is_ready = |s: &Value| s["ready"].as_bool().unwrap_or(false);
+    let is_ready = |s: &Value| core_v1::ContainerStatus::of(s).ready().get();
     let is_sidecar = |s: &Value| {
         let mut init = spec.init_containers.iter();
-        init.any(|c| s["name"] == c.name.as_str() && c.is_sidecar())
+        init.any(|c| core_v1::ContainerStatus::of(s).name().get() == c.name && c.is_sidecar())
     };
     let is_initialized = |s: &Value| {
         if is_sidecar(s) {
-            s["started"].as_bool().unwrap_or(false)
+            core_v1::ContainerStatus::of(s).started().get()
         } else {
             is_ready(s)
         }

@@ -1,6 +1,7 @@
 //! Computes the status of containers that the runtime no longer has, from the last written status.
 //! No I/O.
 
+use kontiki_model::core_v1;
 use serde_json::{Value, json};
 
 use crate::pod::view::ContainerStatusView;
@@ -21,9 +22,15 @@ pub(super) fn last_state(latest: Option<&ContainerStatus>, written: &ContainerSt
     let id = written.container_id.as_deref().unwrap_or_default();
     if !is_predecessor || !written.was_created() {
         written.last_state.clone()
-    } else if written.state["terminated"].is_object() {
+    } else if core_v1::ContainerState::of(&written.state)
+        .terminated()
+        .is_set()
+    {
         written.state.clone()
-    } else if written.state["running"].is_object() {
+    } else if core_v1::ContainerState::of(&written.state)
+        .running()
+        .is_set()
+    {
         vanished_state(id)
     } else {
         written.last_state.clone()
@@ -33,7 +40,10 @@ pub(super) fn last_state(latest: Option<&ContainerStatus>, written: &ContainerSt
 /// Returns the written status of an exited container, which is final because the pod has
 /// terminated.
 pub(super) fn final_status(written: &ContainerStatusView) -> Option<Value> {
-    if !written.state["terminated"].is_object() {
+    if !core_v1::ContainerState::of(&written.state)
+        .terminated()
+        .is_set()
+    {
         return None;
     }
     let mut out = json!({

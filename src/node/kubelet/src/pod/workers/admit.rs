@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use kontiki_api::catalogue::known;
 use kontiki_base::error_chain;
-use kontiki_reconcile::{Api, Informer, InformerEvent, Selection, View};
+use kontiki_reconcile::views::NodeView;
+use kontiki_reconcile::{Informer, InformerEvent, View};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::context::WorkerContext;
 use super::pod_ranges::PodRanges;
-use crate::pod::admission::placement::NodePlacement;
+use crate::pod::admission::placement;
 use crate::pod::state::{ForcedTermination, PodState, StatusReason};
 use crate::pod::view::Pod;
 use crate::pod::{admission, events, preemption};
@@ -37,13 +38,15 @@ fn is_past_admission(state: &PodState, pod: &Pod) -> bool {
 pub(super) struct PodAdmission {
     context: Arc<WorkerContext>,
     /// The Node of this kubelet.
-    node: Informer<NodePlacement>,
+    node: Informer<NodeView>,
     pub(super) pod_ranges: PodRanges,
 }
 
 impl PodAdmission {
     pub(super) fn new(context: Arc<WorkerContext>) -> PodAdmission {
-        let node = Informer::default();
+        let node = context
+            .informers
+            .own_node(&context.config.node_name, &context.tasks);
         PodAdmission {
             context,
             node,
@@ -67,8 +70,8 @@ impl PodAdmission {
                 .replace(uid.clone())
                 .is_some_and(|last| last != *uid);
             if is_replaced
-                || node.is_status_unknown()
-                || event.changes(NodePlacement::extended_resources)
+                || placement::is_status_unknown(node)
+                || event.changes(placement::extended_resources)
             {
                 sender.notify_one();
             }
@@ -76,14 +79,8 @@ impl PodAdmission {
         changed
     }
 
-    pub(super) fn run_informers(&self, api: &Arc<dyn Api>) {
-        let own_node = Selection {
-            field_selector: format!("metadata.name={}", self.context.config.node_name),
-            ..Selection::default()
-        };
+    pub(super) fn follow_pod_ranges(&self) {
         self.pod_ranges.follow(&self.node, &self.context);
-        self.node
-            .run(&self.context.tasks, api, known::nodes(), own_node);
     }
 
     /// Checks a new pod against the Node's labels and taints, and records a mismatch for
@@ -106,11 +103,14 @@ impl PodAdmission {
             return true;
         }
         let name = &context.config.node_name;
-        let initial = || NodePlacement::as_at_registration(&context.config, &context.machine);
+        let initial = || placement::as_at_registration(&context.config, &context.machine);
         let fits = match self.node.get("", name) {
-            Some(node) => node.rejection(pod).is_none(),
+            Some(node) => placement::rejection(&node, pod).is_none(),
             // Static pods start without an API server.
-            None => (pod.is_static || self.node.has_synced()) && initial().rejection(pod).is_none(),
+            None => {
+                (pod.is_static || self.node.has_synced())
+                    && placement::rejection(&initial(), pod).is_none()
+            }
         };
         if fits {
             state.lock().placement_rejection = None;
@@ -118,9 +118,7 @@ impl PodAdmission {
         }
         // A rejection is final, and the cache can be older than the Node that the scheduler has
         // seen.
-        let read = context
-            .client
-            .get::<NodePlacement>(known::nodes(), "", name);
+        let read = context.client.get::<NodeView>(known::nodes(), "", name);
         let node = match tokio::time::timeout(NODE_READ_TIMEOUT, read).await {
             Ok(Ok(node)) => node,
             Ok(Err(e)) if e.is_not_found() => initial(),
@@ -134,7 +132,7 @@ impl PodAdmission {
             }
             Err(_) => return false,
         };
-        state.lock().placement_rejection = node.rejection(pod);
+        state.lock().placement_rejection = placement::rejection(&node, pod);
         true
     }
 

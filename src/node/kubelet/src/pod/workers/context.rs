@@ -7,8 +7,9 @@ use std::time::Instant;
 use kontiki_base::{Clock, Metrics, SystemClock, Tasks};
 use kontiki_host::cgroups::{CgroupError, CgroupLimits, Cgroups};
 use kontiki_host::mounts::Mounts;
+use kontiki_reconcile::SharedInformerFactory;
 use kontiki_reconcile::events::EventRecorder;
-use kontiki_reconcile::{Api, Client, WorkQueue};
+use kontiki_reconcile::{Client, WorkQueue};
 
 use crate::config::KubeletConfig;
 use crate::metrics::{KubeletMetrics, SignalLabel};
@@ -26,6 +27,7 @@ use crate::runtime::cri::Runtime;
 use crate::volumes::Volumes;
 
 pub(crate) struct WorkerContext {
+    pub(crate) informers: SharedInformerFactory,
     pub(crate) config: KubeletConfig,
     pub(crate) machine: MachineInfo,
     pub(crate) client: Client,
@@ -58,12 +60,13 @@ pub(crate) struct WorkerContext {
 impl WorkerContext {
     pub(crate) fn new(
         config: KubeletConfig,
-        api: &Arc<dyn Api>,
+        informers: &SharedInformerFactory,
         mounts: Arc<dyn Mounts>,
         cgroups: Arc<dyn Cgroups>,
         metrics: &Metrics,
         tasks: &Tasks,
     ) -> WorkerContext {
+        let api = informers.api();
         let client = Client::new(api.clone(), "kubelet");
         let clock: Arc<dyn Clock> = Arc::new(SystemClock);
         crate::metrics::register_node_name(metrics, &config.node_name);
@@ -82,6 +85,7 @@ impl WorkerContext {
         let recorder = EventRecorder::start(tasks, client.clone(), component, node, clock.clone());
         let machine = MachineInfo::detect(&config.root_dir);
         WorkerContext {
+            informers: informers.clone(),
             volumes: Volumes::new(
                 &config,
                 mounts,

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
-use kontiki_api::catalogue::known;
 use kontiki_base::error_chain;
+use kontiki_reconcile::views::ServiceView;
 use kontiki_reconcile::{Api, Informer, Selection};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -21,7 +21,7 @@ use crate::pod::view::Pod;
 use crate::resources::user_namespaces::UserNamespaces;
 use crate::runtime::cri::{RuntimeError, v1 as cri};
 use crate::runtime::downward_api::DownwardContext;
-use crate::runtime::env::Service;
+
 use crate::runtime::runtime_class::{self, RuntimeClass};
 
 // Prepares and unprepares ResourceClaims through DRA drivers.
@@ -49,7 +49,7 @@ pub(super) const RUNTIME_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(super) struct PodExecutor {
     context: Arc<WorkerContext>,
     admission: Arc<PodAdmission>,
-    services: Informer<Service>,
+    services: Informer<ServiceView>,
     runtime_classes: Informer<RuntimeClass>,
     config_cache: ConfigCache,
     user_namespaces: Arc<UserNamespaces>,
@@ -63,7 +63,7 @@ impl PodExecutor {
         let config = &context.config;
         let pods_dir = config.root_dir.join("pods");
         PodExecutor {
-            services: Informer::default(),
+            services: context.informers.services(&context.tasks),
             runtime_classes: Informer::default(),
             config_cache: ConfigCache::new(context.client.clone()),
             user_namespaces: Arc::new(UserNamespaces::new(pods_dir, config.user_namespace_id_pool)),
@@ -76,7 +76,7 @@ impl PodExecutor {
 
     pub(super) fn run_informers(&self, api: &Arc<dyn Api>) {
         let (tasks, all) = (&self.context.tasks, Selection::default);
-        self.services.run(tasks, api, known::services(), all());
+
         self.runtime_classes
             .run(tasks, api, runtime_class::resource(), all());
     }

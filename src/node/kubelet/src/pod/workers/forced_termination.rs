@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kontiki_base::error_chain;
+use kontiki_model::core_v1::{self, PodPhase};
 
 use super::PodWorkers;
 use crate::pod::state::{PodSetupState, PodWorkerState};
@@ -82,8 +83,13 @@ impl PodWorkers {
     pub(crate) fn has_reported_final_status(&self, uid: &str) -> bool {
         let is_reported = self.context.pod_states.get(uid).is_none_or(|state| {
             let locked_state = state.lock();
-            let phase = locked_state.status.written.as_ref().map(|w| &w["phase"]);
-            locked_state.status.is_final || phase.is_some_and(|p| p == "Failed" || p == "Succeeded")
+            let phase = locked_state
+                .status
+                .written
+                .as_ref()
+                .and_then(|w| core_v1::PodStatus::of(w).phase().variant());
+            locked_state.status.is_final
+                || matches!(phase, Some(PodPhase::Failed | PodPhase::Succeeded))
         });
         is_reported && self.is_cleaned_up(uid)
     }

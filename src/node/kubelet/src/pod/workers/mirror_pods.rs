@@ -7,8 +7,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
-use kontiki_api::object::map_mut;
 use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
+use kontiki_model::core_v1;
 use kontiki_reconcile::client::DeleteOptions;
 use kontiki_reconcile::{Action, CallError, PatchKind, Reconciler};
 use serde::Deserialize;
@@ -100,12 +100,14 @@ impl MirrorPods {
             "apiVersion": "v1", "kind": "Node", "name": name, "uid": node.metadata.uid, "controller": true,
         });
         let mut object = pod.object.clone();
-        map_mut(&mut object, &[]).remove("status");
-        let metadata = map_mut(&mut object, &["metadata"]);
-        metadata.remove("uid");
-        metadata.insert("ownerReferences".into(), json!([owner]));
-        let annotations = map_mut(&mut object, &["metadata", "annotations"]);
-        annotations.insert(MIRROR_POD_ANNOTATION.into(), pod.uid().into());
+        let mut mirror = core_v1::Pod::of_mut(&mut object);
+        mirror.status().remove();
+        mirror.metadata().uid().remove();
+        mirror.metadata().owner_references().set_json(vec![owner]);
+        mirror
+            .metadata()
+            .annotations()
+            .insert(MIRROR_POD_ANNOTATION, pod.uid());
         let namespace = &pod.pod.metadata.namespace;
         let created = context
             .client
@@ -144,7 +146,9 @@ impl MirrorPods {
         let Some(mut status) = written else {
             return Ok(Action::AwaitChange);
         };
-        status["observedGeneration"] = metadata.generation.into();
+        core_v1::PodStatus::of_mut(&mut status)
+            .observed_generation()
+            .set(metadata.generation);
         let view = PodStatus::deserialize(&status).unwrap_or_default();
         let mirror_status = (metadata.uid.clone(), status);
         let is_written =

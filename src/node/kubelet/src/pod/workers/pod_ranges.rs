@@ -9,10 +9,11 @@ use std::time::Duration;
 use ipnet::IpNet;
 use jiff::Timestamp;
 use kontiki_reconcile::Informer;
+use kontiki_reconcile::views::NodeView;
 use parking_lot::Mutex;
 
 use super::context::WorkerContext;
-use crate::pod::admission::placement::NodePlacement;
+use crate::pod::admission::placement;
 use crate::runtime::runtime_status::SandboxStatus;
 
 /// The time that the pod network gets to configure new ranges, before pods are recreated in them.
@@ -26,17 +27,17 @@ pub(super) struct PodRanges(Arc<Mutex<PodRangesState>>);
 struct PodRangesState {
     /// The number of changes. After a pause, several arrive at once, and only the last one counts.
     changes: u64,
-    node: Option<Arc<NodePlacement>>,
+    node: Option<Arc<NodeView>>,
 }
 
 impl PodRanges {
     /// Follows the Node, and syncs all pods when its ranges have changed.
-    pub(super) fn follow(&self, node: &Informer<NodePlacement>, context: &Arc<WorkerContext>) {
+    pub(super) fn follow(&self, node: &Informer<NodeView>, context: &Arc<WorkerContext>) {
         let (ranges, context) = (self.clone(), Arc::downgrade(context));
         node.add_event_handler(move |event| {
             let Some(context) = context
                 .upgrade()
-                .filter(|_| event.changes(NodePlacement::pod_ranges))
+                .filter(|_| event.changes(placement::pod_ranges))
             else {
                 return;
             };
@@ -78,11 +79,11 @@ impl PodRanges {
         let Some(node) = self.0.lock().node.clone() else {
             return;
         };
-        let Some(registered_at) = node.created_at().filter(|at| *at <= now) else {
+        let Some(registered_at) = placement::created_at(&node).filter(|at| *at <= now) else {
             return;
         };
         for sandbox in sandboxes {
-            sandbox.ready &= !is_dead(sandbox, node.pod_ranges(), registered_at);
+            sandbox.ready &= !is_dead(sandbox, &placement::pod_ranges(&node), registered_at);
         }
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_base::{Backoff, error_chain};
+use kontiki_model::core_v1::{self, PodPhase};
 use kontiki_reconcile::{CallError, Client, PatchKind};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
@@ -46,7 +47,8 @@ impl StatusWriter {
     /// Records the pod's start and the exits of its containers in the metrics, each once.
     pub(super) fn update_metrics(&self, state: &mut PodState, pod: &Pod, status: &Value) {
         let metrics = &self.context.metrics;
-        if (status["phase"] == "Running" || status["phase"] == "Succeeded")
+        if let Some(PodPhase::Running | PodPhase::Succeeded) =
+            core_v1::PodStatus::of(status).phase().variant()
             && let Some(since) = state.pending_since.take()
         {
             metrics

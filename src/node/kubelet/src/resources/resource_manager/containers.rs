@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use kontiki_model::core_v1;
 use serde_json::{Value, json};
 
 use super::ResourceManager;
@@ -151,10 +152,11 @@ impl ResourceManager {
 
     /// Adds the health of each container's devices to the status of a pod.
     pub(crate) fn add_device_health(&self, uid: &str, status: &mut Value) {
-        let containers = status.get_mut("containerStatuses");
-        let containers = containers.and_then(Value::as_array_mut);
-        for container in containers.into_iter().flatten() {
-            let name = container["name"].as_str().unwrap_or_default();
+        for mut container in core_v1::PodStatus::of_mut(status)
+            .container_statuses()
+            .items()
+        {
+            let name = container.read().name().get();
             for (name, devices) in self.container_assignment(uid, name).devices {
                 let resource = self.device_manager.resource(&name);
                 let health = |id: &String| {
@@ -163,10 +165,7 @@ impl ResourceManager {
                 };
                 let resources: Vec<Value> = devices.ids.iter().map(health).collect();
                 let entry = json!({"name": name, "resources": resources});
-                match &mut container["allocatedResourcesStatus"] {
-                    Value::Array(entries) => entries.push(entry),
-                    none => *none = json!([entry]),
-                }
+                container.allocated_resources_status().push_json(entry);
             }
         }
     }

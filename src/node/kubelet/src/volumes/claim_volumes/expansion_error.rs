@@ -2,7 +2,8 @@
 //! upstream's `NodeExpander` writes it. No I/O.
 
 use jiff::Timestamp;
-use kontiki_api::object::{text, time_text};
+use kontiki_api::object::time_text;
+use kontiki_model::core_v1::PersistentVolumeClaimCondition;
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -45,8 +46,12 @@ pub(super) fn status_patch(
     let (earlier, mut conditions): (Vec<&Value>, Vec<&Value>) = status
         .conditions
         .iter()
-        .partition(|c| text(c, &["type"]) == CONDITION);
-    if !is_infeasible && earlier.iter().any(|c| text(c, &["message"]) == message) {
+        .partition(|c| PersistentVolumeClaimCondition::of(c).type_().get() == CONDITION);
+    if !is_infeasible
+        && earlier
+            .iter()
+            .any(|c| PersistentVolumeClaimCondition::of(c).message().get() == message)
+    {
         return None;
     }
     let condition = json!({"type": CONDITION, "status": "True", "lastTransitionTime": time_text(now), "message": message});

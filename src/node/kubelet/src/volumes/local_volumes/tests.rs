@@ -73,7 +73,7 @@ impl TestNode {
         watch_requests(
             &self.config,
             directories,
-            Client::new(self.api.api(), "kubelet"),
+            &self.api.informers(&self.tasks),
             &self.tasks,
         );
         // The kubelet writes this annotation, the directory of its volumes, together with the

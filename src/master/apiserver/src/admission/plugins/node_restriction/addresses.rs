@@ -7,8 +7,11 @@ use std::net::IpAddr;
 use async_trait::async_trait;
 use ipnet::IpNet;
 use kontiki_api::ApiError;
-use kontiki_api::object::{self, list, text};
+use kontiki_api::object::{self};
 use kontiki_auth::authorizer::node::node_identity;
+use kontiki_model::core_v1::{Node, Pod};
+use kontiki_model::networking_v1::ServiceCIDR;
+use kontiki_model::{Field, List};
 use serde_json::Value;
 
 use crate::admission::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
@@ -17,24 +20,23 @@ pub(in crate::admission) struct NodeAddressRestriction {
     pub(in crate::admission) are_pod_ranges_binding: bool,
 }
 
-fn ranges(object: &Value, field: &str) -> Vec<IpNet> {
-    let all = list(object, &["spec", field]).iter();
-    all.filter_map(|range| range.as_str()?.parse().ok())
+fn parse_ranges(texts: Field<'_, List<str>>) -> Vec<IpNet> {
+    texts
+        .texts()
+        .filter_map(|range| range.parse().ok())
         .collect()
+}
+
+fn pod_ranges(node: &Value) -> Vec<IpNet> {
+    parse_ranges(Node::of(node).spec().pod_cidrs())
 }
 
 /// The addresses in the status of a pod or a Node.
 fn addresses(object: &Value) -> Vec<IpAddr> {
-    let of_pod = list(object, &["status", "podIPs"])
-        .iter()
-        .map(|a| text(a, &["ip"]));
-    let of_node = list(object, &["status", "addresses"])
-        .iter()
-        .map(|a| text(a, &["address"]));
-    let all = of_pod
-        .chain(of_node)
-        .chain([text(object, &["status", "podIP"])]);
-    all.filter_map(|text| Some(text.parse::<IpAddr>().ok()?.to_canonical()))
+    let (pod, node) = (Pod::of(object).status(), Node::of(object).status());
+    let of_pod = pod.pod_ips().iter().map(|a| a.ip()).chain([pod.pod_ip()]);
+    let all = of_pod.chain(node.addresses().iter().map(|a| a.address()));
+    all.filter_map(|text| Some(text.get().parse::<IpAddr>().ok()?.to_canonical()))
         .collect()
 }
 
@@ -58,13 +60,8 @@ impl AdmissionPlugin for NodeAddressRestriction {
             return Ok(());
         };
         let old = request.old_object.unwrap_or(&Value::Null);
-        let pod_ranges = |node: &'_ Value| {
-            (
-                text(node, &["spec", "podCIDR"]).to_owned(),
-                ranges(node, "podCIDRs"),
-            )
-        };
-        if pod_ranges(new) != pod_ranges(old) {
+        let first_range = |node| Node::of(node).spec().pod_cidr().get();
+        if first_range(new) != first_range(old) || pod_ranges(new) != pod_ranges(old) {
             return Err(request.forbidden(format!(
                 "node {node:?} is not allowed to choose its pod ranges"
             )));
@@ -73,7 +70,7 @@ impl AdmissionPlugin for NodeAddressRestriction {
         added.retain(|ip| !known.contains(ip));
         if !added.is_empty() && request.is_for("", "pods") {
             let own = cx.objects.get("", "nodes", "", node).unwrap_or_default();
-            let (own_ranges, own_addresses) = (ranges(&own, "podCIDRs"), addresses(&own));
+            let (own_ranges, own_addresses) = (pod_ranges(&own), addresses(&own));
             added.retain(|ip| {
                 !own_ranges.iter().any(|r| r.contains(ip)) && !own_addresses.contains(ip)
             });
@@ -82,9 +79,9 @@ impl AdmissionPlugin for NodeAddressRestriction {
             return Ok(());
         }
         let mut refusal = None;
-        let mut check = |group, plural, field| {
+        let mut check = |group, plural, ranges: fn(&Value) -> Vec<IpNet>| {
             cx.objects.for_each(group, plural, &mut |other| {
-                let ranges = ranges(other, field);
+                let ranges = ranges(other);
                 let taken = added
                     .iter()
                     .find(|ip| ranges.iter().any(|r| r.contains(*ip)));
@@ -96,9 +93,11 @@ impl AdmissionPlugin for NodeAddressRestriction {
                 }
             });
         };
-        check("networking.k8s.io", "servicecidrs", "cidrs");
+        check("networking.k8s.io", "servicecidrs", |cidr| {
+            parse_ranges(ServiceCIDR::of(cidr).spec().cidrs())
+        });
         if self.are_pod_ranges_binding {
-            check("", "nodes", "podCIDRs");
+            check("", "nodes", pod_ranges);
         }
         refusal.map_or(Ok(()), |reason| Err(request.forbidden(reason)))
     }

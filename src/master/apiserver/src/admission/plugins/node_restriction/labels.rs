@@ -4,19 +4,14 @@
 use std::collections::BTreeSet;
 
 use kontiki_api::node_labels::kubelet_may_set;
-use kontiki_api::object::get;
+use kontiki_model::metadata;
 use serde_json::Value;
 
 /// The changed labels that a kubelet may not set, sorted.
 pub(super) fn forbidden_changes<'a>(new: &'a Value, old: &'a Value) -> Vec<&'a str> {
-    let labels = |o: &'a Value| get(o, &["metadata", "labels"]).and_then(Value::as_object);
-    let (new, old) = (labels(new), labels(old));
-    let keys: BTreeSet<&str> = new
-        .into_iter()
-        .chain(old)
-        .flat_map(|m| m.keys().map(String::as_str))
-        .collect();
-    let differs = |k: &&str| new.and_then(|m| m.get(*k)) != old.and_then(|m| m.get(*k));
+    let (new, old) = (metadata(new).labels(), metadata(old).labels());
+    let keys = BTreeSet::from_iter(new.keys().chain(old.keys()));
+    let differs = |key: &&str| new.entry(key).json() != old.entry(key).json();
     keys.into_iter()
         .filter(differs)
         .filter(|k| !kubelet_may_set(k))

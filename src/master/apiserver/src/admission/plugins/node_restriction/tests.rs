@@ -8,7 +8,7 @@ use serde_json::json;
 use super::*;
 use crate::admission::{AdmissionOperation, testing};
 use crate::engine::options::WriteOptions;
-use kontiki_api::FakeObjectReader;
+use kontiki_model::FakeObjectReader;
 
 fn objects() -> FakeObjectReader {
     let pod = |name: &str, node: &str| {

@@ -1,8 +1,9 @@
 //! Parses the configuration of the `PodSecurity` plugin: the default levels for namespaces without
 //! labels, and the exemptions. No I/O.
 
-use kontiki_api::object::{get, text};
+use kontiki_api::object::get;
 use kontiki_api::{field, names};
+use kontiki_model::core_v1::Pod;
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -121,7 +122,7 @@ impl PodSecurityConfiguration {
 
     /// Whether the runtime class of a pod or pod template is exempt.
     pub(super) fn exempts_runtime_class_of(&self, pod: &Value) -> bool {
-        let class = text(pod, &["spec", "runtimeClassName"]);
+        let class = Pod::of(pod).spec().runtime_class_name().get();
         self.exemptions.runtime_classes.iter().any(|n| n == class)
     }
 

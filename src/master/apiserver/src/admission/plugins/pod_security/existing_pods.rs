@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, HashSet};
 use std::time::Instant;
 
 use kontiki_api::ObjectReader;
-use kontiki_api::object::{is_true, list, name, text};
+use kontiki_api::object::name;
+use kontiki_model::metadata;
 use serde_json::Value;
 
-use super::metadata_and_spec;
 use crate::admission::pod_security_standards::{LevelVersion, evaluate};
 
 /// The maximum number of pods that are checked.
@@ -34,15 +34,15 @@ pub(super) fn warnings(
             exempt_count += 1;
             return true;
         }
-        let is_first = controller(pod).is_none_or(|uid| controllers.insert(uid.to_owned()));
+        let controller = metadata(pod).controller().uid().opt();
+        let is_first = controller.is_none_or(|uid| controllers.insert(uid.to_owned()));
         let group = if is_first {
             &mut prioritized
         } else {
             &mut others
         };
         if group.len() < PODS_MAX {
-            let (metadata, spec) = metadata_and_spec(pod);
-            let violations = evaluate(enforce, metadata, spec);
+            let violations = evaluate(enforce, pod);
             group.push(
                 (!violations.is_empty()).then(|| (violations.reasons(), name(pod).to_owned())),
             );
@@ -78,14 +78,6 @@ pub(super) fn warnings(
     violations.sort_unstable();
     out.extend(violations);
     out
-}
-
-/// The uid of the pod's controller.
-fn controller(pod: &Value) -> Option<&str> {
-    let mut owners = list(pod, &["metadata", "ownerReferences"]).iter();
-    owners
-        .find(|o| is_true(o, &["controller"]))
-        .map(|o| text(o, &["uid"]))
 }
 
 /// Formats a warning with the first pod by name and the number of other pods with the same

@@ -2,7 +2,8 @@
 //! I/O.
 
 use kontiki_api::catalogue::{by_name, known};
-use kontiki_api::{FakeObjectReader, Resource, UserInfo};
+use kontiki_api::{Resource, UserInfo};
+use kontiki_model::FakeObjectReader;
 use serde_json::json;
 
 use super::*;

@@ -3,7 +3,9 @@
 
 use std::collections::HashSet;
 
-use kontiki_api::object::{get, list, name, text};
+use kontiki_api::object::name;
+use kontiki_model::core_v1::{Container, Pod, ServiceAccount};
+use kontiki_model::{Field, List, metadata};
 use serde_json::Value;
 
 const ENFORCE_ANNOTATION: &str = "kubernetes.io/enforce-mountable-secrets";
@@ -30,64 +32,51 @@ enum SecretUseSource<'a> {
 /// The references that a write adds: with a subresource those of the ephemeral containers,
 /// otherwise all others. As in upstream, projected volumes are not among them.
 pub(super) fn secret_uses<'a>(pod: &'a Value, subresource: &str) -> Vec<SecretUse<'a>> {
-    let mut uses = Vec::new();
+    let (spec, mut uses) = (Pod::of(pod).spec(), Vec::new());
     if !subresource.is_empty() {
         add_environment(
             &mut uses,
-            list(pod, &["spec", "ephemeralContainers"]),
+            spec.ephemeral_containers().cast(),
             "ephemeral container",
         );
         return uses;
     }
-    for volume in list(pod, &["spec", "volumes"]) {
+    for volume in spec.volumes().iter() {
         add(
             &mut uses,
-            get(volume, &["secret", "secretName"]),
+            volume.secret().secret_name(),
             SecretUseSource::Volume,
         );
     }
-    add_environment(
-        &mut uses,
-        list(pod, &["spec", "initContainers"]),
-        "init container",
-    );
-    add_environment(&mut uses, list(pod, &["spec", "containers"]), "container");
-    for (index, secret) in list(pod, &["spec", "imagePullSecrets"]).iter().enumerate() {
-        add(
-            &mut uses,
-            secret.get("name"),
-            SecretUseSource::ImagePull(index),
-        );
+    add_environment(&mut uses, spec.init_containers(), "init container");
+    add_environment(&mut uses, spec.containers(), "container");
+    for (index, secret) in spec.image_pull_secrets().iter().enumerate() {
+        add(&mut uses, secret.name(), SecretUseSource::ImagePull(index));
     }
     uses
 }
 
-fn add<'a>(uses: &mut Vec<SecretUse<'a>>, secret: Option<&'a Value>, place: SecretUseSource<'a>) {
-    if let Some(secret) = secret.and_then(Value::as_str) {
-        uses.push(SecretUse {
-            secret,
-            source: place,
-        });
-    }
+fn add<'a>(uses: &mut Vec<SecretUse<'a>>, secret: Field<'a, str>, source: SecretUseSource<'a>) {
+    uses.extend(secret.opt().map(|secret| SecretUse { secret, source }));
 }
 
 fn add_environment<'a>(
     uses: &mut Vec<SecretUse<'a>>,
-    containers: &'a [Value],
+    containers: Field<'a, List<Container>>,
     container_type: &'static str,
 ) {
-    for container in containers {
+    for container in containers.iter() {
         let place = |variable| SecretUseSource::Environment {
             container_type,
-            container: text(container, &["name"]),
+            container: container.name().get(),
             variable,
         };
-        for variable in list(container, &["env"]) {
-            let secret = get(variable, &["valueFrom", "secretKeyRef", "name"]);
-            add(uses, secret, place(Some(text(variable, &["name"]))));
+        for variable in container.env().iter() {
+            let secret = variable.value_from().secret_key_ref().name();
+            add(uses, secret, place(Some(variable.name().get())));
         }
-        for source in list(container, &["envFrom"]) {
-            add(uses, get(source, &["secretRef", "name"]), place(None));
+        for source in container.env_from().iter() {
+            add(uses, source.secret_ref().name(), place(None));
         }
     }
 }
@@ -98,17 +87,20 @@ pub(super) fn disallowed_reference_error(
     uses: &[SecretUse<'_>],
     account: &Value,
 ) -> Option<String> {
-    let enforces = text(account, &["metadata", "annotations", ENFORCE_ANNOTATION]);
+    let enforces = metadata(account)
+        .annotations()
+        .entry(ENFORCE_ANNOTATION)
+        .get();
     if !matches!(enforces, "1" | "t" | "T" | "true" | "TRUE" | "True") {
         return None;
     }
-    let listed = |key: &str| -> HashSet<&str> {
-        list(account, &[key])
-            .iter()
-            .map(|s| text(s, &["name"]))
-            .collect()
-    };
-    let (secrets, pull_secrets) = (listed("secrets"), listed("imagePullSecrets"));
+    let listed = ServiceAccount::of(account);
+    let secrets: HashSet<_> = listed.secrets().iter().map(|s| s.name().get()).collect();
+    let pull_secrets: HashSet<_> = listed
+        .image_pull_secrets()
+        .iter()
+        .map(|s| s.name().get())
+        .collect();
     let SecretUse {
         secret,
         source: place,

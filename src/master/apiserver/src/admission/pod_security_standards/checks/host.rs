@@ -1,21 +1,24 @@
 //! The Pod Security Standards checks for access to the node: host namespaces, host ports, the
 //! `host` of probes and lifecycle handlers, and Windows host processes. No I/O.
 
-use kontiki_api::object::{int, is_true, list, text};
-use serde_json::Value;
+use kontiki_model::Field;
+use kontiki_model::core_v1::Container;
 
 use super::PodSecurityViolation;
 use crate::admission::pod_security_standards::pod::{
-    PodMetadataAndSpec, SortedValues, describe_violators, noun_with_names, quoted,
-    security_context_field, singular_or_plural,
+    PodMetadataAndSpec, SortedValues, noun_with_names, quoted, singular_or_plural,
 };
 
 pub(super) fn namespaces(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
-    let shared = ["hostNetwork", "hostPID", "hostIPC"].into_iter();
-    let shared: Vec<String> = shared
-        .filter(|key| is_true(pod.spec, &[key]))
-        .map(|key| format!("{key}=true"))
-        .collect();
+    let shared = [
+        pod.spec.host_network(),
+        pod.spec.host_pid(),
+        pod.spec.host_ipc(),
+    ];
+    let shared = ["hostNetwork=true", "hostPID=true", "hostIPC=true"]
+        .into_iter()
+        .zip(shared);
+    let shared = Vec::from_iter(shared.filter_map(|(text, field)| field.get().then_some(text)));
     (!shared.is_empty()).then(|| PodSecurityViolation {
         reason: "host namespaces",
         detail: shared.join(", "),
@@ -25,9 +28,7 @@ pub(super) fn namespaces(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViola
 pub(super) fn ports(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let mut used = std::collections::BTreeSet::new();
     let names = pod.container_names_where(|c| {
-        let ports = list(c, &["ports"])
-            .iter()
-            .filter_map(|p| int(p, &["hostPort"]));
+        let ports = c.ports().iter().map(|p| p.host_port().get());
         let ports: Vec<String> = ports.filter(|p| *p != 0).map(|p| p.to_string()).collect();
         let uses_some = !ports.is_empty();
         used.extend(ports);
@@ -48,19 +49,11 @@ pub(super) fn ports(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation>
 
 /// Probes and lifecycle handlers run on the node, and could reach whatever it reaches.
 pub(super) fn probes_and_lifecycle(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
-    const HANDLERS: [&[&str]; 5] = [
-        &["livenessProbe"],
-        &["readinessProbe"],
-        &["startupProbe"],
-        &["lifecycle", "postStart"],
-        &["lifecycle", "preStop"],
-    ];
-    fn hosts(container: &Value) -> impl Iterator<Item = &str> {
-        let handlers = HANDLERS
-            .iter()
-            .filter_map(|path| kontiki_api::object::get(container, path));
-        let hosts =
-            handlers.flat_map(|h| ["httpGet", "tcpSocket"].map(|kind| text(h, &[kind, "host"])));
+    fn hosts(c: Field<'_, Container>) -> impl Iterator<Item = &str> {
+        let probes = [c.liveness_probe(), c.readiness_probe(), c.startup_probe()];
+        let hooks = [c.lifecycle().post_start(), c.lifecycle().pre_stop()];
+        let handlers = probes.into_iter().map(|probe| probe.cast()).chain(hooks);
+        let hosts = handlers.flat_map(|h| [h.http_get().host().get(), h.tcp_socket().host().get()]);
         hosts.filter(|host| !host.is_empty())
     }
     let mut used = SortedValues::new();
@@ -87,11 +80,7 @@ pub(super) fn probes_and_lifecycle(pod: PodMetadataAndSpec<'_>) -> Option<PodSec
 }
 
 pub(super) fn windows_process(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
-    let is_set = |spec_or_container: &Value| {
-        security_context_field(spec_or_container, &["windowsOptions", "hostProcess"])
-            == Some(&Value::Bool(true))
-    };
-    let violators = describe_violators(is_set(pod.spec), &pod.container_names_where(is_set))?;
+    let violators = pod.violators(|context| context.windows_options().host_process().get())?;
     Some(PodSecurityViolation {
         reason: "hostProcess",
         detail: format!("{violators} must not set securityContext.windowsOptions.hostProcess=true"),

@@ -1,12 +1,9 @@
 //! The Pod Security Standards checks for privileged containers, privilege escalation, capabilities
 //! and `procMount`. No I/O.
 
-use kontiki_api::object::list;
-use serde_json::Value;
-
 use super::PodSecurityViolation;
 use crate::admission::pod_security_standards::pod::{
-    PodMetadataAndSpec, SortedValues, noun_with_names, quoted, security_context_field,
+    PodMetadataAndSpec, SortedValues, noun_with_names, quoted,
 };
 
 /// The capabilities that `baseline` allows containers to add.
@@ -29,9 +26,7 @@ const BASELINE_CAPABILITIES: [&str; 13] = [
 const NET_BIND_SERVICE: &str = "NET_BIND_SERVICE";
 
 pub(super) fn privileged(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
-    let names = pod.container_names_where(|c| {
-        security_context_field(c, &["privileged"]) == Some(&Value::Bool(true))
-    });
+    let names = pod.container_names_where(|c| c.security_context().privileged().get());
     (!names.is_empty()).then(|| PodSecurityViolation {
         reason: "privileged",
         detail: format!(
@@ -42,10 +37,9 @@ pub(super) fn privileged(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViola
 }
 
 pub(super) fn escalation(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
-    let is_off = |c: &Value| {
-        security_context_field(c, &["allowPrivilegeEscalation"]) == Some(&Value::Bool(false))
-    };
-    let names = pod.container_names_where(|c| !is_off(c));
+    let names = pod.container_names_where(|c| {
+        c.security_context().allow_privilege_escalation().opt() != Some(false)
+    });
     (!names.is_empty()).then(|| PodSecurityViolation {
         reason: "allowPrivilegeEscalation != false",
         detail: format!(
@@ -59,9 +53,7 @@ pub(super) fn escalation(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViola
 fn forbidden_additions(pod: PodMetadataAndSpec<'_>, allowed: &[&str]) -> Option<String> {
     let mut forbidden = SortedValues::new();
     let names = pod.container_names_where(|c| {
-        let added =
-            security_context_field(c, &["capabilities"]).map_or(&[][..], |all| list(all, &["add"]));
-        let added = added.iter().filter_map(Value::as_str);
+        let added = c.security_context().capabilities().add().texts();
         let others: Vec<&str> = added.filter(|name| !allowed.contains(name)).collect();
         forbidden.extend(&others);
         !others.is_empty()
@@ -84,11 +76,8 @@ pub(super) fn baseline_capabilities(pod: PodMetadataAndSpec<'_>) -> Option<PodSe
 
 /// Checks that containers drop all capabilities, and add none but `NET_BIND_SERVICE`.
 pub(super) fn restricted_capabilities(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
-    let drops_all = |c: &Value| {
-        security_context_field(c, &["capabilities"])
-            .is_some_and(|all| list(all, &["drop"]).iter().any(|name| name == "ALL"))
-    };
-    let names = pod.container_names_where(|c| !drops_all(c));
+    let names =
+        pod.container_names_where(|c| !c.security_context().capabilities().drop().contains("ALL"));
     let not_dropped = (!names.is_empty()).then(|| {
         let names = noun_with_names("container", &names);
         format!("{names} must set securityContext.capabilities.drop=[\"ALL\"]")
@@ -104,7 +93,7 @@ pub(super) fn restricted_capabilities(pod: PodMetadataAndSpec<'_>) -> Option<Pod
 pub(super) fn proc_mount(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let mut forbidden = SortedValues::new();
     let names = pod.container_names_where(|c| {
-        let mount = security_context_field(c, &["procMount"]).and_then(Value::as_str);
+        let mount = c.security_context().proc_mount().opt();
         let mount = mount.filter(|m| *m != "Default");
         forbidden.extend(mount);
         mount.is_some()

@@ -2,16 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_api::object::{get, text};
 use kontiki_api::well_known::{
     APP_ARMOR_ANNOTATION_PREFIX, CONTAINER_SECCOMP_ANNOTATION_PREFIX, POD_SECCOMP_ANNOTATION,
 };
-use serde_json::{Map, Value};
 
 use super::PodSecurityViolation;
 use crate::admission::pod_security_standards::pod::{
-    PodMetadataAndSpec, SortedValues, describe_violators, noun_with_names, quoted,
-    security_context_field, singular_or_plural,
+    PodMetadataAndSpec, SortedValues, noun_with_names, quoted, singular_or_plural,
 };
 
 /// The allowed SELinux types. The last one is allowed since v1.31.
@@ -22,15 +19,6 @@ pub(super) const SELINUX_TYPES: [&str; 4] = [
     "container_engine_t",
 ];
 
-fn annotations(pod: PodMetadataAndSpec<'_>) -> Option<&Map<String, Value>> {
-    get(pod.metadata, &["annotations"]).and_then(Value::as_object)
-}
-
-/// The type of a profile, if the profile is set.
-fn profile_type<'a>(spec_or_container: &'a Value, key: &str) -> Option<&'a str> {
-    security_context_field(spec_or_container, &[key]).map(|p| text(p, &["type"]))
-}
-
 /// Whether a profile of this type confines the container.
 fn is_confined(kind: &str) -> bool {
     matches!(kind, "RuntimeDefault" | "Localhost")
@@ -38,29 +26,26 @@ fn is_confined(kind: &str) -> bool {
 
 pub(super) fn app_armor(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let mut values = SortedValues::new();
-    let mut is_bad = |spec_or_container| {
-        let kind =
-            profile_type(spec_or_container, "appArmorProfile").filter(|kind| !is_confined(kind));
+    let violators = pod.violators(|context| {
+        let profile = context.app_armor_profile().present();
+        let kind = profile
+            .map(|p| p.type_().get())
+            .filter(|kind| !is_confined(kind));
         values.extend(kind);
         kind.is_some()
-    };
-    let is_pod_bad = is_bad(pod.spec);
-    let containers = pod.container_names_where(is_bad);
+    });
     let is_allowed =
         |v: &str| v.is_empty() || v == "runtime/default" || v.starts_with("localhost/");
-    let annotated = annotations(pod)
-        .into_iter()
-        .flatten()
+    let annotated = pod
+        .annotations
+        .iter()
         .filter(|(key, _)| key.starts_with(APP_ARMOR_ANNOTATION_PREFIX));
     let annotated =
-        annotated.filter_map(|(key, v)| Some((key, v.as_str().filter(|v| !is_allowed(v))?)));
+        annotated.filter_map(|(key, v)| Some((key, v.opt().filter(|v| !is_allowed(v))?)));
     let annotated: BTreeSet<String> = annotated.map(|(key, v)| format!("{key}={v:?}")).collect();
     let annotation_noun =
         (!annotated.is_empty()).then(|| singular_or_plural("annotation", annotated.len()));
-    let violators: Vec<String> = describe_violators(is_pod_bad, &containers)
-        .into_iter()
-        .chain(annotation_noun)
-        .collect();
+    let violators: Vec<String> = violators.into_iter().chain(annotation_noun).collect();
     let bad_values: Vec<&str> = values
         .into_iter()
         .chain(annotated.iter().map(String::as_str))
@@ -80,20 +65,15 @@ pub(super) fn app_armor(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolat
 
 pub(super) fn selinux(pod: PodMetadataAndSpec<'_>, types: &[&str]) -> Option<PodSecurityViolation> {
     let (mut forbidden, mut sets_user, mut sets_role) = (SortedValues::new(), false, false);
-    let mut is_bad = |spec_or_container| {
-        let Some(options) = security_context_field(spec_or_container, &["seLinuxOptions"]) else {
-            return false;
-        };
-        let [kind, user, role] = ["type", "user", "role"].map(|key| text(options, &[key]));
+    let violators = pod.violators(|context| {
+        let options = context.se_linux_options();
+        let [kind, user, role] = [options.type_(), options.user(), options.role()].map(|f| f.get());
         let has_bad_type = !kind.is_empty() && !types.contains(&kind);
         forbidden.extend(has_bad_type.then_some(kind));
         sets_user |= !user.is_empty();
         sets_role |= !role.is_empty();
         has_bad_type || !user.is_empty() || !role.is_empty()
-    };
-    let is_pod_bad = is_bad(pod.spec);
-    let containers = pod.container_names_where(is_bad);
-    let violators = describe_violators(is_pod_bad, &containers)?;
+    })?;
     let forbidden: Vec<&str> = forbidden.into_iter().collect();
     let kinds = (!forbidden.is_empty()).then(|| noun_with_names("type", &forbidden));
     let user = sets_user.then(|| "user may not be set".to_owned());
@@ -112,16 +92,14 @@ pub(super) fn selinux(pod: PodMetadataAndSpec<'_>, types: &[&str]) -> Option<Pod
 pub(super) fn seccomp_annotations(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let is_allowed =
         |v: &str| matches!(v, "runtime/default" | "docker/default") || v.starts_with("localhost/");
-    let containers = pod.containers().map(|c| {
-        format!(
-            "{CONTAINER_SECCOMP_ANNOTATION_PREFIX}{}",
-            text(c, &["name"])
-        )
-    });
+    let containers = pod
+        .spec
+        .all_containers()
+        .map(|c| format!("{CONTAINER_SECCOMP_ANNOTATION_PREFIX}{}", c.name().get()));
     let keys = std::iter::once(POD_SECCOMP_ANNOTATION.to_owned()).chain(containers);
     let forbidden: BTreeSet<String> = keys
         .filter_map(|key| {
-            let value = annotations(pod)?.get(&key)?.as_str()?;
+            let value = pod.annotations.entry(&key).opt()?;
             (!is_allowed(value)).then(|| format!("{key}={value:?}"))
         })
         .collect();
@@ -139,14 +117,14 @@ const SECCOMP: &str = "seccompProfile";
 
 pub(super) fn seccomp(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
     let mut values = SortedValues::new();
-    let mut is_bad = |spec_or_container| {
-        let kind = profile_type(spec_or_container, SECCOMP).filter(|kind| !is_confined(kind));
+    let violators = pod.violators(|context| {
+        let profile = context.seccomp_profile().present();
+        let kind = profile
+            .map(|p| p.type_().get())
+            .filter(|kind| !is_confined(kind));
         values.extend(kind);
         kind.is_some()
-    };
-    let is_pod_bad = is_bad(pod.spec);
-    let containers = pod.container_names_where(is_bad);
-    let violators = describe_violators(is_pod_bad, &containers)?;
+    })?;
     Some(PodSecurityViolation {
         reason: SECCOMP,
         detail: format!(
@@ -161,8 +139,10 @@ pub(super) fn required_seccomp(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurit
     if let Some(violation) = seccomp(pod) {
         return Some(violation);
     }
-    let is_missing = |spec_or_container: &Value| profile_type(spec_or_container, SECCOMP).is_none();
-    let names = pod.container_names_where(|c| is_missing(c) && is_missing(pod.spec));
+    let pod_has_none = !pod.spec.security_context().seccomp_profile().is_set();
+    let names = pod.container_names_where(|c| {
+        pod_has_none && !c.security_context().seccomp_profile().is_set()
+    });
     (!names.is_empty()).then(|| PodSecurityViolation {
         reason: SECCOMP,
         detail: format!(

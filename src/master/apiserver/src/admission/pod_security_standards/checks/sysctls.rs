@@ -1,7 +1,5 @@
 //! The Pod Security Standards check that a pod sets only safe sysctls. No I/O.
 
-use kontiki_api::object::{list, text};
-
 use super::PodSecurityViolation;
 use crate::admission::pod_security_standards::pod::PodMetadataAndSpec;
 
@@ -22,24 +20,8 @@ const SAFE_SINCE: [(&str, u32); 12] = [
     ("net.ipv4.tcp_wmem", 32),
 ];
 
-pub(super) fn forbidden_in_v1_0(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
-    forbidden_in_minor_version(pod, 0)
-}
-
-pub(super) fn forbidden_in_v1_27(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
-    forbidden_in_minor_version(pod, 27)
-}
-
-pub(super) fn forbidden_in_v1_29(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
-    forbidden_in_minor_version(pod, 29)
-}
-
-pub(super) fn forbidden_in_v1_32(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
-    forbidden_in_minor_version(pod, 32)
-}
-
 /// Reports the sysctls that this minor version of Kubernetes does not allow.
-fn forbidden_in_minor_version(
+pub(super) fn forbidden_in_minor_version(
     pod: PodMetadataAndSpec<'_>,
     minor_version: u32,
 ) -> Option<PodSecurityViolation> {
@@ -48,8 +30,8 @@ fn forbidden_in_minor_version(
             .iter()
             .any(|&(safe, since)| safe == name && since <= minor_version)
     };
-    let sysctls = list(pod.spec, &["securityContext", "sysctls"]).iter();
-    let names = sysctls.map(|s| text(s, &["name"]));
+    let sysctls = pod.spec.security_context().sysctls().iter();
+    let names = sysctls.map(|s| s.name().get());
     let names: Vec<&str> = names.filter(|name| !is_safe(name)).collect();
     (!names.is_empty()).then(|| PodSecurityViolation {
         reason: "forbidden sysctls",

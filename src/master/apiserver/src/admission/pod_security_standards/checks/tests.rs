@@ -5,12 +5,7 @@ use serde_json::json;
 use super::*;
 
 fn violations(level: PodSecurityLevel, version: PodSecurityVersion, pod: &Value) -> String {
-    evaluate(
-        LevelVersion { level, version },
-        &pod["metadata"],
-        &pod["spec"],
-    )
-    .details()
+    evaluate(LevelVersion { level, version }, pod).details()
 }
 
 /// Returns the violations of `baseline` in the latest version.

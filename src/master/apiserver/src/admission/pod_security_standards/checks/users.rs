@@ -1,12 +1,8 @@
 //! The Pod Security Standards checks that containers do not run as root (`runAsNonRoot`,
 //! `runAsUser`). No I/O.
 
-use serde_json::Value;
-
 use super::{CheckFn, PodSecurityViolation};
-use crate::admission::pod_security_standards::pod::{
-    PodMetadataAndSpec, describe_violators, noun_with_names, security_context_field,
-};
+use crate::admission::pod_security_standards::pod::{PodMetadataAndSpec, noun_with_names};
 
 /// Skips a check for pods with a user namespace, whose root is an unprivileged user of the node.
 pub(super) fn skip_for_user_namespace_pods(
@@ -21,23 +17,22 @@ pub(super) fn skip_for_user_namespace_pods(
 }
 
 pub(super) fn run_as_non_root(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
-    let setting = |spec_or_container: &Value| {
-        security_context_field(spec_or_container, &["runAsNonRoot"]).and_then(Value::as_bool)
-    };
     let violation = |detail| {
         Some(PodSecurityViolation {
             reason: "runAsNonRoot != true",
             detail,
         })
     };
-    let pod_setting = setting(pod.spec);
-    let allowing_root = pod.container_names_where(|c| setting(c) == Some(false));
-    if let Some(violators) = describe_violators(pod_setting == Some(false), &allowing_root) {
+    if let Some(violators) = pod.violators(|context| context.run_as_non_root().opt() == Some(false))
+    {
         return violation(format!(
             "{violators} must not set securityContext.runAsNonRoot=false"
         ));
     }
-    let unset = pod.container_names_where(|c| setting(c).is_none() && pod_setting.is_none());
+    let pod_has_none = !pod.spec.security_context().run_as_non_root().is_set();
+    let unset = pod.container_names_where(|c| {
+        pod_has_none && !c.security_context().run_as_non_root().is_set()
+    });
     if unset.is_empty() {
         return None;
     }
@@ -48,10 +43,7 @@ pub(super) fn run_as_non_root(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurity
 }
 
 pub(super) fn run_as_user(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {
-    let is_root = |spec_or_container: &Value| {
-        security_context_field(spec_or_container, &["runAsUser"]).and_then(Value::as_i64) == Some(0)
-    };
-    let violators = describe_violators(is_root(pod.spec), &pod.container_names_where(is_root))?;
+    let violators = pod.violators(|context| context.run_as_user().opt() == Some(0))?;
     Some(PodSecurityViolation {
         reason: "runAsUser=0",
         detail: format!("{violators} must not set runAsUser=0"),

@@ -1,7 +1,8 @@
 //! The Pod Security Standards checks for volume types: `baseline` forbids `hostPath`, and
 //! `restricted` allows only a few types. No I/O.
 
-use kontiki_api::object::{list, text};
+use kontiki_model::Field;
+use kontiki_model::core_v1::Volume;
 use serde_json::Value;
 
 use super::PodSecurityViolation;
@@ -24,8 +25,12 @@ const ALLOWED: [&str; 9] = [
 ];
 
 /// The type of a volume: its only field other than `name`.
-fn type_of(volume: &Value) -> &str {
-    let fields = volume.as_object().into_iter().flatten();
+fn type_of(volume: Field<'_, Volume>) -> &str {
+    let fields = volume
+        .json()
+        .and_then(Value::as_object)
+        .into_iter()
+        .flatten();
     let mut types = fields.filter(|(key, v)| *key != "name" && !v.is_null());
     types.next().map_or("unknown", |(key, _)| key)
 }
@@ -34,9 +39,9 @@ fn violating_names_and_types<'a>(
     pod: PodMetadataAndSpec<'a>,
     is_bad: impl Fn(&str) -> bool,
 ) -> (Vec<&'a str>, SortedValues<'a>) {
-    let all = list(pod.spec, &["volumes"]).iter();
-    let bad = all.filter(|v| is_bad(type_of(v)));
-    bad.map(|v| (text(v, &["name"]), type_of(v))).unzip()
+    let all = pod.spec.volumes().iter();
+    let bad = all.filter(|v| is_bad(type_of(*v)));
+    bad.map(|v| (v.name().get(), type_of(v))).unzip()
 }
 
 pub(super) fn host_path(pod: PodMetadataAndSpec<'_>) -> Option<PodSecurityViolation> {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use kontiki_base::error_chain;
+use kontiki_reconcile::views::ServiceView;
 use parking_lot::Mutex;
 
 use super::PodExecutor;
@@ -26,7 +27,7 @@ use crate::pod::state::{
 use crate::pod::view::{Container, Pod};
 use crate::runtime::container_config::{self, ContainerInputs, file_mount};
 use crate::runtime::cri::v1 as cri;
-use crate::runtime::env::{self, Service};
+use crate::runtime::env;
 use crate::runtime::labels::RESTART_ROUND_ANNOTATION;
 use crate::runtime::runtime_status::ContainerState;
 use crate::runtime::{hosts_file, logs, sandbox_config, termination_message};
@@ -463,7 +464,7 @@ impl PodExecutor {
             .services
             .get("default", "kubernetes")
             .filter(|_| ns != "default" || linked.is_empty());
-        let all: Vec<&Service> = linked.iter().map(|s| &**s).chain(api.as_deref()).collect();
+        let all: Vec<&ServiceView> = linked.iter().map(|s| &**s).chain(api.as_deref()).collect();
         Ok(env::service_variables(all.into_iter()))
     }
 }

@@ -2,7 +2,6 @@
 
 use kontiki_api::meta::null_is_default;
 use kontiki_api::{ObjectMeta, Resource, catalogue};
-use kontiki_reconcile::View;
 use serde::Deserialize;
 
 use super::CsiPlugin;
@@ -17,11 +16,7 @@ pub(super) struct CsiDriver {
     pub(super) spec: DriverOptions,
 }
 
-impl View for CsiDriver {
-    fn metadata(&self) -> &ObjectMeta {
-        &self.metadata
-    }
-}
+kontiki_reconcile::impl_view!(CsiDriver);
 
 pub(super) fn csi_drivers() -> &'static Resource {
     catalogue::by_name("storage.k8s.io", "v1", "csidrivers")

@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_api::catalogue::{self, known};
-use kontiki_api::object::{list, text};
 use kontiki_api::{ApiError, ObjectMeta, Resource};
+use kontiki_model::metadata;
+use kontiki_model::storage_v1::{CSINode, CSINodeDriver};
 use kontiki_reconcile::{CallError, DeleteOptions, PatchKind};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -30,9 +31,12 @@ fn csi_nodes() -> &'static Resource {
 /// Sets the number of attachable volumes in a driver's entry of the CSINode. Zero means no limit.
 fn set_allocatable(entry: &mut Value, info: &NodeGetInfoResponse) {
     if info.max_volumes_per_node > 0 {
-        entry["allocatable"] = json!({"count": info.max_volumes_per_node});
-    } else if let Some(fields) = entry.as_object_mut() {
-        fields.remove("allocatable");
+        CSINodeDriver::of_mut(entry)
+            .allocatable()
+            .count()
+            .set(info.max_volumes_per_node);
+    } else {
+        CSINodeDriver::of_mut(entry).allocatable().remove();
     }
 }
 
@@ -50,12 +54,12 @@ impl CsiPlugin {
         let node = self.node().await?;
         match self.client.get::<Value>(resource, "", name).await {
             Ok(found) => {
-                let owners = list(&found, &["metadata", "ownerReferences"]);
-                if owners.iter().any(|o| text(o, &["uid"]) == node.uid) {
+                let owners = metadata(&found).owner_references();
+                if owners.iter().any(|o| o.uid().get() == node.uid) {
                     return Ok(found);
                 }
                 // The CSINode belongs to an earlier Node of the same name.
-                let uid = text(&found, &["metadata", "uid"]);
+                let uid = metadata(&found).uid().get();
                 let options = DeleteOptions::for_uid(uid);
                 self.client.delete(resource, "", name, &options).await?;
             }
@@ -162,16 +166,18 @@ impl CsiPlugin {
         change: impl FnOnce(Option<Value>) -> Option<Value>,
     ) -> Result<(), CallError> {
         let csi_node = self.ensure_csi_node().await?;
-        let before = list(&csi_node, &["spec", "drivers"]);
+        let before = CSINode::of(&csi_node).spec().drivers().items();
         let mut drivers = before.to_vec();
-        let index = drivers.iter().position(|d| text(d, &["name"]) == driver);
+        let index = drivers
+            .iter()
+            .position(|d| CSINodeDriver::of(d).name().get() == driver);
         if let Some(entry) = change(index.map(|i| drivers.remove(i))) {
             drivers.insert(index.unwrap_or(drivers.len()), entry);
         }
         if drivers == before {
             return Ok(());
         }
-        let version = text(&csi_node, &["metadata", "resourceVersion"]);
+        let version = metadata(&csi_node).resource_version().get();
         let patch = json!({"metadata": {"resourceVersion": version}, "spec": {"drivers": drivers}});
         let key = ("", &*self.node_name);
         let patched = self

@@ -11,10 +11,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::meta::null_is_default;
-use kontiki_api::object::{list, text};
 use kontiki_api::{ObjectMeta, Resource};
 use kontiki_base::files::ignore_not_found;
 use kontiki_base::{Backoff, error_chain};
+use kontiki_model::core_v1::Node;
 use kontiki_reconcile::{Action, CallError, PatchKind, Reconciler};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -200,8 +200,8 @@ impl CsiPlugin {
             .client
             .get::<Value>(known::nodes(), "", &self.node_name);
         node.await.is_ok_and(|node| {
-            let mut attached = list(&node, &["status", "volumesAttached"]).iter();
-            attached.any(|a| text(a, &["name"]) == name)
+            let mut attached = Node::of(&node).status().volumes_attached().iter();
+            attached.any(|a| a.name().get() == name)
         })
     }
 

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::Quantity;
-use crate::object::{get, list, text};
+use crate::field::Field;
+use crate::generated::core_v1::{Container, Pod, PodConditionType, PodSpec, ResourceRequirements};
+use crate::types::{Map, Quantity};
 
 /// Quantities by resource name, as in `resources.requests`.
 pub type ResourceList = BTreeMap<String, Quantity>;
@@ -16,19 +17,12 @@ const POD_LEVEL: [&str; 2] = ["cpu", "memory"];
 /// The prefix of huge pages.
 pub const HUGE_PAGES_PREFIX: &str = "hugepages-";
 
-/// Parses a resource list; values that are not quantities are left out.
-pub fn from_json(v: Option<&Value>) -> ResourceList {
-    let entries = v.and_then(Value::as_object).into_iter().flatten();
-    entries
-        .filter_map(|(name, v)| Some((name.clone(), quantity(v)?)))
-        .collect()
-}
-
-fn quantity(value: &Value) -> Option<Quantity> {
-    match value {
-        Value::String(s) => s.parse().ok(),
-        Value::Number(n) => n.to_string().parse().ok(),
-        _ => None,
+impl Field<'_, Map<Quantity>> {
+    /// The amounts; values that are not quantities are left out.
+    pub fn amounts(&self) -> ResourceList {
+        self.iter()
+            .filter_map(|(name, q)| Some((name.to_owned(), q.opt()?)))
+            .collect()
     }
 }
 
@@ -68,20 +62,23 @@ pub enum ResourceField {
 }
 
 impl ResourceField {
-    fn key(self) -> &'static str {
+    /// This field of a container's or a pod's resources.
+    pub fn of(self, resources: Field<'_, ResourceRequirements>) -> Field<'_, Map<Quantity>> {
         match self {
-            ResourceField::Requests => "requests",
-            ResourceField::Limits => "limits",
+            ResourceField::Requests => resources.requests(),
+            ResourceField::Limits => resources.limits(),
         }
     }
 }
 
 /// Whether a pod has pod-level requests or limits.
-pub fn has_pod_level_resources(pod: &Value) -> bool {
-    ["requests", "limits"].iter().any(|field| {
-        let amounts = get(pod, &["spec", "resources", field]).and_then(Value::as_object);
-        amounts.is_some_and(|s| s.keys().any(|name| is_pod_level(name)))
-    })
+pub fn has_pod_level_resources(spec: Field<'_, PodSpec>) -> bool {
+    let resources = spec.resources();
+    resources
+        .requests()
+        .keys()
+        .chain(resources.limits().keys())
+        .any(is_pod_level)
 }
 
 fn is_pod_level(name: &str) -> bool {
@@ -92,42 +89,46 @@ fn is_pod_level(name: &str) -> bool {
 /// container together with the sidecars that start before it, whichever is larger. Pod-level
 /// resources take precedence.
 pub fn pod_total_without_overhead(pod: &Value, field: ResourceField) -> ResourceList {
-    let mut total = containers_total(pod, field);
-    apply_pod_level_resources(pod, field, &mut total);
+    let spec = Pod::of(pod).spec();
+    let mut total = containers_total(spec, field);
+    apply_pod_level_resources(spec, field, &mut total);
     total
 }
 
 /// [`pod_total_without_overhead`] without pod-level resources.
-pub fn containers_total(pod: &Value, field: ResourceField) -> ResourceList {
-    sum_containers(pod, &|c| from_json(get(c, &["resources", field.key()])))
+pub fn containers_total(spec: Field<'_, PodSpec>, field: ResourceField) -> ResourceList {
+    sum_containers(spec, &|c| field.of(c.resources()).amounts())
 }
 
 /// The resources that a pod occupies on its node: [`pod_total_without_overhead`] with the pod
 /// overhead; during a resize, the larger of the actual and the desired resources.
 pub fn pod_total(pod: &Value, field: ResourceField) -> ResourceList {
-    let statuses = ["containerStatuses", "initContainerStatuses"];
-    let status_of = |name: &str| {
-        let mut container_statuses = statuses.iter().flat_map(|k| list(pod, &["status", k]));
-        container_statuses.find(|s| text(s, &["name"]) == name)
-    };
-    let infeasible = list(pod, &["status", "conditions"])
-        .iter()
-        .any(|c| text(c, &["type"]) == "PodResizePending" && text(c, &["reason"]) == "Infeasible");
-    let mut total = sum_containers(pod, &|c| {
-        let spec = from_json(get(c, &["resources", field.key()]));
-        let status = status_of(text(c, &["name"])).filter(|s| s.get("resources").is_some());
-        let Some(status) = status else { return spec };
-        let mut actual = from_json(get(status, &["resources", field.key()]));
+    let pod = Pod::of(pod);
+    let infeasible = pod
+        .condition(PodConditionType::PodResizePending)
+        .reason()
+        .get()
+        == "Infeasible";
+    let mut total = sum_containers(pod.spec(), &|c| {
+        let spec = field.of(c.resources()).amounts();
+        let status = pod
+            .status()
+            .lasting_containers()
+            .find(|s| s.name().get() == c.name().get());
+        let Some(status) = status.filter(|s| s.resources().is_set()) else {
+            return spec;
+        };
+        let mut actual = field.of(status.resources()).amounts();
         if field == ResourceField::Requests {
-            max_assign(&mut actual, &from_json(status.get("allocatedResources")));
+            max_assign(&mut actual, &status.allocated_resources().amounts());
         }
         if !infeasible {
             max_assign(&mut actual, &spec);
         }
         actual
     });
-    apply_pod_level_resources(pod, field, &mut total);
-    for (name, q) in from_json(get(pod, &["spec", "overhead"])) {
+    apply_pod_level_resources(pod.spec(), field, &mut total);
+    for (name, q) in pod.spec().overhead().amounts() {
         match (total.get_mut(&name), field) {
             (Some(sum), ResourceField::Requests) => *sum = *sum + q,
             (Some(sum), ResourceField::Limits) if !sum.is_zero() => *sum = *sum + q,
@@ -138,20 +139,27 @@ pub fn pod_total(pod: &Value, field: ResourceField) -> ResourceList {
     total
 }
 
-fn apply_pod_level_resources(pod: &Value, field: ResourceField, total: &mut ResourceList) {
-    let amounts = from_json(get(pod, &["spec", "resources", field.key()]));
+fn apply_pod_level_resources(
+    spec: Field<'_, PodSpec>,
+    field: ResourceField,
+    total: &mut ResourceList,
+) {
+    let amounts = field.of(spec.resources()).amounts();
     total.extend(amounts.into_iter().filter(|(name, _)| is_pod_level(name)));
 }
 
-fn sum_containers(pod: &Value, resources_of: &dyn Fn(&Value) -> ResourceList) -> ResourceList {
+fn sum_containers(
+    spec: Field<'_, PodSpec>,
+    resources_of: &dyn Fn(Field<'_, Container>) -> ResourceList,
+) -> ResourceList {
     let mut running = ResourceList::new();
-    for c in list(pod, &["spec", "containers"]) {
+    for c in spec.containers().iter() {
         add(&mut running, &resources_of(c));
     }
     let (mut sidecars, mut init_peak) = (ResourceList::new(), ResourceList::new());
-    for c in list(pod, &["spec", "initContainers"]) {
+    for c in spec.init_containers().iter() {
         let mut needed = resources_of(c);
-        if text(c, &["restartPolicy"]) == "Always" {
+        if c.is_sidecar() {
             add(&mut running, &needed);
             add(&mut sidecars, &needed);
             needed.clone_from(&sidecars);
@@ -206,7 +214,7 @@ mod tests {
             "containers": [container("1", &json!({}))],
             "resources": {"requests": {"cpu": "4", "example.com/x": "1"}},
         }});
-        assert!(has_pod_level_resources(&pod));
+        assert!(has_pod_level_resources(Pod::of(&pod).spec()));
         assert_eq!(
             cpu(&pod_total_without_overhead(&pod, ResourceField::Requests)),
             "4"

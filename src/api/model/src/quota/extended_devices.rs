@@ -3,32 +3,26 @@
 //! `addExtendedResourceQuota`). No I/O.
 
 use jiff::Timestamp;
+use kontiki_api::Quantity;
+use kontiki_api::catalogue::known;
+use kontiki_api::object::{name, uid};
+use kontiki_api::well_known::{DEVICE_CLASS_RESOURCE_PREFIX, EXTENDED_RESOURCE_CLAIM_ANNOTATION};
 use serde_json::Value;
 
 use super::{CLASS_DEVICES_SUFFIX, REQUESTS_PREFIX, device_usage};
-use crate::Quantity;
-use crate::catalogue::known;
-use crate::object::{get, is_true, list, name, text, uid};
+use crate::field::Field;
+use crate::generated::core_v1::Pod;
+use crate::generated::meta_v1::OwnerReference;
+use crate::generated::resource_v1::DeviceClass;
 use crate::resource_list::ResourceList;
-use crate::well_known::{DEVICE_CLASS_RESOURCE_PREFIX, EXTENDED_RESOURCE_CLAIM_ANNOTATION};
+use crate::shortcuts::metadata;
 
 /// The owner reference to the pod for whose extended resources a claim was created, if the claim
 /// says so.
-pub fn owner_of_extended_resource_claim(claim: &Value) -> Option<&Value> {
-    if text(
-        claim,
-        &[
-            "metadata",
-            "annotations",
-            EXTENDED_RESOURCE_CLAIM_ANNOTATION,
-        ],
-    ) != "true"
-    {
-        return None;
-    }
-    let mut owners = list(claim, &["metadata", "ownerReferences"]).iter();
-    let controller = owners.find(|o| is_true(o, &["controller"]));
-    controller.filter(|o| o["kind"] == "Pod" && o["apiVersion"] == "v1")
+pub fn owner_of_extended_resource_claim(claim: &Value) -> Option<Field<'_, OwnerReference>> {
+    let (annotations, owner) = (metadata(claim).annotations(), metadata(claim).controller());
+    let is_marked = annotations.entry(EXTENDED_RESOURCE_CLAIM_ANNOTATION).get() == "true";
+    (is_marked && (owner.api_version().get(), owner.kind().get()) == ("v1", "Pod")).then_some(owner)
 }
 
 /// The objects that the usage of extended resources by the claims of a namespace depends on.
@@ -54,7 +48,8 @@ impl ExtendedResourceUsageInputs {
                 .strip_suffix(CLASS_DEVICES_SUFFIX)
                 .unwrap_or_default();
             let object = self.classes.iter().find(|c| name(c) == class);
-            let explicit = object.and_then(|c| get(c, &["spec", "extendedResourceName"])?.as_str());
+            let explicit =
+                object.and_then(|c| DeviceClass::of(c).spec().extended_resource_name().opt());
             let implicit = format!("{DEVICE_CLASS_RESOURCE_PREFIX}{class}");
             for extended in explicit.into_iter().chain([&*implicit]) {
                 let sum = out.entry(format!("{REQUESTS_PREFIX}{extended}"));
@@ -72,15 +67,17 @@ impl ExtendedResourceUsageInputs {
     /// The pod whose requests cover the claim. They cover one claim only: the one in its status, or
     /// else its oldest.
     fn charged_pod(&self, claim: &Value) -> Option<&Value> {
-        let owner = text(owner_of_extended_resource_claim(claim)?, &["uid"]);
+        let owner = owner_of_extended_resource_claim(claim)?.uid().get();
         let pod = self.pods.iter().find(|p| uid(p) == owner)?;
-        let named = text(
-            pod,
-            &["status", "extendedResourceClaimStatus", "resourceClaimName"],
-        );
+        let named = Pod::of(pod)
+            .status()
+            .extended_resource_claim_status()
+            .resource_claim_name()
+            .get();
         let is_covered = if named.is_empty() {
-            let is_sibling =
-                |c: &&Value| owner_of_extended_resource_claim(c).is_some_and(|o| o["uid"] == owner);
+            let is_sibling = |c: &&Value| {
+                owner_of_extended_resource_claim(c).is_some_and(|o| o.uid().get() == owner)
+            };
             let mut siblings = self.claims.iter().filter(is_sibling);
             siblings.all(|c| creation_order(c) >= creation_order(claim))
         } else {
@@ -91,7 +88,7 @@ impl ExtendedResourceUsageInputs {
 }
 
 fn creation_order(claim: &Value) -> (&str, &str) {
-    (text(claim, &["metadata", "creationTimestamp"]), name(claim))
+    (metadata(claim).creation_timestamp().get(), name(claim))
 }
 
 #[cfg(test)]

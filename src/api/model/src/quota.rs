@@ -2,12 +2,17 @@
 //! (upstream's `pkg/quota/v1/evaluator`). No I/O.
 
 use jiff::{SignedDuration, Timestamp};
+use kontiki_api::well_known::DEVICE_CLASS_RESOURCE_PREFIX;
+use kontiki_api::{Quantity, Resource};
 use serde_json::Value;
 
-use crate::object::{get, int, list, text};
+use crate::field::Field;
+use crate::generated::core_v1::{
+    PersistentVolumeClaim, Pod, PodAffinity, PodQOSClass, ResourceQuotaScope, ResourceQuotaSpec,
+    ScopeSelectorOperator, Service, ServiceType,
+};
+use crate::generated::resource_v1::{DeviceAllocationMode, DeviceSubRequest, ResourceClaim};
 use crate::resource_list::{self, HUGE_PAGES_PREFIX, ResourceField, ResourceList};
-use crate::well_known::{DEVICE_CLASS_RESOURCE_PREFIX, STORAGE_CLASS_ANNOTATION};
-use crate::{Quantity, Resource};
 
 // Charges the devices of a ResourceClaim as the extended resource of their DeviceClass, so that
 // claims cannot bypass a quota on it.
@@ -37,27 +42,24 @@ const LEGACY_COUNT_RESOURCES: [&str; 4] = [
 /// A scope of a quota: a condition for the objects that it counts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuotaScope {
-    name: String,
-    operator: String,
+    name: Option<ResourceQuotaScope>,
+    operator: Option<ScopeSelectorOperator>,
     values: Vec<String>,
 }
 
 /// The scopes of a quota's spec.
 pub fn scopes(spec: &Value) -> Vec<QuotaScope> {
-    let strings = |v: &Value, key: &str| -> Vec<String> {
-        let items = list(v, &[key]).iter();
-        items.filter_map(Value::as_str).map(str::to_owned).collect()
-    };
-    let listed = strings(spec, "scopes").into_iter().map(|name| QuotaScope {
-        name,
-        operator: "Exists".into(),
+    let spec = ResourceQuotaSpec::of(spec);
+    let listed = spec.scopes().iter().map(|name| QuotaScope {
+        name: name.variant(),
+        operator: Some(ScopeSelectorOperator::Exists),
         values: Vec::new(),
     });
-    let selected = list(spec, &["scopeSelector", "matchExpressions"]);
-    let selected = selected.iter().map(|s| QuotaScope {
-        name: text(s, &["scopeName"]).to_owned(),
-        operator: text(s, &["operator"]).to_owned(),
-        values: strings(s, "values"),
+    let selected = spec.scope_selector().match_expressions().iter();
+    let selected = selected.map(|s| QuotaScope {
+        name: s.scope_name().variant(),
+        operator: s.operator().variant(),
+        values: s.values().to_strings(),
     });
     listed.chain(selected).collect()
 }
@@ -65,44 +67,50 @@ pub fn scopes(spec: &Value) -> Vec<QuotaScope> {
 impl QuotaScope {
     fn selects(&self, value: Option<&str>) -> bool {
         let listed = value.is_some_and(|v| self.values.iter().any(|x| x == v));
-        match self.operator.as_str() {
-            "In" => listed,
-            "NotIn" => !listed,
-            "DoesNotExist" => value.is_none(),
+        match self.operator {
+            Some(ScopeSelectorOperator::In) => listed,
+            Some(ScopeSelectorOperator::NotIn) => !listed,
+            Some(ScopeSelectorOperator::DoesNotExist) => value.is_none(),
             _ => value.is_some(),
         }
     }
 
-    fn matches_pod(&self, pod: &Value) -> bool {
-        match self.name.as_str() {
-            "Terminating" => has_active_deadline(pod),
-            "NotTerminating" => !has_active_deadline(pod),
-            "BestEffort" => text(pod, &["status", "qosClass"]) == "BestEffort",
-            "NotBestEffort" => text(pod, &["status", "qosClass"]) != "BestEffort",
-            "PriorityClass" => {
-                let class = text(pod, &["spec", "priorityClassName"]);
-                self.selects(Some(class).filter(|c| !c.is_empty()))
+    fn matches_pod(&self, object: &Value) -> bool {
+        let pod = Pod::of(object);
+        let is_best_effort = pod.status().qos_class().is(PodQOSClass::BestEffort);
+        match self.name {
+            Some(ResourceQuotaScope::Terminating) => has_active_deadline(object),
+            Some(ResourceQuotaScope::NotTerminating) => !has_active_deadline(object),
+            Some(ResourceQuotaScope::BestEffort) => is_best_effort,
+            Some(ResourceQuotaScope::NotBestEffort) => !is_best_effort,
+            Some(ResourceQuotaScope::PriorityClass) => self.selects(
+                pod.spec()
+                    .priority_class_name()
+                    .opt()
+                    .filter(|c| !c.is_empty()),
+            ),
+            Some(ResourceQuotaScope::CrossNamespacePodAffinity) => {
+                let affinity = pod.spec().affinity();
+                crosses_namespaces(affinity.pod_affinity())
+                    || crosses_namespaces(affinity.pod_anti_affinity().cast())
             }
-            "CrossNamespacePodAffinity" => uses_cross_namespace_affinity(pod),
-            _ => false,
+            Some(ResourceQuotaScope::VolumeAttributesClass) | None => false,
         }
     }
 
     fn matches_claim(&self, claim: &Value) -> bool {
-        if self.name != "VolumeAttributesClass" {
+        if self.name != Some(ResourceQuotaScope::VolumeAttributesClass) {
             return false;
         }
+        let claim = PersistentVolumeClaim::of(claim);
         let classes = [
-            text(claim, &["spec", "volumeAttributesClassName"]),
-            text(claim, &["status", "currentVolumeAttributesClassName"]),
-            text(
-                claim,
-                &[
-                    "status",
-                    "modifyVolumeStatus",
-                    "targetVolumeAttributesClassName",
-                ],
-            ),
+            claim.spec().volume_attributes_class_name().get(),
+            claim.status().current_volume_attributes_class_name().get(),
+            claim
+                .status()
+                .modify_volume_status()
+                .target_volume_attributes_class_name()
+                .get(),
         ];
         let mut classes = classes.into_iter().filter(|c| !c.is_empty()).peekable();
         if classes.peek().is_none() {
@@ -125,21 +133,20 @@ pub fn matches_scopes(resource: &Resource, object: &Value, scopes: &[QuotaScope]
 
 /// Whether a pod has the scope `Terminating`, because it has a deadline.
 pub fn has_active_deadline(pod: &Value) -> bool {
-    int(pod, &["spec", "activeDeadlineSeconds"]).is_some_and(|s| s >= 0)
+    Pod::of(pod)
+        .spec()
+        .active_deadline_seconds()
+        .opt()
+        .is_some_and(|s| s >= 0)
 }
 
-fn uses_cross_namespace_affinity(pod: &Value) -> bool {
-    let crosses = |term: &Value| {
-        !list(term, &["namespaces"]).is_empty()
-            || term.get("namespaceSelector").is_some_and(|s| !s.is_null())
-    };
-    ["podAffinity", "podAntiAffinity"].iter().any(|kind| {
-        let terms_of = |rule: &str| list(pod, &["spec", "affinity", kind, rule]).iter();
-        terms_of("requiredDuringSchedulingIgnoredDuringExecution").any(crosses)
-            || terms_of("preferredDuringSchedulingIgnoredDuringExecution")
-                .filter_map(|t| t.get("podAffinityTerm"))
-                .any(crosses)
-    })
+fn crosses_namespaces(affinity: Field<'_, PodAffinity>) -> bool {
+    let required = affinity.required_during_scheduling_ignored_during_execution();
+    let preferred = affinity.preferred_during_scheduling_ignored_during_execution();
+    let mut terms = required
+        .iter()
+        .chain(preferred.iter().map(|t| t.pod_affinity_term()));
+    terms.any(|term| !term.namespaces().is_empty() || term.namespace_selector().is_set())
 }
 
 /// Whether quotas support this resource.
@@ -222,17 +229,12 @@ pub fn usage(resource: &Resource, object: &Value, now: Timestamp) -> ResourceLis
 /// Whether a pod still occupies resources: it has not finished, and its grace period has not
 /// passed.
 pub fn occupies_resources(pod: &Value, now: Timestamp) -> bool {
-    if matches!(text(pod, &["status", "phase"]), "Succeeded" | "Failed") {
-        return false;
-    }
-    let deleted = text(pod, &["metadata", "deletionTimestamp"]).parse::<Timestamp>();
-    let grace = int(pod, &["metadata", "deletionGracePeriodSeconds"]);
-    match (deleted, grace) {
-        (Ok(deleted), Some(grace)) => {
-            now.duration_since(deleted) <= SignedDuration::from_secs(grace)
-        }
-        _ => true,
-    }
+    let pod = Pod::of(pod);
+    let deleted = pod.metadata().deletion_timestamp().timestamp();
+    let deletion = deleted.zip(pod.metadata().deletion_grace_period_seconds().opt());
+    !pod.has_finished()
+        && deletion
+            .is_none_or(|(at, grace)| now.duration_since(at) <= SignedDuration::from_secs(grace))
 }
 
 fn pod_compute_usage(requests: &ResourceList, limits: &ResourceList) -> ResourceList {
@@ -259,7 +261,8 @@ fn pod_compute_usage(requests: &ResourceList, limits: &ResourceList) -> Resource
 /// Returns the tracked resources that some container does not specify, each with the names of those
 /// containers. Quotas on CPU and memory require every container to specify its requests or limits.
 pub fn missing_resources<'a>(pod: &'a Value, tracked: &[&'a str]) -> Vec<(&'a str, Vec<&'a str>)> {
-    if resource_list::has_pod_level_resources(pod) {
+    let spec = Pod::of(pod).spec();
+    if resource_list::has_pod_level_resources(spec) {
         return Vec::new();
     }
     let mut out = Vec::new();
@@ -270,14 +273,14 @@ pub fn missing_resources<'a>(pod: &'a Value, tracked: &[&'a str]) -> Vec<(&'a st
             continue;
         }
         let side = if name.starts_with(LIMITS_PREFIX) {
-            "limits"
+            ResourceField::Limits
         } else {
-            "requests"
+            ResourceField::Requests
         };
-        let containers = ["containers", "initContainers"].iter();
-        let containers = containers.flat_map(|key| list(pod, &["spec", key]));
-        let lacking = containers.filter(|c| get(c, &["resources", side, unprefixed]).is_none());
-        let mut names: Vec<&str> = lacking.map(|c| text(c, &["name"])).collect();
+        let lacking = spec
+            .lasting_containers()
+            .filter(|c| !side.of(c.resources()).entry(unprefixed).is_set());
+        let mut names = Vec::from_iter(lacking.map(|c| c.name().get()));
         names.sort_unstable();
         if !names.is_empty() {
             out.push((name, names));
@@ -287,21 +290,19 @@ pub fn missing_resources<'a>(pod: &'a Value, tracked: &[&'a str]) -> Vec<(&'a st
 }
 
 fn service_usage(service: &Value) -> ResourceList {
-    let ports = list(service, &["spec", "ports"]);
-    let kind = text(service, &["spec", "type"]);
-    let allocates =
-        get(service, &["spec", "allocateLoadBalancerNodePorts"]) != Some(&Value::Bool(false));
+    let spec = Service::of(service).spec();
+    let (ports, kind) = (spec.ports(), spec.type_().variant());
+    let allocates = spec.allocate_load_balancer_node_ports().opt() != Some(false);
     let node_ports = match kind {
-        "NodePort" => ports.len(),
-        "LoadBalancer" if allocates => ports.len(),
-        "LoadBalancer" => {
-            let has_port = |p: &&Value| int(p, &["nodePort"]).is_some_and(|n| n != 0);
-            ports.iter().filter(has_port).count()
+        Some(ServiceType::NodePort) => ports.len(),
+        Some(ServiceType::LoadBalancer) if allocates => ports.len(),
+        Some(ServiceType::LoadBalancer) => {
+            ports.iter().filter(|p| p.node_port().get() != 0).count()
         }
         _ => 0,
     };
     let amount = |n: usize| Quantity::from_units(i64::try_from(n).unwrap_or(i64::MAX));
-    let balancers = usize::from(kind == "LoadBalancer");
+    let balancers = usize::from(kind == Some(ServiceType::LoadBalancer));
     [
         ("services", 1),
         ("services.nodeports", node_ports),
@@ -312,19 +313,11 @@ fn service_usage(service: &Value) -> ResourceList {
 }
 
 fn pvc_usage(claim: &Value) -> ResourceList {
-    let storage = |path: &[&str]| resource_list::from_json(get(claim, path)).remove("storage");
-    let mut size = storage(&["spec", "resources", "requests"]);
-    if let Some(requested) = size {
-        let allocated = storage(&["status", "allocatedResources"]).unwrap_or(requested);
-        size = Some(requested.max(allocated).rounded_up_to_integer());
-    }
-    let mut class = text(
-        claim,
-        &["metadata", "annotations", STORAGE_CLASS_ANNOTATION],
-    );
-    if class.is_empty() {
-        class = text(claim, &["spec", "storageClassName"]);
-    }
+    let claim = PersistentVolumeClaim::of(claim);
+    let allocated = claim.status().allocated_resources().entry("storage").get();
+    let requested = claim.spec().resources().requests().entry("storage").opt();
+    let size = requested.map(|size| size.max(allocated).rounded_up_to_integer());
+    let class = claim.class();
     let count = ("persistentvolumeclaims", Quantity::from_units(1));
     let mut out = ResourceList::new();
     for (name, q) in [count]
@@ -341,26 +334,26 @@ fn pvc_usage(claim: &Value) -> ResourceList {
 
 /// The maximum number of devices of each class that a claim can get.
 fn device_usage(claim: &Value) -> ResourceList {
-    let usage_of = |request: &Value| {
-        let n = match text(request, &["allocationMode"]) {
-            "All" => ALLOCATE_ALL_DEVICE_COUNT,
-            "ExactCount" => int(request, &["count"]).unwrap_or(0),
-            _ => 0,
+    let usage_of = |request: Field<'_, DeviceSubRequest>| {
+        let n = match request.allocation_mode().variant() {
+            Some(DeviceAllocationMode::All) => ALLOCATE_ALL_DEVICE_COUNT,
+            Some(DeviceAllocationMode::ExactCount) => request.count().get(),
+            None => 0,
         };
-        let class = text(request, &["deviceClassName"]);
+        let class = request.device_class_name().get();
         ResourceList::from([(
             format!("{class}{CLASS_DEVICES_SUFFIX}"),
             Quantity::from_units(n),
         )])
     };
     let mut out = ResourceList::new();
-    for request in list(claim, &["spec", "devices", "requests"]) {
+    for request in ResourceClaim::of(claim).spec().devices().requests().iter() {
         let mut largest = ResourceList::new();
-        for alternative in list(request, &["firstAvailable"]) {
+        for alternative in request.first_available().iter() {
             resource_list::max_assign(&mut largest, &usage_of(alternative));
         }
-        if let Some(exact) = request.get("exactly").filter(|e| e.is_object()) {
-            largest = usage_of(exact);
+        if let Some(exact) = request.exactly().present() {
+            largest = usage_of(exact.cast());
         }
         resource_list::add(&mut out, &largest);
     }
@@ -372,7 +365,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::catalogue::{by_name, known};
+    use kontiki_api::catalogue::{by_name, known};
 
     #[test]
     fn a_pod_with_an_endless_grace_period_keeps_its_resources() {

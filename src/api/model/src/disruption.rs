@@ -2,10 +2,11 @@
 //! `component-helpers/apps/poddisruptionbudget`). No I/O.
 
 use jiff::Timestamp;
+use kontiki_api::conditions;
+use kontiki_api::object::time_text;
 use serde_json::{Value, json};
 
-use crate::conditions;
-use crate::object::{int, list, map_mut, time_text};
+use crate::generated::policy_v1::PodDisruptionBudgetStatus;
 
 /// The condition that says whether pods may be evicted.
 pub const DISRUPTION_ALLOWED: &str = "DisruptionAllowed";
@@ -14,20 +15,23 @@ pub const SYNC_FAILED: &str = "SyncFailed";
 
 /// Sets the condition according to `disruptionsAllowed`, or to the failure of counting the pods.
 pub fn set_disruption_allowed_condition(status: &mut Value, failure: Option<&str>, now: Timestamp) {
-    let allowed = failure.is_none() && int(status, &["disruptionsAllowed"]).unwrap_or(0) > 0;
+    let counts = PodDisruptionBudgetStatus::of(status);
+    let allowed = failure.is_none() && counts.disruptions_allowed().get() > 0;
     let (value, reason) = match (failure, allowed) {
         (Some(_), _) => ("False", SYNC_FAILED),
         (None, true) => ("True", "SufficientPods"),
         (None, false) => ("False", "InsufficientPods"),
     };
-    let mut conditions = list(status, &["conditions"]).to_vec();
+    let mut conditions = counts.conditions().items().to_vec();
     let condition = json!({
         "type": DISRUPTION_ALLOWED, "status": value, "reason": reason, "message": failure.unwrap_or_default(),
-        "observedGeneration": int(status, &["observedGeneration"]).unwrap_or(0),
+        "observedGeneration": counts.observed_generation().get(),
         "lastTransitionTime": time_text(now),
     });
     conditions::set(&mut conditions, condition);
-    map_mut(status, &[]).insert("conditions".into(), conditions.into());
+    PodDisruptionBudgetStatus::of_mut(status)
+        .conditions()
+        .set_json(conditions);
 }
 
 #[cfg(test)]

@@ -1,0 +1,150 @@
+//! Lists the objects (Secrets, ConfigMaps, claims) that a pod refers to. The node authorizer lets a
+//! kubelet read only the objects that its own pods refer to. No I/O.
+
+use std::collections::HashSet;
+
+use serde_json::Value;
+
+use crate::field::Field;
+use crate::generated::core_v1::{Pod, Volume};
+
+/// The objects of its namespace that a pod refers to, as `plural/name`, without duplicates.
+pub fn referenced_objects(pod: &Value) -> Vec<String> {
+    let (mut all, mut seen) = (Vec::new(), HashSet::new());
+    let mut add = |plural: &str, name: &str| {
+        if !name.is_empty() && seen.insert(format!("{plural}/{name}")) {
+            all.push(format!("{plural}/{name}"));
+        }
+    };
+    let pod = Pod::of(pod);
+    let (spec, status) = (pod.spec(), pod.status());
+    add("serviceaccounts", spec.service_account_name().get());
+    for secret in spec.image_pull_secrets().iter() {
+        add("secrets", secret.name().get());
+    }
+    for container in spec.all_containers() {
+        for from in container.env_from().iter() {
+            add("secrets", from.secret_ref().name().get());
+            add("configmaps", from.config_map_ref().name().get());
+        }
+        for from in container.env().iter().map(|variable| variable.value_from()) {
+            add("secrets", from.secret_key_ref().name().get());
+            add("configmaps", from.config_map_key_ref().name().get());
+        }
+    }
+    for volume in spec.volumes().iter() {
+        for secret in secrets_of(volume) {
+            add("secrets", secret.get());
+        }
+        add("configmaps", volume.config_map().name().get());
+        for source in volume.projected().sources().iter() {
+            add("secrets", source.secret().name().get());
+            add("configmaps", source.config_map().name().get());
+        }
+        add("persistentvolumeclaims", &claim_of(pod, volume));
+    }
+    let named = spec
+        .resource_claims()
+        .iter()
+        .map(|c| c.resource_claim_name());
+    let generated = status
+        .resource_claim_statuses()
+        .iter()
+        .map(|c| c.resource_claim_name());
+    let extended = status
+        .extended_resource_claim_status()
+        .resource_claim_name();
+    for claim in named.chain(generated).chain([extended]) {
+        add("resourceclaims", claim.get());
+    }
+    all
+}
+
+/// The name of the PersistentVolumeClaim behind a volume; empty if it has none.
+pub fn claim_of(pod: Field<'_, Pod>, volume: Field<'_, Volume>) -> String {
+    if volume.ephemeral().is_set() {
+        return format!("{}-{}", pod.metadata().name().get(), volume.name().get());
+    }
+    volume
+        .persistent_volume_claim()
+        .claim_name()
+        .get()
+        .to_owned()
+}
+
+fn secrets_of(volume: Field<'_, Volume>) -> [Field<'_, str>; 10] {
+    [
+        volume.azure_file().secret_name(),
+        volume.secret().secret_name(),
+        volume.csi().node_publish_secret_ref().name(),
+        volume.flex_volume().secret_ref().name(),
+        volume.cephfs().secret_ref().name(),
+        volume.cinder().secret_ref().name(),
+        volume.iscsi().secret_ref().name(),
+        volume.rbd().secret_ref().name(),
+        volume.scale_io().secret_ref().name(),
+        volume.storageos().secret_ref().name(),
+    ]
+}
+
+/// The resource behind the first projected source that names no object. Mirror pods may have no
+/// such source.
+pub fn unnamed_projected_resource(pod: &Value) -> Option<&'static str> {
+    let volumes = Pod::of(pod).spec().volumes().iter();
+    let sources = volumes.flat_map(|v| v.projected().sources().iter());
+    let mut uses = sources.flat_map(|s| {
+        [
+            (s.service_account_token().is_set(), "serviceaccounts"),
+            (s.cluster_trust_bundle().is_set(), "clustertrustbundles"),
+            (s.pod_certificate().is_set(), "podcertificaterequests"),
+        ]
+    });
+    uses.find_map(|(is_used, resource)| is_used.then_some(resource))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_referenced_object_is_listed_once() {
+        let pod = json!({"metadata": {"name": "p"}, "spec": {
+            "serviceAccountName": "robot",
+            "imagePullSecrets": [{"name": "registry"}],
+            "containers": [{"env": [
+                {"name": "A", "valueFrom": {"secretKeyRef": {"name": "s1", "key": "a"}}},
+                {"name": "B", "valueFrom": {"configMapKeyRef": {"name": "c1", "key": "a"}}}]}],
+            "initContainers": [{"envFrom": [{"secretRef": {"name": "s1"}}, {"configMapRef": {"name": "c2"}}]}],
+            "volumes": [
+                {"name": "a", "secret": {"secretName": "s2"}},
+                {"name": "b", "projected": {"sources": [{"serviceAccountToken": {}}, {"configMap": {"name": "c3"}}]}},
+                {"name": "c", "csi": {"driver": "d", "nodePublishSecretRef": {"name": "s3"}}},
+                {"name": "d", "persistentVolumeClaim": {"claimName": "data"}},
+                {"name": "e", "ephemeral": {}}],
+            "resourceClaims": [{"name": "gpu", "resourceClaimName": "gpu"}, {"name": "x", "resourceClaimTemplateName": "t"}]},
+            "status": {"resourceClaimStatuses": [{"name": "x", "resourceClaimName": "p-x"}]}});
+        let mut references = referenced_objects(&pod);
+        references.sort();
+        assert_eq!(
+            references,
+            [
+                "configmaps/c1",
+                "configmaps/c2",
+                "configmaps/c3",
+                "persistentvolumeclaims/data",
+                "persistentvolumeclaims/p-e",
+                "resourceclaims/gpu",
+                "resourceclaims/p-x",
+                "secrets/registry",
+                "secrets/s1",
+                "secrets/s2",
+                "secrets/s3",
+                "serviceaccounts/robot",
+            ]
+        );
+        assert_eq!(unnamed_projected_resource(&pod), Some("serviceaccounts"));
+        assert_eq!(referenced_objects(&json!({})), [""; 0]);
+    }
+}

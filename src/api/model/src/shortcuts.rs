@@ -1,0 +1,138 @@
+//! Questions about objects that several components ask.
+
+use kontiki_api::labels::{self, Labels, Selector};
+use kontiki_api::well_known::STORAGE_CLASS_ANNOTATION;
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::field::Field;
+use crate::field_mut::FieldMut;
+use crate::generated::core_v1::{
+    ConditionStatus, Container, ContainerRestartPolicy, ContainerStatus, Node, NodeCondition,
+    NodeConditionType, PersistentVolumeClaim, Pod, PodCondition, PodConditionType, PodPhase,
+    PodSpec, PodStatus,
+};
+use crate::generated::meta_v1::{LabelSelector, ObjectMeta, OwnerReference};
+use crate::types::Map;
+
+/// The metadata of an object of any kind.
+pub fn metadata(object: &Value) -> Field<'_, ObjectMeta> {
+    Pod::of(object).metadata()
+}
+
+/// Like [`metadata`], to change it. It is created if it is missing.
+pub fn metadata_mut(object: &mut Value) -> FieldMut<'_, ObjectMeta> {
+    let fields = kontiki_api::object::map_mut(object, &[]);
+    FieldMut::root(fields.entry("metadata").or_insert(Value::Null)).ensure()
+}
+
+impl<'a> Field<'a, ObjectMeta> {
+    /// The owner that controls the object; not set if there is none.
+    pub fn controller(&self) -> Field<'a, OwnerReference> {
+        self.owner_references().find(|o| o.controller().get())
+    }
+
+    /// Whether the object's deletion has begun.
+    pub fn is_deleting(&self) -> bool {
+        self.deletion_timestamp().is_set()
+    }
+}
+
+impl Labels for Field<'_, Map<str>> {
+    fn label(&self, key: &str) -> Option<&str> {
+        self.json()?.label(key)
+    }
+}
+
+impl Field<'_, LabelSelector> {
+    /// The selector to match with, if it is set.
+    ///
+    /// # Errors
+    /// It has an unknown operator, or too many requirements.
+    pub fn parse(&self) -> Result<Option<Selector>, String> {
+        let parse =
+            |json: &Value| labels::LabelSelector::deserialize(json).map_err(|e| e.to_string());
+        self.json().map(|j| parse(j)?.to_selector()).transpose()
+    }
+}
+
+impl<'a> Field<'a, Pod> {
+    /// The condition of this type; not set if there is none.
+    pub fn condition(&self, kind: PodConditionType) -> Field<'a, PodCondition> {
+        self.status().conditions().find(|c| c.type_().is(kind))
+    }
+
+    /// Whether the condition of this type is true.
+    pub fn has_condition(&self, kind: PodConditionType) -> bool {
+        self.condition(kind).status().is(ConditionStatus::True)
+    }
+
+    /// Whether the pod has succeeded or failed.
+    pub fn has_finished(&self) -> bool {
+        let phase = self.status().phase();
+        phase.is(PodPhase::Succeeded) || phase.is(PodPhase::Failed)
+    }
+}
+
+impl<'a> Field<'a, PodSpec> {
+    /// The init containers, the regular ones and the ephemeral ones.
+    pub fn all_containers(&self) -> impl Iterator<Item = Field<'a, Container>> + use<'a> {
+        let ephemeral = self.ephemeral_containers().iter().map(|c| c.cast());
+        self.lasting_containers().chain(ephemeral)
+    }
+
+    /// The init containers and the regular ones.
+    pub fn lasting_containers(&self) -> impl Iterator<Item = Field<'a, Container>> + use<'a> {
+        let regular = self.containers().iter();
+        self.init_containers().iter().chain(regular)
+    }
+}
+
+impl FieldMut<'_, PodSpec> {
+    /// Changes the init containers, the regular ones and the ephemeral ones.
+    pub fn change_all_containers(&mut self, mut change: impl FnMut(FieldMut<'_, Container>)) {
+        self.change_lasting_containers(&mut change);
+        for mut container in self.ephemeral_containers().items() {
+            change(container.cast());
+        }
+    }
+
+    /// Changes the init containers and the regular ones.
+    pub fn change_lasting_containers(&mut self, mut change: impl FnMut(FieldMut<'_, Container>)) {
+        self.init_containers().items().for_each(&mut change);
+        self.containers().items().for_each(change);
+    }
+}
+
+impl<'a> Field<'a, PodStatus> {
+    /// The statuses of the init containers and of the regular ones.
+    pub fn lasting_containers(&self) -> impl Iterator<Item = Field<'a, ContainerStatus>> + use<'a> {
+        let regular = self.container_statuses().iter();
+        self.init_container_statuses().iter().chain(regular)
+    }
+}
+
+impl Field<'_, Container> {
+    /// Whether an init container keeps running beside the regular ones.
+    pub fn is_sidecar(&self) -> bool {
+        self.restart_policy().is(ContainerRestartPolicy::Always)
+    }
+}
+
+impl<'a> Field<'a, Node> {
+    /// The condition of this type; not set if there is none.
+    pub fn condition(&self, kind: NodeConditionType) -> Field<'a, NodeCondition> {
+        self.status().conditions().find(|c| c.type_().is(kind))
+    }
+}
+
+impl<'a> Field<'a, PersistentVolumeClaim> {
+    /// The StorageClass. The deprecated annotation takes precedence over the field.
+    pub fn class(&self) -> &'a str {
+        let annotations = self.metadata().annotations();
+        match annotations.entry(STORAGE_CLASS_ANNOTATION).get() {
+            "" => self.spec().storage_class_name().get(),
+            class => class,
+        }
+    }
+}
