@@ -60,7 +60,7 @@ pub struct KindOptions {
     pub binds_pod_on_create: bool,
     /// Whether an update may leave out the resourceVersion.
     pub allow_unconditional_update: bool,
-    /// Whether finalizers without a domain are allowed. Built-in kinds accept only the standard
+    /// Whether finalizers without a domain are allowed. Other kinds accept only the standard
     /// finalizers without a domain.
     pub allow_unqualified_finalizers: bool,
     /// The finalizer that a deletion adds, for kinds whose objects are kept until a controller has

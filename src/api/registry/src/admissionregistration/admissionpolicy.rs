@@ -53,6 +53,7 @@ pub(super) const UNSET_CELL_TEXT: &str = "<unset>";
 impl Strategy for AdmissionPolicy {
     fn options(&self) -> KindOptions {
         KindOptions {
+            allow_unqualified_finalizers: true,
             categories: &["api-extensions"],
             has_generation: true,
             allow_unconditional_update: false,

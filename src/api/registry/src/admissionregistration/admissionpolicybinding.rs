@@ -41,6 +41,7 @@ static BINDING_COLUMNS: [Column; 4] = [
 impl Strategy for AdmissionPolicyBinding {
     fn options(&self) -> KindOptions {
         KindOptions {
+            allow_unqualified_finalizers: true,
             categories: &["api-extensions"],
             has_generation: true,
             allow_unconditional_update: false,

@@ -43,6 +43,7 @@ const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 impl Strategy for WebhookConfiguration {
     fn options(&self) -> KindOptions {
         KindOptions {
+            allow_unqualified_finalizers: true,
             categories: &["api-extensions"],
             has_generation: true,
             allow_unconditional_update: false,

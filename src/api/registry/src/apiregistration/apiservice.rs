@@ -30,6 +30,7 @@ const VERSION_PRIORITY_MAX: i64 = 1000;
 impl Strategy for ApiService {
     fn options(&self) -> KindOptions {
         KindOptions {
+            allow_unqualified_finalizers: true,
             categories: &["api-extensions"],
             allow_unconditional_update: false,
             // Like upstream, an update reports each invalid label or annotation this many times.

@@ -23,6 +23,7 @@ static COLUMNS: [Column; 3] = [
 impl Strategy for Lease {
     fn options(&self) -> KindOptions {
         KindOptions {
+            allow_unqualified_finalizers: true,
             allow_create_on_update: true,
             allow_unconditional_update: false,
             ..KindOptions::default()

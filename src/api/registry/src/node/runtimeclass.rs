@@ -23,6 +23,7 @@ static COLUMNS: [Column; 3] = [NAME, string_column("Handler", ""), AGE];
 impl Strategy for RuntimeClass {
     fn options(&self) -> KindOptions {
         KindOptions {
+            allow_unqualified_finalizers: true,
             allow_create_on_update: true,
             allow_unconditional_update: false,
             // Like upstream, an update reports each invalid label or annotation this many times.

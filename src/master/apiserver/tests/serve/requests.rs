@@ -419,3 +419,19 @@ async fn reads_of_custom_resources_take_head_and_check_their_options() {
         400
     );
 }
+
+#[tokio::test]
+async fn finalizers_need_a_domain_only_on_some_kinds() {
+    let c = start_apiserver().await;
+    let object = json!({"metadata": {"name": "a", "finalizers": ["clean-up"]}});
+    for (collection, status) in [
+        (
+            "/apis/coordination.k8s.io/v1/namespaces/default/leases",
+            201,
+        ),
+        ("/api/v1/namespaces/default/configmaps", 422),
+    ] {
+        let created = send(&c, &format!("POST {collection}"), JSON, &object).await;
+        assert_eq!(created.status, status, "{collection}");
+    }
+}
