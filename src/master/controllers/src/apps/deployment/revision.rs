@@ -40,12 +40,31 @@ pub(super) fn find_new_replica_set<'a>(
     sets: &'a [Arc<ReplicaSet>],
 ) -> Option<&'a Arc<ReplicaSet>> {
     let template = normalize_template(deployment.template());
-    let mut matching: Vec<_> = sets
-        .iter()
-        .filter(|s| normalize_template(s.template()) == template)
-        .collect();
+    let hash = template_hash(&template, deployment.status.collision_count);
+    let has_template = |set: &&Arc<ReplicaSet>| {
+        let own = normalize_template(set.template());
+        // A Deployment that an earlier release has stored may lack defaults, which the API server
+        // adds to its ReplicaSet. Without this, each new ReplicaSet would count as a collision.
+        own == template
+            || set.metadata.labels.get(POD_TEMPLATE_HASH) == Some(&hash)
+                && is_part_of(&template, &own)
+    };
+    let mut matching = Vec::from_iter(sets.iter().filter(has_template));
     matching.sort_by_key(|s| creation_order(s));
     matching.into_iter().next()
+}
+
+/// Whether `whole` differs from `part` only by further fields.
+fn is_part_of(part: &Value, whole: &Value) -> bool {
+    match (part, whole) {
+        (Value::Object(fields), Value::Object(_)) => fields
+            .iter()
+            .all(|(name, field)| is_part_of(field, &whole[name])),
+        (Value::Array(a), Value::Array(b)) => {
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| is_part_of(a, b))
+        }
+        _ => part == whole,
+    }
 }
 
 /// The sort key of ReplicaSets, the oldest first.
@@ -178,5 +197,21 @@ mod tests {
         ];
         assert_eq!(got, want.map(|(k, v)| (k.to_owned(), v.to_owned())).into());
         assert!(!missing_replica_set_annotations(&d, None, 1).contains_key(REVISION_HISTORY));
+    }
+
+    #[test]
+    fn a_replica_set_with_further_defaults_is_that_of_its_hash() {
+        let template = json!({"spec": {"containers": [{"name": "a"}]}});
+        let deployment = json!({"spec": {"template": template}}).to_string();
+        let deployment: Deployment = serde_json::from_str(&deployment).expect("a Deployment");
+        let is_new = |hash: &str, container: Value| {
+            let set = json!({"metadata": {"labels": {POD_TEMPLATE_HASH: hash}}, "spec": {"template": {"spec": {"containers": [container]}}}});
+            let set = serde_json::from_str(&set.to_string()).expect("a ReplicaSet");
+            find_new_replica_set(&deployment, &[Arc::new(set)]).is_some()
+        };
+        let hash = template_hash(&template, None);
+        assert!(is_new(&hash, json!({"name": "a", "added": 1})));
+        assert!(!is_new("other", json!({"name": "a", "added": 1})));
+        assert!(!is_new(&hash, json!({"name": "b"})));
     }
 }
