@@ -161,7 +161,7 @@ fn status(
             "osImage": machine.os_image,
             "containerRuntimeVersion": runtime.version,
             "kubeletVersion": config.version,
-            "kubeProxyVersion": config.version,
+            "kubeProxyVersion": "",
             "operatingSystem": "linux",
             "architecture": machine.architecture,
             "swap": (machine.swap_bytes > 0).then(|| json!({"capacity": machine.swap_bytes})),
