@@ -79,8 +79,8 @@ def order_of_managers(step):
         entries = at(value, "managedFields")
         if isinstance(entries, list) and len({(at(entry, "manager"), at(entry, "operation")) for entry in entries}) == 1:
             entries.sort(key=lambda entry: at(entry, "subresource") or "")
-        elif isinstance(entries, list) and step.case.startswith("kind.apiregistration/"):
-            # The server writes the status of an APIService while the case writes the rest.
+        elif isinstance(entries, list) and step.case.startswith(("kind.apiregistration/", "kind.apiextensions/")):
+            # The server writes the status of an APIService or a CRD while the case writes the rest.
             entries.sort(key=lambda entry: at(entry, "subresource") or "")
 
 
@@ -111,7 +111,7 @@ def spaces_in_revisions(step):
 def build_information(step):
     if step.title.endswith(" /version"):
         for answer in (step.recorded, step.ours):
-            for field in ("buildDate", "compiler", "gitCommit", "goVersion"):
+            for field in ("buildDate", "compiler", "gitCommit", "gitTreeState", "goVersion"):
                 answer["body"].pop(field, None)
             answer["body"]["gitVersion"] = answer["body"].get("gitVersion", "").split("+")[0]
 
@@ -124,6 +124,18 @@ def metrics_api(step):
 
 def kubelet_client_binding(step):
     remove_named(step.ours, "kube-apiserver-kubelet-api-admin")
+
+
+def administrators_binding(step):
+    remove_named(step.ours, "kubeadm:cluster-admins")
+
+
+def granted_ports(step):
+    body = step.ours["body"]
+    for service in [body] + [row.get("object") for row in at(body, "rows") or []]:
+        annotations = at(service, "metadata", "annotations") or {}
+        if annotations.pop("kontiki.dev/granted-ports", None) and not annotations:
+            del service["metadata"]["annotations"]
 
 
 def controllers_check(step):
@@ -167,6 +179,8 @@ CAUSES = {
     build_information: KONTIKI,
     metrics_api: KONTIKI,
     kubelet_client_binding: KONTIKI,
+    administrators_binding: KONTIKI,
+    granted_ports: KONTIKI,
     controllers_check: KONTIKI,
     debug_pages: KONTIKI,
     custom_openapi_details: KONTIKI,
