@@ -88,5 +88,21 @@ fn the_sample_answers_through_an_ingress_and_a_gateway() -> Result<()> {
             })?;
         }
     }
+    wait::until("shared watches", DEADLINE, || check_shared_watches(&lab))
+}
+
+/// The worker's kubelet, service proxy, DNS server and gateway share one watch of each kind.
+fn check_shared_watches(lab: &TestLab) -> Result<()> {
+    let metrics = lab.kubectl(&["get", "--raw", "/metrics"])?;
+    for resource in ["services", "endpointslices", "namespaces"] {
+        let labels = format!(r#"resource="{resource}",subresource="",scope="cluster""#);
+        let watches = metrics
+            .lines()
+            .find(|line| line.starts_with("apiserver_longrunning") && line.contains(&labels));
+        ensure!(
+            watches.is_some_and(|line| line.ends_with(" 1")),
+            "watches of {resource}: {watches:?}"
+        );
+    }
     Ok(())
 }

@@ -57,21 +57,5 @@ pub(crate) fn check_metrics(node: &TestNode) -> Result<()> {
     let twice = master.intersection(&kubelet);
     let twice: Vec<_> = twice.filter(|name| !is_shared(name)).collect();
     ensure!(twice.is_empty(), "metrics at both targets: {twice:#?}");
-    check_shared_watches(node)
-}
-
-/// The kubelet, the service proxy, the DNS server and the gateway share one watch of each kind.
-fn check_shared_watches(node: &TestNode) -> Result<()> {
-    let text = node.kubectl(&["get", "--raw", "/metrics"])?;
-    for resource in ["services", "endpointslices", "namespaces"] {
-        let labels = format!(r#"resource="{resource}",subresource="",scope="cluster""#);
-        let watches = text
-            .lines()
-            .find(|line| line.starts_with("apiserver_longrunning") && line.contains(&labels));
-        ensure!(
-            watches.is_some_and(|line| line.ends_with(" 1")),
-            "watches of {resource}: {watches:?}"
-        );
-    }
     Ok(())
 }
