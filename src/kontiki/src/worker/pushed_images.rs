@@ -22,9 +22,33 @@ pub(super) struct PushedImageSource {
     /// Has a file for each name that came from the masters. While they do not answer, a registry
     /// must not supply another image of that name.
     pub(super) names_dir: PathBuf,
-    /// Concurrent imports of one image fail. Its digest selects a lock, which has the name and the
-    /// end of its last import.
-    pub(super) imports: [tokio::sync::Mutex<Option<(String, Instant)>>; 16],
+    pub(super) imports: Imports,
+}
+
+/// Concurrent imports of one image fail. Its digest selects a lock, which has the name and the
+/// end of its last import.
+#[derive(Debug, Default)]
+pub(super) struct Imports([tokio::sync::Mutex<Option<(String, Instant)>>; 16]);
+
+impl Imports {
+    /// Runs an import, unless another one of this image succeeds meanwhile.
+    async fn run(
+        &self,
+        by_digest: &str,
+        import: impl Future<Output = io::Result<()>>,
+    ) -> io::Result<()> {
+        let asked_at = Instant::now();
+        let index = usize::from(by_digest.bytes().last().unwrap_or_default());
+        let mut last = self.0[index % self.0.len()].lock().await;
+        if !last
+            .as_ref()
+            .is_some_and(|(name, end)| name == by_digest && *end > asked_at)
+        {
+            tokio::time::timeout(IMPORT_TIMEOUT, import).await??;
+            *last = Some((by_digest.to_owned(), Instant::now()));
+        }
+        Ok(())
+    }
 }
 
 impl PushedImageSource {
@@ -49,21 +73,9 @@ impl PushedImageSource {
         // A pull by digest sets no tag.
         name.clone_into(&mut image.name);
         let by_digest = image.name_with_digest();
-        if present.contains(&by_digest) {
-            return Ok(Some(by_digest));
-        }
-        let (asked_at, index) = (
-            Instant::now(),
-            usize::from(by_digest.bytes().last().unwrap_or_default()),
-        );
-        let mut last = self.imports[index % self.imports.len()].lock().await;
-        if !last
-            .as_ref()
-            .is_some_and(|(name, end)| *name == by_digest && *end > asked_at)
-        {
-            let imported = self.masters.import(&image, &self.runtime);
-            tokio::time::timeout(IMPORT_TIMEOUT, imported).await??;
-            *last = Some((by_digest.clone(), Instant::now()));
+        if !present.contains(&by_digest) {
+            let import = self.masters.import(&image, &self.runtime);
+            self.imports.run(&by_digest, import).await?;
         }
         Ok(Some(by_digest))
     }
@@ -74,5 +86,27 @@ impl ImageSource for PushedImageSource {
     async fn pull(&self, name: &str, present: &[String]) -> Result<Option<String>, String> {
         let pulled = self.try_pull(name, present).await;
         pulled.map_err(|e| format!("cannot get the pushed image: {}", error_chain(&e)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn concurrent_pulls_of_an_image_share_one_import() {
+        let (imports, count) = (Imports::default(), Cell::new(0));
+        let import = async || {
+            count.set(count.get() + 1);
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            Ok(())
+        };
+        let pull = || imports.run("a@sha256:1", import());
+        tokio::try_join!(pull(), pull()).expect("both succeed");
+        assert_eq!(count.get(), 1);
+        pull().await.expect("the image may have been removed since");
+        assert_eq!(count.get(), 2);
     }
 }
