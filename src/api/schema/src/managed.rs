@@ -453,7 +453,12 @@ fn merge_and_prune(
     }
 
     drop_nulls(Some(cursor), &mut object, [Some(config), Some(live)]);
-    if object == *live {
+    let is_live_but_for_nulls = || {
+        let mut cleaned = live.clone();
+        drop_nulls(Some(cursor), &mut cleaned, [None, Some(live)]);
+        cleaned == object
+    };
+    if written.changed.is_empty() && written.removed.is_empty() && is_live_but_for_nulls() {
         // The object is unchanged except possibly for its ownership, so the time is kept.
         applier.time = previous.map(|b| b.time.clone()).unwrap_or_default();
     }

@@ -198,7 +198,7 @@ pub(super) fn without_fields(
 }
 
 /// Removes the nulls that merging and removing have left in place of fields. Without a schema, null
-/// is data: it stays if one of the `sources` of the value has it.
+/// is data: it stays if one of the `sources`, the applied and the live value, has it.
 pub(super) fn drop_nulls(
     cursor: Option<SchemaCursor<'_>>,
     value: &mut Value,
@@ -208,6 +208,10 @@ pub(super) fn drop_nulls(
     match (value, cursor) {
         (Value::Object(map), _) => {
             map.retain(|name, value| {
+                // A map that is applied stays, although it has lost all of its fields.
+                if value.is_null() && sources_of(name)[0].is_some_and(Value::is_object) {
+                    *value = Map::new().into();
+                }
                 !value.is_null()
                     || match cursor.and_then(|s| s.field(name)) {
                         Some(field) => field.is_nullable(),
