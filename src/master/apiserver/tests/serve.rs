@@ -54,6 +54,9 @@ mod quotas;
 mod requests;
 #[path = "serve/resource_metrics.rs"]
 mod resource_metrics;
+// The list of upstream's validation rules.
+#[path = "serve/rules.rs"]
+mod rules;
 #[path = "serve/stored_errors.rs"]
 mod stored_errors;
 #[path = "serve/streams.rs"]

@@ -1,7 +1,7 @@
 //! Validates the `default` values in a CRD's schema: each must be valid against the schema that
 //! declares it. No I/O.
 
-use kontiki_api::field::Error;
+use kontiki_api::field::{Error, ErrorKind};
 use serde_json::{Value, json};
 
 use super::errors::{DefinitionErrors, FieldPath};
@@ -51,8 +51,9 @@ fn validate_default(
     // `None`: there is no old value, as on a create.
     for error in StructuralSchema::parse(schema.0).validate(value, None) {
         let is_top_level = matches!(error.field.as_str(), "" | "<nil>");
-        // Errors about a null default itself are not reported here.
-        if is_top_level && error.value.as_deref() == Some("null") {
+        // Upstream accepts a null default, and repeated items in a set or a map.
+        let is_null = is_top_level && error.value.as_deref() == Some("null");
+        if is_null || error.kind == ErrorKind::Duplicate {
             continue;
         }
         let field = error.field.clone();

@@ -175,6 +175,11 @@ fn validate_spec(
             is_condition_true(old, "Established") && was_valid
         });
         let at = at.child("conversion");
+        let strategy = spec.conversion().strategy().get();
+        if strategy != "None" && spec.preserve_unknown_fields().get() {
+            let why = "must be None while spec.preserveUnknownFields is true";
+            errors.invalid(&at.child("strategy"), strategy, why);
+        }
         conversion_rules::validate(errors, &at, conversion, requires_ca_bundle);
     }
 }

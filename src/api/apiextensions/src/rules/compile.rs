@@ -145,6 +145,10 @@ impl RuleCompiler {
         if let Some(declaration) = context.declaration.filter(|_| !rules.is_empty()) {
             self.compile_rules(&mut node, schema, rules, declaration, context);
             node.self_declaration = Some(declaration.clone());
+        } else if !rules.is_empty() {
+            let at = context.value_path.child("x-kubernetes-validations").path();
+            let why = "rules need a schema with a type, also for its items and values";
+            self.report(Error::new(ErrorKind::Internal, &at, None, why));
         }
         let has_rules = !node.rules.is_empty()
             || !node.properties.is_empty()

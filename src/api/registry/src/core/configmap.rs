@@ -1,6 +1,7 @@
 //! The API server's strategy for ConfigMaps: validation and table columns.
 
 use jiff::Timestamp;
+use kontiki_api::field::{Error, Path};
 use kontiki_model::{Bytes, Field, Map, Report, core_v1};
 use serde_json::Value;
 
@@ -50,7 +51,7 @@ impl Strategy for ConfigMap {
             bytes += value.get().len();
         }
         if bytes > DATA_BYTES_MAX {
-            errors.too_long(map, DATA_BYTES_MAX);
+            errors.push(Error::too_long(&Path::new("[]"), DATA_BYTES_MAX));
         }
         errors
     }

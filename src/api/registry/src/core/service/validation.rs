@@ -220,10 +220,13 @@ fn validate_traffic_policies(errors: &mut Errors, spec: Field<'_, ServiceSpec>) 
             "may only be set for externally-accessible services",
         );
     }
-    if spec.health_check_node_port().get() != 0 && !needs_health_check_port(spec) {
+    let health_port = spec.health_check_node_port();
+    if health_port.get() != 0 && needs_health_check_port(spec) {
+        validate_port(errors, health_port);
+    } else if health_port.get() != 0 {
         let why = "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is \
             'Local'";
-        errors.invalid(spec.health_check_node_port(), why);
+        errors.invalid(health_port, why);
     }
     let distributions = ["PreferClose", "PreferSameZone", "PreferSameNode"];
     if spec

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use kontiki_api::field::{Error, Path};
 use kontiki_api::{ApiError, Reason, catalogue, object};
 use kontiki_model::core_v1::{Node, NodeAddressType, Pod};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -26,7 +27,7 @@ const ADDRESS_ORDER: [NodeAddressType; 4] = [
     NodeAddressType::ExternalIP,
 ];
 /// The parameters that are forwarded to the kubelet for logs.
-const LOG_PARAMETERS: [&str; 8] = [
+const LOG_PARAMETERS: [&str; 7] = [
     "follow",
     "previous",
     "sinceSeconds",
@@ -34,7 +35,6 @@ const LOG_PARAMETERS: [&str; 8] = [
     "timestamps",
     "tailLines",
     "limitBytes",
-    "stream",
 ];
 
 /// Finds the server that a request has to be forwarded to.
@@ -49,6 +49,9 @@ pub(crate) async fn locate_upstream(
             .ok_or_else(|| invalid_target_error(kind, &path.name))?,
         _ => ("", path.name.as_str(), ""),
     };
+    if path.subresource == "log" {
+        validate_log_options(name, query)?;
+    }
     let target = TargetObject {
         kind,
         namespace: &path.namespace,
@@ -114,6 +117,29 @@ pub(crate) async fn locate_upstream(
         }
         (_, subresource) => kubelet_upstream_for_pod(engine, &stored, subresource, query),
     }
+}
+
+/// Follows upstream's `ValidatePodLogOptions`. The kubelet refuses malformed values.
+fn validate_log_options(pod: &str, query: &RequestQuery) -> Result<(), ApiError> {
+    let mut errors = Vec::new();
+    for (name, min) in [("tailLines", 0), ("limitBytes", 1), ("sinceSeconds", 1)] {
+        if let Some(number) = query.get(name).parse::<i64>().ok().filter(|n| *n < min) {
+            let why = format!("must be at least {min}");
+            errors.push(Error::invalid(&Path::new(name), number, why));
+        }
+    }
+    if !query.get("sinceSeconds").is_empty() && !query.get("sinceTime").is_empty() {
+        let why = "sinceSeconds and sinceTime exclude each other";
+        errors.push(Error::forbidden(&Path::new("[]"), why));
+    }
+    if query.has("stream") {
+        let why = "the feature PodLogsQuerySplitStreams is off";
+        errors.push(Error::forbidden(&Path::new("stream"), why));
+    }
+    if errors.is_empty() {
+        return Ok(());
+    }
+    Err(ApiError::invalid("", "PodLogOptions", pod, &errors))
 }
 
 /// Splits the `scheme:name:port` of proxies. `None` for other schemes, a missing name or more
