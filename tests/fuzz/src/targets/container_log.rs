@@ -2,7 +2,7 @@
 //! only cuts it short.
 
 use jiff::Timestamp;
-use kontiki_kubelet::runtime::logs::{Formatter, LogOptions, LogStream};
+use kontiki_kubelet::runtime::logs::{Formatter, LogOptions};
 
 const LIMIT_BYTES: usize = 50;
 
@@ -10,7 +10,6 @@ pub(crate) fn run(input: &[u8]) {
     let filtered = LogOptions {
         since: Some(Timestamp::UNIX_EPOCH),
         timestamps: true,
-        stream: Some(LogStream::Stdout),
         ..LogOptions::default()
     };
     for mut options in [LogOptions::default(), filtered] {

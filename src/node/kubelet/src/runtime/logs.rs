@@ -21,7 +21,7 @@ mod rotation;
 mod tail;
 
 pub(crate) use format::parse;
-pub use format::{Formatter, LogOptions, LogStream};
+pub use format::{Formatter, LogOptions};
 pub use reader::{ContainerLogReader, IsContainerRunning};
 pub use rotation::start_rotation;
 

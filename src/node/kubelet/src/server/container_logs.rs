@@ -18,7 +18,7 @@ use super::response::{self, KubeletResponseBody, runtime_error};
 use crate::pod::view::Pod;
 use crate::runtime::cri::{Runtime, v1 as cri};
 use crate::runtime::labels::POD_UID_LABEL;
-use crate::runtime::logs::{ContainerLogReader, IsContainerRunning, LogOptions, LogStream};
+use crate::runtime::logs::{ContainerLogReader, IsContainerRunning, LogOptions};
 
 /// Parses the parameters of PodLogOptions.
 fn options(query: &KubeletQuery, now: Timestamp) -> Result<LogOptions, ApiError> {
@@ -38,23 +38,13 @@ fn options(query: &KubeletQuery, now: Timestamp) -> Result<LogOptions, ApiError>
         ),
         (None, None) => None,
     };
-    let stream = match query.get("stream") {
-        None | Some("All") => None,
-        Some("Stdout") => Some(LogStream::Stdout),
-        Some("Stderr") => Some(LogStream::Stderr),
-        Some(other) => {
-            return Err(ApiError::bad_request(format!(
-                "stream={other:?} is none of All, Stdout, Stderr"
-            )));
-        }
-    };
+
     Ok(LogOptions {
         follow: query.flag("follow"),
         tail_lines: query.number("tailLines")?,
         since,
         timestamps: query.flag("timestamps"),
         limit_bytes: query.number("limitBytes")?,
-        stream,
     })
 }
 
@@ -242,26 +232,22 @@ mod tests {
     fn log_options_are_parsed() {
         let now = "2026-11-20T10:00:00Z".parse().expect("a time");
         let parse = |q: &str| options(&KubeletQuery::parse(Some(q)), now);
-        let got = parse(
-            "follow=true&tailLines=3&sinceSeconds=60&timestamps=true&limitBytes=9&stream=Stderr",
-        )
-        .expect("valid");
+        let got = parse("follow=true&tailLines=3&sinceSeconds=60&timestamps=true&limitBytes=9")
+            .expect("valid");
         let want = LogOptions {
             follow: true,
             tail_lines: Some(3),
             since: Some("2026-11-20T09:59:00Z".parse().expect("a time")),
             timestamps: true,
             limit_bytes: Some(9),
-            stream: Some(LogStream::Stderr),
         };
         assert_eq!(got, want);
-        assert_eq!(parse("stream=All").expect("valid"), LogOptions::default());
+        assert_eq!(parse("").expect("valid"), LogOptions::default());
         for wrong in [
             "tailLines=-1",
             "tailLines=x",
             "sinceTime=never",
             "sinceTime=2026-11-20T09:59:00Z&sinceSeconds=1",
-            "stream=Log",
         ] {
             assert_eq!(parse(wrong).map_err(|e| e.code()), Err(400), "{wrong}");
         }

@@ -12,7 +12,7 @@ const FRACTION_DIGITS: usize = 9;
 /// One of a container's output streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are self-explanatory")]
-pub enum LogStream {
+pub(super) enum LogStream {
     Stdout,
     Stderr,
 }
@@ -30,8 +30,6 @@ pub struct LogOptions {
     pub timestamps: bool,
     /// The maximum number of bytes to return.
     pub limit_bytes: Option<u64>,
-    /// Returns only this stream.
-    pub stream: Option<LogStream>,
 }
 
 /// A line of a log file.
@@ -174,9 +172,7 @@ impl Formatter {
         let Some(line) = parse(line) else {
             return skipped;
         };
-        if self.options.stream.is_some_and(|s| s != line.stream) {
-            return skipped;
-        }
+
         if !self.reached_since {
             let Ok(time) = line.time.parse::<Timestamp>() else {
                 return skipped;
@@ -249,23 +245,19 @@ mod tests {
     }
 
     #[test]
-    fn a_single_stream_is_selected_with_timestamps() {
+    fn each_line_gets_its_time() {
         let options = LogOptions {
-            stream: Some(LogStream::Stderr),
             timestamps: true,
             ..LogOptions::default()
         };
-        assert_eq!(
-            format_log(&options, 5),
-            "2026-11-20T10:00:01.250000000+02:00 two and a half\n"
+        let log = format_log(&options, 5);
+        assert!(
+            log.starts_with(
+                "2026-11-20T10:00:00.100000000Z one\n2026-11-20T10:00:01.250000000+02:00 two"
+            ),
+            "{log}"
         );
-        let options = LogOptions {
-            stream: Some(LogStream::Stdout),
-            timestamps: true,
-            ..LogOptions::default()
-        };
-        let want = "2026-11-20T10:00:00.100000000Z one\n2026-11-20T10:00:02.000000000Z three\n2026-11-20T10:00:04.000000000Z \n";
-        assert_eq!(format_log(&options, 5), want);
+        assert!(log.ends_with("2026-11-20T10:00:04.000000000Z \n"), "{log}");
     }
 
     #[test]

@@ -72,11 +72,10 @@ impl ContainerLogReader {
         let mut file = File::open(path).await?;
         let (mut start, end) = (0, file.metadata().await?.len());
         if let Some(lines) = options.tail_lines {
-            let (mut blocking, stream) = (file.try_clone().await?.into_std().await, options.stream);
-            let found = tokio::task::spawn_blocking(move || {
-                tail::start_offset(&mut blocking, end, lines, stream)
-            })
-            .await;
+            let mut blocking = file.try_clone().await?.into_std().await;
+            let found =
+                tokio::task::spawn_blocking(move || tail::start_offset(&mut blocking, end, lines))
+                    .await;
             start = found.map_err(io::Error::other)??;
             file.seek(SeekFrom::Start(start)).await?;
         }

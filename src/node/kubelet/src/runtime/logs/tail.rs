@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Seek, SeekFrom};
 
-use super::format::{LogStream, parse};
+use super::format::parse;
 
 const BLOCK_BYTES: u64 = 64 << 10;
 /// The number of bytes at the start of a line that contain its stream and its CRI tag: `F` ends a
@@ -11,8 +11,8 @@ const HEAD_BYTES: usize = 128;
 
 /// Whether this line of the file completes a line of the container's output. An unfinished newest
 /// line counts too.
-fn ends_line(head: &[u8], stream: Option<LogStream>, newest: bool) -> bool {
-    parse(head).is_some_and(|l| stream.is_none_or(|s| s == l.stream) && (l.ends_line || newest))
+fn ends_line(head: &[u8], newest: bool) -> bool {
+    parse(head).is_some_and(|l| l.ends_line || newest)
 }
 
 /// Prepends a piece to the start of a line.
@@ -23,20 +23,14 @@ fn prepend(head: &mut Vec<u8>, piece: &[u8]) {
 }
 
 /// The offset of the last `lines` lines before the offset `end`. Only the blocks after it are read.
-pub(super) fn start_offset<F: Read + Seek>(
-    file: &mut F,
-    end: u64,
-    lines: u64,
-    stream: Option<LogStream>,
-) -> io::Result<u64> {
-    start_offset_with_block_size(file, end, lines, stream, BLOCK_BYTES)
+pub(super) fn start_offset<F: Read + Seek>(file: &mut F, end: u64, lines: u64) -> io::Result<u64> {
+    start_offset_with_block_size(file, end, lines, BLOCK_BYTES)
 }
 
 fn start_offset_with_block_size<F: Read + Seek>(
     file: &mut F,
     end: u64,
     lines: u64,
-    stream: Option<LogStream>,
     block_bytes: u64,
 ) -> io::Result<u64> {
     let mut block_end = end;
@@ -57,7 +51,7 @@ fn start_offset_with_block_size<F: Read + Seek>(
         let mut piece = &block[..];
         while let Some(at) = piece.iter().rposition(|b| *b == b'\n') {
             prepend(&mut head, &piece[at + 1..]);
-            if ends_line(&head, stream, counted == 0) {
+            if ends_line(&head, counted == 0) {
                 if counted == lines {
                     return Ok(line_end);
                 }
@@ -70,7 +64,7 @@ fn start_offset_with_block_size<F: Read + Seek>(
         prepend(&mut head, piece);
         block_end = block_start;
     }
-    let skips_first_line = ends_line(&head, stream, counted == 0) && counted == lines;
+    let skips_first_line = ends_line(&head, counted == 0) && counted == lines;
     Ok(if skips_first_line { line_end } else { 0 })
 }
 
@@ -82,17 +76,11 @@ mod tests {
 
     const LOG: &str = "t stdout F one\nt stderr P tw\nt stdout F three\nt stderr F o\nt stdout F four\nt stdout P fi\nt stdout P ve\n";
 
-    fn tail(lines: u64, stream: Option<LogStream>) -> &'static str {
+    fn tail(lines: u64) -> &'static str {
         let starts: Vec<u64> = [1, 3, 16, 1000]
             .map(|b| {
-                start_offset_with_block_size(
-                    &mut Cursor::new(LOG),
-                    LOG.len() as u64,
-                    lines,
-                    stream,
-                    b,
-                )
-                .expect("read")
+                start_offset_with_block_size(&mut Cursor::new(LOG), LOG.len() as u64, lines, b)
+                    .expect("read")
             })
             .into();
         assert!(starts.iter().all(|s| *s == starts[0]), "{starts:?}");
@@ -101,24 +89,18 @@ mod tests {
 
     #[test]
     fn an_unfinished_line_counts_as_one() {
-        assert_eq!(tail(0, None), "");
-        assert_eq!(tail(1, None), "t stdout P fi\nt stdout P ve\n");
-        assert!(tail(2, None).starts_with("t stdout F four\n"));
-        assert!(tail(3, None).starts_with("t stderr F o\n"));
-        assert_eq!((tail(5, None), tail(99, None)), (LOG, LOG));
-    }
-
-    #[test]
-    fn lines_of_other_streams_do_not_count() {
-        assert!(tail(2, Some(LogStream::Stdout)).starts_with("t stderr F o\nt stdout F four\n"));
-        assert_eq!(tail(1, Some(LogStream::Stderr)), LOG);
+        assert_eq!(tail(0), "");
+        assert_eq!(tail(1), "t stdout P fi\nt stdout P ve\n");
+        assert!(tail(2).starts_with("t stdout F four\n"));
+        assert!(tail(3).starts_with("t stderr F o\n"));
+        assert_eq!((tail(5), tail(99)), (LOG, LOG));
     }
 
     #[test]
     fn a_file_without_lines_is_read_from_its_start() {
         for text in ["", "\n", "garbage"] {
             assert_eq!(
-                start_offset(&mut Cursor::new(&text), text.len() as u64, 1, None).expect("read"),
+                start_offset(&mut Cursor::new(&text), text.len() as u64, 1).expect("read"),
                 0,
                 "{text:?}"
             );
