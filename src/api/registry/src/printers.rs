@@ -5,7 +5,8 @@ pub(crate) mod cells;
 use std::borrow::Cow;
 
 use jiff::Timestamp;
-use kontiki_api::object::{get, name, text};
+use kontiki_api::object::name;
+use kontiki_model::metadata;
 use serde_json::Value;
 
 /// A column of a kind's table, as `kubectl get` prints it.
@@ -42,8 +43,10 @@ pub(crate) static DEFAULT_COLUMNS: [Column; 2] = [
 
 /// The row for [`DEFAULT_COLUMNS`].
 pub(crate) fn default_row(object: &Value) -> Vec<Value> {
-    let created = get(object, &["metadata", "creationTimestamp"]);
-    vec![name(object).into(), created.cloned().unwrap_or_default()]
+    vec![
+        name(object).into(),
+        metadata(object).creation_timestamp().to_json(),
+    ]
 }
 
 pub(crate) const NAME: Column = name_column(0);
@@ -189,7 +192,7 @@ pub(crate) fn format_time_since(time: &str, now: Timestamp) -> String {
 }
 
 pub(crate) fn age(object: &Value, now: Timestamp) -> Value {
-    format_time_since(text(object, &["metadata", "creationTimestamp"]), now).into()
+    format_time_since(metadata(object).creation_timestamp().get(), now).into()
 }
 
 /// Builds a row from the name of the object, the cells, and the object's age.

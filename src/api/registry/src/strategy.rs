@@ -63,6 +63,8 @@ pub struct KindOptions {
     /// Whether finalizers without a domain are allowed. Other kinds accept only the standard
     /// finalizers without a domain.
     pub allow_unqualified_finalizers: bool,
+    /// The metadata fields that an update through `status`, `approval` or `finalize` may change.
+    pub metadata_writable_via_status: &'static [&'static str],
     /// The finalizer that a deletion adds, for kinds whose objects are kept until a controller has
     /// cleaned up after them.
     pub deletion_finalizer: Option<&'static str>,
@@ -98,6 +100,15 @@ impl Default for KindOptions {
             binds_pod_on_create: false,
             allow_unconditional_update: true,
             allow_unqualified_finalizers: false,
+            metadata_writable_via_status: &[
+                "labels",
+                "annotations",
+                "finalizers",
+                "ownerReferences",
+                "generateName",
+                "deletionTimestamp",
+                "deletionGracePeriodSeconds",
+            ],
             deletion_finalizer: None,
             returns_deleted_object: false,
             garbage_collection: GarbageCollectionPolicy::DeleteDependents,
@@ -197,18 +208,13 @@ pub trait Strategy: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Restores from `old` the fields that an update of the object itself may not change, such as
-    /// the status.
+    /// Restores from `old` the fields that an update of the object itself may not change.
+    /// The engine has restored the status of a kind that has that subresource.
     fn prepare_for_update(&self, _cx: &Context<'_>, _new: &mut Value, _old: &Value) {}
 
     /// The errors of an update, including those of the new object.
     fn validate_update(&self, cx: &Context<'_>, new: &Value, _old: &Value) -> Vec<Error> {
         self.validate(cx, new)
-    }
-
-    /// The metadata fields that an update through `status`, `approval` or `finalize` may change.
-    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        &[]
     }
 
     /// Restores from `old` the fields of the status that an update may not change, and sets
@@ -280,12 +286,3 @@ pub trait Strategy: Send + Sync + 'static {
         &[]
     }
 }
-
-/// The metadata that clients write. Most kinds let an update of the status change it.
-pub(crate) const CLIENT_WRITABLE_METADATA_FIELDS: &[&str] = &[
-    "labels",
-    "annotations",
-    "finalizers",
-    "ownerReferences",
-    "generateName",
-];

@@ -2,6 +2,7 @@
 //! and table columns.
 
 use jiff::Timestamp;
+use kontiki_apiextensions::JsonPath;
 use kontiki_model::Report;
 use kontiki_model::admissionregistration_v1::{
     FailurePolicyType, MutatingAdmissionPolicy, ValidatingAdmissionPolicy as Policy,
@@ -61,6 +62,7 @@ impl Strategy for AdmissionPolicy {
             storage_version_for_hash: self.mutating.then_some("v1beta1"),
             // Validation compiles the CEL expressions.
             has_costly_validation: true,
+            metadata_writable_via_status: &["generateName", "deletionGracePeriodSeconds"],
             ..KindOptions::default()
         }
     }
@@ -115,21 +117,16 @@ impl Strategy for AdmissionPolicy {
         errors
     }
 
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        if !self.mutating {
-            Policy::of_mut(new)
-                .status()
-                .copy_from(Policy::of(old).status());
-        }
-    }
-
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
         let mut errors = Errors::new();
         let status = Policy::of(new).status();
         for warning in status.type_checking().expression_warnings().iter() {
             errors.check_not_empty(warning.warning());
-            if warning.field_ref().get().trim().is_empty() {
+            let path = warning.field_ref().get().trim();
+            if path.is_empty() {
                 errors.required(warning.field_ref(), "");
+            } else if let Err(why) = JsonPath::parse(path) {
+                errors.invalid(warning.field_ref(), why);
             }
         }
         validate_conditions(&mut errors, status.conditions());

@@ -7,11 +7,12 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{list, name, text};
+use kontiki_api::object::{name, text};
 use kontiki_api::{interned, names};
 use kontiki_apiextensions::{
     CustomResourceVersion, Definition, EncodedDefault, JsonPath, PrinterColumn,
 };
+use kontiki_model::metadata;
 use serde_json::Value;
 
 use crate::printers::{AGE, Column, NAME, format_time_since};
@@ -50,6 +51,7 @@ impl CustomResource {
             deprecation_warning: warning.map(interned::text),
             // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 2,
+            metadata_writable_via_status: &[],
             ..KindOptions::default()
         };
         let (mut columns, mut cells) = (vec![NAME], Vec::new());
@@ -233,19 +235,6 @@ impl Strategy for CustomResource {
         errors
     }
 
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        if !self.version().has_status {
-            return;
-        }
-        let Some(entries) = new.as_object_mut() else {
-            return;
-        };
-        match old.get("status") {
-            Some(status) => drop(entries.insert("status".into(), status.clone())),
-            None => drop(entries.remove("status")),
-        }
-    }
-
     fn validate_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Vec<Error> {
         let mut errors = self.version().schema.validate(new, Some(old));
         errors.extend(self.validate_scale(new));
@@ -259,11 +248,11 @@ impl Strategy for CustomResource {
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        let old_finalizers = old.map_or(&[][..], |o| list(o, &["metadata", "finalizers"]));
-        let finalizers = list(new, &["metadata", "finalizers"]).iter();
-        let added = finalizers
-            .filter(|f| !old_finalizers.contains(f))
-            .filter_map(Value::as_str);
+        let old = metadata(old.unwrap_or(&Value::Null)).finalizers();
+        let added = metadata(new)
+            .finalizers()
+            .texts()
+            .filter(|f| !old.contains(f));
         added.flat_map(finalizer_warnings).collect()
     }
 
@@ -302,7 +291,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::empty_cluster_context;
 
     fn resource(version: Value) -> CustomResource {
         let mut version = version;
@@ -350,15 +338,11 @@ mod tests {
     }
 
     #[test]
-    fn the_status_is_written_through_its_subresource_if_there_is_one() {
+    fn the_status_changes_the_generation_unless_it_has_a_subresource() {
         let with = resource(json!({"subresources": {"status": {}}}));
         let without = resource(json!({}));
         let (old, new) = (json!({"status": {"a": 1}}), json!({"status": {"a": 2}}));
-        for (widget, wanted) in [(&with, &old), (&without, &new)] {
-            let mut written = new.clone();
-            widget.prepare_for_update(&empty_cluster_context(), &mut written, &old);
-            assert_eq!(&written, wanted);
-        }
+
         assert!(without.other_fields_change_generation(&new, &old));
         assert!(!with.other_fields_change_generation(&new, &old));
     }

@@ -5,7 +5,7 @@ use kontiki_apiextensions::{definition, names};
 use kontiki_model::apiextensions_v1::CustomResourceDefinition as Definition;
 use serde_json::{Value, json};
 
-use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, Strategy};
 
 pub(crate) struct CustomResourceDefinition;
 
@@ -43,19 +43,12 @@ impl Strategy for CustomResourceDefinition {
         definition::validate(object)
     }
 
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        Definition::of_mut(new)
-            .status()
-            .copy_from(Definition::of(old).status());
+    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, _old: &Value) {
         definition::record_storage_version(new);
     }
 
     fn validate_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Vec<Error> {
         definition::validate_update(new, old)
-    }
-
-    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Vec<Error> {

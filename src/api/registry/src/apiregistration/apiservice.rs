@@ -35,6 +35,11 @@ impl Strategy for ApiService {
             allow_unconditional_update: false,
             // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 4,
+            metadata_writable_via_status: &[
+                "generateName",
+                "deletionTimestamp",
+                "deletionGracePeriodSeconds",
+            ],
             ..KindOptions::default()
         }
     }
@@ -113,12 +118,6 @@ impl Strategy for ApiService {
             errors.invalid(insecure, "may not be true if caBundle is present");
         }
         errors
-    }
-
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        APIService::of_mut(new)
-            .status()
-            .copy_from(APIService::of(old).status());
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {

@@ -15,7 +15,7 @@ use crate::printers::cells::{container_and_image_cells, labels_cell, selector_ce
 use crate::printers::{
     AGE, Column, NAME, integer_column, row_with_name_and_age, string_column, wide_column,
 };
-use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::values::{
     int_or_percent_value, validate_at_most_100_percent, validate_int_or_percent,
     validate_non_negative,
@@ -141,10 +141,6 @@ impl Strategy for DaemonSet {
         let [new, old] = [new, old].map(|set| apps_v1::DaemonSet::of(set).spec());
         errors.check_immutable(new.selector(), old.selector());
         errors
-    }
-
-    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {

@@ -51,6 +51,14 @@ impl Strategy for Deployment {
             short_names: &["deploy"],
             categories: &["all"],
             has_generation: true,
+            metadata_writable_via_status: &[
+                "annotations",
+                "finalizers",
+                "ownerReferences",
+                "generateName",
+                "deletionTimestamp",
+                "deletionGracePeriodSeconds",
+            ],
             ..KindOptions::default()
         }
     }
@@ -127,15 +135,6 @@ impl Strategy for Deployment {
         let [new, old] = [new, old].map(|d| apps_v1::Deployment::of(d).spec());
         errors.check_immutable(new.selector(), old.selector());
         errors
-    }
-
-    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        &[
-            "annotations",
-            "finalizers",
-            "ownerReferences",
-            "generateName",
-        ]
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {

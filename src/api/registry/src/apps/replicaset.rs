@@ -8,7 +8,7 @@ use crate::pod_spec::defaults::default_pod_template;
 use crate::pod_spec::warnings::template_and_name_warnings;
 use crate::printers::cells::{container_and_image_cells, selector_cell};
 use crate::printers::{AGE, Column, NAME, integer_column, row_with_name_and_age, wide_column};
-use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, workload};
 
 pub(crate) struct ReplicaSet;
@@ -86,10 +86,6 @@ impl Strategy for ReplicaSet {
         let [new, old] = [new, old].map(|set| apps_v1::ReplicaSet::of(set).spec());
         errors.check_immutable(new.selector(), old.selector());
         errors
-    }
-
-    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {

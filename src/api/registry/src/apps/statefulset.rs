@@ -18,7 +18,7 @@ use crate::pod_spec::defaults::default_pod_template;
 use crate::pod_spec::warnings::template_warnings;
 use crate::printers::cells::container_and_image_cells;
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, wide_column};
-use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::checks::Checks;
 use crate::validation::pvc_spec::{add_claim_warnings, validate_claim_spec};
 use crate::validation::values::{
@@ -128,10 +128,6 @@ impl Strategy for StatefulSet {
             errors.forbidden(new, why);
         }
         errors
-    }
-
-    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {

@@ -22,7 +22,7 @@ use crate::pod_spec::resources::validate_container_resource_name;
 use crate::printers::{
     AGE, Column, NAME, field_description_in_version, row_with_name_and_age, string_column,
 };
-use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::checks::Checks;
 use crate::validation::values::validate_non_negative;
 use crate::validation::{Errors, NOT_NEGATIVE_MESSAGE};
@@ -154,16 +154,6 @@ impl Strategy for HorizontalPodAutoscaler {
         validate_behavior(&mut errors, spec.behavior().scale_up());
         validate_behavior(&mut errors, spec.behavior().scale_down());
         errors
-    }
-
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        Autoscaler::of_mut(new)
-            .status()
-            .copy_from(Autoscaler::of(old).status());
-    }
-
-    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {

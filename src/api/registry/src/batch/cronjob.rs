@@ -13,7 +13,7 @@ use crate::printers::{
     AGE, Column, NAME, boolean_column, integer_column, row_with_name_and_age, string_column,
     wide_column,
 };
-use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::workload::validate_all_non_negative;
@@ -121,13 +121,8 @@ impl Strategy for CronJob {
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
         let mut new = batch_v1::CronJob::of_mut(new);
         let old = batch_v1::CronJob::of(old);
-        new.status().copy_from(old.status());
         let old = old.spec().job_template().spec().template().spec();
         drop_disabled_fields(new.spec().job_template().spec().template().spec(), old);
-    }
-
-    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {

@@ -21,9 +21,7 @@ use crate::printers::cells::{container_and_image_cells, selector_cell};
 use crate::printers::{
     AGE, Column, NAME, human_duration, row_with_name_and_age, string_column, wide_column,
 };
-use crate::strategy::{
-    CLIENT_WRITABLE_METADATA_FIELDS, Context, GarbageCollectionPolicy, KindOptions, Strategy,
-};
+use crate::strategy::{Context, GarbageCollectionPolicy, KindOptions, Strategy};
 use crate::validation::warnings::Warn;
 use crate::validation::{Errors, workload};
 
@@ -106,10 +104,6 @@ impl Strategy for Job {
 
     fn validate_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         validation::validate_update(batch_v1::Job::of(new), batch_v1::Job::of(old))
-    }
-
-    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {

@@ -14,7 +14,7 @@ use kontiki_model::{Enum, authentication_v1};
 use serde_json::{Value, json};
 
 use crate::printers::{AGE, Column, NAME, age, field_description, human_duration, string_column};
-use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 
 pub use spec::parse_request;
@@ -84,16 +84,11 @@ impl Strategy for CertificateSigningRequest {
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
         let mut request = Request::of_mut(new);
         request.spec().copy_from(Request::of(old).spec());
-        request.status().copy_from(Request::of(old).status());
     }
 
     /// Spec and status are immutable here, and were validated when they were written.
     fn validate_update(&self, _cx: &Context<'_>, _new: &Value, _old: &Value) -> Errors {
         Errors::new()
-    }
-
-    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn prepare_for_status_update(&self, cx: &Context<'_>, new: &mut Value, old: &Value) {

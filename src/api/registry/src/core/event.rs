@@ -71,6 +71,7 @@ impl Strategy for Event {
         KindOptions {
             short_names: &["ev"],
             allow_create_on_update: true,
+            allow_unqualified_finalizers: !self.is_events_group,
             garbage_collection: GarbageCollectionPolicy::Unsupported,
             // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: if self.is_events_group { 3 } else { 2 },

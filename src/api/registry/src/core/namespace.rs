@@ -12,7 +12,7 @@ use kontiki_model::{Field, Report, core_v1};
 use serde_json::Value;
 
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
-use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 
@@ -79,7 +79,6 @@ impl Strategy for Namespace {
         let mut namespace = core_v1::Namespace::of_mut(new);
         let old = core_v1::Namespace::of(old);
         namespace.spec().copy_from(old.spec());
-        namespace.status().copy_from(old.status());
     }
 
     fn validate_update(&self, _cx: &Context<'_>, _new: &Value, _old: &Value) -> Errors {
@@ -88,10 +87,6 @@ impl Strategy for Namespace {
 
     fn validate_finalize(&self, _cx: &Context<'_>, new: &Value) -> Errors {
         finalizer_errors(core_v1::Namespace::of(new).spec().finalizers().iter())
-    }
-
-    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn prepare_for_status_update(&self, _cx: &Context<'_>, new: &mut Value, _old: &Value) {
@@ -193,9 +188,9 @@ mod tests {
     }
 
     #[test]
-    fn updates_keep_finalizers_and_status() {
-        let old = json!({"spec": {"finalizers": ["kubernetes"]}, "status": {"phase": "Active"}});
-        let mut new = json!({"spec": {}, "status": {"phase": "x"}});
+    fn updates_keep_finalizers() {
+        let old = json!({"spec": {"finalizers": ["kubernetes"]}});
+        let mut new = json!({"spec": {}});
         Namespace.prepare_for_update(&empty_cluster_context(), &mut new, &old);
         assert_eq!(new, old);
     }

@@ -19,7 +19,7 @@ use crate::printers::cells::joined;
 use crate::printers::{
     AGE, Column, NAME, row_with_name_and_age, string_column, text_or_none_cell, wide_column,
 };
-use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::network::{cidr_warning, validate_cidr};
@@ -125,7 +125,6 @@ impl Strategy for Node {
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
         let mut node = core_v1::Node::of_mut(new);
         let old = core_v1::Node::of(old);
-        node.status().copy_from(old.status());
         if !old.spec().config_source().is_set() {
             node.spec().config_source().remove();
         }
@@ -170,10 +169,6 @@ impl Strategy for Node {
             errors.forbidden(spec.external_id(), "may not be updated");
         }
         errors
-    }
-
-    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {

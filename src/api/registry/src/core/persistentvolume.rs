@@ -16,7 +16,7 @@ use crate::pod_spec::defaults::default_volume_source;
 use crate::pod_spec::resources::round_to_millis;
 use crate::pod_spec::warnings::add_removed_source_warnings;
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, wide_column};
-use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, Strategy};
 use crate::unsupported::{Unsupported, VOLUME_NOT_MOUNTED_WARNING};
 use crate::validation::Errors;
 use crate::validation::node_labels::add_node_label_warning;
@@ -114,22 +114,11 @@ impl Strategy for PersistentVolume {
         errors
     }
 
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        let old = core_v1::PersistentVolume::of(old);
-        core_v1::PersistentVolume::of_mut(new)
-            .status()
-            .copy_from(old.status());
-    }
-
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
         let [new, old] = [new, old].map(|volume| core_v1::PersistentVolume::of(volume).spec());
         update::validate(&mut errors, new, old);
         errors
-    }
-
-    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn prepare_for_status_update(&self, cx: &Context<'_>, new: &mut Value, old: &Value) {

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use crate::pod_spec::resources::{is_native_resource, round_to_millis};
 use crate::printers::cells::joined;
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, wide_column};
-use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 use crate::validation::pvc_spec::{
@@ -103,7 +103,6 @@ impl Strategy for PersistentVolumeClaim {
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
         let mut new = core_v1::PersistentVolumeClaim::of_mut(new);
-        new.status().copy_from(Claim::root(old).status());
         data_source::normalize(new.spec(), Claim::root(old).spec());
     }
 
@@ -111,10 +110,6 @@ impl Strategy for PersistentVolumeClaim {
         let mut errors = self.validate(cx, new);
         validate_changes(&mut errors, Claim::root(new), Claim::root(old));
         errors
-    }
-
-    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {

@@ -40,6 +40,13 @@ impl Strategy for Pod {
                 &["spec", "volumes", "*", "fc"],
                 VOLUME_NOT_MOUNTED_WARNING,
             )],
+            metadata_writable_via_status: &[
+                "labels",
+                "annotations",
+                "finalizers",
+                "generateName",
+                "deletionGracePeriodSeconds",
+            ],
             ..KindOptions::default()
         }
     }
@@ -60,6 +67,7 @@ impl Strategy for Pod {
         let mut pod = core_v1::Pod::of_mut(object);
         defaults::default_pod_template(pod.cast());
         defaults::default_pod_only_fields(pod.spec().ensure());
+        defaults::round_status(pod.status());
         sync_pod_ips(pod.status());
     }
 
@@ -100,7 +108,6 @@ impl Strategy for Pod {
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
         let mut new = core_v1::Pod::of_mut(new);
         let old = core_v1::Pod::of(old);
-        new.status().copy_from(old.status());
         prepare_spec(new.spec(), old.spec());
     }
 
@@ -111,11 +118,6 @@ impl Strategy for Pod {
             "ephemeralcontainers" => update::validate_ephemeral_containers(new, old),
             _ => update::validate(new, old),
         }
-    }
-
-    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        // Status updates cannot change owner references, because old kubelets corrupt them.
-        &["labels", "annotations", "finalizers", "generateName"]
     }
 
     fn prepare_for_status_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {

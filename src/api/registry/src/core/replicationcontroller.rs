@@ -13,9 +13,7 @@ use crate::pod_spec::spec::validate_pod_template;
 use crate::pod_spec::warnings::template_and_name_warnings;
 use crate::printers::cells::{container_and_image_cells, labels_cell};
 use crate::printers::{AGE, Column, NAME, integer_column, row_with_name_and_age, wide_column};
-use crate::strategy::{
-    CLIENT_WRITABLE_METADATA_FIELDS, Context, GarbageCollectionPolicy, KindOptions, Strategy,
-};
+use crate::strategy::{Context, GarbageCollectionPolicy, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::values::validate_non_negative;
 use crate::validation::workload;
@@ -109,10 +107,6 @@ impl Strategy for ReplicationController {
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
         workload::prepare_workload_for_update(new, old);
-    }
-
-    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {

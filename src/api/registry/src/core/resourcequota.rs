@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::pod_spec::resources::{round_to_millis, validate_quantity, validate_resource_name};
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
-use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::checks::Checks;
 
@@ -52,12 +52,6 @@ impl Strategy for ResourceQuota {
         errors
     }
 
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        core_v1::ResourceQuota::of_mut(new)
-            .status()
-            .copy_from(core_v1::ResourceQuota::of(old).status());
-    }
-
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
         let [scopes, old] =
@@ -66,10 +60,6 @@ impl Strategy for ResourceQuota {
             errors.invalid(scopes, "field is immutable");
         }
         errors
-    }
-
-    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {

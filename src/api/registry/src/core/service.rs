@@ -22,7 +22,7 @@ use crate::printers::cells::{joined, labels_cell};
 use crate::printers::{
     AGE, Column, NAME, row_with_name_and_age, string_column, text_or_none_cell, wide_column,
 };
-use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 
 pub(crate) use allocation::ipaddress_reserves_its_address;
@@ -148,9 +148,6 @@ impl Strategy for Service {
     }
 
     fn prepare_for_update(&self, cx: &Context<'_>, new: &mut Value, old: &Value) {
-        core_v1::Service::of_mut(new)
-            .status()
-            .copy_from(core_v1::Service::of(old).status());
         allocation::restore_allocations(new, old);
         drop_traffic_policy_of_alias(new);
         // This does not depend on validity, because errors of the stored Service are tolerated. If
@@ -169,10 +166,6 @@ impl Strategy for Service {
             errors.extend(validation::validate(new));
         }
         errors
-    }
-
-    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {

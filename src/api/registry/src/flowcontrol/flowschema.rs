@@ -66,6 +66,7 @@ impl Strategy for FlowSchema {
     fn options(&self) -> KindOptions {
         KindOptions {
             has_generation: true,
+            metadata_writable_via_status: &[],
             ..KindOptions::default()
         }
     }
@@ -132,12 +133,6 @@ impl Strategy for FlowSchema {
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
         super::validate_condition_types(new)
-    }
-
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        flowcontrol_v1::FlowSchema::of_mut(new)
-            .status()
-            .copy_from(flowcontrol_v1::FlowSchema::of(old).status());
     }
 
     fn columns(&self) -> &'static [Column] {

@@ -65,6 +65,7 @@ impl Strategy for PriorityLevelConfiguration {
     fn options(&self) -> KindOptions {
         KindOptions {
             has_generation: true,
+            metadata_writable_via_status: &[],
             ..KindOptions::default()
         }
     }
@@ -141,12 +142,6 @@ impl Strategy for PriorityLevelConfiguration {
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
         super::validate_condition_types(new)
-    }
-
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        Level::of_mut(new)
-            .status()
-            .copy_from(Level::of(old).status());
     }
 
     fn columns(&self) -> &'static [Column] {

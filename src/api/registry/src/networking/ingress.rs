@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::printers::cells::joined;
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column, text_or_none_cell};
-use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::checks::Checks;
 use crate::validation::network::{parse_legacy_ip, validate_hostname, validate_ip, validate_port};
 use crate::validation::{Errors, port_name_errors};
@@ -75,16 +75,6 @@ impl Strategy for Ingress {
 
     fn validate_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
         validate_spec(networking_v1::Ingress::of(new).spec())
-    }
-
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        networking_v1::Ingress::of_mut(new)
-            .status()
-            .copy_from(networking_v1::Ingress::of(old).status());
-    }
-
-    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {

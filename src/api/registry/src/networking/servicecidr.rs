@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::printers::cells::joined;
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
-use crate::strategy::{Context, Strategy};
+use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 use crate::validation::network::{parse_legacy_cidr, validate_canonical, validate_cidr};
 
@@ -23,6 +23,13 @@ static COLUMNS: [Column; 3] = [
 ];
 
 impl Strategy for ServiceCidr {
+    fn options(&self) -> KindOptions {
+        KindOptions {
+            metadata_writable_via_status: &["generateName", "deletionGracePeriodSeconds"],
+            ..KindOptions::default()
+        }
+    }
+
     fn reset_fields(&self, subresource: &str) -> &'static [&'static [&'static str]] {
         match subresource {
             "" => &[&["status"]],
@@ -56,12 +63,6 @@ impl Strategy for ServiceCidr {
             errors.invalid(cidrs, why);
         }
         errors
-    }
-
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        ServiceCIDR::of_mut(new)
-            .status()
-            .copy_from(ServiceCIDR::of(old).status());
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {

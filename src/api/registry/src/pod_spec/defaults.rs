@@ -3,9 +3,10 @@
 
 use kontiki_api::names::dns1123_label_errors;
 use kontiki_model::core_v1::{
-    AzureDataDiskCachingMode, AzureDataDiskKind, Container, DNSPolicy, EnvVarSource, HTTPGetAction,
-    HostPathType, PodSpec, PodTemplateSpec, Probe, Protocol, PullPolicy, ResourceRequirements,
-    RestartPolicy, TerminationMessagePolicy, URIScheme, Volume, VolumeSource,
+    AzureDataDiskCachingMode, AzureDataDiskKind, Container, ContainerStatus, DNSPolicy,
+    EnvVarSource, HTTPGetAction, HostPathType, PodSpec, PodStatus, PodTemplateSpec, Probe,
+    Protocol, PullPolicy, ResourceRequirements, RestartPolicy, TerminationMessagePolicy, URIScheme,
+    Volume, VolumeSource,
 };
 use kontiki_model::resource_list::{ResourceField, containers_total};
 use kontiki_model::{FieldMut, Json, Map, Quantity};
@@ -67,6 +68,21 @@ pub(crate) fn default_pod_spec(mut spec: FieldMut<'_, PodSpec>) {
     spec.volumes().items().for_each(default_volume);
     round_to_millis(spec.overhead());
     round_resources(spec.resources());
+}
+
+pub(crate) fn round_status(mut status: FieldMut<'_, PodStatus>) {
+    let round = |mut container: FieldMut<'_, ContainerStatus>| {
+        round_to_millis(container.allocated_resources());
+        round_resources(container.resources());
+    };
+    status.container_statuses().items().for_each(round);
+    status.init_container_statuses().items().for_each(round);
+    status
+        .ephemeral_container_statuses()
+        .items()
+        .for_each(round);
+    round_to_millis(status.allocated_resources());
+    round_resources(status.resources());
 }
 
 fn round_resources(mut resources: FieldMut<'_, ResourceRequirements>) {

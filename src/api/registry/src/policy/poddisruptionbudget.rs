@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::printers::cells::int_or_string_cell;
 use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string_column};
-use crate::strategy::{CLIENT_WRITABLE_METADATA_FIELDS, Context, KindOptions, Strategy};
+use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::checks::Checks;
 use crate::validation::conditions::validate_conditions;
 use crate::validation::labels::validate_label_selector;
@@ -41,6 +41,7 @@ impl Strategy for PodDisruptionBudget {
             allow_unconditional_update: false,
             // Like upstream, an update reports each invalid label or annotation this many times.
             metadata_error_repeats: 2,
+            allow_unqualified_finalizers: true,
             ..KindOptions::default()
         }
     }
@@ -80,17 +81,6 @@ impl Strategy for PodDisruptionBudget {
         validate_label_selector(&mut errors, spec.selector());
         errors.check_known_if_set(policy);
         errors
-    }
-
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        let old = policy_v1::PodDisruptionBudget::of(old);
-        policy_v1::PodDisruptionBudget::of_mut(new)
-            .status()
-            .copy_from(old.status());
-    }
-
-    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
-        CLIENT_WRITABLE_METADATA_FIELDS
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {

@@ -38,6 +38,7 @@ impl Strategy for ResourceClaim {
             metadata_error_repeats: 4,
             // Validation compiles CEL selectors, so it runs as CPU-bound work.
             has_costly_validation: true,
+            metadata_writable_via_status: &["generateName", "deletionGracePeriodSeconds"],
             ..KindOptions::default()
         }
     }
@@ -64,12 +65,6 @@ impl Strategy for ResourceClaim {
             resource_v1::ResourceClaim::of(object).spec(),
         );
         errors
-    }
-
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        resource_v1::ResourceClaim::of_mut(new)
-            .status()
-            .copy_from(resource_v1::ResourceClaim::of(old).status());
     }
 
     fn validate_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {

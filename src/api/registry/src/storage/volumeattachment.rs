@@ -46,6 +46,7 @@ impl Strategy for VolumeAttachment {
         KindOptions {
             allow_unconditional_update: false,
             returns_deleted_object: true,
+            metadata_writable_via_status: &["generateName", "deletionGracePeriodSeconds"],
             ..KindOptions::default()
         }
     }
@@ -77,12 +78,6 @@ impl Strategy for VolumeAttachment {
         errors.check_text_if_set(volume, names::dns1123_subdomain_errors);
         errors.check_text(spec.node_name(), names::dns1123_subdomain_errors);
         errors
-    }
-
-    fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
-        storage_v1::VolumeAttachment::of_mut(new)
-            .status()
-            .copy_from(storage_v1::VolumeAttachment::of(old).status());
     }
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {

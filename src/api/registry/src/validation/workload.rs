@@ -24,9 +24,6 @@ pub(crate) fn prepare_workload_for_create(object: &mut Value, status: Value) {
 
 /// Prepares an update of a kind with a `spec.template`.
 pub(crate) fn prepare_workload_for_update(new: &mut Value, old: &Value) {
-    ReplicaSet::of_mut(new)
-        .status()
-        .copy_from(ReplicaSet::of(old).status());
     let old = ReplicaSet::of(old).spec().template().spec();
     drop_disabled_fields(ReplicaSet::of_mut(new).spec().template().spec(), old);
 }

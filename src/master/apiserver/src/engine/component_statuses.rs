@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use kontiki_api::catalogue::known;
-use kontiki_api::object;
+use kontiki_model::coordination_v1::Lease;
 use serde_json::json;
 
 use super::Engine;
@@ -48,8 +48,12 @@ impl Engine {
         let leases = self.kinds.for_resource(known::leases());
         let lease = leases.and_then(|leases| leases.cache.get("kube-system", name));
         let lease = lease.map(|entry| entry.decode()).unwrap_or_default();
-        let renewed = object::text(&lease, &["spec", "renewTime"]).parse::<jiff::Timestamp>();
-        let seconds = object::int(&lease, &["spec", "leaseDurationSeconds"]).unwrap_or(0);
+        let renewed = Lease::of(&lease)
+            .spec()
+            .renew_time()
+            .get()
+            .parse::<jiff::Timestamp>();
+        let seconds = Lease::of(&lease).spec().lease_duration_seconds().get();
         match renewed {
             Ok(at) if self.now().as_second() - at.as_second() <= seconds => Ok(()),
             _ => Err(format!(

@@ -70,6 +70,7 @@ impl Engine {
         let now = object::time_text(self.now());
         ensure_request_namespace(object, kind, namespace)?;
         metadata::remove_system_fields(object);
+        metadata::remove_duplicate_owners(object, call);
         managed_fields::on_create(kind, object, &call.options.field_manager, &now);
         Ok(())
     }

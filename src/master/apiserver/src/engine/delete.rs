@@ -137,8 +137,8 @@ impl Engine {
                 .into_written()
                 .and_then(still_deleting)),
             DeletePlan::Remove(new) => {
+                let mut revision = entry.revision;
                 if !is_dry_run {
-                    let mut revision = entry.revision;
                     if sets_deletion_timestamp(&new, &old) {
                         // Watchers get the deletionTimestamp before the `DELETED` event.
                         let marked = self
@@ -157,7 +157,7 @@ impl Engine {
                     }
                 }
                 let body = if kind.options.returns_deleted_object {
-                    DeleteResponseBody::Object(encode_with_resource_version(new, entry.revision))
+                    DeleteResponseBody::Object(encode_with_resource_version(new, revision))
                 } else {
                     DeleteResponseBody::Status(success_status(kind.resource, &old))
                 };

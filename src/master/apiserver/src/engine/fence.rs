@@ -3,9 +3,9 @@
 //! leader cannot write.
 
 use bytes::Bytes;
-use kontiki_api::{ApiError, Reason};
+use kontiki_api::{ApiError, Reason, view};
 use kontiki_raft::{Op, Precondition, Revision, Txn, TxnOutcome};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::{Engine, store_api_error};
 use crate::storage::keys;
@@ -14,8 +14,7 @@ use crate::storage::keys;
 const TRIES_MAX: usize = 8;
 
 /// The value of the fence.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[view(Serialize)]
 pub struct Leader {
     /// The id of the store's cluster. A restored snapshot contains the fence of another cluster,
     /// whose terms do not compare.

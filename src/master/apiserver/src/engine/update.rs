@@ -249,6 +249,7 @@ impl Engine {
         }
         match part {
             WritablePart::Object | WritablePart::EphemeralContainers => {
+                super::writable_part::keep_status(kind, &mut new, old);
                 kind.strategy.prepare_for_update(&cx, &mut new, old);
             }
             WritablePart::Status | WritablePart::Approval => {

@@ -24,6 +24,9 @@ pub(crate) enum WritablePart {
     Approval,
 }
 
+/// The metadata that a write to `resize` or `ephemeralcontainers` may change.
+const POD_METADATA: &[&str] = &["generateName", "deletionGracePeriodSeconds"];
+
 /// The portion of a value that a write may change.
 #[derive(Clone, Copy)]
 enum Writable {
@@ -72,16 +75,18 @@ impl WritablePart {
     /// Restores all fields that a write to this part may not change. For the object itself the
     /// strategy decides.
     pub(super) fn reset_other_fields(self, kind: &Kind, new: &mut Value, old: &Value) {
-        let status_metadata = kind.strategy.metadata_writable_via_status();
+        let status_metadata = kind.options.metadata_writable_via_status;
         let (section, writable, metadata): (&str, Writable, &[&str]) = match self {
             WritablePart::Object => return,
             WritablePart::Status => ("status", All, status_metadata),
             WritablePart::Approval => ("status", Fields(&[("conditions", All)]), status_metadata),
             WritablePart::Finalize => ("spec", Fields(&[("finalizers", All)]), status_metadata),
-            WritablePart::EphemeralContainers => {
-                ("spec", Fields(&[("ephemeralContainers", All)]), &[])
-            }
-            WritablePart::Resize => ("spec", POD_RESOURCES, &[]),
+            WritablePart::EphemeralContainers => (
+                "spec",
+                Fields(&[("ephemeralContainers", All)]),
+                POD_METADATA,
+            ),
+            WritablePart::Resize => ("spec", POD_RESOURCES, POD_METADATA),
         };
         reset_fields(new, old, &|name| match name {
             "metadata" => Some(All),
@@ -93,6 +98,18 @@ impl WritablePart {
             let is_kept = name == "managedFields" || name == "uid" && checks_uid;
             (is_kept || metadata.contains(&name)).then_some(All)
         });
+    }
+}
+
+/// Restores the status in a write to the object itself, if the kind has a subresource for it.
+pub(super) fn keep_status(kind: &Kind, new: &mut Value, old: &Value) {
+    if kind.resource.subresource("status").is_some() {
+        let fields = object::map_mut(new, &[]);
+        fields.remove("status");
+        fields.extend(
+            old.get("status")
+                .map(|status| ("status".into(), status.clone())),
+        );
     }
 }
 

@@ -429,9 +429,110 @@ async fn finalizers_need_a_domain_only_on_some_kinds() {
             "/apis/coordination.k8s.io/v1/namespaces/default/leases",
             201,
         ),
+        (
+            "/apis/policy/v1/namespaces/default/poddisruptionbudgets",
+            201,
+        ),
+        ("/api/v1/namespaces/default/events", 201),
         ("/api/v1/namespaces/default/configmaps", 422),
     ] {
         let created = send(&c, &format!("POST {collection}"), JSON, &object).await;
         assert_eq!(created.status, status, "{collection}");
     }
+}
+
+#[tokio::test]
+async fn the_status_is_written_only_through_its_subresource_which_cannot_delete() {
+    let c = start_apiserver().await;
+    let quotas = "/api/v1/namespaces/default/resourcequotas";
+    send(
+        &c,
+        &format!("POST {quotas}"),
+        JSON,
+        json!({"metadata": {"name": "a"}}),
+    )
+    .await;
+    let status = |pods| json!({"status": {"used": {"pods": pods}}});
+    let [object, subresource] = ["", "/status"].map(|part| format!("PATCH {quotas}/a{part}"));
+    send(&c, &subresource, MERGE, status("1")).await;
+    let kept = send(&c, &object, MERGE, status("2")).await.json();
+    assert_eq!(kept["status"], status("1")["status"]);
+    for metadata in [
+        json!({"deletionTimestamp": "2020-01-02T03:04:05Z"}),
+        json!({"deletionGracePeriodSeconds": 1}),
+    ] {
+        let refused = send(&c, &subresource, MERGE, json!({"metadata": metadata})).await;
+        assert_eq!(refused.status, 422, "{metadata}");
+    }
+}
+
+#[tokio::test]
+async fn an_applied_empty_map_outlasts_its_fields() {
+    let c = start_apiserver().await;
+    define_widgets(&c).await;
+    let apply = format!("PATCH {WIDGETS}/a?fieldManager=one");
+    send(&c, &apply, APPLY, widget("a", json!({"size": "small"}))).await;
+    let emptied = send(&c, &apply, APPLY, widget("a", json!({}))).await;
+    assert_eq!(
+        emptied.json()["spec"]["size"],
+        "small",
+        "its default applies: {:?}",
+        emptied.body
+    );
+}
+
+#[tokio::test]
+async fn an_update_of_a_service_keeps_what_was_sent() {
+    let c = start_apiserver().await;
+    let services = "/api/v1/namespaces/default/services";
+    let create = async |name: &str, spec: Value| {
+        let service = json!({"metadata": {"name": name}, "spec": spec});
+        send(&c, &format!("POST {services}"), JSON, service)
+            .await
+            .json()
+    };
+    create("a", json!({"ports": [{"port": 1}]})).await;
+    let empty_policy = json!({"spec": {"ipFamilyPolicy": ""}});
+    assert_eq!(
+        send(&c, &format!("PATCH {services}/a"), MERGE, empty_policy)
+            .await
+            .status,
+        422
+    );
+    let alias = create("b", json!({"type": "ExternalName", "externalName": "a.b", "ports": [{"port": 1, "nodePort": 30001}]})).await;
+    assert_eq!(
+        send(&c, &format!("PATCH {services}/b"), MERGE, "{}")
+            .await
+            .json(),
+        alias
+    );
+}
+
+#[tokio::test]
+async fn the_status_of_a_pod_is_rounded_and_its_deletion_has_a_version_of_its_own() {
+    let c = start_apiserver().await;
+    let pods = "/api/v1/namespaces/default/pods";
+    send(
+        &c,
+        "POST /api/v1/namespaces/default/serviceaccounts",
+        JSON,
+        json!({"metadata": {"name": "default"}}),
+    )
+    .await;
+    let pod =
+        json!({"metadata": {"name": "a"}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
+    send(&c, &format!("POST {pods}"), JSON, pod).await;
+    let status = json!({"status": {"containerStatuses": [{"name": "a", "allocatedResources": {"cpu": "100u"}}]}});
+    let written = send(&c, &format!("PATCH {pods}/a/status"), MERGE, status)
+        .await
+        .json();
+    assert_eq!(
+        written["status"]["containerStatuses"][0]["allocatedResources"]["cpu"],
+        "1m"
+    );
+    let deleted = send(&c, &format!("DELETE {pods}/a"), JSON, "").await.json();
+    assert_ne!(
+        deleted["metadata"]["resourceVersion"],
+        written["metadata"]["resourceVersion"]
+    );
 }

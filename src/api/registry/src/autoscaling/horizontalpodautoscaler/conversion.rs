@@ -4,7 +4,10 @@
 //! 2 as JSON in annotations, in upstream's format, so that a client of version 1 keeps them when it
 //! writes an object back. Malformed annotations are dropped, as in upstream.
 
-use kontiki_api::object::{get, list, map_mut, text};
+use kontiki_api::object::{get, map_mut};
+use kontiki_model::autoscaling_v1::HorizontalPodAutoscaler as V1;
+use kontiki_model::autoscaling_v2::{HorizontalPodAutoscaler as V2, MetricSourceType, MetricSpec};
+use kontiki_model::{Field, metadata_mut};
 use kontiki_schema::{Schemas, Strictness};
 use serde_json::{Map, Value, json};
 
@@ -78,74 +81,102 @@ fn source_fields(key: &str, is_status: bool) -> impl Iterator<Item = &'static So
 
 pub(super) fn to_v2(object: &mut Value) {
     let [metrics, behavior, current, conditions] = remove_v1_annotations(object);
-    if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
-        let metrics = metrics.and_then(|m| metrics_to_v2(&m, false));
-        let mut metrics = metrics.unwrap_or_default();
-        if let Some(percent) = spec.remove("targetCPUUtilizationPercentage") {
-            let target = json!({"type": "Utilization", "averageUtilization": percent});
-            metrics
-                .push(json!({"type": "Resource", "resource": {"name": "cpu", "target": target}}));
-        }
-        if !metrics.is_empty() {
-            spec.insert("metrics".into(), metrics.into());
-        }
-        let behavior = behavior.map(|b| change_first_letter_of_keys(b, char::to_ascii_lowercase));
-        let behavior = behavior.and_then(|b| canonical_v2_field("spec", "behavior", b));
-        if let Some(behavior) = behavior.filter(|b| *b != json!({})) {
-            spec.insert("behavior".into(), behavior);
-        }
+    let mut v1 = V1::of_mut(object);
+    let target = v1.spec().target_cpu_utilization_percentage().remove();
+    let cpu = v1.status().current_cpu_utilization_percentage().remove();
+    let mut v2 = V2::of_mut(object);
+    let target = target.map(|percent| {
+        cpu_metric(
+            "target",
+            &json!({"type": "Utilization", "averageUtilization": percent}),
+        )
+    });
+    for metric in metrics
+        .and_then(|m| metrics_to_v2(&m, false))
+        .into_iter()
+        .flatten()
+        .chain(target)
+    {
+        v2.spec().metrics().push_json(metric);
     }
-    if let Some(status) = object.get_mut("status").and_then(Value::as_object_mut) {
-        let cpu = status
-            .remove("currentCPUUtilizationPercentage")
-            .map(|percent| {
-                let current = json!({"averageUtilization": percent});
-                vec![json!({"type": "Resource", "resource": {"name": "cpu", "current": current}})]
-            });
+    let behavior = behavior.map(|b| change_first_letter_of_keys(b, char::to_ascii_lowercase));
+    let behavior = behavior.and_then(|b| canonical_v2_field("spec", "behavior", b));
+    if let Some(behavior) = behavior.filter(|b| *b != json!({})) {
+        v2.spec().behavior().set_json(behavior);
+    }
+    if let Some(mut status) = v2.status().present() {
+        let cpu = cpu.map(|percent| {
+            vec![cpu_metric(
+                "current",
+                &json!({"averageUtilization": percent}),
+            )]
+        });
         // The annotation includes the CPU.
-        let current = current.and_then(|m| metrics_to_v2(&m, true)).or(cpu);
-        status.insert("currentMetrics".into(), current.into());
+        status
+            .current_metrics()
+            .set_json(current.and_then(|m| metrics_to_v2(&m, true)).or(cpu));
         if let Some(conditions) =
             conditions.and_then(|c| canonical_v2_field("status", "conditions", c))
         {
-            status.insert("conditions".into(), conditions);
+            status.conditions().set_json(conditions);
         }
-        if status.get("currentReplicas").and_then(Value::as_i64) == Some(0) {
-            status.remove("currentReplicas");
+        if status.read().current_replicas().get() == 0 {
+            status.current_replicas().remove();
         }
     }
 }
 
+fn cpu_metric(target_or_current: &str, value: &Value) -> Value {
+    json!({"type": "Resource", "resource": {"name": "cpu", target_or_current: value}})
+}
+
 pub(super) fn to_v1(object: &mut Value) {
     remove_v1_annotations(object);
-    let metrics = list(object, &["spec", "metrics"]).iter();
-    let current = list(object, &["status", "currentMetrics"]).iter();
-    let target_percent = metrics.clone().find_map(|m| cpu_percent(m, "target"));
-    let current_percent = current.clone().find_map(|m| cpu_percent(m, "current"));
-    let other_metrics = metrics.filter(|m| cpu_percent(m, "target").is_none());
-    let behavior = get(object, &["spec", "behavior"]).cloned();
+    let (spec, status) = (V2::of(object).spec(), V2::of(object).status());
+    let target_of = |m: &Value| {
+        cpu_percent(
+            m,
+            MetricSpec::of(m).resource().target().average_utilization(),
+        )
+    };
+    let (metrics, current) = (spec.metrics().items().iter(), status.current_metrics());
+    let target_percent = metrics.clone().find_map(target_of);
+    let current_percent = current
+        .iter()
+        .find_map(|m| cpu_percent(m.json()?, m.resource().current().average_utilization()));
     let annotation_values: [Value; 4] = [
-        other_metrics.map(|m| metric_to_v1(m, false)).collect(),
-        change_first_letter_of_keys(behavior.into(), char::to_ascii_uppercase),
-        current.map(|m| metric_to_v1(m, true)).collect(),
-        list(object, &["status", "conditions"]).into(),
+        metrics
+            .filter(|m| target_of(m).is_none())
+            .map(|m| metric_to_v1(m, false))
+            .collect(),
+        change_first_letter_of_keys(spec.behavior().to_json(), char::to_ascii_uppercase),
+        current
+            .items()
+            .iter()
+            .map(|m| metric_to_v1(m, true))
+            .collect(),
+        status.conditions().to_json(),
     ];
     for (key, value) in V1_ANNOTATIONS.into_iter().zip(annotation_values) {
         if !value.is_null() && value != json!([]) {
-            let annotations = map_mut(object, &["metadata", "annotations"]);
-            annotations.insert(key.into(), value.to_string().into());
+            map_mut(object, &["metadata", "annotations"])
+                .insert(key.into(), value.to_string().into());
         }
     }
-    if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
-        spec.remove("metrics");
-        spec.remove("behavior");
-        spec.extend(target_percent.map(|p| ("targetCPUUtilizationPercentage".into(), p)));
+    let mut v2 = V2::of_mut(object);
+    v2.spec().metrics().remove();
+    v2.spec().behavior().remove();
+    v2.status().current_metrics().remove();
+    v2.status().conditions().remove();
+    let mut v1 = V1::of_mut(object);
+    if let Some(percent) = target_percent {
+        v1.spec().target_cpu_utilization_percentage().set(percent);
     }
-    if let Some(status) = object.get_mut("status").and_then(Value::as_object_mut) {
-        status.remove("currentMetrics");
-        status.remove("conditions");
-        status.entry("currentReplicas").or_insert_with(|| 0.into());
-        status.extend(current_percent.map(|p| ("currentCPUUtilizationPercentage".into(), p)));
+    if let Some(mut status) = v1.status().present() {
+        status.current_replicas().default_to(0);
+        if let Some(percent) = current_percent {
+            status.current_cpu_utilization_percentage().set(percent);
+        }
     }
 }
 
@@ -157,20 +188,17 @@ pub(super) fn remove_v1_annotations(object: &mut Value) -> [Option<Value>; 4] {
     };
     let taken = V1_ANNOTATIONS.map(|key| annotations.remove(key));
     if annotations.is_empty() {
-        map_mut(object, &["metadata"]).remove("annotations");
+        metadata_mut(object).annotations().remove();
     }
     taken.map(|value| serde_json::from_str(value?.as_str()?).ok())
 }
 
-/// The utilization in the `target` or `current` value of a metric of the CPU.
-fn cpu_percent(metric: &Value, target_or_current: &str) -> Option<Value> {
+/// The utilization of a metric in the spec or the status, if that is a metric of the CPU.
+fn cpu_percent(metric: &Value, utilization: Field<'_, i64>) -> Option<i64> {
+    let metric = MetricSpec::of(metric);
     let is_cpu =
-        text(metric, &["type"]) == "Resource" && text(metric, &["resource", "name"]) == "cpu";
-    let percent = get(
-        metric,
-        &["resource", target_or_current, "averageUtilization"],
-    );
-    percent.filter(|_| is_cpu).cloned()
+        metric.type_().is(MetricSourceType::Resource) && metric.resource().name().get() == "cpu";
+    utilization.opt().filter(|_| is_cpu)
 }
 
 /// The sources that a metric has, each with its key.

@@ -217,7 +217,9 @@ pub(super) fn restore_allocations(new: &mut Value, old: &Value) {
     default_cluster_ips(&mut spec);
     if needs_node_ports(spec.read()) && needs_node_ports(old) {
         node_ports::restore(&mut spec, old);
-    } else if !spec.read().type_().is(ServiceType::NodePort) && !is_load_balancer(spec.read()) {
+    } else if loses(spec.read(), |s| {
+        s.type_().is(ServiceType::NodePort) || is_load_balancer(s)
+    }) {
         node_ports::release(&mut spec, old);
     }
     if needs_health_check_port(spec.read()) && spec.read().health_check_node_port().get() == 0 {
@@ -244,7 +246,7 @@ fn restore_cluster_ips(spec: &mut FieldMut<'_, ServiceSpec>, old: Field<'_, Serv
         if spec.read().ip_families().is_empty() {
             spec.ip_families().copy_from(old.ip_families());
         }
-        if spec.read().ip_family_policy().is_empty() {
+        if !spec.read().ip_family_policy().is_set() {
             spec.ip_family_policy().copy_from(old.ip_family_policy());
         }
     }
