@@ -177,6 +177,9 @@ fn normalize_field(name: &str, field: &mut Value) {
         ("managedFields", Value::Array(managers)) => managers.sort_by_cached_key(|m| {
             ["manager", "operation", "subresource", "apiVersion"].map(|k| m[k].to_string())
         }),
+        ("f:volumes", Value::Object(volumes)) => {
+            volumes.retain(|key, _| !key.contains("kube-api-access-"))
+        }
         ("resourceRules" | "nonResourceRules", Value::Array(rules)) => {
             rules.sort_by_cached_key(Value::to_string);
         }

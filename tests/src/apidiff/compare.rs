@@ -16,10 +16,15 @@ const BODY_DIFFERENCES_MAX: usize = 4;
 const MESSAGE_CHARS_MAX: usize = 60;
 
 /// The answers to one request.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Answers {
     pub(super) upstream: Answer,
     pub(super) kontiki: Answer,
+    /// Whether a known difference may leave the servers with different objects. Such a change is
+    /// not kept, and such a write ends its case.
+    pub(super) diverges: bool,
+    /// Upstream's answer to an empty patch, if it has refused a patch for causes of its own.
+    pub(super) unchanged: Answer,
 }
 
 /// One way in which two answers differ.
@@ -34,7 +39,9 @@ pub(super) struct Difference {
 impl Answers {
     /// The differences; those in acceptance hide those that follow from it.
     pub(super) fn differences(&self) -> Vec<Difference> {
-        let Answers { upstream, kontiki } = self;
+        let Answers {
+            upstream, kontiki, ..
+        } = self;
         let mut signatures = BTreeSet::new();
         let expected = upstream.causes();
         for cause in expected.symmetric_difference(&kontiki.causes()) {
@@ -238,7 +245,12 @@ mod tests {
     }
 
     fn signatures(upstream: Answer, kontiki: Answer) -> Vec<String> {
-        let differences = Answers { upstream, kontiki }.differences();
+        let differences = Answers {
+            upstream,
+            kontiki,
+            ..Answers::default()
+        }
+        .differences();
         differences.into_iter().map(|d| d.signature).collect()
     }
 

@@ -5,11 +5,14 @@
 
 mod kinds;
 
-use kontiki_api::object::text;
+use kontiki_api::object::{list, text};
 use serde_json::Value;
 
 use super::compare::{Answers, Difference};
 use super::request::{AGAIN, APPLY, JSON_PATCH, Request};
+
+/// Both servers drop the warnings beyond this size.
+const WARNING_BYTES_MAX: usize = 4096;
 
 /// Removes a difference from the answers to a request, and returns whether it was there.
 type Remove = fn(&Request, &mut Answers) -> bool;
@@ -18,13 +21,18 @@ const CAUSES: &[(&str, Remove)] = &[
     ("service_ca_volume", service_ca_volume),
     ("openshift_roles", openshift_roles),
     ("unsupported_features", unsupported_features),
-    ("granted_ports", granted_ports),
+    ("own_annotations", own_annotations),
     ("created_as_deleted", created_as_deleted),
     ("internal_errors", internal_errors),
     ("order_of_checks", order_of_checks),
     ("more_representations", more_representations),
     ("repeated_warnings", repeated_warnings),
-    ("unchanged_scale", unchanged_scale),
+    ("needless_writes", needless_writes),
+    ("echoed_version", echoed_version),
+    ("paths_of_custom_resources", paths_of_custom_resources),
+    ("many_warnings", many_warnings),
+    ("repeated_owners", repeated_owners),
+    ("kind_in_a_status", kind_in_a_status),
     ("old_etcd", old_etcd),
     ("panics", panics),
     ("zero_times", zero_times),
@@ -61,7 +69,7 @@ fn unsupported_features(_: &Request, answers: &mut Answers) -> bool {
     answers.kontiki.warnings.extract_if(.., is_listed).count() > 0
 }
 
-fn granted_ports(_: &Request, answers: &mut Answers) -> bool {
+fn own_annotations(_: &Request, answers: &mut Answers) -> bool {
     let metadata = answers.kontiki.body.get_mut("metadata");
     let Some(metadata) = metadata.and_then(Value::as_object_mut) else {
         return false;
@@ -69,7 +77,10 @@ fn granted_ports(_: &Request, answers: &mut Answers) -> bool {
     let annotations = metadata
         .get_mut("annotations")
         .and_then(Value::as_object_mut);
-    let granted = annotations.and_then(|a| a.remove("kontiki.dev/granted-ports"));
+    let granted = annotations.and_then(|a| {
+        a.remove("kontiki.dev/granted-ports")
+            .or(a.remove("kontiki.dev/hosts-added"))
+    });
     metadata.retain(|key, value| {
         key != "annotations" || value.as_object().is_some_and(|a| !a.is_empty())
     });
@@ -77,16 +88,15 @@ fn granted_ports(_: &Request, answers: &mut Answers) -> bool {
 }
 
 fn created_as_deleted(request: &Request, answers: &mut Answers) -> bool {
-    let metadata = answers
-        .upstream
-        .body
-        .get_mut("metadata")
-        .and_then(Value::as_object_mut);
     let is_created = request.method != "POST" && answers.upstream.code == 201;
-    is_created
-        && metadata
-            .and_then(|m| m.remove("deletionTimestamp"))
-            .is_some()
+    let is_about_it = |d: &Difference| {
+        d.detail.contains("deletionTimestamp") || d.signature.starts_with("metadata.managedFields")
+    };
+    let is_sent = request.body.to_string().contains("deletionTimestamp");
+    skip_if(
+        is_created && is_sent && answers.differences().iter().all(is_about_it),
+        answers,
+    )
 }
 
 fn internal_errors(_: &Request, answers: &mut Answers) -> bool {
@@ -105,7 +115,18 @@ fn order_of_checks(request: &Request, answers: &mut Answers) -> bool {
         && (request.body.is_string()
             || request.content_type == APPLY && request.body.to_string().contains(AGAIN));
     let is_known = match (answers.upstream.code, answers.kontiki.code) {
-        (400..500, 400..500) if is_malformed => true,
+        (400..=500, 400..500) if is_malformed => true,
+        (422, 400) => request
+            .query
+            .iter()
+            .any(|q| q.starts_with("fieldSelector=")),
+        (422, 403) => text(&answers.kontiki.body, &["message"]).contains("Pod Overhead"),
+        (400, 404) => {
+            request.path.ends_with("/bindings")
+                || text(&answers.upstream.body, &["message"])
+                    .contains("does not match the namespace")
+        }
+        (403, 422) => request.path.ends_with("/resize"),
         (405, 405) | (406 | 415, 400..500) | (400..500, 406) => true,
         _ => false,
     };
@@ -118,23 +139,93 @@ fn more_representations(request: &Request, answers: &mut Answers) -> bool {
 }
 
 fn repeated_warnings(request: &Request, answers: &mut Answers) -> bool {
-    let is_repeated =
+    let in_patch =
         |w: &mut String| request.content_type == JSON_PATCH && w.starts_with("duplicate field");
-    answers
-        .upstream
-        .warnings
-        .extract_if(.., is_repeated)
-        .count()
-        > 0
+    let of_unknown = |w: &mut String| w.starts_with("duplicate field") && w.ends_with("unknown\"");
+    let Answers {
+        upstream, kontiki, ..
+    } = answers;
+    upstream.warnings.extract_if(.., in_patch).count() > 0
+        || kontiki.warnings.len() > upstream.warnings.len()
+            && kontiki.warnings.extract_if(.., of_unknown).count() > 0
 }
 
-fn unchanged_scale(request: &Request, answers: &mut Answers) -> bool {
+fn needless_writes(request: &Request, answers: &mut Answers) -> bool {
+    // A version is `#` and its number in the case.
+    let writes = |body: &Value| {
+        text(body, &["metadata", "resourceVersion"])
+            .get(1..)?
+            .parse::<usize>()
+            .ok()
+    };
+    let is_version = |d: &Difference| d.signature == "metadata.resourceVersion: value differs";
+    matches!(request.method, "PUT" | "PATCH")
+        && writes(&answers.upstream.body) > writes(&answers.kontiki.body)
+        && answers.differences().iter().all(is_version)
+        && adopt(answers, "/metadata/resourceVersion")
+}
+
+fn echoed_version(request: &Request, answers: &mut Answers) -> bool {
     let is_version = |d: &Difference| d.signature.starts_with("metadata.resourceVersion: value");
-    let is_scaled = request.is_write() && request.path.ends_with("/scale");
+    let is_echoed = answers.upstream.code == 201 && answers.differences().iter().all(is_version);
+    let is_refused =
+        text(&answers.kontiki.body, &["message"]).starts_with("resourceVersion should not be set");
+    skip_if(!request.is_write() && (is_echoed || is_refused), answers)
+}
+
+fn repeated_owners(request: &Request, answers: &mut Answers) -> bool {
+    let is_repeated = answers
+        .upstream
+        .warnings
+        .iter()
+        .any(|w| w.contains("duplicate entries after mutating admission"));
+    let is_known = |d: &Difference| {
+        d.signature.starts_with("metadata.managedFields")
+            || d.signature.contains("duplicate entries")
+    };
     skip_if(
-        is_scaled && answers.differences().iter().all(is_version),
+        request.method == "PATCH" && is_repeated && answers.differences().iter().all(is_known),
         answers,
     )
+}
+
+fn kind_in_a_status(request: &Request, answers: &mut Answers) -> bool {
+    let is_status = request.path.contains("/widgets/") && request.path.ends_with("/status");
+    let is_refused = answers
+        .kontiki
+        .causes()
+        .contains(&("kind", "FieldValueInvalid"));
+    skip_if(
+        is_status && is_refused && answers.upstream.is_success(),
+        answers,
+    )
+}
+
+fn paths_of_custom_resources(request: &Request, answers: &mut Answers) -> bool {
+    let is_collection = request.path.ends_with("/widgets");
+    let is_misplaced = match request.method {
+        "POST" => !is_collection,
+        "PUT" | "PATCH" => is_collection,
+        _ => false,
+    };
+    skip_if(
+        request.path.contains("/widgets") && is_misplaced && answers.kontiki.code == 405,
+        answers,
+    )
+}
+
+fn many_warnings(_: &Request, answers: &mut Answers) -> bool {
+    let is_cut = |warnings: &[String]| warnings.concat().len() >= WARNING_BYTES_MAX * 3 / 4;
+    let Answers {
+        upstream, kontiki, ..
+    } = answers;
+    let is_known = is_cut(&upstream.warnings)
+        && is_cut(&kontiki.warnings)
+        && upstream.warnings.len() != kontiki.warnings.len();
+    if is_known {
+        kontiki.warnings.clone_from(&upstream.warnings);
+    }
+    is_known
 }
 
 fn old_etcd(_: &Request, answers: &mut Answers) -> bool {
@@ -144,27 +235,28 @@ fn old_etcd(_: &Request, answers: &mut Answers) -> bool {
 
 fn panics(_: &Request, answers: &mut Answers) -> bool {
     skip_if(
-        answers.upstream.code == 0 && answers.kontiki.code == 422,
+        answers.upstream.code == 0 && matches!(answers.kontiki.code, 415 | 422),
         answers,
     )
 }
 
 fn zero_times(request: &Request, answers: &mut Answers) -> bool {
-    let is_about_times = |d: &Difference| {
-        d.detail.ends_with("upstream null, Kontiki absent")
-            || d.signature.starts_with("metadata.managedFields")
-            || d.signature.starts_with("metadata.resourceVersion")
-    };
-    let is_known = request.body.to_string().contains("0001-01-01T")
-        && answers.differences().iter().all(is_about_times);
-    skip_if(is_known, answers)
+    let is_sent = request.body.to_string().contains("0001-01-01T");
+    answers.diverges |= is_sent;
+    skip_if(is_sent, answers)
 }
 
-fn items_without_keys(_: &Request, answers: &mut Answers) -> bool {
-    let is_known = |d: &Difference| d.signature == "metadata.managedFields: value only in Kontiki";
-    let has_empty_item = answers.upstream.body.to_string().contains("{}");
+fn items_without_keys(request: &Request, answers: &mut Answers) -> bool {
+    let is_known = |d: &Difference| {
+        d.signature.starts_with("metadata.managedFields: value")
+            && answers.upstream.body["metadata"]["managedFields"].is_null()
+    };
+    let has_empty_item =
+        answers.upstream.body.to_string().contains("{}") || request.body.to_string().contains("{}");
+    let finalizers = list(&answers.upstream.body, &["metadata", "finalizers"]);
+    let has_repeated_item = finalizers.windows(2).any(|pair| pair[0] == pair[1]);
     skip_if(
-        has_empty_item && answers.differences().iter().all(is_known),
+        (has_empty_item || has_repeated_item) && answers.differences().iter().all(is_known),
         answers,
     )
 }
@@ -188,6 +280,7 @@ fn skip_if(condition: bool, answers: &mut Answers) -> bool {
     let is_skipped = condition && !answers.differences().is_empty();
     if is_skipped {
         answers.kontiki.clone_from(&answers.upstream);
+        answers.diverges = true;
     }
     is_skipped
 }
@@ -203,6 +296,15 @@ fn remove_items(value: &mut Value, is_removed: &dyn Fn(&Value) -> bool) -> bool 
             items.iter_mut().fold(found, descend)
         }
         Value::Object(fields) => fields.values_mut().fold(false, descend),
+        _ => false,
+    }
+}
+
+/// Gives Kontiki's answer upstream's value, and returns whether it had another.
+fn adopt(answers: &mut Answers, pointer: &str) -> bool {
+    let expected = answers.upstream.body.pointer(pointer);
+    match (expected, answers.kontiki.body.pointer_mut(pointer)) {
+        (Some(expected), Some(found)) => std::mem::replace(found, expected.clone()) != *expected,
         _ => false,
     }
 }

@@ -100,7 +100,7 @@ impl Findings {
         servers: &mut Servers,
         print: &mut dyn FnMut(&str),
     ) -> Result<usize> {
-        let mut reported = 0;
+        let (mut reported, mut refused) = (0, 0);
         let mut unrepeated = Vec::new();
         while let Some((name, finding)) = self.groups.pop_first() {
             let mut differs = |case: &[Request]| {
@@ -121,6 +121,7 @@ impl Findings {
             }
             reported += 1;
             let answers = servers.replay(&case)?;
+            refused += usize::from(!answers.upstream.is_success() && !answers.kontiki.is_success());
             print(&format!("\n=== {name} ({} times)", finding.count));
             for other in group_names(finding.kind, &answers) {
                 if self.groups.remove(&other).is_some() {
@@ -137,7 +138,7 @@ impl Findings {
             print(&format!("explained: {name} ({count} times)"));
         }
         print(&format!(
-            "{} requests, {reported} unexplained differences",
+            "{} requests, {reported} unexplained differences; in {refused} of them both servers refuse",
             self.sent
         ));
         Ok(reported)

@@ -176,7 +176,10 @@ impl Round<'_> {
             self.remaining -= 1;
             let (exchange, _) = self.send(&request(&object).with_option(DRY_RUN))?;
             let upstream = &exchange.answers.upstream;
-            if upstream.is_success() && exchange.answers.kontiki.is_success() {
+            if upstream.is_success()
+                && exchange.answers.kontiki.is_success()
+                && !exchange.answers.diverges
+            {
                 accepted = object;
             } else if hostility == 0.0 && repairs < REPAIRS_MAX {
                 let cause = upstream.causes().into_iter().choose(self.rng);
@@ -193,7 +196,7 @@ impl Round<'_> {
         let (exchange, is_equal) = self.send(&request)?;
         self.history.push(request);
         let is_stored = text(&exchange.object, &["kind"]) == self.kind.resource.kind;
-        Ok((is_equal && is_stored).then_some(exchange.object))
+        Ok((is_equal && is_stored && !exchange.answers.diverges).then_some(exchange.object))
     }
 
     /// Also returns whether the answers are equal.

@@ -14,7 +14,7 @@ use tokio::runtime::Runtime;
 use super::answer::{self, Answer, ServerValues};
 use super::compare::Answers;
 use super::explained;
-use super::request::{JSON, MERGE_PATCH, Request, object_path};
+use super::request::{DRY_RUN, JSON, JSON_PATCH, MERGE_PATCH, Request, object_path};
 use crate::bench::http::{ApiClientConfig, Connection};
 use crate::node::{Role, TestNode};
 use crate::reference::UpstreamServer;
@@ -92,7 +92,19 @@ impl Servers {
         let mut answers = Answers {
             upstream: upstream.with_context(|| self.reference.log_tail())?,
             kontiki: kontiki.with_context(|| self.node.log_tail())?,
+            ..Answers::default()
         };
+        if request.content_type == JSON_PATCH
+            && !answers
+                .upstream
+                .causes()
+                .is_subset(&answers.kontiki.causes())
+        {
+            let empty = Request::new("PATCH", &request.path)
+                .with_body(JSON_PATCH, json!([]))
+                .with_option(DRY_RUN);
+            answers.unchanged = self.runtime.block_on(self.upstream.send(&empty))?;
+        }
         let object = answers.upstream.body.clone();
         self.upstream.observe(request, &mut answers.upstream);
         self.kontiki.observe(request, &mut answers.kontiki);
@@ -110,11 +122,14 @@ impl Servers {
         self.runtime.block_on(both).map(drop)
     }
 
-    /// Sends a whole case, and returns the answers to its last request.
+    /// Sends a case, and returns the answers to its last request, or to a write that ends it.
     pub(super) fn replay(&mut self, case: &[Request]) -> Result<Answers> {
         let mut last = None;
         for request in case {
-            last = Some(self.send(request)?.answers);
+            let answers = last.insert(self.send(request)?.answers);
+            if request.is_write() && (answers.diverges || !answers.differences().is_empty()) {
+                break;
+            }
         }
         self.reset()?;
         last.context("the case is empty")
@@ -211,7 +226,8 @@ impl Client {
             let delete = Request::new("DELETE", &path).with_option("gracePeriodSeconds=0");
             let mut object = self.send(&delete).await?.body;
             if !object::list(&object, &["metadata", "finalizers"]).is_empty() {
-                let patch = json!({"metadata": {"finalizers": null}});
+                // A write to `status` can set an invalid `generateName`, which blocks updates.
+                let patch = json!({"metadata": {"finalizers": null, "generateName": null}});
                 let patch = Request::new("PATCH", &path).with_body(MERGE_PATCH, patch);
                 object = self.send(&patch).await?.body;
             }

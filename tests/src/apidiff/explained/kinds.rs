@@ -3,25 +3,34 @@
 use kontiki_api::object::text;
 use serde_json::Value;
 
-use super::{Answers, Remove, Request, skip_if};
+use super::{Answers, Remove, Request, adopt, skip_if};
+use crate::apidiff::request::APPLY;
 
 pub(super) const CAUSES: &[(&str, Remove)] = &[
     ("endpoint_ports", endpoint_ports),
     ("appended_pod_cidr", appended_pod_cidr),
-    ("malformed_pod_cidr", malformed_pod_cidr),
     ("max_unavailable", max_unavailable),
     ("second_volume_source", second_volume_source),
     ("resize_with_claims", resize_with_claims),
     ("resize_of_other_containers", resize_of_other_containers),
     ("patched_service_ca", patched_service_ca),
     ("node_port_errors", node_port_errors),
-    ("first_update", first_update),
+    ("further_causes", further_causes),
+    (
+        "scale_of_replication_controllers",
+        scale_of_replication_controllers,
+    ),
+    ("apply_in_another_version", apply_in_another_version),
+    ("paths_of_warnings", paths_of_warnings),
+    ("tolerations_of_templates", tolerations_of_templates),
+    ("established_later", established_later),
     ("warnings_of_the_old_template", warnings_of_the_old_template),
     ("dropped_device_fields", dropped_device_fields),
-    ("empty_scaling_policies", empty_scaling_policies),
+    ("empty_values", empty_values),
     ("order_in_annotations", order_in_annotations),
     ("inside_unsupported_keywords", inside_unsupported_keywords),
-    ("generate_name_in_updates", generate_name_in_updates),
+    ("unused_generate_name", unused_generate_name),
+    ("stored_errors", stored_errors),
     ("echoed_status", echoed_status),
 ];
 
@@ -48,6 +57,7 @@ fn remove_causes(answers: &mut Answers, of: Side, is_known: impl Fn(&str, &str) 
     let is_removed = causes.len() < count;
     if is_removed && causes.is_empty() && other.is_success() {
         other.clone_from(own);
+        answers.diverges = true;
     }
     is_removed
 }
@@ -56,15 +66,6 @@ fn remove_causes(answers: &mut Answers, of: Side, is_known: impl Fn(&str, &str) 
 enum Side {
     Upstream,
     Kontiki,
-}
-
-/// Gives Kontiki's answer upstream's value, and returns whether it had another.
-fn adopt(answers: &mut Answers, pointer: &str) -> bool {
-    let expected = answers.upstream.body.pointer(pointer);
-    match (expected, answers.kontiki.body.pointer_mut(pointer)) {
-        (Some(expected), Some(found)) => std::mem::replace(found, expected.clone()) != *expected,
-        _ => false,
-    }
 }
 
 fn endpoint_ports(request: &Request, answers: &mut Answers) -> bool {
@@ -76,12 +77,6 @@ fn appended_pod_cidr(_: &Request, answers: &mut Answers) -> bool {
     remove_causes(answers, Side::Upstream, |field, message| {
         field == "spec.podCIDRs" && message.contains("may not change podCIDR")
     })
-}
-
-fn malformed_pod_cidr(_: &Request, answers: &mut Answers) -> bool {
-    let causes = answers.upstream.causes();
-    causes.contains(&("spec.podCIDRs", "InternalError"))
-        && remove_causes(answers, Side::Upstream, |field, _| field == "spec.podCIDRs")
 }
 
 fn max_unavailable(request: &Request, answers: &mut Answers) -> bool {
@@ -100,6 +95,7 @@ fn second_volume_source(request: &Request, answers: &mut Answers) -> bool {
         && !answers.differences().is_empty();
     if is_known {
         answers.upstream.clone_from(&answers.kontiki);
+        answers.diverges = true;
     }
     is_known
 }
@@ -128,22 +124,13 @@ fn patched_service_ca(request: &Request, answers: &mut Answers) -> bool {
     skip_if(is_known, answers)
 }
 
-fn node_port_errors(_: &Request, answers: &mut Answers) -> bool {
+fn node_port_errors(request: &Request, answers: &mut Answers) -> bool {
     let message = text(&answers.upstream.body, &["message"]);
     let is_known = (answers.upstream.code, answers.kontiki.code) == (500, 422)
         && (message.contains("duplicate nodePort") || message.contains("HealthCheck NodePort"));
-    skip_if(is_known, answers)
-}
-
-fn first_update(request: &Request, answers: &mut Answers) -> bool {
-    const VERSION: &str = "/metadata/resourceVersion";
-    let writes = |body: &Value| body.pointer(VERSION)?.as_str()?.get(1..)?.parse().ok();
-    let is_one_ahead = writes(&answers.upstream.body)
-        .zip(writes(&answers.kontiki.body))
-        .is_some_and(|(upstream, kontiki): (usize, usize)| upstream == kontiki + 1);
-    (is_for(request, "jobs") || is_for(request, "persistentvolumeclaims"))
-        && is_one_ahead
-        && adopt(answers, VERSION)
+    let is_out_of_range =
+        text(&answers.kontiki.body, &["message"]).contains("not in the valid range");
+    skip_if(is_known || is_out_of_range && !request.is_write(), answers)
 }
 
 fn warnings_of_the_old_template(request: &Request, answers: &mut Answers) -> bool {
@@ -151,23 +138,125 @@ fn warnings_of_the_old_template(request: &Request, answers: &mut Answers) -> boo
         && request.method != "POST"
         && answers.upstream.warnings.len() != answers.kontiki.warnings.len();
     if is_known {
-        let Answers { upstream, kontiki } = answers;
+        let Answers {
+            upstream, kontiki, ..
+        } = answers;
         kontiki.warnings.clone_from(&upstream.warnings);
     }
     is_known
 }
 
 fn dropped_device_fields(request: &Request, answers: &mut Answers) -> bool {
-    let generation = |body: &Value| body["metadata"]["generation"].as_i64();
     (is_for(request, "resourceslices") || is_for(request, "endpointslices"))
-        && generation(&answers.upstream.body) > generation(&answers.kontiki.body)
+        && counts_generation(answers)
+}
+
+fn empty_values(request: &Request, answers: &mut Answers) -> bool {
+    let sent = request.body.to_string();
+    let has_empty_bundle =
+        sent.contains(r#"caBundle":"""#) || sent.contains(r#"caBundle","value":"""#);
+    let has_empty_list = sent.contains(":[]");
+    answers.diverges |= has_empty_bundle || has_empty_list && is_for(request, "networkpolicies");
+    remove_causes(answers, Side::Upstream, |field, message| {
+        field.starts_with("spec.behavior") && message.contains("at least one Policy")
+            || has_empty_list && message.contains("cannot be set for an Ephemeral Container")
+    }) || (has_empty_bundle || has_empty_list && is_for(request, "networkpolicies"))
+        && counts_generation(answers)
+}
+
+/// Gives Kontiki's answer upstream's generation, if that is ahead.
+fn counts_generation(answers: &mut Answers) -> bool {
+    let generation = |body: &Value| body["metadata"]["generation"].as_i64();
+    generation(&answers.upstream.body) > generation(&answers.kontiki.body)
         && adopt(answers, "/metadata/generation") | adopt(answers, "/metadata/resourceVersion")
 }
 
-fn empty_scaling_policies(_: &Request, answers: &mut Answers) -> bool {
-    remove_causes(answers, Side::Upstream, |field, message| {
-        field.starts_with("spec.behavior") && message.contains("at least one Policy")
-    })
+/// The causes that only one server adds when both refuse a request: its side, a part of the field,
+/// and a part of the message.
+const FURTHER_CAUSES: &[(Side, &str, &str)] = &[
+    (Side::Upstream, "", "dual stack with error"),
+    (Side::Upstream, "spec.podCIDRs", "no more than one CIDR"),
+    (
+        Side::Upstream,
+        "status.storedVersions",
+        "must have the storage version",
+    ),
+    (Side::Upstream, "optionalOldSelf", "oldSelf is not used"),
+    (
+        Side::Upstream,
+        "spec.selectableFields",
+        "schema is included",
+    ),
+    (Side::Kontiki, "].selectableFields", ""),
+    (Side::Upstream, "adminAccess", "admin access"),
+    (Side::Kontiki, "adminAccess", "admin access"),
+    (Side::Kontiki, "].addresses", "must be an IPv"),
+    (Side::Kontiki, "].addresses[", "RFC 1123"),
+    (Side::Kontiki, "status.storedVersions[", "missing from"),
+    (Side::Kontiki, "spec.resources.claims", ""),
+    (Side::Kontiki, "spec.clusterIPs[1]", "\"None\""),
+    (Side::Kontiki, "spec.schedulingGates", "only deletion"),
+    (Side::Kontiki, "metadata.labels", "\".\""),
+];
+
+fn further_causes(_: &Request, answers: &mut Answers) -> bool {
+    let remove = |is_found, &(side, field, message): &(Side, &str, &str)| {
+        let is_refused = (answers.upstream.code, answers.kontiki.code) == (422, 422);
+        is_refused
+            && remove_causes(answers, side, |f, m| {
+                f.contains(field) && m.contains(message)
+            })
+            || is_found
+    };
+    FURTHER_CAUSES.iter().fold(false, remove)
+}
+
+fn scale_of_replication_controllers(request: &Request, answers: &mut Answers) -> bool {
+    // The answer is a Scale, so the difference would show only in the next request.
+    let is_known = is_for(request, "replicationcontrollers")
+        && request.path.ends_with("/scale")
+        && request.content_type == APPLY
+        && request.is_write()
+        && answers.upstream.is_success();
+    answers.diverges |= is_known;
+    is_known
+}
+
+fn apply_in_another_version(request: &Request, answers: &mut Answers) -> bool {
+    let is_lost = answers
+        .kontiki
+        .causes()
+        .iter()
+        .any(|(field, reason)| *reason == "FieldValueRequired" && field.starts_with("spec."));
+    // In upstream the fields stay although no manager owns them.
+    let managers = answers.upstream.body["metadata"]["managedFields"].to_string();
+    let is_lost =
+        is_lost && !(managers.contains("f:maxReplicas") && managers.contains("f:scaleTargetRef"));
+    let is_apply = is_for(request, "horizontalpodautoscalers") && request.content_type == APPLY;
+    skip_if(is_apply && answers.upstream.code == 200 && is_lost, answers)
+}
+
+fn paths_of_warnings(_: &Request, answers: &mut Answers) -> bool {
+    let is_path = |field: &str, message: &str| {
+        field.ends_with("].fieldRef")
+            && field.starts_with("status.typeChecking")
+            && message.starts_with("Invalid")
+    };
+    remove_causes(answers, Side::Upstream, is_path) | remove_causes(answers, Side::Kontiki, is_path)
+}
+
+fn tolerations_of_templates(request: &Request, answers: &mut Answers) -> bool {
+    is_for(request, "resourceclaimtemplates")
+        && remove_causes(answers, Side::Kontiki, |field, message| {
+            field.ends_with(".tolerations") && message.contains("Too many")
+        })
+}
+
+fn established_later(request: &Request, answers: &mut Answers) -> bool {
+    is_for(request, "customresourcedefinitions")
+        && remove_causes(answers, Side::Kontiki, |field, message| {
+            matches!(field, "spec.scope" | "spec.names.kind") && message.contains("immutable")
+        })
 }
 
 fn order_in_annotations(_: &Request, answers: &mut Answers) -> bool {
@@ -202,11 +291,25 @@ fn inside_unsupported_keywords(request: &Request, answers: &mut Answers) -> bool
         })
 }
 
-fn generate_name_in_updates(request: &Request, answers: &mut Answers) -> bool {
-    request.method == "PATCH"
-        && remove_causes(answers, Side::Upstream, |field, _| {
-            field == "metadata.generateName"
-        })
+fn unused_generate_name(request: &Request, answers: &mut Answers) -> bool {
+    let has_name =
+        request.method == "PATCH" || !kontiki_api::object::name(&request.body).is_empty();
+    let is_prefix = |field: &str, _: &str| field == "metadata.generateName";
+    let has_own_rule = ["customresourcedefinitions", "deviceclasses", "events"]
+        .iter()
+        .any(|plural| is_for(request, plural));
+    has_name
+        && (request.method == "PATCH" || has_own_rule)
+        && remove_causes(answers, Side::Upstream, is_prefix)
+            | (has_own_rule && remove_causes(answers, Side::Kontiki, is_prefix))
+}
+
+fn stored_errors(_: &Request, answers: &mut Answers) -> bool {
+    let unchanged = std::mem::take(&mut answers.unchanged);
+    let stored = unchanged.causes();
+    remove_causes(answers, Side::Upstream, |field, _| {
+        stored.iter().any(|cause| cause.0 == field)
+    })
 }
 
 fn echoed_status(request: &Request, answers: &mut Answers) -> bool {
